@@ -33,3 +33,13 @@ pub fn check_pages(db: &mut Database, path: &Path) -> Result<(), OpenError> {
     db.check_integrity().map_err(|why| told(path, why.into()))?;
     Ok(())
 }
+
+/// Where a damaged record stands in the file, in words. redb tells no offsets, so it is looked for: only on the way to a refusal, in a file that compaction bounds.
+pub fn place(path: &Path, record: &[u8]) -> Option<String> {
+    let last = record.len().checked_sub(1)?;
+    let file = std::fs::read(path).ok()?;
+    let at = file
+        .windows(record.len())
+        .position(|bytes| bytes == record)?;
+    Some(format!("bytes {at} to {}", at + last))
+}

@@ -25,7 +25,8 @@ const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 /// 4: the hash of the last entry that is gone stands beside its id.
 const FORMAT: u8 = 4;
-const FILE: &str = "log.redb";
+/// In the folder of a log.
+pub const FILE: &str = "log.redb";
 /// Orders that wait; more than this and the engine's task waits for the disk.
 const QUEUE_LEN_MAX: usize = 1024;
 
@@ -331,7 +332,7 @@ fn read_all(db: &Database, path: &Path) -> Result<Found, OpenError> {
         };
         let before = found.purged.map_or(Hash::ZERO, |(_, hash)| hash);
         let damage = match damage {
-            None => check_chain(&log, before)?,
+            None => check_chain(&log, before, path)?,
             some => some,
         };
         Ok((found, damage))
@@ -375,13 +376,18 @@ fn read_range(db: &Database, range: Range<u64>, bytes_max: usize) -> Result<Vec<
 fn check_chain(
     log: &impl ReadableTable<u64, &'static [u8]>,
     mut before: Hash,
+    path: &Path,
 ) -> Result<Option<String>, redb::Error> {
     for item in log.iter()? {
         let (index, value) = item?;
         let record = Record::parse(value.value());
         match record.and_then(|record| record.check(before).map(|()| record.hash)) {
             Ok(hash) => before = hash,
-            Err(why) => return Ok(Some(format!("record {}: {why}", index.value()))),
+            Err(why) => {
+                let place = damage::place(path, value.value());
+                let place = place.unwrap_or_else(|| format!("record {}", index.value()));
+                return Ok(Some(format!("{place}: {why}")));
+            }
         }
     }
     Ok(None)

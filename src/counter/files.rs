@@ -1,6 +1,6 @@
 //! What lies on the disk of a log: the newest snapshot, and the entries behind it.
 
-use crate::disk::OpenError;
+use crate::disk::{FILE, OpenError};
 use crate::raft::outside;
 use crate::snapshot::Snapshots;
 use crate::store::Store;
@@ -41,6 +41,16 @@ impl Files {
                 outside(store.purged()),
                 outside(last)
             )));
+        }
+        // no entry and no snapshot comes before its leader's vote is on the disk; a new file would pass for a log that lags a little
+        if last.is_some() && !store.has_vote() {
+            return Err(OpenError::Damaged {
+                path: dir.join(FILE),
+                what: format!(
+                    "expected the vote and the entries behind the snapshot of entry {}, found a file that was lost or emptied",
+                    outside(last)
+                ),
+            });
         }
         let snapshots = Arc::new(snapshots);
         Ok(Self { store, snapshots })

@@ -1,6 +1,8 @@
 //! The engine's log store. New entries are readable at once from memory and acknowledged after the fsync.
 //! What is committed is never cut.
 
+mod tail;
+
 use crate::disk::{Disk, Found, OpenError, Order};
 use crate::gate::lock;
 use crate::raft::{LogId, RaftEntry, Types, Vote, outside};
@@ -9,7 +11,6 @@ use crate::room::Room;
 use openraft::entry::RaftEntry as _;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
-use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
@@ -17,13 +18,10 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use synod_wire::{ClusterId, Hash, Token};
+use tail::{TAIL_LEN, Tail};
 use tokio::sync::{oneshot, watch};
 use tokio::task::spawn_blocking;
 
-/// Durable records that stay in memory for replication.
-const TAIL_LEN: u64 = 1024;
-/// Their entries' bytes together: a busy leader writes entries of 64 KiB.
-const TAIL_BYTES_MAX: usize = 2 << 20;
 /// Bytes of entries in one answer to the replication task.
 const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 
@@ -32,8 +30,7 @@ pub type Durable = Box<dyn Fn(Option<LogId>) + Send>;
 
 #[derive(Default)]
 struct Shared {
-    /// The newest records: all that are not durable yet, and some that are.
-    tail: BTreeMap<u64, Record>,
+    tail: Tail,
     last: Option<LogId>,
     last_hash: Hash,
     /// The last one that is gone, with its hash.
@@ -74,7 +71,7 @@ impl Store {
             let sender = sender.clone();
             open(Box::new(move |id| {
                 flushes.fetch_add(1, Ordering::Relaxed);
-                forget_old(&mut lock(&shared), id);
+                lock(&shared).tail.forget_old(outside(id));
                 sender.send_replace(id);
             }))?
         };
@@ -126,6 +123,11 @@ impl Store {
     /// The highest id that the engine called committed.
     pub fn committed(&self) -> Option<LogId> {
         lock(&self.0.shared).committed
+    }
+
+    /// Has this file ever followed a leader, or voted for one?
+    pub fn has_vote(&self) -> bool {
+        lock(&self.0.shared).vote.is_some()
     }
 
     /// The last entry that is gone; a snapshot holds what it did.
@@ -191,21 +193,8 @@ impl Store {
         let (end, split, newer) = {
             let s = lock(&self.0.shared);
             let end = end.min(s.last.map_or(0, |id| id.index.saturating_add(1)));
-            let split = s
-                .tail
-                .keys()
-                .next()
-                .copied()
-                .unwrap_or(end)
-                .clamp(start.min(end), end);
-            (
-                end,
-                split,
-                s.tail
-                    .range(start.max(split)..end.max(start).max(split))
-                    .map(|(_, r)| r.clone())
-                    .collect::<Vec<_>>(),
-            )
+            let split = s.tail.first().unwrap_or(end).clamp(start.min(end), end);
+            (end, split, s.tail.range(split..end))
         };
         let mut records = if start < split.min(end) {
             self.0.disk.read(start, split, bytes_max)?
@@ -221,7 +210,7 @@ impl Store {
 
     /// From the disk beside the engine's tasks: it may be slow, and while it is full whoever reads may have to wait for whoever writes.
     async fn fetch(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Record>> {
-        let in_memory = lock(&self.0.shared).tail.keys().next().copied();
+        let in_memory = lock(&self.0.shared).tail.first();
         if in_memory.is_some_and(|first| first <= start) {
             return self.records(start, end, bytes_max);
         }
@@ -242,25 +231,10 @@ impl Store {
                 .into();
             let record = Record::new(s.last_hash, entry.log_id(), bytes);
             (s.last, s.last_hash) = (Some(record.id), record.hash);
-            s.tail.insert(record.id.index, record.clone());
+            s.tail.insert(record.clone());
             records.push(record);
         }
         Ok(records)
-    }
-}
-
-/// What is not on the disk yet stays, however much it is.
-fn forget_old(s: &mut Shared, durable: Option<LogId>) {
-    let next = outside(durable);
-    let mut bytes = 0;
-    let newest = s.tail.iter().rev().take_while(|(index, record)| {
-        bytes += record.bytes.len();
-        let fits = bytes <= TAIL_BYTES_MAX && **index >= next.saturating_sub(TAIL_LEN);
-        fits || **index >= next
-    });
-    let keep_from = newest.last().map_or(next, |(index, _)| *index);
-    while s.tail.keys().next().is_some_and(|first| *first < keep_from) {
-        s.tail.pop_first();
     }
 }
 
@@ -395,7 +369,7 @@ impl RaftLogStorage<Types> for Store {
             self.0
                 .cut
                 .fetch_add(to.saturating_sub(from), Ordering::Relaxed);
-            s.tail.split_off(&from);
+            s.tail.keep(..from);
             (s.last, s.last_hash) = (last, hash.unwrap_or(Hash::ZERO));
         }
         let (done, answer) = oneshot::channel();
@@ -410,7 +384,7 @@ impl RaftLogStorage<Types> for Store {
             let installed = s.installed.filter(|(id, _)| *id == upto);
             // only the engine's own tests purge what was neither here nor in a snapshot
             let hash = installed.or(held).map_or(Hash::ZERO, |(_, hash)| hash);
-            s.tail = s.tail.split_off(&upto.index.saturating_add(1));
+            s.tail.keep(upto.index.saturating_add(1)..);
             s.purged = s.purged.max(Some((upto, hash)));
             // by place: what a deposed leader left here may have a higher term
             if s.last.is_none_or(|last| last.index <= upto.index) {
@@ -421,43 +395,5 @@ impl RaftLogStorage<Types> for Store {
         let (done, answer) = oneshot::channel();
         self.0.disk.order(Order::Purge { upto, hash, done })?;
         answered(answer).await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{Shared, forget_old};
-    use crate::raft::LogId;
-    use crate::record::Record;
-    use std::sync::Arc;
-    use synod_wire::Hash;
-
-    fn id(index: u64) -> LogId {
-        let leader_id = 1.into();
-        LogId { leader_id, index }
-    }
-
-    /// How many of 3,000 records stay in memory, if each has so many bytes and the disk has those up to `durable`.
-    fn kept(len: usize, durable: Option<u64>) -> usize {
-        let (bytes, hash): (Arc<[u8]>, _) = (vec![0; len].into(), Hash::ZERO);
-        let mut shared = Shared::default();
-        for index in 0..3_000 {
-            let (id, bytes) = (id(index), Arc::clone(&bytes));
-            shared.tail.insert(index, Record { id, bytes, hash });
-        }
-        forget_old(&mut shared, durable.map(id));
-        shared.tail.len()
-    }
-
-    #[test]
-    fn what_stays_in_memory_is_bounded_in_number_and_bytes() {
-        assert_eq!(kept(100, Some(2_999)), 1_024);
-        assert_eq!(kept(64 * 1024, Some(2_999)), 32);
-    }
-
-    #[test]
-    fn what_is_not_on_the_disk_stays_however_much_it_is() {
-        assert_eq!(kept(64 * 1024, None), 3_000);
-        assert_eq!(kept(64 * 1024, Some(1_999)), 1_000);
     }
 }

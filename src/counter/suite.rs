@@ -281,7 +281,7 @@ async fn a_log_that_lets_old_entries_go_does_not_grow_with_what_is_written() {
 
 /// The file is closed in order, so redb looks at no checksum of its own.
 #[tokio::test]
-async fn one_other_bit_in_the_middle_of_the_log_is_refused_with_file_and_entry() {
+async fn one_other_bit_in_the_middle_of_the_log_is_refused_with_file_offset_and_entry() {
     let dir = TempDir::new().unwrap();
     let mut store = open(dir.path());
     let author = |i| if i == 7 { 0xa7 } else { 1 };
@@ -307,6 +307,11 @@ async fn one_other_bit_in_the_middle_of_the_log_is_refused_with_file_and_entry()
         said.contains("log.redb") && said.contains("entry 8"),
         "{said}"
     );
+    let (_, rest) = said.split_once("bytes ").expect("an offset");
+    let (from, to) = rest.split(':').next().unwrap().split_once(" to ").unwrap();
+    let named = from.parse().unwrap()..=to.parse::<usize>().unwrap();
+    assert!(places.iter().any(|at| named.contains(at)), "{said}");
+    assert!(named.count() < 100, "one entry: {said}");
 }
 
 /// Neither a vote has a chain hash, nor what holds the file together: its first byte says what a page is.

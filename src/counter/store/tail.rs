@@ -1,0 +1,93 @@
+//! The newest records, in memory: all that are not durable yet, and so many of the others as followers may still need.
+
+use crate::record::Record;
+use std::collections::BTreeMap;
+use std::ops::{Range, RangeBounds};
+
+/// Durable records that stay in memory for replication.
+pub const TAIL_LEN: u64 = 1024;
+/// Their entries' bytes together: a busy leader writes entries of 64 KiB.
+const TAIL_BYTES_MAX: usize = 2 << 20;
+
+/// By the engine's index.
+#[derive(Default)]
+pub struct Tail {
+    records: BTreeMap<u64, Record>,
+    /// Of all their entries: every flush asks, before anybody hears of it.
+    bytes: usize,
+}
+
+impl Tail {
+    /// Where it begins.
+    pub fn first(&self) -> Option<u64> {
+        self.records.keys().next().copied()
+    }
+
+    /// Those of them that are here, in order.
+    pub fn range(&self, indexes: Range<u64>) -> Vec<Record> {
+        let found = self.records.range(indexes);
+        found.map(|(_, record)| record.clone()).collect()
+    }
+
+    /// In the place of whatever stood at its index.
+    pub fn insert(&mut self, record: Record) {
+        self.bytes += record.bytes.len();
+        let replaced = self.records.insert(record.id.index, record);
+        self.bytes -= replaced.map_or(0, |record| record.bytes.len());
+    }
+
+    /// All others go.
+    pub fn keep(&mut self, indexes: impl RangeBounds<u64>) {
+        self.records.retain(|index, _| indexes.contains(index));
+        self.bytes = self.records.values().map(|r| r.bytes.len()).sum();
+    }
+
+    /// The disk has those before `unsynced`. What it has not stays, however much it is.
+    pub fn forget_old(&mut self, unsynced: u64) {
+        while let Some(oldest) = self.records.first_entry()
+            && *oldest.key() < unsynced
+            && (self.bytes > TAIL_BYTES_MAX || unsynced - oldest.key() > TAIL_LEN)
+        {
+            self.bytes -= oldest.remove().bytes.len();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Tail;
+    use crate::raft::{LogId, outside};
+    use crate::record::Record;
+    use std::sync::Arc;
+    use synod_wire::Hash;
+
+    fn id(index: u64) -> LogId {
+        let leader_id = 1.into();
+        LogId { leader_id, index }
+    }
+
+    /// How many of 3,000 records stay in memory, if each has so many bytes and the disk has those up to `durable`.
+    fn kept(len: usize, durable: Option<u64>) -> usize {
+        let (bytes, hash): (Arc<[u8]>, _) = (vec![0; len].into(), Hash::ZERO);
+        let mut tail = Tail::default();
+        for index in 0..3_100 {
+            let (id, bytes) = (id(index), Arc::clone(&bytes));
+            tail.insert(Record { id, bytes, hash });
+        }
+        tail.keep(..3_000);
+        tail.forget_old(outside(durable.map(id)));
+        tail.records.len()
+    }
+
+    #[test]
+    fn what_stays_in_memory_is_bounded_in_number_and_bytes() {
+        assert_eq!(kept(100, Some(2_999)), 1_024);
+        assert_eq!(kept(64 * 1024, Some(2_999)), 32);
+    }
+
+    #[test]
+    fn what_is_not_on_the_disk_stays_however_much_it_is() {
+        assert_eq!(kept(64 * 1024, None), 3_000);
+        assert_eq!(kept(64 * 1024, Some(1_999)), 1_000);
+    }
+}
