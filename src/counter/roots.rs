@@ -21,6 +21,8 @@ pub enum Difference {
 pub struct Roots {
     recent: VecDeque<(u64, Hash)>,
     differ: BTreeSet<Token>,
+    /// What each has said of a place that we had not reached.
+    ahead: BTreeMap<Token, (u64, Hash)>,
     /// Where each was named last: whoever is right and wrong in turns is not named each time.
     named: BTreeMap<Token, u64>,
 }
@@ -50,6 +52,8 @@ impl Roots {
     ) -> Option<Difference> {
         self.differ.retain(|token| voters.contains(token));
         self.named.retain(|token, _| voters.contains(token));
+        self.ahead.retain(|token, _| voters.contains(token));
+        let (index, root) = self.reached(from, (index, root))?;
         let place = self
             .recent
             .binary_search_by_key(&index, |(index, _)| *index)
@@ -69,6 +73,19 @@ impl Roots {
         }
         self.named.insert(from, index);
         Some(Difference::Theirs(from, index))
+    }
+
+    /// Its newest word about a place that we have reached. Under load others are always ahead, so one word of each waits for us.
+    fn reached(&mut self, from: Token, said: (u64, Hash)) -> Option<(u64, Hash)> {
+        let (applied, _) = *self.recent.back()?;
+        let earlier = self.ahead.remove(&from).unwrap_or(said);
+        if said.0 <= applied {
+            return Some(said);
+        }
+        let is_reached = earlier.0 <= applied;
+        let waits = if is_reached { said } else { earlier.min(said) };
+        self.ahead.insert(from, waits);
+        is_reached.then_some(earlier)
     }
 }
 
@@ -99,6 +116,19 @@ mod tests {
         }
         let wrong = Some(Difference::Ours(5_000));
         assert_eq!(roots.hear(TWO, 5_000, OTHER, &ALL), wrong);
+    }
+
+    #[test]
+    fn whoever_always_lags_compares_when_he_has_come_so_far() {
+        let mut roots = ours();
+        for (from, index) in [(TWO, 5_001), (THREE, 5_001), (TWO, 5_002)] {
+            assert_eq!(roots.hear(from, index, OTHER, &ALL), None);
+        }
+        roots.applied(5_001, SAME);
+        let named = Some(Difference::Theirs(TWO, 5_001));
+        assert_eq!(roots.hear(TWO, 5_003, OTHER, &ALL), named);
+        let wrong = Some(Difference::Ours(5_001));
+        assert_eq!(roots.hear(THREE, 5_003, OTHER, &ALL), wrong);
     }
 
     #[test]
