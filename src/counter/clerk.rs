@@ -1,5 +1,7 @@
-//! Many clients, few entries. Increments that wait are written together, as one entry with one fsync on each disk: while some are on their
-//! way the next ones gather, so a busy leader writes larger entries and not more of them.
+//! Many clients, few entries. Increments that wait are written together, as one entry with one fsync on each disk: while one is on its
+//! way the next one gathers, so a busy leader writes larger entries and not more of them.
+
+mod regulars;
 
 use crate::engine::{Engine, Inner, wall_ms};
 use crate::entry::{ADDS_LEN_MAX, Add, Body};
@@ -7,16 +9,16 @@ use crate::machine::read;
 use crate::propose::{ProposeError, unavailable, unknown};
 use crate::request::{Answer, Ask};
 use crate::state::{Added, Outcome};
-use std::sync::{Arc, Weak};
+use regulars::{BACK_WITHIN, Regulars};
+use std::sync::Weak;
 use std::time::Duration;
 use synod_wire::{Address, TraceContext};
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout_at};
 
 /// Increments that wait for a place in an entry; more are refused at once.
 pub const WAITING_LEN_MAX: usize = 16_384;
-/// Entries with increments on their way at one time.
-const ENTRIES_MAX: usize = 2;
 /// An entry that is not applied by then has an unknown end.
 const ENTRY_WITHIN: Duration = Duration::from_secs(5);
 
@@ -124,49 +126,53 @@ pub(crate) async fn serve(
     leader: Address,
     mut queue: mpsc::Receiver<Waiting>,
 ) {
-    let places = Arc::new(Semaphore::new(ENTRIES_MAX));
-    while let Some(first) = queue.recv().await {
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else {
-            return;
-        };
-        let mut together = vec![first];
-        while together.len() < ADDS_LEN_MAX {
-            let Ok(next) = queue.try_recv() else { break };
-            together.push(next);
-        }
+    let mut regulars = Regulars::default();
+    while let Some(mut together) = gather(&mut queue, regulars.awaited()).await {
         // nobody waits for an answer any more, and nothing was written: it need not be
         together.retain(|waiting| !waiting.told.is_closed());
+        if together.is_empty() {
+            continue;
+        }
         let Some(engine) = engine.upgrade() else {
             return;
         };
-        tokio::spawn(async move {
-            write(Engine(engine), leader, together).await;
-            drop(place);
-        });
+        let adds = together.iter().map(|waiting| waiting.add).collect();
+        let added = write(Engine(engine), leader, adds).await;
+        // before anybody is told: who is back at once would count twice
+        regulars.served(together.len(), queue.len());
+        tell(together, added);
     }
 }
 
-async fn write(engine: Engine, leader: Address, together: Vec<Waiting>) {
-    if together.is_empty() {
-        return;
+/// What waits and fits into an entry: one at least, and `awaited` if they come soon. None: the engine is gone.
+async fn gather(queue: &mut mpsc::Receiver<Waiting>, awaited: usize) -> Option<Vec<Waiting>> {
+    let (until, mut together) = (Instant::now() + BACK_WITHIN, Vec::new());
+    queue.recv_many(&mut together, ADDS_LEN_MAX).await;
+    while together.len() < awaited {
+        let room = ADDS_LEN_MAX - together.len();
+        let Ok(1..) = timeout_at(until, queue.recv_many(&mut together, room)).await else {
+            break;
+        };
     }
-    if let Err(why) = engine.0.holds_the_pen() {
-        for waiting in together {
-            // as below
-            let _ = waiting.told.send(Err(why.clone()));
-        }
-        return;
+    (!together.is_empty()).then_some(together)
+}
+
+async fn write(
+    engine: Engine,
+    leader: Address,
+    adds: Vec<Add>,
+) -> Result<Vec<Added>, ProposeError> {
+    engine.0.holds_the_pen()?;
+    let entry = Body::Increment { leader, adds };
+    match engine.propose(entry, ENTRY_WITHIN).await?.outcome {
+        Outcome::Incremented(added) => Ok(added),
+        Outcome::Refused(alarm) => Err(unavailable(&alarm.to_string())),
+        other => unreachable!("an increment is applied as one or refused, found {other:?}"),
     }
-    let adds: Vec<Add> = together.iter().map(|waiting| waiting.add).collect();
-    let done = engine
-        .propose(Body::Increment { leader, adds }, ENTRY_WITHIN)
-        .await;
-    let mut added = match done.map(|committed| committed.outcome) {
-        Ok(Outcome::Incremented(added)) => Ok(added.into_iter()),
-        Ok(Outcome::Refused(alarm)) => Err(unavailable(&alarm.to_string())),
-        Ok(other) => unreachable!("an increment is applied as one or refused, found {other:?}"),
-        Err(why) => Err(why),
-    };
+}
+
+fn tell(together: Vec<Waiting>, added: Result<Vec<Added>, ProposeError>) {
+    let mut added = added.map(Vec::into_iter);
     for waiting in together {
         let answer = match &mut added {
             Ok(added) => Ok(added.next().expect("one answer for each increment")),

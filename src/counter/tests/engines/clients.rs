@@ -58,11 +58,25 @@ async fn a_wish_that_is_asked_again_and_again_across_a_change_of_leaders_counts_
                 .await
         }))
     };
-    storm(&world).await;
+    world.agree(5).await;
+    // the others get its entry and it hears of none of them: nothing of the storm is decided when it dies
+    let deaf = world.engine(1).clone();
+    world.tap(move |from, _, _, answer| {
+        from != 1 || answer.is_none() || deaf.view().appended == first.index
+    });
     let dying = tokio::spawn(storm(&world));
+    eventually("node 3 holds a part of the storm", || {
+        world.engine(3).view().position.index > first.index
+    })
+    .await;
+    assert_eq!(world.engine(1).with_state(|s| s.value), 5);
     world.stop(1).await;
-    world.elect(3).await;
     dying.await.unwrap();
+    let longest = |token: &u64| world.engine(*token).view().position;
+    let next = [2, 3].into_iter().max_by_key(longest).unwrap();
+    world.elect(next).await;
+    let inherited = world.engine(next).with_state(|s| s.value);
+    assert!(inherited > 5, "nobody was told of what counts now");
     let told = storm(&world).await;
     let mut values = BTreeSet::new();
     for added in told {
@@ -73,13 +87,13 @@ async fn a_wish_that_is_asked_again_and_again_across_a_change_of_leaders_counts_
     }
     assert_eq!(values, (6..=9).collect(), "four wishes, four values");
     world.agree(9).await;
-    let again = world.engine(3).add(keyed(5, "a"), PATIENCE).await;
+    let again = world.engine(next).add(keyed(5, "a"), PATIENCE).await;
     assert_eq!(
         again,
         Ok(Added::Before(first)),
         "the same answer, of another leader"
     );
-    let other = world.engine(3).add(keyed(6, "a"), PATIENCE).await;
+    let other = world.engine(next).add(keyed(6, "a"), PATIENCE).await;
     assert_eq!(other, Ok(Added::OtherCount(5)));
     world.agree(9).await;
     world.end().await;
@@ -90,7 +104,7 @@ async fn a_full_queue_refuses_at_once_and_counts_nothing_that_it_refused() {
     let world = World::born().await;
     let engine = world.engine(1);
     world.links.cut.lock().unwrap().extend([2, 3]);
-    // two entries are on their way without a majority, and hold as many as fit
+    // an entry is on its way without a majority, and holds as many as fit
     let wishes = WAITING_LEN_MAX + 4 * ADDS_LEN_MAX;
     let asked = join_all((0..wishes).map(|_| engine.add(Add::ONE, PATIENCE)));
     let healed = async {
