@@ -90,6 +90,7 @@ async fn held_without(url: &str, token: u64, progress: Progress) -> anyhow::Resu
     let status: Value = node.get("/status").await?;
     let committed = status["log"]["committed"].as_u64().filter(|at| *at > 0);
     let mut newest = committed.with_context(|| format!("expected a log at {url}, found none"))?;
+    let takes_part = status["log"]["fault"].is_null() && status["log"]["full"].is_null();
     let deadline = tokio::time::Instant::now() + HEARD_WITHIN;
     progress.say("hearing from every member");
     for first in std::iter::once(true).chain(std::iter::repeat(false)) {
@@ -104,7 +105,9 @@ async fn held_without(url: &str, token: u64, progress: Progress) -> anyhow::Resu
         }
         let seats = all.iter().filter(|m| m["seated"] == true).count();
         let holds = |m: &&Value| {
-            let there = m["state"] == "ALIVE" || m["state"] == "SELF";
+            // whose log has stopped is muted in its heartbeats
+            let there = m["state"] == "ALIVE" || m["state"] == "SELF" && takes_part;
+            let there = there && m["muted"] == false;
             let has = m["applied"].as_u64() >= Some(newest);
             m["seated"] == true && m["token_id"] != token && there && has
         };
