@@ -134,28 +134,10 @@ async fn a_wish_said_at_two_followers_counts_once_and_every_node_reads_it() -> R
     a_request_is_found_in_the_logs_by_its_own_name(&world, leader, followers[0])?;
     let port = world.node(followers[0]).http;
     let refusals = tokio::spawn(what_cannot_be_is_refused(port, "7d3f"));
-    let url = format!("http://127.0.0.1:{port}");
-    let words = [
-        "bench",
-        "counter",
-        "--clients",
-        "4",
-        "--seconds",
-        "1",
-        "--json",
-        "--url",
-        &url,
-    ];
-    let run = Command::new(SYNOD).args(words).output().await?;
-    let told: Value = serde_json::from_slice(&run.stdout)
-        .with_context(|| String::from_utf8_lossy(&run.stderr).into_owned())?;
-    let answers = told["answers"].as_u64().context("answers")?;
-    ensure!(
-        run.status.success() && answers > 0 && told["refused"] == json!({}),
-        "{told}"
-    );
+    bench(port, "read").await?;
+    let answers = bench(port, "counter").await?;
     let read = world.get(leader, "/counter").await?;
-    ensure!(read["value"] == 5 + answers, "{read} after {told}");
+    ensure!(read["value"] == 5 + answers, "{read} after {answers}");
     a_pipeline_is_answered_in_its_order(&world, leader).await?;
     let read = world.get(leader, "/counter").await?;
     let counted = PIPELINED - PIPELINED / 10;
@@ -340,4 +322,19 @@ async fn whoever_finds_the_queue_full_is_told_when_to_ask_again_and_has_changed_
         Ok(())
     })
     .await
+}
+
+/// A second of `synod bench`, of which nothing is refused; how many answers it had.
+async fn bench(port: u16, what: &str) -> Result<u64> {
+    let url = format!("http://127.0.0.1:{port}");
+    let mut bench = Command::new(SYNOD);
+    bench.args(["bench", what, "--json", "--url", &url]);
+    bench.args(["--clients", "4", "--seconds", "1"]);
+    let run = bench.output().await?;
+    let told: Value = serde_json::from_slice(&run.stdout)
+        .with_context(|| String::from_utf8_lossy(&run.stderr).into_owned())?;
+    let answers = told["answers"].as_u64().context("answers")?;
+    let is_well = run.status.success() && answers > 0 && told["refused"] == json!({});
+    ensure!(is_well, "{told}");
+    Ok(answers)
 }

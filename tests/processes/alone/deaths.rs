@@ -56,6 +56,8 @@ fn on_the_way(deaths: &[Death], seen: &Seen) -> BTreeMap<&'static str, u64> {
             .writes
             .iter()
             .filter(|one| one.wished < death.at && one.told > death.at)
+            // what a leader answered with its last breath was not on its way any more
+            .filter(|one| !death.led || one.asked > death.at)
             .map(|one| one.hit)
             .collect();
         let other = death.muted.filter(|muted| *muted != death.victim);
@@ -158,6 +160,7 @@ async fn anybody_dies_at_any_moment_and_what_was_acknowledged_counts_once() -> R
         }
     }
     let seen = load.end().await?;
+    ensure!(!seen.reads.is_empty(), "no fresh read was answered");
     let counted = one_story(&world, &seen).await?;
     one_state(&mut world).await?;
     let led = deaths.iter().filter(|death| death.led).count();
