@@ -40,6 +40,8 @@ pub struct Identity {
 pub struct EngineFacts {
     /// Last durable log id.
     pub position: LogPosition,
+    /// Index of the last entry, durable here or not: others may have it.
+    pub appended: u64,
     /// Committed index.
     pub committed: u64,
     /// Applied index.

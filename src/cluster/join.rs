@@ -109,7 +109,11 @@ impl Cluster {
         let answer = JoinResponse {
             nonce: join.nonce,
             term: self.highest_term(),
-            position: self.engine.position,
+            // it may have acknowledged what our own disk has not synced yet
+            position: LogPosition {
+                index: self.engine.appended,
+                ..self.engine.position
+            },
             members: self.voters().into_iter().collect(),
             // the ledger's; the driver puts it in
             clock: synod_wire::Clock::default(),

@@ -162,8 +162,7 @@ impl Cluster {
         self.peers.get(&token).is_some_and(|beat| !beat.muted)
     }
 
-    /// Who votes: the contract's seated members. Until the Log issue brings changes of the engine's voters, the log's are
-    /// those that were seated at its birth.
+    /// Who signs ballots: the contract's seated members. The log has voters of its own (`EngineFacts::voters`).
     pub(crate) fn voters(&self) -> BTreeSet<Token> {
         self.seated().map(|m| m.token).collect()
     }

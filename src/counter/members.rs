@@ -123,6 +123,9 @@ impl Engine {
         if matches!(step, MembersStep::Learning(_)) && !engine.make_way(deadline).await {
             return Ok(MembersStep::Waiting(about));
         }
+        if let ChangeMembers::RemoveNodes(gone) = &change {
+            engine.see_off(gone).await;
+        }
         // nothing happens if anything has changed since we looked
         let unless_changed = [
             Precondition::CommittedLeaderId {
@@ -132,9 +135,10 @@ impl Engine {
                 last_membership_log_id: *metrics.membership_config.log_id(),
             },
         ];
+        // who loses his vote stays a learner for one more step: that is how he hears that he may go
         let changing = engine
             .raft
-            .change_membership_if(change, false, unless_changed);
+            .change_membership_if(change, true, unless_changed);
         match tokio::time::timeout(deadline, changing).await {
             Ok(Ok(_)) => Ok(step),
             // it may still be committed; the next call sees what became of it
@@ -170,6 +174,22 @@ impl Inner {
         let started = state.term.as_ref().filter(|term| term.leader == self.token);
         let members = state.members.as_ref()?;
         (started?.term == office?).then(|| members.members.iter().map(|m| m.token.0).collect())
+    }
+
+    /// Waits until these have the voter set that does without them and a heartbeat that calls it committed, or answer no more; a lease at the most, so that none of
+    /// them holds anything up.
+    async fn see_off(&self, gone: &BTreeSet<u64>) {
+        let committed_by = tokio::time::Instant::now();
+        let are_told = |metrics: &RaftMetrics<Types>| {
+            gone.iter().all(|id| {
+                let has = matched(metrics, *id) >= *metrics.membership_config.log_id();
+                let knows = has && has_answered(metrics, *id, committed_by.elapsed());
+                knows || !self.is_ready(metrics, *id)
+            })
+        };
+        let waiting = self.raft.wait(Some(self.lease));
+        // whoever misses it sees by the leader's multicast that the log goes on, or ends by his own clock
+        let _ = waiting.metrics(are_told, "those who go know it").await;
     }
 
     fn scene(&self, metrics: &RaftMetrics<Types>, listed: BTreeSet<u64>) -> Scene {
@@ -210,14 +230,17 @@ impl Inner {
 
     /// Holds (nearly) all of the log and has answered within a lease: a learner that died is not promoted.
     fn is_ready(&self, metrics: &RaftMetrics<Types>, id: u64) -> bool {
-        let answered = metrics
-            .heartbeat
-            .as_ref()
-            .and_then(|h| h.get(&id).copied().flatten());
         let last = metrics.last_log_index.unwrap_or(0);
         matched(metrics, id).is_some_and(|id| last.saturating_sub(id.index) <= LAG_MAX)
-            && answered.is_some_and(|at| openraft::Instant::elapsed(&*at) <= self.lease)
+            && has_answered(metrics, id, self.lease)
     }
+}
+
+/// Something that we sent no longer ago than this; we lead.
+fn has_answered(metrics: &RaftMetrics<Types>, id: u64, within: Duration) -> bool {
+    let beats = metrics.heartbeat.as_ref();
+    let sent = beats.and_then(|beats| beats.get(&id).copied().flatten());
+    sent.is_some_and(|at| openraft::Instant::elapsed(&*at) <= within)
 }
 
 /// Up to which entry this member has what we have, as far as we know; we lead.

@@ -28,6 +28,8 @@ pub enum Role {
 pub struct View {
     /// Last durable log id.
     pub position: LogPosition,
+    /// The last entry, durable or not.
+    pub appended: u64,
     /// The log on this disk begins here; what came before is in the snapshot.
     pub begins: u64,
     /// Entries that stood on this disk and that no majority had: they went since the start.
@@ -56,8 +58,8 @@ pub struct View {
     pub learners: Vec<Token>,
     /// Whose votes a leader needs: the newest voter set that stands here, and while it changes also the one before it.
     pub electorate: Vec<BTreeSet<Token>>,
-    /// The newest voter set that stands here is without this node, and none that needs its vote comes before it.
-    pub left_out: bool,
+    /// Whose vote a leader may still need: who stands in any half of the committed voter set, or of the newest one.
+    pub needed: BTreeSet<Token>,
     /// Why this engine takes no part any more (another content under the same id, a broken disk).
     pub fault: Option<String>,
     /// Why it takes no part now: the disk is full. What it has applied stays right, and it goes on when there is room.
@@ -77,6 +79,13 @@ pub struct Sight {
 }
 
 impl View {
+    /// Everybody to whom a leader sends the log, voter or not. Ascending.
+    pub fn replicas(&self) -> Vec<Token> {
+        let mut all = self.needed.clone();
+        all.extend(&self.learners);
+        all.into_iter().collect()
+    }
+
     pub(crate) fn of(metrics: &RaftMetrics<Types>, sight: Sight) -> Self {
         let stopped = metrics
             .running_state
@@ -103,16 +112,15 @@ impl View {
                     .all(|set| set.contains(id))
             });
         let newest = metrics.membership_config.membership();
-        // of two sets each needs its majority; the second one alone follows upon their commit
-        let left_out = match &newest.get_joint_config()[..] {
-            [set] => !set.is_empty() && !set.contains(&metrics.id),
-            _ => false,
-        };
+        let needed = committed.voter_ids().chain(newest.voter_ids());
         // who leads alone is its own quorum, and nobody acknowledges it
         let alone = metrics.membership_config.voter_ids().count() == 1;
         let acknowledged = metrics.last_quorum_acked.map(|at| millis(at.elapsed()));
         Self {
             position: position(sight.durable),
+            appended: metrics
+                .last_log_index
+                .map_or(0, |last| last.saturating_add(1)),
             begins: outside(sight.purged) + 1,
             cut: sight.cut,
             committed: outside(metrics.local_committed),
@@ -131,7 +139,7 @@ impl View {
             voters: voters.into_iter().map(Token).collect(),
             learners: learners.into_iter().map(Token).collect(),
             electorate: voter_sets(newest),
-            left_out,
+            needed: needed.map(Token).collect(),
             fault,
             full: sight.full,
         }

@@ -198,11 +198,11 @@ impl Admissions {
     }
 
     /// The contract was read. A new incarnation has to show its evidence before anything else. Who has left is known here while it is one of the log's
-    /// `voters`.
-    pub fn follow(&self, view: &ChainView, voters: &[Token]) {
+    /// `replicas`.
+    pub fn follow(&self, view: &ChainView, replicas: &[Token]) {
         let entries = &mut self.lock().entries;
-        entries.retain(|token, _| view.member(*token).is_some() || voters.contains(token));
-        for m in taking_part(view, voters).filter(|m| m.token != self.me) {
+        entries.retain(|token, _| view.member(*token).is_some() || replicas.contains(token));
+        for m in taking_part(view, replicas).filter(|m| m.token != self.me) {
             let entry = entries.entry(m.token).or_insert_with(|| Entry::new(m));
             if entry.member.incarnation != m.incarnation {
                 *entry = Entry::new(m);

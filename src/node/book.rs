@@ -23,10 +23,10 @@ struct Pages {
 }
 
 impl Pages {
-    fn follow(&mut self, gateways: &Gateways, view: &ChainView, voters: &[Token]) {
+    fn follow(&mut self, gateways: &Gateways, view: &ChainView, replicas: &[Token]) {
         let members = &mut self.members;
-        members.retain(|token, _| view.member(*token).is_some() || voters.contains(token));
-        for m in taking_part(view, voters) {
+        members.retain(|token, _| view.member(*token).is_some() || replicas.contains(token));
+        for m in taking_part(view, replicas) {
             let entry = members.entry(m.token).or_insert_with(|| Entry::new(m));
             // a former one, too, may have registered again between two looks of ours
             if entry.incarnation != m.incarnation {
@@ -113,18 +113,21 @@ impl Members for Admitted<'_> {
     }
 }
 
-/// Active members, and former ones that vote in the log: a node that begins anew has to know them, or it could not lead (attack F10).
+/// Active members, and former ones that the log has not taken out yet: a node that begins anew has to know them, or it could not lead (attack F10).
 pub(crate) fn taking_part<'a>(
     view: &'a ChainView,
-    voters: &'a [Token],
+    replicas: &'a [Token],
 ) -> impl Iterator<Item = &'a Member> {
     let active = view.members.iter().filter(|m| m.active);
-    active.chain(former_voters(view, voters))
+    active.chain(former_replicas(view, replicas))
 }
 
-fn former_voters<'a>(view: &'a ChainView, voters: &'a [Token]) -> impl Iterator<Item = &'a Member> {
+fn former_replicas<'a>(
+    view: &'a ChainView,
+    replicas: &'a [Token],
+) -> impl Iterator<Item = &'a Member> {
     let former = view.former.iter();
-    former.filter(|m| voters.contains(&m.token))
+    former.filter(|m| replicas.contains(&m.token))
 }
 
 impl Book {
@@ -160,19 +163,19 @@ impl Book {
         self.write().hints = hints.collect();
     }
 
-    /// Does this depend on the log's `voters`, because the contract lists somebody no longer?
-    pub fn heeds(&self, view: &ChainView, voters: &[Token]) -> bool {
+    /// Does this depend on the log's `replicas`, because the contract lists somebody no longer?
+    pub fn heeds(&self, view: &ChainView, replicas: &[Token]) -> bool {
         let ended = || self.read().members.values().any(|entry| entry.ended);
-        former_voters(view, voters).next().is_some() || ended()
+        former_replicas(view, replicas).next().is_some() || ended()
     }
 
-    /// The contract was read, or the log has other `voters`.
-    pub fn follow(&self, view: &ChainView, voters: &[Token]) {
-        self.admissions.follow(view, voters);
-        self.write().follow(&self.gateways, view, voters);
+    /// The contract was read, or the log has other `replicas`.
+    pub fn follow(&self, view: &ChainView, replicas: &[Token]) {
+        self.admissions.follow(view, replicas);
+        self.write().follow(&self.gateways, view, replicas);
     }
 
-    /// Members that the contract lists no longer, and that vote in the log.
+    /// Members that the contract lists no longer, and that the log has not taken out yet.
     pub fn ended(&self) -> BTreeMap<Token, Incarnation> {
         let pages = self.read();
         let ended = pages.members.iter().filter(|(_, entry)| entry.ended);
@@ -265,18 +268,18 @@ mod tests {
     #[test]
     fn whoever_came_and_went_while_we_did_not_look_is_known_by_its_last_registration() {
         let (mut pages, token) = (Pages::default(), Token(2));
-        let mut follow = |view: &ChainView, voters: &[Token]| {
-            pages.follow(&Gateways::default(), view, voters);
+        let mut follow = |view: &ChainView, replicas: &[Token]| {
+            pages.follow(&Gateways::default(), view, replicas);
             let entry = pages.members.get(&token);
             entry.map(|entry| (entry.incarnation, entry.ended))
         };
-        let voters = [Token(1), token];
+        let replicas = [Token(1), token];
         let listed = view(vec![member(token, 1)]);
-        assert_eq!(follow(&listed, &voters), Some((Incarnation(1), false)));
+        assert_eq!(follow(&listed, &replicas), Some((Incarnation(1), false)));
         let mut sold = view(Vec::new());
         sold.former = vec![member(token, 2)];
-        assert_eq!(follow(&sold, &voters), Some((Incarnation(2), true)));
-        assert_eq!(follow(&sold, &voters[..1]), None);
+        assert_eq!(follow(&sold, &replicas), Some((Incarnation(2), true)));
+        assert_eq!(follow(&sold, &replicas[..1]), None);
     }
 
     /// Somebody who hears a member's multicast says it again to us, and comes first once (D15).

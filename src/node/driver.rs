@@ -212,9 +212,9 @@ impl Driver {
         self.end_founding();
         self.end_outgoing();
         self.begin_anew();
-        let voters = self.engine.view().voters;
-        if self.book.heeds(&self.view, &voters) {
-            self.book.follow(&self.view, &voters);
+        let replicas = self.engine.view().replicas();
+        if self.book.heeds(&self.view, &replicas) {
+            self.book.follow(&self.view, &replicas);
         }
         self.watch_office();
         self.tick_ledger(now);
@@ -258,6 +258,7 @@ impl Driver {
         });
         EngineFacts {
             position: view.position,
+            appended: view.appended,
             committed: view.committed,
             applied: view.applied,
             born: view.born,

@@ -4,7 +4,7 @@
 
 use crate::driver::{Driver, Ended};
 use crate::lines::Loudness;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use synod_cluster::Health;
 use synod_wire::{ChainView, Incarnation, Term, Token};
@@ -13,9 +13,7 @@ use synod_wire::{ChainView, Incarnation, Term, Token};
 const OUTGOING_MAX: Duration = Duration::from_secs(600);
 /// A slow chain's.
 const BLOCK: Duration = Duration::from_secs(15);
-/// After its removal a follower may still owe the leader an answer.
-const ANSWERS_MS: u64 = 1_000;
-/// A leader that others follow, or that has begun to take us out, and has asked us for nothing in so many times the fail time does not need us.
+/// A leader that others follow, and that has asked us for nothing in so many times the fail time, does not need us.
 const FORGOTTEN_FAILS: u64 = 10;
 /// A boot is no reason for another one before this: each costs a registration.
 const ANEW_AFTER_MS: u64 = 30_000;
@@ -120,11 +118,12 @@ impl Driver {
     /// Whom the contract has ended while the log counts its vote, if we are to lead and cannot do without them: they may have what we need.
     pub(crate) fn ended_voters(&self) -> BTreeMap<Token, Incarnation> {
         let heir = self.outgoing.is_none() && self.cluster.needs_the_ended();
-        if heir {
-            self.book.ended()
-        } else {
-            BTreeMap::new()
+        if !heir {
+            return BTreeMap::new();
         }
+        let (mut ended, needed) = (self.book.ended(), self.engine.view().needed);
+        ended.retain(|token, _| needed.contains(token));
+        ended
     }
 
     /// Upon time: whom the contract has ended goes when the log can do without.
@@ -145,21 +144,17 @@ impl Driver {
     fn is_needed(&self, outgoing: &Outgoing) -> bool {
         let (engine, now) = (self.engine.view(), self.clock.now_ms());
         let mut others = self.view.members.iter().filter(|m| m.active);
-        let votes = engine.voters.contains(&self.config.token)
-            && others.any(|m| engine.voters.contains(&m.token));
+        let votes = engine.needed.contains(&self.config.token)
+            && others.any(|m| engine.needed.contains(&m.token));
         let silent_ms = engine.asked_age_ms.unwrap_or(u64::MAX);
         let silent_ms = silent_ms.min(now.saturating_sub(outgoing.since));
-        let taken_out = engine.left_out && silent_ms >= ANSWERS_MS;
-        // whoever was elected and died before it could lead needs us when it is back
-        let goes_on = |leader| {
-            let is_out = |set: &BTreeSet<Token>| !set.contains(&self.config.token);
-            self.cluster.claims_its_quorum(leader) || engine.electorate.iter().any(is_out)
-        };
+        // whoever died before it could lead, or half way through our removal, needs us when it is back
+        let goes_on = |leader| self.cluster.claims_its_quorum(leader);
         let forgotten = silent_ms >= FORGOTTEN_FAILS * self.config.timing.fail_ms
             && self.view.leader.is_some_and(goes_on);
         let waited = Duration::from_millis(now.saturating_sub(outgoing.begun));
         let late = waited >= outgoing_max(self.config.confirmations);
-        votes && !taken_out && !forgotten && !late
+        votes && !forgotten && !late
     }
 
     /// Upon time. One node after the other, and only while enough others are well: a restarted node is muted at first.

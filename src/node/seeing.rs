@@ -58,7 +58,7 @@ impl Driver {
                 self.engine.readmit(m.token);
             }
         }
-        self.book.follow(&view, &self.engine.view().voters);
+        self.book.follow(&view, &self.engine.view().replicas());
         let same = |token: Token| {
             let incarnation = |view: &ChainView| view.member(token).map(|m| m.incarnation);
             incarnation(&view).is_some() && incarnation(&view) == incarnation(&self.view)

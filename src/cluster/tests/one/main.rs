@@ -4,6 +4,7 @@ mod full_disk;
 mod last_seat;
 mod lost_disk;
 mod muted_winner;
+mod slow_disk;
 mod suspect;
 mod unseated;
 

@@ -139,6 +139,7 @@ impl Engine {
     pub fn facts(&self, now: u64, me: Token, fail_ms: u64, anchor: Anchor) -> EngineFacts {
         EngineFacts {
             position: self.disk.position(),
+            appended: self.disk.position().index,
             committed: self.disk.committed as u64,
             applied: self.disk.committed as u64,
             born: !self.disk.log.is_empty(),

@@ -122,6 +122,7 @@ impl Bench {
         };
         let facts = EngineFacts {
             position: position(50),
+            appended: 50,
             committed: 50,
             applied: 50,
             born: true,

@@ -178,13 +178,43 @@ async fn whoever_the_roster_no_longer_lists_is_removed_and_no_quorum_counts_him(
     world.leave(5);
     world.adopt(&[1, 2, 4]).await;
     let steps = world.follow(Steady).await;
-    assert_eq!(steps, [Removed(Token(3)), Removed(Token(5)), Steady]);
+    assert_eq!(steps, [Removed(Token(3)), Steady]);
     assert_eq!(world.voters(1), [1, 2, 4]);
     assert!(world.engine(1).view().learners.is_empty());
     // two of three now: one more may go
     world.stop(4).await;
     world.count(3).await;
     world.agree(6).await;
+    world.end().await;
+}
+
+/// Between the two steps the last one can do nothing without those who go: they have to know it, and so has it (attack F10).
+#[tokio::test(flavor = "multi_thread")]
+async fn whoever_is_half_removed_is_needed_until_he_hears_that_it_is_done() {
+    let mut world = World::born().await;
+    world.leave(2);
+    world.leave(3);
+    world.adopt(&[1]).await;
+    assert!(half_a_step(&world, world.engine(1).view().applied).await);
+    let is_needed =
+        |world: &World, token| world.engine(token).view().needed.contains(&Token(token));
+    for token in [2, 3] {
+        has_voters(&world, token, &[1]).await;
+        assert!(is_needed(&world, token));
+    }
+    let dir = world.stop(1).await;
+    world.restart(1, dir).await;
+    world.nodes[&1].gate.update(|s| s.mute = Mute::ColdStart);
+    world.elect(1).await;
+    assert_eq!(world.engine(1).view().replicas(), [1, 2, 3].map(Token));
+    world.follow(Removed(Token(2))).await;
+    for token in [2, 3] {
+        eventually("it may go", || !is_needed(&world, token)).await;
+        world.stop(token).await;
+    }
+    world.follow(Steady).await;
+    assert_eq!(world.engine(1).view().replicas(), [Token(1)]);
+    world.count(1).await;
     world.end().await;
 }
 
