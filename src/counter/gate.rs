@@ -64,6 +64,8 @@ pub struct Standing {
     pub seated: BTreeSet<Token>,
     /// May we vote?
     pub mute: Mute,
+    /// Our owner has accepted that most disks are lost (`synod recover`), and we have not caught up since.
+    pub accepts_loss: bool,
     /// We lead, or are about to, and write nothing for clients now.
     pub pen_down: bool,
     /// Our newest ballot.
@@ -247,7 +249,7 @@ pub enum Refusal {
     },
     /// A snapshot that too few members know.
     #[error(
-        "the snapshot at entry {index}: more than half of {others} other members expected to have the same, found {same}; the leader offers it again"
+        "the snapshot at entry {index}: more than half of {others} other members expected to have the same, found {same}; the leader offers it again: start the members that are away, or end the seat of one that is gone for good (synod contract deactivate); if most disks are lost, restart the leader and see synod recover"
     )]
     Unvouched {
         /// Its last entry.

@@ -1,9 +1,10 @@
 //! A snapshot that the leader sends in pieces, since nobody has the entries any more. It is taken only if most of the other seated members, the leader counted, say
-//! that theirs at that place is the same: one alone could invent one. Where the leader is the only other one, its word is enough.
+//! that theirs at that place is the same: one alone could invent one. Where the leader is the only other one, its word is enough; and where
+//! our owner has accepted that most disks are lost, the word of all who may still vote: nobody else need have a snapshot any more.
 
 use crate::answer::diverged;
 use crate::engine::Inner;
-use crate::gate::{Refusal, lock};
+use crate::gate::{Refusal, Standing, lock};
 use crate::raft::{Vote, outside};
 use crate::request::{Answer, Ask, check_voters};
 use crate::snapshot::{About, Content, Head, Text};
@@ -138,7 +139,7 @@ impl Inner {
             let index = last.map_or(0, |last| last.index);
             return Err(diverged(self, index, from));
         }
-        tracing::info!(index = about.index, %from, "installing a snapshot: most members vouch for it");
+        tracing::info!(index = about.index, %from, "installing a snapshot");
         let snapshot = Snapshot {
             meta,
             snapshot: text,
@@ -158,26 +159,38 @@ impl Inner {
         });
         others.retain(|token| *token != self.token);
         let asked = others.iter().filter(|token| **token != from);
-        let asked = asked.map(|token| {
+        let asked = asked.copied().map(|token| async move {
             let ask = Ask::SnapshotAt(about.index);
-            self.out
-                .call(*token, (term, block), None, ask, VOUCH_WITHIN)
+            let answer = self.out.call(token, (term, block), None, ask, VOUCH_WITHIN);
+            (token, answer.await)
         });
         let mut answers: FuturesUnordered<_> = asked.collect();
-        let mut same = usize::from(others.contains(&from));
+        let (mut same, mut doubters) = (usize::from(others.contains(&from)), Vec::new());
         while 2 * same <= others.len() {
-            let Some(answer) = answers.next().await else {
-                return Err(Refusal::Unvouched {
-                    index: about.index,
-                    same,
-                    others: others.len(),
-                });
-            };
-            let is_same = matches!(answer, Ok(Answer::SnapshotAt(Some(said))) if said == about);
-            same += usize::from(is_same);
+            match answers.next().await {
+                Some((_, Ok(Answer::SnapshotAt(Some(said))))) if said == about => same += 1,
+                Some((token, _)) => doubters.push(token),
+                None if self.out.gate.read(|s| does_without(s, &doubters)) => {
+                    tracing::warn!(index = about.index, %from, "too few members are left to vouch for a snapshot: it is taken upon the owner's word");
+                    break;
+                }
+                None => {
+                    return Err(Refusal::Unvouched {
+                        index: about.index,
+                        same,
+                        others: others.len(),
+                    });
+                }
+            }
         }
         Ok(())
     }
+}
+
+/// Our owner has accepted a loss, and all of these are muted or not heard: whoever may vote has the log, and would know an honest snapshot.
+fn does_without(standing: &Standing, doubters: &[Token]) -> bool {
+    let may_vote = |token| standing.committed.contains_key(token);
+    standing.accepts_loss && !doubters.iter().any(may_vote)
 }
 
 /// Is it what was announced, and does it hold together?

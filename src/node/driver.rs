@@ -328,6 +328,7 @@ impl Driver {
                 Mute::Muted { .. } => synod_counter::Mute::Muted,
                 Mute::ColdStart { .. } => synod_counter::Mute::ColdStart,
             };
+            standing.accepts_loss = cluster.accepts_loss();
             standing.pen_down = !cluster.in_office() || pen_down;
             standing.promise = cluster.promise().map(|p| synod_counter::Promise {
                 term: p.term,

@@ -1,5 +1,7 @@
 //! Most disks are lost, or old copies: nobody leads unasked, owners decide, and the log says so for ever. One old copy, or two live ones, need nobody.
 
+mod compacted;
+
 use crate::support::liar::config_of;
 use crate::support::web::Receiver;
 use crate::support::{World, ask, build, client, client_for, eventually, free_port, turn};

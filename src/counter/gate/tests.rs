@@ -16,6 +16,7 @@ fn standing() -> Standing {
         incarnations: [(Token(1), Incarnation(3)), (Token(2), Incarnation(1))].into(),
         seated: [Token(1), Token(2)].into(),
         mute: Mute::Unmuted,
+        accepts_loss: false,
         pen_down: false,
         promise: None,
         committed: BTreeMap::new(),

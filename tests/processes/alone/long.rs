@@ -36,8 +36,8 @@ fn bytes_in(dir: &Path) -> Result<u64> {
     Ok(sum)
 }
 
-/// Increments that wait share an entry, and two entries may be on their way. With so many clients there always are two, of one increment or two.
-const CLIENTS: &str = "4";
+/// Increments that wait share an entry: with one client each has its own.
+const CLIENTS: &str = "1";
 
 /// How long the log gets.
 struct Length {
@@ -125,7 +125,7 @@ async fn comes_back(world: &mut World, lost: u64, value: u64) -> Result<[f64; 2]
     world.start(lost)?;
     let offered = eventually(SOON, "most members vouch for a snapshot", async || {
         let log = std::fs::read_to_string(&world.node(lost).log)?;
-        let said = log.contains("most members vouch for it");
+        let said = log.contains("installing a snapshot");
         ensure!(said, "not sent yet");
         Ok(Instant::now())
     })

@@ -107,6 +107,25 @@ async fn a_leader_alone_convinces_nobody_of_a_state() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_owners_word_passes_over_nobody_who_may_vote() {
+    let mut world = compacted().await;
+    world.stop(2).await;
+    world.stop(3).await;
+    world.restart(3, TempDir::new().unwrap()).await;
+    let gate = &world.nodes[&3].gate;
+    gate.update(|s| (s.accepts_loss, s.committed) = (true, [(Token(2), MANY)].into()));
+    world.engine(1).readmit(Token(3));
+    eventually("node 2 is heard, and does not vouch", || {
+        world.refused(3, "unvouched") > 2
+    })
+    .await;
+    assert_eq!(world.engine(3).view().applied, 0);
+    gate.update(|s| s.committed.clear());
+    world.agree(MANY).await;
+    world.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_restart_goes_on_from_the_snapshot_and_the_entries_behind_it() {
     let mut world = compacted().await;
     let before = world.engine(1).with_state(State::clone);
@@ -160,5 +179,18 @@ async fn a_snapshot_that_is_damaged_or_gone_is_refused_by_its_name() {
         why.contains("the log begins behind entry") && why.contains("join anew"),
         "{why}"
     );
+    world.end().await;
+}
+
+/// With a new file it would pass for a disk that lags a little, and vote in a cold start as if it had never acknowledged more.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_whose_log_is_gone_is_refused_at_every_start() {
+    let mut world = compacted().await;
+    let dir = world.stop(3).await;
+    std::fs::remove_file(dir.path().join("log.redb")).unwrap();
+    for _ in 0..2 {
+        let why = open(3, dir.path()).await.err().unwrap().to_string();
+        assert!(why.contains("log.redb: expected the vote"), "{why}");
+    }
     world.end().await;
 }

@@ -1,0 +1,124 @@
+//! Disks of a cluster that has lived for a while: its first entries are gone, and whoever lacks them needs a snapshot.
+
+use super::{SOON, count, log_of, recover, waits_for_its_owner};
+use crate::support::{World, build, eventually, turn};
+use anyhow::{Context, Result, ensure};
+use sha2::{Digest, Sha256};
+use synod_chain::Wallet;
+use synod_devchain::DEV_KEYS;
+use synod_wire::Token;
+use tokio::process::Command;
+
+/// A snapshot after some forty increments, and its leader.
+async fn hasty() -> Result<(World, u64)> {
+    let world = World::led_with(&["--snapshot-after", "4", "--no-preempt"]).await?;
+    let leader = world.leader(SOON).await?;
+    Ok((world, leader))
+}
+
+/// Counts until no node that runs has any of the entries that there are now, nor the next one; the counter then.
+async fn compact(world: &World, leader: u64) -> Result<u64> {
+    let applied = world.status(leader).await?["log"]["applied"].as_u64();
+    let next = applied.context("applied")? + 1;
+    eventually(SOON, "old entries go", async || {
+        let value = count(world, leader, 10).await?;
+        for node in world.running() {
+            let log = &world.status(node.id).await?["log"];
+            ensure!(log["begins"].as_u64() > Some(next), "{log}");
+        }
+        Ok(value)
+    })
+    .await
+}
+
+async fn says(world: &World, id: u64, words: &str) -> Result<()> {
+    eventually(SOON, words, async || {
+        let log = std::fs::read_to_string(&world.node(id).log)?;
+        ensure!(log.contains(words), "node {id} has not said it");
+        Ok(())
+    })
+    .await
+    .with_context(|| world.logs())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn upon_its_owners_word_a_node_takes_the_state_from_the_only_disk_that_is_left() -> Result<()>
+{
+    let _turn = turn().await;
+    let (mut world, leader) = hasty().await?;
+    let value = compact(&world, leader).await?;
+    let lost = [leader % 3 + 1, (leader + 1) % 3 + 1];
+    for id in lost {
+        world.kill(id)?;
+        std::fs::remove_dir_all(log_of(&world, id))?;
+    }
+    lost.iter().try_for_each(|id| world.start(*id))?;
+    // as docs/operate.md says: no owner is asked while somebody holds the office
+    world.kill(leader)?;
+    world.start(leader)?;
+    waits_for_its_owner(&world, lost[0], "lost its log").await?;
+    let (works, said) = recover(&world, lost[0]).await?;
+    ensure!(works, "{said}");
+    world.all_speak(SOON).await?;
+    assert_eq!(count(&world, 1, 1).await?, value + 1);
+    world.all_count(value + 1, SOON).await?;
+    assert_eq!(world.status(3).await?["recoveries"], 1);
+    Ok(())
+}
+
+/// The limit that SECURITY.md names, and the way out that docs/operate.md tells.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn whoever_needs_the_word_of_a_dead_member_says_so_and_goes_on_when_its_seat_has_ended()
+-> Result<()> {
+    let _turn = turn().await;
+    let (mut world, leader) = hasty().await?;
+    let (away, dead) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    world.kill(away)?;
+    let value = compact(&world, leader).await?;
+    world.kill(dead)?;
+    world.start(away)?;
+    says(&world, leader, "synod contract deactivate").await?;
+    let owner = Wallet::from_secret(&DEV_KEYS[dead as usize - 1])?;
+    world.chain.deactivate(&owner, Token(dead)).await?;
+    assert_eq!(count(&world, leader, 1).await?, value + 1);
+    world.all_count(value + 1, SOON).await
+}
+
+/// One other bit in the edge of the tree, under a checksum that fits: as if its memory had failed before it wrote the state down.
+fn bend_tree(world: &World, id: u64) -> Result<()> {
+    /// The state ends with the edge, the newest leaf (32 bytes) and three short numbers.
+    const FROM_THE_END: usize = 32 + 20;
+    let file = log_of(world, id).join("snapshot");
+    let mut bytes = std::fs::read(&file)?;
+    let (checksum, text) = bytes.split_at_mut(32);
+    text[text.len() - FROM_THE_END] ^= 1;
+    checksum.copy_from_slice(&Sha256::digest(text));
+    Ok(std::fs::write(file, bytes)?)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_whose_root_differs_is_named_stops_and_is_nobodys_backup() -> Result<()> {
+    let _turn = turn().await;
+    let (mut world, leader) = hasty().await?;
+    let (bent, sound) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let value = compact(&world, leader).await?;
+    world.kill(bent)?;
+    bend_tree(&world, bent)?;
+    world.start(bent)?;
+    let named = format!("the log of node {bent} is another one than ours");
+    says(&world, leader, &named).await?;
+    says(&world, bent, "this node takes no part any more").await?;
+    let read = world.get(bent, "/counter?consistency=local").await;
+    let read = read.unwrap_or_default();
+    ensure!(read["value"].is_null(), "it answers: {read}");
+    let url = format!("http://127.0.0.1:{}", world.node(bent).http);
+    let words = ["health", "--without", &sound.to_string(), &url];
+    let asked = Command::new(build()).args(words).output().await?;
+    ensure!(asked.status.code() == Some(1), "{asked:?}");
+    // as it says
+    world.kill(bent)?;
+    std::fs::remove_dir_all(log_of(&world, bent))?;
+    world.start(bent)?;
+    assert_eq!(count(&world, leader, 1).await?, value + 1);
+    world.all_count(value + 1, SOON).await
+}
