@@ -18,7 +18,7 @@ mod tests;
 /// Between two tries.
 const AGAIN: Duration = Duration::from_millis(250);
 /// Of the file, in memory; half of it at most waits to be written. The newest entries are in memory anyway (`Store`).
-const CACHE_BYTES: usize = 2 << 20;
+const CACHE_BYTES: usize = 1 << 20;
 
 /// On one disk.
 #[derive(Debug, Default)]
