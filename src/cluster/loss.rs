@@ -41,7 +41,7 @@ impl Cluster {
         (!self.has_anchor() && !known).then_some(Loss::Short { found })
     }
 
-    /// The owner's word: until somebody leads, this boot votes in a cold start whatever is lost. False: it is no cold start, and nothing changes.
+    /// The owner's word: until it is unmuted, this boot votes in a cold start whatever is lost, and takes a snapshot that only unmuted members vouch for. False: it is no cold start, and nothing changes.
     pub fn accept_loss(&mut self) -> bool {
         let cold = !self.mute.may_speak() && self.starts_cold();
         self.accepts_loss |= cold;

@@ -59,7 +59,7 @@ pub enum OpenError {
     },
     /// The file says something that no log says.
     #[error(
-        "{path}: {what}: the file is damaged, restore the volume or let the node join anew with an empty directory"
+        "{path}: {what}: the file is damaged; move the folder `log` out of the data directory, and nothing else, and let the node join anew"
     )]
     Damaged {
         /// The file.

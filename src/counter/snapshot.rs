@@ -137,7 +137,7 @@ impl Text {
         bytes.expect("writing to memory does not fail")
     }
 
-    /// Of our own disk, or of a text that most members vouch for.
+    /// Of our own disk, or of a text that was vouched for (`install`).
     pub fn decode(&self) -> Result<Content, String> {
         let Some((&VERSION, rest)) = self.bytes.split_first() else {
             let found = self.bytes.first();

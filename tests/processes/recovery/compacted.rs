@@ -1,7 +1,7 @@
 //! Disks of a cluster that has lived for a while: its first entries are gone, and whoever lacks them needs a snapshot.
 
 use super::{SOON, count, log_of, recover, waits_for_its_owner};
-use crate::support::{World, build, eventually, turn};
+use crate::support::{World, build, client, eventually, turn};
 use anyhow::{Context, Result, ensure};
 use sha2::{Digest, Sha256};
 use synod_chain::Wallet;
@@ -108,13 +108,13 @@ async fn a_node_whose_root_differs_is_named_stops_and_is_nobodys_backup() -> Res
     let named = format!("the log of node {bent} is another one than ours");
     says(&world, leader, &named).await?;
     says(&world, bent, "this node takes no part any more").await?;
-    let read = world.get(bent, "/counter?consistency=local").await;
-    let read = read.unwrap_or_default();
-    ensure!(read["value"].is_null(), "it answers: {read}");
     let url = format!("http://127.0.0.1:{}", world.node(bent).http);
+    let read = client().get(format!("{url}/counter?consistency=local"));
+    assert_eq!(read.send().await?.status(), 503);
     let words = ["health", "--without", &sound.to_string(), &url];
     let asked = Command::new(build()).args(words).output().await?;
-    ensure!(asked.status.code() == Some(1), "{asked:?}");
+    let keeps = String::from_utf8_lossy(&asked.stderr).contains("must keep its disk");
+    ensure!(keeps && asked.status.code() == Some(1), "{asked:?}");
     // as it says
     world.kill(bent)?;
     std::fs::remove_dir_all(log_of(&world, bent))?;
