@@ -277,18 +277,26 @@ impl Snapshots {
     pub fn write(&self, text: &Text, newest: Head) -> io::Result<()> {
         let about = text.about(newest.meta.last_log_id);
         let beside = format!("{FILE}.new");
-        let page = self.folder.open(&beside)?;
-        // the power may have failed while another one was written
-        page.clear()?;
-        page.put(0, &text.hash.0)?;
-        page.put(text.hash.0.len() as u64, &text.bytes)?;
-        page.sync()?;
+        if let Err(why) = self.put(&beside, text) {
+            // half of it would keep all the room that the log has left; the first error is the one to tell
+            let _ = self.folder.remove(&beside);
+            return Err(why);
+        }
         self.folder.rename(&beside, FILE)?;
         self.folder.sync()?;
         self.keep(about, newest);
         self.news
             .send_modify(|written| *written = written.and(about.index));
         Ok(())
+    }
+
+    fn put(&self, name: &str, text: &Text) -> io::Result<()> {
+        let page = self.folder.open(name)?;
+        // the power may have failed while another one was written
+        page.clear()?;
+        page.put(0, &text.hash.0)?;
+        page.put(text.hash.0.len() as u64, &text.bytes)?;
+        page.sync()
     }
 
     /// Before it is on disk: others may ask for it at once.
@@ -346,6 +354,18 @@ mod tests {
         assert_eq!(again.meta(&text), Some(meta));
         assert_eq!(again.said(1), Some(text.about(text.decode().unwrap().last)));
         assert_eq!(again.said(2), None);
+    }
+
+    #[test]
+    fn one_that_cannot_be_written_keeps_no_room_and_the_next_one_is_written() {
+        let dir = TempDir::new().unwrap();
+        let snapshots = Snapshots::open(dir.path()).unwrap();
+        let beside = dir.path().join("snapshot.new");
+        std::os::unix::fs::symlink("/dev/full", &beside).unwrap();
+        let (text, newest) = text(1);
+        assert!(snapshots.write(&text, newest.clone()).is_err());
+        assert!(!beside.exists() && snapshots.last().is_none());
+        snapshots.write(&text, newest).unwrap();
     }
 
     #[test]
