@@ -104,7 +104,11 @@ fn hashed(message: &Value, name: &str, value: &Value) -> Result<[u8; 32]> {
 }
 
 /// The command prints a message, this account's wallet signs it elsewhere, and the command gets the signature.
-async fn by_cold_wallet(world: &World, account: usize, command: &[&str]) -> Result<(bool, String)> {
+pub async fn by_cold_wallet(
+    world: &World,
+    account: usize,
+    command: &[&str],
+) -> Result<(bool, String)> {
     let said = done(world, None, &[command, &["--print"]].concat()).await?;
     let asked = said
         .split("--asked ")

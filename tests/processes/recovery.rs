@@ -2,6 +2,7 @@
 
 mod compacted;
 
+use crate::owner::by_cold_wallet;
 use crate::support::liar::config_of;
 use crate::support::web::Receiver;
 use crate::support::{World, ask, build, client, client_for, eventually, free_port, turn};
@@ -108,7 +109,13 @@ async fn two_disks_of_three_are_lost_and_an_owner_lets_the_third_go_on() -> Resu
     for id in [2, 3] {
         waits_for_its_owner(&world, id, "lost its log").await?;
     }
-    let (works, said) = recover(&world, 2).await?;
+    // from afar, signed: by another token's owner, then by its own
+    let url = format!("http://127.0.0.1:{}", world.node(2).http);
+    let words = ["recover", "--node", &url, "--token", "2"];
+    let (works, said) = by_cold_wallet(&world, 0, &words).await?;
+    ensure!(!works && said.contains("expected a signature of"), "{said}");
+    waits_for_its_owner(&world, 2, "lost its log").await?;
+    let (works, said) = by_cold_wallet(&world, 1, &words).await?;
     ensure!(works && said.contains("may be lost"), "{said}");
     let leader = world.leader_after(term, SOON).await?;
     world.all_speak(SOON).await?;

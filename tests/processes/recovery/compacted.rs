@@ -84,6 +84,40 @@ async fn whoever_needs_the_word_of_a_dead_member_says_so_and_goes_on_when_its_se
     world.all_count(value + 1, SOON).await
 }
 
+/// Its disk is whole, so it votes by that and nothing is given up: the word only lets it take the state.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn in_a_cold_start_an_owners_word_helps_a_disk_that_is_merely_old() -> Result<()> {
+    let _turn = turn().await;
+    let (mut world, leader) = hasty().await?;
+    let (away, dead) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    world.all_speak(SOON).await?;
+    world
+        .all_count(count(&world, leader, 1).await?, SOON)
+        .await?;
+    world.kill(away)?;
+    let value = compact(&world, leader).await?;
+    [dead, leader]
+        .into_iter()
+        .try_for_each(|id| world.kill(id))?;
+    [away, leader]
+        .into_iter()
+        .try_for_each(|id| world.start(id))?;
+    says(&world, leader, "synod recover").await?;
+    eventually(SOON, "the word is taken", async || {
+        let (works, said) = recover(&world, away).await?;
+        ensure!(works, "{said}");
+        Ok(())
+    })
+    .await?;
+    says(&world, away, "it is taken upon the owner's word").await?;
+    assert_eq!(count(&world, leader, 1).await?, value + 1);
+    world.all_count(value + 1, SOON).await?;
+    let status = world.status(away).await?;
+    let only_cold = status["cold_starts"].as_u64() > Some(0) && status["recoveries"] == 0;
+    ensure!(only_cold, "{status}");
+    Ok(())
+}
+
 /// One other bit in the edge of the tree, under a checksum that fits: as if its memory had failed before it wrote the state down.
 fn bend_tree(world: &World, id: u64) -> Result<()> {
     /// The state ends with the edge, the newest leaf (32 bytes) and three short numbers.

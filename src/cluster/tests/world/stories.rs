@@ -74,6 +74,7 @@ stories! {
     whoever_says_ok_and_dies_is_waited_for_only_a_while_d4b => "only_ok.txt",
     most_disks_are_lost_and_an_owner_says_go_on => "most_disks_lost.txt",
     old_copies_of_every_disk_end_before_the_log_anchor_and_elect_nobody => "older_disks.txt",
+    owners_of_shorter_logs_cannot_give_up_a_longer_one_that_is_there => "longest_log.txt",
     another_log_begins_only_where_nobody_can_have_the_old_one => "all_disks_lost.txt",
     registrations_that_end_without_a_chain_stop_no_leader_f18 => "expired_without_chain.txt",
 }
