@@ -177,7 +177,9 @@ fn help(name: &str) -> &'static str {
         "peers" => "Where members are that multicast does not reach: 1:IP[:PORT],2:IP",
         "nodes" => "Token ids that should be members; missing ones are named at the start",
         "profile" => "Timing profile: lan (sub-second) or seed (the prototype's)",
-        "heartbeat-interval" => "Seconds between heartbeats",
+        "heartbeat-interval" => {
+            "Seconds between heartbeats; three round trips to the farthest member at least"
+        }
         "heartbeat-timeout" => "Seconds of silence until SUSPECTED; FAILED at twice that",
         "election-timeout" => "Seconds to wait for OK; COORDINATOR after twice that",
         "preempt-after" => {

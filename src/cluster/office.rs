@@ -81,7 +81,7 @@ impl Cluster {
         if self.detector.has_left(leader) {
             return true;
         }
-        let settled = self.now - self.term_since >= self.settings.office_grace_ms
+        let settled = self.now - self.term_since >= self.settings.grace_ms()
             && !self.detector.was_starved(self.now);
         if leader == self.me.token {
             return settled && !self.leads();

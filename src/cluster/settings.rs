@@ -18,7 +18,7 @@ pub struct Settings {
     pub gather_ms: u64,
     /// Wait for our own `elect` transaction.
     pub submit_ms: u64,
-    /// A new leader's time from the contract's word to its first append.
+    /// A new leader's time from the contract's word to its first append; five leases at least.
     pub office_grace_ms: u64,
     /// No unmuted majority for this long: the cluster starts cold.
     pub cold_start_wait_ms: u64,
@@ -77,6 +77,23 @@ impl Settings {
         }
     }
 
+    /// Between two heartbeats of the Raft engine: half of our own interval, from 50 to 500 ms. A member has three quarters of that for its answer,
+    /// so this decides how far apart members may be.
+    pub fn engine_heartbeat_ms(&self) -> u64 {
+        (self.heartbeat_ms / 2).clamp(50, 500)
+    }
+
+    /// So long after a heartbeat its leader may write, and its followers vote for nobody else: four beats, and 100 ms for a busy machine.
+    pub fn lease_ms(&self) -> u64 {
+        4 * self.engine_heartbeat_ms() + 100
+    }
+
+    /// A winner's time for its office, in which the lease of the one before has to end, too; if that one was sold and writes on, after two turns of two
+    /// leases each (`gate/ended.rs` of `counter`).
+    pub(crate) fn grace_ms(&self) -> u64 {
+        self.office_grace_ms.max(5 * self.lease_ms())
+    }
+
     /// Every contradiction, not only the first.
     pub fn faults(&self) -> Vec<SettingsFault> {
         let mut faults = Vec::new();
@@ -127,4 +144,23 @@ pub struct SettingsFault {
     pub rule: &'static str,
     /// What was found.
     pub found: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_engine_is_as_patient_as_heartbeats_are_seldom_and_a_winner_outlasts_its_lease() {
+        let of = |heartbeat_ms| {
+            let it = Settings {
+                heartbeat_ms,
+                ..Settings::lan()
+            };
+            (it.engine_heartbeat_ms(), it.lease_ms(), it.grace_ms())
+        };
+        assert_eq!([of(10), of(100)], [(50, 300, 2_500); 2]);
+        assert_eq!(of(400), (200, 900, 4_500));
+        assert_eq!([of(1_000), of(86_400_000)], [(500, 2_100, 10_500); 2]);
+    }
 }

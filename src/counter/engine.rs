@@ -40,7 +40,7 @@ pub struct Settings {
     pub wallet: Address,
     /// The directory; made when missing.
     pub dir: PathBuf,
-    /// A leader's beat.
+    /// A leader's beat. Members whose answer takes more than three quarters of it count as silent.
     pub heartbeat: Duration,
     /// Shortest election.
     pub election_min: Duration,
@@ -119,6 +119,7 @@ impl Engine {
     ) -> Result<Self, OpenError> {
         let refused = |e: &dyn std::fmt::Display| OpenError::Engine(e.to_string());
         let config = Arc::new(config(&settings).validate().map_err(|e| refused(&e))?);
+        gate.update(|standing| standing.lease_ms = config.election_timeout_max);
         let Files {
             mut store,
             snapshots,
@@ -140,12 +141,14 @@ impl Engine {
             courier,
             gate,
             store: store.clone(),
+            snapshots: Arc::clone(&snapshots),
             state,
             log_id,
             office: Mutex::new(None),
             fault: Mutex::new(None),
             asked_until: Mutex::new(None),
             unasked: AtomicU64::new(0),
+            round: Mutex::default(),
         });
         let raft = Raft::new(
             settings.token.0,

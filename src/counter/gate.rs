@@ -62,6 +62,8 @@ pub struct Standing {
     /// Members that our own view of the chain shows active and seated: no voter set may leave them out. Empty = nothing
     /// is demanded.
     pub seated: BTreeSet<Token>,
+    /// The engine's lease; set when it opens.
+    pub lease_ms: u64,
     /// May we vote?
     pub mute: Mute,
     /// Our owner has accepted that most disks are lost (`synod recover`), and we have not caught up since.

@@ -4,9 +4,9 @@
 use crate::gate::{Gate, is_about_entries, lock};
 use crate::install::{PIECE_LEN, Piece};
 use crate::propose::{ProposeError, unavailable, unknown};
-use crate::raft::{Types, Vote};
+use crate::raft::{Types, Vote, outside};
 use crate::request::{Answer, Ask, Request, decode, encode};
-use crate::snapshot::Text;
+use crate::snapshot::{About, Snapshots, Text};
 use crate::state::State;
 use crate::store::Store;
 use futures_util::future::BoxFuture;
@@ -26,9 +26,14 @@ use synod_wire::{Hash, Term, Token};
 
 /// A peer that refused or did not answer is asked again after this.
 const BACKOFF: Duration = Duration::from_millis(50);
+/// Entries have so long for their way and the other's disk. The engine proposes a part of its heartbeat, whatever their size, and sends the same ones again
+/// when that is over: for ever, where a megabyte takes longer.
+const ENTRIES_WITHIN: Duration = Duration::from_secs(2);
 /// Whoever does not take a snapshot is offered it again: a newcomer, whom the others let in at this moment, soon; then each time after twice as long.
 const STATE_AGAIN_MIN: Duration = Duration::from_millis(25);
 const STATE_AGAIN_MAX: Duration = Duration::from_secs(1);
+/// So long one snapshot is announced before the engine is asked again what the member needs.
+const ANNOUNCED_MAX: Duration = Duration::from_secs(30);
 /// A piece of a snapshot is there within this; the last one is installed then, too.
 const PIECE_WITHIN: Duration = Duration::from_secs(30);
 
@@ -71,6 +76,7 @@ pub struct Outbound {
     pub courier: Arc<dyn Courier>,
     pub gate: Arc<Gate>,
     pub store: Store,
+    pub snapshots: Arc<Snapshots>,
     pub state: Arc<RwLock<State>>,
     /// Which log, once known; beside the state, which is busy while much is applied.
     pub log_id: Arc<OnceLock<Hash>>,
@@ -81,6 +87,27 @@ pub struct Outbound {
     /// Votes sent before this instant were asked for.
     pub asked_until: Mutex<Option<Instant>>,
     pub unasked: AtomicU64,
+    pub round: Mutex<Round>,
+}
+
+/// Our newest election in the engine. It is asked for again and again, and would begin the next one while votes are on their way; answers to a pre-vote
+/// wait for no disk, so they come first, and the votes count no more. Far apart or on slow disks that may go on and on.
+#[derive(Default)]
+pub struct Round {
+    raft_term: u64,
+    since: Option<Instant>,
+}
+
+impl Round {
+    /// Votes for this Raft term are asked for, or are about to be.
+    fn begin(&mut self, raft_term: u64) {
+        (self.raft_term, self.since) = (raft_term, Some(Instant::now()));
+    }
+
+    /// Would a pre-vote for this Raft term end it before it has had so much time?
+    fn is_spoilt_by(&self, raft_term: u64, time: Duration) -> bool {
+        raft_term > self.raft_term && self.since.is_some_and(|since| since.elapsed() < time)
+    }
 }
 
 impl Outbound {
@@ -254,50 +281,83 @@ impl Wire {
 }
 
 impl Wire {
-    /// The receiver's vote once the snapshot is installed.
+    /// The receiver's vote once the snapshot is installed. First it is told what comes, without any of it; then piece by piece.
     async fn send_state(
         &mut self,
         vote: Vote,
         snapshot: SnapshotOf<Types, Text>,
     ) -> Result<Vote, String> {
-        let sent = self.send_pieces(vote, snapshot).await;
+        let (last, text) = (snapshot.meta.last_log_id, snapshot.snapshot);
+        let about = text.about(last);
+        if let Err(why) = self.announce(vote, about).await {
+            drop(text);
+            self.wait_until_wanted(vote, about).await;
+            return Err(why);
+        }
+        let sent = self.send_pieces(vote, about, text).await;
         if let Err(why) = &sent {
-            tracing::info!(to = %self.to, %why, "a member that needs a snapshot does not take it yet");
-            // the engine tries again at once, and reads the whole snapshot for it
-            tokio::time::sleep(self.state_again).await;
-            self.state_again = STATE_AGAIN_MAX.min(self.state_again * 2);
+            self.rest(why).await;
         }
         sent
     }
 
-    /// First what it is, without any of it; then piece by piece.
-    async fn send_pieces(
-        &self,
-        vote: Vote,
-        snapshot: SnapshotOf<Types, Text>,
-    ) -> Result<Vote, String> {
-        let (last, text) = (snapshot.meta.last_log_id, snapshot.snapshot);
-        let about = text.about(last);
-        let mut offset = 0;
-        for bytes in std::iter::once(&[][..]).chain(text.bytes.chunks(PIECE_LEN)) {
-            let piece = Piece {
-                vote,
-                about,
-                offset,
-                bytes: bytes.to_vec(),
-            };
-            offset += bytes.len() as u64;
-            match self
-                .out
-                .send(self.to, Ask::Snapshot(piece), PIECE_WITHIN)
-                .await?
-            {
-                Answer::Installed(vote) => return Ok(vote),
-                Answer::Piece => {}
-                _ => return Err("it answered something else than where it is".to_owned()),
+    /// Upon an error the engine tries again at once. It reads the whole snapshot for that, and applies nothing meanwhile: a member that is dead would stop all
+    /// clients again and again. So the engine hears of it when the member is ready, when there is a newer snapshot, or after [`ANNOUNCED_MAX`].
+    async fn wait_until_wanted(&mut self, vote: Vote, about: About) {
+        let since = Instant::now();
+        loop {
+            let newest = self.out.snapshots.last().map(|(last, _)| last);
+            let is_over = outside(newest) != about.index || since.elapsed() >= ANNOUNCED_MAX;
+            if is_over || self.announce(vote, about).await.is_ok() {
+                return;
+            }
+        }
+    }
+
+    /// A refusal takes its time.
+    async fn announce(&mut self, vote: Vote, about: About) -> Result<(), String> {
+        let announced = self.send_piece(vote, about, 0, &[]).await;
+        if let Err(why) = &announced {
+            self.rest(why).await;
+        }
+        announced.map(drop)
+    }
+
+    async fn rest(&mut self, why: &str) {
+        tracing::info!(to = %self.to, %why, "a member that needs a snapshot does not take it yet");
+        tokio::time::sleep(self.state_again).await;
+        self.state_again = STATE_AGAIN_MAX.min(self.state_again * 2);
+    }
+
+    async fn send_pieces(&self, vote: Vote, about: About, text: Text) -> Result<Vote, String> {
+        let offsets = (0..).step_by(PIECE_LEN);
+        for (offset, bytes) in offsets.zip(text.bytes.chunks(PIECE_LEN)) {
+            if let Some(vote) = self.send_piece(vote, about, offset, bytes).await? {
+                return Ok(vote);
             }
         }
         Err("it has every piece and installed nothing".to_owned())
+    }
+
+    /// The receiver's vote, if it has installed the snapshot.
+    async fn send_piece(
+        &self,
+        vote: Vote,
+        about: About,
+        offset: u64,
+        bytes: &[u8],
+    ) -> Result<Option<Vote>, String> {
+        let piece = Ask::Snapshot(Piece {
+            vote,
+            about,
+            offset,
+            bytes: bytes.to_vec(),
+        });
+        match self.out.send(self.to, piece, PIECE_WITHIN).await? {
+            Answer::Installed(vote) => Ok(Some(vote)),
+            Answer::Piece => Ok(None),
+            _ => Err("it answered something else than where it is".to_owned()),
+        }
     }
 }
 
@@ -309,11 +369,11 @@ impl RaftNetworkV2<Types> for Wire {
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        match self
-            .out
-            .send(self.to, Ask::Append(rpc), option.soft_ttl())
-            .await
-        {
+        let ttl = match rpc.entries.is_empty() {
+            true => option.soft_ttl(),
+            false => ENTRIES_WITHIN,
+        };
+        match self.out.send(self.to, Ask::Append(rpc), ttl).await {
             Ok(Answer::Append(answer)) => Ok(answer),
             Ok(_) => Err(unreachable(format!(
                 "token {} answered something else than an append",
@@ -328,6 +388,7 @@ impl RaftNetworkV2<Types> for Wire {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        lock(&self.out.round).begin(rpc.vote.leader_id.term);
         self.ask_vote(Ask::Vote(rpc), &option).await
     }
 
@@ -336,7 +397,16 @@ impl RaftNetworkV2<Types> for Wire {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.ask_vote(Ask::PreVote(rpc), &option).await
+        // as long as the engine waits for a vote, and as long again for our own disk
+        let (raft_term, time) = (rpc.vote.leader_id.term, option.hard_ttl() * 2);
+        if lock(&self.out.round).is_spoilt_by(raft_term, time) {
+            return Err(unreachable("votes are on their way".to_owned()));
+        }
+        let answer = self.ask_vote(Ask::PreVote(rpc), &option).await?;
+        if answer.vote_granted {
+            lock(&self.out.round).begin(raft_term);
+        }
+        Ok(answer)
     }
 
     async fn full_snapshot(

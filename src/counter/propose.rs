@@ -122,7 +122,9 @@ impl Engine {
             }
             let told = |why| match why {
                 Unwritten::Final(why) => why,
-                Unwritten::Lease => unavailable("no majority has answered lately"),
+                Unwritten::Lease => unavailable(
+                    "no majority has answered lately; if members are far apart, give them a longer --heartbeat-interval",
+                ),
             };
             return results.into_iter().map(|r| r.map_err(told)).collect();
         }

@@ -71,6 +71,33 @@ async fn grants(engine: &Engine, from: u64, term: u64, ask: Ask) -> bool {
     }
 }
 
+/// Votes never come back here, and pre-votes at once: each round that does not wait for them lifts the Raft term.
+#[tokio::test(flavor = "multi_thread")]
+async fn asking_again_and_again_leaves_votes_their_time() {
+    let mut world = World::born().await;
+    world.agree(0).await;
+    world.stop(1).await;
+    world.tap(|_, _, request, _| !matches!(decode::<Request>(request).unwrap().ask, Ask::Vote(_)));
+    world.name(2);
+    let raft_term = || world.engine(2).view().raft_term;
+    let (before, started) = (raft_term(), Instant::now());
+    let mut first = started;
+    while raft_term() < before + 4 {
+        assert!(started.elapsed() < PATIENCE, "no further round begins");
+        if raft_term() == before {
+            first = Instant::now();
+        }
+        world.engine(2).seek().await.unwrap();
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    let (took, lease) = (first.elapsed(), world.engine(2).0.lease);
+    assert!(took > 2 * lease, "three rounds were given up in {took:?}");
+    world.tap(|_, _, _, _| true);
+    world.win().await;
+    assert_eq!(world.term_start().await, Outcome::TermStarted(true));
+    world.end().await;
+}
+
 /// `elect(true)` returns before anything is decided. Here a candidate has died after one vote: whoever is elected next meets its Raft term, in which a
 /// voter does not vote twice, takes it over and has to ask again.
 #[tokio::test(flavor = "multi_thread")]

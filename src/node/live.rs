@@ -42,11 +42,6 @@ use synod_wire::seal::{Opener, Sealer, Windows};
 use synod_wire::{Address, LogPosition};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-/// The engine beats this often; its followers' lease is three to six times as long, well under the fail
-/// time of either profile, so that a detected death never waits for a lease.
-const ENGINE_HEARTBEAT: Duration = Duration::from_millis(50);
-const ENGINE_ELECTION_MIN: Duration = Duration::from_millis(150);
-const ENGINE_ELECTION_MAX: Duration = Duration::from_millis(300);
 /// Closed ports of members that links have met, and that wait for the loop.
 const REFUSALS_MAX: usize = 256;
 const REPORTS_MAX: usize = 64;
@@ -347,14 +342,15 @@ async fn open_log(
     if membership.restarted {
         gate.update(|standing| standing.mute = synod_counter::Mute::Muted);
     }
+    let lease = Duration::from_millis(config.timing.lease_ms());
     let settings = synod_counter::Settings {
         token: config.token,
         cluster: config.cluster(),
         wallet,
         dir: disk.log_dir(),
-        heartbeat: ENGINE_HEARTBEAT,
-        election_min: ENGINE_ELECTION_MIN,
-        election_max: ENGINE_ELECTION_MAX,
+        heartbeat: Duration::from_millis(config.timing.engine_heartbeat_ms()),
+        election_min: lease / 2,
+        election_max: lease,
     };
     let engine = Engine::open(settings, Arc::clone(&gate), courier).await?;
     Ok((gate, engine))

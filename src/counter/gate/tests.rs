@@ -15,6 +15,7 @@ fn standing() -> Standing {
         block: 50,
         incarnations: [(Token(1), Incarnation(3)), (Token(2), Incarnation(1))].into(),
         seated: [Token(1), Token(2)].into(),
+        lease_ms: 300,
         mute: Mute::Unmuted,
         accepts_loss: false,
         pen_down: false,
@@ -438,4 +439,8 @@ fn of_an_ended_leader_entries_pass_and_nothing_else() {
     let found = [1_999, 2_000, 2_999, 3_000].map(passes);
     let why = "one that writes on would keep its lease for ever";
     assert_eq!(found, [true, false, false, true], "{why}");
+    s.lease_ms = 2_100;
+    let passes = |mono_ms: u64| judge(&s, Now { mono_ms, ..NOW }, p, &h, None).is_ok();
+    let found = [8_399, 8_400, 11_000, 12_599, 12_600].map(passes);
+    assert_eq!(found, [true, false, false, false, true], "{why}");
 }

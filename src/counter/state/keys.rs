@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// How long a key is remembered.
 pub const KEY_TTL_MS: u64 = 24 * 60 * 60 * 1_000;
-/// Keys that are remembered; each takes about 100 bytes.
+/// Keys that are remembered; each takes about 140 bytes of memory.
 pub const KEYS_LEN_MAX: usize = 1 << 20;
 
 /// What was written under which key.

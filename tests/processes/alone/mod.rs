@@ -6,6 +6,7 @@ mod contract;
 mod deaths;
 mod disk;
 mod failover;
+mod far;
 mod flood;
 mod load;
 mod long;

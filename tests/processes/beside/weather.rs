@@ -75,7 +75,7 @@ async fn highest_leads(class: &Class) -> Result<u64> {
 }
 
 /// All but this one agree on another leader.
-async fn led_without(class: &Class, gone: u64) -> Result<u64> {
+pub async fn led_without(class: &Class, gone: u64) -> Result<u64> {
     let others: Vec<u64> = class.nodes.keys().copied().filter(|n| *n != gone).collect();
     eventually(LONG, &format!("one leader without {gone}"), async || {
         let mut leaders = Vec::new();

@@ -106,6 +106,26 @@ async fn a_leader_alone_convinces_nobody_of_a_state() {
     world.end().await;
 }
 
+/// While the engine reads it, it applies nothing. Here it would stop, since the file is not there.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_that_is_refused_is_not_read_again_for_each_offer() {
+    let mut world = compacted().await;
+    let second = world.stop(2).await;
+    world.stop(3).await;
+    world.restart(3, TempDir::new().unwrap()).await;
+    world.engine(1).readmit(Token(3));
+    let offers = || world.refused(3, "unvouched");
+    eventually("it is offered", || offers() > 4).await;
+    let file = world.nodes[&1].dir.path().join("snapshot");
+    let (aside, before) = (file.with_extension("aside"), offers());
+    std::fs::rename(&file, &aside).unwrap();
+    eventually("it is offered on", || offers() > before + 1).await;
+    std::fs::rename(&aside, &file).unwrap();
+    world.restart(2, second).await;
+    world.agree(MANY).await;
+    world.end().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_owners_word_passes_over_nobody_who_may_vote() {
     let mut world = compacted().await;

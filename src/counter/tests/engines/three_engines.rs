@@ -390,3 +390,16 @@ async fn a_directory_of_another_token_is_refused_by_the_engine() {
     ));
     world.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn entries_that_take_longer_than_a_heartbeat_reach_a_follower_all_the_same() {
+    let mut world = World::born().await;
+    let dir = world.stop(3).await;
+    world.grow(100).await;
+    // a heartbeat arrives well within its 37 ms, the entries that were missed do not
+    let narrow = (3, Duration::from_micros(50));
+    world.links.narrow.lock().unwrap().extend([narrow]);
+    world.restart(3, dir).await;
+    world.agree(100).await;
+    world.end().await;
+}

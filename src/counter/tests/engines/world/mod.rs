@@ -28,6 +28,8 @@ pub struct Links {
     pub tap: Mutex<Option<Arc<Tap>>>,
     /// What they ask arrives, and the answers do not come back.
     pub unanswered: Mutex<BTreeSet<u64>>,
+    /// So long each byte takes on its way to these.
+    pub narrow: Mutex<BTreeMap<u64, Duration>>,
 }
 
 impl Links {
@@ -75,7 +77,13 @@ impl Courier for Post {
                 token: Token(from),
                 incarnation: Incarnation(incarnation),
             };
-            let answer = tokio::time::timeout(deadline, engine.answer(peer, &request));
+            let narrow = links.narrow.lock().unwrap().get(&to.0).copied();
+            let answer = tokio::time::timeout(deadline, async {
+                if let Some(each) = narrow {
+                    tokio::time::sleep(each * u32::try_from(request.len()).unwrap()).await;
+                }
+                engine.answer(peer, &request).await
+            });
             let answer = answer.await.map_err(|_| gone("no answer in time"))?;
             if links.unanswered.lock().unwrap().contains(&from) {
                 tokio::time::sleep(deadline).await;

@@ -1,0 +1,67 @@
+//! Members on different continents, with the timing that `app-compose.yaml` gives them: 200 ms there and back, from the first leader's office on.
+
+use crate::beside::weather::{count, led_with, led_without, one_story};
+use crate::support::class::Class;
+use crate::support::switch::Weather;
+use crate::support::{eventually, turn_alone};
+use anyhow::{Context, Result, ensure};
+use std::time::Duration;
+
+const LONG: Duration = Duration::from_secs(30);
+/// There and back takes 200 ms, and up to a tenth more or less.
+const FAR: Weather = Weather {
+    delay_ms: 100,
+    jitter_ms: 10,
+    loss: 0,
+    duplicate: 0,
+    late: 0,
+};
+
+/// As options of a node.
+fn as_deployed() -> Result<Vec<String>> {
+    let compose = include_str!("../../../app-compose.yaml");
+    let mut options = vec!["--no-preempt".to_owned()];
+    for name in [
+        "heartbeat-interval",
+        "heartbeat-timeout",
+        "election-timeout",
+    ] {
+        let set = format!("{name} = ");
+        let mut lines = compose.lines().map(str::trim);
+        let value = lines.find_map(|line| line.strip_prefix(&set));
+        options.extend([format!("--{name}"), value.context(name)?.to_owned()]);
+    }
+    Ok(options)
+}
+
+/// A majority has to answer a heartbeat for it, and no entry does that in its place.
+async fn all_read(class: &Class, value: u64) -> Result<()> {
+    for node in class.nodes.keys() {
+        eventually(LONG, "a fresh read", async || {
+            let read = class.get(*node, "/counter?consistency=linearizable").await;
+            ensure!(read?["value"] == value, "node {node} has not {value}");
+            Ok(())
+        })
+        .await
+        .with_context(|| class.logs())?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_that_are_far_apart_count_read_and_replace_their_leader() -> Result<()> {
+    let _turn = turn_alone().await;
+    let options = as_deployed()?;
+    let Some((mut class, leader)) = led_with(3, 0, &options).await? else {
+        return Ok(());
+    };
+    class.lan.weather(1, &FAR)?;
+    assert_eq!(count(&class, leader).await?, 1);
+    all_read(&class, 1).await?;
+    class.kill(leader).await?;
+    let next = led_without(&class, leader).await?;
+    assert_eq!(count(&class, next).await?, 2);
+    class.join(leader, &options)?;
+    one_story(&class, 2).await?;
+    all_read(&class, 2).await
+}
