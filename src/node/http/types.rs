@@ -35,7 +35,7 @@ pub struct Status {
     /// We are, and we are not handing the office over: increments are taken here.
     #[serde(default)]
     pub takes_writes: bool,
-    /// As applied here.
+    /// As applied here; while `muted` it may be that of an older disk.
     pub counter_value: u64,
     /// Active members in the contract.
     pub total_active_nodes: u64,
