@@ -59,7 +59,7 @@ pub enum OpenError {
     },
     /// The file says something that no log says.
     #[error(
-        "{path}: {what}: the file is damaged; move the folder `log` out of the data directory, and nothing else, and let the node join anew"
+        "{path}: {what}: the file is damaged; move the folder `log` out of the data directory, and nothing else, and let the node join anew; keep that folder unless `synod health --without` at another node says that this one may go"
     )]
     Damaged {
         /// The file.

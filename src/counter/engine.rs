@@ -103,15 +103,12 @@ impl Engine {
         gate: Arc<Gate>,
         courier: Arc<dyn Courier>,
     ) -> Result<Self, OpenError> {
-        let (dir, cluster, token) = (settings.dir.clone(), settings.cluster, settings.token);
-        let opening = tokio::task::spawn_blocking(move || Files::open(&dir, cluster, token));
-        let files = opening.await;
-        let files = files.map_err(|why| OpenError::Engine(why.to_string()))??;
+        let files = Files::open(settings.dir.clone(), settings.cluster, settings.token).await?;
         Self::on(files, settings, gate, courier).await
     }
 
     /// The same on files that are open.
-    pub(crate) async fn on(
+    pub async fn on(
         files: Files,
         settings: Settings,
         gate: Arc<Gate>,

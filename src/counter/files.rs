@@ -4,26 +4,29 @@ use crate::disk::{FILE, OpenError};
 use crate::raft::outside;
 use crate::snapshot::Snapshots;
 use crate::store::Store;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use synod_wire::{ClusterId, Token};
 
-/// Both, of one disk.
+/// Snapshot and entries of one disk, open and compared with their checksums; [`crate::Engine::on`] goes on from them.
 pub struct Files {
-    pub store: Store,
-    pub snapshots: Arc<Snapshots>,
+    pub(crate) store: Store,
+    pub(crate) snapshots: Arc<Snapshots>,
 }
 
 impl Files {
-    /// Opens or makes them in `dir`.
-    pub fn open(dir: &Path, cluster: ClusterId, token: Token) -> Result<Self, OpenError> {
-        Self::of(dir, Snapshots::open(dir), || {
-            Store::open(dir, cluster, token)
-        })
+    /// Opens or makes them in `dir`, on a thread that may block. Refuses what is damaged, of another format, or another node's.
+    pub async fn open(dir: PathBuf, cluster: ClusterId, token: Token) -> Result<Self, OpenError> {
+        let opening = tokio::task::spawn_blocking(move || {
+            let store = || Store::open(&dir, cluster, token);
+            Self::of(&dir, Snapshots::open(&dir), store)
+        });
+        let opened = opening.await;
+        opened.map_err(|why| OpenError::Engine(why.to_string()))?
     }
 
     /// The snapshot first: who finds it damaged touches nothing. `dir` is for people.
-    pub fn of(
+    pub(crate) fn of(
         dir: &Path,
         snapshots: Result<Snapshots, String>,
         store: impl FnOnce() -> Result<Store, OpenError>,

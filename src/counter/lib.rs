@@ -60,6 +60,7 @@ pub use entry::{
     ADDS_LEN_MAX, Add, BadEntry, Body, COUNT_MAX, ENTRY_LEN_MAX, Entry, MemberKey, Recovery,
     WriteKey,
 };
+pub use files::Files;
 pub use gate::{
     Before, Gate, Head, Kind, Mute, Now, Peer, Promise, Refusal, RosterAt, Standing, VoterSets,
     judge,

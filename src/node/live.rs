@@ -34,7 +34,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use synod_chain::Chain;
 use synod_cluster::Cluster;
-use synod_counter::{Engine, Gate};
+use synod_counter::{Engine, Files, Gate};
 use synod_ledger::{Hearsay, Ledger};
 use synod_wire::ballot::Domain;
 use synod_wire::message::Join;
@@ -59,6 +59,7 @@ pub(crate) struct Parts {
     pub clock: Clock,
     pub desk: Arc<Desk>,
     pub asks: mpsc::Receiver<Ask>,
+    pub files: Files,
     pub inside: Box<dyn FnOnce(Inside) + Send>,
 }
 
@@ -85,6 +86,7 @@ pub(crate) async fn live(
         clock,
         desk,
         asks,
+        files,
         inside,
     } = parts;
     for notice in &config.notices {
@@ -113,6 +115,7 @@ pub(crate) async fn live(
     let (gate, engine) = open_log(
         &config,
         &disk,
+        files,
         &membership,
         clock,
         courier.clone(),
@@ -333,6 +336,7 @@ pub(crate) async fn live(
 async fn open_log(
     config: &Config,
     disk: &Disk,
+    files: Files,
     membership: &Membership,
     clock: Clock,
     courier: Arc<LinkCourier>,
@@ -352,7 +356,7 @@ async fn open_log(
         election_min: lease / 2,
         election_max: lease,
     };
-    let engine = Engine::open(settings, Arc::clone(&gate), courier).await?;
+    let engine = Engine::on(files, settings, Arc::clone(&gate), courier).await?;
     Ok((gate, engine))
 }
 

@@ -20,7 +20,7 @@ use crate::tls::{TlsFault, TlsIdentity};
 use crate::udp::{Udp, UdpSettings};
 use crate::ways::Transport;
 use std::sync::Arc;
-use synod_counter::{Engine, OpenError};
+use synod_counter::{Engine, Files, OpenError};
 use synod_wire::ballot::Domain;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -35,7 +35,7 @@ pub enum NodeError {
     #[error(transparent)]
     Boot(#[from] BootError),
     /// The log on disk.
-    #[error("log: {0}")]
+    #[error(transparent)]
     Log(#[from] OpenError),
     /// The links cannot be started.
     #[error(transparent)]
@@ -115,6 +115,8 @@ pub async fn run_around(
     let serving = tokio::spawn(api);
 
     let life = async {
+        // first: whoever is started again and again on a damaged log would pay for a registration each time
+        let files = Files::open(disk.log_dir(), config.cluster(), config.token).await?;
         let chain = boot::connect(&config, &board).await?;
         backend.follow(&chain);
         let identity = Arc::new(boot::identify(&config, &disk, &chain, &board, tls).await?);
@@ -122,14 +124,14 @@ pub async fn run_around(
         backend.identify(&identity.wallet);
         let membership =
             boot::register(&config, &identity, &chain, &disk, &board, &adoption).await?;
-        Ok::<_, NodeError>((chain, identity, membership))
+        Ok::<_, NodeError>((files, chain, identity, membership))
     };
     let booted = tokio::select! {
         booted = life => Some(booted?),
         () = stopped(stop.clone()) => None,
     };
     let ended = match booted {
-        Some((chain, identity, membership)) => {
+        Some((files, chain, identity, membership)) => {
             let parts = Parts {
                 config,
                 disk,
@@ -140,6 +142,7 @@ pub async fn run_around(
                 clock,
                 desk,
                 asks,
+                files,
                 inside: Box::new(inside),
             };
             live(parts, chain, identity, membership, &backend, stop).await?

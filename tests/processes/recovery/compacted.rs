@@ -118,6 +118,34 @@ async fn in_a_cold_start_an_owners_word_helps_a_disk_that_is_merely_old() -> Res
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_start_on_a_damaged_snapshot_is_refused_before_it_costs_a_registration() -> Result<()> {
+    let _turn = turn().await;
+    let (mut world, leader) = hasty().await?;
+    let damaged = leader % 3 + 1;
+    let value = compact(&world, leader).await?;
+    world.kill(damaged)?;
+    let file = log_of(&world, damaged).join("snapshot");
+    let mut bytes = std::fs::read(&file)?;
+    bytes[40] ^= 1;
+    std::fs::write(file, bytes)?;
+    world.start(damaged)?;
+    let ended = eventually(SOON, "it ends", async || {
+        world.ended(damaged)?.context("it runs")
+    });
+    ensure!(!ended.await?.success());
+    let said = std::fs::read_to_string(&world.node(damaged).log)?;
+    ensure!(said.matches("the file is damaged").count() == 1, "{said}");
+    let view = world.chain.view().await?;
+    let member = view.member(Token(damaged)).context("a member")?;
+    assert_eq!(member.incarnation.0, 1);
+    // as it says
+    world.kill(damaged)?;
+    std::fs::remove_dir_all(log_of(&world, damaged))?;
+    world.start(damaged)?;
+    world.all_count(value, SOON).await
+}
+
 /// One other bit in the edge of the tree, under a checksum that fits: as if its memory had failed before it wrote the state down.
 fn bend_tree(world: &World, id: u64) -> Result<()> {
     /// The state ends with the edge, the newest leaf (32 bytes) and three short numbers.
