@@ -81,7 +81,7 @@ pub(crate) fn command() -> Command {
                 .default_value("http://127.0.0.1:8081")
                 .help("Any node; its leader is asked (with --http-token: the leader itself). The node limits each address: see synod node --http-rate"),
         )
-        .arg(number("clients", "64", CLIENTS_MAX, "Requests on their way at one time, at most 4096"))
+        .arg(number("clients", "32", CLIENTS_MAX, "Requests on their way at one time, at most 4096"))
         .arg(number("seconds", "10", SECONDS_MAX, "How long, at most 3600"))
         .arg(
             Arg::new("rate")

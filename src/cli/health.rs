@@ -89,7 +89,7 @@ async fn held_without(url: &str, token: u64, progress: Progress) -> anyhow::Resu
     let node = Api::at(url)?.within(STATUS_MAX);
     let status: Value = node.get("/status").await?;
     let committed = status["log"]["committed"].as_u64().filter(|at| *at > 0);
-    let mut newest = committed.with_context(|| format!("expected a log at {url}, found none"))?;
+    let mut newest = committed.with_context(|| format!("expected a log at {url}, found none: keep the disk of node {token}, and ask a node that has its log"))?;
     let takes_part = status["log"]["fault"].is_null() && status["log"]["full"].is_null();
     let deadline = tokio::time::Instant::now() + HEARD_WITHIN;
     progress.say("hearing from every member");

@@ -154,7 +154,7 @@ fn help(name: &str) -> &'static str {
         }
         "http-keys" => "Accounts that may sign writes besides the token's owner, by commas",
         "http-rate" => {
-            "Requests a second that one address, or one key, may make; more are answered 429"
+            "Requests a second that one address, or one key, may make; more are answered 429, unless the API is open (a development chain). A higher rate also allows more connections"
         }
         "http-names" => "Further names that Host may carry, by commas",
         "http-tls" => {

@@ -118,7 +118,7 @@ pub fn full(why: &str) -> String {
 }
 
 /// To an owner who accepts a loss that is none.
-pub const NOTHING_LOST: &str = "nothing waits for an owner here: this is asked for only when most members have restarted and cannot elect by their disks (see the summary in /status)";
+pub const NOTHING_LOST: &str = "nothing waits for an owner here: it is asked for at a node that has restarted and whose /status names synod recover, when most members cannot elect by their disks";
 /// To one whose word counts.
 pub const LOSS_ACCEPTED: &str =
     "its owner lets this node vote although something of the log may be lost, until somebody leads";
