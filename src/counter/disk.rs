@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Instant;
 use synod_wire::{ClusterId, Hash, Token};
 use tokio::sync::oneshot;
-use writer::{Noted, Writer};
+use writer::{Noted, Thread, Writer};
 
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
@@ -123,6 +123,8 @@ pub struct Disk {
     orders: SyncSender<Order>,
     /// For the writer.
     committed: Arc<Mutex<Option<LogId>>>,
+    /// After `orders`: fields are dropped in order, and the writer ends with its queue.
+    _writer: Thread,
 }
 
 impl Disk {
@@ -170,19 +172,17 @@ impl Disk {
             },
             durable: Box::new(durable),
         };
-        std::thread::Builder::new()
-            .name("log-writer".to_owned())
-            .spawn(move || writer.run(&queue))
-            .map_err(|e| OpenError::Disk {
-                path,
-                why: e.to_string(),
-            })?;
+        let writer = writer.spawn(queue).map_err(|e| OpenError::Disk {
+            path,
+            why: e.to_string(),
+        })?;
         Ok((
             Self {
                 room,
                 reader: RwLock::new(Some(db)),
                 orders,
                 committed,
+                _writer: writer,
             },
             found,
         ))
@@ -220,7 +220,7 @@ impl Disk {
     }
 }
 
-/// Whoever lets go without [`Disk::close`] leaves no thread behind that waits for room and holds the file.
+/// Whoever lets go without [`Disk::close`] waits for what was ordered, but not for room; then the file can be opened again.
 impl Drop for Disk {
     fn drop(&mut self) {
         self.room.give_up();

@@ -235,7 +235,8 @@ async fn what_comes_while_the_disk_is_busy_shares_the_next_flush() {
         };
         Disk::on(db, Arc::default(), path, CLUSTER, Token(1), flushed)
     });
-    let mut store = opened.unwrap();
+    // `busy` goes first if this test fails: the store waits for its writer
+    let (mut store, busy) = (opened.unwrap(), busy);
     let (mut on_disk, mut answers) = (store.durable(), Vec::new());
     for index in 0..100 {
         let (done, flushed) = Types::oneshot();

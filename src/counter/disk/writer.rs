@@ -7,6 +7,7 @@ use redb::{Database, Durability, WriteTransaction};
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// Orders in one transaction.
@@ -43,8 +44,24 @@ impl Noted {
     }
 }
 
+/// The writer's thread. Whoever drops this waits for its end: until then it holds the lock on the file.
+pub struct Thread(Option<JoinHandle<()>>);
+
+impl Drop for Thread {
+    fn drop(&mut self) {
+        // a panic of the writer is on stderr, and its orders were answered by being dropped
+        let _ = self.0.take().map(JoinHandle::join);
+    }
+}
+
 impl Writer {
-    pub fn run(mut self, queue: &Receiver<Order>) {
+    /// Runs until it is told to close, or nobody can give orders any more.
+    pub fn spawn(self, queue: Receiver<Order>) -> io::Result<Thread> {
+        let thread = std::thread::Builder::new().name("log-writer".to_owned());
+        Ok(Thread(Some(thread.spawn(move || self.run(&queue))?)))
+    }
+
+    fn run(mut self, queue: &Receiver<Order>) {
         let mut broken: Option<String> = None;
         loop {
             let first = match queue.recv_timeout(IDLE) {

@@ -123,13 +123,10 @@ async fn a_log_that_is_dropped_while_it_waits_for_room_lets_go_of_its_file() {
     let waits = timeout(SOON, room.ends()).await;
     waits.expect("it does not wait");
     drop(disk);
-    let answer = timeout(SOON, answer).await.expect("it still waits");
-    assert!(answer.unwrap().is_err(), "nothing was written");
-    let dropped = Instant::now();
-    while !moods.closed.load(Ordering::Acquire) {
-        assert!(dropped.elapsed() < SOON, "the file is still open");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    // at once: whoever opens it next must not find it locked
+    let is_closed = moods.closed.load(Ordering::Acquire);
+    assert!(is_closed, "the file is still open");
+    assert!(answer.await.unwrap().is_err(), "nothing was written");
 }
 
 /// The test has one thread, as the engine may have one that is free.
