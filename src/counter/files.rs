@@ -1,5 +1,6 @@
 //! What lies on the disk of a log: the newest snapshot, and the entries behind it.
 
+use crate::damage;
 use crate::disk::{FILE, OpenError};
 use crate::raft::outside;
 use crate::snapshot::Snapshots;
@@ -54,6 +55,16 @@ impl Files {
                     outside(last)
                 ),
             });
+        }
+        if let Some((last, hash)) = snapshots.last() {
+            let held = store.at(last.index);
+            let held = held.map_err(|why| damage::told(&dir.join(FILE), why.into()))?;
+            if let Some((id, found)) = held.filter(|held| *held != (last, hash)) {
+                return Err(damaged(format!(
+                    "entry {}: expected {last} with hash {hash} in the log, found {id} with hash {found}: these files are of two disks",
+                    outside(Some(last))
+                )));
+            }
         }
         let snapshots = Arc::new(snapshots);
         Ok(Self { store, snapshots })

@@ -146,18 +146,11 @@ impl Store {
     /// their terms were.
     pub async fn go_on_from(&mut self, last: LogId, hash: Hash) -> io::Result<()> {
         self.continue_at(last, hash);
-        let held = self.at(last.index)?;
-        if held == Some((last, hash)) {
-            return Ok(());
+        match self.at(last.index)? {
+            // `Files` has seen that it is the same one
+            Some(_) => Ok(()),
+            None => self.purge(last).await,
         }
-        if let Some((id, found)) = held {
-            return Err(io::Error::other(format!(
-                "entry {}: expected {last} with hash {hash} as in the snapshot, found {id} with hash {found} in the log: these files are of two disks; empty \
-                 the folder and let the node join anew",
-                outside(Some(last))
-            )));
-        }
-        self.purge(last).await
     }
 
     /// Id and chain hash of the entry at an engine index.
