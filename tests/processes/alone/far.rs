@@ -4,10 +4,12 @@ use crate::beside::weather::{count, led_with, led_without, one_story};
 use crate::support::class::Class;
 use crate::support::switch::Weather;
 use crate::support::{eventually, turn_alone};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use std::time::Duration;
 
 const LONG: Duration = Duration::from_secs(30);
+/// Of three nodes.
+const HIGHEST: u64 = 4;
 /// There and back takes 200 ms, and up to a tenth more or less.
 const FAR: Weather = Weather {
     delay_ms: 100,
@@ -48,20 +50,38 @@ async fn all_read(class: &Class, value: u64) -> Result<()> {
     Ok(())
 }
 
+/// People ask for an election until the highest id has won one: a leader hands over to it if it keeps up.
+async fn handed_over(class: &Class) -> Result<()> {
+    eventually(LONG, "the highest id leads", async || {
+        let leader = class.led().await?;
+        if leader == HIGHEST {
+            return Ok(());
+        }
+        let (_, answer) = class.ask(leader, "POST", "/election", None).await?;
+        bail!("node {leader} leads, and says {answer}")
+    })
+    .await
+    .with_context(|| class.logs())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn members_that_are_far_apart_count_read_and_replace_their_leader() -> Result<()> {
     let _turn = turn_alone().await;
     let options = as_deployed()?;
-    let Some((mut class, leader)) = led_with(3, 0, &options).await? else {
+    let Some((mut class, _)) = led_with(3, 0, &options).await? else {
         return Ok(());
     };
+    handed_over(&class).await?;
     class.lan.weather(1, &FAR)?;
-    assert_eq!(count(&class, leader).await?, 1);
+    assert_eq!(count(&class, HIGHEST).await?, 1);
     all_read(&class, 1).await?;
-    class.kill(leader).await?;
-    let next = led_without(&class, leader).await?;
+    class.kill(HIGHEST).await?;
+    let next = led_without(&class, HIGHEST).await?;
     assert_eq!(count(&class, next).await?, 2);
-    class.join(leader, &options)?;
+    class.join(HIGHEST, &options)?;
     one_story(&class, 2).await?;
-    all_read(&class, 2).await
+    all_read(&class, 2).await?;
+    handed_over(&class).await?;
+    assert_eq!(count(&class, HIGHEST).await?, 3);
+    all_read(&class, 3).await
 }
