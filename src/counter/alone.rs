@@ -43,8 +43,7 @@ pub fn settings(dir: &Path) -> Settings {
         wallet: Address([1; 20]),
         dir: dir.into(),
         heartbeat: Duration::from_millis(50),
-        election_min: Duration::from_millis(150),
-        election_max: Duration::from_millis(300),
+        lease: Duration::from_millis(300),
     }
 }
 

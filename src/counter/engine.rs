@@ -42,10 +42,8 @@ pub struct Settings {
     pub dir: PathBuf,
     /// A leader's beat. Members whose answer takes more than three quarters of it count as silent.
     pub heartbeat: Duration,
-    /// Shortest election.
-    pub election_min: Duration,
-    /// Longest election, and the lease of a leader.
-    pub election_max: Duration,
+    /// So long after a heartbeat its leader may write; a vote has as long for its way and the voter's disk.
+    pub lease: Duration,
 }
 
 /// The engine cannot do that.
@@ -146,6 +144,7 @@ impl Engine {
             asked_until: Mutex::new(None),
             unasked: AtomicU64::new(0),
             round: Mutex::default(),
+            readmitting: Mutex::default(),
         });
         let raft = Raft::new(
             settings.token.0,
@@ -169,8 +168,8 @@ impl Engine {
             out,
             last_append: Mutex::new(None),
             last_asked: Mutex::new(None),
-            campaign: settings.election_max * 2,
-            lease: settings.election_max,
+            campaign: settings.lease * 2,
+            lease: settings.lease,
             stamp: tokio::sync::Mutex::default(),
             applied,
             closed: watch::channel(false).0,
@@ -297,13 +296,18 @@ impl Engine {
     }
 
     /// A member came back with a new incarnation: its disk may be older than what it acknowledged. Only the leader's
-    /// engine cares; the next conflict of this member is repaired instead of taken for a fault.
+    /// engine cares; the next conflict of this member is repaired instead of taken for a fault. Call it before that incarnation can be reached.
     pub fn readmit(&self, token: Token) {
-        let raft = self.0.raft.clone();
+        let (raft, out) = (self.0.raft.clone(), Arc::clone(&self.0.out));
+        lock(&out.readmitting).push(token);
         tokio::spawn(async move {
             // not the leader, or nobody that gets the log (voter or learner): there is nothing to allow
             if let Ok(Err(why)) = raft.trigger().allow_next_revert(&token.0, true).await {
                 tracing::debug!(%token, %why, "no replication to allow a revert for");
+            }
+            let mut readmitting = lock(&out.readmitting);
+            if let Some(at) = readmitting.iter().position(|each| *each == token) {
+                readmitting.swap_remove(at);
             }
         });
     }
@@ -336,8 +340,9 @@ fn config(settings: &Settings) -> Config {
     Config {
         cluster_name: settings.cluster.to_string(),
         heartbeat_interval: ms(settings.heartbeat),
-        election_timeout_min: ms(settings.election_min),
-        election_timeout_max: ms(settings.election_max),
+        // nobody campaigns by a timer, so this is only how long a vote is waited for; the engine wants it below the lease
+        election_timeout_min: ms(settings.lease).saturating_sub(1),
+        election_timeout_max: ms(settings.lease),
         snapshot_policy: SnapshotPolicy::Never,
         // the contract decides who campaigns
         enable_elect: false,

@@ -88,6 +88,8 @@ pub struct Outbound {
     pub asked_until: Mutex<Option<Instant>>,
     pub unasked: AtomicU64,
     pub round: Mutex<Round>,
+    /// One for each [`crate::Engine::readmit`] that the engine has not heard of yet.
+    pub readmitting: Mutex<Vec<Token>>,
 }
 
 /// Our newest election in the engine. It is asked for again and again, and would begin the next one while votes are on their way; answers to a pre-vote
@@ -269,7 +271,7 @@ impl Wire {
         if !self.out.asked() {
             return Err(unreachable("nobody asked for this election".to_owned()));
         }
-        match self.out.send(self.to, ask, option.soft_ttl()).await {
+        match self.out.send(self.to, ask, option.hard_ttl()).await {
             Ok(Answer::Vote(answer)) => Ok(answer),
             Ok(_) => Err(unreachable(format!(
                 "token {} answered something else than a vote",
@@ -374,6 +376,10 @@ impl RaftNetworkV2<Types> for Wire {
             false => ENTRIES_WITHIN,
         };
         match self.out.send(self.to, Ask::Append(rpc), ttl).await {
+            // the engine looks at a conflict once: one that comes before the readmission would never be repaired
+            Ok(Answer::Append(_)) if lock(&self.out.readmitting).contains(&self.to) => Err(
+                unreachable(format!("token {} is being readmitted", self.to)),
+            ),
             Ok(Answer::Append(answer)) => Ok(answer),
             Ok(_) => Err(unreachable(format!(
                 "token {} answered something else than an append",
@@ -397,8 +403,8 @@ impl RaftNetworkV2<Types> for Wire {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        // as long as the engine waits for a vote, and as long again for our own disk
-        let (raft_term, time) = (rpc.vote.leader_id.term, option.hard_ttl() * 2);
+        // as long as the engine waits for a vote; for our own disk before that, too
+        let (raft_term, time) = (rpc.vote.leader_id.term, option.hard_ttl());
         if lock(&self.out.round).is_spoilt_by(raft_term, time) {
             return Err(unreachable("votes are on their way".to_owned()));
         }

@@ -4,7 +4,7 @@ use crate::gate::Peer;
 use crate::raft::{Types, Vote};
 use crate::request::{Answer, Ask, Request, decode, encode};
 use crate::world::{PATIENCE, World, eventually};
-use crate::{Engine, Outcome, Role};
+use crate::{Engine, Mute, Outcome, Role};
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::raft::VoteRequest;
 use openraft::storage::RaftLogStorage;
@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use synod_wire::{Incarnation, Term, Token};
+use tempfile::TempDir;
 
 /// A plain election would raise the Raft term of a node that cannot win, and with its first answer depose a leader that can.
 #[tokio::test(flavor = "multi_thread")]
@@ -98,6 +99,20 @@ async fn asking_again_and_again_leaves_votes_their_time() {
     world.end().await;
 }
 
+/// A vote waits for the voter's disk, and one that comes late is lost: the next round has another Raft term, and needs that disk again.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_vote_may_take_most_of_a_lease() {
+    let mut world = World::born().await;
+    world.agree(0).await;
+    world.stop(1).await;
+    *world.links.far.lock().unwrap() = world.engine(2).0.lease * 3 / 5;
+    world.name(2);
+    world.win().await;
+    *world.links.far.lock().unwrap() = Duration::ZERO;
+    assert_eq!(world.term_start().await, Outcome::TermStarted(true));
+    world.end().await;
+}
+
 /// `elect(true)` returns before anything is decided. Here a candidate has died after one vote: whoever is elected next meets its Raft term, in which a
 /// voter does not vote twice, takes it over and has to ask again.
 #[tokio::test(flavor = "multi_thread")]
@@ -163,5 +178,32 @@ async fn a_leader_that_no_longer_votes_hands_over_to_nobody() {
     let roles = [1, 2, 3].map(|token| world.engine(token).view().role);
     assert_eq!(roles, [Role::Leader, Role::Follower, Role::Follower]);
     assert_eq!(world.engine(1).with_state(|s| s.value), value);
+    world.end().await;
+}
+
+/// The engine looks at a conflict once: if that is before it has heard of the readmission, the member is never repaired. Here the task that tells it runs late.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_disk_that_answers_before_the_engine_hears_of_its_readmission_is_repaired() {
+    let mut world = World::born().await;
+    world.count(5).await;
+    world.agree(5).await;
+    world.stop(3).await;
+    let late = tokio::runtime::Builder::new_current_thread().build();
+    let late = late.unwrap();
+    {
+        let _on_it = late.enter();
+        world.register(3);
+    }
+    let answers = Arc::new(AtomicU64::new(0));
+    let counting = Arc::clone(&answers);
+    world.tap(move |_, to, _, answer| {
+        counting.fetch_add(u64::from(to == 3 && answer.is_some()), Ordering::SeqCst);
+        true
+    });
+    world.start(3, TempDir::new().unwrap(), Mute::Muted).await;
+    eventually("it answers", || answers.load(Ordering::SeqCst) > 3).await;
+    let (_until_the_end, end) = tokio::sync::oneshot::channel::<()>();
+    std::thread::spawn(move || late.block_on(end));
+    world.agree(5).await;
     world.end().await;
 }

@@ -353,8 +353,7 @@ async fn open_log(
         wallet,
         dir: disk.log_dir(),
         heartbeat: Duration::from_millis(config.timing.engine_heartbeat_ms()),
-        election_min: lease / 2,
-        election_max: lease,
+        lease,
     };
     let engine = Engine::on(files, settings, Arc::clone(&gate), courier).await?;
     Ok((gate, engine))

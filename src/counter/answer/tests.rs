@@ -56,8 +56,7 @@ async fn node(courier: Arc<dyn Courier>) -> (Engine, Arc<Gate>, tempfile::TempDi
         wallet: Address([2; 20]),
         dir: dir.path().into(),
         heartbeat: Duration::from_millis(50),
-        election_min: Duration::from_millis(150),
-        election_max: Duration::from_millis(300),
+        lease: Duration::from_millis(300),
     };
     (
         Engine::open(settings, Arc::clone(&gate), courier)

@@ -137,9 +137,6 @@ async fn an_older_disk_votes_for_nobody_reads_nothing_old_and_is_repaired() {
         world.stop(back).await;
         world.register(back);
         votes.muted.store(back, Ordering::SeqCst);
-        if back != leader {
-            world.engine(leader).readmit(Token(back));
-        }
         start(&mut world, back, &older, Mute::Muted).await;
         drives.insert(back, older);
         if back == leader {

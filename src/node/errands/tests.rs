@@ -47,8 +47,7 @@ async fn born(dir: &Path) -> Engine {
         wallet: Address::ZERO,
         dir: dir.to_owned(),
         heartbeat: Duration::from_millis(50),
-        election_min: Duration::from_millis(150),
-        election_max: Duration::from_millis(300),
+        lease: Duration::from_millis(300),
     };
     let engine = Engine::open(settings, gate, Arc::new(Nobody));
     let engine = engine.await.unwrap();

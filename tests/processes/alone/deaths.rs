@@ -205,8 +205,7 @@ async fn state_on(world: &World, id: u64) -> Result<State> {
         wallet: Address::ZERO,
         dir: world.dir.path().join(format!("node{id}/log")),
         heartbeat: Duration::from_millis(50),
-        election_min: Duration::from_millis(150),
-        election_max: Duration::from_millis(300),
+        lease: Duration::from_millis(300),
     };
     let gate = Arc::new(Gate::new(Token(id)));
     let engine = Engine::open(settings, gate, Arc::new(Nobody)).await?;

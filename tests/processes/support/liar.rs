@@ -186,8 +186,7 @@ impl Liar {
             wallet: identity.wallet.address(),
             dir: disk.log_dir(),
             heartbeat: Duration::from_millis(50),
-            election_min: Duration::from_millis(150),
-            election_max: Duration::from_millis(300),
+            lease: Duration::from_millis(300),
         };
         let engine = Engine::open(settings, Arc::clone(&gate), courier.clone()).await?;
         let (frames, _) = Inbox::new(Clock::start(), Arc::default());

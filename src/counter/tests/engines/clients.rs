@@ -60,9 +60,10 @@ async fn a_wish_that_is_asked_again_and_again_across_a_change_of_leaders_counts_
     };
     world.agree(5).await;
     // the others get its entry and it hears of none of them: nothing of the storm is decided when it dies
-    let deaf = world.engine(1).clone();
-    world.tap(move |from, _, _, answer| {
-        from != 1 || answer.is_none() || deaf.view().appended == first.index
+    world.tap(|from, _, request, answer| {
+        // an increment names its leader's wallet, a heartbeat does not
+        let increments = request.windows(20).any(|bytes| bytes == [1; 20]);
+        from != 1 || answer.is_none() || !increments
     });
     let dying = tokio::spawn(storm(&world));
     eventually("node 3 holds a part of the storm", || {

@@ -51,8 +51,7 @@ async fn a_member_that_comes_after_a_thousand_entries_learns_votes_and_makes_a_q
         "whom the log does not list gets nothing"
     );
     world.adopt(&[1, 2, 3, 4]).await;
-    let mut steps = world.follow(Promoted(Token(4))).await;
-    steps.retain(|step| *step != Waiting(Token(4)));
+    let steps = world.follow(Promoted(Token(4))).await;
     assert_eq!(steps, [Learning(Token(4)), Promoted(Token(4))]);
     assert_eq!(world.voters(1), [1, 2, 3, 4]);
     assert!(world.engine(1).view().learners.is_empty());
@@ -247,7 +246,6 @@ async fn a_learner_that_died_is_not_promoted_and_one_that_came_back_is() {
         assert_eq!(world.step().await, Waiting(Token(4)));
     }
     world.restart(4, dir).await;
-    world.engine(1).readmit(Token(4));
     world.follow(Promoted(Token(4))).await;
     world.agree(5).await;
     world.end().await;
@@ -263,14 +261,12 @@ async fn learners_and_voters_that_lost_their_disk_are_repaired_after_readmission
     holds_the_log(&world, 4).await;
     world.stop(4).await;
     world.restart(4, TempDir::new().unwrap()).await;
-    world.engine(1).readmit(Token(4));
     world.count(2).await;
     world.follow(Promoted(Token(4))).await;
     world.agree(302).await;
     // and again as a voter
     world.stop(4).await;
     world.restart(4, TempDir::new().unwrap()).await;
-    world.engine(1).readmit(Token(4));
     world.count(2).await;
     world.agree(304).await;
     has_voters(&world, 4, &[1, 2, 3, 4]).await;

@@ -103,7 +103,6 @@ async fn leaves_that_make_another_root_are_refused_and_whoever_died_meanwhile_as
     let dir = world.stop(4).await;
     flip(&world, 3);
     world.restart(4, dir).await;
-    world.engine(1).readmit(Token(4));
     world.agree(MANY).await;
     proves(&world, 4, first).await;
     assert_eq!(first_leaf(&world, 4), Some(first));

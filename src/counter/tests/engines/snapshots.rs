@@ -95,7 +95,6 @@ async fn a_leader_alone_convinces_nobody_of_a_state() {
     world.stop(3).await;
     world.links.cut.lock().unwrap().insert(2);
     world.restart(3, TempDir::new().unwrap()).await;
-    world.engine(1).readmit(Token(3));
     eventually("node 3 asked and was told too little", || {
         world.refused(3, "unvouched") > 2
     })
@@ -113,7 +112,6 @@ async fn a_snapshot_that_is_refused_is_not_read_again_for_each_offer() {
     let second = world.stop(2).await;
     world.stop(3).await;
     world.restart(3, TempDir::new().unwrap()).await;
-    world.engine(1).readmit(Token(3));
     let offers = || world.refused(3, "unvouched");
     eventually("it is offered", || offers() > 4).await;
     let file = world.nodes[&1].dir.path().join("snapshot");
@@ -134,7 +132,6 @@ async fn an_owners_word_passes_over_nobody_who_may_vote() {
     world.restart(3, TempDir::new().unwrap()).await;
     let gate = &world.nodes[&3].gate;
     gate.update(|s| (s.accepts_loss, s.committed) = (true, [(Token(2), MANY)].into()));
-    world.engine(1).readmit(Token(3));
     eventually("node 2 is heard, and does not vouch", || {
         world.refused(3, "unvouched") > 2
     })
@@ -213,4 +210,22 @@ async fn a_snapshot_whose_log_is_gone_is_refused_at_every_start() {
         assert!(why.contains("log.redb: expected the vote"), "{why}");
     }
     world.end().await;
+}
+
+/// By whoever opens the files: a node does that before it pays for a registration.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_beside_the_log_of_another_history_is_refused() {
+    let mut dirs = Vec::new();
+    for _ in 0..2 {
+        let mut world = World::born().await;
+        world.grow(ONE_SNAPSHOT).await;
+        world.agree(ONE_SNAPSHOT).await;
+        dirs.push(world.stop(3).await);
+        world.end().await;
+    }
+    let (ours, other) = (dirs[0].path(), dirs[1].path());
+    std::fs::copy(other.join("log.redb"), ours.join("log.redb")).unwrap();
+    let opened = Files::open(ours.to_owned(), CLUSTER, Token(3)).await;
+    let why = opened.err().expect("they were opened").to_string();
+    assert!(why.contains("of two disks"), "{why}");
 }

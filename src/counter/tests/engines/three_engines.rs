@@ -204,9 +204,7 @@ async fn an_older_disk_is_repaired_after_readmission() {
     world.count(20).await;
     world.agree(60).await;
     world.stop(2).await;
-    world.engine(1).readmit(Token(2));
     world.restart(2, older).await;
-    world.engine(1).readmit(Token(2));
     world.count(5).await;
     world.agree(65).await;
     assert_eq!(world.engine(1).view().fault, None);
@@ -220,7 +218,6 @@ async fn an_empty_disk_is_repaired_after_readmission() {
     world.agree(20).await;
     world.stop(2).await;
     world.restart(2, TempDir::new().unwrap()).await;
-    world.engine(1).readmit(Token(2));
     world.count(5).await;
     world.agree(25).await;
     assert_eq!(world.engine(1).view().fault, None);

@@ -30,6 +30,8 @@ pub struct Links {
     pub unanswered: Mutex<BTreeSet<u64>>,
     /// So long each byte takes on its way to these.
     pub narrow: Mutex<BTreeMap<u64, Duration>>,
+    /// So long each request takes besides, whoever it is for.
+    pub far: Mutex<Duration>,
 }
 
 impl Links {
@@ -78,9 +80,11 @@ impl Courier for Post {
                 incarnation: Incarnation(incarnation),
             };
             let narrow = links.narrow.lock().unwrap().get(&to.0).copied();
+            let bytes = narrow.unwrap_or_default() * u32::try_from(request.len()).unwrap();
+            let way = bytes + *links.far.lock().unwrap();
             let answer = tokio::time::timeout(deadline, async {
-                if let Some(each) = narrow {
-                    tokio::time::sleep(each * u32::try_from(request.len()).unwrap()).await;
+                if !way.is_zero() {
+                    tokio::time::sleep(way).await;
                 }
                 engine.answer(peer, &request).await
             });
@@ -122,8 +126,7 @@ pub fn settings(token: u64, dir: &Path) -> Settings {
         wallet: Address([u8::try_from(token).unwrap(); 20]),
         dir: dir.to_owned(),
         heartbeat: Duration::from_millis(50),
-        election_min: Duration::from_millis(150),
-        election_max: Duration::from_millis(300),
+        lease: Duration::from_millis(300),
     }
 }
 
@@ -246,10 +249,13 @@ impl World {
         self.start(token, dir, Mute::Muted).await;
     }
 
-    /// Once more, with the next incarnation.
+    /// Once more, with the next incarnation; as in a node, each engine is told before it can reach that one.
     pub fn register(&self, token: u64) {
         let mut incarnations = self.links.incarnations.lock().unwrap();
         *incarnations.get_mut(&token).unwrap() += 1;
+        for node in self.nodes.values() {
+            node.engine.readmit(Token(token));
+        }
     }
 
     /// All links are watched by this one from now on.
@@ -401,13 +407,14 @@ impl World {
         assert_eq!(done.outcome, Outcome::Members);
     }
 
-    /// The leader's loop, until it has made this step; all steps on the way.
+    /// The leader's loop, until it has made this step; all steps on the way but waiting, which a busy machine puts anywhere.
     pub async fn follow(&self, until: MembersStep) -> Vec<MembersStep> {
         let deadline = Instant::now() + PATIENCE;
         let mut steps = Vec::new();
         while steps.last() != Some(&until) {
             let step = self.step().await;
-            if steps.last() != Some(&step) {
+            let counts = step == until || !matches!(step, MembersStep::Waiting(_));
+            if counts && steps.last() != Some(&step) {
                 steps.push(step);
             }
             assert!(Instant::now() < deadline, "never {until:?}: {steps:?}");
