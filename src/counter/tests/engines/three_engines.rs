@@ -151,6 +151,7 @@ async fn what_a_node_asks_that_the_contract_did_not_elect_is_refused_counted_and
 async fn the_lease_of_a_deposed_leader_that_hears_no_news_runs_out() {
     let mut world = World::born().await;
     world.count(3).await;
+    world.agree(3).await; // with a shorter log nobody wins
     let behind = world.nodes[&1].gate.behind();
     // n2 and n3 know term 2 and its leader 3; the chain is hidden from n1
     world.term = 2;
@@ -227,6 +228,7 @@ async fn an_empty_disk_is_repaired_after_readmission() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_roster_that_the_followers_chains_do_not_show_rests_until_they_do() {
     let world = World::born().await;
+    world.agree(0).await; // or the true roster is refused together with the lie
     let (body, lie) = roster(66);
     let refused = world.engine(1).propose(body, Duration::from_secs(1)).await;
     assert!(
@@ -342,6 +344,7 @@ async fn whose_log_is_another_one_than_that_of_most_members_takes_no_part_any_mo
 async fn a_leader_cut_off_says_unknown_or_unavailable_and_never_success() {
     let mut world = World::born().await;
     world.count(3).await;
+    world.agree(3).await; // with a shorter log nobody wins
     world.links.cut.lock().unwrap().insert(1);
     let lost = world
         .engine(1)
