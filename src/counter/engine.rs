@@ -42,7 +42,7 @@ pub struct Settings {
     pub dir: PathBuf,
     /// A leader's beat. Members whose answer takes more than three quarters of it count as silent.
     pub heartbeat: Duration,
-    /// So long after a heartbeat its leader may write; a vote has as long for its way and the voter's disk.
+    /// So long after a heartbeat its leader may write; a vote has three quarters of it for its way and the voter's disk.
     pub lease: Duration,
 }
 

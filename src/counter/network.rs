@@ -271,7 +271,7 @@ impl Wire {
         if !self.out.asked() {
             return Err(unreachable("nobody asked for this election".to_owned()));
         }
-        match self.out.send(self.to, ask, option.hard_ttl()).await {
+        match self.out.send(self.to, ask, option.soft_ttl()).await {
             Ok(Answer::Vote(answer)) => Ok(answer),
             Ok(_) => Err(unreachable(format!(
                 "token {} answered something else than a vote",
@@ -403,7 +403,7 @@ impl RaftNetworkV2<Types> for Wire {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        // as long as the engine waits for a vote; for our own disk before that, too
+        // a lease: from a granted pre-vote on for our own disk, and anew when the votes leave
         let (raft_term, time) = (rpc.vote.leader_id.term, option.hard_ttl());
         if lock(&self.out.round).is_spoilt_by(raft_term, time) {
             return Err(unreachable("votes are on their way".to_owned()));

@@ -51,6 +51,7 @@ impl Driver {
         if !self.outlives(&view) {
             return;
         }
+        // before the book lets links to a new incarnation be made (trap T21)
         for m in view.members.iter().filter(|m| m.token != self.config.token) {
             // it may have left in between
             let before = self.newest.insert(m.token, m.incarnation);

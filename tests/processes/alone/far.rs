@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use std::time::Duration;
 
 const LONG: Duration = Duration::from_secs(30);
-/// Of three nodes.
+/// Host 1 has the chain: the nodes are 2, 3 and 4.
 const HIGHEST: u64 = 4;
 /// There and back takes 200 ms, and up to a tenth more or less.
 const FAR: Weather = Weather {
