@@ -120,6 +120,7 @@ async fn a_muted_node_takes_appends_and_does_not_vote() {
 async fn what_a_node_asks_that_the_contract_did_not_elect_is_refused_counted_and_without_effect() {
     let world = World::born().await;
     world.count(3).await;
+    world.agree(3).await;
     let raft_term = world.engine(2).view().raft_term;
     // node 3 believes (or pretends) that it is elected
     world.nodes[&3].gate.update(|s| s.leader = Some(Token(3)));
