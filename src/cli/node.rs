@@ -133,6 +133,9 @@ fn help(name: &str) -> &'static str {
         "gateway" => {
             "dstack gateways that forward TLS, DOMAIN[:PORT] by commas; the first one is before this node"
         }
+        "advertise-url" => {
+            "URL that clients are given for this node's API, http(s)://HOST[:PORT]; empty = derived from --gateway, --http-host or --host"
+        }
         "stale-after" => {
             "Seconds that the newest block may be old; older: nothing is sent, and /status says why; empty = 300, on development chains any age"
         }

@@ -13,6 +13,7 @@ mod trades;
 
 use crate::admission::Admissions;
 use crate::adoption::Adoption;
+use crate::advertised;
 use crate::attester::{Attester, ChallengeRefused};
 use crate::clock::wall_seconds;
 use crate::config::Config;
@@ -28,7 +29,7 @@ use crate::links::Links;
 use crate::metrics::Metrics;
 use describe::{missing, operation};
 use futures_util::future::{BoxFuture, FutureExt};
-use increment::{leader, url};
+use increment::{leader, peer_url};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -401,8 +402,8 @@ impl Backend for NodeBackend {
 
     fn peers(&self) -> types::Peers {
         let facts = self.board.read();
-        let beats = facts.peers.values().filter_map(|peer| peer.beat.as_ref());
-        let peers: Vec<String> = beats.map(|beat| url(&beat.http)).collect();
+        let url = |token: &Token| peer_url(&facts, *token, &self.config.gateways);
+        let peers: Vec<String> = facts.peers.keys().filter_map(url).collect();
         types::Peers {
             count: peers.len() as u64,
             peers,
@@ -415,7 +416,7 @@ impl Backend for NodeBackend {
         let facts = self.board.read();
         types::Info {
             instance_id: Self::instance(&facts),
-            connection_url: self.config.api_url(),
+            connection_url: advertised::own(&self.config, facts.instance_id).unwrap_or_default(),
             contract_address: self.config.contract.to_string(),
             rpc_url: self.config.rpc_shown(),
             registered: facts.incarnation.0 > 0,

@@ -9,6 +9,7 @@ mod measured;
 mod network;
 mod resolver;
 
+use crate::advertised;
 use crate::endpoint::Gateways;
 use crate::fixture::NodeName;
 use crate::http::{Certificate, TokenHash};
@@ -82,7 +83,7 @@ pub struct Config {
     pub http_tls: Option<Certificate>,
     /// Where the TLS link listens; what the contract publishes, without a gateway.
     pub link: SocketAddrV4,
-    /// Gateways that forward TLS; the first one is before this node.
+    /// Gateways that forward TLS, the first of them to this node. Also holds `--advertise-url`.
     pub gateways: Gateways,
     /// Where unicast frames arrive.
     pub udp: SocketAddrV4,
@@ -137,17 +138,15 @@ impl Config {
         ClusterId::of(self.chain_id, self.contract)
     }
 
-    /// Where others reach the API.
+    /// Where clients reach the API without a dstack gateway: `--advertise-url`, or else the listen address, with
+    /// `--host` in place of an unspecified one. The address at a gateway depends on the instance id; `/info` shows it.
     pub fn api_url(&self) -> String {
-        // whoever is on this machine need not speak TLS
-        let tls = self.http_tls.is_some() && !self.http.ip().is_loopback();
-        format!("{}://{}", if tls { "https" } else { "http" }, self.http)
+        advertised::without_gateway(self)
     }
 
     /// The same in a heartbeat, where a host and port alone speak `http`.
     pub fn api(&self) -> String {
-        let url = self.api_url();
-        url.strip_prefix("http://").unwrap_or(&url).to_owned()
+        advertised::short(&self.api_url())
     }
 
     /// Scheme, host and port of each endpoint: its path may hold a key.
@@ -217,6 +216,7 @@ pub const SOURCES: &[(&str, &str, Option<&str>)] = &[
     ("agent-wait", "SYNOD_AGENT_WAIT", Some("60")),
     ("host", "DS_HOST", Some("127.0.0.1")),
     ("gateway", "SYNOD_GATEWAY", Some("")),
+    ("advertise-url", "SYNOD_ADVERTISE_URL", Some("")),
     ("http-host", "SYNOD_HTTP_HOST", Some("127.0.0.1")),
     ("http-token", "SYNOD_HTTP_TOKEN", Some("")),
     ("http-keys", "SYNOD_HTTP_KEYS", Some("")),

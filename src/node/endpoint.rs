@@ -7,6 +7,7 @@
 //! too, since clusters live on LANs; all that leaves is a TLS hello. Names are dialled only if they are a guest's at a gateway that our own
 //! configuration lists.
 
+use crate::advertised::ApiUrl;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
@@ -96,9 +97,14 @@ fn is_guest(label: &str) -> bool {
         && port.parse().is_ok_and(|port: u16| port != 0)
 }
 
-/// The gateways that a node goes through; the first one is its own.
+/// What stands between a node and the outside: dstack gateways, and a proxy or NAT with an address of its own.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Gateways(Vec<Gateway>);
+pub struct Gateways {
+    /// The first one is in front of this node.
+    listed: Vec<Gateway>,
+    /// `--advertise-url`. Callers can build a `Config` field by field, so a new field there would break them.
+    advertised: Option<ApiUrl>,
+}
 
 impl FromStr for Gateways {
     type Err = ();
@@ -109,15 +115,26 @@ impl FromStr for Gateways {
         listed
             .ok()
             .filter(|all| all.len() <= GATEWAYS_MAX)
-            .map(Self)
+            .map(|listed| Self {
+                listed,
+                advertised: None,
+            })
             .ok_or(())
     }
 }
 
 impl Gateways {
+    pub(crate) fn with_advertised(self, advertised: Option<ApiUrl>) -> Self {
+        Self { advertised, ..self }
+    }
+
+    pub(crate) fn advertised(&self) -> Option<&ApiUrl> {
+        self.advertised.as_ref()
+    }
+
     /// What the contract is told, when this node sits behind one.
     pub fn own_endpoint(&self, instance: Address, link_port: u16) -> Option<Endpoint> {
-        let Gateway { domain, port } = self.0.first()?;
+        let Gateway { domain, port } = self.listed.first()?;
         let instance = hex::encode(instance.0);
         Some(Endpoint::Named {
             host: format!("{instance}-{link_port}s.{domain}"),
@@ -127,7 +144,7 @@ impl Gateways {
 
     /// Is there no gateway before this node?
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.listed.is_empty()
     }
 
     /// What a text of the contract lets us dial; none = nothing.
@@ -139,7 +156,7 @@ impl Gateways {
         let (host, port) = (host.to_ascii_lowercase(), port.parse().ok()?);
         let (guest, domain) = host.split_once('.')?;
         let listed = |one: &Gateway| one.domain == domain && one.port == port;
-        let allowed = is_guest(guest) && self.0.iter().any(listed);
+        let allowed = is_guest(guest) && self.listed.iter().any(listed);
         allowed.then_some(Endpoint::Named { host, port })
     }
 }

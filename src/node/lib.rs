@@ -3,6 +3,7 @@
 
 pub mod admission;
 pub mod adoption;
+mod advertised;
 mod alarms;
 pub mod attester;
 pub mod backend;

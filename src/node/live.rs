@@ -2,6 +2,7 @@
 
 use crate::admission::Admissions;
 use crate::admission::errand::{self, Appraiser};
+use crate::advertised;
 use crate::alarms::Alarms;
 use crate::backend::NodeBackend;
 use crate::beats::Beats;
@@ -406,7 +407,9 @@ fn speaker(
             contract: config.contract,
         },
         nonce,
-        http: config.api(),
+        http: advertised::short(
+            &advertised::own(config, Some(identity.instance_id)).unwrap_or_default(),
+        ),
         held,
     }
 }

@@ -79,7 +79,7 @@ pub async fn run(config: Config, stop: watch::Receiver<bool>) -> Result<(), Node
 
 /// The same; `inside` is called once, as soon as the log is open.
 pub async fn run_around(
-    config: Config,
+    mut config: Config,
     stop: watch::Receiver<bool>,
     inside: impl FnOnce(Inside) + Send + 'static,
 ) -> Result<(), NodeError> {
@@ -87,12 +87,12 @@ pub async fn run_around(
     let desk = Arc::new(desk);
     let stop = either(stop, desk.quitting());
     let clock = Clock::start();
-    let config = Arc::new(config);
     let disk =
         Disk::open(&config.data_dir, config.cluster(), config.token).map_err(BootError::from)?;
     let disk = Arc::new(disk);
     let adoption = Arc::new(Adoption::open(Arc::clone(&disk)).map_err(BootError::from)?);
-    let doors = open_doors(&config).await?;
+    let doors = open_doors(&mut config).await?;
+    let config = Arc::new(config);
     let (tls, certificates) = this_boots_tls(&config)?;
     let board = Arc::new(Board::default());
     let metrics = Arc::new(Metrics::default());
@@ -219,7 +219,8 @@ fn access(config: &Config) -> Access {
     }
 }
 
-async fn open_doors(config: &Config) -> Result<Doors, Faults> {
+/// Writes the API's bound address back, so that `--http-port 0` advertises the port that the system chose.
+async fn open_doors(config: &mut Config) -> Result<Doors, Faults> {
     let mut faults = Vec::new();
     let mut taken = |option: &str, address: String, why: String| {
         faults.push(Fault {
@@ -230,6 +231,9 @@ async fn open_doors(config: &Config) -> Result<Doors, Faults> {
         });
     };
     let http = TcpListener::bind(config.http).await;
+    if let Ok(Ok(bound)) = http.as_ref().map(TcpListener::local_addr) {
+        config.http = bound;
+    }
     let links = Links::bind(config.link.into());
     let settings = UdpSettings {
         group: config.group,

@@ -275,7 +275,9 @@ fn tell(
     say(&simulated.shown());
     say(&format!("data        {}", dir.display()));
     say(&format!(
-        "node {}      http://{} (others reach it at {}); stop with Ctrl-C",
-        config.token, config.http, config.link
+        "node {}      {} (others reach it at {}); stop with Ctrl-C",
+        config.token,
+        config.api_url(),
+        config.link
     ));
 }

@@ -1,11 +1,13 @@
 //! Increments: who may take one now, and what its client is told.
 
 use super::{NodeBackend, RETRY_AFTER_S};
+use crate::advertised;
+use crate::endpoint::Gateways;
 use crate::facts::{Facts, PeerFact, Phase};
 use crate::http::{Increment, IncrementRefused, LeaderHint, types};
 use synod_cluster::Health;
 use synod_counter::{Added, Engine, ProposeError, Written};
-use synod_wire::Token;
+use synod_wire::{Member, Token};
 
 /// When keys are forgotten again is hours away; a client that asks each minute does no harm.
 const NO_ROOM_RETRY_AFTER_S: u64 = 60;
@@ -24,6 +26,11 @@ impl NodeBackend {
                 return Err(unavailable(&facts.summary));
             }
             if !leads && !wish.forward {
+                let leader = leader.map(|leader| LeaderHint {
+                    token: leader.token.0,
+                    wallet: leader.wallet.to_string(),
+                    url: peer_url(facts, leader.token, &self.config.gateways),
+                });
                 return Err(IncrementRefused::NotLeader { leader });
             }
             if leads && facts.pen_down {
@@ -50,24 +57,18 @@ pub(super) fn leader(facts: &Facts) -> Option<Token> {
 }
 
 /// Whom a client should ask instead.
-pub(super) fn heard_leader(facts: &Facts) -> Option<LeaderHint> {
+pub(super) fn heard_leader(facts: &Facts) -> Option<&Member> {
     let leader = leader(facts)?;
     let member = facts.view.as_ref()?.member(leader)?;
-    let peer = facts.peers.get(&leader)?;
-    let url = peer.beat.as_ref().map(|beat| url(&beat.http));
-    Some(LeaderHint {
-        token: leader.0,
-        wallet: member.wallet.to_string(),
-        url,
-    })
+    facts.peers.contains_key(&leader).then_some(member)
 }
 
-/// Of an API, as its node names it (`Config::api`).
-pub(super) fn url(api: &str) -> String {
-    match api.starts_with("https://") {
-        true => api.to_owned(),
-        false => format!("http://{api}"),
-    }
+/// Where clients reach a peer's API. None before its first heartbeat, or if that has no usable address.
+pub(super) fn peer_url(facts: &Facts, token: Token, gateways: &Gateways) -> Option<String> {
+    let beat = facts.peers.get(&token)?.beat.as_ref()?;
+    let member = facts.view.as_ref().and_then(|view| view.member(token));
+    let endpoint = member.map_or("", |member| &member.endpoint);
+    advertised::of_peer(&beat.http, endpoint, gateways)
 }
 
 fn unavailable(why: &str) -> IncrementRefused {
@@ -125,12 +126,6 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_speaks_tls_is_asked_in_tls() {
-        assert_eq!(url("127.0.0.1:8081"), "http://127.0.0.1:8081");
-        assert_eq!(url("https://10.0.0.7:8081"), "https://10.0.0.7:8081");
-    }
-
-    #[test]
     fn clients_are_sent_to_a_leader_that_is_heard_and_to_no_dead_one() {
         let third = Token(3);
         let found = |health| {
@@ -145,7 +140,7 @@ mod tests {
                 peers: [(third, peer)].into(),
                 ..Facts::default()
             };
-            let hint = heard_leader(&facts).map(|hint| hint.token);
+            let hint = heard_leader(&facts).map(|member| member.token.0);
             let shown = leader(&facts).map(|leader| leader.0);
             assert_eq!(hint, shown, "a refusal and /status say the same");
             hint

@@ -2,7 +2,8 @@
 
 use super::NodeBackend;
 use super::describe::state;
-use super::increment::leader;
+use super::increment::{leader, peer_url};
+use crate::advertised;
 use crate::http::types;
 use synod_wire::message::Role;
 
@@ -17,6 +18,10 @@ impl NodeBackend {
             let peer = facts.peers.get(&m.token);
             let beat = peer.and_then(|peer| peer.beat.as_ref());
             let own = m.token == self.config.token;
+            let url = match own {
+                true => advertised::own(&self.config, facts.instance_id),
+                false => peer_url(&facts, m.token, &self.config.gateways),
+            };
             types::Member {
                 token_id: m.token.0,
                 name: m.name.clone(),
@@ -35,11 +40,7 @@ impl NodeBackend {
                 } else {
                     beat.map_or(0, |beat| beat.applied.index)
                 },
-                http: if own {
-                    Some(self.config.api())
-                } else {
-                    beat.map(|beat| beat.http.clone())
-                },
+                http: url.as_deref().map(advertised::short),
                 endpoint: m.endpoint.clone(),
                 last_heard_ms: peer.and_then(|peer| peer.age_ms),
                 is_leader: if own {

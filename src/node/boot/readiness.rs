@@ -3,6 +3,7 @@
 
 use super::{BootError, Identity};
 use crate::adoption::{Adoption, Asked};
+use crate::advertised;
 use crate::config::Config;
 use crate::facts::{Board, Missing, Phase};
 use crate::fixture::DEVELOPMENT_CHAIN;
@@ -91,7 +92,9 @@ fn unadopted(config: &Config, asked: &Asked) -> Missing {
             "as the owner {owner}: synod contract adopt {token} --wallet {wallet} --instance {instance_id} {}; for a cold wallet add \
              --print --node {}",
             place(config),
-            config.api_url()
+            advertised::own(config, Some(*instance_id))
+                .as_deref()
+                .unwrap_or("URL")
         ),
     }
 }
@@ -109,6 +112,31 @@ pub fn place(config: &Config) -> String {
 mod tests {
     use super::*;
     use crate::config::Said;
+    use synod_wire::Address;
+
+    #[test]
+    fn the_adoption_command_names_the_address_at_the_gateway() {
+        let said = [
+            ("token", "1"),
+            ("contract", "0x5fbdb2315678afecb367f032d93f642f64180aa3"),
+            ("data-dir", "."),
+            ("chain-id", "8453"),
+            ("http-host", "0.0.0.0"),
+            ("gateway", "gw.example"),
+        ];
+        let said = said.map(|(name, text)| (name, text.to_owned()));
+        let config = Config::resolve(&Said(said.into()), &|_| None).unwrap();
+        let asked = Asked {
+            token: config.token,
+            owner: Address([1; 20]),
+            wallet: Address([2; 20]),
+            instance_id: Address([0xab; 20]),
+            number: 0,
+        };
+        let command = unadopted(&config, &asked).remedy;
+        let node = format!("--node https://{}-8081.gw.example", "ab".repeat(20));
+        assert!(command.ends_with(&node), "{command}");
+    }
 
     #[test]
     fn on_a_real_chain_the_command_names_it_and_no_secret_of_our_endpoint() {

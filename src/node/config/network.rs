@@ -2,6 +2,7 @@
 
 use super::measured;
 use super::resolver::{Resolver, Value, shown};
+use crate::advertised::ApiUrl;
 use crate::endpoint::Gateways;
 use crate::fixture::DEVELOPMENT_CHAIN;
 use crate::http::TokenHash;
@@ -14,6 +15,21 @@ use synod_wire::Token;
 const ENDPOINTS_MAX: usize = 8;
 /// Members that an operator may name by hand.
 const PEERS_MAX: usize = 64;
+
+/// For an API that listens on all interfaces while no option says where other machines find it.
+pub(super) fn loopback_notice(
+    http_host: IpAddr,
+    host: Ipv4Addr,
+    gateways: &Gateways,
+) -> Option<String> {
+    let named = !host.is_loopback() || !gateways.is_empty() || gateways.advertised().is_some();
+    (http_host.is_unspecified() && !named).then(|| {
+        format!(
+            "The API listens on all interfaces, but clients are told to use {host}, which works on this machine only. \
+             Set --advertise-url, --host or --gateway."
+        )
+    })
+}
 
 impl Resolver<'_> {
     /// Whoever sits between us and an endpoint must not be able to answer in its place, and only endpoints of the hosts that are
@@ -123,6 +139,20 @@ impl Resolver<'_> {
             self.fault(&value, expected, "for example --gateway gateway.example");
             Gateways::default()
         })
+    }
+
+    pub(super) fn advertise_url(&mut self) -> Option<ApiUrl> {
+        let mut value = self.optional("advertise-url")?;
+        let parsed = value.text.parse::<ApiUrl>();
+        if let Err(why) = &parsed {
+            if value.text.contains('@') {
+                value.text = format!("{} with credentials", shown(&value.text));
+            }
+            let remedy =
+                "give the address that clients use, for example https://node1.example:8443";
+            self.fault(&value, &why.to_string(), remedy);
+        }
+        parsed.ok()
     }
 
     /// Without a gateway this address is what the contract publishes.

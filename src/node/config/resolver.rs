@@ -2,7 +2,9 @@
 //! the reading of the others.
 
 use super::measured::Measured;
+use super::network::loopback_notice;
 use super::{Config, Fault, Origin, SOURCES, Said};
+use crate::advertised::ApiUrl;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -73,7 +75,7 @@ impl<'a> Resolver<'a> {
         let webhook = self.webhook(chain_id);
         let webhook_roots = self.roots("webhook-ca");
         let data_dir = self.value("data-dir").map(|v| PathBuf::from(v.text));
-        let gateways = self.gateways();
+        let gateways = self.gateways().with_advertised(self.advertise_url());
         let host = self.host(&gateways);
         let http_token = self.http_token();
         let http_host = self.http_host(http_token.is_some(), chain_id);
@@ -101,7 +103,13 @@ impl<'a> Resolver<'a> {
         let insecure_unattested_peers = self.insecure(chain_id);
         let policy = self.appraisal(chain_id);
         let collateral = self.collateral(&policy);
-        let http_names = self.http_names();
+        let mut http_names = self.http_names();
+        http_names.extend(
+            gateways
+                .advertised()
+                .and_then(ApiUrl::domain)
+                .map(str::to_owned),
+        );
         let http_tls = self.http_tls();
         let log_level = self.log_level();
         let log_json = self.log_json();
@@ -113,6 +121,7 @@ impl<'a> Resolver<'a> {
         let mut notices = self.replaced();
         notices.extend(self.insecure_notices(insecure_unattested_peers, &policy));
         let host = host?;
+        notices.extend(loopback_notice(http_host?, host, &gateways));
         Some(Config {
             token: Token(token?),
             chain_id: chain_id?,
@@ -197,6 +206,7 @@ impl<'a> Resolver<'a> {
         {
             let text = |value: &Value| match name {
                 "rpc" | "webhook" => format!("{} and its path", shown(&value.text)),
+                "advertise-url" => shown(&value.text),
                 _ => value.text.clone(),
             };
             let expected = format!(
@@ -213,7 +223,9 @@ impl<'a> Resolver<'a> {
         match found {
             Some(value) => {
                 let text = match name {
-                    "rpc" | "webhook" if !value.text.is_empty() => shown(&value.text),
+                    "rpc" | "webhook" | "advertise-url" if !value.text.is_empty() => {
+                        shown(&value.text)
+                    }
                     "http-token" if !value.text.is_empty() => "(a secret)".to_owned(),
                     _ => value.text.clone(),
                 };

@@ -579,7 +579,7 @@ fn find(tool: &str) -> Result<String> {
 }
 
 /// Status code and body of a whole HTTP/1 answer.
-fn parse(answer: &[u8]) -> Result<(u16, Value)> {
+pub(super) fn parse(answer: &[u8]) -> Result<(u16, Value)> {
     let end = answer
         .windows(4)
         .position(|four| four == b"\r\n\r\n")

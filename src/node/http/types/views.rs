@@ -22,7 +22,7 @@ pub struct Peers {
 pub struct Info {
     /// dstack instance id, hex.
     pub instance_id: String,
-    /// This node's API.
+    /// Where clients reach this node's API. Behind a gateway it is empty until the instance id is known.
     pub connection_url: String,
     /// Membership contract.
     pub contract_address: String,
