@@ -10,8 +10,6 @@ use synod_attest::keychain;
 
 /// The report data that were asked for; the corpus has answers that echo them.
 const ASKED: [u8; 64] = [0x5a; 64];
-/// Where a version 4 quote has its report data.
-const REPORT_DATA: std::ops::Range<usize> = 568..632;
 /// Most characters of a refusal: our own words, and what it quotes (200 characters, each escaped to at most 10).
 const WORDS_MAX: usize = 4_000;
 /// Longest run of hex digits in the words of a refusal: 40 that are quoted, and the 0 of an escaped `\0` before them.
@@ -94,12 +92,13 @@ fn key(body: &[u8]) -> Result<(), AgentError> {
 
 fn quote(body: &[u8]) -> Result<(), AgentError> {
     let quote = fuzz::quote(body, &ASKED)?;
-    assert!(
-        quote.bytes.starts_with(&[4, 0]),
-        "a quote of another version than 4 was accepted"
-    );
+    let report_data = match quote.bytes.first_chunk() {
+        Some([4, 0]) => 568..632,
+        Some([5, 0]) => 574..638,
+        other => panic!("a quote of version {other:?} was accepted"),
+    };
     assert_eq!(
-        quote.bytes.get(REPORT_DATA),
+        quote.bytes.get(report_data),
         Some(&ASKED[..]),
         "a quote over other report data was accepted"
     );

@@ -5,8 +5,12 @@ use serde::Deserialize;
 use serde_json::error::Category;
 use zeroize::Zeroizing;
 
-/// Where the report data stands in a version 4 quote.
-const REPORT_DATA: std::ops::Range<usize> = 568..632;
+/// Position of the report data in a version 4 quote.
+const REPORT_DATA_V4: std::ops::Range<usize> = 568..632;
+/// In version 5, the body's type and length (6 bytes) come between the header and the body.
+const REPORT_DATA_V5: std::ops::Range<usize> = 574..638;
+/// Position of the body type in a version 5 quote.
+const BODY_TYPE_AT: usize = 48;
 /// A chain has two links of 65 bytes; what is longer is not one.
 const LINKS_MAX: usize = 8;
 
@@ -161,24 +165,34 @@ pub fn quote(body: &[u8], asked: &[u8; 64]) -> Result<Quote, AgentError> {
     })
 }
 
-/// The report data inside a quote. Of another version we would not know where they stand, and who could hide them
-/// behind an unknown version would not be asked at all.
+/// The report data inside a quote. An unknown layout is an error, because its report data cannot be checked.
 fn quoted(quote: &[u8]) -> Result<&[u8], AgentError> {
-    let malformed = |found| AgentError::Malformed {
+    let malformed = |expected: &str, found| AgentError::Malformed {
         method: "GetQuote",
-        expected: "a quote of version 4 with a TDX report".to_owned(),
+        expected: format!("{expected} in the field quote"),
         found,
     };
-    match quote {
-        [4, 0, ..] => quote
-            .get(REPORT_DATA)
-            .ok_or_else(|| malformed(format!("{} bytes", quote.len()))),
-        [low, high, ..] => Err(malformed(format!(
-            "version {}",
-            u16::from_le_bytes([*low, *high])
-        ))),
-        _ => Err(malformed(format!("{} bytes", quote.len()))),
-    }
+    let truncated = || malformed("a complete TDX report", format!("{} bytes", quote.len()));
+    let u16_at = |at: usize| {
+        let bytes = quote.get(at..).and_then(<[u8]>::first_chunk);
+        bytes.copied().map(u16::from_le_bytes).ok_or_else(truncated)
+    };
+    let report_data = match u16_at(0)? {
+        4 => REPORT_DATA_V4,
+        5 => match u16_at(BODY_TYPE_AT)? {
+            // TDX 1.0, 1.5 and 1.5 with extensions all start with the same 584 bytes.
+            2..=4 => REPORT_DATA_V5,
+            other => {
+                let expected = "a version 5 quote with TDX body type 2, 3 or 4";
+                return Err(malformed(expected, format!("body type {other}")));
+            }
+        },
+        other => {
+            let expected = "a TDX quote of version 4 or 5";
+            return Err(malformed(expected, format!("version {other}")));
+        }
+    };
+    quote.get(report_data).ok_or_else(truncated)
 }
 
 /// Compares without stopping at the first difference.

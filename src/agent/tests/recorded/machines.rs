@@ -98,7 +98,7 @@ const LIES: [Lie; 17] = [
         "malformed",
     ),
     (
-        "a quote that says version 5",
+        "a version 4 body under a version 5 header",
         |a| edit(a, "quote", |t| t.replace_range(..2, "05")),
         "malformed",
     ),
@@ -171,4 +171,37 @@ fn a_quote_of_version_5_is_refused_by_its_number() {
     });
     let error = fuzz::quote(answer.to_string().as_bytes(), &asked).unwrap_err();
     assert!(error.to_string().contains("version 5"), "{error}");
+}
+
+#[test]
+fn report_data_is_checked_in_a_real_version_5_quote() {
+    let test = "report_data_is_checked_in_a_real_version_5_quote";
+    let Some(real) = vectors::bytes(test, "tdx/quote-c-v5-td15ex.bin") else {
+        return;
+    };
+    let asked = synod_attest::quote::parse(&real).unwrap().report_data;
+    let read = |change: fn(&mut Vec<u8>)| {
+        let mut quote = real.clone();
+        change(&mut quote);
+        let answer = json!({
+            "quote": hex::encode(quote), "report_data": hex::encode(asked), "event_log": "[]", "vm_config": "{}",
+        });
+        fuzz::quote(answer.to_string().as_bytes(), &asked)
+    };
+    assert_eq!(read(|_| ()).unwrap().bytes, real);
+    for other in [read(|quote| quote[574] ^= 1), read(|quote| quote[637] ^= 1)] {
+        assert!(matches!(
+            other,
+            Err(AgentError::OtherReportData { place: "quote", .. })
+        ));
+    }
+    for (malformed, parts) in [
+        (read(|quote| quote[0] = 6), ["version 4 or 5", "version 6"]),
+        (read(|quote| quote[48] = 1), ["2, 3 or 4", "body type 1"]),
+        (read(|quote| quote.truncate(637)), ["complete", "637 bytes"]),
+    ] {
+        let error = malformed.unwrap_err().to_string();
+        assert!(error.contains("field quote"), "{error}");
+        assert!(parts.iter().all(|part| error.contains(part)), "{error}");
+    }
 }
