@@ -5,6 +5,8 @@
 
 use crate::{spec::KeyProvider, world::WorldError};
 use serde::Deserialize;
+use serde_json::Value;
+use sha2::{Digest, Sha256};
 
 /// A compose text for those who bring none.
 pub const DEVELOPMENT_COMPOSE: &str = concat!(
@@ -15,6 +17,8 @@ pub const DEVELOPMENT_COMPOSE: &str = concat!(
 
 /// Longest compose text that is accepted; the real limit is of this order.
 const COMPOSE_MAX: usize = 256 * 1024;
+/// dstack 0.6 runs at most this many init scripts.
+const INIT_SCRIPTS_MAX: usize = 5;
 
 /// File system of the guest's disk, which is measured.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -82,6 +86,51 @@ impl Compose {
             (false, true) => Some(KeyProvider::Local),
             (false, false) => None,
         }
+    }
+}
+
+/// The settings that only a 0.6 host measures.
+#[derive(Debug)]
+pub struct Measured {
+    /// `manifest_version`, or 0 if there is none.
+    pub manifest_version: u64,
+    /// SHA-256 of each init script, in order.
+    pub init_script_hashes: Vec<[u8; 32]>,
+}
+
+impl Measured {
+    /// Reads them from `app-compose.json`.
+    pub fn parse(text: &str) -> Result<Self, WorldError> {
+        let invalid = |what: &str| WorldError::Compose(what.to_owned());
+        let compose: Value =
+            serde_json::from_str(text).map_err(|error| invalid(&error.to_string()))?;
+        let manifest_version = match compose.get("manifest_version") {
+            None => Some(0),
+            Some(Value::String(version)) => version.parse().ok(),
+            Some(version) => version.as_u64(),
+        };
+        let scripts = match compose.get("init_script") {
+            None | Some(Value::Null) => &[],
+            Some(Value::Array(scripts)) => scripts.as_slice(),
+            Some(script) => std::slice::from_ref(script),
+        };
+        if scripts.len() > INIT_SCRIPTS_MAX {
+            return Err(invalid(&format!(
+                "{} scripts in init_script, at most {INIT_SCRIPTS_MAX} are allowed",
+                scripts.len()
+            )));
+        }
+        Ok(Self {
+            manifest_version: manifest_version
+                .ok_or_else(|| invalid("a manifest_version that is not a whole number"))?,
+            init_script_hashes: scripts
+                .iter()
+                .map(|script| Some(Sha256::digest(script.as_str()?).into()))
+                .collect::<Option<_>>()
+                .ok_or_else(|| {
+                    invalid("an init_script that is not a string or a list of strings")
+                })?,
+        })
     }
 }
 

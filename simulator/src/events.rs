@@ -3,7 +3,7 @@
 //! Rule: registers are computed from the events, never the other way round, so log and quote cannot disagree.
 
 use serde::Serialize;
-use sha2::{Digest, Sha384};
+use sha2::{Digest, Sha256, Sha384};
 
 /// `event_type` of the events that dstack itself measures.
 pub const RUNTIME_EVENT: u32 = 0x0800_0001;
@@ -62,7 +62,35 @@ pub fn boot_log(boot: &Boot<'_>) -> Vec<Event> {
     log
 }
 
-/// The log as `GetQuote` of a real agent gives it: firmware events without payload, runtime events without digest.
+/// The runtime events of a dstack 0.6 boot on a host without GPUs: those of [`boot_log`] and three more kinds.
+pub fn runtime_log_0_6(boot: &Boot<'_>, init_script_hashes: &[[u8; 32]]) -> Vec<Event> {
+    let mut log = Vec::new();
+    for event in boot_log(boot).into_iter().filter(|event| event.imr == 3) {
+        let following = match event.event.as_str() {
+            "compose-hash" => init_script_hashes
+                .iter()
+                .map(|hash| runtime("init-script-hash", hash))
+                .chain([runtime("gpu-policy-hash", &Sha256::digest(b"{}"))])
+                .collect(),
+            "storage-fs" => vec![runtime("storage-encrypted", b"1")],
+            _ => Vec::new(),
+        };
+        log.push(event);
+        log.extend(following);
+    }
+    log
+}
+
+/// The log as `GetQuote` of dstack 0.6 returns it: every digest, and the payloads of named events only.
+pub fn stripped_0_6(log: &[Event]) -> Vec<Event> {
+    let mut log = log.to_vec();
+    for event in log.iter_mut().filter(|event| event.event.is_empty()) {
+        event.event_payload.clear();
+    }
+    log
+}
+
+/// The log as `GetQuote` of dstack 0.5 gives it: firmware events without payload, runtime events without digest.
 /// A verifier that trusts given digests must fail here as it would on hardware.
 pub fn stripped(log: &[Event]) -> Vec<Event> {
     log.iter()
@@ -111,10 +139,15 @@ pub fn runtime(name: &str, payload: &[u8]) -> Event {
 
 fn firmware(imr: u8) -> Event {
     let payload = format!("dstack-simulator firmware, register {imr}, not a machine");
+    measured(imr, FIRMWARE_EVENT, payload.as_bytes())
+}
+
+/// A firmware event whose digest is the hash of its payload.
+pub fn measured(imr: u8, event_type: u32, payload: &[u8]) -> Event {
     Event {
         imr,
-        event_type: FIRMWARE_EVENT,
-        digest: hex::encode(Sha384::digest(&payload)),
+        event_type,
+        digest: hex::encode(Sha384::digest(payload)),
         event: String::new(),
         event_payload: hex::encode(payload),
     }

@@ -4,6 +4,7 @@
 //! does not read what it asked for.
 
 use crate::{
+    host::Mrtd,
     http::{self, Surface},
     instance::Instance,
     keys,
@@ -41,7 +42,12 @@ impl Guest {
     /// Boots an instance of the world's app. The seed is what its disk keeps; without a key provider none is kept,
     /// and each boot is a new instance.
     pub fn boot(world: Arc<World>, seed: &[u8; 32], traits: Traits) -> Self {
-        Self(Arc::new(Instance::boot(world, seed, traits)))
+        Self::boot_with_mrtd(world, seed, traits, Mrtd::default())
+    }
+
+    /// Like [`Self::boot`], on a host that shows this MRTD. It makes no difference on dstack 0.5.
+    pub fn boot_with_mrtd(world: Arc<World>, seed: &[u8; 32], traits: Traits, mrtd: Mrtd) -> Self {
+        Self(Arc::new(Instance::boot(world, seed, traits, mrtd)))
     }
 
     /// `None` if the compose text asks for none.

@@ -3,8 +3,9 @@
 use crate::{
     authority::Authority,
     events::{self, Boot, Event},
-    hardware::{Fault, QuoteForm, TdReport},
-    keys,
+    hardware::{self, Fault, QuoteForm, TdReport},
+    host::{HostVersion, Mrtd},
+    image, keys,
     spec::{AppKeys, EventLog, KeyProvider, Traits},
     world::World,
 };
@@ -28,6 +29,7 @@ pub(crate) struct Instance {
     pub os_image_hash: [u8; 32],
     /// What `Info` shows; made when it is first asked for.
     pub app_cert: OnceLock<String>,
+    mrtd: Mrtd,
     app_root: SigningKey,
     app_link: Vec<u8>,
     /// `None` if the world has one for all.
@@ -39,7 +41,7 @@ pub(crate) struct Instance {
 
 impl Instance {
     /// Boots an instance of the app. Without a key provider nothing of it outlives the boot, so its seed is fresh.
-    pub fn boot(world: Arc<World>, disk_seed: &[u8; 32], traits: Traits) -> Self {
+    pub fn boot(world: Arc<World>, disk_seed: &[u8; 32], traits: Traits, mrtd: Mrtd) -> Self {
         let mut instance_seed = Zeroizing::new(*disk_seed);
         if world.key_provider() == KeyProvider::None {
             OsRng.fill_bytes(&mut *instance_seed);
@@ -47,19 +49,28 @@ impl Instance {
         let instance_seed = &*instance_seed;
         let id = world.instance_id(instance_seed);
         let os_image_hash = world.os_image_hash();
-        let mut log = events::boot_log(&Boot {
+        let boot = Boot {
             app_id: &world.app_id(),
             compose_hash: &world.compose_hash(),
             instance_id: id.as_ref().map_or(&[], |id| &id[..]),
             os_image_hash: (world.key_provider() == KeyProvider::Kms).then_some(&os_image_hash),
             key_provider: world.key_provider_info(),
             storage_fs: world.storage_fs(),
-        });
+        };
+        let (mr_td, mut log) = match &world.measured_0_6 {
+            None => (hardware::mr_td(), events::boot_log(&boot)),
+            Some(measured) => {
+                let mut log = image::firmware_log(mrtd);
+                log.extend(events::runtime_log_0_6(&boot, &measured.init_script_hashes));
+                (image::mr_td(mrtd), log)
+            }
+        };
         if let Some(fault) = world.fault {
             fault.in_log(&mut log);
         }
         let measured = TdReport {
-            mr_config_id: world.mr_config_id(),
+            mr_td,
+            mr_config_id: world.mr_config_id(boot.instance_id),
             rtmr: [0, 1, 2, 3].map(|imr| events::replay(&log, imr)),
             ..TdReport::default()
         };
@@ -76,6 +87,7 @@ impl Instance {
             measured,
             os_image_hash,
             app_cert: OnceLock::new(),
+            mrtd,
             app_root,
             app_link,
             own_ca,
@@ -86,7 +98,10 @@ impl Instance {
 
     /// A quote over this report data.
     pub fn quote(&self, report_data: &[u8; 64]) -> Vec<u8> {
-        let mut form = QuoteForm::V4;
+        let mut form = match self.world.host_version() {
+            HostVersion::V0_5 => QuoteForm::V4,
+            HostVersion::V0_6 => QuoteForm::V5Td15Ex,
+        };
         let mut report = TdReport {
             report_data: *report_data,
             ..self.measured.clone()
@@ -103,8 +118,12 @@ impl Instance {
             Some(Fault::OtherEventDigest) => EventLog::Full,
             Some(_) | None => self.traits.event_log,
         };
+        let strip = match self.world.host_version() {
+            HostVersion::V0_5 => events::stripped,
+            HostVersion::V0_6 => events::stripped_0_6,
+        };
         match form {
-            EventLog::Stripped => serde_json::to_string(&events::stripped(&self.log)),
+            EventLog::Stripped => serde_json::to_string(&strip(&self.log)),
             EventLog::Full => serde_json::to_string(&self.log),
         }
         .expect("an event is numbers and texts")
@@ -175,6 +194,9 @@ impl Instance {
 
     /// JSON: what the host says about the virtual machine.
     pub fn vm_config(&self) -> String {
+        if self.world.host_version() == HostVersion::V0_6 {
+            return image::vm_config(&self.os_image_hash, self.mrtd);
+        }
         format!(
             concat!(
                 r#"{{"spec_version":1,"os_image_hash":"{}","cpu_count":2,"memory_size":2147483648,"#,
@@ -220,7 +242,7 @@ mod tests {
 
     fn boot(traits: Traits) -> Instance {
         let world = World::build(WorldSpec::new([1; 32])).unwrap();
-        Instance::boot(Arc::new(world), &[2; 32], traits)
+        Instance::boot(Arc::new(world), &[2; 32], traits, Mrtd::default())
     }
 
     #[tokio::test]

@@ -14,7 +14,9 @@ mod compose;
 mod events;
 mod guest;
 pub mod hardware;
+mod host;
 mod http;
+mod image;
 mod instance;
 mod keys;
 mod patience;
@@ -23,6 +25,7 @@ mod pki;
 mod server;
 mod shared;
 mod spec;
+mod tcb_updates;
 #[cfg(test)]
 #[path = "../../tests/vectors/mod.rs"]
 mod vectors;
@@ -32,13 +35,14 @@ pub use authority::AuthorityError;
 pub use compose::DEVELOPMENT_COMPOSE;
 pub use events::{Event, replay};
 pub use guest::{Guest, GuestEvidence};
+pub use host::{HostVersion, Mrtd, UnknownHostSetting};
 pub use http::Surface;
-pub use server::{InstanceConfig, Running, ServeError, Served, serve};
+pub use server::{InstanceConfig, Running, ServeError, Served, serve, serve_with_mrtds};
 pub use shared::SharedSecret;
 pub use spec::{AppCa, AppKeys, EventLog, KeyProvider, MrConfigId, Traits, WorldSpec};
 pub use world::{World, WorldError};
 
-/// Version that `Version` answers: the guest agent surface that is imitated.
+/// What `Version` returns by default. See [`HostVersion::agent_version`] for other hosts.
 pub const AGENT_VERSION: &str = "0.5.11";
 
 /// A seed for the n-th instance of a world, so that one seed is enough to describe a whole simulated fleet.

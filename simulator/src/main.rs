@@ -9,7 +9,9 @@ mod settings;
 
 use anyhow::Context as _;
 use clap::Parser;
-use dstack_simulator::{EventLog, KeyProvider, Running, Served, Traits, World, serve};
+use dstack_simulator::{
+    EventLog, HostVersion, KeyProvider, Running, Served, Traits, World, serve_with_mrtds,
+};
 use options::Options;
 use settings::Plan;
 use std::{
@@ -25,7 +27,13 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let plan = Plan::new(Options::parse())?;
-    let world = Arc::new(World::build(plan.spec)?);
+    let world = Arc::new(World::build_on(plan.host, plan.spec)?);
+    if let Some(date) = plan.tcb_update_date {
+        world.announce_tcb_update(date);
+    }
+    if let Some(at) = plan.tcb_rollout_at {
+        world.roll_out_tcb_update(at);
+    }
     let habits = plan.instances.first().map(|first| first.traits.clone());
 
     let mut end = End::listen()?; // before the sockets exist, so that a signal can no longer leave them behind
@@ -35,7 +43,9 @@ async fn main() -> anyhow::Result<()> {
     if let Some(dir) = &plan.write_collateral {
         write_collateral(&world, dir)?;
     }
-    let running = serve(world.clone(), plan.instances).await?;
+    let mrtds = plan.mrtds.into_iter().cycle();
+    let instances = plan.instances.into_iter().zip(mrtds).collect();
+    let running = serve_with_mrtds(world.clone(), instances).await?;
     if let Some(warning) = plan.warning {
         let _ = writeln!(std::io::stderr(), "{warning}");
     }
@@ -147,6 +157,11 @@ fn told(world: &World, habits: &Traits, running: &Running) -> String {
             .to_owned(),
     ];
     lines.extend(of_world(world));
+    if world.host_version() != HostVersion::V0_5 {
+        let (version, image) = (world.host_version(), world.os_image_hash());
+        lines.push(format!("dstack version    {}", version.agent_version()));
+        lines.push(format!("os image hash     {}", hex::encode(image)));
+    }
     lines.extend(
         world
             .fault()

@@ -7,7 +7,7 @@ use clap::{
     Parser,
     builder::{PossibleValuesParser, RangedU64ValueParser, TypedValueParser},
 };
-use dstack_simulator::{EventLog, KeyProvider, MrConfigId, hardware::Fault};
+use dstack_simulator::{EventLog, HostVersion, KeyProvider, MrConfigId, Mrtd, hardware::Fault};
 use std::{net::SocketAddr, path::PathBuf};
 
 /// Most instances one process serves.
@@ -64,6 +64,19 @@ pub struct Options {
     /// Version of mr_config_id in quotes: 1 binds the compose hash, 2 app and key provider too [default: 1]
     #[arg(long, value_name = "1|2", value_parser = mr_config_id())]
     pub mr_config_id: Option<MrConfigId>,
+
+    /// dstack release to imitate; 0.6 has version 5 quotes, MRCONFIGID version 3 and an image proof [default: 0.5]
+    #[arg(long, value_name = "0.5|0.6")]
+    pub dstack_version: Option<HostVersion>,
+    /// MRTD of a 0.6 guest: single-pass (QEMU 9) or two-pass (QEMU 8); instances cycle through a list [default: single-pass]
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    pub mrtd: Vec<Mrtd>,
+    /// Early collateral gets a newer TCB level with this tcbDate, which makes the platform OutOfDate there
+    #[arg(long, value_name = "UNIX_SECONDS")]
+    pub tcb_update_date: Option<u64>,
+    /// When that level enters the standard collateral; 0 = at once [default: never]
+    #[arg(long, value_name = "UNIX_SECONDS")]
+    pub tcb_rollout_at: Option<u64>,
 
     /// One thing wrong with all evidence, signed correctly: revoked-pck, debug-td, out-of-date, ...; see the README
     #[arg(long, value_name = "NAME")]

@@ -5,7 +5,7 @@
 //! Intel serves elsewhere. What it gives is what files and library give, byte for byte; nobody has to be asked for it in
 //! secret, because whoever believes it checks its signatures.
 
-use crate::{hardware::Collateral, http::percent_decode, world::World};
+use crate::{hardware::Collateral, http::percent_decode, tcb_updates::Channel, world::World};
 use http_body_util::Full;
 use hyper::{
     Response, StatusCode,
@@ -90,17 +90,29 @@ fn pck_crl(world: &World, query: &str) -> Result<Given, Refused> {
     Ok(given.with_chain("sgx-pck-crl-issuer-chain", &collateral.pck_crl_issuer_chain))
 }
 
-/// Collateral of the evaluation that is asked for; there is one, which is the early and the standard one.
+/// Collateral of the evaluation that is asked for, by channel or by number.
 fn evaluation(world: &World, query: &str) -> Result<Collateral, Refused> {
     let update = parameter(query, "update");
     let number = parameter(query, NUMBER);
     match (update.as_deref(), number) {
-        (None | Some("standard" | "early"), None) => Ok(world.signed_collateral(now())),
+        (None | Some("standard"), None) => Ok(world.signed_collateral(now())),
+        (Some("early"), None) => Ok(world.early_collateral(now())),
         (None, Some(asked)) => {
-            let known = world.evaluation_number(now()).to_string();
-            match asked == known {
-                true => Ok(world.signed_collateral(now())),
-                false => Err(Refused::unknown(NUMBER, &known, &asked)),
+            let now = now();
+            let [standard, early] = [Channel::Standard, Channel::Early]
+                .map(|channel| world.evaluation_number(channel, now).to_string());
+            if asked == standard {
+                Ok(world.signed_collateral(now))
+            } else if asked == early {
+                Ok(world.early_collateral(now))
+            } else if standard == early {
+                Err(Refused::unknown(NUMBER, &standard, &asked))
+            } else {
+                Err(Refused::unknown(
+                    NUMBER,
+                    &format!("{standard} or {early}"),
+                    &asked,
+                ))
             }
         }
         (Some("standard" | "early"), Some(asked)) => {

@@ -3,7 +3,7 @@
 //! Rule: whoever opens a socket gets keys, so sockets have mode 0600 from their first moment on, whatever the umask, a
 //! live one is never replaced, and those we made are removed when the agents stop. Connections are bounded.
 
-use crate::{guest::Guest, http::Surface, spec::Traits, world::World};
+use crate::{guest::Guest, host::Mrtd, http::Surface, spec::Traits, world::World};
 use rand_core::{OsRng, RngCore as _};
 use std::{
     fs, io,
@@ -141,12 +141,23 @@ pub async fn serve(
     world: Arc<World>,
     instances: Vec<InstanceConfig>,
 ) -> Result<Running, ServeError> {
+    let instances = instances
+        .into_iter()
+        .map(|config| (config, Mrtd::default()));
+    serve_with_mrtds(world, instances.collect()).await
+}
+
+/// Like [`serve`], with a choice of MRTD for each guest. It makes no difference on dstack 0.5.
+pub async fn serve_with_mrtds(
+    world: Arc<World>,
+    instances: Vec<(InstanceConfig, Mrtd)>,
+) -> Result<Running, ServeError> {
     let mut running = Running {
         tasks: JoinSet::new(),
         agents: Vec::new(),
     };
-    for config in instances {
-        let guest = Guest::boot(world.clone(), &config.seed, config.traits);
+    for (config, mrtd) in instances {
+        let guest = Guest::boot_with_mrtd(world.clone(), &config.seed, config.traits, mrtd);
         let (listener, socket) = bind(&config.socket).await?;
         running
             .tasks

@@ -8,7 +8,7 @@ mod file;
 use crate::options::{INSTANCES_MAX, Options, QUOTE_MS_MAX};
 use anyhow::{Context, bail, ensure};
 use dstack_simulator::{
-    AppCa, AppKeys, InstanceConfig, MrConfigId, Traits, WorldSpec, instance_seed,
+    AppCa, AppKeys, HostVersion, InstanceConfig, MrConfigId, Mrtd, Traits, WorldSpec, instance_seed,
 };
 use file::{Written, WrittenTraits, read_file, read_text};
 use rand_core::RngCore;
@@ -26,6 +26,14 @@ const TAPPD_SOCKET: &str = "tappd.sock";
 pub struct Plan {
     /// The world.
     pub spec: WorldSpec,
+    /// The dstack release to imitate.
+    pub host: HostVersion,
+    /// The MRTDs that the guests cycle through; never empty.
+    pub mrtds: Vec<Mrtd>,
+    /// `tcbDate` of the level that early collateral announces.
+    pub tcb_update_date: Option<u64>,
+    /// When that level becomes standard.
+    pub tcb_rollout_at: Option<u64>,
     /// Its guests.
     pub instances: Vec<InstanceConfig>,
     /// The directory of their sockets, if one is named; it need not exist.
@@ -65,14 +73,54 @@ impl Plan {
         if let Some(first) = instances.first_mut() {
             first.http = http;
         }
+        let (host, mrtds) = host(&options, &file)?;
+        let tcb_update_date = options.tcb_update_date.or(file.tcb_update_date);
+        let tcb_rollout_at = options.tcb_rollout_at.or(file.tcb_rollout_at);
+        ensure!(
+            tcb_update_date.is_some() || tcb_rollout_at.is_none(),
+            "--tcb-rollout-at (tcb_rollout_at in the file) has no update to roll out; add --tcb-update-date"
+        );
         Ok(Self {
             spec: spec(options, file, seed)?,
+            host,
+            mrtds,
+            tcb_update_date,
+            tcb_rollout_at,
             instances,
             dir,
             write_collateral,
             warning,
         })
     }
+}
+
+/// The host version and its MRTDs. Settings that this version would ignore are errors.
+fn host(options: &Options, file: &Written) -> anyhow::Result<(HostVersion, Vec<Mrtd>)> {
+    let in_file = file.dstack_version.as_ref().map(|parsed| parsed.0);
+    let host = options.dstack_version.or(in_file).unwrap_or_default();
+    let mut mrtds = match options.mrtd.as_slice() {
+        [] => file.mrtd.iter().map(|parsed| parsed.0).collect(),
+        given => given.to_vec(),
+    };
+    if host == HostVersion::V0_5 {
+        ensure!(
+            mrtds.is_empty(),
+            "--mrtd (mrtd in the file) needs a 0.6 host; add --dstack-version 0.6"
+        );
+    } else {
+        ensure!(
+            options.mr_config_id.is_none() && file.mr_config_id.is_none(),
+            "a {host} host always uses MRCONFIGID version 3; remove --mr-config-id (mr_config_id in the file)"
+        );
+        ensure!(
+            options.os_image_hash.is_none() && file.os_image_hash.is_none(),
+            "a {host} host proves the hash of its own image; remove --os-image-hash (os_image_hash in the file)"
+        );
+    }
+    if mrtds.is_empty() {
+        mrtds.push(Mrtd::default());
+    }
+    Ok((host, mrtds))
 }
 
 fn spec(options: Options, file: Written, seed: [u8; 32]) -> anyhow::Result<WorldSpec> {

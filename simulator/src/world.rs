@@ -6,14 +6,22 @@
 
 use crate::{
     authority::{Authority, AuthorityError},
-    compose::{self, Compose, DEVELOPMENT_COMPOSE},
+    compose::{self, Compose, DEVELOPMENT_COMPOSE, Measured},
     hardware::{self, Collateral, CollateralSpec, Fault, Hardware, Part, PlatformSpec},
+    host::HostVersion,
+    image,
     keys::{self, Link},
     pki,
     spec::{AppKeys, KeyProvider, MrConfigId, WorldSpec},
+    tcb_updates::{Channel, TcbUpdates},
 };
 use k256::ecdsa::{SigningKey, VerifyingKey};
+use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
 
 /// Why a world cannot be made.
 #[derive(Debug, thiserror::Error)]
@@ -81,6 +89,10 @@ pub struct World {
     compose: String,
     compose_hash: [u8; 32],
     settings: Compose,
+    provider_id: Vec<u8>,
+    /// `None` on a 0.5 host.
+    pub(crate) measured_0_6: Option<Measured>,
+    tcb_updates: Mutex<TcbUpdates>,
 }
 
 impl World {
@@ -97,8 +109,16 @@ impl World {
         })
     }
 
-    /// Builds what is specified.
+    /// Builds what is specified, on dstack 0.5 hosts.
     pub fn build(spec: WorldSpec) -> Result<Self, WorldError> {
+        Self::build_on(HostVersion::V0_5, spec)
+    }
+
+    /// Builds what is specified, on hosts of this version. Keys, ids and the quote root do not depend on the version.
+    ///
+    /// A 0.6 host always uses MRCONFIGID version 3, whatever `spec.mr_config_id` says. If `spec.os_image_hash` is set,
+    /// the host claims that image, and its image proof does not support the claim.
+    pub fn build_on(host: HostVersion, spec: WorldSpec) -> Result<Self, WorldError> {
         let provider = spec.key_provider;
         let (compose, settings) = read_compose(spec.compose, provider)?;
         let compose_hash: [u8; 32] = Sha256::digest(compose.as_bytes()).into();
@@ -111,6 +131,10 @@ impl World {
         };
         let (hardware, quote_root) = hardware(&spec.seed, spec.fault)?;
         let provider_id = provider_id(&spec.seed, provider, app_ca.as_ref());
+        let (measured_0_6, image_hash) = match host {
+            HostVersion::V0_5 => (None, no_image()),
+            HostVersion::V0_6 => (Some(Measured::parse(&compose)?), image::hash()),
+        };
         Ok(Self {
             key_provider: provider,
             key_provider_info: format!(
@@ -132,7 +156,7 @@ impl World {
             hardware,
             quote_root,
             fault: spec.fault,
-            os_image_hash: spec.os_image_hash.unwrap_or_else(no_image),
+            os_image_hash: spec.os_image_hash.unwrap_or(image_hash),
             kms_root,
             app_keys,
             app_ca,
@@ -140,7 +164,18 @@ impl World {
             compose,
             compose_hash,
             settings,
+            provider_id,
+            measured_0_6,
+            tcb_updates: Mutex::default(),
         })
+    }
+
+    /// The dstack release that its hosts run.
+    pub fn host_version(&self) -> HostVersion {
+        match self.measured_0_6 {
+            None => HostVersion::V0_5,
+            Some(_) => HostVersion::V0_6,
+        }
     }
 
     /// The app all instances belong to.
@@ -187,21 +222,50 @@ impl World {
 
     /// The same, part by part.
     pub fn signed_collateral(&self, now: u64) -> Collateral {
+        self.collateral_of(Channel::Standard, now)
+    }
+
+    /// What the PCS serves for `update=early`. It equals the standard collateral unless a TCB update is pending.
+    pub fn early_collateral(&self, now: u64) -> Collateral {
+        self.collateral_of(Channel::Early, now)
+    }
+
+    /// Publishes a TCB level above this platform's in the early collateral, under the next evaluation number. There the
+    /// platform is `OutOfDate`. `tcb_date` is the new level's date in Unix seconds. Each call adds one level.
+    pub fn announce_tcb_update(&self, tcb_date: u64) {
+        self.tcb_updates().announce(tcb_date);
+    }
+
+    /// Makes the announced levels part of the standard collateral from `at` on (Unix seconds; 0 means at once).
+    pub fn roll_out_tcb_update(&self, at: u64) {
+        self.tcb_updates().roll_out(at);
+    }
+
+    fn tcb_updates(&self) -> MutexGuard<'_, TcbUpdates> {
+        self.tcb_updates
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn collateral_of(&self, channel: Channel, now: u64) -> Collateral {
         self.hardware
-            .collateral(&self.collateral_spec(now))
+            .collateral(&self.collateral_spec(channel, now))
             .expect("every week, and each fault of one, ends after it begins")
     }
 
     /// `tcbEvaluationDataNumber` of that collateral.
-    pub(crate) fn evaluation_number(&self, now: u64) -> u32 {
-        self.collateral_spec(now).tcb_info.evaluation_number
+    pub(crate) fn evaluation_number(&self, channel: Channel, now: u64) -> u32 {
+        self.collateral_spec(channel, now)
+            .tcb_info
+            .evaluation_number
     }
 
-    fn collateral_spec(&self, now: u64) -> CollateralSpec {
+    fn collateral_spec(&self, channel: Channel, now: u64) -> CollateralSpec {
         let mut spec = CollateralSpec::of_week(self.hardware.platform(), now);
         if let Some(fault) = self.fault {
             fault.in_collateral(&mut spec);
         }
+        self.tcb_updates().apply(&mut spec, channel, now);
         spec
     }
 
@@ -244,11 +308,33 @@ impl World {
         &self.key_provider_info
     }
 
-    pub(crate) fn mr_config_id(&self) -> [u8; 48] {
-        self.mr_config_id
+    /// MRCONFIGID of the instance with this id, which is empty with `no_instance_id`.
+    pub(crate) fn mr_config_id(&self, instance_id: &[u8]) -> [u8; 48] {
+        let Some(measured) = &self.measured_0_6 else {
+            return self.mr_config_id;
+        };
+        let bytes = |value: &[u8]| (!value.is_empty()).then(|| json!(hex::encode(value)));
+        let scripts = measured.init_script_hashes.iter().map(hex::encode);
+        let document: BTreeMap<&str, Value> = [
+            ("app_id", bytes(&self.app_id)),
+            ("compose_hash", bytes(&self.compose_hash)),
+            (
+                "init_script_hashes",
+                (measured.manifest_version >= 3).then(|| scripts.collect()),
+            ),
+            ("instance_id", bytes(instance_id)),
+            ("key_provider", Some(json!(self.key_provider.to_string()))),
+            ("key_provider_id", bytes(&self.provider_id)),
+            ("version", Some(json!(3))),
+        ]
+        .into_iter()
+        .filter_map(|(key, value)| Some((key, value?)))
+        .collect();
+        hardware::mr_config_id_v3(&json!(document).to_string())
     }
 
-    pub(crate) fn os_image_hash(&self) -> [u8; 32] {
+    /// The hash of the OS image, as a policy's `os_image_hashes` lists it. Only a 0.6 host can prove it.
+    pub fn os_image_hash(&self) -> [u8; 32] {
         self.os_image_hash
     }
 

@@ -3,16 +3,16 @@
 //! Rule: what is said here is said a second time in event log and quote, and both times from the same place.
 
 use super::messages::{AppInfo, WorkerVersion};
-use crate::{AGENT_VERSION, events::Event, instance::Instance};
+use crate::{events::Event, instance::Instance};
 use serde::Serialize;
 
 /// SHA-256 of nothing: a real guest cannot know its device.
 const DEVICE_ID: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
 /// Which agent answers.
-pub fn version() -> WorkerVersion {
+pub fn version(instance: &Instance) -> WorkerVersion {
     WorkerVersion {
-        version: AGENT_VERSION.into(),
+        version: instance.world.host_version().agent_version().into(),
         rev: "unknown".into(),
     }
 }

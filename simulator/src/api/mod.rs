@@ -29,7 +29,7 @@ pub async fn call(instance: &Instance, method: &str, arguments: Arguments<'_>) -
         "Info" => arguments.encode(&info::info(instance).await?),
         "Sign" => arguments.encode(&keys::sign(instance, &arguments.read()?)?),
         "Verify" => arguments.encode(&keys::verify(&arguments.read()?)?),
-        "Version" => arguments.encode(&info::version()),
+        "Version" => arguments.encode(&info::version(instance)),
         "EmitEvent" => {
             let EmitEventArgs { event, .. } = arguments.read()?;
             Err(format!(

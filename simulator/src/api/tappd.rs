@@ -31,7 +31,7 @@ pub async fn call(instance: &Instance, method: &str, arguments: Arguments<'_>) -
         "TdxQuote" => arguments.encode(&tdx_quote(instance, &arguments.read()?).await?),
         "RawQuote" => arguments.encode(&raw_quote(instance, arguments.read()?).await?),
         "Info" => arguments.encode(&super::info::info(instance).await?),
-        "Version" => arguments.encode(&super::info::version()),
+        "Version" => arguments.encode(&super::info::version(instance)),
         _ => Err(format!("Service not found: {method}")),
     }
 }

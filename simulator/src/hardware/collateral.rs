@@ -241,6 +241,25 @@ impl CollateralSpec {
             crls_swapped: false,
         }
     }
+
+    /// Advances to the next evaluation: a new highest level needs newer microcode, and the previous one is out of date.
+    pub(crate) fn add_tcb_level(&mut self, tcb_date: u64) {
+        self.tcb_info.evaluation_number += 1;
+        self.qe_identity.evaluation_number += 1;
+        let Some(previous) = self.tcb_info.levels.first_mut() else {
+            return;
+        };
+        let newest = TcbLevel {
+            cpu_svn: previous.cpu_svn.map(|svn| svn.saturating_add(1)),
+            date: tcb_date.min(LATEST),
+            ..previous.clone()
+        };
+        if previous.status != TcbStatus::Revoked {
+            previous.status = TcbStatus::OutOfDate;
+            previous.advisories = advisories(TcbStatus::OutOfDate);
+        }
+        self.tcb_info.levels.insert(0, newest);
+    }
 }
 
 fn tcb_info(platform: &PlatformSpec, window: Window) -> TcbInfo {

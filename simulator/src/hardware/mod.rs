@@ -30,4 +30,4 @@ pub use collateral::{
 };
 pub use fault::{Fault, Part, UnknownFault};
 pub use quote::{QuoteForm, TdReport, mr_td};
-pub(crate) use quote::{mr_config_id, mr_config_id_v2};
+pub(crate) use quote::{mr_config_id, mr_config_id_v2, mr_config_id_v3};

@@ -173,6 +173,12 @@ pub(crate) fn mr_config_id_v2(
     )
 }
 
+/// `mr_config_id` version 3: binds a JSON document in the canonical form of RFC 8785.
+pub(crate) fn mr_config_id_v3(document: &str) -> [u8; 48] {
+    let hash = Sha256::new_with_prefix(b"dstack-mr-config-v3:\0").chain_update(document);
+    versioned(3, &hash.finalize().into())
+}
+
 /// version ‖ hash ‖ zeros
 fn versioned(version: u8, hash: &[u8; 32]) -> [u8; 48] {
     let mut id = [0; 48];

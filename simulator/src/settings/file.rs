@@ -2,13 +2,15 @@
 
 use crate::options::{hex_bytes, ip_port};
 use anyhow::{Context, ensure};
-use dstack_simulator::{EventLog, KeyProvider, hardware::Fault};
+use dstack_simulator::{EventLog, HostVersion, KeyProvider, Mrtd, hardware::Fault};
 use serde::{Deserialize, Deserializer, de::Error as _};
 use std::{
+    fmt::Display,
     fs::File,
     io::Read as _,
     net::SocketAddr,
     path::{Path, PathBuf},
+    str::FromStr,
 };
 
 /// Largest file that is read.
@@ -48,6 +50,16 @@ impl<'de> Deserialize<'de> for FaultName {
     }
 }
 
+/// A string that is parsed like the value of the corresponding option.
+pub(super) struct Parsed<T>(pub(super) T);
+
+impl<'de, T: FromStr<Err: Display>> Deserialize<'de> for Parsed<T> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(from)?;
+        text.parse().map(Self).map_err(D::Error::custom)
+    }
+}
+
 /// The file, as it is written.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -64,6 +76,10 @@ pub(super) struct Written {
     pub(super) key_provider: Option<KeyProvider>,
     pub(super) os_image_hash: Option<Hex<32>>,
     pub(super) mr_config_id: Option<u8>,
+    pub(super) dstack_version: Option<Parsed<HostVersion>>,
+    pub(super) mrtd: Vec<Parsed<Mrtd>>,
+    pub(super) tcb_update_date: Option<u64>,
+    pub(super) tcb_rollout_at: Option<u64>,
     pub(super) fault: Option<FaultName>,
     pub(super) write_collateral: Option<PathBuf>,
     pub(super) app_keys: Option<WrittenKeys>,

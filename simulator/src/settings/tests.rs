@@ -331,3 +331,47 @@ fn an_address_that_others_reach_is_refused_unless_it_is_wanted_and_then_warned_o
         assert_eq!(public(loopback.parse().unwrap(), false).unwrap(), None);
     }
 }
+
+#[test]
+fn host_settings_come_from_the_file_and_options_override_them() {
+    let place = Place::new();
+    let default = place.plan("", &[]).unwrap();
+    assert_eq!(
+        (default.host, default.tcb_update_date),
+        (HostVersion::V0_5, None)
+    );
+
+    let file =
+        "dstack_version = '0.6'\nmrtd = ['two-pass']\ntcb_update_date = 5\ntcb_rollout_at = 6";
+    let plan = place.plan(file, &[]).unwrap();
+    assert_eq!(
+        (plan.host, plan.mrtds),
+        (HostVersion::V0_6, vec![Mrtd::TwoPass])
+    );
+    assert_eq!(
+        (plan.tcb_update_date, plan.tcb_rollout_at),
+        (Some(5), Some(6))
+    );
+
+    let options = ["--mrtd", "single-pass,two-pass", "--tcb-rollout-at", "0"];
+    let plan = place.plan(file, &options).unwrap();
+    assert_eq!(plan.mrtds, [Mrtd::SinglePass, Mrtd::TwoPass]);
+    assert_eq!(plan.tcb_rollout_at, Some(0));
+}
+
+#[test]
+fn host_settings_that_would_have_no_effect_are_errors() {
+    let place = Place::new();
+    let image = format!("dstack_version = '0.6'\nos_image_hash = '{ROOT}'");
+    for (file, advice) in [
+        ("dstack_version = '0.7'", "0.5 or 0.6"),
+        ("mrtd = ['one-pass']", "single-pass or two-pass"),
+        ("mrtd = ['two-pass']", "--dstack-version 0.6"),
+        ("dstack_version = '0.6'\nmr_config_id = 2", "--mr-config-id"),
+        (&image, "--os-image-hash"),
+        ("tcb_rollout_at = 0", "--tcb-update-date"),
+    ] {
+        let error = place.fault(file, &[]);
+        assert!(error.contains(advice), "{file}: {error}");
+    }
+}

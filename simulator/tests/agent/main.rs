@@ -4,6 +4,7 @@
 mod agent_over_a_socket;
 mod certificate;
 mod collateral;
+mod dstack_0_6;
 mod edges;
 mod limits;
 mod process;

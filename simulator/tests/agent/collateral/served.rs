@@ -318,3 +318,28 @@ fn a_fault_that_nobody_knows_ends_it_with_the_list() {
         "{errors}"
     );
 }
+
+#[tokio::test]
+async fn a_tcb_update_is_served_as_early_until_it_is_rolled_out() {
+    let place = Place::new(None).await;
+    let numbers = async |query: &str| {
+        let mut numbers = Vec::new();
+        for (route, object) in [
+            ("tcb?fmspc=FF53494D0001&", "tcbInfo"),
+            ("qe/identity?", "enclaveIdentity"),
+        ] {
+            let path = format!("/tdx/certification/v4/{route}{query}");
+            let body: Value = serde_json::from_str(place.get(&path).await.text()).unwrap();
+            numbers.push(body[object]["tcbEvaluationDataNumber"].clone());
+        }
+        numbers
+    };
+    assert_eq!(numbers("update=early").await, [20, 20]);
+    place.world.announce_tcb_update(now());
+    assert_eq!(numbers("update=early").await, [21, 21]);
+    assert_eq!(numbers("tcbEvaluationDataNumber=21").await, [21, 21]);
+    assert_eq!(numbers("update=standard").await, [20, 20]);
+    assert_eq!(numbers("").await, [20, 20]);
+    place.world.roll_out_tcb_update(0);
+    assert_eq!(numbers("").await, [21, 21]);
+}
