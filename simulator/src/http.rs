@@ -1,10 +1,10 @@
 //! HTTP/1.1 as the guest agent speaks it: which request is a call, in which encoding, and how its answer goes back.
 //!
 //! Rule: routes, verbs, status codes, headers and the pages of the web framework are those that were recorded from a
-//! real agent. `/v0/` is besides what version 0.5.11 has: later agents serve the same methods there.
+//! real agent. Version 0.5.11 has neither `/v0/` nor `/v1/`; they are served as dstack 0.6 serves them.
 
 use crate::{
-    api::{self, Arguments, messages::Failure},
+    api::{self, Arguments, CallError, messages::Failure},
     instance::Instance,
     pcs,
 };
@@ -35,9 +35,17 @@ type BoxError = Box<dyn Error + Send + Sync>;
 /// Which of an agent's sockets a request came through.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Surface {
-    /// `dstack.sock`: methods at `/` and at `/v0/`.
+    /// `dstack.sock`: guest API v0 at `/` and `/v0/`, and v1 at `/v1/`.
     Dstack,
     /// `tappd.sock`, for old clients: methods at `/prpc/`, with or without `Tappd.` before their names.
+    Tappd,
+}
+
+/// The set of methods that a path belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Service {
+    V0,
+    V1,
     Tappd,
 }
 
@@ -60,8 +68,8 @@ where
     if let Some(given) = collateral(instance, surface, &request) {
         return given;
     }
-    let method = match route(surface, request.method(), request.uri().path()) {
-        Ok(method) => method,
+    let (service, method) = match route(surface, request.method(), request.uri().path()) {
+        Ok(routed) => routed,
         Err(status) => {
             let prefers_json = prefers_json(request.headers());
             // a client that still writes when the page comes and the connection ends would see neither
@@ -71,7 +79,7 @@ where
     };
     let query = request.uri().query().unwrap_or_default().to_owned();
     if request.method() != Method::POST {
-        let answer = call(instance, surface, &method, Arguments::Query(&query)).await;
+        let answer = call(instance, service, &method, Arguments::Query(&query)).await;
         return answered(Encoding::Json, answer);
     }
     let flagged = json_flag(&query);
@@ -86,7 +94,7 @@ where
                 } else {
                     Encoding::Protobuf
                 },
-                Err(error),
+                Err(error.into()),
             );
         }
     };
@@ -94,7 +102,7 @@ where
         true => (Encoding::Json, Arguments::Json(&body.bytes)),
         false => (Encoding::Protobuf, Arguments::Protobuf(&body.bytes)),
     };
-    answered(encoding, call(instance, surface, &method, arguments).await)
+    answered(encoding, call(instance, service, &method, arguments).await)
 }
 
 /// The answer of the provisioning service that is beside the newer socket.
@@ -115,18 +123,19 @@ fn collateral<B>(
 
 async fn call(
     instance: &Instance,
-    surface: Surface,
+    service: Service,
     method: &str,
     arguments: Arguments<'_>,
-) -> api::Answer {
-    match surface {
-        Surface::Dstack => api::call(instance, method, arguments).await,
-        Surface::Tappd => api::tappd::call(instance, method, arguments).await,
+) -> Result<Vec<u8>, CallError> {
+    match service {
+        Service::V0 => Ok(api::call(instance, method, arguments).await?),
+        Service::V1 => api::v1::call(instance, method, arguments).await,
+        Service::Tappd => Ok(api::tappd::call(instance, method, arguments).await?),
     }
 }
 
 /// The method that a path names, or the status of the framework's page. Empty segments do not count, but for the last.
-fn route(surface: Surface, verb: &Method, path: &str) -> Result<String, StatusCode> {
+fn route(surface: Surface, verb: &Method, path: &str) -> Result<(Service, String), StatusCode> {
     if !matches!(*verb, Method::GET | Method::POST | Method::HEAD) {
         return Err(StatusCode::NOT_FOUND);
     }
@@ -137,8 +146,10 @@ fn route(surface: Surface, verb: &Method, path: &str) -> Result<String, StatusCo
     if path.ends_with('/') {
         segments.push("");
     }
-    let name = match (surface, &segments[..]) {
-        (Surface::Dstack, [name] | ["v0", name]) | (Surface::Tappd, ["prpc", name]) => name,
+    let (service, name) = match (surface, &segments[..]) {
+        (Surface::Dstack, [name] | ["v0", name]) => (Service::V0, name),
+        (Surface::Dstack, ["v1", name]) => (Service::V1, name),
+        (Surface::Tappd, ["prpc", name]) => (Service::Tappd, name),
         _ => return Err(StatusCode::NOT_FOUND),
     };
     if name.is_empty() {
@@ -146,8 +157,8 @@ fn route(surface: Surface, verb: &Method, path: &str) -> Result<String, StatusCo
     }
     let name = String::from_utf8_lossy(&percent_decode(name.as_bytes())).into_owned();
     Ok(match surface {
-        Surface::Dstack => name,
-        Surface::Tappd => name.trim_start_matches("Tappd.").to_owned(),
+        Surface::Dstack => (service, name),
+        Surface::Tappd => (service, name.trim_start_matches("Tappd.").to_owned()),
     })
 }
 
@@ -320,26 +331,24 @@ fn chain(error: &dyn Error) -> String {
     }
 }
 
-fn answered(encoding: Encoding, answer: api::Answer) -> Response<Full<Bytes>> {
+fn answered(encoding: Encoding, answer: Result<Vec<u8>, CallError>) -> Response<Full<Bytes>> {
     let kind = match encoding {
         Encoding::Json => "application/json",
         Encoding::Protobuf => "application/octet-stream",
     };
     match (answer, encoding) {
         (Ok(body), _) => reply(StatusCode::OK, kind, body),
-        (Err(message), Encoding::Json) => {
+        (Err(CallError { status, message }), Encoding::Json) => {
             let quoted = serde_json::Value::String(message);
             reply(
-                StatusCode::BAD_REQUEST,
+                status,
                 kind,
                 format!("{{\n  \"error\": {quoted}\n}}").into_bytes(),
             )
         }
-        (Err(message), Encoding::Protobuf) => reply(
-            StatusCode::BAD_REQUEST,
-            kind,
-            Failure { message }.encode_to_vec(),
-        ),
+        (Err(CallError { status, message }), Encoding::Protobuf) => {
+            reply(status, kind, Failure { message }.encode_to_vec())
+        }
     }
 }
 
@@ -416,13 +425,17 @@ mod tests {
             "/v0/GetKey",
             "/v0//GetKey",
         ] {
-            assert_eq!(dstack(Method::GET, path), Ok("GetKey".into()), "{path}");
+            assert_eq!(
+                dstack(Method::GET, path),
+                Ok((Service::V0, "GetKey".into())),
+                "{path}"
+            );
         }
         for path in [
             "/GetKey/",
             "/prpc/GetKey",
             "/v0/GetKey/",
-            "/v1/GetKey",
+            "/v2/GetKey",
             "/a/v0/GetKey",
         ] {
             assert_eq!(
@@ -441,8 +454,11 @@ mod tests {
         assert_eq!(dstack(Method::PUT, "/GetKey"), Err(StatusCode::NOT_FOUND));
 
         let tappd = |path| route(Surface::Tappd, &Method::POST, path);
-        assert_eq!(tappd("/prpc/Tappd.Info"), Ok("Info".into()));
-        assert_eq!(tappd("/prpc/Info"), Ok("Info".into()));
+        assert_eq!(
+            tappd("/prpc/Tappd.Info"),
+            Ok((Service::Tappd, "Info".into()))
+        );
+        assert_eq!(tappd("/prpc/Info"), Ok((Service::Tappd, "Info".into())));
         assert_eq!(tappd("/Info"), Err(StatusCode::NOT_FOUND));
         assert_eq!(tappd("/"), Err(StatusCode::NOT_FOUND));
         assert_eq!(tappd("/v0/Info"), Err(StatusCode::NOT_FOUND));

@@ -171,6 +171,11 @@ impl Instance {
         Zeroizing::new(keys::derive(&self.app_root.to_bytes(), &[path.as_bytes()]))
     }
 
+    /// The app root key and the KMS root's signature over it, which is empty without a KMS.
+    pub fn app_root(&self) -> (&SigningKey, &[u8]) {
+        (&self.app_root, &self.app_link)
+    }
+
     /// Both links of a derived public key (its raw bytes) under a purpose; the second is empty without a KMS.
     pub fn signature_chain(&self, purpose: &str, public: &[u8]) -> [Vec<u8>; 2] {
         [

@@ -5,6 +5,7 @@
 
 use hkdf::Hkdf;
 use k256::ecdsa::{RecoveryId, Signature, SigningKey, VerifyingKey};
+use k256::elliptic_curve::zeroize::Zeroizing;
 use sha2::{Digest as _, Sha256};
 use sha3::Keccak256;
 
@@ -41,7 +42,7 @@ pub fn p256_from_seed(seed: &[u8; 32], label: &str) -> p256::ecdsa::SigningKey {
         .expect("one of two hash values is a valid scalar, with 1 - 2^-32 already the first")
 }
 
-/// `HKDF-SHA256(salt "RATLS", ikm, info)`, 32 bytes: every derivation of dstack.
+/// `HKDF-SHA256(salt "RATLS", ikm, info)`, 32 bytes: every derivation of the KMS and of guest API v0.
 pub fn derive(ikm: &[u8], info: &[&[u8]]) -> [u8; 32] {
     let mut okm = [0; 32];
     Hkdf::<Sha256>::new(Some(SALT), ikm)
@@ -61,6 +62,47 @@ pub fn link_derived(app_root: &SigningKey, purpose: &str, public: &[u8]) -> [u8;
         app_root,
         &[purpose.as_bytes(), b":", hex::encode(public).as_bytes()],
     )
+}
+
+/// A key of guest API v1.
+pub fn derive_v1(app_root: &SigningKey, algorithm: &str, domain: &str) -> Zeroizing<[u8; 32]> {
+    let info = length_prefixed(&[
+        b"dstack-guest-v1-key",
+        algorithm.as_bytes(),
+        domain.as_bytes(),
+    ]);
+    let mut key = Zeroizing::new([0; 32]);
+    Hkdf::<Sha256>::new(Some(b"dstack-guest-v1"), &app_root.to_bytes())
+        .expand(&info, &mut *key)
+        .expect("32 bytes are far below the limit of 255 hashes");
+    key
+}
+
+/// First link in guest API v1: the app root key signs the algorithm, the domain and the public key.
+pub fn link_derived_v1(
+    app_root: &SigningKey,
+    algorithm: &str,
+    domain: &str,
+    public: &[u8],
+) -> [u8; 65] {
+    let claim = length_prefixed(&[
+        b"dstack-guest-v1-key-claim",
+        algorithm.as_bytes(),
+        domain.as_bytes(),
+        public,
+    ]);
+    sign(app_root, &[&claim])
+}
+
+/// Each part after its length in 4 big-endian bytes.
+fn length_prefixed(parts: &[&[u8]]) -> Vec<u8> {
+    let mut encoded = Vec::new();
+    for part in parts {
+        let len = u32::try_from(part.len()).expect("a request is at most 10 MiB long");
+        encoded.extend(len.to_be_bytes());
+        encoded.extend(*part);
+    }
+    encoded
 }
 
 /// Second link: the KMS root vouches for the app root key of an app id.

@@ -64,7 +64,7 @@ pub struct RawQuoteArgs {
 /// Answer of `GetQuote`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 pub struct GetQuoteResponse {
-    /// A TDX quote, version 4.
+    /// A TDX quote.
     #[prost(bytes = "vec", tag = "1")]
     #[serde(with = "hex_bytes")]
     pub quote: Vec<u8>,
@@ -177,7 +177,7 @@ pub struct TdxQuoteArgs {
 /// Answer of tappd's `TdxQuote` and `RawQuote`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 pub struct TdxQuoteResponse {
-    /// A TDX quote, version 4.
+    /// A TDX quote.
     #[prost(bytes = "vec", tag = "1")]
     #[serde(with = "hex_bytes")]
     pub quote: Vec<u8>,
@@ -334,7 +334,7 @@ pub struct Failure {
 }
 
 /// `bytes` in JSON: any number of leading `0x` and digits of both cases are read, lower case is written.
-mod hex_bytes {
+pub(super) mod hex_bytes {
     use serde::{Deserialize, Deserializer, Serializer, de::Error as _};
 
     pub fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
@@ -348,7 +348,7 @@ mod hex_bytes {
 }
 
 /// `repeated bytes` in JSON.
-mod hex_list {
+pub(super) mod hex_list {
     use serde::{Deserialize, Deserializer, Serializer, de::Error as _};
 
     pub fn serialize<S: Serializer>(list: &[Vec<u8>], to: S) -> Result<S::Ok, S::Error> {

@@ -1,6 +1,6 @@
 //! The methods of the guest agent: arguments in, answer out. No sockets here.
 //!
-//! Rule: names, texts and shapes are those of a real agent of version 0.5.11; the table below is all there is.
+//! Rule: names, texts and shapes are those of a real agent of version 0.5.11. Guest API v1 is in `v1`.
 
 pub mod arguments;
 pub mod attestation;
@@ -11,15 +11,32 @@ mod query;
 mod quotes;
 pub mod tappd;
 pub mod tls;
+pub mod v1;
 
 use crate::instance::Instance;
 pub use arguments::Arguments;
+use hyper::StatusCode;
 use messages::{EmitEventArgs, GetTlsKeyArgs, GetTlsKeyResponse};
 
 /// An answer in the encoding of the question, or the text of a 400.
 pub type Answer = Result<Vec<u8>, String>;
 
-/// Answers one call on `dstack.sock`.
+/// A failed call with its HTTP status. A bare message is a 400.
+pub struct CallError {
+    pub status: StatusCode,
+    pub message: String,
+}
+
+impl From<String> for CallError {
+    fn from(message: String) -> Self {
+        Self {
+            status: StatusCode::BAD_REQUEST,
+            message,
+        }
+    }
+}
+
+/// Answers one call of guest API v0.
 pub async fn call(instance: &Instance, method: &str, arguments: Arguments<'_>) -> Answer {
     match method {
         "GetKey" => arguments.encode(&keys::get_key(instance, &arguments.read()?)?),

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)] // a test says what it expects by failing
 
 mod agent_over_a_socket;
+mod api_v1;
 mod certificate;
 mod collateral;
 mod dstack_0_6;

@@ -438,3 +438,26 @@ fn faults_of_the_command_line_are_named_and_end_with_an_error() {
         );
     }
 }
+
+#[test]
+fn two_processes_with_one_seed_run_one_image_with_different_mrtds() {
+    let dir = tempfile::tempdir().unwrap();
+    let [single, two] = ["single-pass", "two-pass"].map(|mrtd| {
+        let socket = dir.path().join(mrtd);
+        let host = ["--seed", SEED, "--dstack-version", "0.6", "--mrtd", mrtd];
+        let mut process =
+            Process::start(&[&host[..], &["--socket", socket.to_str().unwrap()]].concat());
+        let lines = process.until_ready();
+        let info = info(&socket);
+        assert_eq!(info["os_image_hash"], value(&lines, "os image hash"));
+        let tcb: serde_json::Value =
+            serde_json::from_str(info["tcb_info"].as_str().unwrap()).unwrap();
+        let shared = ["os image hash", "quote root hash", "kms root address"];
+        (
+            shared.map(|name| value(&lines, name).to_owned()),
+            tcb["mrtd"].clone(),
+        )
+    });
+    assert_eq!(single.0, two.0);
+    assert_ne!(single.1, two.1);
+}

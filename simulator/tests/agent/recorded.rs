@@ -36,11 +36,18 @@ const FILES: [&str; 14] = [
 const OUTSIDE: &str = "worker_external.json";
 
 /// Differs on purpose: file, case, reason.
-const DIFFERENT: [(&str, &str, &str); 1] = [(
-    "transport.json",
-    "v0_prefix",
-    "later agents serve the same methods at /v0/, and so does the simulator; 0.5.11 has a 404 there",
-)];
+const DIFFERENT: [(&str, &str, &str); 2] = [
+    (
+        "transport.json",
+        "v0_prefix",
+        "later agents serve the same methods at /v0/, and so does the simulator; 0.5.11 has a 404 there",
+    ),
+    (
+        "transport.json",
+        "v1_prefix",
+        "the simulator serves guest API v1 on every host version; 0.5.11 has a 404 there",
+    ),
+];
 
 /// Of the raw conversations, which were recorded from a later agent on the same HTTP library.
 const DIFFERENT_EDGES: [(&str, &str); 1] = [(
@@ -242,8 +249,14 @@ fn judge(
     }
 }
 
-/// The one that is listed: `/v0/GetKey` with `{}` has the answer of `//GetKey` with `{}`.
+/// The listed cases: `/v1/Version` names the version, and `/v0/GetKey` answers like `//GetKey`.
 fn differs(case: &Case, cases: &[Case], reply: &Reply) -> Result<Outcome, String> {
+    if case.name == "v1_prefix" {
+        return match reply.body.starts_with(br#"{"version":"0.5.11","#) {
+            true => Ok(Outcome::Different),
+            false => Err("expected the answer of Version".into()),
+        };
+    }
     let same = cases
         .iter()
         .find(|other| other.name == "double_slash")
