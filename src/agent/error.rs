@@ -77,7 +77,7 @@ pub enum AgentError {
     },
     /// The agent does not know the method.
     #[error(
-        "expected a guest agent of version 0.5.6 or later, found one that does not know {method}; update the image"
+        "expected a guest agent of version 0.5.7 or later, found one that does not know {method}; update the image"
     )]
     TooOld {
         /// The call.

@@ -1,7 +1,7 @@
 //! Client of the dstack guest agent: keys, quotes and facts about this instance, over its Unix socket.
 //!
 //! Rule: whatever the agent answers is bounded, checked and turned into types here, once; a caller never sees hex.
-//! It needs nothing beyond `GetKey`, `GetQuote`, `Info` and `Version` of agent 0.5.6 and later. It does not judge:
+//! It needs nothing beyond `GetKey`, `GetQuote`, `Info` and `Version` of agent 0.5.7 and later. It does not judge:
 //! a quote is appraised in `synod-attest`, and what the key chain proves is computed in `synod_attest::keychain`, without I/O.
 
 mod answer;

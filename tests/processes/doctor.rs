@@ -145,7 +145,7 @@ async fn faults_of_the_agent(world: &World) -> Result<()> {
         1,
         &[("--dstack-socket", &old)],
         "agent version",
-        &["0.5.6 or later"],
+        &["0.5.7 or later"],
     )
     .await?;
 

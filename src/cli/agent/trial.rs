@@ -63,7 +63,7 @@ impl Trial<'_> {
             server => self.detail(&format!("server header: {server} (its own word)"))?,
         }
         self.detail(&format!(
-            "version: {} (rev {}); it knows the method Version, so it is 0.5.6 or later",
+            "version: {} (rev {}); it knows the method Version, so it is 0.5.7 or later",
             version.version, version.rev
         ))?;
         Ok(version)

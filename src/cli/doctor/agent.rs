@@ -49,7 +49,7 @@ async fn find(config: &Config) -> Result<Agent, AgentError> {
     Agent::wait(&socket, config.agent_wait.min(WAIT_MAX), |_| ()).await
 }
 
-const OTHER_AGENT: &str = "run a dstack guest agent of 0.5.6 or later; on a machine without TDX its simulator, or ours (simulator/README.md)";
+const OTHER_AGENT: &str = "run a dstack guest agent of 0.5.7 or later; on a machine without TDX its simulator, or ours (simulator/README.md)";
 
 /// Somebody who refuses is there all the same: then the socket is right, and the agent is not.
 fn unanswered(why: &AgentError) -> [Finding; 3] {
