@@ -19,10 +19,11 @@ use crate::endorsements::Endorsements;
 use crate::event_log::{self, LOG_MAX};
 use crate::guest::COMPOSE_MAX;
 use crate::image::VM_CONFIG_MAX;
+use crate::platform::Standing;
 use crate::policy::{Measured, Own, Policy};
 use crate::quote::{self, QUOTE_MAX};
-use crate::verdict::{Age, Class, Evidence, Expected, Platform, Reason, Verdict};
-use crate::{binding, guest, image, keys, platform};
+use crate::verdict::{Age, Class, Evidence, Expected, Reason, Verdict};
+use crate::{binding, guest, image, keys, platform, tcb};
 use sha2::{Digest, Sha256};
 
 /// Judges evidence at `now` (unix seconds). `endorsements` = `None` is a refusal that names the FMSPC.
@@ -41,7 +42,7 @@ pub fn appraise(
         None
     };
     let Some(quote) = quote else {
-        return conclude(bench, None, None, expected, policy, now);
+        return conclude(bench, None, expected, policy, now);
     };
     platform::published(&mut bench, &quote);
     let standing = platform::judge(
@@ -63,11 +64,10 @@ pub fn appraise(
         policy,
         now,
     );
-    let pinned = image::judge(&mut bench, ground, td, evidence.vm_config, policy);
+    let pinned = image::judge(&mut bench, ground, td, evidence, policy);
     let guest = guest::judge(&mut bench, ground, td, pinned, evidence, expected, policy);
     keys::judge(&mut bench, bound, guest.as_ref(), evidence, policy);
-    let (class, platform) = (standing.class, standing.platform);
-    conclude(bench, class, platform, expected, policy, now)
+    conclude(bench, Some(standing), expected, policy, now)
 }
 
 /// Nothing that is larger than anything real is looked into.
@@ -100,13 +100,15 @@ fn sizes(bench: &mut Bench, evidence: &Evidence<'_>) -> bool {
 
 fn conclude(
     bench: Bench,
-    class: Option<AnchorClass>,
-    platform: Option<Platform>,
+    standing: Option<Standing>,
     expected: &Expected,
     policy: &Policy,
     now: u64,
 ) -> Verdict {
     let Bench { checks, reason } = bench;
+    let (class, platform, tcb) =
+        standing.map_or((None, None, None), |it| (it.class, it.platform, it.tcb));
+    let grace_end = tcb.and_then(|it| tcb::grace_end(&it.outdated, policy.out_of_date_grace_s));
     let class = match (reason, class) {
         (Some(reason), _) => Class::Refused(reason),
         (None, None) => Class::Refused(Reason::UnknownRoot),
@@ -117,6 +119,7 @@ fn conclude(
         (Class::Refused(_), _, _) | (_, None, _) | (_, _, None) => 0,
         (Class::Verified | Class::Simulated, Some(platform), Some(time)) => platform
             .collateral_until
+            .min(grace_end.unwrap_or(u64::MAX))
             .min(expected.registered_until.unwrap_or(u64::MAX))
             .min(now.saturating_add(policy.verdict_lifetime_s))
             .min(time.saturating_add(policy.max_age_s)),

@@ -35,6 +35,21 @@ pub fn utc(unix: u64) -> String {
     format!("{date} {hour:02}:{minute:02}:{:02} UTC", unix % 60)
 }
 
+/// Parses Intel's `2025-05-14T00:00:00Z`.
+pub(crate) fn parse(text: &str) -> Option<u64> {
+    let mut numbers = text.strip_suffix('Z')?.split(['-', 'T', ':']);
+    let mut next = || numbers.next()?.parse::<u16>().ok().map(u64::from);
+    let (year, month, day) = (next()?, next()?, next()?);
+    let seconds = next()? * 3_600 + next()? * 60 + next()?;
+    // the inverse of `day`
+    let year = year.checked_sub(u64::from(month <= 2))?;
+    let of_year = (153 * ((month + 9) % 12) + 2) / 5 + day;
+    let days = (year * 365 + year / 4 - year / 100 + year / 400 + of_year).checked_sub(719_469)?;
+    let unix = days * 86_400 + seconds;
+    // Formatting the result again rejects dates that do not exist.
+    (utc(unix) == text.replace('T', " ").replace('Z', " UTC")).then_some(unix)
+}
+
 fn number(unix: u64) -> String {
     format!("{unix} seconds after 1970")
 }
@@ -42,6 +57,23 @@ fn number(unix: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn intels_dates_are_parsed_and_impossible_ones_rejected() {
+        assert_eq!(parse("1970-01-01T00:00:00Z"), Some(0));
+        assert_eq!(parse("2000-02-29T00:00:01Z"), Some(951_782_401));
+        assert_eq!(parse("2025-05-14T00:00:00Z"), Some(1_747_180_800));
+        for bad in [
+            "",
+            "2025-05-14",
+            "2025-02-29T00:00:00Z",
+            "2025-13-01T00:00:00Z",
+            "2025-05-14T24:00:00Z",
+            "0000-01-01T00:00:00Z",
+        ] {
+            assert_eq!(parse(bad), None, "{bad}");
+        }
+    }
 
     #[test]
     fn seconds_become_dates_of_the_calendar() {

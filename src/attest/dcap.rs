@@ -5,15 +5,18 @@
 //! (read in its source: verification is over when a policy is asked); ours is in `platform.rs`, with expected and found.
 
 use crate::bench::printable;
-use crate::date::utc;
+use crate::date::{self, utc};
 use crate::endorsements::{Endorsements, EndorsementsRefused, PckCa, PlatformId};
 use crate::quote::Quote;
+use crate::tcb::Outdated;
 use crate::verdict::{Platform, PlatformFault};
 use dcap_qvl::config::{self, Config, ParsedCert, X509Codec};
 use dcap_qvl::configs::RingConfig;
 use dcap_qvl::quote::TDReport10;
 use dcap_qvl::verify::QuoteVerifier;
-use dcap_qvl::{PckCertFlag, Policy as _, QuoteClaims, QuoteCollateralV3, QuotePolicy, TcbStatus};
+use dcap_qvl::{
+    PckCertFlag, QeIdentity, QuoteClaims, QuoteCollateralV3, QuotePolicy, TcbInfo, TcbStatus,
+};
 use sha2::{Digest, Sha256};
 
 /// What a quote says about the guest, as far as we use it.
@@ -65,32 +68,64 @@ pub(crate) struct Attested {
 }
 
 impl Attested {
-    /// Whether every part that is out of date (platform, quoting enclave) has a TCB date at most `grace_s` ago, by the
-    /// rules of Intel's appraisal: launch state for the platform, and a relaunch verdict is none of its business.
-    pub(crate) fn within_grace(&self, grace_s: u64, now: u64) -> bool {
-        let grace = core::time::Duration::from_secs(grace_s);
-        let dates_only = [
-            TcbStatus::OutOfDate,
-            TcbStatus::OutOfDateConfigurationNeeded,
-            TcbStatus::ConfigurationNeeded,
-            TcbStatus::ConfigurationAndSWHardeningNeeded,
-            TcbStatus::SWHardeningNeeded,
-            TcbStatus::TDRelaunchAdvised,
-            TcbStatus::TDRelaunchAdvisedConfigurationNeeded,
-        ]
-        .into_iter()
-        .fold(QuotePolicy::strict(now), QuotePolicy::allow_status)
-        .platform_grace_period(grace)
-        .qe_grace_period(grace)
-        .allow_dynamic_platform(true)
-        .allow_cached_keys(true)
-        .allow_smt(true);
-        self.dates_count() && dates_only.validate(&self.claims).is_ok()
+    /// The levels that make this platform out of date. `collateral` is the one that the quote was verified with.
+    ///
+    /// As in Intel's appraisal, the platform is taken at launch, and one that only needs a relaunch is not out of date.
+    pub(crate) fn outdated(&self, collateral: &Endorsements) -> Vec<Outdated> {
+        // A level without a usable date gets no grace period.
+        let no_grace = vec![Outdated {
+            date: 0,
+            successor: None,
+        }];
+        let relaunch = matches!(
+            self.claims.tcb.status,
+            TcbStatus::TDRelaunchAdvised | TcbStatus::TDRelaunchAdvisedConfigurationNeeded
+        );
+        let launch = &self.claims.platform.tcb_level;
+        let mut outdated = Vec::new();
+        if out_of_date(launch.tcb_status) && !relaunch {
+            let levels = self.platform_and_module(collateral);
+            outdated.extend(levels.unwrap_or_else(|| no_grace.clone()));
+        }
+        let enclave = &self.claims.qe.tcb_level;
+        if out_of_date(enclave.tcb_status) {
+            let identity: Option<QeIdentity> = serde_json::from_str(&collateral.qe_identity).ok();
+            let level = identity.and_then(|identity| {
+                let dates = identity.tcb_levels.iter().map(|level| &level.tcb_date);
+                dated(&enclave.tcb_date, dates)
+            });
+            outdated.extend(level.map_or_else(|| no_grace.clone(), |level| vec![level]));
+        }
+        outdated
+    }
+
+    /// dcap-qvl merges the levels of the platform and of the TDX module. Their successors are in separate lists.
+    fn platform_and_module(&self, collateral: &Endorsements) -> Option<Vec<Outdated>> {
+        let info: TcbInfo = serde_json::from_str(&collateral.tcb_info).ok()?;
+        let mut outdated = Vec::new();
+        let matched = &self.claims.platform.tcb_level.tcb;
+        let platform = info.tcb_levels.iter().find(|level| level.tcb == *matched)?;
+        if out_of_date(platform.tcb_status) {
+            let dates = info.tcb_levels.iter().map(|level| &level.tcb_date);
+            outdated.push(dated(&platform.tcb_date, dates)?);
+        }
+        let [svn, version, ..] = self.claims.report.as_td10()?.tee_tcb_svn;
+        let id = format!("TDX_{version:02X}");
+        let mut modules = info.tdx_module_identities.iter();
+        if let Some(module) = modules.find(|module| module.id.eq_ignore_ascii_case(&id)) {
+            let levels = &module.tcb_levels;
+            let level = levels.iter().find(|level| level.tcb.isvsvn <= svn)?;
+            if out_of_date(level.tcb_status) {
+                let dates = levels.iter().map(|level| &level.tcb_date);
+                outdated.push(dated(&level.tcb_date, dates)?);
+            }
+        }
+        (!outdated.is_empty()).then_some(outdated)
     }
 
     /// Intel's appraisal looks at no date of a quoting enclave that needs configuration besides, nor at that of a TDX module
     /// which an update of the running guest made worse: there is no grace for them.
-    fn dates_count(&self) -> bool {
+    pub(crate) fn may_have_grace(&self) -> bool {
         let platform = &self.claims.platform;
         let worse_now = platform.current_tcb_level.as_ref().is_some_and(|now| {
             out_of_date(now.tcb_status) && !out_of_date(platform.tcb_level.tcb_status)
@@ -120,11 +155,14 @@ impl Attested {
             .map(|(part, status)| format!("{part} {status}"))
             .collect()
     }
+}
 
-    /// TCB date of the quoting enclave's level, as its identity says it.
-    pub(crate) fn quoting_enclave_date(&self) -> String {
-        printable(&self.claims.qe.tcb_level.tcb_date)
-    }
+/// The level of this date, among the dates of all levels of its component.
+fn dated<'a>(date: &str, all: impl Iterator<Item = &'a String>) -> Option<Outdated> {
+    let date = date::parse(date)?;
+    let all = all.filter_map(|other| date::parse(other));
+    let successor = all.filter(|other| *other > date).min();
+    Some(Outdated { date, successor })
 }
 
 fn out_of_date(status: TcbStatus) -> bool {

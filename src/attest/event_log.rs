@@ -189,6 +189,12 @@ pub fn replay(json: &str) -> Result<Replay, LogRefused> {
     Ok(Replay { boot, rtmr3 })
 }
 
+/// The first digest that a log claims for a register. It is unverified: use it only to explain a failure.
+pub(crate) fn first_digest(json: &str, register: u32) -> Option<[u8; 48]> {
+    let lines: Vec<Line> = serde_json::from_str(json).ok()?;
+    given(0, lines.iter().find(|line| line.imr == register)?).ok()
+}
+
 /// MR ← SHA-384(MR ‖ digest)
 pub(crate) fn extend(register: &[u8; 48], digest: &[u8; 48]) -> [u8; 48] {
     Sha384::new_with_prefix(register)
@@ -208,25 +214,22 @@ fn given(index: usize, line: &Line) -> Result<[u8; 48], LogRefused> {
 }
 
 impl Rtmr3 {
+    /// The events before `system-ready`. The application can write any event after it.
+    pub(crate) fn system_events(&self) -> &[Event] {
+        let mut parts = self.events.split(|event| event.name == "system-ready");
+        parts.next().unwrap_or_default()
+    }
+
+    /// The image hash that the KMS returned with the keys, if the guest logged exactly one.
+    pub(crate) fn os_image_hash(&self) -> Option<[u8; 32]> {
+        let payload = the(self.system_events(), "os-image-hash").ok()?;
+        payload.try_into().ok()
+    }
+
     /// The identity of the guest, if the log is complete and unambiguous.
     pub fn identity(&self) -> Result<Identity, LogRefused> {
-        let ends: Vec<usize> = self
-            .events
-            .iter()
-            .enumerate()
-            .filter(|(_, e)| e.name == "system-ready")
-            .map(|(at, _)| at)
-            .collect();
-        let &[end] = &ends[..] else {
-            return Err(LogRefused::Count {
-                name: "system-ready",
-                found: ends.len(),
-            });
-        };
-        let system = self
-            .events
-            .split_at_checked(end)
-            .map_or(&[][..], |(system, _)| system);
+        the(&self.events, "system-ready")?;
+        let system = self.system_events();
         let instance_id = match the(system, "instance-id")? {
             [] => None,
             id => Some(sized("instance-id", id)?),

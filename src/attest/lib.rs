@@ -9,6 +9,7 @@ pub mod anchor;
 pub mod appraisal;
 mod bench;
 mod binding;
+mod config_id;
 pub mod date;
 mod dcap;
 pub mod document;
@@ -22,6 +23,7 @@ mod platform;
 pub mod policy;
 pub mod quote;
 pub mod report_data;
+pub mod tcb;
 pub mod verdict;
 
 pub use anchor::{Anchor, AnchorClass, Anchors};

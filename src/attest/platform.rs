@@ -10,6 +10,7 @@ use crate::dcap::{self, Attested, Refusal, Td};
 use crate::endorsements::{ENDORSEMENTS_MAX, Endorsements, EndorsementsRefused};
 use crate::policy::Policy;
 use crate::quote::{self, Quote};
+use crate::tcb::{self, Outdated};
 use crate::verdict::{Check, Platform, PlatformFault, ROOT, Reason};
 use sha2::{Digest, Sha384};
 
@@ -69,6 +70,15 @@ pub(crate) struct Standing {
     pub(crate) td: Td,
     pub(crate) platform: Option<Platform>,
     pub(crate) class: Option<AnchorClass>,
+    /// Known once the signatures held.
+    pub(crate) tcb: Option<Tcb>,
+}
+
+/// The platform's TCB under the policy.
+pub(crate) struct Tcb {
+    /// The policy allows its status and advisories, apart from the end of a grace period.
+    pub(crate) allowed: bool,
+    pub(crate) outdated: Vec<Outdated>,
 }
 
 /// `quote` is what was read from `bytes`.
@@ -84,10 +94,12 @@ pub(crate) fn judge(
     let anchor = root(bench, quote, anchors);
     let attested = anchor.and_then(|anchor| {
         let endorsements = collateral(bench, quote, endorsements)?;
-        signatures(bench, bytes, quote, endorsements, anchor, now)
+        let attested = signatures(bench, bytes, quote, endorsements, anchor, now)?;
+        let outdated = attested.outdated(endorsements);
+        Some((attested, outdated))
     });
     let class = anchor.map(|anchor| anchor.class);
-    let Some(attested) = attested else {
+    let Some((attested, outdated)) = attested else {
         let line = Line::new(PART, "TCB status", allowed_statuses(policy), "not known");
         bench.unreached(line);
         return Standing {
@@ -95,15 +107,19 @@ pub(crate) fn judge(
             td: Td::from(quote),
             platform: None,
             class,
+            tcb: None,
         };
     };
-    state(bench, &attested, policy, now);
+    let allowed = status(bench, &attested, &outdated, policy, now)
+        & advisories(bench, &attested.platform, policy);
+    state(bench, &attested, policy);
     guest_settings(bench, &attested.td);
     Standing {
         ground: Ground::Proven,
         td: attested.td,
         platform: Some(attested.platform),
         class,
+        tcb: Some(Tcb { allowed, outdated }),
     }
 }
 
@@ -260,8 +276,14 @@ fn allowed_statuses(policy: &Policy) -> String {
     one_of(policy.tcb_statuses.iter().cloned())
 }
 
-/// Our rules for the state of the platform.
-fn state(bench: &mut Bench, attested: &Attested, policy: &Policy, now: u64) {
+/// Checks the TCB status and the grace period. Returns whether the status alone is allowed.
+fn status(
+    bench: &mut Bench,
+    attested: &Attested,
+    outdated: &[Outdated],
+    policy: &Policy,
+    now: u64,
+) -> bool {
     let platform = &attested.platform;
     let mut expected = allowed_statuses(policy);
     let mut found = format!(
@@ -271,26 +293,28 @@ fn state(bench: &mut Bench, attested: &Attested, policy: &Policy, now: u64) {
         platform.advisories.join(", ")
     );
     let parts = attested.not_in(&policy.tcb_statuses);
-    let mut passes = policy.tcb_statuses.contains(&platform.tcb_status) && parts.is_empty();
+    let mut allowed = policy.tcb_statuses.contains(&platform.tcb_status) && parts.is_empty();
     for part in parts {
         found += &format!(", {part}");
     }
+    let grace_s = policy.out_of_date_grace_s;
+    let end = tcb::grace_end(outdated, grace_s);
     if attested.is_out_of_date() {
-        let grace = policy.out_of_date_grace_s;
-        expected += &format!(
-            "; what is out of date only until {grace} s after its TCB date (out_of_date_grace_s)"
-        );
-        found += &format!(
-            ", TCB date of the quoting enclave {}, judged on {}",
-            attested.quoting_enclave_date(),
-            day(now)
-        );
-        passes &= attested.within_grace(grace, now);
+        expected += &format!("; out of date only within out_of_date_grace_s = {grace_s}");
+        allowed &= attested.may_have_grace();
+    }
+    if let Some(end) = end.filter(|_| allowed && grace_s > 0) {
+        found += &format!(", grace period until {}", utc(end));
     }
     let line = Line::new(PART, "TCB status", expected, found);
-    bench.judge(Ground::Proven, line, passes);
-    advisories(bench, platform, policy);
+    let in_time = end.is_none_or(|end| now <= end);
+    bench.judge(Ground::Proven, line, allowed && in_time);
+    allowed
+}
 
+/// The policy's other rules for the platform.
+fn state(bench: &mut Bench, attested: &Attested, policy: &Policy) {
+    let platform = &attested.platform;
     let number = platform.evaluation_number;
     let least = policy.min_evaluation_number;
     let line = Line::new(
@@ -327,11 +351,11 @@ fn state(bench: &mut Bench, attested: &Attested, policy: &Policy, now: u64) {
     ));
 }
 
-fn advisories(bench: &mut Bench, platform: &Platform, policy: &Policy) {
+fn advisories(bench: &mut Bench, platform: &Platform, policy: &Policy) -> bool {
     let found = format!("[{}]", platform.advisories.join(", "));
     if policy.refused_advisories.is_empty() {
         bench.open(Line::new(PART, "advisories", "nothing", found));
-        return;
+        return true;
     }
     let refused = |advisory: &String| {
         let mut list = policy.refused_advisories.iter();
@@ -340,7 +364,7 @@ fn advisories(bench: &mut Bench, platform: &Platform, policy: &Policy) {
     let passes = !platform.advisories.iter().any(refused);
     let expected = format!("none of [{}]", policy.refused_advisories.join(", "));
     let line = Line::new(PART, "advisories", expected, found);
-    bench.judge(Ground::Proven, line, passes);
+    bench.judge(Ground::Proven, line, passes)
 }
 
 /// How the trust domain is set up, and by which TDX module.

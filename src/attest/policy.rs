@@ -65,8 +65,9 @@ pub struct Policy {
     pub kms_root: Option<[u8; 20]>,
     /// Platform states that count, in Intel's words; Revoked never does.
     pub tcb_statuses: Vec<String>,
-    /// How long after its TCB date a platform (or quoting enclave) that is OutOfDate or OutOfDateConfigurationNeeded still
-    /// counts, in seconds. It needs both: the state in `tcb_statuses`, and this.
+    /// How long a platform that is OutOfDate or OutOfDateConfigurationNeeded is still admitted, in seconds. The status must
+    /// also be in `tcb_statuses`. A period under a year counts from Intel's demotion of the platform; a longer one counts
+    /// from the date of its TCB level.
     pub out_of_date_grace_s: u64,
     /// Advisories that refuse whatever the status says.
     pub refused_advisories: Vec<String>,

@@ -194,7 +194,16 @@ fn header(reader: &mut Reader<'_>) -> Result<(u16, [u8; 20]), QuoteRefused> {
     }
     reader.exactly("attestation key type (ECDSA P-256)", [2, 0])?;
     reader.exactly("TEE type (TDX)", [0x81, 0, 0, 0])?;
-    reader.exactly("reserved header bytes", [0; 4])?;
+    // The mock hardware of dstack's simulator writes a 1 here. The quote's signature covers these bytes.
+    let reserved: [u8; 4] = reader.take("reserved header bytes")?;
+    if !matches!(reserved, [0 | 1, 0, 0, 0]) {
+        let expected = "00000000 or 01000000";
+        return Err(field(
+            "reserved header bytes",
+            expected,
+            hex::encode(reserved),
+        ));
+    }
     reader.exactly("vendor of the quoting enclave", QE_VENDOR)?;
     Ok((version, reader.take("user data")?))
 }

@@ -137,5 +137,7 @@ impl Endorser {
 pub fn rules(policy: &Policy, subject: &Subject, document: &Document) -> Result<Policy, Reason> {
     let mut policy = policy.clone();
     policy.kms_root.get_or_insert(subject.kms_root.0);
-    Ok(policy.with_own(&Own::of(&document.evidence())?))
+    let evidence = document.evidence();
+    let own = Own::of(&evidence)?;
+    Ok(policy.with_own(&own).with_own_image(&evidence))
 }

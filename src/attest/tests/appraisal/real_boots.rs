@@ -21,15 +21,15 @@ type Change<T> = dyn Fn(&mut T);
 
 /// A recorded boot on simulated hardware, and a policy that names what it measured.
 #[derive(Clone)]
-struct Boot {
-    report: TdReport,
-    log: String,
+pub(crate) struct Boot {
+    pub(crate) report: TdReport,
+    pub(crate) log: String,
     compose: Option<String>,
-    vm_config: Option<String>,
-    policy: Policy,
+    pub(crate) vm_config: Option<String>,
+    pub(crate) policy: Policy,
 }
 
-fn boot(test: &str, file: &str) -> Option<Boot> {
+pub(crate) fn boot(test: &str, file: &str) -> Option<Boot> {
     let guest = real::guest(test, file)?;
     let register = |at: usize| -> [u8; 48] { guest.quote[at..at + 48].try_into().unwrap() };
     let report = TdReport {
@@ -64,7 +64,7 @@ fn boot(test: &str, file: &str) -> Option<Boot> {
 }
 
 impl Boot {
-    fn verdict(&self) -> Verdict {
+    pub(crate) fn verdict(&self) -> Verdict {
         let hardware = Hardware::new(&SEED).unwrap();
         let spec = CollateralSpec::of_week(hardware.platform(), NOW);
         let collateral: Endorsements = own::endorsements(&hardware.collateral(&spec).unwrap());
@@ -94,20 +94,20 @@ impl Boot {
         )
     }
 
-    fn with(&self, change: impl FnOnce(&mut Self)) -> Self {
+    pub(crate) fn with(&self, change: impl FnOnce(&mut Self)) -> Self {
         let mut changed = self.clone();
         change(&mut changed);
         changed
     }
 
-    fn passes(&self, what: &str) -> Vec<Check> {
+    pub(crate) fn passes(&self, what: &str) -> Vec<Check> {
         let verdict = self.verdict();
         assert_eq!(*verdict.class(), Class::Simulated, "{what}: {verdict}");
         verdict.checks().to_vec()
     }
 
     /// The comparison that refuses it.
-    fn failed(&self, what: &str) -> Check {
+    pub(crate) fn failed(&self, what: &str) -> Check {
         let verdict = self.verdict();
         let Class::Refused(Reason::Check(name)) = verdict.class() else {
             panic!("{what}: expected a failed comparison, found {verdict}");
@@ -116,7 +116,7 @@ impl Boot {
         verdict.checks().iter().find(failed).unwrap().clone()
     }
 
-    fn lines(&self) -> Vec<Value> {
+    pub(crate) fn lines(&self) -> Vec<Value> {
         serde_json::from_str(&self.log).unwrap()
     }
 }
@@ -232,7 +232,7 @@ fn by_image(test: &str) -> Option<Boot> {
     Some(boot)
 }
 
-fn vm_config(boot: &Boot) -> Value {
+pub(crate) fn vm_config(boot: &Boot) -> Value {
     serde_json::from_str(boot.vm_config.as_ref().unwrap()).unwrap()
 }
 

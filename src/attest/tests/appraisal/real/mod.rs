@@ -24,6 +24,8 @@ pub const F: &str = "dstack-f-getquote.json";
 pub const G: &str = "dstack-g-lite-getquote.json";
 pub const H: &str = "dstack-h-simulator-getquote.json";
 pub const I: &str = "dstack-i-rtmr3-report.json";
+/// dstack 0.6.1 on Phala Cloud.
+pub const PHALA: &str = "../dstack-0.6/phala-0.6.1-mrconfig3-getquote.json";
 
 /// What a guest answered to `GetQuote`.
 pub struct Guest {
