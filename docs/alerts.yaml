@@ -69,6 +69,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot renew its registration"
           description: "Its log says why, and when its vote ends."
+      - alert: SynodTcbUpdateNeeded
+        expr: synod_tcb_update_needed == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: Intel's current or coming TCB level demotes this platform"
+          description: "Update the host's firmware, microcode and TDX module. tcb in /status has the deadline; see docs/tcb-updates.md."
+      - alert: SynodTcbDeadlineNear
+        expr: synod_tcb_deadline_timestamp_seconds - time() < 1209600
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} will be rejected by the other members within 14 days"
+          description: "Its platform is below Intel's TCB level. Update the host and restart the CVM; see docs/tcb-updates.md."
       - alert: SynodGasLow
         expr: synod_gas_elections_left < 10
         for: 5m

@@ -9,6 +9,7 @@ use std::io::stdout;
 
 const GREEN: &str = "\x1b[32m";
 const RED: &str = "\x1b[31m";
+const YELLOW: &str = "\x1b[33m";
 const PLAIN: &str = "\x1b[0m";
 
 /// One thing that was looked at.
@@ -39,6 +40,14 @@ impl Finding {
             ok: Some(false),
             detail: detail.to_string(),
             remedy: Some(remedy.into()),
+        }
+    }
+
+    /// Nothing is wrong yet, but it will be unless the operator acts.
+    pub(crate) fn warning(name: &'static str, detail: impl Display, remedy: &str) -> Self {
+        Self {
+            remedy: Some(remedy.to_owned()),
+            ..Self::good(name, detail)
         }
     }
 
@@ -74,6 +83,7 @@ fn people(findings: &[Finding], coloured: bool) -> String {
     let mut text = String::new();
     for found in findings {
         let (mark, colour) = match found.ok {
+            Some(true) if found.remedy.is_some() => ("WARN", YELLOW),
             Some(true) => ("ok", GREEN),
             Some(false) => ("WRONG", RED),
             None => ("-", ""),

@@ -45,6 +45,16 @@ pub fn source(place: &Place) -> Box<dyn Source> {
     }
 }
 
+/// The source of Intel's early collateral at this place: the TCB level that will become standard. A file has none.
+pub fn early_source(place: &Place) -> Option<Box<dyn Source>> {
+    let transport = match place {
+        Place::File(_) => return None,
+        Place::Unix(path) => transport::Transport::unix(path),
+        Place::Http(server) => transport::Transport::to(server),
+    };
+    Some(Box::new(pcs::Pcs::new(transport).early()))
+}
+
 /// As in the names of files and in requests: `b0c06f000000`.
 pub(crate) fn fmspc(platform: PlatformId) -> String {
     hex::encode(platform.fmspc)

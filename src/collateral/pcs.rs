@@ -29,6 +29,14 @@ pub(crate) struct Pcs {
     transport: Transport,
     /// Who has the root's revocation list, if not the server itself, and under which path.
     root_crl: Option<(Transport, &'static str)>,
+    update: Update,
+}
+
+/// Which TCB evaluation is requested.
+#[derive(Clone, Copy)]
+enum Update {
+    Standard,
+    Early,
 }
 
 impl Pcs {
@@ -40,10 +48,22 @@ impl Pcs {
         Self {
             transport,
             root_crl,
+            update: Update::Standard,
+        }
+    }
+
+    pub(crate) fn early(self) -> Self {
+        Self {
+            update: Update::Early,
+            ..self
         }
     }
 
     async fn look(&self, platform: PlatformId) -> Result<Endorsements, CollateralError> {
+        let (tcb_query, qe_query) = match self.update {
+            Update::Standard => ("", ""),
+            Update::Early => ("&update=early", "?update=early"),
+        };
         let pck = Part::of(
             &self.transport,
             format!(
@@ -55,13 +75,13 @@ impl Pcs {
             &self.transport,
             // a PCCS wants capitals, the PCS takes both
             format!(
-                "/tdx/certification/v4/tcb?fmspc={}",
+                "/tdx/certification/v4/tcb?fmspc={}{tcb_query}",
                 fmspc(platform).to_ascii_uppercase()
             ),
         );
         let qe = Part::of(
             &self.transport,
-            "/tdx/certification/v4/qe/identity".to_owned(),
+            format!("/tdx/certification/v4/qe/identity{qe_query}"),
         );
         let root = match &self.root_crl {
             None => Part::of(&self.transport, ROOT_CRL.to_owned()),

@@ -8,7 +8,9 @@ mod endorser;
 mod lane;
 mod refused;
 mod shelf;
+mod time;
 
+pub(crate) use endorser::collateral_place;
 pub use lane::Asker;
 pub use refused::{AttestError, ChallengeRefused};
 pub use shelf::Held;
@@ -22,6 +24,7 @@ use lane::{Callers, Lane, NoPlace, Turn};
 use rand_core::{OsRng, RngCore};
 use sha2::{Digest, Sha256};
 use shelf::Shelf;
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use synod_agent::{Agent, Quote};
 use synod_attest::document::DOCUMENT_MAX;
@@ -31,6 +34,7 @@ use synod_attest::{
 };
 use synod_collateral::CollateralError;
 use synod_wire::{Address, BlockRef, Hash};
+use time::ChainTime;
 
 /// A registration ends this much before the contract's limit, so that a clock that is a little ahead is not refused; at
 /// most a tenth of the lifetime.
@@ -57,6 +61,7 @@ pub struct Attester {
     subject: Subject,
     config: Arc<Config>,
     clock: Clock,
+    chain_time: ChainTime,
     lane: Arc<Lane>,
     callers: Mutex<Callers>,
     /// Where refused challenges are counted, once somebody shows it.
@@ -78,6 +83,7 @@ impl Attester {
             subject,
             config,
             clock: Clock::start(),
+            chain_time: ChainTime::default(),
             lane: Arc::default(),
             callers: Mutex::default(),
             metrics: OnceLock::new(),
@@ -103,6 +109,22 @@ impl Attester {
     /// The policy for everybody's evidence; the lists hold what this node is once [`Attester::fitness`] has looked.
     pub fn policy(&self) -> &Policy {
         self.policy.get().unwrap_or(&self.config.policy)
+    }
+
+    /// Raises the lower bound of [`Self::now_s`]. A development chain's time is set freely, so it is ignored.
+    pub(crate) fn observe_block(&self, block: BlockRef) {
+        if self.config.chain_id != fixture::DEVELOPMENT_CHAIN {
+            self.chain_time.observe(block.time, self.clock.now_ms());
+        }
+    }
+
+    /// The time at which evidence is judged and verdicts end, in Unix seconds. The host cannot set it back.
+    pub(crate) fn now_s(&self) -> u64 {
+        self.chain_time.now_s(now(), self.clock.now_ms())
+    }
+
+    pub(crate) fn agent_socket(&self) -> &Path {
+        self.agent.socket()
     }
 
     /// The roots that count.
@@ -209,8 +231,8 @@ impl Attester {
             hash: block.hash.0,
         };
         let document = self.document(nonce).await?;
-        let now = now();
-        let verdict = self.fit(&document, self.policy(), now).await?;
+        self.observe_block(block);
+        let verdict = self.fit(&document, self.policy(), self.now_s()).await?;
         let bytes = document.to_json();
         if bytes.len() > DOCUMENT_MAX {
             return Err(self.unfit(
@@ -221,7 +243,7 @@ impl Attester {
         }
         let held = Arc::new(Held {
             hash: Hash(Sha256::digest(&bytes).into()),
-            expires_at: expiry(now.max(block.time), lifetime_s, self.policy(), &verdict),
+            expires_at: expiry(now().max(block.time), lifetime_s, self.policy(), &verdict),
             bytes,
             document,
             verdict,

@@ -1,6 +1,7 @@
 //! What the API shows of this node: facts, log and counts, put together by hand. Shows, never decides: it starts
 //! increments and passes wishes, calls for elections and farewells on; the log and the machines decide.
 
+mod admission;
 mod attestation;
 mod describe;
 mod evidence;
@@ -49,6 +50,7 @@ const RETRY_AFTER_S: u64 = 1;
 /// Parts that exist only after the registration.
 struct Late {
     engine: Engine,
+    links: Links,
     gate: Arc<Gate>,
     admissions: Arc<Admissions>,
 }
@@ -113,10 +115,11 @@ impl NodeBackend {
         gate: Arc<Gate>,
         admissions: Arc<Admissions>,
     ) {
-        self.metrics.follow_links(links);
+        self.metrics.follow_links(links.clone());
         // once per boot; a second call would change nothing
         let _ = self.late.set(Late {
             engine,
+            links,
             gate,
             admissions,
         });
@@ -144,33 +147,6 @@ impl NodeBackend {
                 low: gas.elections() < ELECTIONS_LOW,
             }),
         }
-    }
-
-    /// Metrics show what `/status` shows: told from the same facts at the same moment.
-    fn show(&self, facts: &Facts) {
-        let engine = self.late.get().map(|late| &late.engine);
-        if let Some(late) = self.late.get() {
-            self.metrics.show_gate(late.gate.refusals());
-        }
-        let value = engine.map_or(0, |engine| engine.with_state(|state| state.value));
-        self.metrics.show(|shown| {
-            shown.counter_value = value;
-            shown.term = facts.view.as_ref().map_or(0, |view| view.term.0);
-            shown.is_leader = facts.in_office;
-            shown.muted = facts.muted;
-            shown.members = facts.view.as_ref().map_or(0, |view| {
-                view.members.iter().filter(|m| m.active).count() as u64
-            });
-            shown.unasked_elections = engine.map_or(0, Engine::unasked_elections);
-            shown.chain_block = facts.view.as_ref().map_or(0, |view| view.block.number);
-            shown.chain_reachable = facts.chain_trouble.is_none();
-            shown.gas = facts.gas;
-            shown.listeners = self.events.listeners();
-            shown.applied_index = engine.map_or(0, |engine| engine.view().applied);
-            if let Some(late) = self.late.get() {
-                late.measure(facts, shown);
-            }
-        });
     }
 }
 
@@ -245,6 +221,10 @@ impl Backend for NodeBackend {
         }
         status.log.skipped = counted.alarms.values().sum();
         status
+    }
+
+    fn admission(&self) -> types::AdmissionStatus {
+        self.admission_status()
     }
 
     fn members(&self) -> types::Members {

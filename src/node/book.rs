@@ -4,7 +4,6 @@
 
 use crate::admission::Admissions;
 use crate::attester::{Asker, Attester};
-use crate::clock::wall_seconds;
 use crate::endpoint::{Endpoint, Gateways};
 use crate::links::{LinkPeer, PeerBook, Wanted};
 use crate::porter::Members;
@@ -154,7 +153,7 @@ impl Book {
 
     fn admits(&self, token: Token, incarnation: Incarnation) -> bool {
         self.admissions
-            .admits(token, incarnation, wall_seconds() as u64)
+            .admits(token, incarnation, self.attester.now_s())
     }
 
     /// Where an operator says that members are (`--peers`): used until a frame of theirs has verified.
@@ -171,6 +170,7 @@ impl Book {
 
     /// The contract was read, or the log has other `replicas`.
     pub fn follow(&self, view: &ChainView, replicas: &[Token]) {
+        self.attester.observe_block(view.block);
         self.admissions.follow(view, replicas);
         self.write().follow(&self.gateways, view, replicas);
     }

@@ -100,6 +100,42 @@ impl Alert {
     }
 }
 
+/// What a webhook call is about. [`Alert`] is public and exhaustive, so further kinds go here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Topic {
+    Alert(Alert),
+    /// Intel's current or coming TCB level demotes this platform.
+    TcbUpdate,
+}
+
+impl From<Alert> for Topic {
+    fn from(alert: Alert) -> Self {
+        Self::Alert(alert)
+    }
+}
+
+impl Topic {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Alert(alert) => alert.name(),
+            Self::TcbUpdate => "tcb_update",
+        }
+    }
+
+    pub(crate) fn about(self) -> Option<Token> {
+        match self {
+            Self::Alert(alert) => alert.about(),
+            Self::TcbUpdate => None,
+        }
+    }
+}
+
+/// The queue to the webhook.
+enum AlertQueue {
+    Alerts(mpsc::Sender<(Alert, String)>),
+    Topics(mpsc::Sender<(Topic, String)>),
+}
+
 /// What became of a wish.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Progress {
@@ -120,7 +156,7 @@ pub struct Desk {
     kept: Mutex<VecDeque<String>>,
     quit: watch::Sender<bool>,
     released: watch::Sender<bool>,
-    alerts: Mutex<Option<mpsc::Sender<(Alert, String)>>>,
+    alerts: Mutex<Option<AlertQueue>>,
     leaving: AtomicBool,
     next: AtomicU64,
     waiting: Mutex<BTreeMap<u64, Waiting>>,
@@ -269,21 +305,41 @@ impl Desk {
     /// From now on alerts go there; those that find no room are dropped, since the log has them too.
     pub fn alerts(&self) -> mpsc::Receiver<(Alert, String)> {
         let (sender, alerts) = mpsc::channel(ALERTS_MAX);
-        *self.alerts.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
+        *self.alert_queue() = Some(AlertQueue::Alerts(sender));
         alerts
+    }
+
+    /// Like [`Self::alerts`], for every topic.
+    pub(crate) fn topics(&self) -> mpsc::Receiver<(Topic, String)> {
+        let (sender, topics) = mpsc::channel(ALERTS_MAX);
+        *self.alert_queue() = Some(AlertQueue::Topics(sender));
+        topics
     }
 
     /// Tell whoever wants to hear of trouble.
     pub fn alert(&self, alert: Alert, text: &str) {
-        let sender = self.alerts.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(sender) = &*sender
-            && sender.try_send((alert, text.to_owned())).is_err()
-        {
+        self.raise(alert.into(), text);
+    }
+
+    pub(crate) fn raise(&self, topic: Topic, text: &str) {
+        let text = text.to_owned();
+        let dropped = match (&*self.alert_queue(), topic) {
+            (Some(AlertQueue::Topics(queue)), _) => queue.try_send((topic, text)).is_err(),
+            (Some(AlertQueue::Alerts(queue)), Topic::Alert(alert)) => {
+                queue.try_send((alert, text)).is_err()
+            }
+            (Some(AlertQueue::Alerts(_)), Topic::TcbUpdate) | (None, _) => false,
+        };
+        if dropped {
             tracing::warn!(
-                alert = alert.name(),
+                alert = topic.name(),
                 "the webhook is behind: it is not told"
             );
         }
+    }
+
+    fn alert_queue(&self) -> MutexGuard<'_, Option<AlertQueue>> {
+        self.alerts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// This node ends its own registration: that is no reason to stop before it has said goodbye.

@@ -84,6 +84,10 @@ pub struct Boot {
 pub trait Backend: Send + Sync + 'static {
     /// The whole state, as far as this reader may know it.
     fn status(&self, reader: Reader) -> types::Status;
+    /// Who rejects this node's evidence, and its platform's TCB state.
+    fn admission(&self) -> types::AdmissionStatus {
+        types::AdmissionStatus::default()
+    }
     /// Who is a member.
     fn members(&self) -> types::Members;
     /// What this node's work needs, part by part, in the order of a start.

@@ -42,6 +42,7 @@ mod sample;
 mod seeing;
 mod shown;
 mod speak;
+pub mod tcb;
 pub mod tls;
 mod trading;
 pub mod udp;

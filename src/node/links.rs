@@ -8,6 +8,7 @@
 //!    | ---- TLS 1.3, both certificates ---- |   handshake: who shows a key holds it, and it is the pinned one
 //!    | -- hello {me, you, key, session} --> |   links/handshake: or two bytes back, 0 and the reason
 //!    | -- 1 link, 2 or 3 evidence --------> |   unattested? two bytes back as well
+//!    |    or 4 and a rejection notice       |   links/rejections; a node without notices refuses the hello
 //!    | <-- hello {me, you, key, session} -- |   evidence: then {length u32, document}, and the end
 //!    | -- request 1, request 2, frame --->  |   links/pipe: {length u32, id u64, kind u8, body}
 //!    | <---------- answer 2, answer 1 ----- |
@@ -22,21 +23,25 @@ mod greetings;
 mod handshake;
 mod pipe;
 mod places;
+mod rejections;
 mod stats;
 
 pub use accept::LinkListener;
 pub(crate) use places::{Place, Places, household};
+pub(crate) use rejections::Notice;
 pub use stats::LinkStats;
 
 use crate::endpoint::Endpoint;
+use crate::http::types::Rejection;
 use crate::tls::{PinDiffers, TlsFault, TlsIdentity};
 use futures_util::future::BoxFuture;
 use pipe::Pipe;
+use rejections::Rejections;
 use stats::Counts;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use synod_wire::hello::HelloRefused;
 use synod_wire::{ClusterId, Hash, Incarnation, SessionKey, Token};
 use tokio::sync::watch;
@@ -279,6 +284,7 @@ struct Shared {
     pipes: Mutex<Vec<Arc<Pipe>>>,
     /// Places for evidence that is being handed over.
     handing_over: Arc<Places<Token>>,
+    rejections: Mutex<Rejections>,
     stop: watch::Sender<bool>,
 }
 
@@ -337,6 +343,16 @@ impl Links {
         dial::evidence(&self.0, to, wanted).await
     }
 
+    /// Tells a member why this node rejects its evidence, over a connection of its own.
+    pub(crate) async fn notify_rejected(&self, to: Token, why: &Notice) -> Result<(), LinkError> {
+        dial::notify_rejected(&self.0, to, why).await
+    }
+
+    /// The members that reject this node's evidence.
+    pub(crate) fn rejected_by(&self) -> Vec<Rejection> {
+        lock(&self.0.rejections).list()
+    }
+
     /// Counts since the start.
     pub fn stats(&self) -> LinkStats {
         self.0.counts.read(self.0.lock_pipes().len())
@@ -377,6 +393,10 @@ impl Shared {
         let members = |token: &Token| self.book.session(*token).is_some();
         lock(&self.slots).retain(|token, _| members(token));
         lock(&self.pins).retain(|token, _| members(token));
+        lock(&self.rejections).prune(Instant::now(), |peer| {
+            let session = self.book.session(peer.token);
+            session.is_some_and(|(incarnation, _)| incarnation == peer.incarnation)
+        });
     }
 
     /// The key that this incarnation's verified hello named.

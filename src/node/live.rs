@@ -25,6 +25,7 @@ use crate::porter::{Door, Porter};
 use crate::post::Post;
 use crate::renewal::{self, Keeper};
 use crate::run::{Inside, NodeError};
+use crate::tcb;
 use crate::udp::Udp;
 use crate::watcher::{Watcher, short_max};
 use crate::ways::Ways;
@@ -186,7 +187,7 @@ pub(crate) async fn live(
     let keeper = Keeper {
         token: config.token,
         incarnation,
-        attester,
+        attester: Arc::clone(&attester),
         chain: chain.clone(),
         wallet: Arc::clone(&wallet),
         desk: Arc::clone(&desk),
@@ -215,9 +216,16 @@ pub(crate) async fn live(
             pause: webhook::PAUSE,
         };
         let (end, ends) = oneshot::channel();
-        let telling = tokio::spawn(webhook::keep(webhook, desk.alerts(), ends));
+        let telling = tokio::spawn(webhook::deliver(webhook, desk.topics(), ends));
         (end, telling)
     });
+    let monitor = tcb::Monitor {
+        config: Arc::clone(&config),
+        attester,
+        metrics: Arc::clone(&metrics),
+        desk: Arc::clone(&desk),
+    };
+    let monitoring = tokio::spawn(monitor.run());
     let ending = report_sender.clone();
     let renewing = tokio::spawn(async move {
         let why = renewal::keep(keeper, registered_until).await;
@@ -325,6 +333,7 @@ pub(crate) async fn live(
     judging.abort();
     renewing.abort();
     gauging.abort();
+    monitoring.abort();
     links.close_all();
     if let Some((end, telling)) = telling {
         drop(end);

@@ -5,10 +5,12 @@ mod families;
 #[cfg(test)]
 mod pages;
 mod queues;
+mod tcb;
 
 pub use queues::Queues;
 
 use crate::gas::Gas;
+use crate::http::types::Tcb;
 use crate::links::{LinkStats, Links};
 use crate::udp::{Tally, Udp, UdpStats};
 use crate::ways::Way;
@@ -112,6 +114,7 @@ struct Numbers {
     /// 0 = nothing is registered.
     evidence_until: AtomicU64,
     shown: Mutex<Shown>,
+    tcb: Mutex<Option<Tcb>>,
     links: OnceLock<Links>,
     udp: OnceLock<Arc<Udp>>,
 }
@@ -286,7 +289,8 @@ impl Collector for Numbers {
             ConstCounter::new(value).encode(metric)?;
         }
         let gauges = now.gauges().into_iter().chain(now.shown.queues.gauges());
-        for (name, help, value) in gauges.chain(now.evidence()).chain(now.gas()) {
+        let gauges = gauges.chain(now.evidence()).chain(now.gas());
+        for (name, help, value) in gauges.chain(self.tcb_gauges()) {
             let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)).encode(metric)?;
         }

@@ -5,7 +5,7 @@
 //! `Synod-Signature` is what wallets call a personal message (EIP-191) over the body: `verifyMessage(body, signature)` gives the session's address.
 
 use crate::clock::wall_seconds;
-use crate::desk::Alert;
+use crate::desk::{Alert, Topic};
 use futures_util::future::join_all;
 use reqwest::{Client, Url};
 use serde_json::json;
@@ -47,7 +47,16 @@ pub struct Webhook {
 /// Runs until the node `ends`, or everybody who could say something is gone. What nobody has taken by then gets a last try.
 pub async fn keep(
     webhook: Webhook,
-    mut alerts: mpsc::Receiver<(Alert, String)>,
+    alerts: mpsc::Receiver<(Alert, String)>,
+    ends: oneshot::Receiver<()>,
+) {
+    deliver(webhook, alerts, ends).await;
+}
+
+/// [`keep`] for any topic.
+pub(crate) async fn deliver(
+    webhook: Webhook,
+    mut alerts: mpsc::Receiver<(impl Into<Topic>, String)>,
     ends: oneshot::Receiver<()>,
 ) {
     let client = webhook.roots.client();
@@ -67,8 +76,8 @@ pub async fn keep(
         // a sender that is gone says the same
         _ = ends => {}
     }
-    while let Ok(next) = alerts.try_recv() {
-        letters.waiting.push_back(next);
+    while let Ok((topic, text)) = alerts.try_recv() {
+        letters.waiting.push_back((topic.into(), text));
     }
     webhook.tell_the_rest(&client, letters).await;
 }
@@ -76,9 +85,9 @@ pub async fn keep(
 /// What was told, and what waits.
 #[derive(Default)]
 struct Letters {
-    said: BTreeMap<Alert, Instant>,
+    said: BTreeMap<Topic, Instant>,
     /// One place for each kind of trouble and each member that it is about.
-    waiting: VecDeque<(Alert, String)>,
+    waiting: VecDeque<(Topic, String)>,
     /// On its way, and not taken yet.
     open: Option<Letter>,
     sequence: u64,
@@ -86,14 +95,14 @@ struct Letters {
 
 /// One alert, the same whenever it is tried.
 struct Letter {
-    alert: Alert,
+    alert: Topic,
     body: String,
     signature: String,
 }
 
 impl Letters {
     /// None: the same was said a moment ago.
-    fn write(&mut self, webhook: &Webhook, (alert, text): (Alert, String)) -> Option<Letter> {
+    fn write(&mut self, webhook: &Webhook, (alert, text): (Topic, String)) -> Option<Letter> {
         self.said.retain(|_, at| at.elapsed() < SAME_EVERY);
         if self.said.contains_key(&alert) {
             return None;
@@ -108,13 +117,16 @@ impl Webhook {
     async fn tell_all(
         &self,
         client: &Client,
-        alerts: &mut mpsc::Receiver<(Alert, String)>,
+        alerts: &mut mpsc::Receiver<(impl Into<Topic>, String)>,
         letters: &mut Letters,
     ) {
         loop {
             let next = match letters.waiting.pop_front() {
                 Some(next) => Some(next),
-                None => alerts.recv().await,
+                None => alerts
+                    .recv()
+                    .await
+                    .map(|(topic, text)| (topic.into(), text)),
             };
             let Some(next) = next else {
                 return;
@@ -129,7 +141,8 @@ impl Webhook {
                     tokio::select! {
                         () = &mut telling => break,
                         // while nobody takes anything for minutes, a neighbour that comes and goes must not fill the queue
-                        Some(next) = alerts.recv() => {
+                        Some((topic, text)) = alerts.recv() => {
+                            let next = (topic.into(), text);
                             if letters.waiting.iter().all(|(known, _)| *known != next.0) {
                                 letters.waiting.push_back(next);
                             }
@@ -159,7 +172,7 @@ impl Webhook {
         }
     }
 
-    fn letter(&self, alert: Alert, text: &str, sequence: u64) -> Letter {
+    fn letter(&self, alert: Topic, text: &str, sequence: u64) -> Letter {
         let body = json!({
             "event": alert.name(),
             "about": alert.about().unwrap_or(self.token).0,

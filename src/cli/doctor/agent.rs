@@ -12,7 +12,7 @@ const INSTANCE: &str = "instance";
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// And what it says of this instance, if it said anything.
-pub(super) async fn look(config: &Config) -> ([Finding; 3], Option<Info>) {
+pub(super) async fn look(config: &Config) -> ([Finding; 3], Option<(Agent, Info)>) {
     let (socket, agent) = match find(config).await {
         Ok(agent) => (Finding::good(SOCKET, agent.socket().display()), agent),
         Err(why) => return (unanswered(&why), None),
@@ -41,7 +41,10 @@ pub(super) async fn look(config: &Config) -> ([Finding; 3], Option<Info>) {
             "restart the guest agent; its log says why it refuses",
         ),
     };
-    ([socket, version, instance], info.ok())
+    (
+        [socket, version, instance],
+        info.ok().map(|info| (agent, info)),
+    )
 }
 
 async fn find(config: &Config) -> Result<Agent, AgentError> {

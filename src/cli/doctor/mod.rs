@@ -1,12 +1,13 @@
 //! `synod doctor`: everything that `synod node` with the same options needs, looked at with the code of a start; each fault with its repair.
 //!
 //! Rules: a fault hides no other, and what cannot be looked at is said to be unseen. Nothing is locked, sent to the chain or kept: one datagram goes to the
-//! group, a megabyte is written and removed, other members' ports are knocked at.
+//! group, a megabyte is written and removed, one quote is taken, other members' ports are knocked at.
 
 mod agent;
 mod chain;
 mod machine;
 mod peers;
+mod tcb;
 
 use crate::api::Api;
 use crate::findings::{self, Finding};
@@ -21,7 +22,7 @@ use synod_wire::Address;
 const CONFIGURATION: &str = "configuration";
 const NODE: &str = "node";
 /// Places that are looked at, one after the other.
-const PLACES: u64 = 6;
+const PLACES: u64 = 7;
 
 pub(crate) fn command() -> Command {
     let command = Command::new("doctor").about(
@@ -62,8 +63,9 @@ async fn examine(config: &Config, progress: Progress) -> Vec<Finding> {
     let of = format!("token {}, chain id {}", config.token, config.chain_id);
     let mut found = vec![Finding::good(CONFIGURATION, of), itself(running.as_ref())];
     look(1, "the guest agent");
-    let (agent, info) = agent::look(config).await;
-    found.extend(agent);
+    let (of_agent, answered) = agent::look(config).await;
+    found.extend(of_agent);
+    let (agent, info) = answered.unzip();
     look(2, "chain and contract");
     let app = info.map(|info| Address(info.app_id));
     let (chain, view) = chain::look(config, running.as_ref(), app).await;
@@ -75,6 +77,8 @@ async fn examine(config: &Config, progress: Progress) -> Vec<Finding> {
     found.push(peers::look(config, running.as_ref(), view.as_ref()).await);
     look(5, "the disk");
     found.push(machine::disk(config));
+    look(6, "Intel's TCB levels");
+    found.push(tcb::look(config, agent.as_ref()).await);
     found
 }
 

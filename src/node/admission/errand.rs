@@ -4,8 +4,8 @@
 
 use super::{Admissions, Change, Due, Standing};
 use crate::attester::Attester;
-use crate::clock::{Clock, wall_seconds};
-use crate::links::{Links, Wanted};
+use crate::clock::Clock;
+use crate::links::{Links, Notice, Wanted};
 use rand_core::{OsRng, RngCore};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -47,7 +47,7 @@ pub async fn keep(
 ) {
     let mut under_way = UnderWay::default();
     loop {
-        let (now_ms, now_s) = (clock.now_ms(), wall_seconds() as u64);
+        let (now_ms, now_s) = (clock.now_ms(), appraiser.attester.now_s());
         for due in admissions.due(now_ms, now_s) {
             if under_way.has_room_for(due.member.token) {
                 admissions.asked(due.member.token, now_ms);
@@ -59,7 +59,11 @@ pub async fn keep(
         tokio::select! {
             () = tokio::time::sleep(LOOK_EVERY) => {}
             Some((due, outcome)) = under_way.next() => {
-                news.extend(conclude(&admissions, &due, outcome, &clock));
+                let now_s = appraiser.attester.now_s();
+                if let Ok(verdict) = &outcome && !admissions.everybody {
+                    appraiser.notify_if_rejected(due.member.token, verdict);
+                }
+                news.extend(conclude(&admissions, &due, outcome, clock.now_ms(), now_s));
             }
         }
         for change in news {
@@ -107,23 +111,37 @@ fn conclude(
     admissions: &Admissions,
     due: &Due,
     outcome: Result<Verdict, String>,
-    clock: &Clock,
+    now_ms: u64,
+    now_s: u64,
 ) -> Option<Change> {
     match outcome {
-        Ok(verdict) => admissions.judged(due, &verdict, clock.now_ms(), wall_seconds() as u64),
+        Ok(verdict) => admissions.judged(due, &verdict, now_ms, now_s),
         Err(why) => {
             tracing::debug!("evidence of node {}: {why}", due.member.token);
-            admissions.failed(due, &why, clock.now_ms());
+            admissions.failed(due, &why, now_ms);
             None
         }
     }
 }
 
 impl Appraiser {
+    /// Best effort, in the background: the next appraisal repeats the notice.
+    fn notify_if_rejected(&self, token: Token, verdict: &Verdict) {
+        let Some(notice) = Notice::of(verdict) else {
+            return;
+        };
+        let links = self.links.clone();
+        tokio::spawn(async move {
+            if let Err(why) = links.notify_rejected(token, &notice).await {
+                tracing::debug!("cannot tell node {token} that it is rejected: {why}");
+            }
+        });
+    }
+
     /// A verdict, or why there can be none now.
     async fn judge(&self, due: &Due) -> Result<Verdict, String> {
         let member = &due.member;
-        let now = wall_seconds() as u64;
+        let now = self.attester.now_s();
         let wanted = if due.challenge {
             let mut nonce = [0; 32];
             OsRng.fill_bytes(&mut nonce);

@@ -36,14 +36,10 @@ pub struct Endorsed {
 impl Endorser {
     /// `agent` is the guest agent's socket: a simulator has the collateral of its own root.
     pub fn of(config: &Config, agent: &Path) -> Result<Self, PlaceRefused> {
-        let place = config.collateral.as_deref().map(|said| match said {
-            "agent" => Ok(Place::Unix(agent.to_owned())),
-            other => other.parse(),
-        });
         let floors: Arc<Floors> = Arc::default();
         let cache = |place: Place| Cache::new(source(&place), Arc::clone(&floors));
         Ok(Self {
-            cache: place.transpose()?.map(cache),
+            cache: collateral_place(config, agent)?.map(cache),
             floors,
         })
     }
@@ -130,6 +126,18 @@ impl Endorser {
             remedy,
         }
     }
+}
+
+/// Where `--collateral` points. `agent` is the guest agent's socket.
+pub(crate) fn collateral_place(
+    config: &Config,
+    agent: &Path,
+) -> Result<Option<Place>, PlaceRefused> {
+    let place = config.collateral.as_deref().map(|said| match said {
+        "agent" => Ok(Place::Unix(agent.to_owned())),
+        other => other.parse(),
+    });
+    place.transpose()
 }
 
 /// The configured policy for this contract, with what this node itself is in the lists. A document that cannot be read adds

@@ -1,12 +1,12 @@
 //! What the log says, in the words of the API.
 
-use super::{Late, NodeBackend, text_keys, trades};
+use super::{Late, NodeBackend, admission, text_keys, trades};
 use crate::facts::{Facts, Missing, PeerFact};
 use crate::http::{Reader, types};
 use crate::metrics::{Queues, Shown};
 use std::collections::BTreeMap;
 use synod_cluster::Health;
-use synod_counter::{Alarm, Operation, TermRecord};
+use synod_counter::{Alarm, Engine, Operation, TermRecord};
 
 impl Late {
     pub(super) fn describe(&self, status: &mut types::Status) {
@@ -65,10 +65,39 @@ impl NodeBackend {
     /// What this reader may know.
     pub(super) fn facts_for(&self, reader: Reader) -> Facts {
         let facts = self.board.read();
-        match reader {
+        let mut facts = match reader {
             Reader::Own => facts,
             Reader::Stranger => facts.for_strangers(),
+        };
+        admission::explain(&mut facts, &self.rejected_by());
+        facts
+    }
+
+    /// Metrics show what `/status` shows: told from the same facts at the same moment.
+    pub(super) fn show(&self, facts: &Facts) {
+        let engine = self.late.get().map(|late| &late.engine);
+        if let Some(late) = self.late.get() {
+            self.metrics.show_gate(late.gate.refusals());
         }
+        let value = engine.map_or(0, |engine| engine.with_state(|state| state.value));
+        self.metrics.show(|shown| {
+            shown.counter_value = value;
+            shown.term = facts.view.as_ref().map_or(0, |view| view.term.0);
+            shown.is_leader = facts.in_office;
+            shown.muted = facts.muted;
+            shown.members = facts.view.as_ref().map_or(0, |view| {
+                view.members.iter().filter(|m| m.active).count() as u64
+            });
+            shown.unasked_elections = engine.map_or(0, Engine::unasked_elections);
+            shown.chain_block = facts.view.as_ref().map_or(0, |view| view.block.number);
+            shown.chain_reachable = facts.chain_trouble.is_none();
+            shown.gas = facts.gas;
+            shown.listeners = self.events.listeners();
+            shown.applied_index = engine.map_or(0, |engine| engine.view().applied);
+            if let Some(late) = self.late.get() {
+                late.measure(facts, shown);
+            }
+        });
     }
 
     /// A page of the entries that alarms are about, and who contradicts himself.

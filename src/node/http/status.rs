@@ -23,5 +23,10 @@ pub(super) async fn show(
         ledger: types::Causal::default(),
         ..status.clone()
     };
-    tag::json_like(&status, &alike)
+    let admission = backend.admission();
+    let full = |status| types::FullStatus {
+        status,
+        admission: admission.clone(),
+    };
+    tag::json_like(&full(status), &full(alike))
 }

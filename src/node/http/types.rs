@@ -1,12 +1,14 @@
 //! The JSON of the API, field by field. The prototype's names and shapes stay; fields are added, never
 //! renamed. Only these files know them: the node converts by hand.
 
+mod admission;
 mod checks;
 mod events;
 mod trades;
 mod verdict;
 mod views;
 
+pub use admission::*;
 pub use checks::*;
 pub use events::*;
 pub use trades::*;
@@ -16,7 +18,7 @@ pub use views::*;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// `GET /status`.
+/// The fields of `GET /status` about the node, its chain and its log.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Status {

@@ -72,6 +72,7 @@ impl LinkListener {
             slots: Mutex::default(),
             pipes: Mutex::default(),
             handing_over: Places::new(EVIDENCE_AT_ONCE),
+            rejections: Mutex::default(),
             stop: watch::Sender::new(false),
         });
         let acceptor = handshake::acceptor(&shared)?;
@@ -153,6 +154,7 @@ async fn greet(shared: &Arc<Shared>, acceptor: &TlsAcceptor, tcp: TcpStream, fro
         Ok(Accepted::Evidence(stream, peer, wanted)) => {
             serve_evidence(shared, *stream, peer, wanted);
         }
+        Ok(Accepted::Notice) => {}
         Err(why) => {
             shared.counts.refuse(why.label());
             tracing::debug!(%from, %why, "link refused");

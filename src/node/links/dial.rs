@@ -5,8 +5,8 @@ use super::doubt;
 use super::handshake::{self, Refusal};
 use super::pipe::{Pipe, Side};
 use super::{
-    ENDED_INCARNATION, EVIDENCE_WITHIN, Fetched, HANDSHAKE_MAX, LinkError, LinkPeer, Shared,
-    Wanted, lock,
+    ENDED_INCARNATION, EVIDENCE_WITHIN, Fetched, HANDSHAKE_MAX, LinkError, LinkPeer, Notice,
+    Shared, Wanted, lock,
 };
 use crate::endpoint::Endpoint;
 use std::sync::Arc;
@@ -91,12 +91,8 @@ pub(super) async fn link(shared: &Arc<Shared>, token: Token) -> Result<Arc<Pipe>
     })
 }
 
-/// A member's evidence document, over a connection of its own. Whoever calls decides how often.
-pub(super) async fn evidence(
-    shared: &Arc<Shared>,
-    token: Token,
-    wanted: Wanted,
-) -> Result<Fetched, LinkError> {
+/// A registered member's current incarnation and its endpoint.
+fn locate(shared: &Shared, token: Token) -> Result<(LinkPeer, Endpoint), LinkError> {
     let (incarnation, _) = shared
         .book
         .session(token)
@@ -105,7 +101,31 @@ pub(super) async fn evidence(
         .book
         .endpoint(token)
         .ok_or(LinkError::NoAddress { token })?;
-    let to = LinkPeer { token, incarnation };
+    Ok((LinkPeer { token, incarnation }, endpoint))
+}
+
+pub(super) async fn notify_rejected(
+    shared: &Shared,
+    token: Token,
+    notice: &Notice,
+) -> Result<(), LinkError> {
+    let (to, endpoint) = locate(shared, token)?;
+    let sent = async {
+        let tcp = tcp(&endpoint).await?;
+        handshake::notify(shared, to, tcp, &endpoint, notice).await
+    };
+    let sent = tokio::time::timeout(HANDSHAKE_MAX, sent).await;
+    sent.unwrap_or(Err(Refusal::Slow))
+        .map_err(|why| dial_error(token, endpoint, why))
+}
+
+/// A member's evidence document, over a connection of its own. Whoever calls decides how often.
+pub(super) async fn evidence(
+    shared: &Arc<Shared>,
+    token: Token,
+    wanted: Wanted,
+) -> Result<Fetched, LinkError> {
+    let (to, endpoint) = locate(shared, token)?;
     let begun = Instant::now();
     let asked = async {
         let tcp = tcp(&endpoint).await?;

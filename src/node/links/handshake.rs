@@ -2,11 +2,12 @@
 //! the acceptor answers with its own hello, or with two bytes {0, reason} and the end. Every wait in here lies
 //! within the caller's one deadline.
 
-use super::{EVIDENCE_WITHIN, Fetched, LinkPeer, Shared, Wanted, stats};
+use super::{EVIDENCE_WITHIN, Fetched, LinkPeer, Notice, Shared, Wanted, lock, stats};
 use crate::endpoint::Endpoint;
 use crate::tls::{self, PinDiffers};
 use rustls::pki_types::{CertificateDer, ServerName};
 use std::io;
+use std::time::Instant;
 use synod_attest::document::DOCUMENT_MAX;
 use synod_wire::hello::{Expected, HELLO_LEN, Hello, HelloRefused};
 use synod_wire::{Hash, Token};
@@ -24,6 +25,7 @@ const REFUSED_FIRST: u8 = 0;
 const WANTS_LINK: u8 = 1;
 const WANTS_EVIDENCE: u8 = 2;
 const WANTS_FRESH: u8 = 3;
+const BRINGS_NOTICE: u8 = 4;
 
 /// Why no link came about.
 #[derive(Debug, thiserror::Error)]
@@ -109,7 +111,20 @@ pub(super) async fn dial(
     endpoint: &Endpoint,
 ) -> Result<(TlsStream<TcpStream>, LinkPeer), Refusal> {
     let (stream, peer, _) = ask(shared, to, tcp, endpoint, &[WANTS_LINK]).await?;
+    lock(&shared.rejections).withdraw(peer.token);
     Ok((stream, peer))
+}
+
+/// The dialling side of a rejection notice. The member's hello confirms that it has arrived.
+pub(super) async fn notify(
+    shared: &Shared,
+    to: LinkPeer,
+    tcp: TcpStream,
+    endpoint: &Endpoint,
+    notice: &Notice,
+) -> Result<(), Refusal> {
+    let request = [vec![BRINGS_NOTICE], notice.encode()].concat();
+    ask(shared, to, tcp, endpoint, &request).await.map(drop)
 }
 
 /// A member that has said its hello and owes us a document.
@@ -190,6 +205,15 @@ pub(super) enum Accepted {
     Link(Box<TlsStream<TcpStream>>, LinkPeer),
     /// A registered member wants our evidence; the hello is said, the document is not.
     Evidence(Box<TlsStream<TcpStream>>, LinkPeer, Wanted),
+    /// A registered member brought a rejection notice, which is recorded.
+    Notice,
+}
+
+/// Why a member connected.
+enum Purpose {
+    Link,
+    Evidence(Wanted),
+    Notice,
 }
 
 /// Hand a document over, or say that there is none.
@@ -222,16 +246,17 @@ pub(super) async fn accept(
     let mut stream = acceptor.accept(tcp).await.map_err(tls_refusal)?;
     let session = Session::of(stream.get_ref().1)?;
     match greeted(shared, &session, &mut stream).await {
-        Ok((peer, wanted)) => {
+        Ok((peer, purpose)) => {
             stream
                 .write_all(&session.hello(shared, peer.token))
                 .await
                 .map_err(gone)?;
             stream.flush().await.map_err(gone)?;
             let stream = Box::new(stream.into());
-            Ok(match wanted {
-                None => Accepted::Link(stream, peer),
-                Some(wanted) => Accepted::Evidence(stream, peer, wanted),
+            Ok(match purpose {
+                Purpose::Link => Accepted::Link(stream, peer),
+                Purpose::Evidence(wanted) => Accepted::Evidence(stream, peer, wanted),
+                Purpose::Notice => Accepted::Notice,
             })
         }
         Err(why) => {
@@ -241,16 +266,19 @@ pub(super) async fn accept(
     }
 }
 
-/// Who it is, and which document it wants; none = it wants a link.
+/// Reads who connected, and why.
 async fn greeted<S: AsyncRead + Unpin>(
     shared: &Shared,
     session: &Session,
     stream: &mut S,
-) -> Result<(LinkPeer, Option<Wanted>), Refusal> {
+) -> Result<(LinkPeer, Purpose), Refusal> {
     let said = read_hello(stream).await?;
     let peer = open(shared, session, None, &said)?;
     match stream.read_u8().await.map_err(tls_refusal)? {
-        WANTS_LINK if shared.book.admitted(peer) => Ok((peer, None)),
+        WANTS_LINK if shared.book.admitted(peer) => {
+            lock(&shared.rejections).withdraw(peer.token);
+            Ok((peer, Purpose::Link))
+        }
         WANTS_LINK => Err(Refusal::Unattested),
         what @ (WANTS_EVIDENCE | WANTS_FRESH) => {
             let mut value = [0; 32];
@@ -259,7 +287,12 @@ async fn greeted<S: AsyncRead + Unpin>(
                 WANTS_EVIDENCE => Wanted::Registered(Hash(value)),
                 _ => Wanted::Fresh(value),
             };
-            Ok((peer, Some(wanted)))
+            Ok((peer, Purpose::Evidence(wanted)))
+        }
+        BRINGS_NOTICE => {
+            let notice = Notice::read(stream).await.map_err(tls_refusal)?;
+            lock(&shared.rejections).record(peer, notice, Instant::now());
+            Ok((peer, Purpose::Notice))
         }
         _ => Err(HelloRefused::NotAHello.into()),
     }

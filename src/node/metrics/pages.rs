@@ -30,7 +30,12 @@ const WORDS: [&str; 10] = [
 /// All that this code can export, as rows of the table: name, kind, labels, meaning.
 fn exported() -> BTreeSet<String> {
     let metrics = Metrics::default();
-    // these two are absent until they are known
+    // these are absent until they are known
+    metrics.show_tcb(Tcb {
+        state: crate::http::types::TcbState::UpdatePending,
+        deadline: Some(1),
+        detail: String::new(),
+    });
     metrics.evidence_until(1);
     metrics.show(|shown| shown.gas = Some(Gas::default()));
     let families = metrics.counted().families();

@@ -79,3 +79,25 @@ async fn evidence_is_fetched_before_anybody_is_admitted_and_no_link_comes_of_it(
         "{stranger}"
     );
 }
+
+#[tokio::test]
+async fn a_rejected_node_keeps_the_notice_until_it_is_admitted_or_the_sender_restarts() {
+    let (book, a, b) = pair();
+    lock(&book.unattested).extend([A, B]);
+    let notice = Notice::new("compose hash", "aa", "bb");
+    a.links.notify_rejected(B, &notice).await.unwrap();
+    let listed = b.links.rejected_by();
+    assert_eq!(listed.len(), 1);
+    assert_eq!((listed[0].token_id, &*listed[0].check), (1, "compose hash"));
+    assert_eq!((&*listed[0].expected, &*listed[0].found), ("aa", "bb"));
+    assert_eq!(a.links.stats().open + b.links.stats().open, 0);
+
+    lock(&book.unattested).clear();
+    a.links.call(B, b"abc".to_vec(), SOON).await.unwrap();
+    assert_eq!(b.links.rejected_by(), []);
+
+    a.links.notify_rejected(B, &notice).await.unwrap();
+    book.register(A, 99);
+    b.links.prune();
+    assert_eq!(b.links.rejected_by(), []);
+}

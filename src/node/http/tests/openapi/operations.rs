@@ -150,7 +150,7 @@ pub(super) fn all(types: &mut SchemaGenerator) -> Vec<Operation> {
         get(
             "/status",
             "Everything this node knows about itself",
-            of::<Status>(types),
+            of::<FullStatus>(types),
         )
         .tagged(),
         get("/counter", "The counter", of::<Counter>(types))
