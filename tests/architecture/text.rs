@@ -8,6 +8,9 @@ const LONG_FILES: &[(&str, &str)] = &[(
     "one leaf contract by the house style; its key chain is a library already",
 )];
 
+/// Generated code that names every released item, and is never run.
+const GENERATED: &str = "tests/compat/api/";
+
 const LINES_MAX: usize = 500;
 /// A suite is a list of sentences over one world; cut by length it would need that world twice.
 const SUITE_LINES_MAX: usize = 700;
@@ -40,8 +43,9 @@ fn only_tests_say_what_hardware_is() {
     // `Anchors::for_tests` makes a root count as hardware: for the test that swaps the anchor and nothing else
     let name = concat!("Anchors::for_", "tests");
     let callers = rust_files().into_iter().filter(|(file, text)| {
-        let defined =
-            ["src/attest/anchor.rs", "tests/architecture/text.rs"].contains(&file.as_str());
+        let defined = ["src/attest/anchor.rs", "tests/architecture/text.rs"]
+            .contains(&file.as_str())
+            || file.starts_with(GENERATED);
         text.contains(name) && !defined && !file.contains("/tests/") && !file.starts_with("fuzz/")
     });
     let faults: Vec<String> = callers.map(|(file, _)| file).collect();
@@ -146,6 +150,7 @@ fn a_file_is_one_idea_long() {
     let roots = ["src/", "simulator/", "tests/", "contracts/src/"];
     let is_code = |file: &str| {
         roots.iter().any(|r| file.starts_with(r))
+            && !file.starts_with(GENERATED)
             && [".rs", ".sol"].iter().any(|e| file.ends_with(e))
     };
     let mut faults = Vec::new();

@@ -1,0 +1,3 @@
+//! Holds release 9bb57b5 in place.
+
+mod api;
