@@ -1,8 +1,9 @@
-# What dstack measures: this text is hashed into the CVM's quote, so whatever decides trust stands here in plain words. SYNOD_CONFIG fixes
-# every option that it names: a variable that says otherwise stops the node. What the host may set is handed on by name below.
+# The Docker Compose file of a Synod node on dstack. Its hash is part of the CVM's quote, so every setting that affects trust is a
+# literal here. SYNOD_CONFIG fixes each option that it names: the node exits if a variable contradicts it. The host sets only the
+# variables listed under `environment`.
 #
-# Replace each REPLACE word; `synod compose app-compose.yaml` refuses the text before, and then makes the file that is
-# measured and shows its hash. Step by step: docs/deploy-dstack.md.
+# Fill in each REPLACE placeholder, then run `synod compose app-compose.yaml` to write app-compose.json and print its hash.
+# Any edit changes the hash, even in a comment. Guides: docs/deploy-dstack.md and docs/deploy-phala.md.
 services:
   synod:
     image: "REPLACE-WITH-THE-REGISTRY/synod@sha256:REPLACE-WITH-THE-DIGEST"
@@ -13,15 +14,15 @@ services:
     security_opt: ["no-new-privileges:true"]
     environment:
       SYNOD_TOKEN: "${SYNOD_TOKEN:?the token id of this node}"
-      SYNOD_RPC: "${SYNOD_RPC:?https:// endpoints of the chain, by commas}"
-      SYNOD_GATEWAY: "${SYNOD_GATEWAY:?the domain of the dstack gateway before this node}"
-      SYNOD_HTTP_TOKEN: "${SYNOD_HTTP_TOKEN:?a secret of 32 characters or more, for whoever may write}"
-      # who hears of trouble, https://…; may be left empty
+      SYNOD_RPC: "${SYNOD_RPC:?https:// RPC endpoints of the chain, separated by commas}"
+      SYNOD_GATEWAY: "${SYNOD_GATEWAY:?the domain of the dstack gateway in front of this node}"
+      SYNOD_HTTP_TOKEN: "${SYNOD_HTTP_TOKEN:?a secret of at least 32 characters that authorises writes}"
+      # Optional https:// URL that receives alerts.
       SYNOD_WEBHOOK: "${SYNOD_WEBHOOK:-}"
       SYNOD_CONFIG: |
         chain-id = "REPLACE-WITH-THE-CHAIN-ID"
         contract = "REPLACE-WITH-THE-CONTRACT-ADDRESS"
-        # SYNOD_RPC may name these hosts only, by TLS, and so many of them have to say the same
+        # SYNOD_RPC may name only these hosts, over TLS. An answer counts when rpc-agree of them give it.
         rpc-hosts = "REPLACE-WITH-THE-HOSTS-OF-YOUR-ENDPOINTS"
         rpc-agree = "REPLACE-WITH-THEIR-MAJORITY"
         collateral = "https://api.trustedservices.intel.com"
@@ -33,12 +34,12 @@ services:
         http-port = 8081
         link-port = 6001
         transport = "link"
-        # data centres and gateways lie between members: a lost packet is no death
+        # In seconds. Long enough that a lost packet between data centres does not cause a failover.
         heartbeat-interval = 1
         heartbeat-timeout = 5
         election-timeout = 2
 
-        # whose evidence counts: members that run this very text, on hardware that is up to date
+        # Admit only peers that run this same compose file and guest image on up-to-date hardware.
         [policy]
         same_as_own = true
     volumes:
