@@ -1,3 +1,16 @@
-//! Holds release 9bb57b5 in place.
+//! Holds release 9bb57b5 in place: its data, its command line and HTTP API, and its public Rust items. See README.md.
+#![allow(clippy::disallowed_methods, clippy::unwrap_used)] // tests are the outside world
 
 mod api;
+mod data;
+#[path = "../processes/support/mod.rs"]
+#[allow(unused_imports)] // this binary uses a part of it
+mod support;
+mod surface;
+#[path = "../vectors/mod.rs"]
+mod vectors;
+
+/// A file that describes a release, or `None` after saying that `test` is skipped.
+fn released(test: &str, file: &str) -> Option<std::path::PathBuf> {
+    vectors::shared("compat", "SYNOD_COMPAT", test, file)
+}

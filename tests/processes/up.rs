@@ -1,15 +1,13 @@
 //! `synod up`, the supervisor: one process per node, keys stay apart, everything ends with it, what was kept goes
 //! on, and a taken port is named.
 
-use crate::support::anvil::Anvil;
-use crate::support::{SYNOD, client, eventually, free_port, ports, turn};
+use crate::support::up::Up;
+use crate::support::{SYNOD, client, eventually, turn};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::io::Write;
-use std::os::unix::process::CommandExt;
-use std::path::Path;
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::{ChildStdin, Command, Stdio};
 use std::time::Duration;
 
 /// What a command line may hold: options, numbers, URLs without a path, 20-byte addresses, paths, words of the profile, and
@@ -35,127 +33,6 @@ fn is_harmless(word: &str, root: &str) -> bool {
         || word.parse::<u32>().is_ok()
         || word == root
         || ["node", "lan", "info"].contains(&word)
-}
-
-struct Up {
-    child: Child,
-    http: u16,
-    dir: tempfile::TempDir,
-    /// The chain behind it, when it is not its own, and the words that say so.
-    chain: (Vec<String>, Option<Anvil>),
-}
-
-impl Up {
-    fn start(nodes: u16) -> Result<Self> {
-        Self::with(nodes, &[])
-    }
-
-    /// With these variables in its environment.
-    fn with(nodes: u16, env: &[(&str, &str)]) -> Result<Self> {
-        let dir = tempfile::Builder::new().prefix("synod-up-").tempdir()?;
-        let http = ports(nodes);
-        let (other, chain) = Anvil::instead(
-            |program| Command::new(program),
-            &dir.path().join("chain.out"),
-        )?;
-        let child = Self::spawn(nodes, http, dir.path(), &other, env)?;
-        let chain = (other, chain);
-        Ok(Self {
-            child,
-            http,
-            dir,
-            chain,
-        })
-    }
-
-    /// On what this one has left, after its end.
-    fn again(&mut self, nodes: u16) -> Result<()> {
-        self.child = Self::spawn(nodes, self.http, self.dir.path(), &self.chain.0, &[])?;
-        Ok(())
-    }
-
-    /// What it is told comes through a pipe that is open: nobody types.
-    fn spawn(
-        nodes: u16,
-        http: u16,
-        dir: &Path,
-        chain: &[String],
-        env: &[(&str, &str)],
-    ) -> Result<Child> {
-        let ports = [
-            ("--rpc-port", free_port()),
-            ("--base-http-port", http),
-            ("--udp-port-base", ports(nodes + 1)),
-            ("--multicast-port", free_port()),
-        ];
-        let ports = ports.map(|(option, port)| [option.to_owned(), port.to_string()]);
-        let child = Command::new(SYNOD)
-            .args(["up", "--nodes", &nodes.to_string(), "--data-dir"])
-            .arg(dir)
-            .args(chain)
-            .args(ports.concat())
-            .envs(env.iter().copied())
-            .process_group(0)
-            .stdin(Stdio::piped())
-            .stdout(std::fs::File::create(dir.join("out"))?)
-            .stderr(std::fs::File::create(dir.join("err"))?)
-            .spawn()?;
-        Ok(child)
-    }
-
-    fn out(&self) -> String {
-        let read = |name| std::fs::read_to_string(self.dir.path().join(name)).unwrap_or_default();
-        format!("{}{}", read("out"), read("err"))
-    }
-
-    /// SHA-256 of the simulator's root certificate: not the KMS root, which stands in the line above it.
-    fn quote_root(&self) -> Result<String> {
-        let told = self.out();
-        let line = told
-            .lines()
-            .find_map(|line| line.strip_prefix("quote root "));
-        let (root, what) = line
-            .and_then(|rest| rest.trim().split_once(' '))
-            .with_context(|| told.clone())?;
-        ensure!(what == "(what --insecure-simulator-root takes)", "{told}");
-        let digits = root.chars().all(|c| c.is_ascii_hexdigit());
-        ensure!(root.len() == 64 && digits, "{told}");
-        Ok(root.to_owned())
-    }
-
-    async fn status(&self, node: u16) -> Result<Value> {
-        self.get(node, "status").await
-    }
-
-    async fn get(&self, node: u16, what: &str) -> Result<Value> {
-        let url = format!("http://127.0.0.1:{}/{what}", self.http + node - 1);
-        Ok(client().get(url).send().await?.json().await?)
-    }
-
-    async fn ready(&mut self) -> Result<()> {
-        eventually(Duration::from_secs(30), "ready", async || {
-            ensure!(self.out().contains("ready"), "{}", self.out());
-            Ok(())
-        })
-        .await
-    }
-
-    fn children(&self) -> Vec<u32> {
-        let path = format!("/proc/{0}/task/{0}/children", self.child.id());
-        std::fs::read_to_string(path)
-            .unwrap_or_default()
-            .split_whitespace()
-            .filter_map(|pid| pid.parse().ok())
-            .collect()
-    }
-}
-
-impl Drop for Up {
-    fn drop(&mut self) {
-        // best effort: the test may have ended it
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -11,11 +11,16 @@ use std::path::PathBuf;
 
 /// Where a recording lies, or `None` after saying that `test` is skipped.
 pub fn path(test: &str, file: &str) -> Option<PathBuf> {
-    let named = std::env::var_os("SYNOD_VECTORS").map(PathBuf::from);
+    shared("vectors", "SYNOD_VECTORS", test, file)
+}
+
+/// The same for any directory of test data: the one that `variable` names, or `shared/NAME` beside the clone.
+pub fn shared(name: &str, variable: &str, test: &str, file: &str) -> Option<PathBuf> {
+    let named = std::env::var_os(variable).map(PathBuf::from);
     // a test runs in its crate's folder, and crates lie at several depths of the clone
     let beside = || {
         let folder = std::env::current_dir().unwrap();
-        let mut around = folder.ancestors().map(|up| up.join("shared/vectors"));
+        let mut around = folder.ancestors().map(|up| up.join("shared").join(name));
         around.find(|dir| dir.is_dir())
     };
     let dir = named.or_else(beside);
@@ -24,14 +29,14 @@ pub fn path(test: &str, file: &str) -> Option<PathBuf> {
         .map(|dir| dir.join(file))
         .filter(|path| path.exists());
     if found.is_none() {
-        let places = dir.map_or("shared/vectors beside the clone".to_owned(), |dir| {
+        let places = dir.map_or(format!("shared/{name} beside the clone"), |dir| {
             dir.display().to_string()
         });
         assert!(
             std::env::var("SYNOD_CI").unwrap_or_default().is_empty(),
             "SYNOD_CI is set and there is no {file} in {places}"
         );
-        let told = format!("SKIPPED {test}: no {file} in {places} (SYNOD_VECTORS)");
+        let told = format!("SKIPPED {test}: no {file} in {places} ({variable})");
         writeln!(std::io::stderr(), "{told}").ok();
     }
     found

@@ -17,6 +17,7 @@ pub mod pty;
 mod shape;
 pub mod switch;
 mod turns;
+pub mod up;
 pub mod volume;
 pub mod web;
 

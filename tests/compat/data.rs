@@ -1,0 +1,129 @@
+//! A data directory that the release wrote opens whole and accepts new writes.
+
+use crate::support::up::Up;
+use crate::support::{eventually, turn};
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+use std::process::Command;
+use std::time::Duration;
+
+const SOON: Duration = Duration::from_secs(30);
+const NODES: u16 = 3;
+/// The release served node `n` on this port plus `n`.
+const RELEASED_PORT_BASE: u64 = 8080;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn released_data_opens_whole_and_accepts_writes() -> Result<()> {
+    let Some(archive) = crate::released("released_data", "data-9bb57b5.tar.gz") else {
+        return Ok(());
+    };
+    let _turn = turn().await;
+    let dir = tempfile::tempdir()?;
+    let mut tar = Command::new("tar");
+    tar.args(["--strip-components=1", "-xzf"]).arg(archive);
+    ensure!(tar.current_dir(&dir).status()?.success(), "tar failed");
+    let expected = std::fs::read(dir.path().join("expected.json"))?;
+    let mut expected: Value = serde_json::from_slice(&expected)?;
+    let mut up = Up::on(NODES, dir)?;
+    up.ready().await?;
+    all_show(&up, &expected).await?;
+
+    for replay in list(&expected, "trade_replays")? {
+        let node = u16::try_from(number(&replay["port"])? - RELEASED_PORT_BASE)?;
+        let key = replay["key"].as_str().context("key")?;
+        let answer = up.post(node, "trades", key, &replay["body"]).await?;
+        let mut trades = list(&expected, "trades")?.iter();
+        let original = trades.find(|trade| trade["id"] == replay["id"]);
+        contains(&answer["trade"], original.context("the replayed trade")?)?;
+    }
+
+    // The totals below also show that the replays moved nothing.
+    let sale = json!({ "type": "sell", "with": 2, "amount": 0.005 });
+    let sold = up.post(1, "trades", "new trade", &sale).await?;
+    ensure!(sold["trade"]["status"] == "settled", "{sold}");
+    let (route, body) = ("increment?forward=true", json!({}));
+    let added = up.post(2, route, "new increment", &body).await?;
+    let counter = number(&expected["counter"])? + 1;
+    ensure!(added["new_value"] == counter, "{added}");
+    expected["counter"] = counter.into();
+    let balances = &mut expected["balances_wh"];
+    balances["1"] = (number(&balances["1"])? - 5).into();
+    balances["2"] = (number(&balances["2"])? + 5).into();
+    for (name, new) in [
+        ("trades", json!({ "id": sold["trade"]["id"] })),
+        ("operations", json!({ "new_value": counter })),
+    ] {
+        expected[name].as_array_mut().context(name)?.push(new);
+    }
+    all_show(&up, &expected).await
+}
+
+async fn all_show(up: &Up, expected: &Value) -> Result<()> {
+    let mut expected = expected.as_object().context("expected.json")?.clone();
+    expected.remove("trade_replays");
+    let expected = Value::Object(expected);
+    for node in 1..=NODES {
+        let shows = async || contains(&state(up, node).await?, &expected);
+        let what = format!("node {node} shows the expected state");
+        let shown = eventually(SOON, &what, shows).await;
+        shown.with_context(|| up.out())?;
+    }
+    Ok(())
+}
+
+/// What a node serves, in the shape of expected.json.
+async fn state(up: &Up, node: u16) -> Result<Value> {
+    let mut balances = json!({});
+    for account in list(&up.get(node, "balances").await?, "balances")? {
+        balances[account["token_id"].to_string()] = account["balance_wh"].clone();
+    }
+    Ok(json!({
+        "counter": up.get(node, "counter").await?["value"],
+        "balances_wh": balances,
+        "log_id": up.status(node).await?["log"]["log_id"],
+        "trades": all_pages(up, node, "trades", "trades").await?,
+        "operations": all_pages(up, node, "log", "operations").await?,
+    }))
+}
+
+async fn all_pages(up: &Up, node: u16, route: &str, field: &str) -> Result<Vec<Value>> {
+    let (mut items, mut next) = (Vec::new(), Some(0));
+    while let Some(from) = next {
+        let page = up.get(node, &format!("{route}?from={from}")).await?;
+        items.extend_from_slice(list(&page, field)?);
+        next = page["next"].as_u64();
+    }
+    Ok(items)
+}
+
+/// Equality, except that objects may have gained fields.
+fn contains(found: &Value, expected: &Value) -> Result<()> {
+    match (found, expected) {
+        (Value::Object(found), Value::Object(expected)) => {
+            for (name, expected) in expected {
+                let found = found.get(name).with_context(|| format!("no {name}"))?;
+                contains(found, expected).with_context(|| name.clone())?;
+            }
+        }
+        (Value::Array(found), Value::Array(expected)) => {
+            let (has, needs) = (found.len(), expected.len());
+            ensure!(has == needs, "expected {needs} items, found {has}");
+            for (index, (found, expected)) in found.iter().zip(expected).enumerate() {
+                contains(found, expected).with_context(|| format!("item {index}"))?;
+            }
+        }
+        _ => ensure!(found == expected, "expected {expected}, found {found}"),
+    }
+    Ok(())
+}
+
+fn list<'a>(value: &'a Value, field: &str) -> Result<&'a Vec<Value>> {
+    let list = value[field].as_array();
+    list.with_context(|| format!("no list {field} in {value}"))
+}
+
+fn number(value: &Value) -> Result<u64> {
+    value
+        .as_u64()
+        .with_context(|| format!("{value}: no number"))
+}
