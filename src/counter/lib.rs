@@ -41,6 +41,8 @@ mod alone;
 #[cfg(test)]
 mod conserved;
 #[cfg(test)]
+mod golden;
+#[cfg(test)]
 mod power;
 #[cfg(test)]
 mod suite;
