@@ -11,6 +11,7 @@ use crate::up::say;
 use crate::world::{self, Deployment, OWNERS, Simulated, kept};
 use anyhow::Context;
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use dstack_simulator::HostVersion;
 use serde_json::json;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -26,6 +27,7 @@ pub(crate) fn arguments(command: Command) -> Command {
     };
     command
         .arg(world::other_chain())
+        .arg(world::dstack_version())
         .arg(
             Arg::new("lan")
                 .long("lan")
@@ -69,6 +71,7 @@ struct Plan {
     other_chain: Option<u16>,
     founders: u64,
     class: Option<ClassCode>,
+    dstack_version: Option<HostVersion>,
 }
 
 impl Plan {
@@ -111,6 +114,7 @@ impl Plan {
             other_chain: args.get_one("dev-chain").copied(),
             founders,
             class: class.unwrap_or_default(),
+            dstack_version: args.get_one("dstack-version").copied(),
         })
     }
 
@@ -193,12 +197,14 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
 async fn devnet(mut plan: Plan, dir: &Path, progress: Progress) -> anyhow::Result<()> {
     let mut stop = world::stop_asked()?;
     progress.say("starting the chain");
-    let class = kept::class(&dir.join("class"), plan.class.take())?;
+    let class_file = dir.join("class");
+    let host = kept::host_version(&class_file, plan.dstack_version)?;
+    let class = kept::class(&class_file, plan.class.take())?;
     let mut chain = world::chain(dir, plan.rpc_port, plan.other_chain)
         .await
         .context("--rpc-port moves the chain")?;
     let ended = tokio::select! {
-        open = open(&plan, &class, dir, &mut chain, progress) => open,
+        open = open(&plan, &class, host, dir, &mut chain, progress) => open,
         _ = stop.recv() => {
             chain.stop().await;
             return Ok(());
@@ -217,11 +223,12 @@ async fn devnet(mut plan: Plan, dir: &Path, progress: Progress) -> anyhow::Resul
 async fn open(
     plan: &Plan,
     class: &ClassCode,
+    host: HostVersion,
     dir: &Path,
     chain: &mut synod_devchain::Running,
     progress: Progress,
 ) -> anyhow::Result<()> {
-    let simulated = Simulated::new(&class.world_seed())?;
+    let simulated = Simulated::new(&class.world_seed(), host)?;
     let wanted = Deployment {
         authority: simulated.authority,
         founders: plan.founders,
@@ -238,6 +245,7 @@ async fn open(
         "kms_root": simulated.authority.kms_root.to_string(),
         "founders": plan.founders,
         "simulated": true,
+        "dstack_version": host.to_string(),
     });
     let lan = plan.lan.map(|_| SocketAddr::V4(plan.entrance()));
     chain

@@ -257,6 +257,7 @@ async fn a_devnet_says_the_line_and_lets_only_the_class_in() -> Result<()> {
     let world = class.world().await?;
     let facts = (&world["chain_id"], &world["founders"], &world["simulated"]);
     assert_eq!(facts, (&json!(31_337), &json!(2), &json!(true)), "{world}");
+    assert_eq!(world["dstack_version"], "0.6");
     assert!(
         !world.to_string().contains(class.words()),
         "the code does not travel"

@@ -248,6 +248,9 @@ async fn up_alone_increments_and_a_kept_directory_goes_on(up: &mut Up) -> Result
 
     up.again(1)?;
     up.ready().await?;
+    let agent = up.dir.path().join("agents/1.sock");
+    let agent = synod_agent::Agent::wait(&agent, Duration::from_secs(10), |_| ()).await?;
+    assert_eq!(agent.version().await?.version, "0.6.1");
     eventually(Duration::from_secs(10), "what was kept", async || {
         let status = up.status(1).await?;
         ensure!(status["counter_value"] == 1, "{status}");

@@ -3,6 +3,7 @@
 //! code.
 
 use anyhow::{Context, bail, ensure};
+use dstack_simulator::HostVersion;
 use reqwest::StatusCode;
 use serde_json::Value;
 use std::net::{SocketAddr, SocketAddrV4, ToSocketAddrs};
@@ -28,6 +29,8 @@ pub(crate) struct ClassWorld {
     pub contract: Address,
     pub kms_root: Address,
     pub founders: u64,
+    /// All nodes simulate the same host, or they would reject each other's measurements.
+    pub host: HostVersion,
 }
 
 /// Nothing is asked without a class code: there is no simulator without it either.
@@ -119,7 +122,15 @@ fn judge(status: StatusCode, body: &[u8]) -> anyhow::Result<ClassWorld> {
             .ok()
             .with_context(|| format!("expected an address as {name}, found {:?}", words(text)))
     };
+    let host = match &answer["dstack_version"] {
+        // A devnet that does not name a version is of a release that simulated only 0.5.
+        Value::Null => HostVersion::V0_5,
+        named => named.as_str().unwrap_or_default().parse().context(
+            "cannot simulate the devnet's dstack_version; run the same release of synod as the devnet",
+        )?,
+    };
     Ok(ClassWorld {
+        host,
         contract: address("contract")?,
         kms_root: address("kms_root")?,
         founders: answer["founders"]
@@ -168,12 +179,26 @@ mod tests {
             ("contract", json!("0x12"), "contract"),
             ("kms_root", Value::Null, "kms_root"),
             ("founders", json!(-1), "founders"),
+            ("dstack_version", json!("0.7"), "dstack_version"),
         ] {
             let mut world = told();
             world[field] = value;
             let text = refused(200, &world);
             assert!(text.contains(part), "{part} is missing in: {text}");
         }
+    }
+
+    #[test]
+    fn a_node_simulates_the_devnets_dstack_version() {
+        let host = |world: &Value| {
+            judge(StatusCode::OK, world.to_string().as_bytes())
+                .expect("valid")
+                .host
+        };
+        let mut world = told();
+        assert_eq!(host(&world), HostVersion::V0_5);
+        world["dstack_version"] = json!("0.6");
+        assert_eq!(host(&world), HostVersion::V0_6);
     }
 
     #[test]

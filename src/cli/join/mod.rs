@@ -98,7 +98,7 @@ impl Joined {
         } = plan;
         let world = entrance.world(&class.door_key()).await?;
         let seed = class.world_seed();
-        let simulated = Simulated::new(&seed)?;
+        let simulated = Simulated::new(&seed, world.host)?;
         anyhow::ensure!(
             world.kms_root == simulated.authority.kms_root,
             "expected the KMS root {} that follows from this class code, found {}; take the class code and the \

@@ -33,8 +33,10 @@ impl Agents {
         if let Some(socket) = &plan.dstack_socket {
             return Self::ask(socket).await;
         }
-        let seed = kept::secret(&dir.join("simulator.seed"))?;
-        let simulated = Simulated::new(&seed)?;
+        let seed_file = dir.join("simulator.seed");
+        let host = kept::host_version(&seed_file, plan.dstack_version)?;
+        let seed = kept::secret(&seed_file)?;
+        let simulated = Simulated::new(&seed, host)?;
         let sockets = dir.join("agents");
         // whoever opens a socket gets its keys
         kept::private_dir(&sockets)?;

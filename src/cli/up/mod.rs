@@ -39,6 +39,7 @@ pub(crate) fn arguments(command: Command) -> Command {
     };
     command
         .arg(crate::world::other_chain())
+        .arg(crate::world::dstack_version().conflicts_with("dstack-socket"))
         .arg(arg("nodes", "3", "How many nodes, 1 to 9"))
         .arg(
             Arg::new("data-dir")
@@ -107,6 +108,8 @@ pub(crate) struct Plan {
     pub http_rate: u32,
     /// A guest agent that runs already; none = our own, one for each node.
     pub dstack_socket: Option<PathBuf>,
+    /// The host to simulate; none = the data directory's.
+    pub dstack_version: Option<dstack_simulator::HostVersion>,
     /// Credits of each node; none = the nodes' default.
     pub initial_credit: Option<Wh>,
     /// The nodes are somebody else's processes.
@@ -153,20 +156,7 @@ impl Plan {
                 faults.push(format!("--{name} {base}: leaves no room for {last} ports"));
             }
         }
-        let http = u64::from(http_base)..u64::from(http_base) + last;
-        let udp = u64::from(udp_base) + 1..u64::from(udp_base) + 1 + last;
-        let rpc = u64::from(rpc_port);
-        if http.contains(&rpc) || udp.contains(&rpc) || http.start < udp.end && udp.start < http.end
-        {
-            faults.push(format!(
-                "ports overlap: APIs {}-{}, frames and links {}-{}, chain {rpc}; move one with --base-http-port, \
-                 --udp-port-base or --rpc-port",
-                http.start,
-                http.end - 1,
-                udp.start,
-                udp.end - 1
-            ));
-        }
+        faults.extend(port_overlap(http_base, udp_base, rpc_port, last));
         let initial_credit = initial_credit(args, env).unwrap_or_else(|fault| {
             faults.push(fault);
             None
@@ -183,6 +173,7 @@ impl Plan {
             log_level: text("log-level"),
             http_rate: args.get_one("http-rate").copied().unwrap_or(1),
             dstack_socket: args.get_one("dstack-socket").cloned(),
+            dstack_version: args.get_one("dstack-version").copied(),
             initial_credit,
             elsewhere: args.get_flag("no-nodes"),
             // a prompt talks to nodes by the sockets in their homes
@@ -197,6 +188,24 @@ impl Plan {
     pub(crate) fn udp_port(&self, node: u64) -> u16 {
         u16::try_from(u64::from(self.udp_base) + node).unwrap_or(u16::MAX)
     }
+}
+
+/// An error message if the port ranges of this many nodes overlap.
+fn port_overlap(http_base: u16, udp_base: u16, rpc_port: u16, nodes: u64) -> Option<String> {
+    let http = u64::from(http_base)..u64::from(http_base) + nodes;
+    let udp = u64::from(udp_base) + 1..u64::from(udp_base) + 1 + nodes;
+    let rpc = u64::from(rpc_port);
+    if http.contains(&rpc) || udp.contains(&rpc) || http.start < udp.end && udp.start < http.end {
+        return Some(format!(
+            "ports overlap: APIs {}-{}, frames and links {}-{}, chain {rpc}; move one with --base-http-port, \
+             --udp-port-base or --rpc-port",
+            http.start,
+            http.end - 1,
+            udp.start,
+            udp.end - 1
+        ));
+    }
+    None
 }
 
 /// The nodes' environment is empty, so what it says about credits is handed on by a word of their command lines.

@@ -2,6 +2,7 @@
 
 use crate::class::ClassCode;
 use anyhow::Context;
+use dstack_simulator::HostVersion;
 use rand_core::{OsRng, RngCore};
 use std::fs::{File, Permissions};
 use std::io::{ErrorKind, Read, Write};
@@ -50,6 +51,32 @@ pub(crate) fn class(path: &Path, asked: Option<ClassCode>) -> anyhow::Result<Cla
         "{} keeps another class code than --class says: contract and chain belong to that one; leave out --class, or \
          give another --data-dir",
         path.display()
+    );
+    Ok(kept)
+}
+
+/// The dstack version that this data directory simulates. It never changes, because the measurements depend on it.
+///
+/// `seed` is the file that the simulator's seed comes from. Call this before creating it: a directory with a seed and
+/// no version was made by a release that simulated only 0.5.
+pub(crate) fn host_version(seed: &Path, asked: Option<HostVersion>) -> anyhow::Result<HostVersion> {
+    let path = seed.with_file_name("dstack-version");
+    let kept = match read(&path)? {
+        Some(bytes) => String::from_utf8_lossy(&bytes)
+            .trim_start_matches('\u{feff}')
+            .trim()
+            .parse()
+            .with_context(|| path.display().to_string())?,
+        None if seed.exists() => HostVersion::V0_5,
+        None => {
+            let version = asked.unwrap_or(HostVersion::V0_6);
+            write(&path, format!("{version}\n").as_bytes())?;
+            version
+        }
+    };
+    anyhow::ensure!(
+        asked.is_none_or(|asked| asked == kept),
+        "this data directory was made for dstack {kept}; leave out --dstack-version, or give another --data-dir"
     );
     Ok(kept)
 }
@@ -156,6 +183,38 @@ mod tests {
         std::fs::write(&path, [0; 31]).expect("scratch");
         let text = format!("{:#}", secret(&path).expect_err("damaged"));
         assert!(text.contains("32") && text.contains("31"), "{text}");
+    }
+
+    #[test]
+    fn a_new_directory_simulates_0_6_and_keeps_that_version() {
+        let dir = tempfile::tempdir().expect("scratch");
+        let seed = dir.path().join("simulator.seed");
+        assert_eq!(host_version(&seed, None).expect("new"), HostVersion::V0_6);
+        secret(&seed).expect("made");
+        assert_eq!(host_version(&seed, None).expect("kept"), HostVersion::V0_6);
+        assert!(host_version(&seed, Some(HostVersion::V0_5)).is_err());
+
+        let file = dir.path().join("dstack-version");
+        std::fs::write(&file, "\u{feff}0.6\r\n").expect("scratch");
+        assert_eq!(
+            host_version(&seed, None).expect("edited"),
+            HostVersion::V0_6
+        );
+        std::fs::write(&file, "0.7\n").expect("scratch");
+        let text = format!("{:#}", host_version(&seed, None).expect_err("unknown"));
+        assert!(
+            text.contains("dstack-version") && text.contains("0.5 or 0.6"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn a_directory_with_a_seed_and_no_version_stays_on_0_5() {
+        let dir = tempfile::tempdir().expect("scratch");
+        let seed = dir.path().join("simulator.seed");
+        secret(&seed).expect("made");
+        assert!(host_version(&seed, Some(HostVersion::V0_6)).is_err());
+        assert_eq!(host_version(&seed, None).expect("kept"), HostVersion::V0_5);
     }
 
     #[test]

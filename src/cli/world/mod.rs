@@ -8,7 +8,7 @@ pub(crate) mod log;
 
 use crate::progress::Progress;
 use anyhow::Context;
-use dstack_simulator::{DEVELOPMENT_COMPOSE, InstanceConfig};
+use dstack_simulator::{HostVersion, InstanceConfig, WorldSpec};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,8 +40,8 @@ pub(crate) struct Simulated {
 }
 
 impl Simulated {
-    pub(crate) fn new(seed: &[u8; 32]) -> anyhow::Result<Self> {
-        let world = dstack_simulator::World::new(seed, DEVELOPMENT_COMPOSE.to_owned(), None)?;
+    pub(crate) fn new(seed: &[u8; 32], host: HostVersion) -> anyhow::Result<Self> {
+        let world = dstack_simulator::World::build_on(host, WorldSpec::new(*seed))?;
         let authority = Authority {
             kms_root: Address(world.kms_root_address()),
             app_id: Address(world.app_id()),
@@ -70,7 +70,9 @@ impl Simulated {
         let Authority { kms_root, app_id } = self.authority;
         format!(
             "simulator   KMS root {kms_root}, app {app_id} (SIMULATED: keys and quotes prove nothing)\n\
+             dstack      {} (simulated)\n\
              quote root  {} (what --insecure-simulator-root takes)",
+            self.world.host_version().agent_version(),
             self.root()
         )
     }
@@ -83,6 +85,15 @@ pub(crate) fn other_chain() -> clap::Arg {
         .value_name("PORT")
         .value_parser(clap::value_parser!(u16).range(1..))
         .help("Another development chain on 127.0.0.1, such as anvil (chain id 31337, its ten known accounts), instead of our own")
+}
+
+/// The option of `up` and `devnet` that selects the simulated host.
+pub(crate) fn dstack_version() -> clap::Arg {
+    clap::Arg::new("dstack-version")
+        .long("dstack-version")
+        .value_name("0.5|0.6")
+        .value_parser(clap::value_parser!(HostVersion))
+        .help("dstack release that the simulator imitates; default: the data directory's, or 0.6 for a new one")
 }
 
 /// The development chain of a data directory, on loopback; or the doors to another one.
