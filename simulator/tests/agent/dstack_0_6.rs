@@ -28,7 +28,13 @@ fn evidence(world: &Arc<World>, mrtd: Mrtd) -> GuestEvidence {
 
 /// The verdict under a policy that names the image by its hash only.
 fn verdict(world: &World, evidence: &GuestEvidence, collateral: &str) -> Verdict {
+    let events = runtime_events(&evidence.event_log);
+    let (_, provider) = events
+        .iter()
+        .find(|(name, _)| name == "key-provider")
+        .unwrap();
     let policy = Policy {
+        key_providers: vec![String::from_utf8(hex::decode(provider).unwrap()).unwrap()],
         insecure_simulator_root: Some(world.root_certificate_sha256()),
         compose_hashes: vec![world.compose_hash()],
         os_image_hashes: vec![world.os_image_hash()],

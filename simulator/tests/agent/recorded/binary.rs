@@ -146,7 +146,7 @@ async fn with_another_seed_and_no_recording_in_reach_keys_change_refusals_stay_a
         }
     }
     let expected = Counts {
-        refusals: 82,
+        refusals: 81,
         keys: 49,
         equal: 18,
         quotes: 26,

@@ -160,28 +160,19 @@ async fn a_real_answer_with_one_lie_in_it_is_refused() {
 }
 
 #[test]
-fn a_quote_of_version_5_is_refused_by_its_number() {
-    let test = "a_quote_of_version_5_is_refused_by_its_number";
-    let Some(quote) = vectors::bytes(test, "tdx/quote-b-v5-td15.bin") else {
-        return;
-    };
-    let asked = [0; 64];
-    let answer = json!({
-        "quote": hex::encode(quote), "event_log": "[]", "report_data": hex::encode(asked), "vm_config": "{}",
-    });
-    let error = fuzz::quote(answer.to_string().as_bytes(), &asked).unwrap_err();
-    assert!(error.to_string().contains("version 5"), "{error}");
+fn report_data_is_checked_in_real_version_5_quotes() {
+    let test = "report_data_is_checked_in_real_version_5_quotes";
+    for file in ["tdx/quote-b-v5-td15.bin", "tdx/quote-c-v5-td15ex.bin"] {
+        if let Some(real) = vectors::bytes(test, file) {
+            check_version_5(&real);
+        }
+    }
 }
 
-#[test]
-fn report_data_is_checked_in_a_real_version_5_quote() {
-    let test = "report_data_is_checked_in_a_real_version_5_quote";
-    let Some(real) = vectors::bytes(test, "tdx/quote-c-v5-td15ex.bin") else {
-        return;
-    };
-    let asked = synod_attest::quote::parse(&real).unwrap().report_data;
+fn check_version_5(real: &[u8]) {
+    let asked = synod_attest::quote::parse(real).unwrap().report_data;
     let read = |change: fn(&mut Vec<u8>)| {
-        let mut quote = real.clone();
+        let mut quote = real.to_vec();
         change(&mut quote);
         let answer = json!({
             "quote": hex::encode(quote), "report_data": hex::encode(asked), "event_log": "[]", "vm_config": "{}",
