@@ -72,6 +72,28 @@ async fn the_verdict_opens(
     Ok(())
 }
 
+/// The rejected node names both peers and the failed check. Its own rejection of them does not hold them up.
+async fn knows_why_it_is_rejected(world: &World, node: u64, hashes: [&String; 2]) -> Result<()> {
+    let status = eventually(SOON, "both rejections arrive", async || {
+        let status = world.status(node).await?;
+        ensure!(status["rejected_by"][1].is_object(), "{status}");
+        Ok(status)
+    })
+    .await?;
+    for (at, peer) in [(0, 1), (1, 2)] {
+        let rejection = &status["rejected_by"][at];
+        assert_eq!(rejection["token_id"], peer);
+        assert_eq!(rejection["check"], "compose hash");
+        assert!(rejection["expected"].to_string().contains(hashes[0]));
+        assert_eq!(rejection["found"], *hashes[1]);
+        assert_eq!(world.status(peer).await?["missing"], json!([]));
+    }
+    for shown in [&status["summary"], &status["missing"][0]["found"]] {
+        ensure!(shown.to_string().contains("compose hash"), "{status}");
+    }
+    Ok(())
+}
+
 /// By its name, so that it counts once however often it is asked for.
 async fn the_first_increment(world: &World, asked: u64) -> Result<()> {
     let port = world.node(asked).http;
@@ -163,6 +185,7 @@ async fn a_node_with_another_compose_text_is_kept_out_by_name_and_the_others_go_
         third["counter_value"] == 0 && third["is_leader"] == false,
         "{third}"
     );
+    knows_why_it_is_rejected(&world, 3, [&ours, &theirs]).await?;
     // it keeps the others out for the same reason, the other way round
     eventually(SOON, "it judges them, too", async || {
         let mutual = standing(&world, 3, 1).await?;

@@ -16,7 +16,7 @@ use tokio::process::Command;
 
 const SOON: Duration = Duration::from_secs(20);
 /// In the order of a start.
-const LOOKED_AT: [&str; 14] = [
+const LOOKED_AT: [&str; 15] = [
     "configuration",
     "node",
     "agent socket",
@@ -31,10 +31,11 @@ const LOOKED_AT: [&str; 14] = [
     "multicast",
     "peers",
     "disk",
+    "TCB level",
 ];
 
 /// With the options of this node, some of them replaced.
-async fn examined(world: &World, id: u64, changes: &[(&str, &str)]) -> Result<Value> {
+pub async fn examined(world: &World, id: u64, changes: &[(&str, &str)]) -> Result<Value> {
     let mut words = changed(world, id, changes);
     "doctor".clone_into(&mut words[0]);
     if let Some((_, token)) = changes.iter().find(|(name, _)| *name == "N") {

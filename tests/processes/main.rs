@@ -30,6 +30,7 @@ mod refusals;
 mod spine;
 mod support;
 mod switch;
+mod tcb_updates;
 mod up;
 #[path = "../vectors/mod.rs"]
 mod vectors;

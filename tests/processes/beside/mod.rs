@@ -2,6 +2,7 @@
 //! short ones follow them: at the end of all, one of these would run on by itself.
 
 mod advertised;
+mod deployment;
 pub mod forks;
 mod hostile_trades;
 mod lan;

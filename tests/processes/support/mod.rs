@@ -47,6 +47,8 @@ pub use turns::{turn, turn_alone};
 pub const SYNOD: &str = env!("CARGO_BIN_EXE_synod");
 /// Another build of it that nodes run: campaigns measure what is optimised.
 const BUILD: &str = "SYNOD_BINARY";
+/// Of every world's simulated KMS and hardware.
+pub const SEED: [u8; 32] = [7; 32];
 const FIRST_GAS_WEI: u128 = 1_000_000_000_000_000_000;
 
 /// What nodes run.
@@ -66,7 +68,7 @@ pub struct World {
     multicast_port: u16,
     under: TestChain,
     _chain: Running,
-    simulator_root: String,
+    pub simulator_root: String,
     _agents: Vec<dstack_simulator::Running>,
 }
 
@@ -114,7 +116,7 @@ impl World {
         let running = Running::start(under, &dir.path().join("chain.log"), journal).await?;
         let direct_rpc = format!("http://{}", running.address());
         let rpc = Proxy::start(running.address()).await?;
-        let seed = [7; 32];
+        let seed = SEED;
         let text = DEVELOPMENT_COMPOSE.to_owned();
         let simulated = dstack_simulator::World::new(&seed, text, None)?;
         let mut allowed_apps = vec![Address(simulated.app_id())];

@@ -141,7 +141,7 @@ impl Receiver {
 }
 
 /// Takes TLS off for whoever calls it by this name; its root, as PEM.
-pub(super) fn tls_for(name: &str) -> Result<(TlsAcceptor, String)> {
+pub fn tls_for(name: &str) -> Result<(TlsAcceptor, String)> {
     let root_key = KeyPair::generate()?;
     let mut root = CertificateParams::new(Vec::new())?;
     root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
