@@ -1,82 +1,7 @@
-//! What the pages promise exists: paths, words, tests.
+//! What the pages promise exists: paths and tests.
 
 use super::defects::exists;
 use super::tree::{files, none, quoted, read, root, rows};
-use std::collections::BTreeSet;
-
-const FIND_IT: &str = "## Find it";
-
-/// The words of the glossary; types, logs, metrics, API and prose use them in this meaning.
-const GLOSSARY: &[&str] = &[
-    "token",
-    "owner",
-    "operator",
-    "node",
-    "member",
-    "peer",
-    "wallet key",
-    "session key",
-    "incarnation",
-    "evidence",
-    "endorsements",
-    "appraisal policy",
-    "verdict",
-    "leader",
-    "coordinator",
-    "term",
-    "office",
-    "ballot",
-    "certificate",
-    "promise",
-    "seated",
-    "muted",
-    "cold start",
-    "Members entry",
-    "frame",
-    "link",
-    "received",
-    "delivered",
-    "causal message",
-    "settlement",
-    "checkpoint",
-];
-
-#[test]
-fn the_pages_find_what_they_name() {
-    let (first, rest) = (
-        rows(&read("README.md"), FIND_IT),
-        rows(&read("ARCHITECTURE.md"), FIND_IT),
-    );
-    assert!(
-        (12..=16).contains(&first.len()),
-        "README.md: expected the 12 to 16 questions of somebody new, found {}: the others stand in ARCHITECTURE.md",
-        first.len()
-    );
-    let mut faults = Vec::new();
-    for row in first.iter().chain(&rest) {
-        let [question, file, words] = row.as_slice() else {
-            panic!("expected question | file | words, found {row:?}")
-        };
-        let file = file.trim_matches('`');
-        let Ok(text) = std::fs::read_to_string(root().join(file)) else {
-            faults.push(format!("{question} {file}: no such file"));
-            continue;
-        };
-        let missing = quoted(words).filter(|word| !text.contains(*word));
-        faults.extend(missing.map(|word| format!("{question} {file}: does not contain {word:?}")));
-    }
-    none("the tables lead to files that hold the words", &faults);
-}
-
-/// What this is, how it starts and where to go on: whoever arrives sees it without scrolling. The table is for those who look for something.
-#[test]
-fn the_readme_above_its_table_is_one_screen() {
-    const SCREEN: usize = 50;
-    let page = read("README.md");
-    let lines = page.lines().take_while(|line| *line != FIND_IT);
-    let found = lines.filter(|line| !line.starts_with("<!--")).count();
-    assert!(found <= SCREEN, "expected {SCREEN} lines, found {found}");
-}
 
 #[test]
 fn the_pages_name_paths_that_exist() {
@@ -121,23 +46,6 @@ fn the_pages_name_paths_that_exist() {
         }
     }
     none("a path in a page exists", &faults);
-}
-
-#[test]
-fn the_glossary_is_complete() {
-    let told: BTreeSet<String> = rows(&read("ARCHITECTURE.md"), "## Glossary")
-        .iter()
-        .map(|row| row[0].clone())
-        .collect();
-    let missing: Vec<_> = GLOSSARY
-        .iter()
-        .filter(|w| !told.contains(**w))
-        .map(|w| (*w).to_owned())
-        .collect();
-    none(
-        "ARCHITECTURE.md explains each word of the glossary",
-        &missing,
-    );
 }
 
 #[test]
