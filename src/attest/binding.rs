@@ -42,7 +42,12 @@ fn report_data(
     let stated = statement.map(|s| report_data::bind(&s.binding, &s.nonce));
     let Some(first) = stated.or(expected.report_data) else {
         let wanted = "a statement that they are made of, or 64 bytes that were asked for";
-        let line = Line::new(PART, "report data", wanted, "neither");
+        let line = Line::new(
+            PART,
+            "report data",
+            wanted,
+            format!("neither; the quote has {shown}"),
+        );
         bench.judge(ground, line, false);
         return Ground::Unproven;
     };

@@ -41,9 +41,7 @@ pub enum DocumentRefused {
     #[error("evidence document: expected at most {DOCUMENT_MAX} bytes, found {0}")]
     TooLong(usize),
     /// Not this form.
-    #[error(
-        "evidence document: expected a JSON object of version {VERSION} (an evidence document), found {0}"
-    )]
+    #[error("evidence document: {0}")]
     Json(String),
     /// Not the one that was asked for.
     #[error(
@@ -77,10 +75,14 @@ impl Document {
         if bytes.len() > DOCUMENT_MAX {
             return Err(DocumentRefused::TooLong(bytes.len()));
         }
-        let form: Form = serde_json::from_slice(bytes)
-            .map_err(|why| DocumentRefused::Json(kind(bytes, &why)))?;
-        form.document()
-            .map_err(|why| DocumentRefused::Json(why.to_owned()))
+        let malformed = |found: &str| {
+            DocumentRefused::Json(format!(
+                "expected a JSON object of version {VERSION}, found {found}"
+            ))
+        };
+        let form: Form =
+            serde_json::from_slice(bytes).map_err(|why| malformed(&kind(bytes, &why)))?;
+        form.document().map_err(malformed)
     }
 
     /// The bytes whose SHA-256 is the evidence hash.

@@ -97,7 +97,7 @@ impl Endorsements {
         if json.len() > ENDORSEMENTS_MAX {
             return Err(EndorsementsRefused::TooLong(json.len()));
         }
-        serde_json::from_str(json)
+        serde_json::from_str(json.trim_start_matches('\u{feff}'))
             .map_err(|why| EndorsementsRefused::Json(printable(&why.to_string())))
     }
 }

@@ -7,6 +7,7 @@
 
 pub mod anchor;
 pub mod appraisal;
+pub mod bare_quote;
 mod bench;
 mod binding;
 mod config_id;

@@ -4,6 +4,8 @@
 mod advice;
 mod age;
 mod busy;
+mod deployments;
+mod formats;
 pub mod node;
 mod pages;
 mod recorded;

@@ -5,13 +5,14 @@
 //! knows it: that is no policy's to mend). They never allow an old platform, another root than the simulator's that was
 //! found, or evidence that is bound to nothing.
 
+use super::subject::Format;
 use super::{Case, tree};
 use std::fmt::Write;
 use synod_attest::report_data::Nonce;
 use synod_attest::verdict::PlatformFault;
 use synod_attest::{
-    Class, DocumentRefused, KeyChain, Measured, Outcome, Own, Policy, Reason, Verdict, keychain,
-    quote,
+    Class, DocumentRefused, KeyChain, Measured, Outcome, Own, Policy, Reason, Verdict, event_log,
+    keychain, quote,
 };
 
 /// A longer description of a key provider is no description.
@@ -36,8 +37,8 @@ pub(super) struct Rules {
 pub(super) fn upon_unreadable(why: &DocumentRefused) -> Advice {
     let other = "These are other bytes than those of the hash that you gave: the node may have registered anew since, so look at the \
                  contract again; if the hash is still the same, the node shows something else than it registered.";
-    let text = "A node's document is what it answers to GET /evidence and GET /attestation; of a guest agent, the answer to GetQuote is \
-                read too. Save it unchanged.";
+    let text = "Pass a node's evidence document (GET /evidence or GET /attestation), a guest agent's response to GetQuote or \
+                Attest, or a TDX quote. Quotes and attestations may be binary or hex.";
     let sentence = match why {
         DocumentRefused::Hash { .. } => other,
         DocumentRefused::TooLong(_) | DocumentRefused::Json(_) => text,
@@ -56,12 +57,25 @@ pub(super) fn upon(case: &Case<'_>, verdict: &Verdict) -> Advice {
     let mut sentences: Vec<_> = first.into_iter().collect();
     sentences.extend(age(case, reason));
     if case.evidence.statement.is_none() && case.expected.report_data.is_none() {
-        sentences.push("An agent's answer is bound to nothing but its report data; say what that has to be: --report-data HEX.");
+        sentences.push("This evidence is bound only by its report data. Pass the expected value: --report-data HEX.");
     }
-    if case.evidence.compose.is_none() {
+    let bare = case.format == Format::BareQuote;
+    if bare {
+        sentences.push(
+            "A bare quote has no event log, so it does not show the application, the instance or the key provider. Pass \
+             the whole GetQuote or Attest response, or the URL of the node.",
+        );
+    }
+    if lacks_rtmr0_events(case) && has_failed(verdict, "RTMR0") {
+        sentences.push(
+            "The event log has no events for RTMR0. Pass a GetQuote response with the whole log, or pin rtmr0 in \
+             [[measurements]].",
+        );
+    }
+    if !bare && case.evidence.compose.is_none() {
         sentences.push("An agent's answer holds no compose text; bring the one that has to run: --compose FILE.");
     }
-    if case.evidence.key_chain.is_none() && case.policy.kms_root.is_some() {
+    if !bare && case.evidence.key_chain.is_none() && case.policy.kms_root.is_some() {
         sentences.push(
             "An agent's answer holds no key chain, so a policy with kms_root refuses it: judge the node's own document, or give \
              this answer a policy without kms_root, which then says nothing about its keys.",
@@ -188,6 +202,7 @@ fn rules(case: &Case<'_>, verdict: &Verdict, reason: &Reason) -> Option<Rules> {
     let own = Own::of(&case.evidence).ok().filter(|_| held);
     if let Some(own) = &own {
         allow(&mut policy, own);
+        allow_image(case, &mut policy, &own.measured);
     }
     if policy == *case.policy {
         return None;
@@ -241,12 +256,62 @@ fn allow(policy: &mut Policy, own: &Own) {
     if !policy.key_providers.contains(&own.key_provider) && is_plain(&own.key_provider) {
         policy.key_providers.push(own.key_provider.clone());
     }
+}
+
+/// Prefers the image hash if the evidence proves it: it is published with each dstack release and covers every host,
+/// while measurements differ between QEMU versions.
+fn allow_image(case: &Case<'_>, policy: &mut Policy, measured: &Measured) {
+    const IMAGE: &str = "firmware and image";
     let same = |of: &Measured| {
-        (of.mrtd, of.rtmr1, of.rtmr2) == (own.measured.mrtd, own.measured.rtmr1, own.measured.rtmr2)
+        (of.mrtd, of.rtmr1, of.rtmr2) == (measured.mrtd, measured.rtmr1, measured.rtmr2)
     };
-    if !policy.measurements.iter().any(same) && policy.os_image_hashes.is_empty() {
-        policy.measurements.push(own.measured.clone());
+    // never suggest a way around a pinned RTMR0
+    if policy
+        .measurements
+        .iter()
+        .any(|of| same(of) && of.rtmr0.is_some())
+    {
+        return;
     }
+    let verdict = under(case, policy);
+    if lacks_rtmr0_events(case) && has_failed(&verdict, "RTMR0") {
+        let rtmr0 = quote::parse(case.evidence.quote)
+            .ok()
+            .map(|quote| quote.rtmr[0]);
+        policy.measurements.push(Measured {
+            rtmr0,
+            ..measured.clone()
+        });
+        return;
+    }
+    if !has_failed(&verdict, IMAGE) {
+        return;
+    }
+    let mut by_hash = policy.clone();
+    by_hash.os_image_hashes.extend(claimed_image(case));
+    if !has_failed(&under(case, &by_hash), IMAGE) {
+        *policy = by_hash;
+    } else if policy.os_image_hashes.is_empty() {
+        policy.measurements.push(measured.clone());
+    }
+}
+
+/// The host's unverified claim.
+fn claimed_image(case: &Case<'_>) -> Option<[u8; 32]> {
+    let config: serde_json::Value = serde_json::from_str(case.evidence.vm_config?).ok()?;
+    hex::decode(config["os_image_hash"].as_str()?)
+        .ok()?
+        .try_into()
+        .ok()
+}
+
+fn lacks_rtmr0_events(case: &Case<'_>) -> bool {
+    event_log::replay(case.evidence.event_log).is_ok_and(|replay| replay.boot[0].events == 0)
+}
+
+fn has_failed(verdict: &Verdict, name: &str) -> bool {
+    let mut checks = verdict.checks().iter();
+    checks.any(|check| check.name == name && check.outcome == Outcome::Failed)
 }
 
 /// Printable ASCII: such a text is the same in JSON and in TOML, and harmless on a terminal.
@@ -277,6 +342,12 @@ fn difference(old: &Policy, new: &Policy) -> Option<String> {
     }
     if old.key_providers != new.key_providers {
         put("key_providers", list(new.key_providers.iter().cloned()));
+    }
+    if old.os_image_hashes != new.os_image_hashes {
+        put(
+            "os_image_hashes",
+            list(new.os_image_hashes.iter().map(hex::encode)),
+        );
     }
     if old.kms_root != new.kms_root
         && let Some(root) = new.kms_root
@@ -331,6 +402,8 @@ mod tests {
         let mut wanted = Policy {
             insecure_simulator_root: Some([6; 32]),
             kms_root: Some([7; 20]),
+            os_image_hashes: vec![[8; 32]],
+            measurements: vec![own().measured],
             ..Policy::default()
         };
         allow(&mut wanted, &own());
@@ -356,6 +429,7 @@ mod tests {
         };
         let mut new = old.clone();
         allow(&mut new, &own());
+        new.measurements.push(own().measured);
         let toml = difference(&old, &new).unwrap();
         let offered = Policy::from_toml(&toml).unwrap();
         assert_eq!(offered.compose_hashes, [[9; 32], [1; 32]]);

@@ -7,6 +7,7 @@
 
 mod advice;
 mod ask;
+mod attestation;
 mod options;
 mod subject;
 mod tree;
@@ -19,9 +20,10 @@ use options::Options;
 use std::io::{self, ErrorKind, Write};
 use std::process::ExitCode;
 use std::time::SystemTime;
-use subject::Subject;
+use subject::{Format, Subject};
 use synod_attest::{
-    Class, DocumentRefused, Endorsements, Evidence, Expected, Policy, Statement, Verdict, appraise,
+    Class, DocumentRefused, Endorsements, Evidence, Expected, Outcome, Policy, Statement, Verdict,
+    appraise, bare_quote,
 };
 
 /// What each exit code means; shown by `synod verify --help`.
@@ -59,6 +61,7 @@ pub(crate) fn run(args: &ArgMatches) -> ExitCode {
 /// Everything that a verdict depends on.
 #[derive(Clone, Copy)]
 struct Case<'a> {
+    format: Format,
     evidence: Evidence<'a>,
     endorsements: Option<&'a Endorsements>,
     expected: &'a Expected,
@@ -68,14 +71,28 @@ struct Case<'a> {
 
 impl Case<'_> {
     fn judge(&self) -> Verdict {
-        appraise(
-            &self.evidence,
-            self.endorsements,
-            self.expected,
-            self.policy,
-            &self.policy.anchors(),
-            self.now,
-        )
+        let Self {
+            format,
+            evidence,
+            endorsements,
+            expected,
+            policy,
+            now,
+        } = *self;
+        let anchors = policy.anchors();
+        match format {
+            Format::BareQuote => bare_quote::appraise(
+                evidence.quote,
+                endorsements,
+                expected,
+                policy,
+                &anchors,
+                now,
+            ),
+            Format::Document | Format::GetQuote | Format::Attest => {
+                appraise(&evidence, endorsements, expected, policy, &anchors, now)
+            }
+        }
     }
 }
 
@@ -84,6 +101,10 @@ struct Report<'a> {
     options: &'a Options,
     /// Where the evidence is from, in words.
     origin: String,
+    /// None if the evidence could not be read.
+    format: Option<Format>,
+    /// A part of the evidence for which there is no check.
+    ignored: Option<&'static str>,
     /// SHA-256 of its bytes: what the contract keeps of a registered document.
     evidence_hash: [u8; 32],
     /// Where the collateral is from, in words.
@@ -93,6 +114,16 @@ struct Report<'a> {
     whom: Option<Statement>,
     verdict: Verdict,
     advice: Advice,
+}
+
+impl Report<'_> {
+    /// Names of the checks that neither passed nor failed.
+    fn not_checked(&self) -> Vec<&'static str> {
+        let checks = self.verdict.checks().iter();
+        let open = checks
+            .filter(|check| matches!(check.outcome, Outcome::NotConfigured | Outcome::NotReached));
+        open.map(|check| check.name).chain(self.ignored).collect()
+    }
 }
 
 fn look(args: &ArgMatches) -> anyhow::Result<u8> {
@@ -137,6 +168,8 @@ async fn judged(options: &Options, now: u64, progress: Progress) -> anyhow::Resu
     let report = |collateral: &str, whom, verdict, advice| Report {
         options,
         origin: seen.origin.clone(),
+        format: None,
+        ignored: None,
         evidence_hash,
         collateral: collateral.to_owned(),
         at: now,
@@ -164,6 +197,7 @@ async fn judged(options: &Options, now: u64, progress: Progress) -> anyhow::Resu
         (None, None) => (None, "none"),
     };
     let case = Case {
+        format: subject.format(),
         evidence: subject.evidence(options.compose.as_deref()),
         endorsements,
         expected: &expected,
@@ -174,7 +208,11 @@ async fn judged(options: &Options, now: u64, progress: Progress) -> anyhow::Resu
     let verdict = case.judge();
     let advice = advice::upon(&case, &verdict);
     let whom = case.evidence.statement.copied();
-    Ok(report(collateral, whom, verdict, advice))
+    Ok(Report {
+        format: Some(case.format),
+        ignored: subject.ignored(),
+        ..report(collateral, whom, verdict, advice)
+    })
 }
 
 /// Whether the bytes are those that were named, if any were.

@@ -36,7 +36,7 @@ pub(super) fn arguments(command: Command) -> Command {
     command
         .arg(Arg::new("what").value_name("URL|FILE").required(true).help(
             "http://HOST:PORT of a node, which is asked for a fresh quote over a random nonce; or a file: an evidence \
-             document, or an agent's answer to GetQuote",
+             document, a guest agent's GetQuote or Attest response, or a bare quote (binary or hex)",
         ))
         .arg(flag("stored").help("Judge the document that the node says it registered (/evidence), not a fresh quote"))
         .arg(value("policy", "FILE").help(

@@ -1,58 +1,122 @@
-//! What the bytes hold: an evidence document, or an agent's answer to `GetQuote` as it can be saved with curl.
+//! Recognises the format of the evidence: a node's evidence document, a guest agent's `GetQuote` or `Attest` response,
+//! or a bare quote. Quotes and attestations may be binary or hex.
 
+use super::attestation::{self, is_attestation};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde_json::value::RawValue;
 use sha2::{Digest, Sha256};
-use synod_attest::document::{DOCUMENT_MAX, Document, DocumentRefused};
+use std::borrow::Cow;
+use synod_agent::printable;
+use synod_attest::document::{DOCUMENT_MAX, Document, DocumentRefused, VERSION};
 use synod_attest::{Endorsements, Evidence};
 
-/// Evidence, not believed yet.
-pub(super) enum Subject {
-    Document(Box<Document>),
-    Answer(Answer),
+/// Bytes of an unknown file that an error shows.
+const SHOWN_LEN: usize = 16;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Format {
+    Document,
+    GetQuote,
+    Attest,
+    BareQuote,
 }
 
-/// An agent's `GetQuote`. Its own word for the report data is not read: the quote has it, and what it should be, only
-/// whoever judges knows.
-pub(super) struct Answer {
+impl Format {
+    /// The value of `format` in the JSON output.
+    pub(super) fn code(self) -> &'static str {
+        match self {
+            Self::Document => "document",
+            Self::GetQuote => "get_quote",
+            Self::Attest => "attest",
+            Self::BareQuote => "quote",
+        }
+    }
+
+    pub(super) fn description(self) -> &'static str {
+        match self {
+            Self::Document => "a node's evidence document",
+            Self::GetQuote => "a guest agent's GetQuote response",
+            Self::Attest => "a guest agent's Attest response",
+            Self::BareQuote => "a bare quote: partial evidence, which is always refused",
+        }
+    }
+}
+
+/// Evidence that is not verified yet.
+pub(super) enum Subject {
+    Document(Box<Document>),
+    Response(Response),
+}
+
+/// Evidence from a guest agent. Its copy of the report data is ignored: the quote has the signed one.
+pub(super) struct Response {
+    format: Format,
     quote: Vec<u8>,
     event_log: String,
     vm_config: Option<String>,
+    has_tpm_quote: bool,
 }
 
-/// Other agents say more than this; what is not read here is not judged.
+/// The fields of both responses. Others are ignored.
 #[derive(Deserialize)]
-struct AnswerJson {
-    /// Only our documents have it.
+struct ResponseJson {
+    /// Only evidence documents have it.
     version: Option<IgnoredAny>,
-    quote: String,
-    event_log: String,
-    vm_config: Option<String>,
+    quote: Option<Box<RawValue>>,
+    event_log: Option<Box<RawValue>>,
+    vm_config: Option<Box<RawValue>>,
+    attestation: Option<Box<RawValue>>,
 }
 
 impl Subject {
-    /// What is neither is refused as a document, because that is what a node shows.
     pub(super) fn read(bytes: &[u8]) -> Result<Self, DocumentRefused> {
-        if bytes.len() <= DOCUMENT_MAX
-            && let Ok(answer) = serde_json::from_slice::<AnswerJson>(bytes)
-            && answer.version.is_none()
-        {
-            let digits = answer.quote.strip_prefix("0x").unwrap_or(&answer.quote);
-            let quote = hex::decode(digits)
-                .map_err(|why| DocumentRefused::Json(format!("a quote that is not hex: {why}")))?;
-            return Ok(Self::Answer(Answer {
-                quote,
-                event_log: answer.event_log,
-                vm_config: answer.vm_config,
-            }));
+        if bytes.len() > DOCUMENT_MAX {
+            return Err(DocumentRefused::TooLong(bytes.len()));
         }
-        Document::parse(bytes).map(|document| Self::Document(Box::new(document)))
+        let bytes = without_bom(bytes);
+        let text = bytes.trim_ascii();
+        if text.starts_with(b"{") {
+            return Self::json(text);
+        }
+        // `jq .quote` keeps the quotation marks
+        let unquoted = text
+            .strip_prefix(b"\"")
+            .and_then(|it| it.strip_suffix(b"\""));
+        let text = unquoted.unwrap_or(text);
+        let response = match is_hex(text) {
+            true => Response::binary(&from_hex("the file", text)?),
+            false => Response::binary(&bytes),
+        };
+        response.map(Self::Response)
+    }
+
+    fn json(text: &[u8]) -> Result<Self, DocumentRefused> {
+        if let Ok(json) = serde_json::from_slice::<ResponseJson>(text)
+            && json.version.is_none()
+            && (json.quote.is_some() || json.attestation.is_some())
+        {
+            return Response::json(json).map(Self::Response);
+        }
+        Document::parse(text).map(|document| Self::Document(Box::new(document)))
+    }
+
+    pub(super) fn format(&self) -> Format {
+        match self {
+            Self::Document(_) => Format::Document,
+            Self::Response(response) => response.format,
+        }
+    }
+
+    /// Parts of the evidence for which there is no check.
+    pub(super) fn ignored(&self) -> Option<&'static str> {
+        matches!(self, Self::Response(response) if response.has_tpm_quote).then_some("TPM quote")
     }
 
     pub(super) fn quote(&self) -> &[u8] {
         match self {
             Self::Document(document) => &document.quote,
-            Self::Answer(answer) => &answer.quote,
+            Self::Response(response) => &response.quote,
         }
     }
 
@@ -60,7 +124,7 @@ impl Subject {
     pub(super) fn endorsements(&self) -> Option<&Endorsements> {
         match self {
             Self::Document(document) => document.endorsements.as_ref(),
-            Self::Answer(_) => None,
+            Self::Response(_) => None,
         }
     }
 
@@ -68,11 +132,11 @@ impl Subject {
     pub(super) fn evidence<'a>(&'a self, compose: Option<&'a str>) -> Evidence<'a> {
         let shown = match self {
             Self::Document(document) => document.evidence(),
-            Self::Answer(answer) => Evidence {
-                quote: &answer.quote,
-                event_log: &answer.event_log,
+            Self::Response(response) => Evidence {
+                quote: &response.quote,
+                event_log: &response.event_log,
                 compose: None,
-                vm_config: answer.vm_config.as_deref(),
+                vm_config: response.vm_config.as_deref(),
                 statement: None,
                 key_chain: None,
             },
@@ -82,6 +146,126 @@ impl Subject {
             ..shown
         }
     }
+}
+
+impl Response {
+    fn json(json: ResponseJson) -> Result<Self, DocumentRefused> {
+        let quote = hex_field("quote", json.quote.as_deref())?;
+        // some agents return both fields, and leave `quote` empty if the platform is not TDX
+        if quote.is_empty() && json.attestation.is_some() {
+            return Self::attest(&hex_field("attestation", json.attestation.as_deref())?);
+        }
+        let Some(event_log) = embedded_json(json.event_log.as_deref()) else {
+            return Ok(Self::bare(quote));
+        };
+        Ok(Self {
+            format: Format::GetQuote,
+            quote,
+            event_log,
+            vm_config: embedded_json(json.vm_config.as_deref()),
+            has_tpm_quote: false,
+        })
+    }
+
+    fn binary(bytes: &[u8]) -> Result<Self, DocumentRefused> {
+        match bytes {
+            // any version and ECDSA key type, so that the quote parser can name the unsupported field
+            [1..=0x1f, 0, 2 | 3, 0, ..] => Ok(Self::bare(bytes.to_vec())),
+            _ if is_attestation(bytes) => Self::attest(bytes),
+            _ => Err(unknown(bytes)),
+        }
+    }
+
+    fn attest(bytes: &[u8]) -> Result<Self, DocumentRefused> {
+        let decoded =
+            attestation::decode(bytes).map_err(|why| DocumentRefused::Json(why.to_string()))?;
+        Ok(Self {
+            format: Format::Attest,
+            quote: decoded.quote,
+            event_log: decoded.event_log,
+            vm_config: decoded.vm_config,
+            has_tpm_quote: decoded.has_tpm_quote,
+        })
+    }
+
+    fn bare(quote: Vec<u8>) -> Self {
+        Self {
+            format: Format::BareQuote,
+            quote,
+            event_log: String::new(),
+            vm_config: None,
+            has_tpm_quote: false,
+        }
+    }
+}
+
+fn unknown(bytes: &[u8]) -> DocumentRefused {
+    let start = bytes.get(..SHOWN_LEN).unwrap_or(bytes);
+    let found = match std::str::from_utf8(start.trim_ascii()) {
+        _ if bytes.trim_ascii().is_empty() => "the file is empty".to_owned(),
+        Ok(text) if !text.contains(char::is_control) => {
+            format!("unknown format that begins with \"{}\"", printable(text))
+        }
+        _ => format!(
+            "unknown format that begins with the bytes {}",
+            hex::encode(start)
+        ),
+    };
+    DocumentRefused::Json(format!(
+        "{found}; supported are evidence documents (version {VERSION}), GetQuote responses, Attest responses \
+         (version 0 or 1) and TDX quotes (version 4 or 5)"
+    ))
+}
+
+/// Windows tools begin text with a byte order mark, and PowerShell's `>` writes UTF-16.
+fn without_bom(bytes: &[u8]) -> Cow<'_, [u8]> {
+    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        let units: Vec<u16> = rest.as_chunks().0.iter().copied().map(unit).collect();
+        Cow::Owned(String::from_utf16_lossy(&units).into_bytes())
+    };
+    match bytes {
+        [0xef, 0xbb, 0xbf, rest @ ..] => Cow::Borrowed(rest),
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        _ => Cow::Borrowed(bytes),
+    }
+}
+
+/// The digits of hex text, without white space and without a leading `0x`.
+fn digits(text: &[u8]) -> impl Iterator<Item = u8> {
+    let text = match text.trim_ascii() {
+        [b'0', b'x' | b'X', rest @ ..] => rest,
+        text => text,
+    };
+    text.iter().copied().filter(|c| !c.is_ascii_whitespace())
+}
+
+/// Decided by the start, so that a damaged hex file gets an error about its hex.
+fn is_hex(text: &[u8]) -> bool {
+    digits(text).take(8).filter(u8::is_ascii_hexdigit).count() == 8
+}
+
+fn from_hex(field: &str, text: &[u8]) -> Result<Vec<u8>, DocumentRefused> {
+    hex::decode(digits(text).collect::<Vec<_>>()).map_err(|why| {
+        DocumentRefused::Json(format!(
+            "{field} is not hex: {}",
+            printable(&why.to_string())
+        ))
+    })
+}
+
+/// Empty if the field is absent.
+fn hex_field(name: &str, value: Option<&RawValue>) -> Result<Vec<u8>, DocumentRefused> {
+    let text: String = serde_json::from_str(value.map_or("\"\"", RawValue::get))
+        .map_err(|_| DocumentRefused::Json(format!("field {name} is not a hex string")))?;
+    from_hex(&format!("field {name}"), text.as_bytes())
+}
+
+/// The agent returns JSON inside a string; SDKs and other tools often save it unwrapped.
+fn embedded_json(value: Option<&RawValue>) -> Option<String> {
+    let raw = value?.get();
+    let text = serde_json::from_str(raw).unwrap_or_else(|_| raw.to_owned());
+    Some(text).filter(|text| !text.is_empty())
 }
 
 pub(super) fn hash(bytes: &[u8]) -> [u8; 32] {

@@ -7,6 +7,7 @@
 use super::Report;
 use std::fmt::Write;
 use synod_agent::printable;
+use synod_attest::bare_quote::COMPLETENESS;
 use synod_attest::report_data::Binding;
 use synod_attest::{Check, Outcome, Platform, Statement, Verdict, date::utc};
 
@@ -31,6 +32,9 @@ pub(super) fn text(report: &Report<'_>) -> String {
         _ => "",
     };
     fact(&mut out, "", &format!("SHA-256 {hash}{same}"));
+    if let Some(format) = report.format {
+        fact(&mut out, "format", format.description());
+    }
     if let Some(statement) = &report.whom {
         let proven = if verdict.is_admissible() {
             ""
@@ -62,6 +66,10 @@ pub(super) fn text(report: &Report<'_>) -> String {
     if verdict.is_admissible() && !verdict.is_of_unknown_age() {
         fact(&mut out, "valid until", &utc(verdict.valid_until()));
     }
+    let not_checked = report.not_checked();
+    if !not_checked.is_empty() {
+        fact(&mut out, "not checked", &not_checked.join(", "));
+    }
     chain(&mut out, verdict.checks());
     to_do(&mut out, report);
     line(&mut out, &format!("\n{said}"));
@@ -77,6 +85,9 @@ pub(super) fn first_line(verdict: &Verdict, about: Option<&Statement>) -> String
     }
     let reason = shown(&grounds);
     match verdict.decided_by() {
+        Some(check) if check.name == COMPLETENESS => format!(
+            "{title}: partial evidence: no other check failed, but a bare quote does not show which application runs"
+        ),
         Some(check) => format!("{title}: {reason}: {}", compared(check)),
         None => format!("{title}: {reason}"),
     }

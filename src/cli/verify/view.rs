@@ -1,6 +1,6 @@
 //! The verdict for programs: one JSON object, every value at full length, ASCII.
 
-use super::{Report, options::Options, tree};
+use super::{Report, options::Options, subject::Format, tree};
 use crate::agent::ascii;
 use serde_json::{Value, json};
 use synod_attest::{Age, Class};
@@ -24,11 +24,13 @@ pub(super) fn json(report: &Report<'_>) -> String {
         "age": age,
         "valid_until": (verdict.valid_until() > 0).then_some(verdict.valid_until()),
         "evidence": report.origin,
+        "format": report.format.map(Format::code),
         "evidence_hash": hex::encode(report.evidence_hash),
         "collateral": report.collateral,
         "policy": policy(report.options),
         "platform": verdict.platform(),
         "checks": verdict.checks(),
+        "not_checked": report.not_checked(),
         "advice": {
             "sentences": advice.sentences,
             "policy": advice.rules.as_ref().map(|rules| &rules.toml),

@@ -1,0 +1,195 @@
+//! Each input format gives the same verdict however it was saved, and a bare quote is never accepted.
+
+use super::node::{Member, now};
+use super::{REFUSED, SIMULATED, hex, policy_for, text, verify};
+use serde_json::{Value, json};
+use std::path::Path;
+use synod_attest::report_data::{Nonce, bind};
+
+/// The JSON output for a file with these bytes.
+pub async fn appraised(dir: &Path, bytes: &[u8], options: &[&str], code: i32) -> Value {
+    let file = dir.join("evidence");
+    std::fs::write(&file, bytes).unwrap();
+    let ended = verify(&[&[text(&file), "--json"], options].concat()).await;
+    ended.with(code).json()
+}
+
+/// Binary, and hex as various tools save it.
+pub fn encodings(bytes: &[u8]) -> Vec<Vec<u8>> {
+    let digits = hex(bytes);
+    let lines: Vec<_> = bytes.chunks(30).map(hex).collect();
+    let utf16 = format!("\u{feff}{digits}\r\n");
+    vec![
+        bytes.to_vec(),
+        format!("{digits}\n").into(),
+        format!("\u{feff} 0x{}\r\n", lines.join("\r\n").to_uppercase()).into(),
+        format!("\"0X{digits}\"\n").into(),
+        utf16.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+    ]
+}
+
+pub fn outcome<'a>(report: &'a Value, name: &str) -> &'a str {
+    let mut checks = report["checks"].as_array().unwrap().iter();
+    let check = checks.find(|check| check["name"] == name);
+    check.unwrap_or_else(|| panic!("no check {name} in {report:#}"))["outcome"]
+        .as_str()
+        .unwrap()
+}
+
+/// Options under which a guest agent's response over this report data is SIMULATED.
+async fn options(member: &Member, report_data: &[u8; 64]) -> Vec<String> {
+    let policy = std::fs::read_to_string(policy_for(member).await).unwrap();
+    let policy = member.file("agent.toml", policy.replace("kms_root", "# kms_root"));
+    let collateral = member.file("collateral.json", member.world.collateral(now()));
+    let (policy, collateral, data) = (text(&policy), text(&collateral), hex(report_data));
+    let options = [
+        "--any-age",
+        "--policy",
+        policy,
+        "--collateral",
+        collateral,
+        "--report-data",
+        &data,
+    ];
+    options.map(str::to_owned).into()
+}
+
+#[tokio::test]
+async fn a_get_quote_response_may_hold_its_json_fields_unwrapped() {
+    let member = Member::boot().await;
+    let document = member.document(Nonce::Challenge([1; 32])).await;
+    let options = options(
+        &member,
+        &bind(&document.statement.binding, &document.statement.nonce),
+    )
+    .await;
+    let options: Vec<_> = options.iter().map(String::as_str).collect();
+    let unwrap = |text: &str| serde_json::from_str::<Value>(text).unwrap();
+    let (quote, log, config) = (
+        hex(&document.quote),
+        &document.event_log,
+        &document.vm_config,
+    );
+    let dir = member.dir.path();
+
+    let strings = json!({"quote": quote, "event_log": log, "vm_config": config});
+    let reference = appraised(dir, strings.to_string().as_bytes(), &options, SIMULATED).await;
+    assert_eq!(reference["format"], "get_quote");
+    assert!(
+        reference["not_checked"]
+            .as_array()
+            .unwrap()
+            .contains(&json!("compose text"))
+    );
+
+    let mut unwrapped = json!({"quote": format!("0x{quote}"), "event_log": unwrap(log), "vm_config": unwrap(config)});
+    let saved = format!("\u{feff}{unwrapped:#}\r\n");
+    let report = appraised(dir, saved.as_bytes(), &options, SIMULATED).await;
+    assert_eq!(outcome(&report, "RTMR3"), "passed");
+    assert_eq!(report["verdict"], reference["verdict"]);
+
+    unwrapped["event_log"].as_array_mut().unwrap().pop();
+    let report = appraised(dir, unwrapped.to_string().as_bytes(), &options, REFUSED).await;
+    assert_eq!(outcome(&report, "RTMR3"), "failed");
+}
+
+#[tokio::test]
+async fn an_attest_response_is_appraised_in_full() {
+    let member = Member::boot().await;
+    let options = options(&member, &[7; 64]).await;
+    let options: Vec<_> = options.iter().map(String::as_str).collect();
+    let client = reqwest::Client::builder().unix_socket(member.dir.path().join("a.sock"));
+    let request = client.build().unwrap().post("http://localhost/Attest");
+    let response = request.json(&json!({"report_data": hex([7; 64])})).send();
+    let response: Value = response.await.unwrap().json().await.unwrap();
+    let mut files = encodings(&hex::decode(response["attestation"].as_str().unwrap()).unwrap());
+    files.push(response.to_string().into());
+    for bytes in files {
+        let report = appraised(member.dir.path(), &bytes, &options, SIMULATED).await;
+        assert_eq!(report["format"], "attest");
+        assert_eq!(outcome(&report, "compose hash"), "passed");
+    }
+}
+
+#[tokio::test]
+async fn a_bare_quote_is_refused_even_if_every_possible_check_passes() {
+    let member = Member::boot().await;
+    let document = member.document(Nonce::Challenge([1; 32])).await;
+    let options = options(
+        &member,
+        &bind(&document.statement.binding, &document.statement.nonce),
+    )
+    .await;
+    let options: Vec<_> = options.iter().map(String::as_str).collect();
+    let mut files = encodings(&document.quote);
+    files.push(json!({"quote": hex(&document.quote)}).to_string().into());
+    for bytes in files {
+        let report = appraised(member.dir.path(), &bytes, &options, REFUSED).await;
+        assert_eq!(
+            (&report["format"], &report["class"]),
+            (&json!("quote"), &json!("refused"))
+        );
+        assert!(
+            report["verdict"]
+                .as_str()
+                .unwrap()
+                .starts_with("REFUSED: partial evidence"),
+            "{report:#}"
+        );
+        assert_eq!(outcome(&report, "signatures"), "passed");
+        assert_eq!(outcome(&report, "report data"), "passed");
+        for name in [
+            "RTMR3",
+            "MRCONFIGID",
+            "compose hash",
+            "app id",
+            "key provider",
+        ] {
+            assert!(
+                report["not_checked"]
+                    .as_array()
+                    .unwrap()
+                    .contains(&json!(name)),
+                "{name}"
+            );
+        }
+    }
+    let mut forged = document.quote.clone();
+    forged[200] ^= 1;
+    let report = appraised(member.dir.path(), &forged, &options, REFUSED).await;
+    assert_eq!(outcome(&report, "signatures"), "failed");
+    assert!(
+        report["verdict"].as_str().unwrap().contains("signature"),
+        "{report:#}"
+    );
+}
+
+#[tokio::test]
+async fn bad_evidence_gets_an_error_with_the_field_and_the_supported_versions() {
+    let dir = tempfile::tempdir().unwrap();
+    for (bytes, words) in [
+        (
+            &b"0300020000000000"[..],
+            "expected 4 or 5 as version of the quote, found 3",
+        ),
+        (b"0400020081000000 0z", "the file is not hex"),
+        (br#"{"quote":[4,0]}"#, "field quote is not a hex string"),
+        (br#"{"attestation":"0g"}"#, "field attestation is not hex"),
+        (
+            br#"{"quote":"","attestation":"0003"}"#,
+            "platform is 3; supported are 0 (tdx)",
+        ),
+        (
+            b"\x81\xa7version\x02",
+            "version is 2; supported are 0 (SCALE) and 1 (MessagePack)",
+        ),
+        (b"<html>", "TDX quotes (version 4 or 5)"),
+        (b"\n", "the file is empty"),
+    ] {
+        let report = appraised(dir.path(), bytes, &[], REFUSED).await;
+        assert!(
+            report["verdict"].as_str().unwrap().contains(words),
+            "{report:#}"
+        );
+    }
+}
