@@ -93,6 +93,29 @@ abstract contract AppPolicy is IAppAuth, IAppAuthManagement, Ownable2Step {
         emit PlatformRuleSet(anyDevice, tcbUpToDate);
     }
 
+    /// Phala's tools call this name. It leaves the TCB rule unchanged.
+    /// @dev Emits `PlatformRuleSet` and not DstackApp's `AllowAnyDeviceSet`: those tools do not read that event, and
+    ///      released `synod` programs reject an event that they do not know.
+    function setAllowAnyDevice(bool anyDevice) external onlyOwner {
+        _anyDevice = anyDevice;
+        emit PlatformRuleSet(anyDevice, !_tcbMayLag);
+    }
+
+    /// Whether the compose hash is on the list. This and the next two getters have the names of dstack's DstackApp.
+    function allowedComposeHashes(bytes32 composeHash) external view returns (bool) {
+        return _composeHashes[composeHash];
+    }
+
+    /// Whether the device is on the list, regardless of `allowAnyDevice`.
+    function allowedDeviceIds(bytes32 deviceId) external view returns (bool) {
+        return _devices[deviceId];
+    }
+
+    /// Whether `isAppAllowed` skips the device list.
+    function allowAnyDevice() external view returns (bool) {
+        return _anyDevice;
+    }
+
     /// Not in one step, and not to nobody.
     function renounceOwnership() public view override onlyOwner {
         revert ISynodMembership.GovernanceKept();

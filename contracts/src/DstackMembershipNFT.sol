@@ -10,6 +10,7 @@ import {Address} from "@openzeppelin/contracts/utils/Address.sol";
 import {AppPolicy} from "./AppPolicy.sol";
 import {ISynodMembership} from "./ISynodMembership.sol";
 import {KeyChain} from "./KeyChain.sol";
+import {KeyChainVerifier} from "./KeyChainVerifier.sol";
 import {MembershipViews} from "./MembershipViews.sol";
 import {Text} from "./Text.sol";
 
@@ -78,6 +79,7 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
     uint64 private immutable _maxLifetime;
     uint256 private immutable _deployBlock;
     MembershipViews private immutable _views;
+    KeyChainVerifier private immutable _keyChain;
 
     Tenure private _office;
 
@@ -118,6 +120,7 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
         _maxLifetime = lifetime;
         _deployBlock = block.number;
         _views = new MembershipViews();
+        _keyChain = new KeyChainVerifier();
         emit Configured(founders, maxNodes, lifetime);
         _office.vacant = true;
         _beginGeneration(root);
@@ -220,15 +223,7 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
         if (!appAllowed(registration.appId)) revert AppNotAllowed(registration.appId);
         address wallet = KeyChain.addressOf(registration.derivedKey);
         if (msg.sender != wallet) revert SenderNotDerivedKey(wallet, msg.sender);
-        KeyChain.requireLinked(
-            KeyChain.purposeOf(block.chainid, address(this), registration.instanceId),
-            registration.derivedKey,
-            registration.appKey,
-            registration.appId,
-            registration.appSignature,
-            registration.kmsSignature,
-            _kmsRoot
-        );
+        _keyChain.requireLinked(registration, _kmsRoot);
     }
 
     /// The owner sends it himself, adopted by transaction, or signed (EIP-712; EIP-1271 when a contract).

@@ -71,7 +71,11 @@ contract Acts is Indexer {
     }
 
     function votes(uint256 tokenId) private view returns (bool) {
-        return isActive(tokenId) && seen[tokenId].seated && seen[tokenId].last.expiresAt >= block.timestamp;
+        return isLive(tokenId) && seen[tokenId].seated;
+    }
+
+    function isLive(uint256 tokenId) private view returns (bool) {
+        return isActive(tokenId) && seen[tokenId].last.expiresAt >= block.timestamp;
     }
 
     // ------------------------------------------------------------------ members
@@ -190,9 +194,9 @@ contract Acts is Indexer {
 
     /// Mostly with a leader and somebody who waits, if that is what is missing.
     function seat(uint256 seed) external {
-        if (seed % 4 != 0 && synod.office().leader == 0) elect(seed);
+        if (seed % 4 != 0 && !isLive(synod.office().leader)) elect(seed);
         for (uint256 i = 0; i < m.length && seed % 4 != 0 && waiting() == 0; ++i) {
-            if (!isActive(i + 1)) register((seed >> 64 << 64) + (i << 32) + 1);
+            if (!isLive(i + 1)) register((seed >> 64 << 64) + (i << 32) + 1);
         }
         uint256 leader = synod.office().leader;
         address from = leader == 0 ? stranger : m[leader - 1].wallet.addr;
@@ -200,10 +204,10 @@ contract Acts is Indexer {
         attempt("seat", from, seed, abi.encodeCall(synod.seat, (just(tokenId))));
     }
 
-    /// The last one that is registered and has no seat, or 0.
+    /// The last token that can be seated, or 0. An expired token that `elect` unseated is still active, but `seat` rejects it.
     function waiting() private view returns (uint256 tokenId) {
         for (uint256 id = 1; id <= m.length; ++id) {
-            if (isActive(id) && !seen[id].seated) tokenId = id;
+            if (isLive(id) && !seen[id].seated) tokenId = id;
         }
     }
 
@@ -241,7 +245,7 @@ contract Acts is Indexer {
         bytes32 value = bytes32(1 + (seed >> 8) % 3);
         (bytes32 image, bytes32 device) = (bytes32(uint256(value) + 10), bytes32(uint256(value) + 20));
         address from = seed % 9 == 0 ? stranger : governance;
-        uint256 kind = (seed >> 16) % 10;
+        uint256 kind = (seed >> 16) % 11;
         if (kind == 0) attempt("setMinting", from, seed, abi.encodeCall(synod.setMinting, (seed % 2 == 0, 0)));
         if (kind == 1) {
             attempt(
@@ -259,6 +263,12 @@ contract Acts is Indexer {
             attempt("setApp", from, seed, abi.encodeCall(synod.setApp, (other, seed % 2 == 0)));
         }
         if (kind == 9) attempt("withdraw", from, seed, abi.encodeCall(synod.withdraw, (payable(stranger))));
+        if (kind == 10) {
+            attempt("setAllowAnyDevice", from, seed, abi.encodeCall(synod.setAllowAnyDevice, (seed % 2 == 0)));
+        }
+        assertEq(synod.allowAnyDevice(), seenAnyDevice);
+        assertEq(synod.allowedComposeHashes(value), seenListed[value]);
+        assertEq(synod.allowedDeviceIds(device), seenListed[device]);
     }
 
     // ------------------------------------------------------------------ what must hold
@@ -295,6 +305,14 @@ contract Acts is Indexer {
         ISynodMembership.Member memory leader = synod.memberOf(office.leader);
         assertTrue(leader.active && leader.seated, "who leads is active and seated");
         assertEq(leader.incarnation, office.leaderIncarnation, "and of the incarnation that was elected");
+    }
+
+    /// `name=successes/calls` for each function that was called.
+    function talliesLine() external view returns (string memory line) {
+        for (uint256 i = 0; i < names.length; ++i) {
+            Tally memory tally = tallies[names[i]];
+            line = string.concat(line, names[i], "=", vm.toString(tally.successes), "/", vm.toString(tally.calls), " ");
+        }
     }
 
     function checkTallies() external view {

@@ -148,9 +148,57 @@ contract AuthorityTest is Cluster {
         assertEq(asked(), "Device not allowed");
     }
 
+    /// Calls by signature, as a tool with its own ABI does.
+    function read(bytes memory call) private view returns (bool) {
+        (bool ok, bytes memory answer) = address(synod).staticcall(call);
+        assertTrue(ok, "the call reverted");
+        return abi.decode(answer, (bool));
+    }
+
+    function test_phala_getters_follow_their_own_list() public {
+        string memory hashes = "allowedComposeHashes(bytes32)";
+        string memory devices = "allowedDeviceIds(bytes32)";
+        bytes32[4] memory values = [COMPOSE, DEVICE, IMAGE, bytes32(0)];
+        for (uint256 i = 0; i < values.length; ++i) {
+            assertEq(read(abi.encodeWithSignature(hashes, values[i])), values[i] == COMPOSE);
+            assertEq(read(abi.encodeWithSignature(devices, values[i])), values[i] == DEVICE);
+        }
+        vm.startPrank(governance);
+        synod.removeComposeHash(COMPOSE);
+        synod.removeDevice(DEVICE);
+        synod.setPlatformRule(true, true);
+        assertFalse(read(abi.encodeWithSignature(hashes, COMPOSE)));
+        assertFalse(read(abi.encodeWithSignature(devices, DEVICE)));
+        assertTrue(read(abi.encodeWithSignature("allowAnyDevice()")));
+    }
+
+    /// They choose between `addComposeHash` and the per-epoch setters of dstack 0.6.4 by this interface id.
+    function test_phala_tools_do_not_take_it_for_an_app_with_epochs() public view {
+        assertFalse(synod.supportsInterface(0x8c0524c4));
+    }
+
+    function test_setAllowAnyDevice_switches_the_device_check_and_keeps_the_tcb_rule() public {
+        assertFalse(synod.allowAnyDevice());
+        boot.deviceId = keccak256("another device");
+        boot.tcbStatus = "OutOfDate";
+        vm.startPrank(governance);
+        for (uint256 i = 0; i < 2; ++i) {
+            bool tcbUpToDate = i == 0;
+            synod.setPlatformRule(false, tcbUpToDate);
+            vm.expectEmit(address(synod));
+            emit AppPolicy.PlatformRuleSet(true, tcbUpToDate);
+            synod.setAllowAnyDevice(true);
+            assertTrue(synod.allowAnyDevice());
+            assertEq(asked(), tcbUpToDate ? "TCB status is not up to date" : "");
+            synod.setAllowAnyDevice(false);
+            assertFalse(synod.allowAnyDevice());
+            assertEq(asked(), "Device not allowed");
+        }
+    }
+
     function test_only_governance_changes_a_list() public {
         bytes memory why = abi.encodeWithSelector(Ownable.OwnableUnauthorizedAccount.selector, stranger);
-        bytes[8] memory acts = [
+        bytes[9] memory acts = [
             abi.encodeCall(synod.addComposeHash, (COMPOSE)),
             abi.encodeCall(synod.removeComposeHash, (COMPOSE)),
             abi.encodeCall(synod.addOsImageHash, (IMAGE)),
@@ -158,7 +206,8 @@ contract AuthorityTest is Cluster {
             abi.encodeCall(synod.addDevice, (DEVICE)),
             abi.encodeCall(synod.removeDevice, (DEVICE)),
             abi.encodeCall(synod.setApp, (APP_ID, false)),
-            abi.encodeCall(synod.setPlatformRule, (true, false))
+            abi.encodeCall(synod.setPlatformRule, (true, false)),
+            abi.encodeCall(synod.setAllowAnyDevice, (true))
         ];
         for (uint256 i = 0; i < acts.length; ++i) {
             vm.prank(stranger);

@@ -54,7 +54,7 @@ contract GasTest is Cluster {
         Machine memory late = registered("node4");
         Machine memory signed = mintMachine("node5");
         send(signed.wallet.addr, registrationOf(signed), adoptionSignature(signed, 0));
-        row("register, adopted by signature", 230_000);
+        row("register, adopted by signature", 235_000);
         vm.prank(m[2].wallet.addr);
         synod.seat(just(late.tokenId));
         vm.snapshotGasLastCall("Gas", "seat, 1 token");

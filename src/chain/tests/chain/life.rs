@@ -16,10 +16,13 @@ fn refused<T: std::fmt::Debug>(result: Result<T, ChainError>) -> String {
     }
 }
 
-/// Mint, adopt, register, elect, renew, reboot, sell, leave, vote, govern.
 pub async fn life_cycle(rpc: &str) {
+    life_cycle_on(deploy(rpc, &Kms::new()).await).await;
+}
+
+/// Mint, adopt, register, elect, renew, reboot, sell, leave, vote, govern.
+pub async fn life_cycle_on(chain: Chain) {
     let kms = Kms::new();
-    let chain = deploy(rpc, &kms).await;
     assert_eq!(chain.kms_root().await.unwrap(), kms.root());
     assert!(chain.allowed(kms.app_id).await.unwrap());
     assert!(!chain.allowed(Address([1; 20])).await.unwrap());

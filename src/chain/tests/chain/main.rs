@@ -9,6 +9,7 @@ mod lies;
 mod life;
 mod reference;
 mod refusals;
+mod released;
 mod witnesses;
 
 use common::client;

@@ -60,10 +60,15 @@ async fn an_address_without_code_is_named() {
 
 /// Puts code on the chain that is not ours.
 async fn stranger(rpc: &str, init: &[u8]) -> Address {
+    create(rpc, init, 200_000).await
+}
+
+/// Deploys init code, as the first transaction of development account 9.
+pub async fn create(rpc: &str, init: &[u8], gas_limit: u64) -> Address {
     let tx = TxEip1559 {
         chain_id: DEV_CHAIN_ID,
         nonce: 0,
-        gas_limit: 200_000,
+        gas_limit,
         max_fee_per_gas: 2_000_000_000,
         to: TxKind::Create,
         input: Bytes::copy_from_slice(init),
