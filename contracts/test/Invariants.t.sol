@@ -38,7 +38,11 @@ contract InvariantsTest is Test {
         acts.checkOffice();
     }
 
-    function afterInvariant() public view {
-        acts.checkTallies();
+    /// A success rate measures the test, not the contract, and one run has only about 50 calls of a function. It is checked
+    /// for each run only with the fixed seed. `.ci/campaign acts` draws seeds, and checks the sum of all runs.
+    function afterInvariant() public {
+        string memory file = vm.envOr("ACTS_TALLIES", string(""));
+        if (bytes(file).length == 0) acts.checkTallies();
+        else vm.writeLine(file, acts.talliesLine());
     }
 }
