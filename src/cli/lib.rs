@@ -19,6 +19,7 @@ mod findings;
 mod health;
 #[cfg(feature = "demo")]
 mod join;
+mod kms;
 mod look;
 mod node;
 mod output;

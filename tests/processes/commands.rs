@@ -128,6 +128,23 @@ async fn the_measured_file_of_a_compose_text_has_the_hash_that_is_shown() -> Res
     );
     let (code, again) = synod(&["compose", &shown(&made)]).await?;
     ensure!(code == Some(0) && again.trim() == hash, "{again} {hash}");
+
+    // a final newline gives another hash, and a warning
+    let written = std::fs::read_to_string(&made)?;
+    std::fs::write(&made, format!("{written}\n"))?;
+    let (code, other, warned) = looking::synod(&["compose", &shown(&made)]).await?;
+    ensure!(
+        code == Some(0) && warned.starts_with("warning: file:"),
+        "{warned}"
+    );
+    ensure!(other.trim().len() == 64 && other.trim() != hash, "{other}");
+
+    // a file that fails the audit still gets its hash, alone on standard output
+    std::fs::write(&made, written.replace("\"docker-compose\"", "\"bash\""))?;
+    let (code, failed, why) = looking::synod(&["compose", &shown(&made)]).await?;
+    ensure!(code == Some(1) && why.contains("error: runner:"), "{why}");
+    let (code, alone) = synod(&["compose-hash", &shown(&made)]).await?;
+    ensure!(code == Some(0) && alone == failed, "{alone} {failed}");
     Ok(())
 }
 

@@ -249,14 +249,17 @@ async fn a_node_that_restarts_five_times_has_one_token_and_incarnation_6() -> Re
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_owner_mints_adopts_funds_votes_and_reads_with_commands_alone() -> Result<()> {
     let mut world = World::new(1).await?;
-    let kms = format!("0x{}", "77".repeat(20));
-    let deploy = ["contract", "deploy", "--kms-root", &kms, "--founders", "1"];
+    // the public key of the private key 1, as kmsInfo() would give it
+    let kms = "0x0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798";
+    let deploy = ["contract", "deploy", "--kms-root", kms, "--founders", "1"];
     refused(&world, Some(0), &deploy, &["costs", "--yes"]).await?;
     // through several endpoints, as everything else
     let several = format!("{},{}", world.rpc.url(), world.direct_rpc);
     let yes = ["--yes", "--rpc", &several];
     let said = done(&world, Some(0), &[&deploy[..], &yes].concat()).await?;
     ensure!(said.contains("contract   0x"), "{said}");
+    let root = "0x7e5f4552091a69125d5dfcb7b8c2659029395bdf";
+    ensure!(said.contains(root), "{said}");
     // or by a wallet that is nowhere here: whatever key is at hand stays unused
     let holder = Address(DEV_ADDRESSES[4]).to_string();
     let cold = ["--yes", "--unsigned", "--owner", &holder];

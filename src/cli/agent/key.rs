@@ -25,7 +25,7 @@ pub(super) fn command() -> Command {
                 .long("kms-root")
                 .value_name("HEX")
                 .value_parser(kms_root)
-                .help("KMS root, from the contract and never from this agent: address or compressed public key"),
+                .help("KMS root, from the contract and never from this agent: address or public key"),
         )
         .arg(
             Arg::new("app-id")
@@ -125,13 +125,12 @@ fn signer(number: usize, link: &[u8]) -> &'static str {
     }
 }
 
-/// Address or compressed key.
+/// An address, or a public key in any form.
 fn kms_root(text: &str) -> Result<KmsRoot, String> {
-    match typed_hex(text)?.len() {
+    let bytes = typed_hex(text)?;
+    match bytes.len() {
         20 => fixed(text).map(KmsRoot::Address),
         33 => fixed(text).map(KmsRoot::Public),
-        found => Err(format!(
-            "expected an address of 20 bytes or a compressed public key of 33, found {found}"
-        )),
+        _ => crate::kms::compressed(&bytes).map(KmsRoot::Public),
     }
 }

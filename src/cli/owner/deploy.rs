@@ -12,7 +12,7 @@ use synod_wire::Address;
 pub(super) fn command() -> Command {
     Command::new("deploy")
         .about("Put a new membership contract on the chain")
-        .arg(value("kms-root", "ADDRESS").required(true).value_parser(address).help("Whose signature every app key has to carry: the KMS's root, as an account"))
+        .arg(value("kms-root", "KEY").required(true).value_parser(crate::kms::root_address).help("The KMS root that must sign every app key: its public key (k256Pubkey of kmsInfo()) or its address"))
         .arg(value("allow-app", "APP").action(ArgAction::Append).value_parser(address).help("App whose code may register; may be given several times. The app that this contract itself guards always may"))
         .arg(value("founders", "N").default_value("3").value_parser(value_parser!(u64).range(1..)).help("Nodes that have to be there before the first election"))
         .arg(value("max-nodes", "N").default_value("100").value_parser(value_parser!(u64).range(1..)).help("Most tokens at one time, at most 2000"))

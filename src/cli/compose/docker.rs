@@ -1,0 +1,166 @@
+//! Checks a Docker Compose file: nothing that decides what the node runs or trusts may be left to the host.
+//!
+//! The file has one service and only the keys that [`Service`] lists, so nothing is built, read from another file or mounted from
+//! the host. Values are literals. dstack does not measure variables, so only those in [`PER_NODE`] may be passed on, each under its
+//! own name.
+
+use anyhow::{Context, bail, ensure};
+use serde::Deserialize;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Variables that differ between the nodes of a cluster and that the host may set.
+pub(super) const PER_NODE: [&str; 10] = [
+    "DS_HOST",
+    "SYNOD_ADVERTISE_URL",
+    "SYNOD_COLLATERAL",
+    "SYNOD_GATEWAY",
+    "SYNOD_HTTP_TOKEN",
+    "SYNOD_INTERFACE",
+    "SYNOD_PEERS",
+    "SYNOD_RPC",
+    "SYNOD_TOKEN",
+    "SYNOD_WEBHOOK",
+];
+/// The only path of the guest that the container may mount.
+const SOCKET: &str = "/var/run/dstack.sock:/var/run/dstack.sock";
+
+/// Named volumes and their options.
+type Volumes = BTreeMap<String, Option<BTreeMap<String, String>>>;
+
+/// The allowed subset of a compose file.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    services: BTreeMap<String, Service>,
+    #[serde(default)]
+    volumes: Volumes,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Service {
+    image: String,
+    #[serde(default)]
+    environment: BTreeMap<String, String>,
+    #[serde(default)]
+    volumes: Vec<String>,
+    // these affect how the container runs, not which code runs
+    #[serde(default)]
+    restart: String,
+    #[serde(default)]
+    network_mode: String,
+    #[serde(default)]
+    ports: Vec<String>,
+    #[serde(default)]
+    stop_grace_period: String,
+    #[serde(default, rename = "read_only")]
+    _read_only: bool,
+    #[serde(default)]
+    cap_drop: Vec<String>,
+    #[serde(default)]
+    security_opt: Vec<String>,
+}
+
+/// Returns the variables that the file passes on to the node.
+pub(super) fn check(text: &str) -> anyhow::Result<BTreeSet<String>> {
+    // YAML parsers disagree on these line breaks, so one could hide a key inside a comment
+    let breaks =
+        |c: char| c.is_control() && c != '\n' || "\u{85}\u{2028}\u{2029}\u{feff}".contains(c);
+    ensure!(
+        !text.contains(breaks),
+        "the compose file contains a control character, such as a tab or a carriage return. Use spaces and \\n line endings"
+    );
+    let written = text
+        .lines()
+        .filter(|line| !line.trim_start().starts_with('#'));
+    if let Some(line) = written.into_iter().find(|line| line.contains("REPLACE")) {
+        bail!("a REPLACE placeholder is left. Fill it in: {}", line.trim());
+    }
+    let options = serde_saphyr::options! {
+        merge_keys: serde_saphyr::options::MergeKeyPolicy::Error,
+    };
+    let parsed: File = serde_saphyr::from_str_with_options(text, options)
+        .map_err(|why| anyhow::anyhow!("{}", why.to_string().replace('\n', " ")))
+        .context("the compose file is malformed or uses a key that is not allowed")?;
+    let mut services = parsed.services.values();
+    let (Some(service), None) = (services.next(), services.next()) else {
+        bail!(
+            "expected one service, found {}. Another service could also use the guest agent's socket",
+            parsed.services.len()
+        );
+    };
+    service.check(&parsed.volumes)
+}
+
+impl Service {
+    fn check(&self, volumes: &Volumes) -> anyhow::Result<BTreeSet<String>> {
+        let digest = self.image.split_once("@sha256:").map(|(_, digest)| digest);
+        ensure!(
+            digest.is_some_and(|digest| digest.len() == 64 && hex::decode(digest).is_ok()),
+            "image {} is not pinned. Name it by digest: name@sha256:…",
+            self.image
+        );
+        let fixed = [
+            &self.image,
+            &self.restart,
+            &self.network_mode,
+            &self.stop_grace_period,
+        ];
+        let lists = [
+            &self.volumes,
+            &self.ports,
+            &self.cap_drop,
+            &self.security_opt,
+        ];
+        let options = volumes.values().flatten().flat_map(BTreeMap::values);
+        let literals = fixed.into_iter().chain(lists.into_iter().flatten());
+        for literal in literals.chain(options) {
+            ensure!(
+                !literal.contains('$'),
+                "{literal} uses a variable, which the host could set. Write a literal value"
+            );
+        }
+        for mount in &self.volumes {
+            let named = mount
+                .split_once(':')
+                .is_some_and(|(name, _)| is_volume_name(name) && volumes.contains_key(name));
+            ensure!(
+                named || mount == SOCKET,
+                "the content of mount {mount} is not measured. Mount only {SOCKET} and named volumes of this file"
+            );
+        }
+        let mut open = BTreeSet::new();
+        for (name, value) in &self.environment {
+            if passed_on(name, value) && PER_NODE.contains(&name.as_str()) {
+                open.insert(name.clone());
+                continue;
+            }
+            ensure!(
+                !value.replace("$$", "").contains('$'),
+                "{name} is {value:?}, which the host could set. Write a literal value. Only these may be passed on, under their own name: {}",
+                PER_NODE.join(", ")
+            );
+            if name == "SYNOD_CONFIG" {
+                synod_node::check_measured(value).context("SYNOD_CONFIG")?;
+            }
+        }
+        Ok(open)
+    }
+}
+
+/// Docker Compose reads a source such as `.` or `/` as a path of the guest, even if a volume has that name.
+fn is_volume_name(name: &str) -> bool {
+    !name.starts_with(['.', '~']) && !name.contains(['/', '\\'])
+}
+
+/// `${NAME}`, `${NAME:?…}` or `${NAME:-…}`, and nothing before or after it.
+fn passed_on(name: &str, value: &str) -> bool {
+    let inner = value
+        .strip_prefix("${")
+        .and_then(|rest| rest.strip_suffix('}'));
+    let rest = inner.and_then(|inner| inner.strip_prefix(name));
+    rest.is_some_and(|rest| {
+        let more = rest.strip_prefix(":?").or_else(|| rest.strip_prefix(":-"));
+        (rest.is_empty() || more.is_some()) && !rest.contains(['$', '{', '}'])
+    })
+}
