@@ -77,6 +77,8 @@ pub async fn create(rpc: &str, init: &[u8], gas_limit: u64) -> Address {
     let signer = PrivateKeySigner::from_slice(&DEV_KEYS[9]).unwrap();
     let signature = signer.sign_hash_sync(&tx.signature_hash()).unwrap();
     let raw = TxEnvelope::from(tx.into_signed(signature)).encoded_2718();
+    // installs the TLS provider that alloy's client needs, in case no other test has
+    crate::common::client();
     let client: RootProvider = RootProvider::new_http(rpc.parse().unwrap());
     let hash = *client.send_raw_transaction(&raw).await.unwrap().tx_hash();
     let receipt = client.get_transaction_receipt(hash).await.unwrap().unwrap();
