@@ -42,6 +42,9 @@ services:
         # Admit only peers that run this same compose file and guest image on up-to-date hardware.
         [policy]
         same_as_own = true
+        # Uncomment both lines to admit a host for 30 days after Intel demotes it. Read docs/tcb-updates.md first.
+        # tcb_statuses = ["UpToDate", "OutOfDate"]
+        # out_of_date_grace_s = 2592000
     volumes:
       - /var/run/dstack.sock:/var/run/dstack.sock
       - data:/data

@@ -22,6 +22,8 @@ fn the_pages_name_paths_that_exist() {
         "docs/decisions.md",
         "docs/defects.md",
         "docs/deploy-dstack.md",
+        "docs/deploy-phala.md",
+        "docs/tcb-updates.md",
         "docs/measured/README.md",
         "docs/quick-start.md",
         "docs/teacher.md",
