@@ -41,7 +41,7 @@ fn report_data(
     let shown = hex::encode(found);
     let stated = statement.map(|s| report_data::bind(&s.binding, &s.nonce));
     let Some(first) = stated.or(expected.report_data) else {
-        let wanted = "a statement that they are made of, or 64 bytes that were asked for";
+        let wanted = "the report data that the verifier asked for, or a node's statement";
         let line = Line::new(
             PART,
             "report data",

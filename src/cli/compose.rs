@@ -80,6 +80,7 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     }
     let name = args.get_one::<String>("name").map_or("", String::as_str);
     let measured = app_compose(name, kms, &text).with_context(shown)?;
+    warn_of_unpinned_sources(&measured)?;
     let beside = file.with_file_name("app-compose.json");
     let path = args.get_one::<String>("out").map_or(beside, PathBuf::from);
     std::fs::write(&path, &measured).with_context(|| format!("{}", path.display()))?;
@@ -101,6 +102,7 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
 fn check_json(text: &str, kms_id: Option<&str>) -> anyhow::Result<()> {
     let report = audit::audit(text, kms_id)?;
     writeln!(std::io::stdout(), "{}", hash(text))?;
+    warn_of_unpinned_sources(text)?;
     for (level, findings) in [("warning", &report.warnings), ("error", &report.errors)] {
         for finding in findings {
             writeln!(std::io::stderr(), "{level}: {finding}")?;
@@ -110,6 +112,16 @@ fn check_json(text: &str, kms_id: Option<&str>) -> anyhow::Result<()> {
         report.errors.is_empty(),
         "the audit failed. Fix the errors above, and do not allow this hash"
     );
+    Ok(())
+}
+
+fn warn_of_unpinned_sources(measured: &str) -> anyhow::Result<()> {
+    let key = "docker_compose_file";
+    let file = audit::parse(measured)?;
+    let text = file.get(key).and_then(|it| it.as_str()).unwrap_or_default();
+    for warning in docker::unpinned_sources(text) {
+        writeln!(std::io::stderr(), "warning: {key}: {warning}")?;
+    }
     Ok(())
 }
 
@@ -138,6 +150,11 @@ fn hash(text: &str) -> String {
 /// The value of `--kms-id` as dstack writes it: lower-case hex without `0x`.
 fn kms_id(typed: &str) -> anyhow::Result<String> {
     match crate::kms::hex_bytes(typed) {
+        Some(bytes) if crate::kms::compressed(&bytes).is_ok() => {
+            bail!(
+                "--kms-id is a secp256k1 key, probably k256Pubkey. Pass the caPubkey that kmsInfo() returns"
+            )
+        }
         Some(bytes) if !bytes.is_empty() => Ok(hex::encode(bytes)),
         _ => bail!("--kms-id {typed:?} is not hex. Pass the caPubkey that kmsInfo() returns"),
     }

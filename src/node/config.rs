@@ -180,6 +180,13 @@ pub fn check_measured(text: &str) -> Result<(), Faults> {
     measured::Measured::read(&text).map(drop).map_err(Faults)
 }
 
+/// The options to which this `--config` text gives a value that is not empty.
+pub fn measured_options(text: &str) -> Result<Vec<&'static str>, Faults> {
+    let measured = measured::Measured::read(&format!("{text}\n")).map_err(Faults)?;
+    let fixed = measured.values.into_iter().filter(|(_, it)| !it.is_empty());
+    Ok(fixed.map(|(name, _)| name).collect())
+}
+
 /// Name of an option, its value, where it comes from; a missing value is empty, and the origin says how to give it.
 pub type Origin = (String, String, String);
 

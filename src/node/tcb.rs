@@ -1,7 +1,7 @@
 //! Warns before Intel demotes this platform. The node checks its own quote against Intel's standard collateral and
 //! against the early collateral, which holds the coming TCB level.
 //!
-//! The result only informs the operator. Early collateral never decides an admission.
+//! The result only informs the operator. The collateral fetched here is not used for admissions.
 
 use crate::attester::{Attester, collateral_place};
 use crate::config::Config;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use synod_attest::date::{day, utc};
 use synod_attest::tcb::{Assessment, assess};
-use synod_attest::{Reason, quote};
+use synod_attest::{Policy, Reason, quote};
 use synod_collateral::{CollateralError, Source, early_source, source};
 
 /// What to do about a demotion.
@@ -57,11 +57,30 @@ pub async fn check(
         Ok(assess(quote, &collateral, policy, &anchors, now)?)
     };
     let standard = under(source(&place)).await?;
-    if standard.demoted {
-        return Ok(demoted(&standard, now));
+    let (assessed, mut tcb) = match standard.demoted {
+        true => (standard.clone(), demoted(&standard, now)),
+        false => {
+            let early = under(early_source(&place).ok_or(CheckError::NoServer)?).await?;
+            (early.clone(), forecast(&early, now))
+        }
+    };
+    if assessed.status == "OutOfDate" {
+        tcb.detail += unusable_grace(policy, &assessed);
     }
-    let early = under(early_source(&place).ok_or(CheckError::NoServer)?).await?;
-    Ok(forecast(&early))
+    Ok(tcb)
+}
+
+/// Says why a policy that seems to have a grace period gives none to an `OutOfDate` platform.
+fn unusable_grace(policy: &Policy, assessed: &Assessment) -> &'static str {
+    let listed = policy.tcb_statuses.contains(&assessed.status);
+    match (listed, policy.out_of_date_grace_s > 0) {
+        (true, false) => " A grace period also needs out_of_date_grace_s.",
+        (false, true) => " A grace period also needs OutOfDate in tcb_statuses.",
+        (true, true) if assessed.demoted_at.is_none() => {
+            " The date of the demotion is not known, so the grace period counts from the TCB level's own date."
+        }
+        (true, true) | (false, false) => "",
+    }
 }
 
 fn status(assessed: &Assessment) -> String {
@@ -89,7 +108,7 @@ fn demoted(standard: &Assessment, now: u64) -> Tcb {
     }
 }
 
-fn forecast(early: &Assessment) -> Tcb {
+fn forecast(early: &Assessment, now: u64) -> Tcb {
     if !early.demoted {
         return Tcb {
             state: TcbState::Current,
@@ -104,18 +123,16 @@ fn forecast(early: &Assessment) -> Tcb {
     let deadline = early
         .demoted_at
         .map(|at| at.max(early.grace_until.unwrap_or(0)));
-    let when = match (early.demoted_at, deadline) {
-        (Some(at), Some(end)) if end > at => format!(
-            "Intel is expected to enforce it on {}. The policy's grace period ends on {}.",
-            day(at),
-            day(end)
-        ),
-        (Some(at), _) => format!(
-            "Intel is expected to enforce it on {}. The policy then rejects this node.",
-            day(at)
-        ),
-        (None, _) => "The date is not known.".to_owned(),
+    let mut when = match early.demoted_at {
+        Some(at) if at > now => format!("Intel is expected to enforce it on {}.", day(at)),
+        Some(at) => format!("Intel may enforce it any day; it was due on {}.", day(at)),
+        None => "The date on which Intel enforces it is not known.".to_owned(),
     };
+    match deadline.filter(|end| Some(*end) > early.demoted_at) {
+        Some(end) => when += &format!(" The policy's grace period ends on {}.", day(end)),
+        None if early.demoted_at.is_some() => when += " The policy then rejects this node.",
+        None => {}
+    }
     Tcb {
         state: TcbState::UpdatePending,
         deadline,

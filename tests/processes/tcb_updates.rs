@@ -138,8 +138,14 @@ async fn a_restart_does_not_extend_the_grace_period() -> Result<()> {
     })
     .await?;
 
-    // A day less, and the period is over.
+    // With no period, or one that is a day shorter, the platform is rejected.
     world.kill(2)?;
+    grace(0)?;
+    let half_configured = doctor(&world, 2).await?["detail"].to_string();
+    assert!(
+        half_configured.contains("out_of_date_grace_s"),
+        "{half_configured}"
+    );
     grace(29)?;
     assert_eq!(doctor(&world, 2).await?["ok"], false);
     world.start(2)?;

@@ -254,6 +254,10 @@ impl CollateralSpec {
             date: tcb_date.min(LATEST),
             ..previous.clone()
         };
+        // Intel moves an up-to-date level's date to each quarterly update, so the demoted level is a quarter older.
+        previous.date = previous
+            .date
+            .max(newest.date.saturating_sub(91 * 24 * 3_600));
         if previous.status != TcbStatus::Revoked {
             previous.status = TcbStatus::OutOfDate;
             previous.advisories = advisories(TcbStatus::OutOfDate);

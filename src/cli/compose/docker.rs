@@ -63,6 +63,37 @@ struct Service {
 
 /// Returns the variables that the file passes on to the node.
 pub(super) fn check(text: &str) -> anyhow::Result<BTreeSet<String>> {
+    let (service, volumes) = parse(text)?;
+    service.check(&volumes)
+}
+
+/// Warnings for sources of trust that a valid file leaves to the host.
+pub(super) fn unpinned_sources(text: &str) -> Vec<&'static str> {
+    let Ok((Service { environment, .. }, _)) = parse(text) else {
+        return Vec::new();
+    };
+    let config = environment.get("SYNOD_CONFIG");
+    let measured = config.and_then(|text| synod_node::config::measured_options(text).ok());
+    let is_fixed = |option: &str, variable: &str| {
+        let literal = |value: &String| !value.is_empty() && !passed_on(variable, value);
+        measured.iter().flatten().any(|name| *name == option)
+            || environment.get(variable).is_some_and(literal)
+    };
+    let mut warnings = Vec::new();
+    if !is_fixed("rpc", "SYNOD_RPC") && !is_fixed("rpc-hosts", "SYNOD_RPC_HOSTS") {
+        warnings.push(
+            "the host can choose the RPC endpoint, and with it the node's view of members and time. Set rpc-hosts in SYNOD_CONFIG",
+        );
+    }
+    if !is_fixed("collateral", "SYNOD_COLLATERAL") {
+        warnings.push(
+            "hosts can choose which of Intel's collateral the node sees, and so delay a TCB update. Set collateral in SYNOD_CONFIG",
+        );
+    }
+    warnings
+}
+
+fn parse(text: &str) -> anyhow::Result<(Service, Volumes)> {
     // YAML parsers disagree on these line breaks, so one could hide a key inside a comment
     let breaks =
         |c: char| c.is_control() && c != '\n' || "\u{85}\u{2028}\u{2029}\u{feff}".contains(c);
@@ -82,14 +113,14 @@ pub(super) fn check(text: &str) -> anyhow::Result<BTreeSet<String>> {
     let parsed: File = serde_saphyr::from_str_with_options(text, options)
         .map_err(|why| anyhow::anyhow!("{}", why.to_string().replace('\n', " ")))
         .context("the compose file is malformed or uses a key that is not allowed")?;
-    let mut services = parsed.services.values();
+    let count = parsed.services.len();
+    let mut services = parsed.services.into_values();
     let (Some(service), None) = (services.next(), services.next()) else {
         bail!(
-            "expected one service, found {}. Another service could also use the guest agent's socket",
-            parsed.services.len()
+            "expected one service, found {count}. Another service could also use the guest agent's socket"
         );
     };
-    service.check(&parsed.volumes)
+    Ok((service, parsed.volumes))
 }
 
 impl Service {

@@ -38,9 +38,30 @@ fn the_same_text_gives_the_same_bytes_for_ever() {
     for same in ["0xab12", "0XAB12", " ab12\n"] {
         assert_eq!(app_compose("synod", Some(same), TEXT).expect(same), kms);
     }
-    for bad in ["x", "", "0x", "abc", "0x0xab"] {
+    let k256 = "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798";
+    for bad in ["x", "", "0x", "abc", "0x0xab", k256] {
         assert!(app_compose("synod", Some(bad), TEXT).is_err(), "{bad}");
     }
+}
+
+#[test]
+fn an_rpc_endpoint_or_collateral_left_to_the_host_gets_a_warning() {
+    let warnings = |options: &str, variables: &str| {
+        let text = TEXT.replace("        chain-id = 1\n", options);
+        let text = text.replace("    volumes: [", &format!("{variables}    volumes: ["));
+        docker::check(&text).expect("a valid file");
+        docker::unpinned_sources(&text)
+    };
+    let hosts = "        rpc-hosts = \"a.example\"\n";
+    let collateral = "        collateral = \"https://b.example\"\n";
+    assert_eq!(warnings("", "").len(), 2);
+    assert_eq!(warnings("        rpc-hosts = \"\"\n", "").len(), 2);
+    assert_eq!(warnings(&format!("{hosts}{collateral}"), ""), [""; 0]);
+    assert!(matches!(warnings(collateral, "")[..], [one] if one.contains("rpc-hosts")));
+    let passed_on = "      SYNOD_COLLATERAL: \"${SYNOD_COLLATERAL}\"\n";
+    assert!(matches!(warnings(hosts, passed_on)[..], [one] if one.contains("collateral")));
+    let literal = "      SYNOD_COLLATERAL: https://b.example\n";
+    assert_eq!(warnings(hosts, literal), [""; 0]);
 }
 
 /// What a text could say so that a host, a registry or a file beside it decides. A check by lines let most of them pass.

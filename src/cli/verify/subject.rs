@@ -92,11 +92,14 @@ impl Subject {
     }
 
     fn json(text: &[u8]) -> Result<Self, DocumentRefused> {
-        if let Ok(json) = serde_json::from_slice::<ResponseJson>(text)
-            && json.version.is_none()
-            && (json.quote.is_some() || json.attestation.is_some())
-        {
-            return Response::json(json).map(Self::Response);
+        let json: ResponseJson = serde_json::from_slice(text).map_err(|why| {
+            DocumentRefused::Json(format!("invalid JSON: {}", printable(&why.to_string())))
+        })?;
+        if json.version.is_none() {
+            return match json.quote.is_some() || json.attestation.is_some() {
+                true => Response::json(json).map(Self::Response),
+                false => Err(unsupported("JSON without version, quote or attestation")),
+            };
         }
         Document::parse(text).map(|document| Self::Document(Box::new(document)))
     }
@@ -211,6 +214,10 @@ fn unknown(bytes: &[u8]) -> DocumentRefused {
             hex::encode(start)
         ),
     };
+    unsupported(&found)
+}
+
+fn unsupported(found: &str) -> DocumentRefused {
     DocumentRefused::Json(format!(
         "{found}; supported are evidence documents (version {VERSION}), GetQuote responses, Attest responses \
          (version 0 or 1) and TDX quotes (version 4 or 5)"

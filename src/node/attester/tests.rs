@@ -1,5 +1,6 @@
 //! Evidence from a real simulator over its socket.
 
+mod clock;
 mod collateral;
 mod members;
 

@@ -173,6 +173,11 @@ async fn bad_evidence_gets_an_error_with_the_field_and_the_supported_versions() 
             "expected 4 or 5 as version of the quote, found 3",
         ),
         (b"0400020081000000 0z", "the file is not hex"),
+        (br#"{"quote":"04",}"#, "invalid JSON: trailing comma"),
+        (
+            br#"{"error":"x"}"#,
+            "JSON without version, quote or attestation",
+        ),
         (br#"{"quote":[4,0]}"#, "field quote is not a hex string"),
         (br#"{"attestation":"0g"}"#, "field attestation is not hex"),
         (
