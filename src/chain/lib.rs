@@ -7,6 +7,7 @@
 
 mod abi;
 mod act;
+mod ancestry;
 mod convert;
 mod elections;
 mod endings;

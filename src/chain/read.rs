@@ -139,7 +139,12 @@ impl Chain {
 
     /// Shall we ask again? Whoever did not answer, answered with a fault or nonsense, or whom nobody confirms, is passed over
     /// until all had their turn.
-    fn again<T>(&self, turn: &mut usize, asked: &Rpc, answer: &Result<T, ChainError>) -> bool {
+    pub(crate) fn again<T>(
+        &self,
+        turn: &mut usize,
+        asked: &Rpc,
+        answer: &Result<T, ChainError>,
+    ) -> bool {
         *turn += 1;
         if answer.is_err() {
             self.inner.endpoints.pass_over(asked);

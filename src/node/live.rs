@@ -27,7 +27,7 @@ use crate::renewal::{self, Keeper};
 use crate::run::{Inside, NodeError};
 use crate::tcb;
 use crate::udp::Udp;
-use crate::watcher::{Watcher, short_max};
+use crate::watcher::{Registration, Watcher, short_max};
 use crate::ways::Ways;
 use crate::webhook::{self, Webhook};
 use rand_core::{OsRng, RngCore};
@@ -182,8 +182,13 @@ pub(crate) async fn live(
         },
         short_max: short_max(config.stale_after),
     };
-    let watching = tokio::spawn(watcher.follow(sight_sender));
     let incarnation = membership.incarnation;
+    let registration = Registration {
+        token: config.token,
+        incarnation,
+        block: membership.view.block,
+    };
+    let watching = tokio::spawn(watcher.follow_from(Some(registration), sight_sender));
     let keeper = Keeper {
         token: config.token,
         incarnation,

@@ -1,6 +1,8 @@
-//! Follows the contract: the newest block every quarter of a second, the whole view when it has changed, at
-//! once when somebody says that there is more to see. A silent endpoint is reported, never guessed around; a block that was read and
-//! is gone is told before whatever took its place.
+//! Polls the contract: the newest block every 250 ms or on request, and the whole view when that block has changed.
+//! An endpoint that does not answer is reported.
+//!
+//! Each view that moves the node forward descends from the one before it, starting with the view that showed its
+//! registration. Otherwise `Sight::Turned` is sent first.
 
 use crate::facts::Trouble;
 use crate::partings::gone;
@@ -8,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use synod_chain::{Chain, ChainError, Ending, Wallet};
 use synod_counter::Gate;
-use synod_wire::{BlockRef, ChainView, Token};
+use synod_wire::{BlockRef, ChainView, Incarnation, Token};
 use tokio::sync::{Notify, mpsc};
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -16,6 +18,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 const LOOK_AT_MOST_EVERY: Duration = Duration::from_millis(15);
 /// And at a block that we have passed by: a broken leader may name any.
 const LOOK_BACK_AT_MOST_EVERY: Duration = Duration::from_millis(100);
+
+/// Between two attempts to get an orphaned registration into a block again.
+const RESEND_EVERY: Duration = Duration::from_secs(3);
 
 /// Members that go at once, and whose ends are looked for.
 const ENDINGS_MAX: usize = 8;
@@ -61,14 +66,36 @@ pub struct Watcher {
     pub short_max: Duration,
 }
 
+/// This boot's registration.
+#[derive(Clone, Copy)]
+pub(crate) struct Registration {
+    pub token: Token,
+    pub incarnation: Incarnation,
+    /// The block of the view that showed it. The driver starts from that view.
+    pub block: BlockRef,
+}
+
+impl Registration {
+    /// A token that was sold or has expired is still among the former members.
+    fn is_orphaned(&self, view: &ChainView) -> bool {
+        let mut known = view.members.iter().chain(&view.former);
+        !known.any(|m| m.token == self.token && m.incarnation >= self.incarnation)
+    }
+}
+
 impl Watcher {
     /// Runs until the receiver is gone.
     pub async fn follow(self, sights: mpsc::Sender<Sight>) {
-        let behind = self.gate.behind();
+        self.follow_from(None, sights).await;
+    }
+
+    /// As [`Watcher::follow`], for a node that has read the chain before.
+    pub(crate) async fn follow_from(self, own: Option<Registration>, sights: mpsc::Sender<Sight>) {
         // the newest that was read; a shorter chain is no news until it is the longer one
-        let mut seen: Option<BlockRef> = None;
+        let mut seen: Option<BlockRef> = own.map(|own| own.block);
         let mut short_since: Option<Instant> = None;
         let mut troubled = false;
+        let mut resent: Option<Instant> = None;
         let mut looked_back: Option<Instant> = None;
         let mut listed: Option<Box<ChainView>> = None;
         let (parted, partings) = mpsc::channel(PARTINGS_MAX);
@@ -84,7 +111,8 @@ impl Watcher {
                     return;
                 }
             }
-            let news = match self.look(seen, troubled, &mut short_since).await {
+            let first = listed.is_none();
+            let mut news = match self.look(seen, troubled || first, &mut short_since).await {
                 Ok(news) => {
                     // who lags says nothing that counts
                     troubled &= short_since.is_some();
@@ -96,10 +124,15 @@ impl Watcher {
                     vec![Sight::Trouble(Trouble::from(&why))]
                 }
             };
+            if first {
+                self.add_history(&mut news).await;
+            }
             let mut newest = None;
             for sight in news {
                 match &sight {
-                    Sight::Turned(..) => (seen, short_since) = (None, None),
+                    Sight::Turned(..) => {
+                        (seen, short_since, resent) = (None, None, Some(Instant::now()));
+                    }
                     Sight::View(view)
                         if seen.is_none_or(|seen| view.block.number >= seen.number) =>
                     {
@@ -113,18 +146,28 @@ impl Watcher {
                 }
             }
             if let Some(view) = newest {
+                resent = resent.filter(|_| own.is_some_and(|own| own.is_orphaned(&view)));
                 let before = listed.replace(view.clone());
                 if let Some(before) = before.filter(|before| gone(before, &view).next().is_some()) {
                     // without a place people read that the transaction is not known
                     let _ = parted.try_send((before, view));
                 }
             }
-            tokio::time::sleep(LOOK_AT_MOST_EVERY).await;
-            tokio::select! {
-                () = tokio::time::sleep(LOOK_EVERY) => {}
-                () = self.driver.notified() => {}
-                () = behind.notified() => {}
+            if resent.is_some_and(|at| at.elapsed() >= RESEND_EVERY) {
+                resent = Some(Instant::now());
+                self.resend().await;
             }
+            self.wait_for_next_poll().await;
+        }
+    }
+
+    async fn wait_for_next_poll(&self) {
+        let behind = self.gate.behind();
+        tokio::time::sleep(LOOK_AT_MOST_EVERY).await;
+        tokio::select! {
+            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = self.driver.notified() => {}
+            () = behind.notified() => {}
         }
     }
 
@@ -138,8 +181,29 @@ impl Watcher {
         }
     }
 
-    /// `anew`: whoever was told that the chain is silent has to be told that it is not. `short_since`: the chain was shorter than what we read at each look
-    /// since then.
+    /// Puts the view of `confirmations` blocks ago before the first one, so that a restart does not count the
+    /// confirmations of the current members again.
+    async fn add_history(&self, news: &mut Vec<Sight>) {
+        if let Some(Sight::View(view)) = news.last()
+            && self.confirmations > 0
+        {
+            let number = view.block.number.saturating_sub(self.confirmations);
+            if let Some(past) = self.look_back(number).await {
+                news.insert(news.len() - 1, past);
+            }
+        }
+    }
+
+    /// The attempt before may have reached a server that still had the old chain, or that dropped the transaction.
+    async fn resend(&self) {
+        match self.chain.send_again(&self.wallet).await {
+            Ok(count) => tracing::debug!("resent {count} orphaned transaction(s)"),
+            Err(why) => tracing::debug!("resending orphaned transactions failed: {why}"),
+        }
+    }
+
+    /// One poll. `anew` asks for a view even if the newest block is still `seen`. `short_since` is the start of the
+    /// period in which the endpoint could not show whether `seen` is on its chain.
     async fn look(
         &self,
         seen: Option<BlockRef>,
@@ -147,45 +211,32 @@ impl Watcher {
         short_since: &mut Option<Instant>,
     ) -> Result<Vec<Sight>, ChainError> {
         let newest = self.chain.head().await?;
-        let Some(seen) = seen else {
-            let view = self.chain.view().await?;
-            // since when these tokens are listed: a restart must not begin to count
-            let before = view.block.number.saturating_sub(self.confirmations);
-            let past = match self.confirmations {
-                0 => None,
-                _ => self.look_back(before).await,
-            };
-            let view = Sight::View(Box::new(view));
-            return Ok(past.into_iter().chain([view]).collect());
-        };
-        if seen.hash == newest.hash && !anew {
+        if !anew && seen.is_some_and(|seen| seen.hash == newest.hash) {
             *short_since = None;
             return Ok(Vec::new());
         }
-        let is_short = newest.number < seen.number;
-        let there = match is_short {
-            false => self.chain.block(seen.number).await?,
-            true => None,
+        // The chain may have changed since `newest`, so everything below is about the view's own block.
+        let view = Box::new(self.chain.view().await?);
+        let Some(seen) = seen else {
+            return Ok(vec![Sight::View(view)]);
         };
-        let turned = match there {
-            Some(there) => {
+        let ancestor = self.chain.ancestor(view.block, seen.number).await?;
+        let turned = match ancestor {
+            Some(hash) => {
                 *short_since = None;
-                there.hash != seen.hash
+                hash != seen.hash
             }
-            // of a chain that is shorter than what we read nothing is known yet: the endpoint may only lag
+            // The endpoint may only lag.
             None => short_since.get_or_insert_with(Instant::now).elapsed() > self.short_max,
         };
-        if there.is_none() && !is_short && !turned {
-            // several machines answer at one address, and this one has not got so far: the next look asks another one
-            return Ok(Vec::new());
-        }
-        let mut news = Vec::new();
         if turned {
             let again = self.chain.send_again(&self.wallet).await?;
-            news.push(Sight::Turned(seen, again));
+            return Ok(vec![Sight::Turned(seen, again), Sight::View(view)]);
         }
-        news.push(Sight::View(Box::new(self.chain.view().await?)));
-        Ok(news)
+        // The driver takes an older view as a sign of lag, and does not act on it.
+        let is_older = view.block.number < seen.number;
+        let deliver = ancestor.is_some() || is_older;
+        Ok(Vec::from_iter(deliver.then_some(Sight::View(view))))
     }
 }
 

@@ -1,0 +1,63 @@
+//! Which block another one descends from. Two answers of one endpoint may come from different forks, so the blocks
+//! are linked by their parent hashes.
+
+use crate::convert;
+use crate::error::ChainError;
+use crate::read::Chain;
+use alloy::primitives::{B256, U64};
+use serde::Deserialize;
+use serde_json::json;
+use synod_wire::{BlockRef, Hash};
+
+/// The longest walk; each block costs one call. Forks that differ in more blocks are assumed not to be served side
+/// by side.
+const WALK_BLOCKS_MAX: u64 = 16;
+
+#[derive(Deserialize, PartialEq)]
+#[serde(rename_all = "camelCase")]
+struct Link {
+    hash: B256,
+    parent_hash: B256,
+}
+
+impl Chain {
+    /// The hash of block `number` on the chain that ends in `tip`. `None` if `tip` is older than that, or if the
+    /// endpoint does not serve its chain now.
+    pub async fn ancestor(&self, tip: BlockRef, number: u64) -> Result<Option<Hash>, ChainError> {
+        let Some(distance) = tip.number.checked_sub(number) else {
+            return Ok(None);
+        };
+        if distance > WALK_BLOCKS_MAX {
+            return Ok(self.block(number).await?.map(|block| block.hash));
+        }
+        let mut hash = tip.hash;
+        for depth in 0..distance {
+            match self.link(tip.number - depth).await? {
+                Some(link) if convert::hash(link.hash) == hash => {
+                    hash = convert::hash(link.parent_hash);
+                }
+                Some(_) | None => return Ok(None),
+            }
+        }
+        Ok(Some(hash))
+    }
+
+    async fn link(&self, number: u64) -> Result<Option<Link>, ChainError> {
+        const METHOD: &str = "eth_getBlockByNumber";
+        let params = json!([U64::from(number), false]);
+        let mut turn = 0;
+        loop {
+            let asked = self.rpc();
+            let answer = async {
+                let link: Option<Link> = asked.ask(METHOD, params.clone()).await?;
+                let endpoints = self.way().endpoints;
+                endpoints.confirm(asked, METHOD, &params, &link).await?;
+                Ok(link)
+            };
+            let answer = answer.await;
+            if !self.again(&mut turn, asked, &answer) {
+                return answer;
+            }
+        }
+    }
+}
