@@ -398,6 +398,10 @@ impl Driver {
             self.errands.adopt_roster(&self.view, settled);
             self.errands.follow_members();
             self.errands.seat(&self.view, &self.book);
+        } else if self.cluster.won().is_some() && self.clock.now_ms() < self.resting_until {
+            // The followers may be refusing a roster whose seats a reorganisation removed. Only the leader can give
+            // them again, and with two seats nobody else can be elected.
+            self.errands.seat(&self.view, &self.book);
         }
         if let Some(log_id) = self.engine.with_state(|state| state.log_id) {
             self.book.set_log_id(log_id);

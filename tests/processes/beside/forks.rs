@@ -1,14 +1,19 @@
 //! Chains that lie with a whole state: an endpoint on another fork, a reorganisation under a running cluster, a token that is sold while
 //! everybody works. Every fork is a real chain with the same past.
 
+use crate::lying_rpc;
 use crate::support::anvil::TestChain;
 use crate::support::proxy::Proxy;
 use crate::support::{Shape, World, eventually, turn};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use synod_chain::{Wallet, operator};
+use synod_counter::Gate;
 use synod_devchain::DEV_KEYS;
+use synod_node::watcher::{SHORT_MAX, Sight, Watcher};
 use synod_wire::{Address, Token};
 use tokio::net::TcpListener;
 
@@ -35,7 +40,7 @@ async fn kept() -> Result<World> {
 /// So many empty blocks, a second apart.
 async fn mine(chain: &synod_devchain::Running, blocks: u64) -> Result<()> {
     let call = serde_json::json!({ "jsonrpc": "2.0", "id": 1, "method": "evm_increaseTime", "params": [1] });
-    let url = format!("http://{}", chain.address());
+    let url = url(chain);
     for _ in 0..blocks {
         crate::support::client()
             .post(&url)
@@ -57,7 +62,8 @@ pub async fn count(world: &World, times: u64) -> Result<()> {
             }
             anyhow::bail!("nobody leads")
         })
-        .await?;
+        .await
+        .with_context(|| world.logs())?;
     }
     Ok(())
 }
@@ -90,12 +96,7 @@ async fn a_leader_whose_endpoint_says_that_the_others_are_gone_changes_no_roster
     // the leader alone gets an endpoint of its own
     let honest = world.rpc.url().trim_start_matches("http://").parse()?;
     let own = Proxy::start(honest).await?;
-    let rpc = world.nodes[leader as usize - 1]
-        .args
-        .iter()
-        .position(|arg| arg == "--rpc")
-        .context("--rpc")?;
-    world.nodes[leader as usize - 1].args[rpc + 1] = own.url();
+    set_rpc(&mut world, leader, own.url())?;
     let term = world.chain.view().await?.term;
     world.kill(leader)?;
     world.start(leader)?;
@@ -328,6 +329,219 @@ async fn adopted_before_the_fork(world: &World, id: u64) -> Result<synod_devchai
     let fork = world.fork().await?;
     world.rpc.switch(true);
     Ok(fork)
+}
+
+fn url(chain: &synod_devchain::Running) -> String {
+    format!("http://{}", chain.address())
+}
+
+fn set_rpc(world: &mut World, id: u64, url: String) -> Result<()> {
+    let args = &mut world.nodes[id as usize - 1].args;
+    let flag = args.iter().position(|arg| arg == "--rpc");
+    args[flag.context("--rpc")? + 1] = url;
+    Ok(())
+}
+
+/// An endpoint that forwards each call, one at a time, to the chain that `route` picks. It may rewrite the call.
+async fn routed(mut route: impl FnMut(&mut String) -> String + Send + 'static) -> Result<String> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let url = format!("http://{}", listener.local_addr()?);
+    tokio::spawn(async move {
+        loop {
+            let forward = |mut call: String| {
+                let chain = route(&mut call);
+                async move { ("200 OK", lying_rpc::ask(&chain, call).await) }
+            };
+            // A client may hang up.
+            let _ = crate::support::web::asked(&listener, forward).await;
+        }
+    });
+    Ok(url)
+}
+
+/// One poll of the watcher takes several calls. The chain may be reorganised between any two of them, and a load
+/// balancer may send any later call to a server that still has the old chain.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_watcher_reports_a_reorganisation_between_any_two_calls() -> Result<()> {
+    const CALLS: usize = 6;
+    let _turn = turn().await;
+    let shape = Shape {
+        kept: true,
+        ..Shape::of(1)
+    };
+    let world = World::shaped(TestChain::Instant, &shape).await?;
+    let fork = world.fork().await?;
+    let owner = Wallet::from_secret(&DEV_KEYS[0])?;
+    operator::mint(&world.chain, &owner, Address([9; 20]), "orphaned").await?;
+    let orphaned = world.chain.head().await?.number;
+    operator::mint(&world.chain, &owner, Address([9; 20]), "next").await?;
+    let fork_chain = world.contract_on(&fork).await?;
+    let behind = orphaned.saturating_sub(fork_chain.head().await?.number);
+    mine(&fork, behind + 1).await?;
+
+    let watch = async |switch_at: usize, straggler: Option<usize>| {
+        let (old, fork) = (world.direct_rpc.clone(), url(&fork));
+        let begun = Arc::new(AtomicBool::new(false));
+        let (has_begun, mut calls) = (Arc::clone(&begun), 0..);
+        let endpoint = routed(move |call| {
+            let number = has_begun.load(Ordering::SeqCst).then(|| calls.next());
+            match number.flatten() {
+                // The chain stands still until the first view, so every poll is one call and call 0 starts a poll.
+                None => {
+                    *call = call.replace("latest", &format!("{orphaned:#x}"));
+                    old.clone()
+                }
+                Some(n) if n < switch_at || Some(n) == straggler => old.clone(),
+                Some(_) => fork.clone(),
+            }
+        });
+        let watcher = Watcher {
+            chain: world.contract_at(endpoint.await?).await?,
+            wallet: Arc::new(Wallet::from_secret(&DEV_KEYS[0])?),
+            gate: Arc::new(Gate::new(Token(1))),
+            driver: Arc::default(),
+            confirmations: 0,
+            short_max: SHORT_MAX,
+        };
+        let (sender, mut sights) = tokio::sync::mpsc::channel(1);
+        let watching = tokio::spawn(watcher.follow(sender));
+        let reported = async {
+            loop {
+                match sights.recv().await.context("the watcher has ended")? {
+                    Sight::Turned(..) => return anyhow::Ok(true),
+                    Sight::View(view) => {
+                        if fork_chain.block(view.block.number).await? == Some(view.block) {
+                            return Ok(false);
+                        }
+                        begun.store(true, Ordering::SeqCst);
+                    }
+                    Sight::Past(_) | Sight::Ended(..) | Sight::Trouble(_) => {}
+                }
+            }
+        };
+        let reported = tokio::time::timeout(SOON, reported).await??;
+        watching.abort();
+        anyhow::Ok((!reported).then_some((switch_at, straggler)))
+    };
+    let mut missed = Vec::new();
+    for switch_at in 0..CALLS {
+        let stragglers = (switch_at + 1..CALLS).map(Some).chain([None]);
+        let watchers = stragglers.map(|straggler| watch(switch_at, straggler));
+        let watched = futures_util::future::try_join_all(watchers).await?;
+        missed.extend(watched.into_iter().flatten());
+    }
+    ensure!(missed.is_empty(), "missed (switch, straggler): {missed:?}");
+    Ok(())
+}
+
+/// The chain is reorganised right after the node has read its new registration, before its watcher has polled once.
+/// The first query for the registration's receipt then reaches a server that still has the old chain.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_registration_that_is_orphaned_during_boot_is_sent_again() -> Result<()> {
+    let _turn = turn().await;
+    let shape = Shape {
+        kept: true,
+        ..Shape::of(1)
+    };
+    let mut world = World::shaped(TestChain::Instant, &shape).await?;
+    let old = world.direct_rpc.clone();
+    let (forked, fork_url) = tokio::sync::watch::channel(None::<String>);
+    let (mut sent, mut reads, mut receipts) = (false, 0, 0);
+    // The node must not see its adoption, and register, before the fork is made.
+    let frozen = world.fork().await?;
+    let before_adoption = url(&frozen);
+    let endpoint = routed(move |call| {
+        let Some(new) = fork_url.borrow().clone() else {
+            return before_adoption.clone();
+        };
+        sent |= call.contains("eth_sendRawTransaction");
+        // A view is two calls that name a block hash.
+        let reorganised = reads == 2;
+        reads += u32::from(sent && !reorganised && call.contains("blockHash"));
+        let receipt = reorganised && call.contains("eth_getTransactionReceipt");
+        receipts += u32::from(receipt);
+        let straggler = receipt && receipts == 1;
+        if reorganised && !straggler {
+            new
+        } else {
+            old.clone()
+        }
+    });
+    set_rpc(&mut world, 1, endpoint.await?)?;
+    world.start(1)?;
+    world.adopt(1).await?;
+    let fork = world.fork().await?;
+    mine(&fork, 3).await?;
+    forked.send_replace(Some(url(&fork)));
+
+    let orphaned = world.chain.clone();
+    world.chain = world.contract_on(&fork).await?;
+    world.leader(SOON).await?;
+    let session = |view: synod_wire::ChainView| view.member(Token(1)).map(|m| m.session);
+    let (first, second) = (orphaned.view().await?, world.chain.view().await?);
+    ensure!(session(first) == session(second), "another boot");
+    count(&world, 1).await
+}
+
+/// The leader has appended a membership entry that names a new seat, and the reorganisation removes that seat before
+/// a follower has seen it. The followers refuse the entry until the seat is back. Only this leader can give the seat,
+/// and nobody else can be elected: there are two seats, and the leader has the longer log.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_resume_after_a_reorganisation_orphans_an_uncommitted_seat() -> Result<()> {
+    let _turn = turn().await;
+    let shape = Shape {
+        kept: true,
+        founders: 2,
+        ..Shape::of(3)
+    };
+    let mut world = World::shaped(TestChain::Instant, &shape).await?;
+    let no_transactions: lying_rpc::Lie = |call, _| {
+        let estimates = call["method"] == "eth_estimateGas";
+        estimates.then(|| lying_rpc::Said::Bytes(String::new()))
+    };
+    let mut endpoints = BTreeMap::new();
+    for id in 1..=2 {
+        let endpoint = lying_rpc::Liar::before(&world.direct_rpc, no_transactions).await;
+        set_rpc(&mut world, id, endpoint.url.clone())?;
+        endpoints.insert(id, endpoint);
+        world.start(id)?;
+        world.adopt(id).await?;
+    }
+    let leader = world.leader(SOON).await?;
+    let (follower, leaders_endpoint) = (3 - leader, &endpoints[&leader]);
+    leaders_endpoint.lies(true);
+    world.start(3)?;
+    let unregistered = adopted_before_the_fork(&world, 3).await?;
+    world.admitted(&[1, 2], 3, SOON).await?;
+
+    // The leader seats node 3 on a chain that only the leader sees.
+    let seated = world.fork().await?;
+    let seated_chain = world.contract_on(&seated).await?;
+    *leaders_endpoint.truth.lock().unwrap() = url(&seated);
+    leaders_endpoint.lies(false);
+    eventually(SOON, "the leader pauses writes", async || {
+        ensure!(seated_chain.view().await?.seated_count == 3, "no seat");
+        ensure!(refused_rosters(&world, &[follower]).await? > 0);
+        ensure!(world.status(leader).await?["takes_writes"] == false);
+        Ok(())
+    })
+    .await
+    .with_context(|| world.logs())?;
+
+    // Node 3 sees the reorganisation last, so the leader's resent transaction reverts.
+    let shorter = world.contract_on(&unregistered).await?.head().await?.number;
+    let behind = seated_chain.head().await?.number.saturating_sub(shorter);
+    mine(&unregistered, behind + 2).await?;
+    for endpoint in endpoints.values() {
+        *endpoint.truth.lock().unwrap() = url(&unregistered);
+    }
+    eventually(SOON, "the leader sees the reorganisation", async || {
+        ensure!(world.status(leader).await?["total_active_nodes"] == 2);
+        Ok(())
+    })
+    .await?;
+    world.rpc.aim(unregistered.address());
+    count(&world, 1).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
