@@ -22,6 +22,7 @@ mod join;
 mod kms;
 mod look;
 mod node;
+mod options;
 mod output;
 #[cfg(feature = "operator")]
 mod owner;

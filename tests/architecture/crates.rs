@@ -15,6 +15,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "collateral",
             "attest",
             "wire",
+            "input",
             "simulator",
             "devchain",
         ],
@@ -30,23 +31,25 @@ const ARROWS: &[(&str, &[&str])] = &[
             "collateral",
             "attest",
             "wire",
+            "input",
         ],
     ),
     ("counter", &["ledger", "wire"]),
     ("cluster", &["wire"]),
     ("ledger", &["wire"]),
-    ("chain", &["wire"]),
+    ("chain", &["wire", "input"]),
     ("agent", &["attest"]),
-    ("collateral", &["attest"]),
-    ("attest", &[]),
+    ("collateral", &["attest", "input"]),
+    ("attest", &["input"]),
+    ("input", &[]),
     ("wire", &[]),
     ("base2histogram", &[]),
-    ("simulator", &[]),
+    ("simulator", &["input"]),
     ("devchain", &[]),
 ];
 
 /// Told what happened, answer what to do.
-const PURE: &[&str] = &["wire", "attest", "cluster", "ledger", "base2histogram"];
+const PURE: &[&str] = &["input", "wire", "attest", "cluster", "ledger", "base2histogram"];
 
 /// What a pure crate may use: arithmetic, text, signatures and ciphers, nothing that can reach the world.
 const PURE_DEPENDENCIES: &[&str] = &[

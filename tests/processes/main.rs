@@ -18,6 +18,7 @@ mod gas;
 mod harness;
 mod hostile;
 mod image;
+mod inputs;
 mod looking;
 #[path = "../../src/chain/tests/chain/liar.rs"]
 mod lying_rpc;

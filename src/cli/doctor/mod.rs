@@ -12,7 +12,7 @@ mod tcb;
 use crate::api::Api;
 use crate::findings::{self, Finding};
 use crate::progress::Progress;
-use crate::{node, output};
+use crate::{options, output};
 use clap::{ArgMatches, Command};
 use synod_node::disk::CONTROL;
 use synod_node::http::types::{Members, Status};
@@ -28,11 +28,11 @@ pub(crate) fn command() -> Command {
     let command = Command::new("doctor").about(
         "Look at everything that synod node with the same options needs; each fault with its repair",
     );
-    node::settings(command).arg(output::json_flag())
+    options::settings(command).arg(output::json_flag())
 }
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
-    let found = match Config::resolve(&node::said(args), &crate::variable) {
+    let found = match Config::resolve(&options::said(args), &crate::variable) {
         Err(Faults(faults)) => faults.iter().map(misconfigured).collect(),
         Ok(config) => {
             let runtime = tokio::runtime::Builder::new_current_thread()

@@ -1,0 +1,52 @@
+//! Reads files and values as people save and type them. Every option, configuration file and request body goes
+//! through this crate, so they all accept the same forms. Ambiguous input is an error that names the cause.
+//!
+//! Do not use it on bytes that are signed or hashed. Use [`secret`], and nothing else, on passwords and tokens.
+
+mod encoding;
+mod number;
+mod words;
+
+pub use encoding::{secret, text};
+pub use number::{duration, integer};
+pub use words::{boolean, key, list, path, suggest, value, word};
+
+/// Why the input cannot be read. The message never repeats the input, so the caller decides whether to show it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The bytes are in another encoding, or are not text.
+    #[error("line {line} is not UTF-8 text; save the file as UTF-8")]
+    Encoding {
+        /// The first line that cannot be decoded, counted from 1.
+        line: usize,
+    },
+    /// The bytes start as UTF-16 but are truncated or damaged.
+    #[error("the text looks like UTF-16 but is damaged; save the file as UTF-8")]
+    Utf16,
+    /// Not one of the words for true or false.
+    #[error("not a boolean; write true or false")]
+    Boolean,
+    /// Not a whole number, or negative.
+    #[error("not a whole number; write digits, such as 30")]
+    Integer,
+    /// `1,000` and `1.000` mean one in some countries and a thousand in others.
+    #[error(
+        "the separator could mark decimals or thousands; write 1000 without a separator, and 2.5 with a point"
+    )]
+    Separator,
+    /// The number does not fit in 64 bits.
+    #[error("the number is too large")]
+    TooLarge,
+    /// Not a duration, or negative.
+    #[error(
+        "not a duration; write seconds, or a number with a unit, such as 250ms, 10s, 5m, 2h or 30d"
+    )]
+    Duration,
+    /// The path starts with `~`, and there is no home directory.
+    #[error("~ cannot be expanded because HOME is not set; write the full path")]
+    NoHome,
+    /// The path starts with `~name`.
+    #[error("~name is not expanded; write the full path, or ./~name for a file with that name")]
+    OtherHome,
+}

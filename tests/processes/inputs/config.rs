@@ -1,0 +1,1 @@
+//! Node options, configuration files and compose files.

@@ -1,0 +1,1 @@
+//! `synod up`, `synod devnet` and the prompt.

@@ -1,0 +1,5 @@
+//! Input as people type and save it, given to the real program.
+
+mod config;
+mod local;
+mod owner;

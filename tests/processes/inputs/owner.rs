@@ -1,0 +1,1 @@
+//! Keystores, passwords and node addresses.
