@@ -7,7 +7,7 @@ import {ISynodMembership} from "../src/ISynodMembership.sol";
 import {KeyChain} from "../src/KeyChain.sol";
 import {Cluster} from "./Cluster.sol";
 
-/// One link false at a time: whatever `register` binds together, a test unbinds. (H1 … C16: flaws of the prototype.)
+/// Each test falsifies one input that `register` must check.
 contract RegistrationTest is Cluster {
     Machine internal node;
     ISynodMembership.Registration internal good;

@@ -58,7 +58,7 @@ contract StoriesTest is Cluster {
         synod.elect(2, 1, NO_ANCHOR, deadline(), one, expired);
         ISynodMembership.Office memory office = synod.office();
         assertEq(abi.encode(office.term, office.leader, office.seatedCount), abi.encode(2, 1, 1));
-        // F18: a living follower that could not renew goes on in the log; it only has no seat
+        // A follower that could not renew loses its seat but stays registered.
         ISynodMembership.Member memory late = synod.memberOf(3);
         assertEq(abi.encode(late.active, late.seated, late.incarnation), abi.encode(true, false, 1));
     }
