@@ -75,11 +75,11 @@ impl Door {
     }
 }
 
-/// Why somebody is turned away, as a JSON-RPC error, so that every client shows it.
-pub(crate) fn turned_away(found: &str) -> String {
+/// The reason for a refusal as a JSON-RPC error, so that every client shows it.
+pub(crate) fn turned_away(cause: &str) -> String {
     let message = format!(
-        "this development chain asks for the class code: expected the key of its class in the path, found {found}; \
-         start with the line that synod devnet printed, which ends in --class <words>"
+        "this development chain needs its class code, but {cause}; \
+         use the command that synod devnet printed, which ends in --class <words>"
     );
     json!({ "jsonrpc": "2.0", "id": null, "error": { "code": CODE, "message": message } })
         .to_string()

@@ -84,7 +84,7 @@ pub async fn accept(listener: TcpListener, shared: Arc<Shared>, reach: Reach) {
             Ok((stream, _)) => stream,
             Err(error) => {
                 // Usually too many open files: let others finish first.
-                tracing::warn!("development chain: cannot accept: {error}");
+                tracing::warn!("development chain: cannot accept a connection: {error}");
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             }
@@ -122,7 +122,7 @@ async fn respond(
     if is_from_a_page(&request, reach) {
         return text(
             StatusCode::FORBIDDEN,
-            "development chain: only programs on this machine, not web pages or other host names",
+            "development chain: requests from web pages or for other host names are refused; use its IP address",
         );
     }
     match page(&request, shared.door.get(), reach) {
@@ -152,9 +152,11 @@ fn page(request: &Request<Incoming>, door: Option<&Door>, reach: Reach) -> Page 
         (Reach::Loopback, None) => (path, None),
         (_, Some((Passage::Open(rest), world))) => (rest, Some(world)),
         (Reach::Loopback, Some((Passage::Keyless(path), world))) => (path, Some(world)),
-        (_, Some((Passage::Wrong, _))) => return Page::Answer(closed("the key of another class")),
+        (_, Some((Passage::Wrong, _))) => {
+            return Page::Answer(closed("the given code is for another class"));
+        }
         (Reach::Lan, Some((Passage::Keyless(_), _)) | None) => {
-            return Page::Answer(closed("none"));
+            return Page::Answer(closed("none was given"));
         }
     };
     match (request.method(), world) {
@@ -164,18 +166,18 @@ fn page(request: &Request<Incoming>, door: Option<&Door>, reach: Reach) -> Page 
         }
         (_, None) => Page::Answer(text(
             StatusCode::METHOD_NOT_ALLOWED,
-            "development chain: POST JSON-RPC here",
+            "development chain: send JSON-RPC requests with POST",
         )),
         (_, Some(_)) => Page::Answer(text(
             StatusCode::METHOD_NOT_ALLOWED,
-            "development chain: POST JSON-RPC here, or GET /world",
+            "development chain: send JSON-RPC requests with POST, or use GET /world",
         )),
     }
 }
 
 /// Turned away; the connection ends, because the body behind it is not read.
-fn closed(found: &str) -> Response<Full<Bytes>> {
-    let mut response = json(StatusCode::UNAUTHORIZED, turned_away(found));
+fn closed(cause: &str) -> Response<Full<Bytes>> {
+    let mut response = json(StatusCode::UNAUTHORIZED, turned_away(cause));
     response
         .headers_mut()
         .insert(CONNECTION, HeaderValue::from_static("close"));
@@ -198,28 +200,31 @@ async fn chain(request: Request<Incoming>, shared: Arc<Shared>) -> Response<Full
         Err(_) => {
             return text(
                 StatusCode::REQUEST_TIMEOUT,
-                "the body did not arrive within 10 s",
+                "the request body did not arrive within 10 s",
             );
         }
         Ok(Err(error)) if error.is::<LengthLimitError>() => {
-            return text(StatusCode::PAYLOAD_TOO_LARGE, "a body has at most 1 MiB");
+            return text(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                "the request body exceeds 1 MiB",
+            );
         }
-        Ok(Err(_)) => return text(StatusCode::BAD_REQUEST, "the body broke off"),
+        Ok(Err(_)) => return text(StatusCode::BAD_REQUEST, "the request body is incomplete"),
         Ok(Ok(body)) => body.to_bytes(),
     };
     if let Behind::Another(address) = shared.behind {
         return match timeout(ANSWER_PATIENCE, pass_on(address, body)).await {
             Ok(Ok(answer)) => json(StatusCode::OK, answer),
             Ok(Err(why)) => {
-                tracing::warn!("the development chain at {address}: {why}");
+                tracing::warn!("request to the development chain at {address} failed: {why}");
                 text(
                     StatusCode::BAD_GATEWAY,
-                    "the development chain behind this door does not answer; is it still running?",
+                    "the upstream development chain does not answer; check that it is running",
                 )
             }
             Err(_) => text(
                 StatusCode::GATEWAY_TIMEOUT,
-                "the development chain behind this door did not answer within 30 s",
+                "the upstream development chain did not answer within 30 s",
             ),
         };
     }
@@ -243,7 +248,7 @@ async fn chain(request: Request<Incoming>, shared: Arc<Shared>) -> Response<Full
         Ok(None) => Response::new(Full::default()),
         Err(_) => text(
             StatusCode::INTERNAL_SERVER_ERROR,
-            "development chain: a bug stopped this request; see its log",
+            "development chain: internal error; see its log",
         ),
     }
 }

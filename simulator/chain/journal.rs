@@ -33,22 +33,20 @@ pub enum JournalError {
     },
     /// Two chains on one file would destroy it.
     #[error(
-        "journal {path}: another development chain has it open; stop that one or name another file"
+        "journal {path}: in use by another development chain; stop that chain or use another file"
     )]
     InUse {
         /// Which file.
         path: PathBuf,
     },
     /// Not one of ours.
-    #[error(
-        "journal {path}: expected a development chain's journal, found something else; name another file"
-    )]
+    #[error("journal {path}: not a development chain journal; use another file")]
     Foreign {
         /// Which file.
         path: PathBuf,
     },
     /// Of another chain.
-    #[error("journal {path}: expected chain id {expected}, found {found}; name another file")]
+    #[error("journal {path}: expected chain id {expected}, found {found}; use another file")]
     OtherChain {
         /// Which file.
         path: PathBuf,
@@ -59,7 +57,7 @@ pub enum JournalError {
     },
     /// Somebody wrote into it, or the disk forgot.
     #[error(
-        "journal {path}: damaged at byte {offset}: {what}; restore it from a copy, or start a new chain with another file"
+        "journal {path}: damaged at byte {offset}: {what}; restore a backup, or start a new chain with another file"
     )]
     Damaged {
         /// Which file.
@@ -124,7 +122,7 @@ impl Journal {
         })?;
         if file.metadata().map_err(failed)?.len() > FILE_LEN_MAX {
             return Err(failed(io::Error::other(format!(
-                "longer than {FILE_LEN_MAX} bytes; name another file"
+                "larger than {FILE_LEN_MAX} bytes; use another file"
             ))));
         }
         let mut bytes = Vec::new();
@@ -300,7 +298,7 @@ fn take(bytes: &[u8]) -> Taken<'_> {
         return if zeros {
             Taken::Torn
         } else {
-            Taken::Damaged("the check of a record's length does not match")
+            Taken::Damaged("a record's length has a wrong checksum")
         };
     }
     let len = u32::from_be_bytes(*len) as usize;
@@ -320,7 +318,7 @@ fn take(bytes: &[u8]) -> Taken<'_> {
         return if after.is_empty() {
             Taken::Torn
         } else {
-            Taken::Damaged("the check of a record does not match")
+            Taken::Damaged("a record has a wrong checksum")
         };
     }
     let parsed = number(body).and_then(|(number_, rest)| {

@@ -35,9 +35,7 @@ pub enum Refused {
     #[error("execution stopped: {0}")]
     Halted(String),
     /// Past the undo list.
-    #[error(
-        "the state of block {found} is gone: this development chain reads from block {oldest} on"
-    )]
+    #[error("the state of block {found} was pruned; ask for block {oldest} or later")]
     TooOld {
         /// Asked for.
         found: u64,
@@ -48,7 +46,7 @@ pub enum Refused {
     #[error("not mined: {0}")]
     Journal(#[from] JournalError),
     /// The chain has reached its limit.
-    #[error("not mined: the chain has {BLOCKS_MAX} blocks, which is its limit; start a new one")]
+    #[error("not mined: the chain has reached its limit of {BLOCKS_MAX} blocks; start a new chain")]
     Full,
 }
 
@@ -79,7 +77,7 @@ impl Ledger {
         ) = Journal::open(path, chain_id, now)?;
         if cut_len > 0 {
             tracing::warn!(
-                "journal {}: cut {cut_len} bytes of a block that was never finished",
+                "journal {}: discarded {cut_len} bytes of an incomplete block",
                 path.display()
             );
         }
@@ -306,7 +304,7 @@ fn explain(invalid: &Invalid, tx: &Recovered<TxEnvelope>) -> String {
         }
         InvalidTransaction::NonceTooHigh { tx, state } => {
             format!(
-                "nonce too high: {sender} is at {state}, found {tx}; this chain keeps no pool, send in order"
+                "nonce too high: {sender} is at {state}, found {tx}; this chain has no mempool, so send in nonce order"
             )
         }
         InvalidTransaction::LackOfFundForMaxFee { fee, balance } => {

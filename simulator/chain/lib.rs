@@ -50,7 +50,7 @@ pub struct Settings {
 pub enum ServeError {
     /// Everybody knows its keys.
     #[error(
-        "the development chain listens on loopback only, found {found}: its keys are public; use 127.0.0.1"
+        "the development chain cannot use {found}: its keys are public, so it needs a loopback address; use 127.0.0.1"
     )]
     NotLoopback {
         /// What was asked for.
@@ -58,15 +58,14 @@ pub enum ServeError {
     },
     /// Not one address, or one that every machine has.
     #[error(
-        "the class door listens on one named address of this machine, found {found}; name the address that the \
-         other machines reach, not 127.0.0.1, which is open to this machine as it is"
+        "cannot open the development chain to the LAN on {found}; give the address at which other machines reach this one"
     )]
     NotNamed {
         /// What was asked for.
         found: SocketAddr,
     },
     /// It has a door already.
-    #[error("the class door is open already; this is a bug, please report it")]
+    #[error("the LAN listener is already open; this is a bug, please report it")]
     OpenAlready,
     /// Somebody else is there.
     #[error("cannot listen on {address}: {why}; stop the program that has port {port} or choose another port", port = address.port())]
@@ -111,7 +110,7 @@ pub async fn serve(settings: Settings) -> Result<Running, ServeError> {
         .await
         .map_err(|_| ServeError::Replay)??;
     tracing::info!(
-        "development chain on {address}: chain id {chain_id}, at block {}; real EVM, NO CONSENSUS, public keys: for development only",
+        "development chain on {address}: chain id {chain_id}, block {}; for development only (NO CONSENSUS, well-known keys)",
         ledger.head().number
     );
     Ok(run(
@@ -130,7 +129,7 @@ pub async fn stand_before(chain: SocketAddr, bind: SocketAddr) -> Result<Running
         }
     }
     let (listener, address) = listen(bind).await?;
-    tracing::info!("doors on {address} to the development chain at {chain}");
+    tracing::info!("forwarding {address} to the development chain at {chain}");
     Ok(run(listener, address, Behind::Another(chain)))
 }
 
@@ -179,7 +178,7 @@ impl Running {
             .set(door)
             .map_err(|_| ServeError::OpenAlready)?;
         if let Some((listener, address)) = listener {
-            tracing::info!("development chain on {address}: for whoever has the class code");
+            tracing::info!("development chain on {address}: open to clients with the class code");
             let shared = Arc::clone(&self.shared);
             self.admitting = Some(tokio::spawn(http::accept(listener, shared, Reach::Lan)));
         }

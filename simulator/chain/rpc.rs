@@ -62,7 +62,7 @@ impl From<Refused> for Fault {
 pub fn answer(ledger: &mut Ledger, now: u64, body: &[u8]) -> Option<Value> {
     let calls = match serde_json::from_slice(body) {
         Ok(Value::Array(calls)) if calls.is_empty() => {
-            return Some(failed(&Value::Null, Fault::new(-32_600, "an empty batch")));
+            return Some(failed(&Value::Null, Fault::new(-32_600, "empty batch")));
         }
         Ok(Value::Array(calls)) if calls.len() > BATCH_LEN_MAX => {
             let message = format!(
@@ -196,14 +196,14 @@ fn perform(
         "eth_accounts" | "eth_sendTransaction" | "eth_sign" => Err(Fault::new(
             -32_601,
             format!(
-                "{method}: this chain holds no keys; sign yourself and use eth_sendRawTransaction"
+                "{method}: this chain holds no keys; sign the transaction and use eth_sendRawTransaction"
             ),
         )),
         other => {
             let name: String = other.chars().take(64).collect();
             Err(Fault::new(
                 -32_601,
-                format!("{name}: this development chain does not have that method"),
+                format!("{name}: the development chain does not support this method"),
             ))
         }
     }

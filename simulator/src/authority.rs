@@ -36,21 +36,18 @@ const SPKI_LEN: usize = SPKI_HEAD.len() + 65;
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
     /// The given key is none.
-    #[error(
-        "expected the app CA's P-256 key as PEM of PKCS#8 (BEGIN PRIVATE KEY), found something else: {0}"
-    )]
+    #[error("invalid app CA key: {0}; give a P-256 key as PKCS#8 PEM (BEGIN PRIVATE KEY)")]
     Key(String),
     /// The given certificates are none.
-    #[error("expected 1 to {GIVEN_MAX} P-256 certificates as PEM, the app CA's first, found: {0}")]
+    #[error(
+        "invalid app CA certificates: {0}; give 1 to {GIVEN_MAX} P-256 certificates as PEM, the CA's first"
+    )]
     Certificate(String),
     /// Key and certificate do not belong together.
-    #[error(
-        "expected the app CA's key to be that of its first certificate, found another public key there; give the pair \
-        that belongs together"
-    )]
+    #[error("the app CA's key does not match its first certificate; give a matching pair")]
     Pair,
     /// A certificate could not be written.
-    #[error("the simulator's own CA certificates could not be made: {0}")]
+    #[error("cannot create the simulator's CA certificates: {0}")]
     Make(#[from] rcgen::Error),
 }
 
@@ -67,7 +64,7 @@ impl Authority {
         let root_key = keys::p256_from_seed(seed, "kms-ca");
         let app_key = keys::derive(&root_key.to_bytes(), &[app_id, b"app-ca"]);
         let app_key = SigningKey::from_slice(&app_key)
-            .map_err(|_| AuthorityError::Key("no scalar of the curve".to_owned()))?; // 1 of 2^32
+            .map_err(|_| AuthorityError::Key("not a valid P-256 scalar".to_owned()))?; // 1 of 2^32
         let root_key = CertKey::new(root_key);
         let root_public = root_key.subject_public_key_info();
         let root = ca("Dstack KMS CA", 1);
@@ -176,7 +173,7 @@ fn split(text: &str) -> Result<Vec<String>, AuthorityError> {
     const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
     const END: &str = "-----END CERTIFICATE-----";
     if text.len() > PEM_MAX {
-        let found = format!("{} bytes, at most {PEM_MAX} are read", text.len());
+        let found = format!("{} bytes exceed the limit of {PEM_MAX}", text.len());
         return Err(AuthorityError::Certificate(found));
     }
     let mut found = Vec::new();
@@ -184,7 +181,7 @@ fn split(text: &str) -> Result<Vec<String>, AuthorityError> {
     while let Some((_, after)) = rest.split_once(BEGIN) {
         let Some((body, next)) = after.split_once(END) else {
             return Err(AuthorityError::Certificate(format!(
-                "a {BEGIN} without its end"
+                "{BEGIN} has no matching END line"
             )));
         };
         found.push(format!("{BEGIN}\n{}\n{END}\n", body.trim()));
@@ -192,7 +189,7 @@ fn split(text: &str) -> Result<Vec<String>, AuthorityError> {
     }
     match found.len() {
         1..=GIVEN_MAX => Ok(found),
-        count => Err(AuthorityError::Certificate(format!("{count} certificates"))),
+        count => Err(AuthorityError::Certificate(format!("found {count}"))),
     }
 }
 
@@ -206,7 +203,7 @@ fn public_key(pem: &str) -> Result<Vec<u8>, AuthorityError> {
     match (keys.next(), keys.next()) {
         (Some(key), None) => Ok(key.to_vec()),
         _ => Err(AuthorityError::Certificate(
-            "a certificate that does not hold exactly one P-256 public key".to_owned(),
+            "a certificate does not hold exactly one P-256 public key".to_owned(),
         )),
     }
 }

@@ -66,14 +66,18 @@ impl Compose {
     pub fn parse(text: &str) -> Result<Self, WorldError> {
         if text.len() > COMPOSE_MAX {
             return Err(WorldError::Compose(format!(
-                "{} bytes, at most {COMPOSE_MAX} are allowed",
+                "{} bytes exceed the limit of {COMPOSE_MAX}",
                 text.len()
             )));
         }
-        if !text.trim_start().starts_with('{') {
+        if text.starts_with('\u{feff}') {
             return Err(WorldError::Compose(
-                "a text that does not start with {".to_owned(),
+                "it starts with a byte order mark, and removing that would change its hash"
+                    .to_owned(),
             ));
+        }
+        if !text.trim_start().starts_with('{') {
+            return Err(WorldError::Compose("it is not a JSON object".to_owned()));
         }
         serde_json::from_str(text).map_err(|error| WorldError::Compose(error.to_string()))
     }
@@ -116,20 +120,18 @@ impl Measured {
         };
         if scripts.len() > INIT_SCRIPTS_MAX {
             return Err(invalid(&format!(
-                "{} scripts in init_script, at most {INIT_SCRIPTS_MAX} are allowed",
+                "init_script has {} scripts, and the limit is {INIT_SCRIPTS_MAX}",
                 scripts.len()
             )));
         }
         Ok(Self {
             manifest_version: manifest_version
-                .ok_or_else(|| invalid("a manifest_version that is not a whole number"))?,
+                .ok_or_else(|| invalid("manifest_version is not a whole number"))?,
             init_script_hashes: scripts
                 .iter()
                 .map(|script| Some(Sha256::digest(script.as_str()?).into()))
                 .collect::<Option<_>>()
-                .ok_or_else(|| {
-                    invalid("an init_script that is not a string or a list of strings")
-                })?,
+                .ok_or_else(|| invalid("init_script is not a string or a list of strings"))?,
         })
     }
 }

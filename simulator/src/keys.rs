@@ -118,17 +118,18 @@ impl Link<'_> {
     pub fn signer(&self, app_id: &[u8; 20], app_root: &SigningKey) -> Result<VerifyingKey, String> {
         let (rs, v) = match self.0.split_at_checked(64) {
             Some((rs, [v @ (0 | 1)])) => (rs, *v),
-            Some((_, [v])) => return Err(format!("v = {v}")),
-            Some(_) | None => return Err(format!("{} bytes", self.0.len())),
+            Some((_, [v])) => return Err(format!("v is {v}")),
+            Some(_) | None => return Err(format!("it has {} bytes", self.0.len())),
         };
-        let signature = Signature::from_slice(rs).map_err(|_| "no signature".to_owned())?;
+        let signature =
+            Signature::from_slice(rs).map_err(|_| "r or s is out of range".to_owned())?;
         if signature.normalize_s().is_some() {
-            return Err("a high s".to_owned());
+            return Err("it has a high s".to_owned());
         }
         let digest = keccak(&[LINK_APP, app_id, &compressed(app_root)]);
         let recovery = RecoveryId::new(v == 1, false);
         VerifyingKey::recover_from_prehash(&digest, &signature, recovery)
-            .map_err(|_| "a signature that leads to no key".to_owned())
+            .map_err(|_| "no key can be recovered from it".to_owned())
     }
 }
 

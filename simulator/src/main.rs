@@ -6,6 +6,7 @@
 
 mod options;
 mod settings;
+mod values;
 
 use anyhow::Context as _;
 use clap::Parser;
@@ -34,7 +35,7 @@ async fn main() -> anyhow::Result<()> {
     if let Some(at) = plan.tcb_rollout_at {
         world.roll_out_tcb_update(at);
     }
-    let habits = plan.instances.first().map(|first| first.traits.clone());
+    let traits = plan.instances.first().map(|first| first.traits.clone());
 
     let mut end = End::listen()?; // before the sockets exist, so that a signal can no longer leave them behind
     if let Some(dir) = &plan.dir {
@@ -49,7 +50,7 @@ async fn main() -> anyhow::Result<()> {
     if let Some(warning) = plan.warning {
         let _ = writeln!(std::io::stderr(), "{warning}");
     }
-    let told = told(&world, &habits.unwrap_or_default(), &running);
+    let told = told(&world, &traits.unwrap_or_default(), &running);
     let mut stdout = std::io::stdout();
     let _ = stdout // whoever does not read it can still use the sockets
         .write_all(told.as_bytes())
@@ -113,7 +114,7 @@ fn make(dir: &Path) -> anyhow::Result<()> {
         .create(dir)
         .with_context(|| {
             format!(
-                "cannot make the directory {} that --dir (dir in the file) names",
+                "cannot create the directory {}; check --dir (dir in the file)",
                 dir.display()
             )
         })
@@ -123,7 +124,7 @@ fn make(dir: &Path) -> anyhow::Result<()> {
 fn write_collateral(world: &World, dir: &Path) -> anyhow::Result<()> {
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
-        .context("expected a clock that is past 1970; set it")?;
+        .context("the system clock is before 1970; set the clock")?;
     let collateral = world.signed_collateral(now.as_secs());
     let platform = world.hardware().platform();
     // the name under which a verifier looks in a directory of many
@@ -144,16 +145,16 @@ fn write_collateral(world: &World, dir: &Path) -> anyhow::Result<()> {
     })
     .with_context(|| {
         format!(
-            "cannot write collateral into {} that --write-collateral (write_collateral in the file) names",
+            "cannot write collateral to {}; check --write-collateral (write_collateral in the file)",
             dir.display()
         )
     })
 }
 
 /// Everything that is printed.
-fn told(world: &World, habits: &Traits, running: &Running) -> String {
+fn told(world: &World, traits: &Traits, running: &Running) -> String {
     let mut lines = vec![
-        "SIMULATED guest agent: own root, not Intel's; no verifier accepts its quotes unless it is told that root"
+        "SIMULATED guest agent: its root certificate is not Intel's, so a verifier must be given the quote root hash"
             .to_owned(),
     ];
     lines.extend(of_world(world));
@@ -167,7 +168,7 @@ fn told(world: &World, habits: &Traits, running: &Running) -> String {
             .fault()
             .map(|fault| format!("FAULT             {fault}: {}", fault.about())),
     );
-    lines.extend(of_habits(habits));
+    lines.extend(of_traits(traits));
     lines.extend(running.served().flat_map(|served| of_instance(&served)));
     lines.push("ready\n".to_owned());
     lines.join("\n")
@@ -181,7 +182,7 @@ fn of_world(world: &World) -> Vec<String> {
             hex::encode(world.kms_root_public()),
         ),
         KeyProvider::Local | KeyProvider::Tpm | KeyProvider::None => (
-            format!("none (key provider {provider}: the second link of every chain is empty)"),
+            format!("none (key provider {provider}: signature chains have no KMS signature)"),
             "none".to_owned(),
         ),
     };
@@ -198,24 +199,24 @@ fn of_world(world: &World) -> Vec<String> {
 }
 
 /// Only those that are not the default.
-fn of_habits(traits: &Traits) -> Option<String> {
-    let mut habits = Vec::new();
+fn of_traits(traits: &Traits) -> Option<String> {
+    let mut shown = Vec::new();
     if traits.event_log == EventLog::Full {
-        habits.push("full event logs (a real agent strips them)".to_owned());
+        shown.push("full event logs (a real agent strips them)".to_owned());
     }
     if !traits.quote_time.is_zero() {
-        habits.push(format!(
+        shown.push(format!(
             "a quote takes {} ms",
             traits.quote_time.as_millis()
         ));
     }
     if traits.quote_fails_every != 0 {
-        habits.push(format!("1 of {} quotes fails", traits.quote_fails_every));
+        shown.push(format!("1 of {} quotes fails", traits.quote_fails_every));
     }
     if traits.drop_every != 0 {
-        habits.push(format!("1 of {} requests is dropped", traits.drop_every));
+        shown.push(format!("1 of {} requests is dropped", traits.drop_every));
     }
-    (!habits.is_empty()).then(|| format!("habits            {}", habits.join(", ")))
+    (!shown.is_empty()).then(|| format!("traits            {}", shown.join(", ")))
 }
 
 fn of_instance(served: &Served<'_>) -> Vec<String> {

@@ -1,145 +1,115 @@
-//! The command line.
+//! The command line. An option overrides the same setting in the `--config` file.
 //!
-//! Rule: every option has a default or a place in the file of `--config`, and an option that is given wins over the
-//! file. Keys are given in the file only: everybody on a machine can read its command lines.
+//! App keys can be set only in the file, because every user of a machine can read its command lines.
 
+use crate::values;
 use clap::{
     Parser,
-    builder::{PossibleValuesParser, RangedU64ValueParser, TypedValueParser},
+    builder::{PathBufValueParser, TypedValueParser},
 };
 use dstack_simulator::{EventLog, HostVersion, KeyProvider, MrConfigId, Mrtd, hardware::Fault};
 use std::{net::SocketAddr, path::PathBuf};
 
-/// Most instances one process serves.
-pub const INSTANCES_MAX: u32 = 64;
-/// Longest time that a quote may take: 10 minutes.
-pub const QUOTE_MS_MAX: u64 = 600_000;
+const LISTENERS: &str = "Listeners";
+const APP: &str = "App and keys";
+const HOST: &str = "Host and collateral";
+const FAULTS: &str = "Fault injection";
+const EXAMPLES: &str = "\
+Examples:
+  dstack-simulator                                Serve ./dstack.sock and ./tappd.sock
+  dstack-simulator --http 127.0.0.1:8090          Serve the API over TCP as well
+  dstack-simulator --dir agents --instances 3     Serve three instances of one app
+  dstack-simulator --fault revoked-pck            Serve evidence that a verifier must reject
 
-/// A dstack guest agent for machines without TDX. Keys and quotes are simulated: never use them for anything real.
-///
-/// Without --dir and --socket it serves ./dstack.sock and ./tappd.sock.
+simulator/README.md describes the settings file and every fault.";
+
+/// A dstack guest agent for machines without TDX. Its keys and quotes are simulated: use them for development only.
 #[derive(Default, Parser)]
-#[command(version)]
+#[command(version, after_help = EXAMPLES)]
 pub struct Options {
-    /// TOML file with the same settings and with keys; see the README
-    #[arg(long, value_name = "FILE")]
+    /// Read settings and keys from a TOML file; options override it
+    #[arg(long, value_name = "FILE", value_parser = path())]
     pub config: Option<PathBuf>,
-    /// Directory for the sockets node1.sock, node2.sock, ...; it is made if it does not exist
-    #[arg(long, conflicts_with = "socket")]
+
+    /// Create the sockets node1.sock, node2.sock, ... in this directory, which is created if needed
+    #[arg(long, help_heading = LISTENERS, conflicts_with = "socket", value_parser = path())]
     pub dir: Option<PathBuf>,
-    /// One instance on exactly this socket
-    #[arg(long, conflicts_with = "instances")]
+    /// Serve one instance on this socket [default: ./dstack.sock, with ./tappd.sock]
+    #[arg(long, help_heading = LISTENERS, value_name = "PATH", conflicts_with = "instances", value_parser = path())]
     pub socket: Option<PathBuf>,
-    /// How many instances in the directory [default: 1, or as many as there are instance seeds]
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(INSTANCES_MAX)))]
+    /// Number of instances in --dir, at most 64 [default: 1, or the number of instance seeds]
+    #[arg(long, help_heading = LISTENERS, value_name = "N", value_parser = values::instances)]
     pub instances: Option<u32>,
-    /// Serve old clients too: node1.tappd.sock beside node1.sock, or tappd.sock beside --socket
-    #[arg(long)]
+    /// Also serve the older tappd API, on node1.tappd.sock, ... or on tappd.sock next to --socket
+    #[arg(long, help_heading = LISTENERS)]
     pub tappd: bool,
-    /// Serve the first instance over TCP too; port 0 takes a free one
-    #[arg(long, value_name = "IP:PORT", value_parser = ip_port)]
+    /// Also serve the first instance over TCP; port 0 picks a free port
+    #[arg(long, help_heading = LISTENERS, value_name = "IP:PORT", value_parser = values::ip_port)]
     pub http: Option<SocketAddr>,
-    /// Let --http be an address that other machines reach, who then get every key
-    #[arg(long)]
+    /// Allow a non-loopback --http address; anyone who reaches it can read every key
+    #[arg(long, help_heading = LISTENERS)]
     pub insecure_public_http: bool,
 
-    /// 32 bytes in hex: the same seed gives the same world [default: random]
-    #[arg(long, value_name = "HEX", value_parser = hex_bytes::<32>)]
+    /// 32 bytes from which all keys and ids are derived [default: random]
+    #[arg(long, help_heading = APP, value_name = "HEX", value_parser = values::secret_hex::<32>)]
     pub seed: Option<[u8; 32]>,
-    /// 32 bytes in hex, once for each instance: what its disk keeps [default: from the seed]
-    #[arg(long = "instance-seed", value_name = "HEX", value_parser = hex_bytes::<32>)]
+    /// 32 bytes from which an instance id is derived; repeat for each instance [default: derived from --seed]
+    #[arg(long = "instance-seed", help_heading = APP, value_name = "HEX", value_parser = values::secret_hex::<32>)]
     pub instance_seeds: Vec<[u8; 32]>,
-    /// The app-compose.json of the app [default: a development text]
-    #[arg(long, value_name = "FILE")]
+    /// The app's app-compose.json, hashed byte for byte [default: a built-in development file]
+    #[arg(long, help_heading = APP, value_name = "FILE", value_parser = path())]
     pub compose: Option<PathBuf>,
-    /// 20 bytes in hex [default: the first 20 bytes of the compose hash]
-    #[arg(long, value_name = "HEX", value_parser = hex_bytes::<20>)]
+    /// App id, 20 bytes [default: the first 20 bytes of the compose hash]
+    #[arg(long, help_heading = APP, value_name = "HEX", value_parser = values::public_hex::<20>)]
     pub app_id: Option<[u8; 20]>,
-    /// Who keeps the app's keys [default: as the compose text says]
-    #[arg(long, value_parser = key_provider())]
+    /// Source of the app's keys [default: the one that the compose file names]
+    #[arg(long, help_heading = APP, value_name = "kms|local|tpm|none", value_parser = values::key_provider)]
     pub key_provider: Option<KeyProvider>,
-    /// 32 bytes in hex [default: a hash that names no image]
-    #[arg(long, value_name = "HEX", value_parser = hex_bytes::<32>)]
-    pub os_image_hash: Option<[u8; 32]>,
-    /// Version of mr_config_id in quotes: 1 binds the compose hash, 2 app and key provider too [default: 1]
-    #[arg(long, value_name = "1|2", value_parser = mr_config_id())]
-    pub mr_config_id: Option<MrConfigId>,
 
     /// dstack release to imitate; 0.6 has version 5 quotes, MRCONFIGID version 3 and an image proof [default: 0.5]
-    #[arg(long, value_name = "0.5|0.6")]
+    #[arg(long, help_heading = HOST, value_name = "0.5|0.6", value_parser = values::named::<HostVersion>)]
     pub dstack_version: Option<HostVersion>,
-    /// MRTD of a 0.6 guest: single-pass (QEMU 9) or two-pass (QEMU 8); instances cycle through a list [default: single-pass]
-    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    /// Guest image hash, 32 bytes; 0.5 only [default: a hash of no real image]
+    #[arg(long, help_heading = HOST, value_name = "HEX", value_parser = values::public_hex::<32>)]
+    pub os_image_hash: Option<[u8; 32]>,
+    /// MRCONFIGID version: 1 binds the compose hash, 2 also the app id and key provider; 0.5 only [default: 1]
+    #[arg(long, help_heading = HOST, value_name = "1|2", value_parser = values::mr_config_id)]
+    pub mr_config_id: Option<MrConfigId>,
+    /// single-pass (QEMU 9) or two-pass (QEMU 8); instances cycle through a list; 0.6 only [default: single-pass]
+    #[arg(long, help_heading = HOST, value_name = "NAME,...", value_delimiter = ',')]
+    #[arg(value_parser = values::named::<Mrtd>)]
     pub mrtd: Vec<Mrtd>,
-    /// Early collateral gets a newer TCB level with this tcbDate, which makes the platform OutOfDate there
-    #[arg(long, value_name = "UNIX_SECONDS")]
+    /// Add a newer TCB level with this tcbDate to early collateral, where the platform becomes OutOfDate
+    #[arg(long, help_heading = HOST, value_name = "UNIX_SECONDS", value_parser = values::integer::<u64>)]
     pub tcb_update_date: Option<u64>,
-    /// When that level enters the standard collateral; 0 = at once [default: never]
-    #[arg(long, value_name = "UNIX_SECONDS")]
+    /// Add that level to standard collateral at this time; 0 means now [default: never]
+    #[arg(long, help_heading = HOST, value_name = "UNIX_SECONDS", value_parser = values::integer::<u64>)]
     pub tcb_rollout_at: Option<u64>,
-
-    /// One thing wrong with all evidence, signed correctly: revoked-pck, debug-td, out-of-date, ...; see the README
-    #[arg(long, value_name = "NAME")]
-    pub fault: Option<Fault>,
-    /// Write root and collateral into this directory before it is ready; it is made if it does not exist
-    #[arg(long, value_name = "DIR")]
+    /// Write the root certificate and collateral to this directory, which is created if needed
+    #[arg(long, help_heading = HOST, value_name = "DIR", value_parser = path())]
     pub write_collateral: Option<PathBuf>,
 
-    /// Event log of GetQuote: stripped as real agents give it, or full as the official simulator does [default: stripped]
-    #[arg(long, value_parser = event_log())]
+    /// Put one correctly signed defect into all evidence: revoked-pck, debug-td, out-of-date, ...
+    #[arg(long, help_heading = FAULTS, value_name = "NAME", value_parser = values::named::<Fault>)]
+    pub fault: Option<Fault>,
+    /// Event log of GetQuote: stripped as on hardware, or full as in the official simulator [default: stripped]
+    #[arg(long, help_heading = FAULTS, value_name = "stripped|full", value_parser = values::event_log)]
     pub event_log: Option<EventLog>,
-    /// How long each quote takes, one after the other [default: 0]
-    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(..=QUOTE_MS_MAX))]
+    /// Time for each quote, such as 200 or 2s; quotes are made one at a time [default: 0]
+    #[arg(long, help_heading = FAULTS, value_name = "MS", value_parser = values::quote_time_ms)]
     pub quote_time_ms: Option<u64>,
-    /// Every N-th quote fails; 0 = none [default: 0]
-    #[arg(long, value_name = "N")]
+    /// Fail every N-th quote; 0 means never [default: 0]
+    #[arg(long, help_heading = FAULTS, value_name = "N", value_parser = values::integer::<u32>)]
     pub quote_fails_every: Option<u32>,
-    /// Every N-th request is answered by a closed connection; 0 = none [default: 0]
-    #[arg(long, value_name = "N")]
+    /// Close the connection instead of answering every N-th request; 0 means never [default: 0]
+    #[arg(long, help_heading = FAULTS, value_name = "N", value_parser = values::integer::<u32>)]
     pub drop_every: Option<u32>,
 }
 
-/// `N` bytes in hex, `0x` allowed. The error does not repeat the text, which may be a key.
-pub fn hex_bytes<const N: usize>(text: &str) -> Result<[u8; N], String> {
-    let digits = text.strip_prefix("0x").unwrap_or(text);
-    let mut bytes = [0; N];
-    hex::decode_to_slice(digits, &mut bytes).map_err(|_| {
-        let found = match digits.chars().count() {
-            count if count == 2 * N => "something else among them".to_owned(),
-            count => format!("{count} characters"),
-        };
-        format!("expected {N} bytes as {} hex digits, found {found}", 2 * N)
-    })?;
-    Ok(bytes)
-}
-
-/// An address to listen on. Names are not looked up: a name can lead anywhere.
-pub fn ip_port(text: &str) -> Result<SocketAddr, String> {
-    text.parse()
-        .map_err(|_| format!("expected IP:PORT, such as 127.0.0.1:8090, found {text:?}"))
-}
-
-fn key_provider() -> impl TypedValueParser<Value = KeyProvider> {
-    PossibleValuesParser::new(["kms", "local", "tpm", "none"]).map(|name| match name.as_str() {
-        "kms" => KeyProvider::Kms,
-        "local" => KeyProvider::Local,
-        "tpm" => KeyProvider::Tpm,
-        _ => KeyProvider::None, // clap lets nothing else through
+/// A path that is not UTF-8 is used as it is.
+fn path() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(|path| match path.to_str() {
+        Some(text) => values::path(text),
+        None => Ok(path),
     })
-}
-
-fn event_log() -> impl TypedValueParser<Value = EventLog> {
-    PossibleValuesParser::new(["stripped", "full"]).map(|name| match name.as_str() {
-        "full" => EventLog::Full,
-        _ => EventLog::Stripped, // clap lets nothing else through
-    })
-}
-
-fn mr_config_id() -> impl TypedValueParser<Value = MrConfigId> {
-    RangedU64ValueParser::<u8>::new()
-        .range(1..=2)
-        .map(|version| match version {
-            2 => MrConfigId::V2,
-            _ => MrConfigId::V1, // clap lets nothing else through
-        })
 }

@@ -57,18 +57,14 @@ impl InstanceConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     /// Somebody answers on this socket.
-    #[error(
-        "expected a free socket path, found an agent that answers on {0}; stop it or choose another path"
-    )]
+    #[error("another agent is listening on {0}; stop it or choose another path")]
     Live(PathBuf),
     /// There is a file of another kind.
-    #[error(
-        "expected a free socket path, found a file that is no socket at {0}; remove it or choose another path"
-    )]
+    #[error("{0} exists and is not a socket; remove it or choose another path")]
     NotASocket(PathBuf),
     /// The operating system refused.
     #[error(
-        "cannot serve a socket at {path}: {error}; its directory must exist, belong to this user and the path be \
+        "cannot listen on {path}: {error}; the directory must exist and belong to this user, and the path must be \
         shorter than 108 bytes"
     )]
     Io {
@@ -78,7 +74,9 @@ pub enum ServeError {
         error: io::Error,
     },
     /// The operating system refused a TCP port.
-    #[error("cannot serve http://{address}: {error}; choose a free port of this machine")]
+    #[error(
+        "cannot listen on {address}: {error}; choose a free port and an address of this machine"
+    )]
     Http {
         /// The address.
         address: SocketAddr,

@@ -1,16 +1,11 @@
-//! What shall be served, from command line and file together.
-//!
-//! Rule: the file is read strictly (unknown keys, wrong lengths and too large files are refused with the line), its
-//! paths are relative to its own directory, and errors name option and key but do not repeat a value that may be a key.
+//! Combines the command line and the settings file into the plan of what to serve.
 
 mod file;
 
-use crate::options::{INSTANCES_MAX, Options, QUOTE_MS_MAX};
+use crate::{options::Options, values::INSTANCES_MAX};
 use anyhow::{Context, bail, ensure};
-use dstack_simulator::{
-    AppCa, AppKeys, HostVersion, InstanceConfig, MrConfigId, Mrtd, Traits, WorldSpec, instance_seed,
-};
-use file::{Written, WrittenTraits, read_file, read_text};
+use dstack_simulator::{HostVersion, InstanceConfig, Mrtd, Traits, WorldSpec, instance_seed};
+use file::{Written, WrittenTraits, read_compose, read_file};
 use rand_core::RngCore;
 use std::{
     collections::BTreeSet,
@@ -51,13 +46,13 @@ impl Plan {
             Some(path) => read_file(path)?,
             None => Written::default(),
         };
-        let http = options.http.or(file.http.as_ref().map(|http| http.0));
+        let http = options.http.or(file.http);
         let warning = http
             .map(|address| public(address, options.insecure_public_http))
             .transpose()?
             .flatten();
-        let traits = traits(&options, &file.traits)?;
-        let seed = match options.seed.or(file.seed.as_ref().map(|hex| hex.0)) {
+        let traits = traits(&options, &file.traits);
+        let seed = match options.seed.or(file.seed) {
             Some(seed) => seed,
             None => random_seed(),
         };
@@ -96,10 +91,12 @@ impl Plan {
 
 /// The host version and its MRTDs. Settings that this version would ignore are errors.
 fn host(options: &Options, file: &Written) -> anyhow::Result<(HostVersion, Vec<Mrtd>)> {
-    let in_file = file.dstack_version.as_ref().map(|parsed| parsed.0);
-    let host = options.dstack_version.or(in_file).unwrap_or_default();
+    let host = options
+        .dstack_version
+        .or(file.dstack_version)
+        .unwrap_or_default();
     let mut mrtds = match options.mrtd.as_slice() {
-        [] => file.mrtd.iter().map(|parsed| parsed.0).collect(),
+        [] => file.mrtd.clone(),
         given => given.to_vec(),
     };
     if host == HostVersion::V0_5 {
@@ -126,9 +123,8 @@ fn host(options: &Options, file: &Written) -> anyhow::Result<(HostVersion, Vec<M
 fn spec(options: Options, file: Written, seed: [u8; 32]) -> anyhow::Result<WorldSpec> {
     let mut spec = match options.compose.or(file.compose) {
         Some(path) => {
-            let text = read_text(&path).context(
-                "cannot read the compose text that --compose (compose in the file) names",
-            )?;
+            let text = read_compose(&path)
+                .context("cannot read the compose file of --compose (compose in the file)")?;
             WorldSpec::of_compose(seed, text).with_context(|| path.display().to_string())?
         }
         None => WorldSpec::new(seed),
@@ -136,47 +132,31 @@ fn spec(options: Options, file: Written, seed: [u8; 32]) -> anyhow::Result<World
     if let Some(provider) = options.key_provider.or(file.key_provider) {
         spec.key_provider = provider;
     }
-    spec.app_id = options.app_id.or(file.app_id.map(|hex| hex.0));
-    spec.os_image_hash = options
-        .os_image_hash
-        .or(file.os_image_hash.map(|hex| hex.0));
-    spec.mr_config_id = match (options.mr_config_id, file.mr_config_id) {
-        (Some(given), _) => given,
-        (None, None | Some(1)) => MrConfigId::V1,
-        (None, Some(2)) => MrConfigId::V2,
-        (None, Some(other)) => {
-            bail!("expected 1 or 2 for mr_config_id (--mr-config-id), found {other}")
-        }
-    };
-    spec.fault = options.fault.or(file.fault.map(|named| named.0));
-    // a link recovers to some KMS root with any app id, so a wrong one would not be noticed
+    spec.app_id = options.app_id.or(file.app_id);
+    spec.os_image_hash = options.os_image_hash.or(file.os_image_hash);
+    spec.mr_config_id = options
+        .mr_config_id
+        .or(file.mr_config_id)
+        .unwrap_or_default();
+    spec.fault = options.fault.or(file.fault);
+    // A link recovers to some KMS root with any app id, so a wrong app id would go unnoticed.
     ensure!(
         spec.app_id.is_some()
             || file
                 .app_keys
                 .as_ref()
-                .is_none_or(|keys| keys.link.is_none()),
-        "expected app_id (--app-id) beside link in [app_keys], found none: a link is a signature over the app id too, \
-        and with another id it leads to a KMS root that does not exist; give the app id that the link was made for"
+                .is_none_or(|keys| keys.link.is_empty()),
+        "link in [app_keys] needs an app id, because it signs one; \
+        set app_id (--app-id) to the id that the link was made for"
     );
-    spec.app_keys = file.app_keys.map(|keys| AppKeys {
-        root: keys.root.0.into(),
-        link: keys.link.map_or_else(Vec::new, |link| link.0.to_vec()),
-    });
-    spec.app_ca = file.app_ca.map(|ca| AppCa {
-        certificates: ca.certificates,
-        key: ca.key.into(),
-    });
+    spec.app_keys = file.app_keys;
+    spec.app_ca = file.app_ca;
     Ok(spec)
 }
 
-fn traits(options: &Options, file: &WrittenTraits) -> anyhow::Result<Traits> {
+fn traits(options: &Options, file: &WrittenTraits) -> Traits {
     let quote_ms = options.quote_time_ms.or(file.quote_time_ms).unwrap_or(0);
-    ensure!(
-        quote_ms <= QUOTE_MS_MAX,
-        "expected at most {QUOTE_MS_MAX} for quote_time_ms (--quote-time-ms), which is 10 minutes, found {quote_ms}"
-    );
-    Ok(Traits {
+    Traits {
         event_log: options.event_log.or(file.event_log).unwrap_or_default(),
         quote_time: Duration::from_millis(quote_ms),
         quote_fails_every: options
@@ -184,7 +164,7 @@ fn traits(options: &Options, file: &WrittenTraits) -> anyhow::Result<Traits> {
             .or(file.quote_fails_every)
             .unwrap_or(0),
         drop_every: options.drop_every.or(file.drop_every).unwrap_or(0),
-    })
+    }
 }
 
 /// One seed for each instance; those that are not given follow from the world's.
@@ -194,7 +174,7 @@ fn instance_seeds(
     world_seed: &[u8; 32],
 ) -> anyhow::Result<Vec<[u8; 32]>> {
     let given: Vec<[u8; 32]> = match options.instance_seeds.as_slice() {
-        [] => file.instance_seeds.iter().map(|hex| hex.0).collect(),
+        [] => file.instance_seeds.clone(),
         given => given.to_vec(),
     };
     let count = match options.instances.or(file.instances) {
@@ -202,8 +182,8 @@ fn instance_seeds(
         None => u32::try_from(given.len().max(1)).unwrap_or(u32::MAX),
     };
     ensure!(
-        (1..=INSTANCES_MAX).contains(&count),
-        "expected 1 to {INSTANCES_MAX} instances (--instances, or as many as there are instance seeds), found {count}"
+        count <= INSTANCES_MAX,
+        "{count} instance seeds are too many; one process serves at most {INSTANCES_MAX} instances"
     );
     let seeds: Vec<[u8; 32]> = (1..=count)
         .map(|n| instance_seed(world_seed, n))
@@ -212,20 +192,19 @@ fn instance_seeds(
         .collect();
     ensure!(
         given.len() <= seeds.len(),
-        "expected at most one instance seed (--instance-seed, instance_seeds in the file) for each of {count} instances, \
-        found {}",
+        "there are more instance seeds ({}) than instances ({count}); \
+        raise --instances, or remove an --instance-seed (instance_seeds in the file)",
         given.len()
     );
     let different: BTreeSet<&[u8; 32]> = seeds.iter().collect();
     ensure!(
         different.len() == seeds.len(),
-        "expected a different seed (--instance-seed, instance_seeds in the file) for each instance, found one twice: two \
-        with one seed would be the same instance"
+        "two instances have the same seed; give each its own --instance-seed (instance_seeds in the file)"
     );
     Ok(seeds)
 }
 
-/// Directory or socket. Upon an option that says where, the file's word on it is not asked.
+/// The directory or the socket. Either option overrides both settings of the file.
 fn place<'a>(
     options: &'a Options,
     file: &'a Written,
@@ -246,7 +225,7 @@ fn places(
     let tappd = options.tappd || file.tappd;
     let one = match (dir, socket) {
         (Some(_), Some(_)) => {
-            bail!("expected dir or socket (--dir or --socket), found both; leave one out")
+            bail!("the file sets both dir and socket; remove one")
         }
         (Some(dir), None) => {
             return Ok((1..)
@@ -272,7 +251,7 @@ fn places(
             ..InstanceConfig::new(one.0, *seed)
         }]),
         several => bail!(
-            "expected a directory for the sockets of {} instances, found none; add --dir DIR (dir in the file)",
+            "{} instances need a directory for their sockets; add --dir DIR (dir in the file)",
             several.len()
         ),
     }
@@ -283,11 +262,11 @@ fn public(address: SocketAddr, wanted: bool) -> anyhow::Result<Option<String>> {
     match (address.ip().is_loopback(), wanted) {
         (true, _) => Ok(None),
         (false, true) => Ok(Some(format!(
-            "WARNING: whoever reaches http://{address} gets every key of this simulator; there is no password"
+            "WARNING: http://{address} has no authentication; anyone who reaches it can read every key"
         ))),
         (false, false) => bail!(
-            "expected a loopback address for --http (http in the file), such as 127.0.0.1:8090, found {address}: whoever \
-            reaches it gets every key; add the option --insecure-public-http if that is wanted"
+            "--http (http in the file) is {address}, which is not a loopback address and would expose every key; \
+            use 127.0.0.1, or add --insecure-public-http"
         ),
     }
 }

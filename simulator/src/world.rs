@@ -27,13 +27,11 @@ use std::{
 #[derive(Debug, thiserror::Error)]
 pub enum WorldError {
     /// The compose text is no JSON object.
-    #[error(
-        "the compose text must be a JSON object (app-compose.json), found: {0}; give the file that is deployed"
-    )]
+    #[error("invalid compose file: {0}; give the app-compose.json that you deploy")]
     Compose(String),
     /// Compose text and world name different key providers.
     #[error(
-        "expected one key provider, found {compose} in the compose text and {world} in the world; change one of them"
+        "the key provider is {compose} in the compose file but {world} in the settings; change one of them"
     )]
     KeyProvider {
         /// What the compose text names.
@@ -42,25 +40,21 @@ pub enum WorldError {
         world: KeyProvider,
     },
     /// No valid app root key (for derived ones about 1 of 2^128).
-    #[error(
-        "expected an app root key that is a scalar of secp256k1, found none; take another seed or key"
-    )]
+    #[error("the app root key is not a valid secp256k1 key; use another key or seed")]
     AppRoot,
     /// The KMS link cannot be one.
     #[error(
-        "expected the KMS link of the app keys, 65 bytes r, s, v with a low s and v 0 or 1, found {0}"
+        "invalid KMS link in the app keys: {0}; give 65 bytes r, s, v with a low s and a v of 0 or 1"
     )]
     Link(String),
     /// Only a KMS signs links.
-    #[error(
-        "expected no KMS link of the app keys, because the key provider is {0}, found one; leave it out"
-    )]
+    #[error("the app keys have a KMS link, but the key provider is {0}; remove the link")]
     LinkWithoutKms(KeyProvider),
     /// There is no CA for the TLS certificates.
     #[error(transparent)]
     Authority(#[from] AuthorityError),
     /// A certificate could not be written.
-    #[error("the simulator's own certificates could not be made: {0}")]
+    #[error("cannot create the simulator's certificates: {0}")]
     Pki(#[from] rcgen::Error),
 }
 

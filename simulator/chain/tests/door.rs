@@ -78,12 +78,12 @@ async fn on_the_network_only_the_key_opens_and_everybody_else_reads_why() {
     let world = get(lan, &format!("{right}/world")).await;
     assert_eq!((world.0, world.1["chain_id"].as_u64()), (200, Some(31_337)));
     for (path, found) in [
-        ("/".to_owned(), "found none"),
-        ("/world".to_owned(), "found none"),
+        ("/".to_owned(), "none was given"),
+        ("/world".to_owned(), "none was given"),
         (door_path(&other), "another class"),
         (format!("{}/world", door_path(&other)), "another class"),
         (right[..right.len() - 1].to_owned(), "another class"),
-        (format!("/{right}"), "found none"),
+        (format!("/{right}"), "none was given"),
     ] {
         for (status, answer) in [post(lan, &path).await, get(lan, &path).await] {
             assert_eq!(status, 401, "{path}");

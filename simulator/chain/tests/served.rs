@@ -507,7 +507,7 @@ async fn state_behind_the_undo_list_is_refused_and_never_guessed() {
         answer["error"]["message"]
             .as_str()
             .unwrap()
-            .contains("is gone"),
+            .contains("pruned"),
         "{answer}"
     );
     // every transaction sent 1 wei, and empty blocks change nothing

@@ -42,7 +42,7 @@ impl fmt::Display for Part {
 
 /// No fault has this name.
 #[derive(Debug, thiserror::Error)]
-#[error("expected the name of a fault ({list}), found {found:?}", list = names())]
+#[error("unknown fault {found:?}; use one of {list}", list = names())]
 pub struct UnknownFault {
     found: String,
 }
@@ -88,148 +88,148 @@ macro_rules! faults {
 }
 
 faults! {
-    /// The root's list has the root itself.
+    /// The root CRL lists the root.
     RevokedRoot "revoked-root" Part::Collateral(|c| c.root_crl.revoked.push(Certificate::Root));
-    /// The root's list has the PCK CA.
+    /// The root CRL lists the PCK CA.
     RevokedPckCa "revoked-pck-ca" Part::Collateral(|c| c.root_crl.revoked.push(Certificate::PckCa));
-    /// The PCK CA's list has the PCK certificate.
+    /// The PCK CRL lists the PCK certificate.
     RevokedPck "revoked-pck" Part::Collateral(|c| c.pck_crl.revoked.push(Certificate::Pck));
-    /// The root's list has the TCB signer.
+    /// The root CRL lists the TCB signer.
     RevokedTcbSigner "revoked-tcb-signer"
         Part::Collateral(|c| c.root_crl.revoked.push(Certificate::TcbSigner));
-    /// TCB info and QE identity have ended.
+    /// TCB info and QE identity have expired.
     ExpiredCollateral "expired-collateral" Part::Collateral(|c| texts_in(c, earlier));
-    /// TCB info and QE identity have not begun.
+    /// TCB info and QE identity are not yet valid.
     FutureCollateral "future-collateral" Part::Collateral(|c| texts_in(c, later));
-    /// The PCK CA's list has ended.
+    /// The PCK CRL has expired.
     ExpiredCrl "expired-crl" Part::Collateral(|c| c.pck_crl.window = earlier(c.pck_crl.window));
-    /// The root's list has ended.
+    /// The root CRL has expired.
     ExpiredRootCrl "expired-root-crl"
         Part::Collateral(|c| c.root_crl.window = earlier(c.root_crl.window));
-    /// The PCK CA's list is signed by a key that is not the PCK CA's.
+    /// The PCK CRL is signed by another key.
     ForeignCrl "foreign-crl" Part::Collateral(|c| c.pck_crl.signer = CrlSigner::Foreign);
-    /// The root's list is signed by a key that is not the root's.
+    /// The root CRL is signed by another key.
     ForeignRootCrl "foreign-root-crl" Part::Collateral(|c| c.root_crl.signer = CrlSigner::Foreign);
-    /// Each of the two revocation lists stands where the other belongs.
+    /// The two CRLs are swapped.
     SwappedCrls "swapped-crls" Part::Collateral(|c| c.crls_swapped = true);
-    /// TCB info is signed with the processor's own key and shown with its chain.
+    /// The PCK key signs TCB info.
     TcbInfoSignedByPck "tcb-info-signed-by-pck"
         Part::Collateral(|c| c.tcb_info.signer = Certificate::Pck);
-    /// TCB info is signed by the PCK CA.
+    /// The PCK CA signs TCB info.
     TcbInfoSignedByPckCa "tcb-info-signed-by-pck-ca"
         Part::Collateral(|c| c.tcb_info.signer = Certificate::PckCa);
-    /// TCB info is signed by the root itself.
+    /// The root signs TCB info.
     TcbInfoSignedByRoot "tcb-info-signed-by-root"
         Part::Collateral(|c| c.tcb_info.signer = Certificate::Root);
-    /// QE identity is signed with the processor's own key and shown with its chain.
+    /// The PCK key signs QE identity.
     QeIdentitySignedByPck "qe-identity-signed-by-pck"
         Part::Collateral(|c| c.qe_identity.signer = Certificate::Pck);
-    /// TCB info and QE identity, each with its signature, stand where the other belongs.
+    /// TCB info and QE identity are swapped.
     SwappedJson "swapped-json" Part::Collateral(|c| c.texts_swapped = true);
-    /// TCB info is about another family of processors.
+    /// TCB info is for another FMSPC.
     FmspcMismatch "fmspc-mismatch" Part::Collateral(|c| c.tcb_info.fmspc = [0xFF, b'S', b'I', b'M', 0, 2]);
-    /// The platform's level is revoked.
+    /// The TCB status is `Revoked`.
     RevokedTcb "revoked-tcb" Part::Collateral(|c| levels_are(c, TcbStatus::Revoked));
-    /// A level above the platform's was published: updates are missing.
+    /// The platform is below the newest TCB level.
     OutOfDate "out-of-date" Part::Collateral(|c| levels_ask(c, 1, 1));
-    /// Every level asks for more than the platform has.
+    /// The platform is below every TCB level.
     BelowEveryLevel "below-every-level" Part::Collateral(|c| levels_ask(c, usize::MAX, 9));
-    /// The platform's level asks software to defend itself.
+    /// The TCB status is `SWHardeningNeeded`.
     SwHardeningNeeded "sw-hardening-needed"
         Part::Collateral(|c| levels_are(c, TcbStatus::SwHardeningNeeded));
-    /// The platform's level asks for configuration.
+    /// The TCB status is `ConfigurationNeeded`.
     ConfigurationNeeded "configuration-needed"
         Part::Collateral(|c| levels_are(c, TcbStatus::ConfigurationNeeded));
-    /// A level above the quoting enclave's was published.
+    /// The quoting enclave is below its newest level.
     QeOutOfDate "qe-out-of-date" Part::Collateral(|c| qe_levels_ask(c, 1, 1));
-    /// Every level of the quoting enclave asks for more than it has.
+    /// The quoting enclave is below every level.
     QeBelowEveryLevel "qe-below-every-level" Part::Collateral(|c| qe_levels_ask(c, usize::MAX, 9));
-    /// QE identity names another signer of quoting enclaves.
+    /// QE identity names another MRSIGNER.
     OtherQeSigner "other-qe-signer" Part::Collateral(|c| c.qe_identity.mr_signer = [0x66; 32]);
     /// The quoting enclave runs in debug mode.
     DebugQe "debug-qe" Part::Platform(|p| p.qe_attributes = with_bit(p.qe_attributes, 1));
-    /// dynamicPlatform, cachedKeys and smtEnabled are all true, as with real hosts: no reason to refuse by itself.
+    /// `dynamicPlatform`, `cachedKeys` and `smtEnabled` are set, as on real hosts. Harmless.
     PckFlags "pck-flags" Part::Platform(|p| p.flags = [true; 3]);
-    /// The host can read the guest's memory.
+    /// The TD runs in debug mode.
     DebugTd "debug-td" Part::Quote(|_, report| report.td_attributes |= 1);
-    /// The host can watch the guest's performance counters of foreign code.
+    /// The host may profile the TD.
     ProfiledTd "profiled-td" Part::Quote(|_, report| report.td_attributes |= 1 << 4);
-    /// The host can make the guest run into pages that it may change.
+    /// `SEPT_VE_DISABLE` is not set.
     NoSeptVeDisable "no-sept-ve-disable" Part::Quote(|_, report| report.td_attributes &= !(1 << 28));
-    /// The guest can be moved to another platform.
+    /// The TD is migratable.
     MigratableTd "migratable-td" Part::Quote(|_, report| report.td_attributes |= 1 << 29);
-    /// Service guests are bound to it; version 5, TDX 1.5.
+    /// A service TD is bound to the TD (TDX 1.5 quote).
     ServiceTd "service-td" Part::Quote(|form, report| {
         *form = QuoteForm::V5Td15;
         report.mr_service_td = [0x5E; 48];
     });
-    /// A state component that no processor is known to have is switched on.
+    /// XFAM has an unknown bit set.
     UnknownXfam "unknown-xfam" Part::Quote(|_, report| report.xfam |= 1 << 40);
-    /// x87 and SSE are not switched on, which hardware would never allow.
+    /// XFAM lacks x87 and SSE.
     XfamWithoutSse "xfam-without-sse" Part::Quote(|_, report| report.xfam &= !3);
-    /// The TDX module is below the lowest level of its version.
+    /// The TDX module is below every level.
     ModuleBelowMinimum "module-below-minimum" Part::Quote(|_, report| module(report, 1, 1));
-    /// A level above the TDX module's was published.
+    /// The TDX module is below its newest level.
     ModuleOutOfDate "module-out-of-date" Part::Quote(|_, report| module(report, 3, 1));
-    /// TCB info knows no TDX module of this version.
+    /// TCB info does not list the TDX module's version.
     UnknownModule "unknown-module" Part::Quote(|_, report| module(report, 5, 9));
-    /// The TDX module bears another signature than Intel's.
+    /// The TDX module's signer is not Intel.
     ForeignModule "foreign-module" Part::Quote(|_, report| report.mr_signer_seam = [0x66; 48]);
-    /// The TDX module was out of date when the guest was launched and was updated since; version 5, TDX 1.5.
+    /// The TD was launched on an outdated module, since updated (TDX 1.5 quote).
     RelaunchAdvised "relaunch-advised" Part::Quote(|form, report| {
         *form = QuoteForm::V5Td15;
         module(report, 3, 1);
     });
-    /// The quote says something else than it was asked to.
+    /// The report data differs from the request.
     WrongReportData "wrong-report-data" Part::Quote(|_, report| {
         for byte in &mut report.report_data {
             *byte ^= 0xFF;
         }
     });
-    /// The quote says nothing.
+    /// The report data is zero.
     ZeroReportData "zero-report-data" Part::Quote(|_, report| report.report_data = [0; 64]);
-    /// Another firmware was measured.
+    /// MRTD is that of another firmware.
     OtherFirmware "other-firmware"
         Part::Quote(|_, report| report.mr_td = Sha384::digest(b"dstack-simulator: other firmware").into());
-    /// The guest was launched for another compose text than its log says.
+    /// MRCONFIGID binds another compose hash.
     OtherMrConfigId "other-mr-config-id"
         Part::Quote(|_, report| report.mr_config_id = super::mr_config_id(&other_compose()));
-    /// The launch says nothing about the compose text, as with older images.
+    /// MRCONFIGID is zero, as with older images.
     ZeroMrConfigId "zero-mr-config-id" Part::Quote(|_, report| report.mr_config_id = [0; 48]);
-    /// RTMR3 was extended by something that the log does not have.
+    /// RTMR3 has an event that the log lacks.
     OtherRtmr3 "other-rtmr3" Part::Quote(|_, report| report.rtmr[3] = Sha384::digest(report.rtmr[3]).into());
-    /// The app emitted a second compose hash after it was started: to be ignored, so no reason to refuse by itself.
+    /// A second `compose-hash` follows `system-ready`. Harmless.
     AppendedComposeHash "appended-compose-hash"
         Part::Log(|log| log.push(events::runtime("compose-hash", &other_compose())));
-    /// There is a second compose hash before the system is ready.
+    /// A second `compose-hash` precedes `system-ready`.
     SecondComposeHash "second-compose-hash" Part::Log(|log| {
         let at = position(log, "compose-hash") + 1;
         log.insert(at, events::runtime("compose-hash", &other_compose()));
     });
-    /// The log says one compose hash, and the digest that was measured is another one's.
+    /// The digest of `compose-hash` does not match its payload.
     OtherEventDigest "other-event-digest" Part::Log(|log| {
         let at = position(log, "compose-hash");
         if let Some(event) = log.get_mut(at) {
             event.digest = events::runtime("compose-hash", &other_compose()).digest;
         }
     });
-    /// The guest was never ready, so nobody knows where the system's own events end.
+    /// `system-ready` is missing.
     MissingSystemReady "missing-system-ready" Part::Log(|log| log.retain(|event| event.event != "system-ready"));
-    /// The system was ready twice.
+    /// `system-ready` occurs twice.
     SecondSystemReady "second-system-ready" Part::Log(|log| log.push(events::runtime("system-ready", b"")));
-    /// RTMR3 has an event of a kind that dstack does not measure.
+    /// RTMR3 has an event type that dstack does not use.
     OtherEventType "other-event-type" Part::Log(|log| {
         let at = position(log, "system-ready");
         let mut event = events::runtime("compose-hash", &other_compose());
         event.event_type = 6;
         log.insert(at, event);
     });
-    /// The name of an event has a colon, so that its digest is also that of another event.
+    /// An event name has a colon, which makes its digest ambiguous.
     ColonInEventName "colon-in-event-name" Part::Log(|log| {
         let at = position(log, "system-ready");
         log.insert(at, events::runtime("compose-hash:x", b""));
     });
-    /// Quotes and collateral hold, under the root of another seed than the one that is told.
+    /// Everything is signed under another root than the printed one.
     ForeignRoot "foreign-root" Part::Root;
 }
 
@@ -424,6 +424,6 @@ mod tests {
             assert!(fault.about().ends_with('.'), "{fault}");
         }
         let refused = "revoked-pkc".parse::<Fault>().unwrap_err().to_string();
-        assert!(refused.contains("revoked-pck,") && refused.contains("found \"revoked-pkc\""));
+        assert!(refused.contains("revoked-pck,") && refused.contains("\"revoked-pkc\""));
     }
 }

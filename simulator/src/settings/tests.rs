@@ -3,7 +3,7 @@
 use super::file::FILE_BYTES_MAX;
 use super::*;
 use clap::Parser as _;
-use dstack_simulator::{EventLog, KeyProvider, hardware::Fault};
+use dstack_simulator::{EventLog, KeyProvider, MrConfigId, hardware::Fault};
 
 const ROOT: &str = "d6e88992cdeeee35fe70b5db61ab66cdb191fb9b6ec9313757ef162dd7214d5d";
 
@@ -19,7 +19,7 @@ impl Place {
     }
 
     /// The plan of a file and of options beside it.
-    fn plan(&self, file: &str, options: &[&str]) -> anyhow::Result<Plan> {
+    fn plan(&self, file: impl AsRef<[u8]>, options: &[&str]) -> anyhow::Result<Plan> {
         std::fs::write(self.path("world.toml"), file).unwrap();
         let config = self.path("world.toml");
         let arguments = ["simulator", "--config", config.to_str().unwrap()];
@@ -194,10 +194,20 @@ fn faults_of_the_file_name_the_line_and_never_repeat_a_key() {
     for (file, words) in [
         (
             "\nsed = \"00\"",
-            vec!["world.toml", "line 2", "unknown field `sed`"],
+            vec!["world.toml", "line 2", "`sed`", "did you mean `seed`"],
         ),
-        ("[traits]\ndrop = 1", vec!["line 2", "unknown field `drop`"]),
-        ("instances = \"3\"", vec!["line 1", "invalid type"]),
+        (
+            "[traits]\ndrop = 1",
+            vec!["line 2", "`drop`", "`drop_every`"],
+        ),
+        ("instances = \"three\"", vec!["line 1", "`instances`"]),
+        ("instances = [1]", vec!["line 1", "one value"]),
+        ("traits = 1", vec!["line 1", "[traits]"]),
+        ("tappd = 'maybe'", vec!["line 1", "true or false"]),
+        (
+            "key_provider = 'kms'\nKey-Provider = 'tpm'",
+            vec!["line 1", "line 2", "same setting"],
+        ),
         (
             "seed = \"00ff\"",
             vec!["line 1", "64 hex digits", "4 characters"],
@@ -210,38 +220,32 @@ fn faults_of_the_file_name_the_line_and_never_repeat_a_key() {
             "[app_keys]\nlink = \"00\"",
             vec!["line 2", "130 hex digits"],
         ),
-        ("[app_keys]\nlnk = 0", vec!["line 2", "unknown field `lnk`"]),
-        ("[app_keys]", vec!["line 1", "missing field `root`"]),
+        ("[app_keys]\nlnk = 0", vec!["line 2", "`lnk`", "`link`"]),
+        ("[app_keys]", vec!["line 1", "`root` is missing"]),
         (
             "key_provider = \"sgx\"",
-            vec!["line 1", "unknown variant `sgx`"],
+            vec!["line 1", "`key_provider`", "kms, local"],
         ),
         ("\n\nx =", vec!["line 3"]),
         (
             "instances = 65",
-            vec!["1 to 64 instances", "--instances", "65"],
+            vec!["1 to 64 instances", "`instances`", "65"],
         ),
         ("instances = 0", vec!["1 to 64 instances"]),
-        (
-            "mr_config_id = 3",
-            vec!["mr_config_id (--mr-config-id)", "1 or 2", "3"],
-        ),
-        (
-            "dir = \"a\"\nsocket = \"b\"",
-            vec!["dir or socket", "--dir or --socket", "both"],
-        ),
+        ("mr_config_id = 3", vec!["`mr_config_id`", "1 or 2", "3"]),
+        ("dir = \"a\"\nsocket = \"b\"", vec!["both dir and socket"]),
         (
             "[traits]\nquote_time_ms = 600001",
-            vec!["--quote-time-ms", "600000", "600001"],
+            vec!["`quote_time_ms`", "600000", "600001"],
         ),
         ("instances = 2", vec!["--dir DIR", "dir in the file"]),
         (
             "http = \"8090\"",
-            vec!["line 1", "IP:PORT, such as 127.0.0.1:8090", "--http"],
+            vec!["line 1", "IP:PORT, such as 127.0.0.1:8090", "`http`"],
         ),
         (
             "compose = \"absent.json\"",
-            vec!["compose text", "absent.json"],
+            vec!["compose file", "absent.json"],
         ),
         (
             "http = \"192.0.2.1:80\"",
@@ -295,9 +299,9 @@ fn one_seed_for_two_instances_or_more_seeds_than_instances_are_refused() {
     let place = Place::new();
     let seed = "00".repeat(32);
     let twice = format!("dir = \"d\"\ninstance_seeds = [\"{seed}\", \"{seed}\"]");
-    assert!(place.fault(&twice, &[]).contains("found one twice"));
+    assert!(place.fault(&twice, &[]).contains("same seed"));
     let more = place.fault(&twice, &["--instances", "1"]);
-    assert!(more.contains("found 2"), "{more}");
+    assert!(more.contains("seeds (2)"), "{more}");
 }
 
 #[test]
@@ -374,4 +378,63 @@ fn host_settings_that_would_have_no_effect_are_errors() {
         let error = place.fault(file, &[]);
         assert!(error.contains(advice), "{file}: {error}");
     }
+}
+
+#[test]
+fn the_file_is_read_in_any_common_encoding_and_spelling() {
+    let place = Place::new();
+    let text = "Dir = 'd'\r\ninstances = '2'\r\ntappd = 1\r\nkey-provider = ' TPM '\r\nfault = 'Revoked_PCK'\r\n\
+        dstack-version = 0.6\r\nmrtd = 'Two_Pass, single-pass'\r\nhttp = 'localhost:8090'\r\n\
+        [Traits]\r\nevent-log = 'FULL'\r\nquote-time-ms = '2s'\r\ndrop_every = 0o10\r\n";
+    let marked = format!("\u{feff}{text}");
+    let utf16 = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [Vec::from(text), marked.into_bytes(), utf16] {
+        let plan = place.plan(bytes, &[]).unwrap();
+        assert_eq!(
+            plan.instances[1].tappd,
+            Some(place.path("d/node2.tappd.sock"))
+        );
+        assert_eq!(plan.instances[0].http, Some(([127, 0, 0, 1], 8090).into()));
+        assert_eq!(plan.spec.key_provider, KeyProvider::Tpm);
+        assert_eq!(plan.spec.fault, Some(Fault::RevokedPck));
+        assert_eq!(plan.host, HostVersion::V0_6);
+        assert_eq!(plan.mrtds, [Mrtd::TwoPass, Mrtd::SinglePass]);
+        let traits = Traits {
+            event_log: EventLog::Full,
+            quote_time: Duration::from_secs(2),
+            quote_fails_every: 0,
+            drop_every: 8,
+        };
+        assert_eq!(plan.instances[0].traits, traits);
+    }
+}
+
+#[test]
+fn options_accept_quotes_letter_case_and_units() {
+    let app_id = format!(" 0X{} ", "AB".repeat(20));
+    let options = [
+        ["--key-provider", "'Local'"],
+        ["--fault", "DEBUG_TD"],
+        ["--quote-time-ms", "0.2s"],
+        ["--drop-every", " 3 "],
+        ["--app-id", &app_id],
+    ];
+    let plan = Place::new().plan("", options.as_flattened()).unwrap();
+    assert_eq!(plan.spec.key_provider, KeyProvider::Local);
+    assert_eq!(plan.spec.fault, Some(Fault::DebugTd));
+    assert_eq!(plan.spec.app_id, Some([0xab; 20]));
+    let traits = &plan.instances[0].traits;
+    assert_eq!((traits.quote_time.as_millis(), traits.drop_every), (200, 3));
+}
+
+#[test]
+fn the_compose_file_is_never_converted() {
+    let place = Place::new();
+    let text = "{\r\n\"name\": \"a\"\r\n}\r\n";
+    std::fs::write(place.path("app.json"), text).unwrap();
+    let plan = place.plan("compose = 'app.json'", &[]).unwrap();
+    assert_eq!(plan.spec.compose, text);
+    std::fs::write(place.path("app.json"), format!("\u{feff}{text}")).unwrap();
+    let error = place.fault("compose = 'app.json'", &[]);
+    assert!(error.contains("byte order mark"), "{error}");
 }

@@ -247,6 +247,18 @@ fn a_directory_that_does_not_exist_is_made_for_its_user_only() {
 }
 
 #[test]
+fn a_tilde_means_the_home_directory_in_options_and_in_the_file() {
+    let (home, working) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    std::fs::write(home.path().join("world.toml"), "dir = '~/agents'").unwrap();
+    let mut command = Command::new(BINARY);
+    command.arg("--config=~/world.toml");
+    command.env("HOME", home.path()).current_dir(working.path());
+    let mut process = Process::spawn(command);
+    process.until_ready();
+    info(&home.path().join("agents/node1.sock"));
+}
+
+#[test]
 fn without_options_it_serves_both_sockets_of_the_working_directory() {
     let dir = tempfile::tempdir().unwrap();
     let mut process = Process::start_in(dir.path(), &[]);
@@ -343,7 +355,7 @@ fn with_the_public_fixtures_app_keys_it_gives_the_recorded_key_and_chain() {
 }
 
 #[test]
-fn a_world_without_a_kms_and_its_habits_are_told() {
+fn startup_output_shows_a_missing_kms_and_non_default_traits() {
     let dir = tempfile::tempdir().unwrap();
     let place = dir.path().to_str().unwrap();
     let arguments = [
@@ -362,7 +374,7 @@ fn a_world_without_a_kms_and_its_habits_are_told() {
     let lines = process.until_ready();
     assert!(value(&lines, "kms root address ").starts_with("none (key provider local"));
     assert_eq!(
-        value(&lines, "habits "),
+        value(&lines, "traits "),
         "full event logs (a real agent strips them), a quote takes 20 ms, 1 of 5 quotes fails"
     );
     let key = get(&dir.path().join("node1.sock"), "/GetKey");
@@ -406,7 +418,7 @@ fn faults_of_the_command_line_are_named_and_end_with_an_error() {
             vec!["loopback", "--insecure-public-http"],
         ),
         (
-            vec!["--http", "localhost:8090"],
+            vec!["--http", "host.invalid:8090"],
             vec!["--http", "IP:PORT, such as 127.0.0.1:8090"],
         ),
         (
@@ -426,7 +438,7 @@ fn faults_of_the_command_line_are_named_and_end_with_an_error() {
                 "--key-provider",
                 "kms",
             ],
-            vec!["tpm in the compose text", "kms in the world"],
+            vec!["tpm in the compose file", "kms in the settings"],
         ),
     ] {
         let output = Command::new(BINARY).args(&arguments).output().unwrap();

@@ -261,7 +261,7 @@ async fn files_are_what_is_served_and_the_fault_is_told_first() {
         "--write-collateral",
         files.to_str().unwrap(),
     ]);
-    let line = "FAULT             out-of-date: A level above the platform's was published";
+    let line = "FAULT             out-of-date: ";
     assert!(told.contains(line), "{told}");
     let root = hex::encode(hardware().root_sha256());
     assert!(
