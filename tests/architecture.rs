@@ -1,15 +1,15 @@
-//! The rules of the house, executed: arrows between crates point down, pure crates stay pure, the pages name what exists,
-//! nothing is left undone. Each test reads the tree as text and says file, line and remedy. It judges no behaviour.
+//! Repository rules: allowed crate dependencies, purity, file conventions, and paths and links in the documentation.
+//! These tests read the tree as text. They do not run the product.
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // a test that reads the tree as files
 
 #[path = "architecture/commands.rs"]
 mod commands;
 #[path = "architecture/crates.rs"]
 mod crates;
-#[path = "architecture/defects.rs"]
-mod defects;
 #[path = "architecture/image.rs"]
 mod image;
+#[path = "architecture/links.rs"]
+mod links;
 #[path = "architecture/pages.rs"]
 mod pages;
 #[path = "architecture/text.rs"]

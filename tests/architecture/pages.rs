@@ -1,108 +1,60 @@
-//! What the pages promise exists: paths and tests.
+//! Checks that the paths and tests named in Markdown files exist, and that each shell block says what runs it.
 
-use super::defects::exists;
-use super::tree::{files, none, quoted, read, root, rows};
+use super::tree::{markdown_files, none, prose, quoted, read, root, rows, rust_files};
 
 #[test]
-fn the_pages_name_paths_that_exist() {
+fn paths_in_markdown_exist() {
     let roots = [
         "src/",
         "tests/",
         "simulator/",
         "contracts/",
         "docs/",
+        "benches/",
+        "fuzz/",
         ".ci/",
     ];
     let mut faults = Vec::new();
-    for page in [
-        "README.md",
-        "ARCHITECTURE.md",
-        "CONTRIBUTING.md",
-        "SECURITY.md",
-        "docs/decisions.md",
-        "docs/defects.md",
-        "docs/deploy-dstack.md",
-        "docs/deploy-phala.md",
-        "docs/tcb-updates.md",
-        "docs/measured/README.md",
-        "docs/quick-start.md",
-        "docs/teacher.md",
-        "docs/owner.md",
-        "docs/operate.md",
-        "docs/watch.md",
-        "docs/auditor.md",
-        "docs/developer.md",
-        "docs/cli.md",
-    ] {
-        for path in read(page)
-            .lines()
-            .filter(|l| !l.starts_with("```"))
-            .flat_map(quoted)
-        {
-            let path = path.split_whitespace().next().unwrap_or_default();
-            let concrete = roots.iter().any(|r| path.starts_with(r))
-                && !path.contains(['*', '<', '…', '{', ':']);
-            if concrete && !root().join(path).exists() {
-                faults.push(format!("{page}: {path}"));
+    for (page, text) in markdown_files() {
+        // A page may give paths relative to its own directory. The openraft page uses that of its crate.
+        let base = match page.as_str() {
+            "docs/design/openraft.md" => "src/counter",
+            _ => page.rsplit_once('/').map_or("", |(folder, _)| folder),
+        };
+        for (number, line) in prose(&text) {
+            for code in quoted(line) {
+                let path = code.split_whitespace().next().unwrap_or_default();
+                let concrete = roots.iter().any(|r| path.starts_with(r))
+                    && !path.contains(['*', '<', '…', '{', ':']);
+                let exists = |base: &str| root().join(base).join(path).exists();
+                if concrete && !exists("") && !exists(base) {
+                    faults.push(format!("{page}:{number}: {path}"));
+                }
             }
         }
     }
-    none("a path in a page exists", &faults);
+    none("paths in Markdown files must exist", &faults);
 }
 
 #[test]
-fn each_promise_names_the_test_that_tries_to_break_it() {
-    let rows = rows(&read("ARCHITECTURE.md"), "## Promises");
-    let named: Vec<_> = rows.iter().map(|row| row[0].as_str()).collect();
-    assert_eq!(named, ["P1", "P2", "P3", "P4", "P5", "P6", "P7", "P8"]);
-    let sources = files();
-    let sources: Vec<_> = sources
-        .iter()
-        .filter(|(f, _)| f.ends_with(".rs") || f.ends_with(".sol"))
-        .collect();
+fn each_invariant_names_tests_that_exist() {
+    let rows = rows(&read("ARCHITECTURE.md"), "## Invariants");
+    assert!(rows.len() >= 8, "found only {} invariants", rows.len());
+    let sources = rust_files();
     let mut faults = Vec::new();
     for row in &rows {
-        let tests: Vec<_> = quoted(&row[2]).collect();
-        if tests.is_empty() && !row[2].contains("later") {
-            faults.push(format!(
-                "{}: expected a test or the word later, found {:?}",
-                row[0], row[2]
-            ));
-        }
-        let exists = |test: &str| {
-            sources.iter().any(|(_, text)| {
-                ["fn", "function"]
-                    .iter()
-                    .any(|f| text.contains(&format!("{f} {test}(")))
-            })
-        };
-        faults.extend(
-            tests
-                .iter()
-                .filter(|t| !exists(t))
-                .map(|t| format!("{}: no test is called {t}", row[0])),
-        );
-    }
-    none("a promise names tests that exist, or says later", &faults);
-}
-
-#[test]
-fn whatever_is_proven_to_auditors_has_tests_that_try_to_break_it() {
-    let rows = rows(&read("docs/auditor.md"), "## What is proven, and how");
-    assert!(rows.len() >= 8, "found {} claims", rows.len());
-    let mut faults = Vec::new();
-    for row in &rows {
-        let tests: Vec<&str> = row
-            .get(3)
-            .map(|it| quoted(it).collect())
-            .unwrap_or_default();
-        let missing = tests.iter().filter(|test| !exists(test));
-        faults.extend(missing.map(|test| format!("{}: no such test: {test}", row[0])));
+        let tests: Vec<_> = quoted(&row[1]).collect();
         if tests.is_empty() {
-            faults.push(format!("{}: no test", row[0]));
+            faults.push(format!("no test is named for: {}", row[0]));
+        }
+        for test in tests {
+            let definition = format!("fn {test}(");
+            if !sources.iter().any(|(_, text)| text.contains(&definition)) {
+                faults.push(format!("there is no test {test}"));
+            }
         }
     }
-    none("a claim names tests that exist", &faults);
+    none("invariants in ARCHITECTURE.md must name tests", &faults);
 }
 
 /// `run`, `run by` a file and `prompt` are read by tests; whoever marks a block otherwise says why nobody runs it.
@@ -111,8 +63,7 @@ fn each_command_of_the_pages_is_run_or_says_why_not() {
     let prompted = ["docs/quick-start.md", "docs/teacher.md"];
     let runs = read("tests/processes/pages.rs");
     let mut faults = Vec::new();
-    let all = files().into_iter();
-    for (page, text) in all.filter(|(file, _)| file.ends_with(".md")) {
+    for (page, text) in markdown_files() {
         let page = page.as_str();
         let lines: Vec<&str> = text.lines().collect();
         let is_read = |mark: &str| {

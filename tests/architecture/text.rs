@@ -5,7 +5,7 @@ use super::tree::{files, none, read, rust_files};
 /// Files that are longer than one idea should be, each with its reason.
 const LONG_FILES: &[(&str, &str)] = &[(
     "contracts/src/DstackMembershipNFT.sol",
-    "one leaf contract by the house style; its key chain is a library already",
+    "one deployed contract with pinned bytecode; its key chain is already a library",
 )];
 
 /// Generated code that names every released item, and is never run.

@@ -85,6 +85,27 @@ pub fn rust_files() -> Vec<(String, String)> {
         .collect()
 }
 
+pub fn markdown_files() -> Vec<(String, String)> {
+    files()
+        .into_iter()
+        .filter(|(name, _)| name.ends_with(".md"))
+        .collect()
+}
+
+/// The lines of a Markdown text outside fenced code blocks, each with its line number.
+pub fn prose(text: &str) -> Vec<(usize, &str)> {
+    let mut fenced = false;
+    let mut lines = Vec::new();
+    for (number, line) in (1..).zip(text.lines()) {
+        if line.trim_start().starts_with("```") {
+            fenced = !fenced;
+        } else if !fenced {
+            lines.push((number, line));
+        }
+    }
+    lines
+}
+
 /// The packages of the workspace, as cargo reads the manifests.
 pub fn packages() -> Vec<Value> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
