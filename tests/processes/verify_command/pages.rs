@@ -1,4 +1,4 @@
-//! The commands of docs/auditor.md that judge files, as they stand there, on a simulated member.
+//! Runs the examples in docs/auditor.md that verify files, and checks the individual results and the advice.
 
 use super::node::{Member, json, serving};
 use super::{Ended, REFUSED, SIMULATED, SYNOD, challenge, policy_for, text, verify};
@@ -70,7 +70,7 @@ async fn an_agents_answer_is_judged_as_the_page_says_and_its_advice_leads_there(
     let member = Member::boot().await;
     let policy = policy_for(&member).await;
     member.file("app-compose.json", &member.compose);
-    let commands = commands("<!-- verify:answer -->");
+    let commands = &commands("<!-- verify:answer -->").replace("agent-policy.toml", "policy.toml");
     let test = "an_agents_answer_is_judged_as_the_page_says_and_its_advice_leads_there";
     // the policy of the node's document has a root at which nothing can end here
     let Some(ended) = run(test, commands, &member).await else {
