@@ -32,8 +32,8 @@ pub struct Anchor {
 impl fmt::Display for Anchor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let whose = match self.class {
-            AnchorClass::Hardware => "hardware maker's",
-            AnchorClass::Simulator => "simulator's",
+            AnchorClass::Hardware => "hardware root",
+            AnchorClass::Simulator => "simulator root",
         };
         write!(f, "{whose} {}", hex::encode(self.certificate_sha256))
     }

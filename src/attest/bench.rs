@@ -142,7 +142,7 @@ pub(crate) fn one_of(list: impl Iterator<Item = String>) -> String {
     let mut shown: Vec<String> = list.by_ref().take(SHOWN).collect();
     let more = list.count();
     if shown.is_empty() {
-        return "one of [] (the list is empty, so nothing is allowed)".to_owned();
+        return "one of [] (the policy allows none)".to_owned();
     }
     if more > 0 {
         shown.push(format!("and {more} more"));

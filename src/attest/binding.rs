@@ -41,7 +41,7 @@ fn report_data(
     let shown = hex::encode(found);
     let stated = statement.map(|s| report_data::bind(&s.binding, &s.nonce));
     let Some(first) = stated.or(expected.report_data) else {
-        let wanted = "the report data that the verifier asked for, or a node's statement";
+        let wanted = "report data supplied by the verifier, or a node's statement";
         let line = Line::new(
             PART,
             "report data",
@@ -52,7 +52,7 @@ fn report_data(
         return Ground::Unproven;
     };
     let wanted = if first == [0; 64] {
-        "64 bytes that are bound to something: zeros never count".to_owned()
+        "report data that is not all zeros".to_owned()
     } else {
         hex::encode(first)
     };
@@ -143,7 +143,7 @@ fn times(bench: &mut Bench, bound: Ground, expected: &Expected, policy: &Policy,
     match expected.nonce_time {
         None if policy.any_age => bench.open(line("nothing".into(), "unknown age".into())),
         None => {
-            let wanted = format!("a nonce that is known to be at most {age} s old at {today}");
+            let wanted = format!("a nonce at most {age} s old at {today}");
             bench.judge(bound, line(wanted, "unknown age".into()), false);
         }
         Some(time) => {
@@ -154,9 +154,9 @@ fn times(bench: &mut Bench, bound: Ground, expected: &Expected, policy: &Policy,
         }
     }
     match expected.registered_until {
-        None => bench.open(Line::new(PART, "registration", "nothing", "end unknown")),
+        None => bench.open(Line::new(PART, "registration", "nothing", "unknown expiry")),
         Some(until) => {
-            let wanted = format!("an end after {today}");
+            let wanted = format!("expiry after {today}");
             let line = Line::new(PART, "registration", wanted, utc(until));
             bench.judge(Ground::Proven, line, until > now);
         }

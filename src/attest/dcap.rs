@@ -259,13 +259,12 @@ pub(crate) fn platform_id(leaf: &[u8]) -> Result<PlatformId, String> {
 /// The PCK chain in collateral would replace that of the quote, so there is none.
 fn collateral(from: &Endorsements) -> Result<QuoteCollateralV3, EndorsementsRefused> {
     let bytes = |name: &str, text: &str| {
-        hex::decode(text)
-            .map_err(|_| EndorsementsRefused::Json(format!("{name} that is not hex, in it")))
+        hex::decode(text).map_err(|_| EndorsementsRefused::Json(format!("{name} is not hex")))
     };
     let signature = |name: &str, text: &str| match bytes(name, text)? {
         signature if signature.len() == 64 => Ok(signature),
         other => {
-            let found = format!("{name} of {} bytes instead of 64, in it", other.len());
+            let found = format!("{name} has {} bytes instead of 64", other.len());
             Err(EndorsementsRefused::Json(found))
         }
     };
@@ -378,9 +377,9 @@ fn without_input(text: &str) -> &str {
 /// every other text as it is.
 fn for_people(text: &str) -> String {
     const FORMS: [(&str, &str); 3] = [
-        ("CrlExpired", "a revocation list that counted until"),
-        ("CertExpired", "a certificate that counted until"),
-        ("CertNotValidYet", "a certificate that counts from"),
+        ("CrlExpired", "a revocation list expired on"),
+        ("CertExpired", "a certificate expired on"),
+        ("CertNotValidYet", "a certificate is not valid before"),
     ];
     let said = |(name, words): (&str, &str)| {
         let (before, from) = text.split_once(name)?;
@@ -391,7 +390,7 @@ fn for_people(text: &str) -> String {
         });
         let (judged, limit) = (times.next()??, times.next()??);
         Some(format!(
-            "{before}{words} {limit}, judged as of {judged}{after}"
+            "{before}{words} {limit}, checked at {judged}{after}"
         ))
     };
     FORMS
@@ -457,26 +456,18 @@ mod tests {
         let at = |seconds| format!("UnixTime({seconds})");
         let (late, early) = (at(1_771_500_000_u64), at(951_782_400_u64));
         for (name, field, words) in [
-            (
-                "CrlExpired",
-                "next_update",
-                "a revocation list that counted until",
-            ),
-            (
-                "CertExpired",
-                "not_after",
-                "a certificate that counted until",
-            ),
+            ("CrlExpired", "next_update", "a revocation list expired on"),
+            ("CertExpired", "not_after", "a certificate expired on"),
             (
                 "CertNotValidYet",
                 "not_before",
-                "a certificate that counts from",
+                "a certificate is not valid before",
             ),
         ] {
             let text = format!("chain: {name} {{ time: {late}, {field}: {early} }}.");
             let said = for_people(&text);
             let wanted = format!(
-                "chain: {words} 2000-02-29 00:00:00 UTC, judged as of 2026-02-19 11:20:00 UTC."
+                "chain: {words} 2000-02-29 00:00:00 UTC, checked at 2026-02-19 11:20:00 UTC."
             );
             assert_eq!(said, wanted);
         }

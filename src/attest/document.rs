@@ -38,7 +38,7 @@ pub struct Document {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DocumentRefused {
     /// Too long.
-    #[error("evidence document: expected at most {DOCUMENT_MAX} bytes, found {0}")]
+    #[error("evidence document: larger than the limit of {DOCUMENT_MAX} bytes ({0} bytes read)")]
     TooLong(usize),
     /// Not this form.
     #[error("evidence document: {0}")]
@@ -76,9 +76,7 @@ impl Document {
             return Err(DocumentRefused::TooLong(bytes.len()));
         }
         let malformed = |found: &str| {
-            DocumentRefused::Json(format!(
-                "expected a JSON object of version {VERSION}, found {found}"
-            ))
+            DocumentRefused::Json(format!("not a version {VERSION} document: {found}"))
         };
         let form: Form =
             serde_json::from_slice(bytes).map_err(|why| malformed(&kind(bytes, &why)))?;
@@ -99,16 +97,16 @@ fn kind(bytes: &[u8], why: &serde_json::Error) -> String {
     let start = digits.get(..10).unwrap_or_default();
     let is_quote = |start: &[u8]| matches!(start, [4 | 5, 0, 2, 0, 0x81, ..]);
     if is_quote(bytes) || hex::decode(start).is_ok_and(|start| is_quote(&start)) {
-        return "a bare quote of TDX, without event log and statement".to_owned();
+        return "it is a bare quote, without event log and statement".to_owned();
     }
     match bytes.first() {
-        None => "nothing: it is empty".to_owned(),
-        Some(b'{') => format!("one with a fault: {}", printable(&why.to_string())),
-        Some(b'[') => "a JSON array".to_owned(),
+        None => "it is empty".to_owned(),
+        Some(b'{') => format!("invalid JSON: {}", printable(&why.to_string())),
+        Some(b'[') => "it is a JSON array".to_owned(),
         Some(_) => {
             let start = bytes.get(..START).unwrap_or(bytes);
             let start = printable(&String::from_utf8_lossy(start));
-            format!("something that begins with {start:?}")
+            format!("it begins with {start:?}")
         }
     }
 }
@@ -198,27 +196,26 @@ impl Form {
 
     fn document(self) -> Result<Document, &'static str> {
         if self.version != VERSION {
-            return Err("another version");
+            return Err("it has another version");
         }
         let nonce = match &self.nonce {
             NonceForm::Block { number, hash } => Nonce::Block {
                 number: *number,
-                hash: fixed(hash).ok_or("nonce.hash that is not 32 bytes of hex")?,
+                hash: fixed(hash).ok_or("nonce.hash is not 32 bytes of hex")?,
             },
             NonceForm::Challenge { value } => {
-                Nonce::Challenge(fixed(value).ok_or("nonce.value that is not 32 bytes of hex")?)
+                Nonce::Challenge(fixed(value).ok_or("nonce.value is not 32 bytes of hex")?)
             }
         };
         let binding = Binding {
             chain_id: self.chain_id,
-            contract: fixed(&self.contract).ok_or("contract that is not 20 bytes of hex")?,
+            contract: fixed(&self.contract).ok_or("contract is not 20 bytes of hex")?,
             token: self.token,
-            instance_id: fixed(&self.instance_id)
-                .ok_or("instance_id that is not 20 bytes of hex")?,
-            wallet: fixed(&self.wallet).ok_or("wallet that is not 20 bytes of hex")?,
+            instance_id: fixed(&self.instance_id).ok_or("instance_id is not 20 bytes of hex")?,
+            wallet: fixed(&self.wallet).ok_or("wallet is not 20 bytes of hex")?,
             session_public: fixed(&self.session_public)
-                .ok_or("session_public that is not 33 bytes of hex")?,
-            tls_spki: fixed(&self.tls_spki).ok_or("tls_spki that is not 32 bytes of hex")?,
+                .ok_or("session_public is not 33 bytes of hex")?,
+            tls_spki: fixed(&self.tls_spki).ok_or("tls_spki is not 32 bytes of hex")?,
         };
         let signatures: Option<Vec<Vec<u8>>> = self
             .key_chain
@@ -228,15 +225,15 @@ impl Form {
             .collect();
         Ok(Document {
             statement: Statement { binding, nonce },
-            quote: hex::decode(&self.quote).map_err(|_| "quote that is not hex")?,
+            quote: hex::decode(&self.quote).map_err(|_| "quote is not hex")?,
             event_log: self.event_log,
             compose: self.app_compose,
             vm_config: self.vm_config,
             key_chain: KeyChain {
                 purpose: self.key_chain.purpose,
                 derived_public: fixed(&self.key_chain.derived_public)
-                    .ok_or("key_chain.derived_public that is not 33 bytes of hex")?,
-                signatures: signatures.ok_or("key_chain.signatures that are not hex")?,
+                    .ok_or("key_chain.derived_public is not 33 bytes of hex")?,
+                signatures: signatures.ok_or("key_chain.signatures are not hex")?,
             },
             endorsements: self.collateral,
         })
@@ -258,21 +255,21 @@ mod tests {
         let quote = |version| [&[version, 0, 2, 0, 0x81, 0, 0, 0][..], &[0xff; 600]].concat();
         let in_hex = hex::encode(quote(4)).into_bytes();
         for (bytes, words) in [
-            (b"".to_vec(), "found nothing: it is empty"),
-            (b" \n".to_vec(), "found nothing: it is empty"),
-            (quote(4), "found a bare quote"),
-            (quote(5), "found a bare quote"),
-            ([&b"0x"[..], &in_hex].concat(), "found a bare quote"),
-            (in_hex, "found a bare quote"),
-            (b"[]".to_vec(), "found a JSON array"),
+            (b"".to_vec(), "it is empty"),
+            (b" \n".to_vec(), "it is empty"),
+            (quote(4), "a bare quote"),
+            (quote(5), "a bare quote"),
+            ([&b"0x"[..], &in_hex].concat(), "a bare quote"),
+            (in_hex, "a bare quote"),
+            (b"[]".to_vec(), "a JSON array"),
             (b"<html>".to_vec(), "begins with \"<html>\""),
             (b"\xff\x1b[2J".to_vec(), "begins with \""),
-            (b"{}".to_vec(), "found one with a fault: missing field"),
+            (b"{}".to_vec(), "missing field"),
             (b"{\"version\":2,\"a\":1}".to_vec(), "unknown field"),
         ] {
             let text = Document::parse(&bytes).unwrap_err().to_string();
             assert!(text.contains(words), "{text}");
-            assert!(text.contains("expected a JSON object"), "{text}");
+            assert!(text.contains("not a version 2 document"), "{text}");
             assert!(!text.chars().any(char::is_control), "{text}");
         }
     }

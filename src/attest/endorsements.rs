@@ -2,7 +2,7 @@
 //!
 //! Rule: the two signed JSON texts stay as they were signed, to the byte; nothing in here is believed before a root's
 //! signature over it was checked. The JSON form is that of dcap-qvl's `QuoteCollateralV3`. A PCK chain in it is dropped:
-//! it would replace the chain in the quote (spec section 1.2).
+//! it would replace the chain in the quote.
 
 use crate::bench::printable;
 use serde::{Deserialize, Serialize};
@@ -55,10 +55,10 @@ pub enum PckCa {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EndorsementsRefused {
     /// Too long.
-    #[error("collateral: expected at most {ENDORSEMENTS_MAX} bytes, found {0}")]
+    #[error("the collateral is larger than the limit of {ENDORSEMENTS_MAX} bytes ({0} bytes read)")]
     TooLong(usize),
     /// Not the JSON form.
-    #[error("collateral: expected the JSON form of dcap-qvl's QuoteCollateralV3, found {0}")]
+    #[error("the collateral is not valid JSON in dcap-qvl's QuoteCollateralV3 format: {0}")]
     Json(String),
 }
 

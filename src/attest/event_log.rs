@@ -71,14 +71,14 @@ pub struct Identity {
 pub enum LogRefused {
     /// Too long, or no JSON array of events.
     #[error(
-        "expected a JSON array of at most {EVENTS_MAX} events in {LOG_MAX} bytes as event log, found {found}"
+        "the event log must be a JSON array of at most {EVENTS_MAX} events and {LOG_MAX} bytes: {found}"
     )]
     Shape {
         /// What is there.
         found: String,
     },
     /// One event breaks a rule.
-    #[error("expected {expected} in event {index} of the event log, found {found}")]
+    #[error("event {index} is invalid: expected {expected}, found {found}")]
     Event {
         /// Its place in the log.
         index: usize,
@@ -88,9 +88,7 @@ pub enum LogRefused {
         found: String,
     },
     /// A given digest is not the one of name and payload.
-    #[error(
-        "expected digest {expected} for event {index} ({name:?}) of the event log, found {found}"
-    )]
+    #[error("event {index} ({name:?}) has the wrong digest: expected {expected}, found {found}")]
     Digest {
         /// Its place in the log.
         index: usize,
@@ -102,7 +100,9 @@ pub enum LogRefused {
         found: String,
     },
     /// A system event is missing or there twice.
-    #[error("expected the event {name:?} exactly once before system-ready, found it {found} times")]
+    #[error(
+        "the event {name:?} must occur exactly once before system-ready, but occurs {found} times"
+    )]
     Count {
         /// The name.
         name: &'static str,
@@ -110,13 +110,13 @@ pub enum LogRefused {
         found: usize,
     },
     /// A system event has a payload that is no text.
-    #[error("expected UTF-8 text in the event {name:?}, found other bytes")]
+    #[error("the payload of the event {name:?} is not UTF-8")]
     Text {
         /// The name.
         name: &'static str,
     },
     /// A system event has a payload of another length.
-    #[error("expected {expected} bytes in the event {name:?}, found {found}")]
+    #[error("the payload of the event {name:?} has {found} bytes instead of {expected}")]
     Payload {
         /// The name.
         name: &'static str,

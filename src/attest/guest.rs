@@ -41,7 +41,7 @@ pub(crate) fn judge(
             "instance id",
             "key provider",
         ] {
-            bench.unreached(Line::new(PART, name, "as in the event log", "not known"));
+            bench.unreached(Line::new(PART, name, "as in the event log", "unknown"));
         }
         return None;
     };
@@ -80,7 +80,7 @@ fn log(
     pinned: Pinned,
     json: &str,
 ) -> Option<(Ground, Identity, Rtmr3)> {
-    let expected = "digests recomputed, each identity event once and before system-ready";
+    let expected = "correct digests, and each identity event once before system-ready";
     let replay = match event_log::replay(json) {
         Ok(replay) => replay,
         Err(refused) => {
@@ -135,12 +135,12 @@ fn boot(
 ) {
     let wanted = hex::encode(register);
     if logged.events == 0 && *register != [0; 48] {
-        let found = "no events of it in the log";
+        let found = "no events for this register in the log";
         if pinned {
-            let found = format!("{found}; its value is pinned");
+            let found = format!("{found}; the policy pins its value");
             bench.open(Line::new(PART, name, wanted, found));
         } else {
-            let found = format!("{found}, and its value is not pinned by the policy");
+            let found = format!("{found}, and the policy does not pin its value");
             bench.judge(ground, Line::new(PART, name, wanted, found), false);
         }
         return;
@@ -158,7 +158,12 @@ fn compose(
 ) {
     let measured = hex::encode(identity.compose_hash);
     match evidence.compose {
-        None => bench.open(Line::new(PART, "compose text", &measured, "no text shown")),
+        None => bench.open(Line::new(
+            PART,
+            "compose text",
+            &measured,
+            "no compose file in the evidence",
+        )),
         Some(text) => {
             let found = hex::encode(Sha256::digest(text));
             bench.equal(ground, Line::new(PART, "compose text", &measured, found));

@@ -60,16 +60,16 @@ pub(crate) fn judge(
     });
     let how = match (by_measurement, &proof) {
         (Some(measured), _) => format!(
-            "these are in the list of measurements, RTMR0 {}",
+            "listed in measurements, RTMR0 {}",
             if measured.rtmr0.is_some() {
-                "too"
+                "pinned"
             } else {
                 "not pinned"
             }
         ),
-        (None, Some(Ok(hash))) => format!("proven to be of image {}", hex::encode(hash)),
-        (None, Some(Err(why))) => format!("in no measurement; image hash: {why}"),
-        (None, None) => "in no measurement".to_owned(),
+        (None, Some(Ok(hash))) => format!("matches image {}", hex::encode(hash)),
+        (None, Some(Err(why))) => format!("not listed in measurements; image proof: {why}"),
+        (None, None) => "not listed in measurements".to_owned(),
     };
     let holds = by_measurement.is_some() || matches!(proof, Some(Ok(_)));
     let [rtmr0, rtmr1, rtmr2, _] = td.rtmr.map(hex::encode);
@@ -172,13 +172,13 @@ fn own_image(evidence: &Evidence<'_>) -> Option<Vec<Measured>> {
 fn prove(vm_config: Option<&str>, allowed: &[[u8; 32]]) -> Result<([u8; 32], Image), String> {
     let vm_config = vm_config.ok_or("no vm_config in the evidence")?;
     let config: VmConfig = serde_json::from_str(vm_config)
-        .map_err(|error| printable(&format!("vm_config is not its JSON: {error}")))?;
+        .map_err(|error| printable(&format!("vm_config is not valid JSON: {error}")))?;
     let named = config
         .os_image_hash
         .map_or_else(|| "none".to_owned(), |hash| printable(&hash));
     let Some(proof) = config.tdx_measurement else {
         return Err(format!(
-            "vm_config names {named} without the proof (tdx_measurement) for it"
+            "vm_config names image {named} but has no proof (tdx_measurement)"
         ));
     };
     let checksums = base64(&proof.checksum_file).ok_or("its checksum_file is not base64")?;
@@ -192,7 +192,7 @@ fn prove(vm_config: Option<&str>, allowed: &[[u8; 32]]) -> Result<([u8; 32], Ima
     }
     if named != hex::encode(hash) {
         return Err(format!(
-            "vm_config names {named}, and proves {}",
+            "vm_config names image {named}, but the proof is for {}",
             hex::encode(hash)
         ));
     }
@@ -209,7 +209,7 @@ fn prove(vm_config: Option<&str>, allowed: &[[u8; 32]]) -> Result<([u8; 32], Ima
 
 /// The hash that a `sha256sum.txt` names for the measurement.
 fn listed(checksums: &[u8]) -> Result<String, String> {
-    let text = std::str::from_utf8(checksums).map_err(|_| "its checksum file is no text")?;
+    let text = std::str::from_utf8(checksums).map_err(|_| "its checksum file is not UTF-8")?;
     let mut lines = text
         .lines()
         .filter_map(|line| line.split_once("  "))

@@ -42,19 +42,19 @@ pub enum Link {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChainRefused {
     /// A chain has two links.
-    #[error("expected a signature chain of 2 links, found {found}")]
+    #[error("the signature chain must have 2 links, but has {found}")]
     Links {
         /// How many there are.
         found: usize,
     },
     /// The app runs without a KMS.
     #[error(
-        "expected a KMS signature over the app root key, found none: this app runs without a KMS, so its keys belong \
-         to one machine; deploy it with key_provider kms, or use a contract that is configured for development"
+        "this app runs without a KMS, so its keys are tied to one machine. Deploy it with key_provider kms, or use a \
+         contract that is configured for development"
     )]
     NoKmsLink,
     /// r ‖ s ‖ v.
-    #[error("expected 65 bytes in link {link:?}, found {found}")]
+    #[error("link {link:?} has {found} bytes instead of 65")]
     Length {
         /// The link.
         link: Link,
@@ -62,7 +62,7 @@ pub enum ChainRefused {
         found: usize,
     },
     /// The last byte is 0 or 1 here, not 27 or 28.
-    #[error("expected recovery id 0 or 1 in link {link:?}, found {found}")]
+    #[error("link {link:?} has recovery id {found}; it must be 0 or 1")]
     RecoveryByte {
         /// The link.
         link: Link,
@@ -70,21 +70,21 @@ pub enum ChainRefused {
         found: u8,
     },
     /// A second form of a good signature.
-    #[error("expected the low s in link {link:?}, found the high one")]
+    #[error("the signature in link {link:?} has a high s value (EIP-2)")]
     HighS {
         /// The link.
         link: Link,
     },
     /// No key fits.
-    #[error("expected a signature in link {link:?}, found one from which no key can be recovered")]
+    #[error("no public key can be recovered from the signature in link {link:?}")]
     Unrecoverable {
         /// The link.
         link: Link,
     },
     /// The upper link ends elsewhere: another KMS, another app, another app root key, or a changed purpose.
     #[error(
-        "expected the chain to end at KMS root {expected}, found {found}: another KMS, another app id, or a key or \
-         purpose that was changed",
+        "the chain ends at the wrong KMS root: expected {expected}, found {found}. The KMS or app id is different, or \
+         the key or purpose was changed",
         expected = hex::encode(expected), found = hex::encode(found)
     )]
     OtherRoot {
@@ -94,7 +94,7 @@ pub enum ChainRefused {
         found: [u8; 20],
     },
     /// The anchor is no point on the curve.
-    #[error("expected a compressed secp256k1 key as KMS root, found {found}", found = hex::encode(found))]
+    #[error("the KMS root {found} is not a compressed secp256k1 key", found = hex::encode(found))]
     BadAnchor {
         /// What was given.
         found: [u8; 33],

@@ -24,13 +24,14 @@ pub(crate) fn judge(
         .kms_root
         .map(|root| format!("0x{}", hex::encode(root)));
     let Some(chain) = evidence.key_chain else {
-        let line = |expected: String| Line::new(PART, "key chain", expected, "none shown");
+        let line =
+            |expected: String| Line::new(PART, "key chain", expected, "none in the evidence");
         match root {
             None => bench.open(line("nothing".to_owned())),
             Some(root) => {
                 bench.judge(
                     Ground::Proven,
-                    line(format!("one that ends at {root}")),
+                    line(format!("a chain to KMS root {root}")),
                     false,
                 );
             }
@@ -48,8 +49,8 @@ pub(crate) fn judge(
     }
     match guest {
         None => {
-            let expected = root.map_or("nothing".to_owned(), |root| format!("an end at {root}"));
-            bench.unreached(Line::new(PART, "key chain", expected, "app not known"));
+            let expected = root.map_or("nothing".to_owned(), |root| format!("KMS root {root}"));
+            bench.unreached(Line::new(PART, "key chain", expected, "unknown app"));
         }
         Some(guest) => ends(bench, guest, chain, policy),
     }
@@ -73,7 +74,7 @@ fn wallet(bench: &mut Bench, bound: Ground, chain: &KeyChain, binding: &Binding)
 
 fn wallet_of(chain: &KeyChain) -> String {
     keychain::address_of(&chain.derived_public).map_or_else(
-        || "no key".to_owned(),
+        || "an invalid key".to_owned(),
         |address| format!("0x{}", hex::encode(address)),
     )
 }
@@ -96,7 +97,7 @@ fn ends(bench: &mut Bench, guest: &Guest, chain: &KeyChain, policy: &Policy) {
         return;
     };
     let holds = end == Ok(root);
-    let expected = format!("an end at 0x{}", hex::encode(root));
+    let expected = format!("KMS root 0x{}", hex::encode(root));
     let line = Line::new(PART, "key chain", expected, found);
     bench.judge(guest.ground, line, holds);
 }

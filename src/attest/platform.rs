@@ -100,7 +100,7 @@ pub(crate) fn judge(
     });
     let class = anchor.map(|anchor| anchor.class);
     let Some((attested, outdated)) = attested else {
-        let line = Line::new(PART, "TCB status", allowed_statuses(policy), "not known");
+        let line = Line::new(PART, "TCB status", allowed_statuses(policy), "unknown");
         bench.unreached(line);
         return Standing {
             ground: Ground::Unproven,
@@ -125,12 +125,12 @@ pub(crate) fn judge(
 
 /// The quote, if there is one to go on with.
 pub(crate) fn framing(bench: &mut Bench, bytes: &[u8]) -> Option<Quote> {
-    let expected = "one TDX quote of version 4 or 5, written in the one way that is allowed";
+    let expected = "a well-formed TDX quote of version 4 or 5";
     let line = |found: String| Line::new("quote", "framing", expected, found);
     match quote::parse(bytes) {
         Ok(quote) => {
             let found = format!(
-                "version {}, {} bytes, {} zero bytes behind it",
+                "version {}, {} bytes, {} bytes of padding",
                 quote.version,
                 bytes.len().saturating_sub(quote.padding),
                 quote.padding
@@ -152,9 +152,9 @@ pub(crate) fn published(bench: &mut Bench, quote: &Quote) {
     let found = if published {
         "the recorded quote of dstack's public simulator"
     } else {
-        "none of those"
+        "no known sample"
     };
-    let expected = "no quote that is published";
+    let expected = "not a published sample quote";
     let line = Line::new("quote", "published quote", expected, found);
     bench.judge_as(Ground::Proven, line, !published, Reason::DstackFixture);
 }
@@ -193,7 +193,7 @@ fn collateral<'a>(
         let expected = format!("collateral for FMSPC {fmspc}");
         let reason = Reason::NoEndorsements {
             fmspc,
-            remedy: "fetch it from Intel's PCS or a PCCS and name it with --collateral",
+            remedy: "pass --collateral with a file or the URL of Intel's PCS or a PCCS",
         };
         let line = Line::new(PART, "collateral", expected, "none");
         bench.judge_as(Ground::Proven, line, false, reason);
@@ -220,7 +220,7 @@ fn signatures(
     now: u64,
 ) -> Option<Attested> {
     let [_, _, root] = &quote.certificates;
-    let expected = "signatures, certificates, revocation, validity and TCB levels hold";
+    let expected = "valid signatures, certificates and collateral, and a known TCB level";
     let line = |found: String| Line::new(PART, "signatures", expected, found);
     let attested = match dcap::verify(bytes, endorsements, root, now) {
         Ok(attested) => attested,
@@ -230,7 +230,11 @@ fn signatures(
             return None;
         }
         Err(Refusal::Platform(what, found)) => {
-            let line = line(found.clone());
+            // dcap-qvl matches the TCB level in the same call as it verifies the signatures.
+            let line = line(match what == PlatformFault::Tcb {
+                true => format!("a TCB problem, not a bad signature: {found}"),
+                false => found.clone(),
+            });
             let zeroed = what == PlatformFault::QuoteSignature
                 && holds_without_report_data(bytes, quote, endorsements, anchor, now);
             let reason = if zeroed {
@@ -244,9 +248,9 @@ fn signatures(
     };
     let same = attested.td == Td::from(quote);
     let found = if same {
-        format!("they hold at {}", utc(now))
+        format!("all valid at {}", utc(now))
     } else {
-        "the verifier reads other measurements from these bytes than we do".to_owned()
+        "dcap-qvl and Synod read different measurements from this quote".to_owned()
     };
     let key = anchor::public_key(root).map_or_else(
         || "no P-256 key in the root certificate".to_owned(),
@@ -341,12 +345,12 @@ fn state(bench: &mut Bench, attested: &Attested, policy: &Policy) {
     let [dynamic, cached, smt] = platform.flags.map(|flag| match flag {
         Some(true) => "yes",
         Some(false) => "no",
-        None => "not said",
+        None => "not stated",
     });
     bench.open(Line::new(
         PART,
         "flags of the PCK certificate",
-        "nothing (known clouds have all three)",
+        "nothing (cloud platforms commonly set all three)",
         format!("dynamic platform {dynamic}, cached keys {cached}, SMT {smt}"),
     ));
 }

@@ -101,13 +101,13 @@ impl Quote {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QuoteRefused {
     /// Larger than anything real.
-    #[error("expected a quote of at most {QUOTE_MAX} bytes, found {found}")]
+    #[error("the quote has {found} bytes; the limit is {QUOTE_MAX}")]
     TooLarge {
         /// Its length.
         found: usize,
     },
     /// It ends inside a field.
-    #[error("expected {expected} bytes for {field} in the quote, found {found}")]
+    #[error("the quote is truncated: {field} needs {expected} bytes, but {found} are left")]
     Short {
         /// The field.
         field: &'static str,
@@ -117,7 +117,7 @@ pub enum QuoteRefused {
         found: usize,
     },
     /// A field that has one allowed value has another.
-    #[error("expected {expected} as {field} of the quote, found {found}")]
+    #[error("invalid {field} in the quote: expected {expected}, found {found}")]
     Field {
         /// The field.
         field: &'static str,
@@ -128,14 +128,14 @@ pub enum QuoteRefused {
     },
     /// The PCK certificate does not say which platform it is for.
     #[error(
-        "expected a PCK certificate with FMSPC, issued by a Platform or Processor CA, in the quote, found {found}"
+        "the quote's PCK certificate needs an FMSPC and a Platform or Processor CA as issuer: {found}"
     )]
     Pck {
         /// What is there.
         found: String,
     },
     /// The certificates are not written in the one way we accept.
-    #[error("expected 3 PEM certificates in canonical form in the quote, found {found}")]
+    #[error("the quote must hold 3 PEM certificates in canonical form, but holds {found}")]
     Certificates {
         /// What is there.
         found: String,
@@ -291,7 +291,7 @@ fn certificates(bytes: &[u8]) -> Result<[Vec<u8>; 3], QuoteRefused> {
         found: found.to_owned(),
     };
     let text = std::str::from_utf8(bytes.strip_suffix(&[0]).unwrap_or(bytes))
-        .map_err(|_| refused("no text"))?;
+        .map_err(|_| refused("bytes that are not UTF-8"))?;
     let ending = if text.contains('\r') {
         LineEnding::CRLF
     } else {
@@ -315,7 +315,7 @@ fn certificates(bytes: &[u8]) -> Result<[Vec<u8>; 3], QuoteRefused> {
     let count = ders.len();
     let certificates = ders.try_into().map_err(|_| refused(&format!("{count}")))?;
     if again != text || again.matches("-----BEGIN CERTIFICATE-----").count() != 3 {
-        return Err(refused("another way of writing them"));
+        return Err(refused("a non-canonical encoding"));
     }
     Ok(certificates)
 }

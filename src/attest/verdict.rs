@@ -133,10 +133,10 @@ pub enum Reason {
     #[error("dstack simulator fixture: simulated, not verified")]
     DstackFixture,
     /// A root that calls itself NOT INTEL, where no such root is allowed.
-    #[error("the quote is signed under a simulator's root, which this policy does not name")]
+    #[error("the quote is signed under a simulator's root, which the policy does not allow")]
     SimulatorNotAllowed,
     /// Another root.
-    #[error("the quote ends at an unknown root")]
+    #[error("the quote's certificate chain ends at an unknown root")]
     UnknownRoot,
     /// Signatures, certificates, revocation, validity, TCB levels, TD attributes: what dcap-qvl refused.
     #[error("platform: {what}: {found}")]
@@ -154,38 +154,38 @@ pub enum Reason {
     Check(&'static str),
 }
 
-/// What dcap-qvl refuses, in classes (spec section 2.5).
+/// What dcap-qvl refuses, by category.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum PlatformFault {
     /// The quote's own signature.
-    #[error("the quote's signature does not hold")]
+    #[error("the quote's signature is invalid")]
     QuoteSignature,
     /// QE report: hash of the attestation key, or signature by the PCK.
-    #[error("the quoting enclave's report does not hold")]
+    #[error("the quoting enclave's report is invalid")]
     QuotingEnclave,
     /// A certificate chain.
-    #[error("a certificate chain does not hold")]
+    #[error("a certificate chain is invalid")]
     Chain,
     /// Signature, form or coverage of a CRL; one that has ended is `Validity`.
-    #[error("a revocation list does not hold")]
+    #[error("a revocation list is invalid")]
     RevocationList,
     /// Revoked.
     #[error("a certificate is revoked")]
     Revoked,
     /// TCB info or QE identity: signature or signer.
-    #[error("signed collateral does not hold")]
+    #[error("the signed collateral is invalid")]
     SignedCollateral,
     /// Outside its validity.
-    #[error("collateral or certificate is outside its validity")]
+    #[error("collateral or a certificate is expired or not yet valid")]
     Validity,
     /// Debug, migration, profiling, SEPT_VE_DISABLE, reserved bits, service TD.
-    #[error("the attributes of the trust domain")]
+    #[error("the TD attributes are not allowed")]
     Attributes,
     /// FMSPC, TCB levels, module identity, Revoked status.
-    #[error("the platform's TCB")]
+    #[error("the platform's TCB is not accepted")]
     Tcb,
     /// Everything else.
-    #[error("refused")]
+    #[error("verification failed")]
     Other,
 }
 
@@ -364,8 +364,8 @@ impl Verdict {
     /// What it stands on: the reason of a refusal; or how much was compared, and under whose root.
     pub fn grounds(&self) -> String {
         let root = match &self.class {
-            Class::Verified => "the root of the hardware's maker",
-            Class::Simulated => "the root of a simulator",
+            Class::Verified => "Intel's root certificate",
+            Class::Simulated => "a simulator's root certificate",
             Class::Refused(reason) => return reason.to_string(),
         };
         let open = self.not_configured();

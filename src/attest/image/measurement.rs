@@ -185,7 +185,7 @@ fn entries<'b>(
     let count = from
         .map()?
         .filter(|count| *count <= ENTRIES_MAX)
-        .ok_or_else(|| minicbor::decode::Error::message("a map of no or too great length"))?;
+        .ok_or_else(|| minicbor::decode::Error::message("a map is too long or has no length"))?;
     for _ in 0..count {
         let key = from.str()?;
         entry(key, from)?;
@@ -196,14 +196,14 @@ fn entries<'b>(
 fn once<T>(place: &mut Option<T>, value: T) -> Result<(), minicbor::decode::Error> {
     match place.replace(value) {
         None => Ok(()),
-        Some(_) => Err(minicbor::decode::Error::message("a key twice")),
+        Some(_) => Err(minicbor::decode::Error::message("duplicate key")),
     }
 }
 
 fn digest(from: &mut Decoder<'_>) -> Result<[u8; 48], minicbor::decode::Error> {
     from.bytes()?
         .try_into()
-        .map_err(|_| minicbor::decode::Error::message("a digest that has not 48 bytes"))
+        .map_err(|_| minicbor::decode::Error::message("a digest is not 48 bytes long"))
 }
 
 #[cfg(test)]

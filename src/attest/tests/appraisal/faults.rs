@@ -39,7 +39,7 @@ fn row(fault: Fault) -> Row {
         Fault::ExpiredCollateral => Row::Platform(Validity, "TCBInfo expired"),
         Fault::FutureCollateral => Row::Platform(Validity, "in the future"),
         Fault::ExpiredCrl | Fault::ExpiredRootCrl => {
-            Row::Platform(Validity, "a revocation list that counted until 2026-")
+            Row::Platform(Validity, "a revocation list expired on 2026-")
         }
         Fault::ForeignCrl | Fault::ForeignRootCrl => Row::Platform(RevocationList, "CrlSignature"),
         Fault::SwappedCrls => Row::Platform(RevocationList, "CrlSignatureForPublicKey"),
@@ -77,10 +77,10 @@ fn row(fault: Fault) -> Row {
         Fault::ZeroMrConfigId => Row::Check("MRCONFIGID", "zeros: not set at launch"),
         Fault::OtherRtmr3 => Row::Check("RTMR3", "56d4b2a5"),
         Fault::AppendedComposeHash => Row::Shown("\n10 runtime events"),
-        Fault::SecondComposeHash => Row::Log("\"compose-hash\" exactly once"),
-        Fault::OtherEventDigest => Row::Log("(\"compose-hash\") of the event log"),
-        Fault::MissingSystemReady => Row::Log("found it 0 times"),
-        Fault::SecondSystemReady => Row::Log("found it 2 times"),
+        Fault::SecondComposeHash => Row::Log("\"compose-hash\" must occur exactly once"),
+        Fault::OtherEventDigest => Row::Log("(\"compose-hash\") has the wrong digest"),
+        Fault::MissingSystemReady => Row::Log("occurs 0 times"),
+        Fault::SecondSystemReady => Row::Log("occurs 2 times"),
         Fault::OtherEventType => Row::Log("event type"),
         Fault::ColonInEventName => Row::Log("without colon"),
         Fault::ForeignRoot => Row::Root,

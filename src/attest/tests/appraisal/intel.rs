@@ -192,7 +192,7 @@ fn collateral_of_another_time_or_family_and_platforms_below_every_level_are_refu
             G,
             F90C06F,
             Validity,
-            "a certificate that counts from 2026-04-15",
+            "a certificate is not valid before 2026-04-15",
         ),
         (G, (F90C06F.0, 1_774_500_000), Validity, "TCBInfo expired"),
     ] {

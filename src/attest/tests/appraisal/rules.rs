@@ -236,7 +236,7 @@ fn a_policy_with_an_unknown_field_is_none() {
         "insecure_unattested_peers = true\n",
         "[measurements]\n",
         "compose_hashes = [\"11\"]\n",
-        "require_mr_config_id = \"no\"\n",
+        "require_mr_config_id = \"maybe\"\n",
     ] {
         let refused = Policy::from_toml(&format!("{bad}{good}"));
         assert!(refused.is_err(), "{bad}");

@@ -1,0 +1,375 @@
+//! Reads a policy from TOML, in the forms that people write.
+//!
+//! A tolerated form never loosens the policy: an unknown key, a key given twice and an empty string are errors.
+
+use super::{Measured, Policy, PolicyRefused, STATUSES};
+use crate::bench::printable;
+use std::collections::BTreeSet;
+use toml::{Table, Value};
+
+/// The header under which a node's configuration holds its policy.
+const HEADER: &str = "policy";
+
+type Setter = fn(&mut Policy, &Value) -> Result<(), String>;
+
+#[rustfmt::skip]
+const FIELDS: [(&str, Setter); 16] = [
+    ("insecure_simulator_root", |p, v| bytes(v).map(|v| p.insecure_simulator_root = Some(v))),
+    ("same_as_own", |p, v| boolean(v).map(|v| p.same_as_own = v)),
+    ("compose_hashes", |p, v| hashes(v).map(|v| p.compose_hashes = v)),
+    ("measurements", |p, v| measurements(v).map(|v| p.measurements = v)),
+    ("os_image_hashes", |p, v| hashes(v).map(|v| p.os_image_hashes = v)),
+    ("app_ids", |p, v| hashes(v).map(|v| p.app_ids = v)),
+    ("key_providers", |p, v| strings(v).map(|v| p.key_providers = v)),
+    ("kms_root", |p, v| bytes(v).map(|v| p.kms_root = Some(v))),
+    ("tcb_statuses", |p, v| words(v).map(|v| p.tcb_statuses = v)),
+    ("out_of_date_grace_s", |p, v| seconds(v).map(|v| p.out_of_date_grace_s = v)),
+    ("refused_advisories", |p, v| advisories(v).map(|v| p.refused_advisories = v)),
+    ("min_evaluation_number", |p, v| number(v).map(|v| p.min_evaluation_number = v)),
+    ("ppid_hashes", |p, v| hashes(v).map(|v| p.ppid_hashes = v)),
+    ("require_mr_config_id", |p, v| boolean(v).map(|v| p.require_mr_config_id = v)),
+    ("max_age_s", |p, v| seconds(v).map(|v| p.max_age_s = v)),
+    ("verdict_lifetime_s", |p, v| seconds(v).map(|v| p.verdict_lifetime_s = v)),
+];
+
+const REGISTERS: [&str; 4] = ["mrtd", "rtmr0", "rtmr1", "rtmr2"];
+
+pub(super) fn file(text: &str) -> Result<Policy, PolicyRefused> {
+    let text = synod_input::text(text.as_bytes());
+    let text = text.map_err(|why| PolicyRefused::Toml(why.to_string()))?;
+    let top: Table = text.parse().map_err(|why| syntax(&text, &why))?;
+    let entries = top.iter().flat_map(|(key, value)| match value {
+        Value::Table(inner) if synod_input::key(key) == HEADER => inner.iter().collect(),
+        _ => vec![(key, value)],
+    });
+    policy(entries)
+}
+
+pub(super) fn policy<'a>(
+    entries: impl Iterator<Item = (&'a String, &'a Value)>,
+) -> Result<Policy, PolicyRefused> {
+    let names = FIELDS.map(|(name, _)| name);
+    let mut policy = Policy::default();
+    let mut seen = BTreeSet::new();
+    for (key, value) in entries {
+        let index = find(key, &names, &mut seen).map_err(PolicyRefused::Toml)?;
+        let (name, set) = FIELDS[index];
+        set(&mut policy, value).map_err(|why| PolicyRefused::Toml(format!("{name}: {why}")))?;
+    }
+    for status in &mut policy.tcb_statuses {
+        *status = tcb_status(status)?.to_owned();
+    }
+    Ok(policy)
+}
+
+/// The index of `key` among `names`, if it was not `seen` before.
+fn find(key: &str, names: &[&str], seen: &mut BTreeSet<usize>) -> Result<usize, String> {
+    let Some(index) = names.iter().position(|name| same_key(name, key)) else {
+        let hint = synod_input::suggest(key, names.iter().copied());
+        let hint = hint.map_or_else(String::new, |name| format!(" (did you mean `{name}`?)"));
+        return Err(format!(
+            "unknown field `{}`{hint}; the fields are {}",
+            printable(key),
+            names.join(", ")
+        ));
+    };
+    match seen.insert(index) {
+        true => Ok(index),
+        false => Err(format!("{} is set twice; remove one of them", names[index])),
+    }
+}
+
+fn same_key(a: &str, b: &str) -> bool {
+    synod_input::key(a) == synod_input::key(b)
+}
+
+/// Intel's spelling of a status, which the appraisal compares exactly.
+fn tcb_status(text: &str) -> Result<&'static str, PolicyRefused> {
+    let letters = synod_input::key(text).replace(['-', ' '], "");
+    let mut known = STATUSES.into_iter();
+    let status = known.find(|status| status.eq_ignore_ascii_case(&letters));
+    status.ok_or_else(|| PolicyRefused::Status {
+        found: text.to_owned(),
+    })
+}
+
+fn measurements(value: &Value) -> Result<Vec<Measured>, String> {
+    let table = |value: &Value| match value {
+        Value::Table(table) => measured(table),
+        other => Err(wrong_type(other, "a [[measurements]] table")),
+    };
+    items(value).iter().map(table).collect()
+}
+
+pub(super) fn measured(table: &Table) -> Result<Measured, String> {
+    let misplaced = |key: &&String| FIELDS.iter().any(|(name, _)| same_key(name, key));
+    if let Some(key) = table.keys().find(misplaced) {
+        return Err(format!(
+            "{} is below a [[measurements]] header, so it belongs to that table; move it above the first table",
+            printable(key)
+        ));
+    }
+    let mut registers = [None; 4];
+    let mut seen = BTreeSet::new();
+    for (key, value) in table {
+        let index = find(key, &REGISTERS, &mut seen)?;
+        let register = bytes(value).map_err(|why| format!("{}: {why}", REGISTERS[index]))?;
+        registers[index] = Some(register);
+    }
+    let [mrtd, rtmr0, rtmr1, rtmr2] = registers;
+    let missing = |name| format!("{name} is missing; each table needs mrtd, rtmr1 and rtmr2");
+    Ok(Measured {
+        mrtd: mrtd.ok_or_else(|| missing("mrtd"))?,
+        rtmr0,
+        rtmr1: rtmr1.ok_or_else(|| missing("rtmr1"))?,
+        rtmr2: rtmr2.ok_or_else(|| missing("rtmr2"))?,
+    })
+}
+
+/// A single value stands for a list of one.
+fn items(value: &Value) -> &[Value] {
+    match value {
+        Value::Array(items) => items,
+        single => std::slice::from_ref(single),
+    }
+}
+
+fn string(value: &Value) -> Result<&str, String> {
+    value
+        .as_str()
+        .ok_or_else(|| wrong_type(value, "the value in quotes"))
+}
+
+/// Unchanged, because they are compared byte for byte.
+fn strings(value: &Value) -> Result<Vec<String>, String> {
+    let owned = |item| string(item).map(str::to_owned);
+    items(value).iter().map(owned).collect()
+}
+
+/// An array, or one string with commas. A blank string is an error: it is usually an unset template variable, and an
+/// empty `ppid_hashes` or `refused_advisories` turns that check off.
+fn words(value: &Value) -> Result<Vec<String>, String> {
+    let mut words = Vec::new();
+    for item in items(value) {
+        let listed = synod_input::list(string(item)?);
+        if listed.is_empty() {
+            return Err("the string is empty; write a value, or [] for an empty list".to_owned());
+        }
+        words.extend(listed.into_iter().map(str::to_owned));
+    }
+    Ok(words)
+}
+
+/// Release 0.1.0 accepted a blank entry in this array, so it still counts as no advisory.
+fn advisories(value: &Value) -> Result<Vec<String>, String> {
+    if !value.is_array() {
+        return words(value);
+    }
+    let entries = strings(value)?;
+    let listed = entries.iter().flat_map(|entry| synod_input::list(entry));
+    Ok(listed.map(str::to_owned).collect())
+}
+
+fn hashes<const N: usize>(value: &Value) -> Result<Vec<[u8; N]>, String> {
+    words(value)?.iter().map(|text| from_hex(text)).collect()
+}
+
+fn bytes<const N: usize>(value: &Value) -> Result<[u8; N], String> {
+    from_hex(string(value)?)
+}
+
+fn from_hex<const N: usize>(text: &str) -> Result<[u8; N], String> {
+    let word = synod_input::word(text);
+    let mut bytes = [0; N];
+    match hex::decode_to_slice(word.strip_prefix("0x").unwrap_or(&word), &mut bytes) {
+        Ok(()) => Ok(bytes),
+        Err(_) => Err(format!(
+            "\"{}\" is not {N} bytes of hex ({} digits)",
+            printable(text),
+            2 * N
+        )),
+    }
+}
+
+/// A string, number or boolean as text.
+fn scalar(value: &Value) -> Result<String, String> {
+    match value {
+        Value::String(text) => Ok(text.clone()),
+        Value::Integer(number) => Ok(number.to_string()),
+        Value::Boolean(flag) => Ok(flag.to_string()),
+        // TOML reads 1.000 as one, where its author may mean a thousand.
+        other => Err(wrong_type(other, "one whole number, boolean or string")),
+    }
+}
+
+fn boolean(value: &Value) -> Result<bool, String> {
+    synod_input::boolean(&scalar(value)?).map_err(|why| why.to_string())
+}
+
+fn number(value: &Value) -> Result<u32, String> {
+    let number = synod_input::integer(&scalar(value)?).map_err(|why| why.to_string())?;
+    u32::try_from(number).map_err(|_| format!("the largest value is {}", u32::MAX))
+}
+
+fn seconds(value: &Value) -> Result<u64, String> {
+    let text = scalar(value)?;
+    let duration = match synod_input::integer(&text) {
+        Ok(seconds) => return Ok(seconds),
+        Err(synod_input::Error::Integer) => synod_input::duration(&text),
+        Err(why) => Err(why),
+    };
+    let duration = duration.map_err(|why| why.to_string())?;
+    match duration.subsec_nanos() {
+        0 => Ok(duration.as_secs()),
+        _ => Err("the duration must be a whole number of seconds".to_owned()),
+    }
+}
+
+fn wrong_type(value: &Value, wanted: &str) -> String {
+    format!(
+        "a TOML {} is not valid here; write {wanted}",
+        value.type_str()
+    )
+}
+
+/// A TOML syntax error on one line, with the key that it belongs to.
+fn syntax(text: &str, why: &toml::de::Error) -> PolicyRefused {
+    let mut message = printable(&why.message().trim().replace('\n', " "));
+    if message.contains("overflow") {
+        message += "; put hex values in quotes";
+    }
+    if let Some(span) = why.span() {
+        if let Some(key) = key_at(text, span.start) {
+            message = format!("{}: {message}", printable(key));
+        }
+        let before = text.get(..span.start).unwrap_or(text);
+        message += &format!(" (line {})", before.matches('\n').count() + 1);
+    }
+    PolicyRefused::Toml(message)
+}
+
+/// The last key on or before the line of this offset. A value may span several lines.
+fn key_at(text: &str, offset: usize) -> Option<&str> {
+    let rest = text.get(offset..)?;
+    let end = rest.find('\n').map_or(text.len(), |more| offset + more);
+    let mut lines = text.get(..end)?.lines().rev();
+    lines.find_map(|line| {
+        let (key, _) = line.split_once('=')?;
+        let key = key.trim();
+        let is_bare = |c: char| c.is_ascii_alphanumeric() || "_-".contains(c);
+        (!key.is_empty() && key.chars().all(is_bare)).then_some(key)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn error(text: &str) -> String {
+        file(text).expect_err(text).to_string()
+    }
+
+    fn registers(header: &str) -> String {
+        let value = "cd".repeat(48);
+        format!("{header}\nMRTD = \"{value}\"\nrtmr1 = \"{value}\"\nrtmr2 = \"0x{value}\"\n")
+    }
+
+    #[test]
+    fn common_spellings_give_the_same_policy() {
+        let (hash, upper) = ("ab".repeat(32), "AB".repeat(32));
+        let wanted = Policy {
+            compose_hashes: vec![[0xab; 32]],
+            ppid_hashes: vec![[0xab; 32]; 2],
+            key_providers: vec![r#"{"name":"kms", "id":"AB"}"#.to_owned()],
+            tcb_statuses: vec!["UpToDate".to_owned(), "SWHardeningNeeded".to_owned()],
+            refused_advisories: vec!["INTEL-SA-1".to_owned(), "INTEL-SA-2".to_owned()],
+            out_of_date_grace_s: 30 * 86_400,
+            min_evaluation_number: 17,
+            require_mr_config_id: false,
+            same_as_own: true,
+            max_age_s: 600,
+            measurements: vec![Measured {
+                mrtd: [0xcd; 48],
+                rtmr0: None,
+                rtmr1: [0xcd; 48],
+                rtmr2: [0xcd; 48],
+            }],
+            ..Policy::default()
+        };
+        let keys = format!(
+            "compose-hashes = ' 0X{upper} '\nPPID_Hashes = '{hash}, 0x{hash}'\n\
+             key_providers = '{{\"name\":\"kms\", \"id\":\"AB\"}}'\n\
+             tcb_statuses = ['uptodate', 'sw_hardening_needed']\nrefused_advisories = ['INTEL-SA-1, INTEL-SA-2']\n\
+             out-of-date-grace-s = '30d'\nmin_evaluation_number = '17'\nrequire_mr_config_id = 'False'\n\
+             same_as_own = 1\nmax_age_s = '600'\n"
+        );
+        for text in [
+            format!("{keys}{}", registers("[[measurements]]")),
+            format!("{keys}{}", registers("[measurements]")),
+            format!("[policy]\n{keys}{}", registers("[[policy.measurements]]")),
+            format!("[Policy]\n{keys}{}", registers("[[measurements]]")),
+        ] {
+            assert_eq!(file(&text).as_ref(), Ok(&wanted), "{text}");
+            let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+            assert_eq!(file(&windows).as_ref(), Ok(&wanted), "{text}");
+        }
+        assert_eq!(file(""), Ok(Policy::default()));
+        assert_eq!(file("refused_advisories = ['']"), Ok(Policy::default()));
+    }
+
+    #[test]
+    fn input_that_could_loosen_the_policy_is_rejected() {
+        let below = registers("[[measurements]]") + "max-age-s = 5";
+        let unpinned = registers("[[measurements]]") + "rtmr0 = ''";
+        for (text, phrase) in [
+            ("max_age_s = 1\nmax-age-s = 2", "set twice"),
+            ("max_age_s = 1\n[policy]\nmax_age_s = 2", "set twice"),
+            ("max_age_s = 1\nmax_age_s = 2", "(line 2)"),
+            ("max_age = 5", "did you mean `max_age_s`"),
+            ("[policy]\nkms_rot = ''", "did you mean `kms_root`"),
+            ("rpc = 'x'\n[policy]", "unknown field `rpc`"),
+            ("any_age = true", "unknown field `any_age`"),
+            ("ppid_hashes = ''", "ppid_hashes: the string is empty"),
+            ("refused_advisories = ' , '", "the string is empty"),
+            ("kms_root = ''", "kms_root: "),
+            ("kms_root = 12", "in quotes"),
+            ("require_mr_config_id = ''", "not a boolean"),
+            ("min_evaluation_number = 4294967296", "largest value"),
+            ("min_evaluation_number = 1.000", "float"),
+            ("max_age_s = -1", "not a duration"),
+            ("max_age_s = '1.5s'", "whole number of seconds"),
+            ("max_age_s = '1.000'", "separator"),
+            ("app_ids = [\n  '00',\n]", "app_ids: \"00\" is not 20 bytes"),
+            ("[[measurements]]", "mrtd is missing"),
+            (below.as_str(), "move it above"),
+            (unpinned.as_str(), "rtmr0: "),
+        ] {
+            let error = error(text);
+            assert!(error.contains(phrase), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn revoked_and_unknown_statuses_are_rejected() {
+        let with = |status: &str| file(&format!("tcb_statuses = [{status:?}]"));
+        for status in STATUSES {
+            assert_eq!(with(&status.to_uppercase()).unwrap().tcb_statuses, [status]);
+        }
+        for status in ["Revoked", "revoked", "UpTo"] {
+            assert!(matches!(with(status), Err(PolicyRefused::Status { .. })));
+        }
+    }
+
+    #[test]
+    fn errors_are_one_line() {
+        for text in [
+            "= 1",
+            "max_age_s = [",
+            "\"a\\nb\" = 1",
+            "tcb_statuses = [\"a\\rb\"]",
+            "kms_root = \"a\\nb\"",
+        ] {
+            assert!(!error(text).contains(char::is_control), "{text}");
+        }
+    }
+}
