@@ -123,7 +123,7 @@ pub fn key(body: &[u8]) -> Result<DerivedKey, AgentError> {
     let malformed = || AgentError::Malformed {
         method: METHOD,
         expected: "a secp256k1 key as 64 lower-case hex digits in key".to_owned(),
-        found: "something else".to_owned(),
+        found: "another value (not shown, because it may be a key)".to_owned(),
     };
     if !is_lower_hex(json.key) {
         return Err(malformed());
@@ -212,7 +212,7 @@ fn same_report_data(place: &'static str, asked: &[u8; 64], found: &[u8]) -> Resu
 fn parse<'a, T: Deserialize<'a>>(method: &'static str, body: &'a [u8]) -> Result<T, AgentError> {
     serde_json::from_slice(body).map_err(|error| AgentError::Malformed {
         method,
-        expected: "the JSON object of the protocol".to_owned(),
+        expected: "a JSON object of the dstack API".to_owned(),
         found: match error.classify() {
             Category::Data if method == "GetKey" => {
                 "an object with missing or wrong fields".to_owned()

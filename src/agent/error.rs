@@ -18,17 +18,15 @@ pub enum Family {
 pub enum AgentError {
     /// No socket was named and none is at the usual places.
     #[error(
-        "expected the socket of a dstack guest agent, found none at {looked}; mount it into the container, or name it \
-         with --dstack-socket or DSTACK_SOCKET"
+        "no dstack guest agent socket at {looked}. Mount it into the container, or pass its path with --dstack-socket \
+         or DSTACK_SOCKET"
     )]
     NoSocket {
         /// Where we looked, joined by commas.
         looked: String,
     },
     /// An option or a variable names what is no Unix socket.
-    #[error(
-        "expected the path of a Unix socket in {origin}, found {value:?}; {why}: give a socket path"
-    )]
+    #[error("{origin} cannot be {value:?}: {why}. Pass the path of a Unix socket")]
     NotAPath {
         /// The option or variable.
         origin: &'static str,
@@ -38,7 +36,7 @@ pub enum AgentError {
         why: &'static str,
     },
     /// The path cannot be the path of a socket.
-    #[error("expected the path of a Unix socket, found {found} at {path:?}; {remedy}")]
+    #[error("cannot use {path:?} as the guest agent's Unix socket: it is {found}; {remedy}")]
     BadSocket {
         /// The path.
         path: PathBuf,
@@ -48,7 +46,7 @@ pub enum AgentError {
         remedy: &'static str,
     },
     /// Nobody answers, or the connection broke (also on the second attempt).
-    #[error("the guest agent at {socket} cannot be reached for {method}: {cause}; is it running?", socket = socket.display())]
+    #[error("the guest agent at {socket} cannot be reached for {method}: {cause}. Check that it is running", socket = socket.display())]
     Unreachable {
         /// The socket.
         socket: PathBuf,
@@ -58,7 +56,7 @@ pub enum AgentError {
         cause: String,
     },
     /// No complete answer in time.
-    #[error("the guest agent at {socket} gave no complete answer to {method} within {after}; it may be busy with other quotes", socket = socket.display(), after = seconds(after))]
+    #[error("the guest agent at {socket} did not answer {method} within {after}; it may be busy with other quotes", socket = socket.display(), after = seconds(after))]
     TimedOut {
         /// The socket.
         socket: PathBuf,
@@ -68,7 +66,7 @@ pub enum AgentError {
         after: Duration,
     },
     /// [`crate::Agent::wait`] came to its deadline.
-    #[error("waited {waited} for a guest agent, in vain; the last attempt: {last}", waited = seconds(waited))]
+    #[error("gave up waiting for the guest agent after {waited}: {last}", waited = seconds(waited))]
     GaveUp {
         /// How long.
         waited: Duration,
@@ -77,7 +75,7 @@ pub enum AgentError {
     },
     /// The agent does not know the method.
     #[error(
-        "expected a guest agent of version 0.5.7 or later, found one that does not know {method}; update the image"
+        "the guest agent does not support {method}. Update the dstack image to version 0.5.7 or later"
     )]
     TooOld {
         /// The call.
@@ -85,8 +83,8 @@ pub enum AgentError {
     },
     /// A server that has no page for the method which every agent knows.
     #[error(
-        "expected a guest agent, found a server that answers {method} with status {status}: {text}; is this \
-         tappd.sock, or another server?"
+        "the server is not a guest agent: {method} returned status {status}: {text}. Check that the socket is \
+         dstack.sock, not tappd.sock"
     )]
     OtherServer {
         /// The call.
@@ -107,9 +105,7 @@ pub enum AgentError {
         text: String,
     },
     /// The answer is not what the protocol says.
-    #[error(
-        "expected {expected} in the guest agent's answer to {method}, found {found}; is this really a guest agent?"
-    )]
+    #[error("invalid {method} response from the guest agent: expected {expected}, found {found}")]
     Malformed {
         /// The call.
         method: &'static str,
@@ -119,7 +115,7 @@ pub enum AgentError {
         found: String,
     },
     /// The answer is larger than we read.
-    #[error("expected at most {limit} bytes in the guest agent's answer to {method}, found more")]
+    #[error("the guest agent's {method} response is larger than the limit of {limit} bytes")]
     TooLarge {
         /// The call.
         method: &'static str,
@@ -128,7 +124,8 @@ pub enum AgentError {
     },
     /// A quote over other bytes than we asked for.
     #[error(
-        "expected a quote over report data {expected}, found {found} in its {place}; do not use this agent"
+        "the guest agent returned the wrong report data in its {place}: expected {expected}, found {found}; do not \
+         use this agent"
     )]
     OtherReportData {
         /// What we asked for, hex.
@@ -163,7 +160,7 @@ impl AgentError {
     pub fn aloud(&self) -> &'static str {
         match self {
             Self::NoSocket { .. } | Self::NotAPath { .. } | Self::BadSocket { .. } => {
-                "agent_socket: there is no socket of a guest agent"
+                "agent_socket: no guest agent socket was found"
             }
             Self::Unreachable { .. } | Self::TimedOut { .. } | Self::GaveUp { .. } => {
                 "agent_unavailable: the guest agent does not answer"
@@ -173,7 +170,9 @@ impl AgentError {
             Self::OtherServer { .. }
             | Self::Malformed { .. }
             | Self::TooLarge { .. }
-            | Self::OtherReportData { .. } => "agent_nonsense: the guest agent answered nonsense",
+            | Self::OtherReportData { .. } => {
+                "agent_nonsense: the guest agent sent an invalid response"
+            }
         }
     }
 }
@@ -237,7 +236,7 @@ mod tests {
             last: Box::new(last),
         }
         .to_string();
-        assert!(text.starts_with("waited 5.0 s for"), "{text}");
-        assert!(text.contains("answer to Version within 0.1 s;"), "{text}");
+        assert!(text.contains("after 5.0 s"), "{text}");
+        assert!(text.contains("Version within 0.1 s;"), "{text}");
     }
 }

@@ -62,12 +62,10 @@ pub fn socket_path(origin: &'static str, value: &Path) -> Result<PathBuf, AgentE
         Err(AgentError::NotAPath { origin, value, why })
     };
     if path.is_empty() {
-        return refused("it names nothing");
+        return refused("the path is empty");
     }
     if path.contains("://") {
-        return refused(
-            "an agent over http would hand keys to everybody on the network, so it is not used",
-        );
+        return refused("an agent over HTTP would expose its keys to the network");
     }
     Ok(PathBuf::from(path))
 }
@@ -113,9 +111,9 @@ mod tests {
     fn what_names_no_socket_is_refused_with_its_origin_and_the_reason() {
         let endpoint = "DSTACK_SIMULATOR_ENDPOINT";
         for (value, why) in [
-            ("http://localhost:8090", "over http would hand keys"),
-            ("unix:http://localhost", "over http would hand keys"),
-            ("unix://", "it names nothing"),
+            ("http://localhost:8090", "over HTTP"),
+            ("unix:http://localhost", "over HTTP"),
+            ("unix://", "the path is empty"),
         ] {
             for (origin, result) in [
                 (endpoint, check(None, &[(endpoint, value)], &[])),

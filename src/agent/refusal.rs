@@ -49,9 +49,9 @@ fn words(body: &[u8]) -> String {
         return text.to_owned();
     }
     match std::str::from_utf8(body).map(str::trim) {
-        Ok("") => "(no words)".to_owned(),
+        Ok("") => "(empty response)".to_owned(),
         Ok(text) => title(text).map_or_else(|| text.to_owned(), |it| format!("{WEB_PAGE}{it:?}")),
-        Err(_) => format!("({} bytes that are no text)", body.len()),
+        Err(_) => format!("({} bytes of binary data)", body.len()),
     }
 }
 
@@ -69,7 +69,7 @@ fn of_json(json: &serde_json::Value) -> String {
     };
     text(error)
         .or(framework)
-        .unwrap_or_else(|| "(JSON without an error in words)".to_owned())
+        .unwrap_or_else(|| "(JSON without an error message)".to_owned())
 }
 
 /// A message whose only field is 1, a text: `0a`, its length as a varint, its bytes.
@@ -166,10 +166,10 @@ mod tests {
             (br#"{"error":{"reason":"Not Found"}}"#, "Not Found"),
             (
                 br#"{"error":{"code":404}}"#,
-                "(JSON without an error in words)",
+                "(JSON without an error message)",
             ),
-            (br#"{"error":null}"#, "(JSON without an error in words)"),
-            (b"[]", "(JSON without an error in words)"),
+            (br#"{"error":null}"#, "(JSON without an error message)"),
+            (b"[]", "(JSON without an error message)"),
             (b"\x0a\x15Unsupported algorithm", "Unsupported algorithm"),
             (
                 b"<!DOCTYPE html>\n<title>404 Not Found</title><p>long</p>",
@@ -177,9 +177,9 @@ mod tests {
             ),
             (b"<html>", "<html>"),
             (b"upstream connect error", "upstream connect error"),
-            (b"", "(no words)"),
-            (b" \r\n", "(no words)"),
-            (b"\xff\xfe\x00", "(3 bytes that are no text)"),
+            (b"", "(empty response)"),
+            (b" \r\n", "(empty response)"),
+            (b"\xff\xfe\x00", "(3 bytes of binary data)"),
         ] {
             assert_eq!(check(400, body), expected, "{body:?}");
         }
@@ -267,9 +267,7 @@ mod tests {
     fn a_page_instead_of_a_version_is_of_another_server() {
         let page = b"<title>404 Not Found</title>";
         let error = |method, status, body| refusal(method, status, body).to_string();
-        assert!(
-            error("Version", 404, &page[..]).ends_with("is this tappd.sock, or another server?")
-        );
+        assert!(error("Version", 404, &page[..]).contains("tappd.sock"));
         for other in [
             error("GetKey", 404, page),
             error("Version", 500, page),

@@ -72,12 +72,12 @@ impl Transport {
         };
         // the path travels as text inside an address
         match socket.to_str() {
-            None => return bad("a path that is no UTF-8", "choose another path"),
-            Some("") => return bad("an empty path", "name the socket"),
+            None => return bad("not valid UTF-8", "choose another path"),
+            Some("") => return bad("an empty path", "pass the path of dstack.sock"),
             Some(path) if path.len() >= SOCKET_PATH_MAX => {
                 return bad(
-                    "a path of 108 bytes or more",
-                    "sockets cannot have that: choose a shorter path",
+                    "longer than the limit of 107 bytes",
+                    "choose a shorter path",
                 );
             }
             Some(_) => {}

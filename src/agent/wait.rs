@@ -78,16 +78,16 @@ async fn probe(socket: &Path, limit: Duration) -> Result<(), AgentError> {
         Ok(found) if found.is_dir() => {
             return bad(
                 "a directory",
-                "a mount makes one when its source is missing: check the path on the host",
+                "Docker creates one when the source of a mount is missing, so check the path on the host",
             );
         }
         Ok(found) if !found.file_type().is_socket() => {
-            return bad("another kind of file", "name the agent's socket");
+            return bad("not a socket", "pass the path of dstack.sock");
         }
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             return bad(
-                "a path that this user may not look at",
-                "give this user the right to use the socket",
+                "a path that this user cannot access",
+                "change its permissions or run as another user",
             );
         }
         Ok(_) | Err(_) => {}
@@ -95,8 +95,8 @@ async fn probe(socket: &Path, limit: Duration) -> Result<(), AgentError> {
     match tokio::net::UnixStream::connect(socket).await {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             return bad(
-                "a socket that this user may not open",
-                "give this user the right to use the socket",
+                "a socket that this user cannot open",
+                "change its permissions or run as another user",
             );
         }
         Err(error) => {

@@ -7,7 +7,9 @@ use synod_attest::{EndorsementsRefused, PlatformId};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CollateralError {
     /// Nobody there, or the connection broke.
-    #[error("collateral from {from}: no answer ({cause}); is it running and reachable from here?")]
+    #[error(
+        "cannot fetch collateral from {from}: {cause}. Check that the server is running and reachable"
+    )]
     Unreachable {
         /// Who was asked.
         from: String,
@@ -15,7 +17,7 @@ pub enum CollateralError {
         cause: String,
     },
     /// Too slow.
-    #[error("collateral from {from}: no complete answer within {} s", after.as_secs())]
+    #[error("fetching collateral from {from} timed out after {} s", after.as_secs())]
     TimedOut {
         /// Who was asked.
         from: String,
@@ -23,7 +25,7 @@ pub enum CollateralError {
         after: Duration,
     },
     /// Another status than 200.
-    #[error("collateral from {from}: expected HTTP status 200, found {status}{note}")]
+    #[error("cannot fetch collateral from {from}: HTTP status {status}{note}")]
     Status {
         /// Who was asked for what.
         from: String,
@@ -33,7 +35,7 @@ pub enum CollateralError {
         note: &'static str,
     },
     /// Too long.
-    #[error("collateral from {from}: expected at most {limit} bytes, found more")]
+    #[error("the collateral from {from} is larger than the limit of {limit} bytes")]
     TooLarge {
         /// Who was asked for what.
         from: String,
@@ -41,7 +43,7 @@ pub enum CollateralError {
         limit: usize,
     },
     /// Not what was asked for.
-    #[error("collateral from {from}: expected {expected}, found {found}")]
+    #[error("invalid collateral from {from}: expected {expected}, found {found}")]
     Malformed {
         /// Who was asked for what.
         from: String,
@@ -51,7 +53,8 @@ pub enum CollateralError {
         found: String,
     },
     /// The file cannot be read.
-    #[error("collateral file {path}: {cause}; expected a file in the JSON form, or a directory with <fmspc>-<platform|processor>.json", path = path.display())]
+    #[error("cannot read collateral file {path}: {cause}. Pass a JSON file, or a directory with \
+         <fmspc>-<platform|processor>.json files", path = path.display())]
     File {
         /// Which.
         path: PathBuf,
@@ -68,7 +71,7 @@ pub enum CollateralError {
     },
     /// The source does not have this platform's.
     #[error(
-        "collateral from {from}: nothing for FMSPC {fmspc} under the {ca} CA; expected {expected}",
+        "{from} has no collateral for FMSPC {fmspc} under the {ca} CA: expected {expected}",
         fmspc = crate::fmspc(*platform), ca = crate::ca(*platform)
     )]
     Unknown {
@@ -81,7 +84,8 @@ pub enum CollateralError {
     },
     /// Older than what was verified before.
     #[error(
-        "collateral from {from} is older than what was verified before: expected {what} of at least {expected}, found {found}"
+        "collateral from {from} is older than collateral that was already verified: expected {what} of at least \
+         {expected}, found {found}"
     )]
     Older {
         /// Who gave it.
@@ -95,7 +99,8 @@ pub enum CollateralError {
     },
     /// Over.
     #[error(
-        "collateral from {from}: expected validity beyond {now}, found its end at {until} (unix seconds); renew it at its source, or set this clock"
+        "collateral from {from} expired at {until}, and the time is {now} (Unix seconds). Renew it at its source, or \
+         correct this machine's clock"
     )]
     Expired {
         /// Who gave it.
@@ -106,7 +111,7 @@ pub enum CollateralError {
         now: u64,
     },
     /// Others are being fetched.
-    #[error("collateral from {from}: expected a turn within {} s, found others waiting; ask again", after.as_secs())]
+    #[error("other requests kept the collateral source {from} busy for {} s. Try again", after.as_secs())]
     Busy {
         /// Who is being asked.
         from: String,
@@ -114,9 +119,7 @@ pub enum CollateralError {
         after: Duration,
     },
     /// More platforms than we keep.
-    #[error(
-        "collateral: expected at most {limit} platforms with verified evidence, found one more"
-    )]
+    #[error("cannot keep collateral for another platform: the limit is {limit} platforms")]
     TooManyPlatforms {
         /// The limit.
         limit: usize,
@@ -128,20 +131,20 @@ impl CollateralError {
     pub fn aloud(&self) -> &'static str {
         match self {
             Self::Unreachable { .. } | Self::TimedOut { .. } => {
-                "collateral_unavailable: the source of collateral does not answer"
+                "collateral_unavailable: the collateral source does not respond"
             }
-            Self::Status { .. } => {
-                "collateral_refused: the source of collateral answered with an error"
-            }
+            Self::Status { .. } => "collateral_refused: the collateral source returned an error",
             Self::TooLarge { .. } | Self::Malformed { .. } | Self::Refused { .. } => {
-                "collateral_nonsense: the source of collateral gave nonsense"
+                "collateral_nonsense: the collateral source returned invalid data"
             }
-            Self::File { .. } => "collateral_file: the file with collateral cannot be read",
-            Self::Unknown { .. } => "collateral_unknown: the source has none for this platform",
-            Self::Older { .. } => "collateral_older: it is older than what was verified before",
-            Self::Expired { .. } => "collateral_expired: the source gave what has ended",
+            Self::File { .. } => "collateral_file: the collateral file cannot be read",
+            Self::Unknown { .. } => {
+                "collateral_unknown: the source has no collateral for this platform"
+            }
+            Self::Older { .. } => "collateral_older: newer collateral was already verified",
+            Self::Expired { .. } => "collateral_expired: the source returned expired collateral",
             Self::Busy { .. } | Self::TooManyPlatforms { .. } => {
-                "collateral_busy: too much collateral is asked for at one time"
+                "collateral_busy: too many collateral requests are in progress"
             }
         }
     }

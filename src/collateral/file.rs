@@ -9,7 +9,7 @@ use std::{
     io::ErrorKind,
     path::{Path, PathBuf},
 };
-use synod_attest::{Endorsements, PlatformId, endorsements::ENDORSEMENTS_MAX};
+use synod_attest::{Endorsements, EndorsementsRefused, PlatformId, endorsements::ENDORSEMENTS_MAX};
 use tokio::io::AsyncReadExt;
 
 pub(crate) struct Files {
@@ -34,7 +34,7 @@ impl Files {
                 .join(format!("{}-{}.json", fmspc(platform), ca(platform))),
             false => self.path.clone(),
         };
-        let text = match read(&path).await {
+        let bytes = match read(&path).await {
             Err(why) if in_directory && why.kind() == ErrorKind::NotFound => {
                 return Err(CollateralError::Unknown {
                     from: self.name(),
@@ -45,8 +45,8 @@ impl Files {
             read => read.map_err(|why| unreachable(&path, &why))?,
         };
         let from = || path.display().to_string();
-        let endorsements = Endorsements::parse(&text)
-            .map_err(|why| CollateralError::Refused { from: from(), why })?;
+        let endorsements =
+            parse(&bytes).map_err(|why| CollateralError::Refused { from: from(), why })?;
         about(platform, &endorsements, &from()).map(|_| endorsements)
     }
 }
@@ -61,25 +61,46 @@ impl Source for Files {
     }
 }
 
-/// One byte more than allowed is read, so that `Endorsements::parse` sees that it is too long.
-async fn read(path: &Path) -> std::io::Result<String> {
-    // whoever opens a pipe waits for ever
+/// Decoding cannot change the signed texts: they are JSON strings, in which line endings are escaped.
+fn parse(bytes: &[u8]) -> Result<Endorsements, EndorsementsRefused> {
+    if bytes.len() > ENDORSEMENTS_MAX {
+        return Err(EndorsementsRefused::TooLong(bytes.len()));
+    }
+    let text =
+        synod_input::text(bytes).map_err(|why| EndorsementsRefused::Json(why.to_string()))?;
+    let mut collateral = Endorsements::parse(&text)?;
+    for hex in [
+        &mut collateral.root_ca_crl,
+        &mut collateral.pck_crl,
+        &mut collateral.tcb_info_signature,
+        &mut collateral.qe_identity_signature,
+    ] {
+        if hex.starts_with("0x") || hex.starts_with("0X") {
+            hex.replace_range(..2, "");
+        }
+    }
+    Ok(collateral)
+}
+
+/// Reads one byte more than the limit, so that [`parse`] can tell that the file is too large.
+async fn read(path: &Path) -> std::io::Result<Vec<u8>> {
+    // Opening a pipe would block.
     if !tokio::fs::metadata(path).await?.is_file() {
         return Err(ErrorKind::InvalidInput.into());
     }
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     tokio::fs::File::open(path)
         .await?
         .take(ENDORSEMENTS_MAX as u64 + 1)
-        .read_to_string(&mut text)
+        .read_to_end(&mut bytes)
         .await?;
-    Ok(text)
+    Ok(bytes)
 }
 
 fn unreachable(path: &Path, why: &std::io::Error) -> CollateralError {
     let cause = match why.kind() {
         ErrorKind::InvalidInput => "neither a file nor a directory".to_owned(),
-        ErrorKind::InvalidData => "no text in UTF-8".to_owned(),
+
         _ => why.to_string(),
     };
     CollateralError::File {
@@ -114,6 +135,19 @@ mod tests {
         std::fs::write(&path, "{}").unwrap();
         let why = fetch(&path, B0C06F).await.unwrap_err();
         assert!(matches!(why, CollateralError::Refused { .. }), "{why}");
+    }
+
+    #[test]
+    fn windows_encodings_and_hex_prefixes_leave_the_signed_texts_unchanged() {
+        let mut wanted = intel();
+        wanted.tcb_info.push_str("\r\n");
+        let mut saved = wanted.clone();
+        saved.pck_crl.insert_str(0, "0x");
+        let json = serde_json::to_string_pretty(&saved).unwrap();
+        let json = format!("\u{feff}{}", json.replace('\n', "\r\n"));
+        let utf16: Vec<u8> = json.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(parse(json.as_bytes()).as_ref(), Ok(&wanted));
+        assert_eq!(parse(&utf16), Ok(wanted));
     }
 
     #[tokio::test]
@@ -157,9 +191,9 @@ mod tests {
         std::fs::write(&path, vec![b' '; ENDORSEMENTS_MAX * 4]).unwrap();
         let why = fetch(&path, B0C06F).await.unwrap_err();
         assert!(matches!(why, CollateralError::Refused { .. }), "{why}");
-        std::fs::write(&path, [0xff, 0xfe]).unwrap();
+        std::fs::write(&path, [b'{', 0xff]).unwrap();
         let why = fetch(&path, B0C06F).await.unwrap_err().to_string();
-        assert!(why.contains("no text in UTF-8"), "{why}");
+        assert!(why.contains("not UTF-8"), "{why}");
         let socket = dir.path().join("s");
         let _held = std::os::unix::net::UnixListener::bind(&socket).unwrap();
         let why = fetch(&socket, B0C06F).await.unwrap_err().to_string();

@@ -33,7 +33,7 @@ pub struct Server {
 
 /// Why a text names no place.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("collateral place: expected {expected}, found {found:?}")]
+#[error("{found:?} is not a valid collateral source; write {expected}")]
 pub struct PlaceRefused {
     /// What would do.
     pub expected: &'static str,
@@ -45,6 +45,7 @@ impl FromStr for Place {
     type Err = PlaceRefused;
 
     fn from_str(text: &str) -> Result<Self, PlaceRefused> {
+        let text = synod_input::value(text);
         let refused = |expected| {
             Err(PlaceRefused {
                 expected,
@@ -57,16 +58,19 @@ impl FromStr for Place {
         if let Some(path) = text.strip_prefix("unix:") {
             return match path.len() {
                 0 => refused("unix: and the path of a socket"),
-                SOCKET_PATH_MAX.. => refused("a socket's path of less than 108 bytes"),
+                SOCKET_PATH_MAX.. => refused("a socket path shorter than 108 bytes"),
                 _ => Ok(Self::Unix(path.into())),
             };
         }
-        match text.split_once("://") {
-            None => Ok(Self::File(text.into())),
-            Some(("http", rest)) => server(false, rest).map_or_else(refused, |s| Ok(Self::Http(s))),
-            Some(("https", rest)) => server(true, rest).map_or_else(refused, |s| Ok(Self::Http(s))),
-            Some(_) => refused("http:// or https:// as the scheme"),
-        }
+        let Some((scheme, rest)) = text.split_once("://") else {
+            return Ok(Self::File(text.into()));
+        };
+        let tls = match synod_input::word(scheme).as_str() {
+            "http" => false,
+            "https" => true,
+            _ => return refused("http:// or https:// as the scheme"),
+        };
+        server(tls, rest).map_or_else(refused, |server| Ok(Self::Http(server)))
     }
 }
 
@@ -93,7 +97,7 @@ fn server(tls: bool, rest: &str) -> Result<Server, &'static str> {
         path => format!("/{path}"),
     };
     if prefix.parse::<hyper::Uri>().is_err() && !prefix.is_empty() {
-        return Err("a path that may stand in an address");
+        return Err("a valid URL path");
     }
     Ok(Server {
         tls,
@@ -106,7 +110,9 @@ fn server(tls: bool, rest: &str) -> Result<Server, &'static str> {
 fn host_and_port(authority: &str) -> Result<(String, Option<u16>), &'static str> {
     let (host, port) = match authority.strip_prefix('[') {
         Some(rest) => {
-            let (host, after) = rest.split_once(']').ok_or("[an IPv6 address]")?;
+            let (host, after) = rest
+                .split_once(']')
+                .ok_or("an IPv6 address between brackets")?;
             if host.parse::<std::net::Ipv6Addr>().is_err() {
                 return Err("an IPv6 address between brackets");
             }
@@ -123,7 +129,7 @@ fn host_and_port(authority: &str) -> Result<(String, Option<u16>), &'static str>
             };
             let sound = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_');
             if host.is_empty() || !host.bytes().all(sound) {
-                return Err("a host's name or address after ://");
+                return Err("a host name or address after ://");
             }
             (host, port)
         }
@@ -187,6 +193,7 @@ mod tests {
             ("collateral.json", "collateral.json"),
             ("unix:/var/run/dstack.sock", "unix:/var/run/dstack.sock"),
             ("http://localhost", "http://localhost"),
+            (" 'HTTP://localhost' ", "http://localhost"),
             ("http://localhost:80/", "http://localhost"),
             ("https://PCCS.example:8081/", "https://pccs.example:8081"),
             ("https://[::1]:8081/a/b//", "https://[::1]:8081/a/b"),
@@ -212,9 +219,8 @@ mod tests {
             (&long_socket, "108"),
             (&long_address, "1,024"),
             ("ftp://host/", "http:// or https://"),
-            ("HTTP://host/", "http:// or https://"),
-            ("http://", "a host's name"),
-            ("http:///path", "a host's name"),
+            ("http://", "a host name"),
+            ("http:///path", "a host name"),
             ("http://ho st/", "printable"),
             ("http://host:0", "a port"),
             ("http://host:65536", "a port"),
@@ -226,7 +232,7 @@ mod tests {
             ("http://[::1", "IPv6"),
             ("http://[zz]", "IPv6"),
             ("http://[::1]80", "]:"),
-            ("http://host/\"<>\"", "stand in an address"),
+            ("http://host/\"<>\"", "URL path"),
         ] {
             let why = text.parse::<Place>().unwrap_err();
             assert!(why.expected.contains(expected), "{text:?}: {why}");

@@ -151,7 +151,7 @@ impl Transport {
             let found = String::from_utf8_lossy(coding.as_bytes());
             return Err(malformed(
                 &from(),
-                "an answer without content-encoding",
+                "a response without content-encoding",
                 &found,
             ));
         }
@@ -203,8 +203,8 @@ fn status(from: &str, status: StatusCode) -> CollateralError {
         from: from.to_owned(),
         status: status.as_u16(),
         note: match status.as_u16() {
-            300..400 => ", a redirect, which is not followed: name the server it points to",
-            404 => ", nothing there: is this a PCCS, and does it know this platform?",
+            300..400 => ", a redirect. Redirects are not followed; pass the URL that it points to",
+            404 => ", not found. Check that the server is a PCCS and knows this platform",
             429 => ", too many requests",
             _ => "",
         },

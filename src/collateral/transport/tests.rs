@@ -170,10 +170,7 @@ async fn every_other_status_is_an_error_that_names_it() {
         ("204 No Content", "204"),
     ] {
         let why = lied_to(status(line)).await.to_string();
-        assert!(
-            why.contains(shown) && why.contains("expected HTTP status 200"),
-            "{why}"
-        );
+        assert!(why.contains(shown) && why.contains("HTTP status"), "{why}");
     }
 }
 
