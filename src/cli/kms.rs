@@ -2,9 +2,9 @@
 
 use synod_wire::SessionPublic;
 
-/// Hex in either case, with or without `0x`, ignoring surrounding white space.
+/// Hex in either case, with or without `0x`, ignoring surrounding white space and quotes.
 pub(crate) fn hex_bytes(text: &str) -> Option<Vec<u8>> {
-    let text = text.trim().to_ascii_lowercase();
+    let text = synod_input::word(text);
     hex::decode(text.strip_prefix("0x").unwrap_or(&text)).ok()
 }
 
@@ -16,7 +16,7 @@ pub(crate) fn compressed(key: &[u8]) -> Result<[u8; 33], String> {
         (33 | 65, _) => return Err(NOT_A_KEY.to_owned()),
         (found, _) => {
             return Err(format!(
-                "expected an address of 20 bytes or a public key of 33, 64 or 65, found {found}"
+                "{found} bytes is neither an address (20 bytes) nor a public key (33, 64 or 65 bytes)"
             ));
         }
     };
@@ -39,7 +39,7 @@ pub(crate) fn root_address(text: &str) -> Result<synod_wire::Address, String> {
         Some(key) if key.len() != 20 => synod_attest::keychain::address_of(&compressed(&key)?)
             .map(synod_wire::Address)
             .ok_or_else(|| NOT_A_KEY.to_owned()),
-        Some(_) | None => synod_chain::operator::account(text.trim()),
+        Some(_) | None => synod_chain::operator::account(synod_input::value(text)),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The one way in which commands ask over HTTP: that of the chain's client, which no environment and no answer leads elsewhere.
+//! The HTTP client of all commands. It uses no proxy, follows no redirect and trusts only the built-in public CAs.
 
 use anyhow::anyhow;
 use reqwest::ClientBuilder;

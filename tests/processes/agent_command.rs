@@ -139,14 +139,14 @@ async fn four_lines_each_with_what_was_compared() {
     assert_eq!(ended.steps(), FOUR);
     assert_eq!(ended.stderr, "");
     ended.says(&[
-        "  server header: dstack Simulator (its own word)\n",
+        "  server header: dstack Simulator\n",
         "  version: 0.5.11 (rev ",
         "/1\", twice: the same key, address 0x",
-        "/2\": another key, address 0x",
-        "  chains: two links of 65 bytes each, all of one app root key\n",
-        "  report data: 64 random bytes, the same in the answer and in the quote of ",
-        "recomputed, replay to RTMR3 of the quote\n",
-        "  signatures: NOT judged, so this proves nothing about hardware\n",
+        "/2\": a different key, address 0x",
+        "  chains: two links of 65 bytes each, with the same app root key\n",
+        "  report data: 64 random bytes, matched in the response and in the quote of ",
+        "replay to RTMR3 of the quote\n",
+        "  signatures: NOT verified",
         "  second connection: the same version and server header\n",
         &format!("Info and event log agree: app 0x{}", hex(&s.world.app_id())),
         &format!("key chains end at 0x{}: ", hex(&s.world.kms_root_address())),
@@ -170,7 +170,7 @@ async fn four_lines_each_with_what_was_compared() {
 async fn an_agent_in_a_guest_and_one_without_a_name_are_no_simulators() {
     let s = simulated(|_| ()).await;
     for (server, words) in [
-        ("dstack guest agent", "server header: dstack guest agent ("),
+        ("dstack guest agent", "server header: dstack guest agent\n"),
         ("", "server header: none\n"),
     ] {
         let honest = s.liar(move |call| {
@@ -191,17 +191,12 @@ async fn an_app_without_a_kms_passes_and_is_told_what_that_means() {
     let s = simulated(|spec| spec.key_provider = KeyProvider::Local).await;
     let ended = ask(&s.socket, &["test"]).await.succeeded();
     assert_eq!(ended.steps(), FOUR);
-    ended.says(&["no KMS vouches for this app, its keys belong to one machine"]);
+    ended.says(&["the KMS link is empty"]);
     assert!(!ended.stdout.contains("key chains end"), "{}", ended.stdout);
     let root = hex(&s.world.kms_root_address());
     let ended = ask(&s.socket, &["key", "a", "--kms-root", &root]).await;
     assert_eq!(ended.code, 1);
-    ended.says(&[
-        "link 1",
-        "empty: no KMS",
-        "does NOT hold",
-        "key_provider kms",
-    ]);
+    ended.says(&["link 1", "empty: no KMS", "INVALID", "key_provider kms"]);
 }
 
 /// The test ends with 1 after so many steps, and these words are on stderr.
@@ -213,7 +208,7 @@ async fn caught(
 ) {
     let liar = s.liar(twist);
     // only who waits in vain is to give up soon
-    let patience = if words.contains(&"in vain") {
+    let patience = if words.contains(&"gave up waiting") {
         "0.2"
     } else {
         "20"
@@ -225,7 +220,7 @@ async fn caught(
         "connection failed",
         "key derivation failed",
         "quote generation failed",
-        "service is not reachable",
+        "service check failed",
     ];
     for part in words.iter().chain([&step[steps]]) {
         assert!(
@@ -241,7 +236,7 @@ async fn nobody_no_socket_and_no_agent_end_at_the_first_step() {
     let s = simulated(|_| ()).await;
     let nowhere = s.dir.path().join("nowhere.sock");
     let folder = s.dir.path().to_owned();
-    for (path, words) in [(&nowhere, "in vain"), (&folder, "a directory")] {
+    for (path, words) in [(&nowhere, "gave up waiting"), (&folder, "a directory")] {
         let ended = ask(path, &["test", "--agent-wait", "0.2"]).await;
         assert_eq!(
             (ended.code, ended.stdout.as_str()),
@@ -255,8 +250,8 @@ async fn nobody_no_socket_and_no_agent_end_at_the_first_step() {
             path.to_str().unwrap(),
         ]);
     }
-    caught(&s, 0, &["in vain", "Version"], |_| None).await;
-    let another = ["404 Not Found", "is this tappd.sock"];
+    caught(&s, 0, &["gave up waiting", "Version"], |_| None).await;
+    let another = ["404 Not Found", "tappd.sock"];
     caught(&s, 0, &another, |_| Answer::html()).await;
 }
 
@@ -271,27 +266,22 @@ async fn a_key_that_changes_or_stays_or_has_no_chain_ends_at_the_second_step() {
     caught(
         &s,
         1,
-        &["expected one key for path", "would be lost"],
+        &["gave two different keys", "would be lost"],
         |call| match (call.method, call.n) {
             ("GetKey", 2) => call.truth.with(|json| json["key"] = "11".repeat(32).into()),
             _ => Some(call.truth),
         },
     )
     .await;
-    caught(
-        &s,
-        1,
-        &["expected another key for path"],
-        |call| match call.method {
-            "GetKey" => call.truth.with(|json| json["key"] = "11".repeat(32).into()),
-            _ => Some(call.truth),
-        },
-    )
+    caught(&s, 1, &["gave the same key"], |call| match call.method {
+        "GetKey" => call.truth.with(|json| json["key"] = "11".repeat(32).into()),
+        _ => Some(call.truth),
+    })
     .await;
     caught(
         &s,
         1,
-        &["a signature chain of 2 links, found 1"],
+        &["must have 2 links, but has 1"],
         |call| match call.method {
             "GetKey" => call.truth.with(|json| {
                 json["signature_chain"].as_array_mut().unwrap().pop();
@@ -302,7 +292,7 @@ async fn a_key_that_changes_or_stays_or_has_no_chain_ends_at_the_second_step() {
     .await;
     // the third key with the chain of the first
     let first = Mutex::new(Value::Null);
-    caught(&s, 1, &["chains of different ones"], move |call| {
+    caught(&s, 1, &["different app root keys"], move |call| {
         match (call.method, call.n) {
             ("GetKey", 1) => call
                 .truth
@@ -350,11 +340,8 @@ async fn a_quote_over_other_bytes_or_beside_its_log_ends_at_the_third_step() {
         },
     )
     .await;
-    caught(
-        &s,
-        2,
-        &["to replay to RTMR3 of the quote"],
-        |call| match call.method {
+    caught(&s, 2, &["does not replay to RTMR3"], |call| {
+        match call.method {
             "GetQuote" => call.truth.with(|json| {
                 let log = json["event_log"].as_str().unwrap();
                 let mut log: Vec<Value> = serde_json::from_str(log).unwrap();
@@ -367,8 +354,8 @@ async fn a_quote_over_other_bytes_or_beside_its_log_ends_at_the_third_step() {
                 json["event_log"] = Value::from(log).to_string().into();
             }),
             _ => Some(call.truth),
-        },
-    )
+        }
+    })
     .await;
 }
 
@@ -379,10 +366,7 @@ async fn an_info_beside_the_log_and_a_second_agent_end_at_the_fourth_step() {
         caught(
             &s,
             3,
-            &[
-                "expected Info to name what the event log names",
-                &"22".repeat(20),
-            ],
+            &["Info disagrees with the event log", &"22".repeat(20)],
             move |call| match call.method {
                 "Info" => call.truth.with(|json| json[field] = "22".repeat(20).into()),
                 _ => Some(call.truth),
@@ -394,7 +378,7 @@ async fn an_info_beside_the_log_and_a_second_agent_end_at_the_fourth_step() {
     caught(
         &s,
         3,
-        &["the same agent on a second connection", "9.9.9"],
+        &["reached a different agent", "9.9.9"],
         |call| match (call.method, call.n) {
             ("Version", 3) => call.truth.with(|json| json["version"] = "9.9.9".into()),
             _ => Some(call.truth),
@@ -448,11 +432,7 @@ async fn a_chain_is_verified_against_the_anchor_that_is_given() {
     let with = async |more: &[&str]| ask(&s.socket, &[&key[..], more].concat()).await;
 
     let by_word = with(&["--kms-root", &address]).await.succeeded();
-    assert!(
-        by_word
-            .value("app id")
-            .ends_with("(the agent's word; --app-id brings yours)")
-    );
+    assert!(by_word.value("app id").contains("reported by the agent"));
     assert_eq!(
         by_word.value("chain"),
         format!("verified: it ends at KMS root 0x{address}")
@@ -474,11 +454,8 @@ async fn a_chain_is_verified_against_the_anchor_that_is_given() {
     ] {
         let refused = with(anchor).await;
         assert_eq!(refused.code, 1, "{}", refused.all());
-        assert_eq!(refused.value("chain"), "does NOT hold");
-        refused.says(&[
-            "synod: signature chain: ",
-            "expected the chain to end at KMS root",
-        ]);
+        assert_eq!(refused.value("chain"), "INVALID");
+        refused.says(&["synod: signature chain: ", "wrong KMS root"]);
         absent(&secret, &refused);
     }
     for misspelt in [
@@ -564,14 +541,10 @@ async fn a_quote_goes_to_stdout_as_hex_or_to_a_file_and_says_what_is_in_it() {
             format!("0x{}", hex(&s.world.app_id()))
         );
         assert_eq!(ended.value("compose hash"), hex(&s.world.compose_hash()));
-        assert!(ended.value("signatures").starts_with("NOT judged"));
+        assert!(ended.value("signatures").starts_with("NOT verified"));
     }
     let random = ask(&s.socket, &["quote"]).await.succeeded();
-    assert!(
-        random
-            .value("report data")
-            .ends_with("(random, since none was given)")
-    );
+    assert!(random.value("report data").ends_with("(random)"));
     assert!(!random.value("report data").starts_with(&"00".repeat(8)));
 
     let long = ask(&s.socket, &["quote", "--report-data", &"00".repeat(65)]).await;
@@ -597,10 +570,7 @@ async fn a_quote_goes_to_stdout_as_hex_or_to_a_file_and_says_what_is_in_it() {
 async fn info_is_the_agents_word_for_people_and_as_json() {
     let s = simulated(|_| ()).await;
     let people = ask(&s.socket, &["info"]).await.succeeded();
-    assert_eq!(
-        people.stdout.lines().next(),
-        Some("The agent's own word: nothing signs it, so it is no evidence.")
-    );
+    people.says(&["not evidence"]);
     assert_eq!(people.value("server"), "dstack Simulator");
     assert_eq!(
         people.value("app id"),
@@ -608,7 +578,7 @@ async fn info_is_the_agents_word_for_people_and_as_json() {
     );
     assert_eq!(people.value("compose hash"), hex(&s.world.compose_hash()));
     assert_eq!(
-        people.value("compose text"),
+        people.value("compose file"),
         format!("{} bytes (--json shows them)", DEVELOPMENT_COMPOSE.len())
     );
     let instance = hex(&s.world.instance_id(&[6; 32]).unwrap());
@@ -616,7 +586,7 @@ async fn info_is_the_agents_word_for_people_and_as_json() {
 
     let ended = ask(&s.socket, &["info", "--json"]).await.succeeded();
     let json: Value = serde_json::from_str(&ended.stdout).unwrap();
-    assert!(json["note"].as_str().unwrap().contains("no evidence"));
+    assert!(json["note"].as_str().unwrap().contains("not evidence"));
     assert_eq!(json["app_id"], hex(&s.world.app_id()));
     assert_eq!(json["instance_id"], instance);
     assert_eq!(json["server"], "dstack Simulator");
@@ -669,5 +639,5 @@ async fn the_socket_is_found_as_a_node_finds_it() {
     let http = "http://127.0.0.1:8090";
     let http = synod(&[], &["info", "--dstack-socket", http]).await;
     assert_eq!(http.code, 1);
-    http.says(&["Unix socket in --dstack-socket", "over http"]);
+    http.says(&["--dstack-socket", "over HTTP"]);
 }

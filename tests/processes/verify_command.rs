@@ -9,6 +9,7 @@ mod formats;
 pub mod node;
 mod pages;
 mod recorded;
+mod tls;
 
 use crate::support;
 use hex::encode as hex;
@@ -24,7 +25,7 @@ use tokio::process::Command;
 
 const SYNOD: &str = env!("CARGO_BIN_EXE_synod");
 const VERIFIED: i32 = 0;
-const COULD_NOT_LOOK: i32 = 2;
+const NO_VERDICT: i32 = 2;
 const SIMULATED: i32 = 3;
 const REFUSED: i32 = 4;
 
@@ -118,7 +119,7 @@ async fn a_simulated_member_is_refused_until_a_policy_names_its_root_and_never_v
         &format!("insecure_simulator_root = \"{root}\""),
         "\nkms_root = \"",
         "\n[[measurements]]\n",
-        "With them: SIMULATED, no hardware",
+        "With this policy: SIMULATED, no hardware",
         "policy        none given",
     ]);
     assert_eq!(refused.stderr, "");
@@ -188,7 +189,7 @@ async fn a_policy_that_names_another_root_or_nothing_more_than_this_one_refuses(
     let ended = verify(&[text(&document), "--any-age", "--policy", text(&bare)]).await;
     let ended = ended
         .with(REFUSED)
-        .says(&["With them: SIMULATED, no hardware"]);
+        .says(&["With this policy: SIMULATED, no hardware"]);
     // the root is named already; what is missing is offered
     assert!(
         !ended.stdout.contains("insecure_simulator_root"),
@@ -325,7 +326,7 @@ async fn the_json_has_every_value_at_full_length() {
 }
 
 #[tokio::test]
-async fn what_is_no_evidence_is_refused_and_steers_no_terminal() {
+async fn a_file_that_does_not_parse_gets_no_verdict_and_prints_no_control_characters() {
     let member = Member::boot().await;
     let good = member.registered().await.to_json();
     let cut = &good[..good.len() - 1];
@@ -340,26 +341,23 @@ async fn what_is_no_evidence_is_refused_and_steers_no_terminal() {
         ("nested", &nested),
         ("evil", evil),
         ("hex", br#"{"quote":"zz","event_log":"[]"}"#),
-        ("no quote", br#"{"quote":"","event_log":"[]"}"#),
         ("raw", b"\x04\0\x02\0\x81\0\0\0 and so on"),
     ] {
         let file = member.file("shown.json", bytes);
-        let ended = verify(&[text(&file)]).await.with(REFUSED);
-        assert!(
-            ended.first().starts_with("REFUSED: "),
-            "{name}: {}",
-            ended.all()
-        );
-        assert!(!ended.all().contains(['\u{1b}', '\u{9b}']), "{name}");
-        assert!(
-            !ended
-                .stdout
-                .lines()
-                .any(|line| line.starts_with("VERIFIED")),
-            "{name}"
-        );
-        verify(&[text(&file), "--json"]).await.with(REFUSED).json();
+        let ended = verify(&[text(&file)]).await.with(NO_VERDICT);
+        assert_eq!(ended.stdout, "", "{name}");
+        assert_eq!(ended.stderr.lines().count(), 1, "{name}");
+        assert!(!ended.stderr.contains(['\u{1b}', '\u{9b}']), "{name}");
+        let hash = hex([7; 32]);
+        no_verdict(
+            &[text(&file), "--json", "--evidence-hash", &hash],
+            "cannot parse",
+        )
+        .await;
     }
+    // The response parses, and its quote fails a check.
+    let file = member.file("shown.json", br#"{"quote":"","event_log":"[]"}"#);
+    verify(&[text(&file)]).await.with(REFUSED);
 }
 
 #[tokio::test]
@@ -371,11 +369,8 @@ async fn what_cannot_be_read_or_asked_is_not_judged() {
     let folder = member.dir.path().to_owned();
     for (args, word) in [
         (vec![text(&missing)], "No such file"),
-        (vec![text(&folder)], "found a directory"),
-        (
-            vec!["127.0.0.1:8081"],
-            "did you mean http://127.0.0.1:8081?",
-        ),
+        (vec![text(&folder)], "is a directory"),
+        (vec!["127.0.0.1:1"], "from http://127.0.0.1:1/"),
         (vec![document, "--compose", text(&missing)], "--compose"),
         (
             vec![document, "--collateral", text(&missing)],
@@ -385,11 +380,11 @@ async fn what_cannot_be_read_or_asked_is_not_judged() {
             vec![document, "--collateral", "ftp://nobody"],
             "--collateral",
         ),
-        (vec!["https://127.0.0.1:1"], "nobody who answers"),
+        (vec!["https://127.0.0.1:1"], "connection failed"),
         (vec!["http://node/evidence"], "http(s)://HOST:PORT"),
-        (vec!["http://127.0.0.1:1"], "nobody who answers"),
+        (vec!["http://127.0.0.1:1"], "connection failed"),
     ] {
-        could_not_look(&args, word).await;
+        no_verdict(&args, word).await;
     }
 }
 
@@ -413,10 +408,10 @@ async fn options_that_say_nothing_together_end_the_command() {
         (vec![document, "--nonce-time", "1"], "--nonce HEX"),
         (
             [&[document, "--report-data", "12"][..], &both].concat(),
-            "expected no --nonce-time",
+            "cannot be used together",
         ),
     ] {
-        could_not_look(&args, word).await;
+        no_verdict(&args, word).await;
     }
 }
 
@@ -432,9 +427,9 @@ async fn what_is_wrong_with_a_policy_is_said_on_one_line_with_the_cause_first() 
         (&missing, "--policy"),
         (&same, "same_as_own"),
         (&unknown, "no_such_field"),
-        (&huge, "at most 65536 bytes"),
+        (&huge, "limit of 65536 bytes"),
     ] {
-        could_not_look(&[text(&document), "--policy", text(policy)], word).await;
+        no_verdict(&[text(&document), "--policy", text(policy)], word).await;
     }
     let ended = verify(&[text(&document), "--policy", text(&unknown)]).await;
     assert_eq!(
@@ -444,15 +439,15 @@ async fn what_is_wrong_with_a_policy_is_said_on_one_line_with_the_cause_first() 
         ended.all()
     );
     let start = format!(
-        "synod verify: could not look: --policy {}: unknown field `no_such_field`",
+        "synod verify: no verdict: --policy {}: unknown field `no_such_field`",
         text(&unknown)
     );
     assert!(ended.stderr.starts_with(&start), "{}", ended.all());
 }
 
-async fn could_not_look(args: &[&str], word: &str) {
+async fn no_verdict(args: &[&str], word: &str) {
     let ended = verify(args).await;
-    assert_eq!(ended.code, COULD_NOT_LOOK, "{args:?} {}", ended.all());
+    assert_eq!(ended.code, NO_VERDICT, "{args:?} {}", ended.all());
     assert_eq!(ended.stdout, "", "{args:?}");
     assert!(ended.stderr.contains(word), "{args:?} {}", ended.all());
 }
@@ -476,17 +471,13 @@ async fn a_node_is_asked_with_a_fresh_nonce_and_an_old_quote_is_no_answer() {
     .await;
     let args = [url.as_str(), "--policy", text(&policy)];
     let fresh = verify(&args).await.with(SIMULATED);
-    fresh.says(&[&format!(
-        "evidence      {url}/attestation, made for this question"
-    )]);
+    fresh.says(&[&format!("evidence      {url}/attestation (a fresh quote")]);
     let stored = [&args[..], &["--stored"]].concat();
     let unknown = verify(&stored).await.with(REFUSED);
     assert!(unknown.first().contains("unknown age"), "{}", unknown.all());
     let stored = [&stored[..], &["--any-age"]].concat();
     let stored = verify(&stored).await.with(SIMULATED);
-    stored.says(&[&format!(
-        "evidence      {url}/evidence, as the node says it registered it; compare its SHA-256 with the contract's"
-    )]);
+    stored.says(&[&format!("evidence      {url}/evidence (the registered")]);
 
     // yesterday's answer, and the registered document, to today's question
     let earlier = member.document(Nonce::Challenge([1; 32])).await.to_json();
@@ -538,22 +529,18 @@ async fn whoever_answers_something_else_than_evidence_was_not_looked_at() {
             &problem[..],
             "No quote \\u{1b}[2Jnow: try again in 5 s",
         ),
-        ("404 Not Found", b"", "found 404"),
-        (
-            "200 OK\r\ncontent-type: text/html",
-            b"<html>",
-            "another content type",
-        ),
-        ("200 OK", b"{}", "another content type"),
+        ("404 Not Found", b"", "HTTP 404"),
+        ("200 OK\r\ncontent-type: text/html", b"<html>", "not JSON"),
+        ("200 OK", b"{}", "not JSON"),
         (
             "302 Found\r\nlocation: http://127.0.0.1:1/",
             b"",
-            "found 302",
+            "HTTP 302",
         ),
     ] {
         let url = serving(move |_| async move { (head.to_owned(), body.to_vec()) }).await;
         let ended = verify(&[&url]).await;
-        assert_eq!(ended.code, COULD_NOT_LOOK, "{head}: {}", ended.all());
+        assert_eq!(ended.code, NO_VERDICT, "{head}: {}", ended.all());
         assert!(ended.stderr.contains(words), "{head}: {}", ended.all());
         assert!(!ended.stderr.contains('\u{1b}'), "{head}");
     }
@@ -561,7 +548,7 @@ async fn whoever_answers_something_else_than_evidence_was_not_looked_at() {
     verify(&[&url])
         .await
         .with(REFUSED)
-        .says(&["at most 262144 bytes"]);
+        .says(&["limit of 262144 bytes"]);
     let url = serving(|_| async { json(b"{}".to_vec()) }).await;
     verify(&[&url])
         .await
@@ -653,10 +640,13 @@ async fn a_file_is_judged_without_a_network() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_node_is_judged_by_a_fresh_quote_and_by_what_it_registered() {
-    let world = support::World::led(1).await.unwrap();
+    let mut world = support::World::new(1).await.unwrap();
+    let tls = ["--http-tls", "self"].map(str::to_owned);
+    world.nodes[0].args.extend(tls);
+    world.run().await.unwrap();
     let soon = Duration::from_secs(20);
     world.leader(soon).await.unwrap();
-    let url = format!("http://127.0.0.1:{}", world.node(1).http);
+    let url = format!("https://127.0.0.1:{}", world.node(1).http);
     // a node makes one quote for one address and second, and says so: whoever is too early asks again by himself
     let looked = async |args: &[&str]| verify(&[&[url.as_str()], args].concat()).await;
     let refused = looked(&["--json"]).await.with(REFUSED).json();
@@ -672,6 +662,9 @@ async fn a_running_node_is_judged_by_a_fresh_quote_and_by_what_it_registered() {
             "{nonce}"
         );
     }
+    let address = format!("localhost:{}", world.node(1).http);
+    let plain = verify(&[&[address.as_str()], &policy[..]].concat()).await;
+    plain.with(SIMULATED);
     let members = world.get(1, "/members").await.unwrap();
     let on_chain = members["members"][0]["evidence"]["hash"].as_str().unwrap();
     let stored = [

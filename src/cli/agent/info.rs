@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::io::Write;
 use synod_agent::{Agent, Info, Version, printable};
 
-const WORD: &str = "The agent's own word: nothing signs it, so it is no evidence.";
+const WORD: &str = "Reported by the agent. These values are not signed, so they are not evidence.";
 /// What `tcb_info` holds besides event log and compose text, in the agent's order.
 const MEASUREMENTS: [&str; 7] = [
     "mrtd",
@@ -21,12 +21,12 @@ const MEASUREMENTS: [&str; 7] = [
 
 pub(super) fn command() -> Command {
     Command::new("info")
-        .about("What the agent says about itself and this instance; nothing signs it")
+        .about("Show the agent's version, app id, instance id and measurements (not signed)")
         .arg(
             Arg::new("json")
                 .long("json")
                 .action(ArgAction::SetTrue)
-                .help("As JSON, with event log and compose text"),
+                .help("Print JSON, including the event log and the compose file"),
         )
 }
 
@@ -66,7 +66,10 @@ fn people(
         "instance id",
         match info.instance_id {
             Some(id) => format!("0x{}", hex::encode(id)),
-            None => "none: the compose text asks for none, so all instances look alike".to_owned(),
+            None => {
+                "none (the compose file sets no_instance_id, so instances cannot be told apart)"
+                    .to_owned()
+            }
         },
     )?;
     line(out, "compose hash", hex::encode(info.compose_hash))?;
@@ -76,7 +79,10 @@ fn people(
         line(
             out,
             name,
-            value.map_or_else(|| "not said".to_owned(), |text| or_none(&printable(text))),
+            value.map_or_else(
+                || "not reported".to_owned(),
+                |text| or_none(&printable(text)),
+            ),
         )?;
     }
     line(
@@ -84,15 +90,15 @@ fn people(
         "event log",
         match tcb.get("event_log").and_then(Value::as_array) {
             Some(events) => format!("{} events (--json shows them)", events.len()),
-            None => "not said".to_owned(),
+            None => "not reported".to_owned(),
         },
     )?;
     line(
         out,
-        "compose text",
+        "compose file",
         match tcb.get("app_compose").and_then(Value::as_str) {
             Some(text) => format!("{} bytes (--json shows them)", text.len()),
-            None => "not said".to_owned(),
+            None => "not reported".to_owned(),
         },
     )?;
     line(out, "vm config", printable(&info.vm_config))?;

@@ -9,23 +9,23 @@ use synod_attest::{keychain, keychain::KmsRoot};
 
 pub(super) fn command() -> Command {
     Command::new("key")
-        .about("Public key, address and signature chain of a path; with --kms-root, whether the chain holds")
+        .about("Derive a key, and show its public key, address and signature chain")
         .arg(Arg::new("path").value_name("PATH").required(true).help(
-            "Path of the key; whoever opens the socket can derive every path's key",
+            "Derivation path. Any process with access to the socket can derive any path's key",
         ))
         .arg(
             Arg::new("purpose")
                 .long("purpose")
                 .value_name("TEXT")
                 .default_value("")
-                .help("Purpose that the app root key signs with the public key; the key does not depend on it"),
+                .help("Purpose that is signed with the public key. It does not change the key"),
         )
         .arg(
             Arg::new("kms-root")
                 .long("kms-root")
                 .value_name("HEX")
                 .value_parser(kms_root)
-                .help("KMS root, from the contract and never from this agent: address or public key"),
+                .help("Verify the chain against this KMS root (address or public key). Take it from the contract"),
         )
         .arg(
             Arg::new("app-id")
@@ -33,13 +33,13 @@ pub(super) fn command() -> Command {
                 .value_name("HEX")
                 .value_parser(fixed::<20>)
                 .requires("kms-root")
-                .help("App that the chain has to name; without it the agent's word is taken, and marked so"),
+                .help("App id that the chain must name [default: the one that the agent reports]"),
         )
         .arg(
             Arg::new("show-private-key")
                 .long("show-private-key")
                 .action(ArgAction::SetTrue)
-                .help("Print the private key too: whoever sees it has what the key holds"),
+                .help("Also print the private key. Anyone who sees it can sign with it"),
         )
 }
 
@@ -72,7 +72,7 @@ pub(super) async fn run(
         None => Ok(line(
             out,
             "chain",
-            "not verified: nothing to compare it with; --kms-root brings the anchor",
+            "not verified; pass --kms-root to verify it",
         )?),
     }
 }
@@ -89,7 +89,7 @@ async fn verified(
         Some(app_id) => (*app_id, "as given"),
         None => (
             agent.info().await?.app_id,
-            "the agent's word; --app-id brings yours",
+            "reported by the agent; pass --app-id to check it",
         ),
     };
     line(out, "app id", format!("0x{} ({word})", hex::encode(app_id)))?;
@@ -110,7 +110,7 @@ async fn verified(
             Ok(line(out, "chain", holds)?)
         }
         Err(why) => {
-            line(out, "chain", "does NOT hold")?;
+            line(out, "chain", "INVALID")?;
             Err(anyhow::anyhow!("signature chain: {why}"))
         }
     }
@@ -118,10 +118,10 @@ async fn verified(
 
 fn signer(number: usize, link: &[u8]) -> &'static str {
     match (number, link) {
-        (0, _) => "app root key over purpose and public key",
-        (1, []) => "empty: no KMS vouches for this app, its keys belong to one machine",
-        (1, _) => "KMS root over app id and app root key",
-        _ => "unknown: a chain has two links",
+        (0, _) => "the app root key's signature of the purpose and public key",
+        (1, []) => "empty: no KMS signed this app's keys, so they are tied to one machine",
+        (1, _) => "the KMS root's signature of the app id and app root key",
+        _ => "unexpected: a chain has only two links",
     }
 }
 

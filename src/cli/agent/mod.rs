@@ -15,16 +15,24 @@ pub(crate) use quote::report_data;
 use anyhow::Context;
 use clap::{Arg, ArgMatches, Command};
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use synod_agent::Agent;
 
 /// Whoever debugs looks at the terminal, so he hears soon that nobody answers; a node waits longer.
 const AGENT_WAIT_S: &str = "3";
 
+const EXAMPLES: &str = "\
+Examples:
+  synod agent test
+  synod agent info --json --dstack-socket /var/run/dstack.sock
+  synod agent key my/path --kms-root ADDRESS
+  synod agent quote --report-data 1234 --out quote.bin";
+
 pub(crate) fn command() -> Command {
     Command::new("agent")
-        .about("Ask the guest agent on its socket: what it says, its keys, its quotes; test it")
+        .about("Query or test the dstack guest agent")
+        .after_help(EXAMPLES)
         .subcommand_required(true)
         .arg_required_else_help(true)
         .arg(
@@ -32,16 +40,19 @@ pub(crate) fn command() -> Command {
                 .long("dstack-socket")
                 .value_name("PATH")
                 .global(true)
-                .help("Socket of the guest agent [env DSTACK_SOCKET, DSTACK_SIMULATOR_ENDPOINT; then the standard paths]"),
+                .help(
+                    "Guest agent socket [env: DSTACK_SOCKET, DSTACK_SIMULATOR_ENDPOINT] [default: \
+                     /var/run/dstack.sock and dstack's other standard paths]",
+                ),
         )
         .arg(
             Arg::new("agent-wait")
                 .long("agent-wait")
-                .value_name("SECONDS")
+                .value_name("DURATION")
                 .global(true)
                 .default_value(AGENT_WAIT_S)
                 .value_parser(seconds)
-                .help("Seconds that the guest agent may take to appear"),
+                .help("How long to wait for the guest agent, such as 3 (seconds) or 2m"),
         )
         .subcommand(info::command())
         .subcommand(key::command())
@@ -55,7 +66,7 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
         .build()?;
     runtime.block_on(async {
         let Some((name, args)) = args.subcommand() else {
-            anyhow::bail!("no such command; see synod agent --help");
+            anyhow::bail!("unknown command. See synod agent --help");
         };
         let mut out = io::stdout();
         match name {
@@ -66,7 +77,7 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
                 let agent = connect(args).await.context(trial::CONNECTION)?;
                 trial::run(&agent, &mut out).await
             }
-            _ => anyhow::bail!("no such command; see synod agent --help"),
+            _ => anyhow::bail!("unknown command. See synod agent --help"),
         }
     })
 }
@@ -74,9 +85,10 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
 /// Finds the socket and waits for an answer; says on stderr what it waits for.
 async fn connect(args: &ArgMatches) -> anyhow::Result<Agent> {
     let named = args.get_one::<String>("dstack-socket");
-    let named = named.filter(|path| !path.is_empty()).map(PathBuf::from);
+    let named = named.filter(|path| !path.is_empty());
+    let named = named.map(|path| typed_path(path)).transpose();
     let wait = args.get_one::<Duration>("agent-wait").copied();
-    let socket = Agent::find(named, &crate::variable)?;
+    let socket = Agent::find(named.context("--dstack-socket")?, &crate::variable)?;
     let said = |text: &str| {
         // nothing more can be done when stderr is gone too
         let _ = writeln!(io::stderr(), "synod: {text}");
@@ -89,29 +101,39 @@ fn line(out: &mut dyn Write, name: &str, value: impl std::fmt::Display) -> io::R
     writeln!(out, "{name:<14} {value}")
 }
 
-/// A seconds option.
+/// A duration of at most an hour.
 fn seconds(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("expected seconds from 0 to 3600, found {text:?}");
-    let seconds: f64 = text.parse().map_err(|_| wrong())?;
-    if (0.0..=3600.0).contains(&seconds) {
-        Ok(Duration::from_secs_f64(seconds))
-    } else {
-        Err(wrong())
+    let duration = synod_input::duration(text).map_err(|why| why.to_string())?;
+    match duration <= Duration::from_secs(3_600) {
+        true => Ok(duration),
+        false => Err("the longest wait is 1h".to_owned()),
     }
 }
 
-/// Hex that somebody typed: either case, with or without `0x`.
-pub(crate) fn typed_hex(text: &str) -> Result<Vec<u8>, String> {
-    let digits = text.strip_prefix("0x").unwrap_or(text);
-    hex::decode(digits).map_err(|why| format!("expected hex, found {text:?}: {why}"))
+/// Removes quotes and expands `~`, unless a file has exactly the typed name.
+pub(crate) fn typed_path(text: &str) -> Result<PathBuf, synod_input::Error> {
+    match Path::new(text).exists() {
+        true => Ok(text.into()),
+        false => synod_input::path(text, crate::variable("HOME").as_deref()),
+    }
 }
 
-/// The same, of one length.
+/// Hex in either case, with or without `0x`.
+pub(crate) fn typed_hex(text: &str) -> Result<Vec<u8>, String> {
+    let text = synod_input::word(text);
+    hex::decode(text.strip_prefix("0x").unwrap_or(&text)).map_err(|why| format!("not hex: {why}"))
+}
+
+/// Exactly `N` bytes of hex.
 pub(crate) fn fixed<const N: usize>(text: &str) -> Result<[u8; N], String> {
     let bytes = typed_hex(text)?;
     let found = bytes.len();
-    <[u8; N]>::try_from(bytes)
-        .map_err(|_| format!("expected {N} bytes as {} hex digits, found {found}", 2 * N))
+    <[u8; N]>::try_from(bytes).map_err(|_| {
+        format!(
+            "expected {N} bytes ({} hex digits), found {found} bytes",
+            2 * N
+        )
+    })
 }
 
 #[cfg(test)]
@@ -124,8 +146,9 @@ mod tests {
         for wrong in ["-1", "3601", "NaN", "inf", "soon", ""] {
             assert!(seconds(wrong).is_err(), "{wrong}");
         }
-        assert_eq!(fixed::<2>("0xAb01"), Ok([0xab, 1]));
-        for wrong in ["0xab", "abcdef", "0Xab01", "xyz1", "abc"] {
+        assert_eq!(seconds("2m"), Ok(Duration::from_secs(120)));
+        assert_eq!(fixed::<2>(" '0XAb01' "), Ok([0xab, 1]));
+        for wrong in ["0xab", "abcdef", "xyz1", "abc"] {
             assert!(fixed::<2>(wrong).is_err(), "{wrong}");
         }
     }

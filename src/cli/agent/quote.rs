@@ -3,7 +3,7 @@
 //!
 //! Report data is compared, RTMR3 recomputed from the event log; no signature is judged.
 
-use super::{line, typed_hex};
+use super::{line, typed_hex, typed_path};
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgMatches, Command};
 use rand_core::{OsRng, RngCore};
@@ -14,21 +14,19 @@ use synod_attest::quote;
 
 pub(super) fn command() -> Command {
     Command::new("quote")
-        .about(
-            "Take a quote: its bytes, its measurements, and whether it is over what was asked for",
-        )
+        .about("Request a quote, and show its measurements. Its signatures are not verified")
         .arg(
             Arg::new("report-data")
                 .long("report-data")
                 .value_name("HEX")
                 .value_parser(report_data)
-                .help("At most 64 bytes, filled with zeros at the end; without it 64 random bytes"),
+                .help("Up to 64 bytes, zero-padded [default: 64 random bytes]"),
         )
         .arg(
             Arg::new("out")
                 .long("out")
                 .value_name("FILE")
-                .help("Write the quote's bytes there instead of hex to stdout"),
+                .help("Write the binary quote to this file [default: hex to stdout]"),
         )
 }
 
@@ -39,13 +37,15 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     let (asked, origin) = match args.get_one::<[u8; 64]>("report-data") {
         Some(given) => (*given, "as given"),
-        None => (random()?, "random, since none was given"),
+        None => (random()?, "random"),
     };
     let quote = agent.quote(&asked).await?;
     let mut stderr = io::stderr();
     let facts: &mut dyn Write = match args.get_one::<String>("out") {
         Some(path) => {
-            std::fs::write(path, &quote.bytes).with_context(|| format!("--out {path}"))?;
+            let context = || format!("cannot write --out {path}");
+            let file = typed_path(path).with_context(context)?;
+            std::fs::write(file, &quote.bytes).with_context(context)?;
             line(
                 out,
                 "quote",
@@ -64,7 +64,7 @@ pub(super) async fn run(
         "report data",
         format!("{} ({origin})", hex::encode(asked)),
     )?;
-    line(facts, "echo", "equal in the answer")?;
+    line(facts, "echo", "the response repeats the report data")?;
     let read = Reading::of(&quote)?;
     describe(&read, facts)
 }
@@ -79,17 +79,20 @@ pub(super) struct Reading {
 impl Reading {
     /// Compares the replayed register; the report data inside were compared when the quote was taken.
     pub fn of(taken: &Quote) -> anyhow::Result<Self> {
-        let quote = quote::parse(&taken.bytes).context("the quote cannot be read")?;
-        let replayed = event_log::replay_rtmr3(&taken.event_log)
-            .context("the event log cannot be replayed")?;
+        let quote = quote::parse(&taken.bytes).context("cannot parse the quote")?;
+        let replayed =
+            event_log::replay_rtmr3(&taken.event_log).context("cannot replay the event log")?;
         let [_, _, _, register] = quote.rtmr;
         ensure!(
             replayed.digest == register,
-            "expected the event log to replay to RTMR3 of the quote, {}, found {}; log and quote are not of one boot",
+            "the event log does not replay to RTMR3 of the quote: expected {}, found {}. They may be from different \
+             boots",
             hex::encode(register),
             hex::encode(replayed.digest)
         );
-        let identity = replayed.identity().context("the event log names nobody")?;
+        let identity = replayed
+            .identity()
+            .context("the event log does not identify the app")?;
         Ok(Self {
             quote,
             identity,
@@ -104,7 +107,7 @@ fn describe(read: &Reading, out: &mut dyn Write) -> anyhow::Result<()> {
         identity,
         events,
     } = read;
-    line(out, "in the quote", "the same report data")?;
+    line(out, "in the quote", "the report data matches")?;
     line(out, "mrtd", hex::encode(quote.mr_td))?;
     for (number, register) in quote.rtmr.iter().enumerate() {
         line(out, &format!("rtmr{number}"), hex::encode(register))?;
@@ -128,7 +131,7 @@ fn describe(read: &Reading, out: &mut dyn Write) -> anyhow::Result<()> {
         out,
         "debug",
         if quote.is_debug() {
-            "ON: the host can look into this guest"
+            "ON: the host can read this guest's memory"
         } else {
             "off"
         },
@@ -141,11 +144,7 @@ fn describe(read: &Reading, out: &mut dyn Write) -> anyhow::Result<()> {
             hex::encode(quote.root_hash())
         ),
     )?;
-    line(
-        out,
-        "signatures",
-        "NOT judged: this proves nothing about hardware",
-    )?;
+    line(out, "signatures", "NOT verified; use synod verify")?;
     Ok(())
 }
 
@@ -162,7 +161,12 @@ pub(crate) fn report_data(text: &str) -> Result<[u8; 64], String> {
     let mut padded = [0; 64];
     match padded.get_mut(..given.len()) {
         Some(start) => start.copy_from_slice(&given),
-        None => return Err(format!("expected at most 64 bytes, found {}", given.len())),
+        None => {
+            return Err(format!(
+                "report data has at most 64 bytes, found {}",
+                given.len()
+            ));
+        }
     }
     Ok(padded)
 }

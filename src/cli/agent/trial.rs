@@ -15,7 +15,7 @@ use synod_attest::keychain::{self, ChainRefused};
 pub(super) const CONNECTION: &str = "agent test: connection failed";
 const KEYS: &str = "agent test: key derivation failed";
 const QUOTES: &str = "agent test: quote generation failed";
-const SERVICE: &str = "agent test: service is not reachable as it should be";
+const SERVICE: &str = "agent test: service check failed";
 
 const PURPOSE: &str = "synod-agent-test";
 /// `r ‖ s ‖ v`.
@@ -25,7 +25,7 @@ const SIMULATOR: &str = "simulator";
 
 pub(super) fn command() -> Command {
     Command::new("test")
-        .about("Try connection, keys, quotes and service in four steps; exits with 1 at the first that fails")
+        .about("Test the connection, key derivation, quotes and service. Exits with code 1 at the first failure")
 }
 
 pub(super) async fn run(agent: &Agent, out: &mut dyn Write) -> anyhow::Result<()> {
@@ -60,10 +60,10 @@ impl Trial<'_> {
         writeln!(self.out, "Connected to {who}")?;
         match version.server.as_str() {
             "" => self.detail("server header: none")?,
-            server => self.detail(&format!("server header: {server} (its own word)"))?,
+            server => self.detail(&format!("server header: {server}"))?,
         }
         self.detail(&format!(
-            "version: {} (rev {}); it knows the method Version, so it is 0.5.7 or later",
+            "version: {} (rev {})",
             version.version, version.rev
         ))?;
         Ok(version)
@@ -79,20 +79,20 @@ impl Trial<'_> {
         let seen = |key: &DerivedKey| format!("0x{}", hex::encode(key.public_compressed()));
         ensure!(
             first.public_compressed() == again.public_compressed(),
-            "expected one key for path {one:?}, found public keys {} and {}; whatever it holds would be lost",
+            "path {one:?} gave two different keys, {} and {}. Funds sent to such a key would be lost",
             seen(&first),
             seen(&again)
         );
         ensure!(
             first.public_compressed() != other.public_compressed(),
-            "expected another key for path {two:?} than for {one:?}, found public key {} for both",
+            "paths {two:?} and {one:?} gave the same key, {}",
             seen(&first)
         );
         let (ends, others) = (chain_end(&first, &[0; 20])?, chain_end(&other, &[0; 20])?);
         // over any app id, two chains end at one address only if both name the same app root key
         ensure!(
             ends == others && chain_end(&again, &[0; 20])? == ends,
-            "expected chains that name one app root key, found chains of different ones"
+            "the signature chains have different app root keys"
         );
         writeln!(self.out, "Key derivation successful")?;
         self.detail(&format!(
@@ -100,15 +100,12 @@ impl Trial<'_> {
             hex::encode(first.address())
         ))?;
         self.detail(&format!(
-            "path {two:?}: another key, address 0x{}",
+            "path {two:?}: a different key, address 0x{}",
             hex::encode(other.address())
         ))?;
         self.detail(match ends {
-            Some(_) => "chains: two links of 65 bytes each, all of one app root key",
-            None => {
-                "chains: one link of 65 bytes, the other empty: no KMS vouches for this app, its keys belong to one \
-                 machine"
-            }
+            Some(_) => "chains: two links of 65 bytes each, with the same app root key",
+            None => "chains: the KMS link is empty, so this app's keys are tied to one machine",
         })?;
         Ok(first)
     }
@@ -119,14 +116,14 @@ impl Trial<'_> {
         let read = Reading::of(&quote)?;
         writeln!(self.out, "Quote generation successful")?;
         self.detail(&format!(
-            "report data: 64 random bytes, the same in the answer and in the quote of {} bytes",
+            "report data: 64 random bytes, matched in the response and in the quote of {} bytes",
             quote.bytes.len()
         ))?;
         self.detail(&format!(
-            "event log: {} runtime events, recomputed, replay to RTMR3 of the quote",
+            "event log: {} runtime events replay to RTMR3 of the quote",
             read.events
         ))?;
-        self.detail("signatures: NOT judged, so this proves nothing about hardware")?;
+        self.detail("signatures: NOT verified; use synod verify")?;
         Ok(read.identity)
     }
 
@@ -140,7 +137,7 @@ impl Trial<'_> {
         let again = self.timed("Version", agent.version()).await?;
         ensure!(
             again == *version,
-            "expected the same agent on a second connection, found version {} (server {}), before {} (server {})",
+            "a second connection reached a different agent: version {} (server {}) instead of {} (server {})",
             again.version,
             again.server,
             version.version,
@@ -151,7 +148,7 @@ impl Trial<'_> {
         let measured = (identity.app_id, identity.instance_id, identity.compose_hash);
         ensure!(
             found == measured,
-            "expected Info to name what the event log names, {}, found {}",
+            "Info disagrees with the event log: expected {}, found {}",
             names(&measured),
             names(&found)
         );
@@ -174,7 +171,7 @@ impl Trial<'_> {
         );
         let (method, most) = slowest.context("at least one call was made")?;
         let text = format!(
-            "{} calls in {:.1} ms, the slowest {method} with {:.1} ms",
+            "{} calls in {:.1} ms; the slowest was {method} at {:.1} ms",
             self.calls.len(),
             together.as_secs_f64() * 1e3,
             most.as_secs_f64() * 1e3
@@ -212,7 +209,7 @@ fn chain_end(key: &DerivedKey, app_id: &[u8; 20]) -> anyhow::Result<Option<[u8; 
             let length = key.signature_chain.first().map_or(0, Vec::len);
             ensure!(
                 length == LINK_LEN,
-                "expected {LINK_LEN} bytes in the first link of the signature chain, found {length}"
+                "the first link of the signature chain has {length} bytes instead of {LINK_LEN}"
             );
             Ok(None)
         }

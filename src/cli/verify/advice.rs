@@ -35,10 +35,11 @@ pub(super) struct Rules {
 }
 
 pub(super) fn upon_unreadable(why: &DocumentRefused) -> Advice {
-    let other = "These are other bytes than those of the hash that you gave: the node may have registered anew since, so look at the \
-                 contract again; if the hash is still the same, the node shows something else than it registered.";
-    let text = "Pass a node's evidence document (GET /evidence or GET /attestation), a guest agent's response to GetQuote or \
-                Attest, or a TDX quote. Quotes and attestations may be binary or hex.";
+    let other = "The evidence does not have the given hash. The node may have registered again, so read the hash from \
+         the contract again. If it is unchanged, this is not the registered evidence. Saving a file with another \
+         encoding or line ending also changes its hash.";
+    let text =
+        "The server did not return valid evidence. Check that the URL is that of a Synod node.";
     let sentence = match why {
         DocumentRefused::Hash { .. } => other,
         DocumentRefused::TooLong(_) | DocumentRefused::Json(_) => text,
@@ -56,6 +57,7 @@ pub(super) fn upon(case: &Case<'_>, verdict: &Verdict) -> Advice {
     let first = elsewhere(case, reason).or_else(|| words(reason));
     let mut sentences: Vec<_> = first.into_iter().collect();
     sentences.extend(age(case, reason));
+    sentences.extend(mismatches(case, verdict));
     if case.evidence.statement.is_none() && case.expected.report_data.is_none() {
         sentences.push("This evidence is bound only by its report data. Pass the expected value: --report-data HEX.");
     }
@@ -73,12 +75,13 @@ pub(super) fn upon(case: &Case<'_>, verdict: &Verdict) -> Advice {
         );
     }
     if !bare && case.evidence.compose.is_none() {
-        sentences.push("An agent's answer holds no compose text; bring the one that has to run: --compose FILE.");
+        sentences.push("A guest agent's response does not include the compose file. To compare it, pass --compose \
+             FILE.");
     }
     if !bare && case.evidence.key_chain.is_none() && case.policy.kms_root.is_some() {
         sentences.push(
-            "An agent's answer holds no key chain, so a policy with kms_root refuses it: judge the node's own document, or give \
-             this answer a policy without kms_root, which then says nothing about its keys.",
+            "A guest agent's response has no key chain, so it cannot match kms_root. Verify the node's evidence \
+             document instead, or use a policy without kms_root, which leaves the keys unchecked.",
         );
     }
     Advice {
@@ -87,25 +90,42 @@ pub(super) fn upon(case: &Case<'_>, verdict: &Verdict) -> Advice {
     }
 }
 
+/// Failures whose usual cause is not obvious from the two hashes.
+fn mismatches(case: &Case<'_>, verdict: &Verdict) -> impl Iterator<Item = &'static str> {
+    let tls = has_failed(verdict, "TLS key").then_some(
+        "No public CA signed the server's certificate, and its key is not the TLS key in the evidence. A proxy may be \
+         intercepting the connection, or the node uses --http-tls-cert with a private CA. Connect directly to a node \
+         with --http-tls self, or save the evidence and verify the file.",
+    );
+    let edited =
+        |text: &str| text.starts_with('\u{feff}') || text.contains('\r') || text.ends_with('\n');
+    let compose = has_failed(verdict, "compose text") && case.evidence.compose.is_some_and(edited);
+    let compose = compose.then_some(
+        "The compose file has a byte order mark, CRLF line endings or a final newline. It is hashed byte for byte, so \
+         check that an editor did not add them.",
+    );
+    tls.into_iter().chain(compose)
+}
+
 fn age(case: &Case<'_>, reason: &Reason) -> Option<&'static str> {
     let nonce = case.evidence.statement.map(|statement| statement.nonce);
     match (case.expected.nonce_time, reason) {
         (None, _) if !case.policy.any_age => Some(match nonce {
             Some(Nonce::Challenge(_)) => {
-                "Nobody knows how old this is. Ask the node itself (http://HOST:PORT), or say when you sent what it answers \
-                 (--nonce HEX --nonce-time UNIX); --any-age judges the rest in spite of it."
+                "The age of this evidence is unknown. Pass the node's URL to get a fresh quote, or state which nonce \
+                 you sent and when (--nonce HEX --nonce-time UNIX). To skip this check, pass --any-age."
             }
             Some(Nonce::Block { .. }) => {
-                "Nobody here knows how old this is: it names a block, not a nonce of yours. Ask the node itself \
-                 (http://HOST:PORT); --any-age judges the rest in spite of it."
+                "The age of this evidence is unknown, because its nonce is a block hash. Pass the node's URL without \
+                 --stored to get a fresh quote. To skip this check, pass --any-age."
             }
             None => {
-                "Nobody knows how old this is. Say when you sent the report data that it answers (--report-data HEX \
-                 --nonce-time UNIX); --any-age judges the rest in spite of it."
+                "The age of this evidence is unknown. State which report data you sent and when (--report-data HEX \
+                 --nonce-time UNIX). To skip this check, pass --any-age."
             }
         }),
         (Some(_), Reason::Check("freshness")) => Some(
-            "It is older than the policy's max_age_s, or a clock is wrong: ask the node for fresh evidence.",
+            "The evidence is older than the policy's max_age_s, or a clock is wrong. Ask the node for fresh evidence.",
         ),
         _ => None,
     }
@@ -118,21 +138,21 @@ fn elsewhere(case: &Case<'_>, reason: &Reason) -> Option<&'static str> {
     let own = || Own::of(&case.evidence).ok();
     match reason {
         Reason::SimulatorNotAllowed => policy.insecure_simulator_root.map(|_| {
-            "This policy is for another cluster: it names another simulator's root. synod up without --data-dir is a new \
-             cluster at each start. Make the policy anew (without --policy all its lines are shown); --data-dir DIR keeps \
-             the cluster, and the policy with it."
+            "This policy is for another cluster: it names another simulator's root. Each run of synod up without \
+             --data-dir creates a new cluster. Run synod verify without --policy to get a new policy, and use synod \
+             up --data-dir DIR to keep the cluster."
         }),
         Reason::Check("app id") => {
             let (own, statement) = (own()?, case.evidence.statement?);
             let guards_itself = own.app_id == statement.binding.contract;
             (guards_itself && !policy.app_ids.is_empty()).then_some(
-                "This policy is for another cluster: its app_ids name another contract than this node's.",
+                "This policy is for another cluster: its app_ids do not include this node's contract.",
             )
         }
         Reason::Check("key chain") => {
             let found = kms_root(case, &own()?)?;
             (policy.kms_root? != found).then_some(
-                "This policy is for another cluster: its kms_root is another one than that of this node's keys.",
+                "This policy is for another cluster: its kms_root is not the KMS root that signed this node's keys.",
             )
         }
         _ => None,
@@ -142,24 +162,25 @@ fn elsewhere(case: &Case<'_>, reason: &Reason) -> Option<&'static str> {
 fn words(reason: &Reason) -> Option<&'static str> {
     Some(match reason {
         Reason::Document(_) | Reason::Quote(_) => {
-            "It was cut or changed, or was never a quote of TDX; get it anew, unchanged."
+            "The quote is truncated, modified or not a TDX quote. Fetch the evidence again."
         }
         Reason::NoEndorsements { .. } | Reason::Endorsements(_) => {
-            "Bring the collateral of this platform: --collateral FILE, or http://HOST:PORT of a PCCS."
+            "Pass the collateral for this platform: --collateral FILE, or --collateral with the URL of a PCCS."
         }
         Reason::DstackFixture => {
-            "Whoever runs dstack's public simulator shows this quote, so it stands for nobody; no policy lets it through."
+            "dstack's public simulator gives this recorded quote to everyone, so it identifies no machine. No policy \
+             can allow it."
         }
         Reason::SimulatorNotAllowed => {
-            "A simulator made this evidence: no hardware stands behind it. For tests a policy can name the simulator's \
-             root; the best is then SIMULATED, never VERIFIED."
+            "A simulator made this evidence, not TDX hardware. For tests, set insecure_simulator_root in the policy. \
+             The verdict can then be SIMULATED, but never VERIFIED."
         }
         Reason::UnknownRoot => {
-            "Only Intel's root counts, and one simulator's that a policy names; no policy lets another through."
+            "Only Intel's root certificate and the simulator root in the policy are trusted. Do not trust this node."
         }
         Reason::Platform { what, .. } => platform(*what),
         Reason::Log(_) => {
-            "The event log was changed, or is of another boot than the quote; no policy lets it through."
+            "The event log was modified, or is from another boot than the quote. No policy can allow it."
         }
         Reason::Check(_) => return None,
     })
@@ -168,25 +189,30 @@ fn words(reason: &Reason) -> Option<&'static str> {
 fn platform(what: PlatformFault) -> &'static str {
     match what {
         PlatformFault::Validity => {
-            "Bring collateral of today (--collateral), or judge old evidence as of its day (--at UNIX)."
+            "Pass current collateral with --collateral, or verify old evidence as of its date with --at UNIX."
         }
         PlatformFault::RevocationList => {
-            "The collateral is old, cut or of another root: bring other (--collateral)."
+            "The revocation lists are outdated, truncated or from another root. Pass other collateral with \
+             --collateral."
         }
         PlatformFault::SignedCollateral => {
-            "The collateral was changed or signed by somebody else: bring other (--collateral)."
+            "The collateral was modified or has the wrong signer. Pass other collateral with --collateral."
         }
         PlatformFault::Tcb => {
-            "Its operator has to update firmware and TDX module; if he did, collateral and quote are of another platform."
+            "This is a TCB problem: the collateral does not accept the platform's firmware, microcode or TDX module. \
+             The host's operator must update them. If they are current, check that the collateral is for this \
+             platform."
         }
         PlatformFault::Revoked => {
-            "The maker of the hardware took back his word; no policy lets it through."
+            "Intel has revoked a certificate in the chain. No policy can allow it."
         }
         PlatformFault::QuoteSignature
         | PlatformFault::QuotingEnclave
         | PlatformFault::Chain
         | PlatformFault::Attributes
-        | PlatformFault::Other => "No policy lets this through; ask the node for fresh evidence.",
+        | PlatformFault::Other => {
+            "No policy can allow this failure. Ask the node for fresh evidence."
+        }
     }
 }
 

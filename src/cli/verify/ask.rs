@@ -1,11 +1,10 @@
-//! Where the bytes come from: a file, or a node that is asked over HTTP with a nonce that nobody knew before.
+//! Fetches the evidence: from a file, or from a node over HTTP with a random nonce.
 //!
-//! Rules: one question, asked again only if a node that is busy says when (429 or 503 with Retry-After) and that is within
-//! the one deadline; no redirect, no proxy, a length. What is no evidence (nobody there, an error of the node, a page of
-//! somebody else) is "could not look"; only a node's own document becomes a verdict.
+//! A request is repeated only when a busy node sends Retry-After (429 or 503), and never after the deadline. Redirects
+//! and proxies are not used. A connection failure, an HTTP error or a response that is not JSON gives no verdict.
 
-use super::options::Options;
-use anyhow::{Context, ensure};
+use super::{options::Options, tls};
+use anyhow::{Context, anyhow, ensure};
 use rand_core::{OsRng, RngCore};
 use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
 use reqwest::{Client, Response, StatusCode, Url};
@@ -35,20 +34,27 @@ impl FromStr for Target {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
-        if !text.contains("://") {
-            ensure!(
-                !is_address(text) || Path::new(text).exists(),
-                "expected http(s)://HOST:PORT of a node, or a file, found {text:?}; did you mean http://{text}?"
-            );
-            return Ok(Self::File(text.into()));
-        }
-        let url = Url::parse(text).with_context(|| format!("{text:?}"))?;
+        let value = synod_input::value(text);
+        let url = if value.contains("://") {
+            value.to_owned()
+        } else if is_address(value) && !Path::new(text).exists() {
+            let scheme = if value.ends_with(":443") {
+                "https"
+            } else {
+                "http"
+            };
+            format!("{scheme}://{value}")
+        } else {
+            return Ok(Self::File(crate::agent::typed_path(text)?));
+        };
+        let url = Url::parse(&url).with_context(|| format!("{text:?} is not a valid URL"))?;
         let bare = url.path() == "/" && url.query().is_none() && url.fragment().is_none();
         let anonymous = url.username().is_empty() && url.password().is_none();
         ensure!(
-            SCHEMES.contains(&url.scheme()) && bare && anonymous,
-            "expected http(s)://HOST:PORT of a node, or a file, found {text:?}"
+            ["http", "https"].contains(&url.scheme()) && bare && anonymous,
+            "this is not the URL of a node. Pass http(s)://HOST:PORT without a path, query or user name"
         );
+        ensure!(SCHEMES.contains(&url.scheme()), tls::UNSUPPORTED);
         Ok(Self::Node(url))
     }
 }
@@ -61,48 +67,54 @@ fn is_address(text: &str) -> bool {
         && text.chars().all(plain)
 }
 
-/// What there was.
+/// Evidence that has not been parsed yet.
 pub(super) struct Seen {
     pub bytes: Vec<u8>,
-    /// In words.
+    /// Where it came from, for display.
     pub origin: String,
-    /// What was sent for it.
+    /// The nonce that was sent for it.
     pub challenge: Option<[u8; 32]>,
+    /// The TLS key that the evidence must name. Set if no public CA vouches for the connection.
+    pub tls_spki: Option<[u8; 32]>,
 }
 
 pub(super) async fn look(options: &Options) -> anyhow::Result<Seen> {
-    match &options.target {
+    let url = match &options.target {
+        Target::Node(url) => url,
         Target::File(path) => {
             let origin = format!("file {}", printable(&path.display().to_string()));
             ensure!(
                 !path.is_dir(),
-                "{origin}: expected a file with evidence, found a directory; name the file in it"
+                "{} is a directory. Pass the evidence file in it",
+                path.display()
             );
-            let bytes = file(path).with_context(|| origin.clone())?;
-            Ok(Seen {
-                bytes,
+            return Ok(Seen {
+                bytes: file(path).with_context(|| format!("cannot read {origin}"))?,
                 origin,
                 challenge: None,
-            })
+                tls_spki: None,
+            });
         }
-        Target::Node(url) if options.stored => Ok(Seen {
-            bytes: fetch(url, "/evidence", None, DEADLINE).await?,
-            origin: format!(
-                "{url}evidence, as the node says it registered it; compare its SHA-256 with the contract's"
-            ),
-            challenge: None,
-        }),
-        Target::Node(url) => {
-            let mut nonce = [0; 32];
-            OsRng.try_fill_bytes(&mut nonce)?;
-            let query = format!("nonce={}", hex::encode(nonce));
-            Ok(Seen {
-                bytes: fetch(url, "/attestation", Some(&query), DEADLINE).await?,
-                origin: format!("{url}attestation, made for this question"),
-                challenge: Some(nonce),
-            })
-        }
-    }
+    };
+    let (fetched, origin, challenge) = if options.stored {
+        let origin = format!(
+            "{url}evidence (the registered document; compare its SHA-256 with the contract's)"
+        );
+        (fetch(url, "/evidence", None, DEADLINE).await?, origin, None)
+    } else {
+        let mut nonce = [0; 32];
+        OsRng.try_fill_bytes(&mut nonce)?;
+        let query = format!("nonce={}", hex::encode(nonce));
+        let fetched = fetch(url, "/attestation", Some(&query), DEADLINE).await?;
+        let origin = format!("{url}attestation (a fresh quote over a random nonce)");
+        (fetched, origin, Some(nonce))
+    };
+    Ok(Seen {
+        bytes: fetched.body,
+        origin,
+        challenge,
+        tls_spki: fetched.tls_spki,
+    })
 }
 
 /// From `--collateral`, with its place in words; nothing is asked for a quote that names no platform, because such a
@@ -132,18 +144,55 @@ fn file(path: &Path) -> std::io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// An answer that is no document.
-struct Elsewise {
+#[derive(Debug)]
+struct Fetched {
+    body: Vec<u8>,
+    tls_spki: Option<[u8; 32]>,
+}
+
+/// What authenticates an HTTPS server.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Trust {
+    /// A certificate from a public CA. It may be a gateway's, so its key need not be the node's.
+    PublicCa,
+    /// The evidence, which must name the key of the connection.
+    Evidence,
+}
+
+/// A request that returned no evidence.
+struct Failure {
     why: anyhow::Error,
-    /// When to ask again, if the node said so.
+    /// The TCP connection or the TLS handshake failed.
+    is_connect: bool,
+    /// The node's Retry-After.
     again_in: Option<Duration>,
 }
 
-impl From<anyhow::Error> for Elsewise {
+impl From<anyhow::Error> for Failure {
     fn from(why: anyhow::Error) -> Self {
         Self {
             why,
+            is_connect: false,
             again_in: None,
+        }
+    }
+}
+
+impl From<reqwest::Error> for Failure {
+    fn from(why: reqwest::Error) -> Self {
+        let (is_timeout, is_connect) = (why.is_timeout(), why.is_connect());
+        let why = anyhow::Error::new(why.without_url());
+        let cause = printable(&why.root_cause().to_string());
+        let why = match is_timeout {
+            true => anyhow!("no complete response within {DEADLINE:?}"),
+            false => anyhow!(
+                "the connection failed: {cause}. Check that the node is running, and check the port and the \
+                 scheme (http:// or https://)"
+            ),
+        };
+        Self {
+            is_connect: is_connect && !is_timeout,
+            ..why.into()
         }
     }
 }
@@ -153,62 +202,63 @@ async fn fetch(
     path: &str,
     query: Option<&str>,
     deadline: Duration,
-) -> anyhow::Result<Vec<u8>> {
+) -> anyhow::Result<Fetched> {
     let begun = Instant::now();
+    let left = || deadline.saturating_sub(begun.elapsed());
     let mut route = url.clone();
     route.set_path(path);
     route.set_query(query);
-    let client = crate::web::client()?.build()?;
+    let (mut client, mut trust) = (crate::web::client()?.build()?, Trust::PublicCa);
     loop {
-        let left = deadline.saturating_sub(begun.elapsed());
-        let Elsewise { why, again_in } = match ask(&client, &route, left).await {
-            Ok(document) => return Ok(document),
-            Err(elsewise) => elsewise,
+        let failure = match ask(&client, trust, &route, left()).await {
+            Ok(fetched) => return Ok(fetched),
+            Err(failure) => failure,
         };
-        let why = why.context(format!("{url}: asked for {path}, for at most {deadline:?}"));
-        let left = deadline.saturating_sub(begun.elapsed());
-        match again_in.map(|pause| pause.max(PAUSE_MIN)) {
-            Some(pause) if pause < left => tokio::time::sleep(pause).await,
-            _ => return Err(why),
+        // An attacker gains nothing by forcing this: the evidence must then name the attacker's key.
+        if failure.is_connect && url.scheme() == "https" && trust == Trust::PublicCa {
+            (client, trust) = (tls::client()?, Trust::Evidence);
+            continue;
+        }
+        match failure.again_in.map(|pause| pause.max(PAUSE_MIN)) {
+            Some(pause) if pause < left() => tokio::time::sleep(pause).await,
+            _ => return Err(failure.why.context(format!("cannot get {path} from {url}"))),
         }
     }
 }
 
-/// One question.
-async fn ask(client: &Client, route: &Url, left: Duration) -> Result<Vec<u8>, Elsewise> {
-    let why = |why: reqwest::Error| {
-        let found = if why.is_timeout() {
-            "no complete answer in that time".to_owned()
-        } else if why.is_connect() {
-            "nobody who answers there".to_owned()
-        } else {
-            printable(&format!("{:#}", anyhow::Error::new(why.without_url())))
-        };
-        anyhow::anyhow!("expected a node, found {found}")
+/// Sends one request.
+async fn ask(
+    client: &Client,
+    trust: Trust,
+    route: &Url,
+    left: Duration,
+) -> Result<Fetched, Failure> {
+    let mut response = client.get(route.clone()).timeout(left).send().await?;
+    let tls_spki = match trust {
+        Trust::PublicCa => None,
+        Trust::Evidence => Some(tls::key_hash(&response)?),
     };
-    let asked = client.get(route.clone()).timeout(left).send();
-    let mut response = asked.await.map_err(why)?;
     let (status, json) = (response.status(), is_json(&response));
     let again_in = again_in(&response);
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(why)? {
+    while let Some(chunk) = response.chunk().await? {
         body.extend_from_slice(&chunk);
         if body.len() > DOCUMENT_MAX {
             body.truncate(DOCUMENT_MAX + 1);
             break;
         }
     }
-    if status == StatusCode::OK {
-        return if json {
-            Ok(body)
-        } else {
-            let why = "expected JSON, found another content type; is that a node's HTTP port?";
-            Err(anyhow::anyhow!(why).into())
-        };
+    if status != StatusCode::OK {
+        return Err(Failure {
+            again_in,
+            ..anyhow!("HTTP {status}{}", words(&body)).into()
+        });
     }
-    let said = words(&body);
-    let why = anyhow::anyhow!("expected 200, found {status}{said}");
-    Err(Elsewise { why, again_in })
+    if !json {
+        let why = "the response is not JSON. Check that this is the node's HTTP port";
+        return Err(anyhow!(why).into());
+    }
+    Ok(Fetched { body, tls_spki })
 }
 
 /// What a node that is busy says; whoever gives a date is not asked again.
@@ -258,8 +308,12 @@ mod tests {
         assert!(matches!("http://[::1]:8081".parse(), Ok(Target::Node(_))));
         assert!(matches!("http://node:8081/".parse(), Ok(Target::Node(_))));
         for address in ["127.0.0.1:8081", "node:80", "[::1]:8081", "node-1.lan:8081"] {
-            let why = refused(address);
-            assert!(why.contains(&format!("http://{address}?")), "{why}");
+            let wanted: Url = format!("http://{address}").parse().unwrap();
+            let target = format!(" '{address}' ").parse();
+            assert!(
+                matches!(target, Ok(Target::Node(url)) if url == wanted),
+                "{address}"
+            );
         }
         for file in ["node:json", "a:99999", ":8081", "./a:80", "C:\\node.json"] {
             assert!(matches!(file.parse(), Ok(Target::File(_))), "{file}");
@@ -296,8 +350,8 @@ mod tests {
             .await
             .expect_err("nothing was said");
         let why = format!("{why:#}");
-        assert!(why.contains("at most 100ms: expected a node"), "{why}");
-        assert!(why.contains("no complete answer"), "{why}");
+
+        assert!(why.contains("no complete response"), "{why}");
         silent.await.unwrap();
     }
 
@@ -349,7 +403,7 @@ mod tests {
         ] {
             let (asked, why) = questions(head).await;
             assert!(often.contains(&asked), "{head}: {asked}, {why}");
-            assert!(why.contains(&format!("found {}", &head[..3])), "{why}");
+            assert!(why.contains(&format!("HTTP {}", &head[..3])), "{why}");
         }
     }
 }

@@ -200,7 +200,7 @@ impl<'a> Reader<'a> {
         let truncated = || {
             malformed(
                 field,
-                format!("is truncated: {left} of {len} bytes are there"),
+                format!("is truncated: {left} of {len} bytes are present"),
             )
         };
         let (taken, rest) = self.0.split_at_checked(len).ok_or_else(truncated)?;

@@ -1,20 +1,21 @@
-//! `synod verify URL|FILE`: evidence of a node, judged by whoever asks. The verdict, every comparison that led to it, and
-//! what to do next; the same for people and (`--json`) for programs.
+//! `synod verify`: appraises a node's evidence, and prints the verdict, every check and what to do next.
 //!
-//! Rules: nothing is contacted but the URL itself and the place that `--collateral` names. What decides is
-//! [`synod_attest::appraise`]; this folder brings bytes to it and shows what it says. No word of the evidence reaches the
-//! terminal unescaped or at full length. The exit code says the class, and 2 is never a verdict.
+//! Only the given URL and the `--collateral` source are contacted. [`synod_attest::appraise`] decides the verdict. Text
+//! from the evidence is escaped and shortened before it reaches the terminal. Exit code 2 is never a verdict.
 
 mod advice;
 mod ask;
 mod attestation;
 mod options;
 mod subject;
+mod tls;
 mod tree;
 mod view;
 
 use crate::progress::Progress;
 use advice::Advice;
+use anyhow::Context;
+use ask::Target;
 use clap::{ArgMatches, Command};
 use options::Options;
 use std::io::{self, ErrorKind, Write};
@@ -27,22 +28,29 @@ use synod_attest::{
 };
 
 /// What each exit code means; shown by `synod verify --help`.
-const EXIT_CODES: &str =
-    "Exit codes of verify: 0 verified, 3 simulated (no hardware), 4 refused, 2 could not look.";
+const EXIT_CODES: &str = "\
+Exit codes:
+  0  VERIFIED   the evidence is from TDX hardware and meets the policy
+  2  no verdict (bad option, unreachable node, or a file that does not parse)
+  3  SIMULATED  the evidence meets the policy, but a simulator made it
+  4  REFUSED    a check failed";
+const EXAMPLES: &str = "\
+Examples:
+  synod verify localhost:8081                       Show what a node runs, and a policy that would allow it
+  synod verify https://node.example:8081 --policy policy.toml --token 1
+  synod verify evidence.json --policy policy.toml --any-age";
 const EXIT_VERIFIED: u8 = 0;
 const EXIT_SIMULATED: u8 = 3;
 const EXIT_REFUSED: u8 = 4;
-const EXIT_COULD_NOT_LOOK: u8 = 2;
+const EXIT_NO_VERDICT: u8 = 2;
 /// Evidence, collateral, judgement.
 const PARTS: u64 = 3;
 
 pub(crate) fn command() -> Command {
     options::arguments(
         Command::new("verify")
-            .about(
-                "Judge a node's evidence, from its URL or a file: the chain of trust, line by line",
-            )
-            .after_help(EXIT_CODES),
+            .about("Verify a node's attestation evidence against a policy")
+            .after_help(format!("{EXAMPLES}\n\n{EXIT_CODES}")),
     )
 }
 
@@ -52,8 +60,8 @@ pub(crate) fn run(args: &ArgMatches) -> ExitCode {
         Err(why) => {
             // nothing more can be done when stderr is gone too
             let why = crate::output::told(&why);
-            let _ = writeln!(io::stderr(), "synod verify: could not look: {why}");
-            ExitCode::from(EXIT_COULD_NOT_LOOK)
+            let _ = writeln!(io::stderr(), "synod verify: no verdict: {why}");
+            ExitCode::from(EXIT_NO_VERDICT)
         }
     }
 }
@@ -161,7 +169,7 @@ fn exit_code(class: &Class) -> u8 {
 }
 
 async fn judged(options: &Options, now: u64, progress: Progress) -> anyhow::Result<Report<'_>> {
-    let evidence = "waiting for evidence; a node takes one quote after the other";
+    let evidence = "waiting for the evidence";
     progress.step(0, PARTS, evidence);
     let seen = ask::look(options).await?;
     let evidence_hash = subject::hash(&seen.bytes);
@@ -177,7 +185,15 @@ async fn judged(options: &Options, now: u64, progress: Progress) -> anyhow::Resu
         verdict,
         advice,
     };
-    let subject = match named(options, evidence_hash).and_then(|()| Subject::read(&seen.bytes)) {
+    let subject = match options.target {
+        Target::File(_) => {
+            let context = || format!("cannot parse {}", seen.origin);
+            Ok(Subject::read_file(&seen.bytes).with_context(context)?)
+        }
+        // A node that serves invalid evidence has failed the verification.
+        Target::Node(_) => Subject::read(&seen.bytes),
+    };
+    let subject = match named(options, evidence_hash).and(subject) {
         Ok(subject) => subject,
         Err(why) => {
             let advice = advice::upon_unreadable(&why);
@@ -185,11 +201,12 @@ async fn judged(options: &Options, now: u64, progress: Progress) -> anyhow::Resu
         }
     };
     let mut expected = options.expected;
+    expected.tls_spki = seen.tls_spki;
     if let Some(challenge) = seen.challenge {
         expected.nonce = Some(synod_attest::report_data::Nonce::Challenge(challenge));
         expected.nonce_time = Some(now);
     }
-    progress.step(1, PARTS, "fetching the collateral of this platform");
+    progress.step(1, PARTS, "fetching collateral");
     let brought = ask::collateral(options, subject.quote()).await?;
     let (endorsements, collateral) = match (&brought, subject.endorsements()) {
         (Some((endorsements, place)), _) => (Some(endorsements), place.as_str()),
@@ -204,7 +221,7 @@ async fn judged(options: &Options, now: u64, progress: Progress) -> anyhow::Resu
         policy: &options.policy,
         now,
     };
-    progress.step(2, PARTS, "judging certificates, image and keys");
+    progress.step(2, PARTS, "verifying certificates, image and keys");
     let verdict = case.judge();
     let advice = advice::upon(&case, &verdict);
     let whom = case.evidence.statement.copied();

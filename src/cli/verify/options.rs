@@ -1,10 +1,9 @@
-//! What stands on the command line of `synod verify`, read once and completely: files that it names are in memory
-//! afterwards, and what is wrong ends the command before anything is contacted.
+//! The options of `synod verify`. They are validated, and their files are read, before anything is contacted.
 
 use super::ask::Target;
-use crate::agent::{fixed, report_data};
-use anyhow::{Context, anyhow, bail, ensure};
-use clap::{Arg, ArgAction, ArgMatches, Command, builder::ValueParser, value_parser};
+use crate::agent::{fixed, report_data, typed_path};
+use anyhow::{Context, anyhow, ensure};
+use clap::{Arg, ArgAction, ArgMatches, Command, builder::ValueParser};
 use std::io::Read;
 use synod_attest::report_data::Nonce;
 use synod_attest::{Expected, Policy, date};
@@ -35,36 +34,39 @@ pub(super) fn arguments(command: Command) -> Command {
     let flag = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
     command
         .arg(Arg::new("what").value_name("URL|FILE").required(true).help(
-            "http://HOST:PORT of a node, which is asked for a fresh quote over a random nonce; or a file: an evidence \
-             document, a guest agent's GetQuote or Attest response, or a bare quote (binary or hex)",
+            "A node (HOST:PORT or http(s)://HOST:PORT), which is asked for a fresh quote. Or a file: an evidence \
+             document, a guest agent's GetQuote or Attest response, or a bare quote (binary or hex). A self-signed \
+             HTTPS certificate is accepted only if the evidence names its key",
         ))
-        .arg(flag("stored").help("Judge the document that the node says it registered (/evidence), not a fresh quote"))
         .arg(value("policy", "FILE").help(
-            "Rules, as in docs/policy.toml; without them nobody is allowed, and what was found is shown in this form",
+            "Policy file, as in docs/policy.toml [default: refuse every node, and suggest a policy]",
         ))
-        .arg(value("collateral", "PLACE").help(
-            "Where Intel's collateral is from: a file or folder, unix:PATH, or http://HOST:PORT of a PCCS; default: the \
-             document, and no place is contacted",
+        .arg(value("collateral", "SOURCE").help(
+            "Intel collateral: a file, a directory, unix:PATH or the URL of a PCCS [default: the copy in the evidence]",
         ))
-        .arg(flag("json").help("As JSON, with every value at full length"))
-        .arg(typed("chain-id", "NUMBER", value_parser!(u64).into()).help("Chain that the evidence has to name"))
-        .arg(typed("contract", "ADDRESS", fixed::<20>.into()).help("Contract that it has to name"))
-        .arg(typed("token", "NUMBER", value_parser!(u64).into()).help("Member that it has to name"))
-        .arg(typed("wallet", "ADDRESS", fixed::<20>.into()).help("Wallet that it has to name"))
-        .arg(typed("instance", "HEX", fixed::<20>.into()).help("Instance that it has to name, 20 bytes"))
-        .arg(typed("nonce", "HEX", fixed::<32>.into()).help("For a file: the challenge that you sent for it, 32 bytes"))
-        .arg(typed("nonce-time", "UNIX", time.into()).help(
-            "With --nonce or --report-data: when you sent it; without, nobody knows how old a file is, and it is refused",
-        ))
-        .arg(flag("any-age").help("For a file or --stored: judge it although nobody knows how old it is"))
+        .arg(flag("stored").help("Verify the node's registered evidence (GET /evidence) instead of a fresh quote"))
+        .arg(flag("json").help("Print JSON, with every value at full length"))
+        .next_help_heading("Expected values")
+        .arg(typed("chain-id", "NUMBER", number.into()).help("Require this chain id"))
+        .arg(typed("contract", "ADDRESS", fixed::<20>.into()).help("Require this membership contract"))
+        .arg(typed("token", "NUMBER", number.into()).help("Require this membership token (node id)"))
+        .arg(typed("wallet", "ADDRESS", fixed::<20>.into()).help("Require this node wallet"))
+        .arg(typed("instance", "HEX", fixed::<20>.into()).help("Require this dstack instance id (20 bytes)"))
         .arg(typed("evidence-hash", "HEX", fixed::<32>.into()).help(
-            "SHA-256 that the document has to have: what the contract keeps of a registered one",
+            "Require this SHA-256 of the evidence, as recorded in the contract (with a file or --stored)",
         ))
         .arg(typed("report-data", "HEX", report_data.into()).help(
-            "What the quote has to be over, at most 64 bytes, filled with zeros; an agent's answer needs it",
+            "Require this report data (up to 64 bytes, zero-padded). Needed for a guest agent's response",
         ))
-        .arg(value("compose", "FILE").help("Compose text that it has to run; an agent's answer holds none"))
-        .arg(typed("at", "UNIX", time.into()).help("Judge as of this second, for evidence of another day"))
+        .arg(value("compose", "FILE").help("Require this app-compose.json, byte for byte"))
+        .next_help_heading("Freshness")
+        .arg(typed("nonce", "HEX", fixed::<32>.into()).help("The nonce that you sent to get this file (32 bytes)"))
+        .arg(typed("nonce-time", "UNIX", time.into()).help(
+            "When you sent --nonce or --report-data, in Unix seconds",
+        ))
+        .arg(flag("any-age").help("Accept evidence of unknown age (with a file or --stored)"))
+        .arg(typed("at", "UNIX", time.into()).help("Verify as of this time, in Unix seconds [default: now]"))
+        .next_help_heading(None)
 }
 
 fn value(name: &'static str, of: &'static str) -> Arg {
@@ -82,30 +84,27 @@ impl Options {
         let (stored, asked) = (args.get_flag("stored"), matches!(target, Target::Node(_)));
         ensure!(
             asked || !stored,
-            "--stored: expected the URL of a node, found a file; a file is judged as it is"
+            "--stored needs the URL of a node. Remove it to verify a file"
         );
         let nonce = args.get_one::<[u8; 32]>("nonce").copied();
         ensure!(
             nonce.is_none() || !asked,
-            "--nonce: expected a file, found a URL; a node is asked with a nonce that nobody knew before"
+            "--nonce applies only to a file. Remove it: a node is sent a random nonce"
         );
         let fresh = asked && !stored;
         let (any_age, nonce_time) = age(args, fresh)?;
         let evidence_hash = args.get_one::<[u8; 32]>("evidence-hash").copied();
         ensure!(
             evidence_hash.is_none() || !fresh,
-            "--evidence-hash: expected a file or --stored, found a URL, whose answer is made for this question"
+            "--evidence-hash cannot match a fresh quote. Add --stored, or pass a file"
         );
         let mut policy = match text("policy") {
             None => Policy::default(),
             Some(path) => policy(path)?,
         };
         policy.any_age = any_age;
-        let collateral = text("collateral").map(|place| {
-            let place = place.parse::<Place>();
-            place.context("--collateral")
-        });
-        let compose = text("compose").map(|path| file("--compose", path, COMPOSE_LEN_MAX));
+        let collateral = text("collateral").map(|text| place(text).context("--collateral"));
+        let compose = text("compose").map(compose);
         Ok(Self {
             target,
             stored,
@@ -139,50 +138,66 @@ fn age(args: &ArgMatches, fresh: bool) -> anyhow::Result<(bool, Option<u64>)> {
     let names = |name| args.contains_id(name);
     ensure!(
         nonce_time.is_none() || (!fresh && (names("nonce") || names("report-data"))),
-        "--nonce-time: expected a file with --nonce HEX or --report-data HEX that was sent at that time, found neither"
+        "--nonce-time applies only to a file, together with --nonce HEX or --report-data HEX"
     );
     ensure!(
         !(any_age && fresh),
-        "--any-age: expected a file or --stored, found a URL, whose quote is made for this question"
+        "--any-age applies only to a file or --stored. Remove it: the age of a fresh quote is known"
     );
     ensure!(
         !(any_age && nonce_time.is_some()),
-        "--any-age: expected no --nonce-time beside it, found both; a time that is known counts"
+        "--any-age and --nonce-time cannot be used together. Remove one of them"
     );
     Ok((any_age, nonce_time))
 }
 
 fn policy(path: &str) -> anyhow::Result<Policy> {
-    let text = file("--policy", path, POLICY_LEN_MAX)?;
+    let bytes = file("--policy", path, POLICY_LEN_MAX)?;
+    let text = synod_input::text(&bytes).with_context(|| format!("--policy {path}"))?;
     let policy = Policy::from_toml(&text)
-        .map_err(|why| anyhow!("--policy {path}: {why}; docs/policy.toml explains every field"))?;
+        .map_err(|why| anyhow!("--policy {path}: {why}. See docs/policy.toml"))?;
     ensure!(
         !policy.same_as_own,
-        "--policy {path}: expected values, found same_as_own = true, which counts only inside a node: nothing runs here \
-         that another could be the same as; list the values instead, synod verify shows those of a node that you trust"
+        "--policy {path}: same_as_own = true works only inside a node. Remove it and list the allowed values; synod \
+         verify without --policy prints them for a node that you trust"
     );
     Ok(policy)
 }
 
-fn file(option: &str, path: &str, most: u64) -> anyhow::Result<String> {
-    let mut text = String::new();
-    let read = std::fs::File::open(path)
-        .and_then(|file| file.take(most + 1).read_to_string(&mut text))
-        .with_context(|| format!("{option} {path}"))?;
-    if u64::try_from(read).is_ok_and(|read| read <= most) {
-        return Ok(text);
-    }
-    bail!("{option} {path}: expected at most {most} bytes, found more")
+fn place(text: &str) -> anyhow::Result<Place> {
+    Ok(match text.parse()? {
+        Place::File(_) => Place::File(typed_path(text)?),
+        Place::Unix(path) => Place::Unix(typed_path(&path.to_string_lossy())?),
+        server @ Place::Http(_) => server,
+    })
+}
+
+/// The file is hashed, so its bytes are not converted.
+fn compose(path: &str) -> anyhow::Result<String> {
+    String::from_utf8(file("--compose", path, COMPOSE_LEN_MAX)?).map_err(|_| {
+        anyhow!("--compose {path} is not UTF-8. It is hashed byte for byte, so pass the file that was deployed")
+    })
+}
+
+fn file(option: &str, path: &str, len_max: u64) -> anyhow::Result<Vec<u8>> {
+    let context = || format!("cannot read {option} {path}");
+    let mut bytes = Vec::new();
+    let read = std::fs::File::open(typed_path(path).with_context(context)?)
+        .and_then(|file| file.take(len_max + 1).read_to_end(&mut bytes))
+        .with_context(context)?;
+    ensure!(
+        u64::try_from(read).is_ok_and(|read| read <= len_max),
+        "{option} {path} is larger than the limit of {len_max} bytes"
+    );
+    Ok(bytes)
+}
+
+fn number(text: &str) -> Result<u64, String> {
+    synod_input::integer(text).map_err(|why| why.to_string())
 }
 
 fn time(text: &str) -> Result<u64, String> {
-    text.parse()
-        .ok()
-        .filter(|time| *time <= date::LAST)
-        .ok_or_else(|| {
-            format!(
-                "expected seconds since 1970, at most {}, found {text:?}",
-                date::LAST
-            )
-        })
+    let time = synod_input::integer(text).ok();
+    time.filter(|time| *time <= date::LAST)
+        .ok_or_else(|| "not a Unix time; write seconds since 1970, as `date +%s` prints".to_owned())
 }

@@ -6,10 +6,9 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 use sha2::{Digest, Sha256};
-use std::borrow::Cow;
 use synod_agent::printable;
 use synod_attest::document::{DOCUMENT_MAX, Document, DocumentRefused, VERSION};
-use synod_attest::{Endorsements, Evidence};
+use synod_attest::{Endorsements, Evidence, quote};
 
 /// Bytes of an unknown file that an error shows.
 const SHOWN_LEN: usize = 16;
@@ -74,21 +73,35 @@ impl Subject {
         if bytes.len() > DOCUMENT_MAX {
             return Err(DocumentRefused::TooLong(bytes.len()));
         }
-        let bytes = without_bom(bytes);
-        let text = bytes.trim_ascii();
+        // A binary quote may look like UTF-16, so the decoded text is used only if it is JSON or hex.
+        let decoded = synod_input::text(bytes);
+        let text = decoded.as_deref().map_or(bytes, str::as_bytes).trim_ascii();
         if text.starts_with(b"{") {
             return Self::json(text);
         }
         // `jq .quote` keeps the quotation marks
-        let unquoted = text
-            .strip_prefix(b"\"")
-            .and_then(|it| it.strip_suffix(b"\""));
-        let text = unquoted.unwrap_or(text);
+        let unquoted = decoded.as_deref().map(synod_input::value);
+        let text = unquoted.map_or(text, str::as_bytes);
         let response = match is_hex(text) {
-            true => Response::binary(&from_hex("the file", text)?),
-            false => Response::binary(&bytes),
+            true => {
+                let bytes = from_hex("the file", text)?;
+                Response::binary(&bytes, &bytes)
+            }
+            false => Response::binary(bytes, text),
         };
         response.map(Self::Response)
+    }
+
+    /// Like [`Self::read`], but a file that holds only a quote does not parse unless that quote does.
+    pub(super) fn read_file(bytes: &[u8]) -> anyhow::Result<Self> {
+        let subject = Self::read(bytes).map_err(|why| match why {
+            DocumentRefused::Json(cause) => anyhow::anyhow!(cause),
+            DocumentRefused::TooLong(_) | DocumentRefused::Hash { .. } => why.into(),
+        })?;
+        if subject.format() == Format::BareQuote {
+            quote::parse(subject.quote())?;
+        }
+        Ok(subject)
     }
 
     fn json(text: &[u8]) -> Result<Self, DocumentRefused> {
@@ -170,12 +183,13 @@ impl Response {
         })
     }
 
-    fn binary(bytes: &[u8]) -> Result<Self, DocumentRefused> {
+    /// An error for an unknown format shows the start of `shown`.
+    fn binary(bytes: &[u8], shown: &[u8]) -> Result<Self, DocumentRefused> {
         match bytes {
             // any version and ECDSA key type, so that the quote parser can name the unsupported field
             [1..=0x1f, 0, 2 | 3, 0, ..] => Ok(Self::bare(bytes.to_vec())),
             _ if is_attestation(bytes) => Self::attest(bytes),
-            _ => Err(unknown(bytes)),
+            _ => Err(unknown(shown)),
         }
     }
 
@@ -219,23 +233,9 @@ fn unknown(bytes: &[u8]) -> DocumentRefused {
 
 fn unsupported(found: &str) -> DocumentRefused {
     DocumentRefused::Json(format!(
-        "{found}; supported are evidence documents (version {VERSION}), GetQuote responses, Attest responses \
-         (version 0 or 1) and TDX quotes (version 4 or 5)"
+        "{found}. The supported formats are evidence documents (version {VERSION}), GetQuote responses, Attest \
+         responses (version 0 or 1) and TDX quotes (version 4 or 5)"
     ))
-}
-
-/// Windows tools begin text with a byte order mark, and PowerShell's `>` writes UTF-16.
-fn without_bom(bytes: &[u8]) -> Cow<'_, [u8]> {
-    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = rest.as_chunks().0.iter().copied().map(unit).collect();
-        Cow::Owned(String::from_utf16_lossy(&units).into_bytes())
-    };
-    match bytes {
-        [0xef, 0xbb, 0xbf, rest @ ..] => Cow::Borrowed(rest),
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        _ => Cow::Borrowed(bytes),
-    }
 }
 
 /// The digits of hex text, without white space and without a leading `0x`.

@@ -13,9 +13,9 @@ fn hardware_alone_ends_with_0() {
         found: [1; 32],
     });
     for (class, code, told) in [
-        (&Class::Verified, 0, "0 verified"),
-        (&Class::Simulated, 3, "3 simulated (no hardware)"),
-        (refused.class(), 4, "4 refused"),
+        (&Class::Verified, 0, "0  VERIFIED"),
+        (&Class::Simulated, 3, "3  SIMULATED"),
+        (refused.class(), 4, "4  REFUSED"),
     ] {
         assert_eq!(exit_code(class), code, "{class:?}");
         assert!(EXIT_CODES.contains(told), "{EXIT_CODES}");
@@ -31,14 +31,11 @@ fn the_documented_policy_is_the_default() {
 fn every_field_of_a_policy_is_documented() {
     let why = Policy::from_toml("no_such_field = 1").expect_err("an unknown field refuses");
     let text = why.to_string();
-    // serde's words: unknown field `…`, expected one of `…`, `…`
     let fields: Vec<_> = text
-        .split_once("expected one of ")
+        .split_once("the fields are ")
         .unwrap_or_else(|| panic!("no list of fields in {text}"))
         .1
-        .split('`')
-        .skip(1)
-        .step_by(2)
+        .split(", ")
         .collect();
     assert!(fields.len() > 10, "{text}");
     for field in fields {

@@ -28,7 +28,7 @@ pub(super) fn text(report: &Report<'_>) -> String {
     let hash = hex::encode(report.evidence_hash);
     fact(&mut out, "evidence", &report.origin);
     let same = match options.evidence_hash {
-        Some(asked) if asked == report.evidence_hash => ", as --evidence-hash says",
+        Some(asked) if asked == report.evidence_hash => " (matches --evidence-hash)",
         _ => "",
     };
     fact(&mut out, "", &format!("SHA-256 {hash}{same}"));
@@ -39,11 +39,11 @@ pub(super) fn text(report: &Report<'_>) -> String {
         let proven = if verdict.is_admissible() {
             ""
         } else {
-            " (its own word, not proven)"
+            " (claimed, not proven)"
         };
         let wallet = hex::encode(statement.binding.wallet);
         let about = format!("{}, wallet 0x{wallet}{proven}", whom(statement));
-        fact(&mut out, "about", &about);
+        fact(&mut out, "node", &about);
     }
     fact(&mut out, "collateral", &report.collateral);
     fact(
@@ -51,13 +51,13 @@ pub(super) fn text(report: &Report<'_>) -> String {
         "policy",
         &match &options.policy_file {
             Some(file) => format!("file {}", printable(file)),
-            None => "none given, so nobody is allowed".to_owned(),
+            None => "none given, so every node is refused".to_owned(),
         },
     );
     let asked = if options.at.is_some() { " (--at)" } else { "" };
     fact(
         &mut out,
-        "judged as of",
+        "checked at",
         &format!("{}{asked}", utc(report.at)),
     );
     if let Some(platform) = verdict.platform() {
@@ -107,7 +107,7 @@ fn whom(statement: &Statement) -> String {
 
 fn platform_facts(out: &mut String, platform: &Platform) {
     let status = format!(
-        "{}, level of {}, evaluation number {}",
+        "{}, TCB date {}, evaluation number {}",
         printable(&platform.tcb_status),
         utc(platform.tcb_date),
         platform.evaluation_number
@@ -137,7 +137,7 @@ fn platform_facts(out: &mut String, platform: &Platform) {
     fact(
         out,
         "",
-        &format!("known as of this collateral, which counts until {until}"),
+        &format!("according to collateral that expires on {until}"),
     );
 }
 
@@ -204,28 +204,24 @@ fn compared(check: &Check) -> String {
 /// Nobody has said what it should be: who can, and how.
 fn how_to_compare(name: &str) -> &'static str {
     match name {
-        "chain id" => "say which chain you mean: --chain-id NUMBER",
-        "contract" => "say which contract you mean: --contract ADDRESS",
-        "token" => "say which member you mean: --token NUMBER",
-        "wallet" => "say which wallet you mean: --wallet ADDRESS",
-        "instance id" | "instance id of the statement" => {
-            "say which instance you mean: --instance HEX"
-        }
+        "chain id" => "to check it, pass --chain-id NUMBER",
+        "contract" => "to check it, pass --contract ADDRESS",
+        "token" => "to check it, pass --token NUMBER",
+        "wallet" => "to check it, pass --wallet ADDRESS",
+        "instance id" | "instance id of the statement" => "to check it, pass --instance HEX",
         "nonce" | "freshness" => {
-            "ask the node itself for a fresh quote (http://HOST:PORT), or say what you sent and when: --nonce HEX --nonce-time UNIX"
+            "to check it, pass the node's URL, or --nonce HEX --nonce-time UNIX"
         }
         "session key" | "TLS key" => {
-            "members compare it with the contract and with their connection: GET /members/<token>/verdict at another node"
+            "other members check it: see GET /members/<token>/verdict on another node"
         }
-        "registration" => "the contract knows when it ends: synod contract members",
-        "key chain" => "name the KMS root in the policy: kms_root",
-        "key purpose" | "wallet's key" => {
-            "an agent's answer does not say whose it should be: judge the node's own document"
-        }
-        "PPID" => "name the processors that count in the policy: ppid_hashes",
-        "advisories" => "name those that refuse in the policy: refused_advisories",
-        "flags of the PCK certificate" => "for your information: no rule is about them",
-        _ => "no rule of the policy is about it (docs/policy.toml)",
+        "registration" => "synod contract members shows the expiry",
+        "key chain" => "to check it, set kms_root in the policy",
+        "key purpose" | "wallet's key" => "to check it, verify the node's evidence document",
+        "PPID" => "to check it, set ppid_hashes in the policy",
+        "advisories" => "to check them, set refused_advisories in the policy",
+        "flags of the PCK certificate" => "for information only",
+        _ => "the policy has no rule for it (see docs/policy.toml)",
     }
 }
 
@@ -242,16 +238,18 @@ fn to_do(out: &mut String, report: &Report<'_>) {
     };
     line(
         out,
-        "\nThese lines allow what was found; in a policy file they replace those of the same name (tables stand at its end).",
+        "\nsuggested policy\n  These lines allow this node. They replace the keys of the same name; tables go at the \
+         end of the file.",
     );
     line(
         out,
-        "They are that node's own word: compare each with the release, with your own build or with the contract before you\ntake it over.\n",
+        "  The values come from the node itself. Compare each with the release, your own build or the contract \
+         first.\n",
     );
     line(out, &rules.toml);
     let option = rules.option.map(|option| format!(" and {option}"));
     let option = option.unwrap_or_default();
-    line(out, &format!("With them{option}: {}", rules.then));
+    line(out, &format!("With this policy{option}: {}", rules.then));
 }
 
 fn line(out: &mut String, text: &str) {

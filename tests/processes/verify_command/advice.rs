@@ -11,14 +11,16 @@ async fn the_verdict_that_is_promised_without_any_age_names_the_option_that_it_n
     let document = member.file("node.json", member.registered().await.to_json());
     let refused = verify(&[text(&document)]).await.with(REFUSED);
     let promised = format!(
-        "With them and --any-age: SIMULATED, no hardware, of unknown age: token {TOKEN} on contract 0x{}",
+        "With this policy and --any-age: SIMULATED, no hardware, of unknown age: token {TOKEN} on contract 0x{}",
         hex(CONTRACT)
     );
-    let refused = refused.says(&[&promised, "names a block, not a nonce of yours"]);
+    let refused = refused.says(&[&promised, "its nonce is a block hash"]);
     let mut lines = refused.stdout.trim_end().lines().rev();
     // whoever reads at the end of a long output finds the verdict there
     assert_eq!(lines.next(), Some(refused.first()));
-    let promised = lines.find(|line| line.starts_with("With them")).unwrap();
+    let promised = lines
+        .find(|line| line.starts_with("With this policy"))
+        .unwrap();
     let promised = promised.split_once(": ").unwrap().1;
 
     let json = verify(&[text(&document), "--json"]).await.with(REFUSED);
@@ -54,7 +56,11 @@ async fn no_line_is_offered_where_no_line_helps() {
         ] {
             let args = [&[text(&document), "--policy", text(policy)], args].concat();
             let refused = verify(&args).await.with(REFUSED);
-            assert!(!refused.stdout.contains("With them"), "{}", refused.all());
+            assert!(
+                !refused.stdout.contains("With this policy"),
+                "{}",
+                refused.all()
+            );
             assert!(!refused.stdout.contains("kms_root = "), "{}", refused.all());
             let json = verify(&[&args[..], &["--json"]].concat()).await;
             let json = json.with(REFUSED).json();
@@ -66,7 +72,10 @@ async fn no_line_is_offered_where_no_line_helps() {
     let no_compose = member.file("no-compose.toml", lines);
     let args = [text(&document), "--policy", text(&no_compose)];
     let refused = verify(&args).await.with(REFUSED);
-    let refused = refused.says(&["\ncompose_hashes = [", "With them and --any-age: SIMULATED"]);
+    let refused = refused.says(&[
+        "\ncompose_hashes = [",
+        "With this policy and --any-age: SIMULATED",
+    ]);
     assert!(!refused.stdout.contains("kms_root = "), "{}", refused.all());
 }
 
@@ -84,10 +93,10 @@ async fn the_offered_lines_replace_those_of_the_same_name_and_keep_what_stood_th
     let args = [text(&document), "--any-age", "--policy", text(&policy)];
     let refused = verify(&args).await.with(REFUSED);
     let refused = refused.says(&[
-        "replace those of the same name",
+        "keys of the same name",
         &format!("\ncompose_hashes = [\"{hash}\", \""),
         &format!("\nrtmr0 = \"{register}\""),
-        "With them: SIMULATED",
+        "With this policy: SIMULATED",
     ]);
     assert_eq!(refused.stdout.matches("\n[[measurements]]\n").count(), 2);
 }

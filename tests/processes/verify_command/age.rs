@@ -67,13 +67,13 @@ async fn a_document_is_held_against_the_hash_that_the_contract_keeps() {
     let hash = plain["evidence_hash"].as_str().unwrap().to_owned();
     let named = verify(&[&args[..], &["--evidence-hash", &hash]].concat()).await;
     let named = named.with(SIMULATED);
-    named.says(&[&format!("SHA-256 {hash}, as --evidence-hash says")]);
+    named.says(&[&format!("SHA-256 {hash} (matches --evidence-hash)")]);
     let prefixed = format!("0x{hash}");
     let named = verify(&[&args[..], &["--evidence-hash", &prefixed]].concat()).await;
     named.with(SIMULATED);
     let other = hex([7; 32]);
     let refused = verify(&[&args[..], &["--evidence-hash", &other]].concat()).await;
-    let refused = refused.with(REFUSED).says(&["look at the contract again"]);
+    let refused = refused.with(REFUSED).says(&["from the contract again"]);
     let first = refused.first();
     let start = "REFUSED: evidence document: expected SHA-256 07070707";
     assert!(first.starts_with(start), "{first}");

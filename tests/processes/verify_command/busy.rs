@@ -1,7 +1,7 @@
 //! A node that is busy and says when to ask again.
 
 use super::node::{Member, json, serving};
-use super::{COULD_NOT_LOOK, SIMULATED, challenge, policy_for, text, verify};
+use super::{NO_VERDICT, SIMULATED, challenge, policy_for, text, verify};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use synod_attest::report_data::Nonce;
@@ -46,7 +46,7 @@ async fn who_wants_to_be_asked_after_the_deadline_is_not_waited_for() {
     let url = serving(move |_| async move { (head.to_owned(), body.to_vec()) }).await;
     let begun = Instant::now();
     let ended = verify(&[&url]).await;
-    assert_eq!(ended.code, COULD_NOT_LOOK, "{}", ended.all());
-    ended.says(&["found 429", "Later: try again in 31 s"]);
+    assert_eq!(ended.code, NO_VERDICT, "{}", ended.all());
+    ended.says(&["HTTP 429", "Later: try again in 31 s"]);
     assert!(begun.elapsed() < Duration::from_secs(25), "nobody waited");
 }

@@ -1,7 +1,7 @@
 //! Each input format gives the same verdict however it was saved, and a bare quote is never accepted.
 
 use super::node::{Member, now};
-use super::{REFUSED, SIMULATED, hex, policy_for, text, verify};
+use super::{REFUSED, SIMULATED, hex, no_verdict, policy_for, text, verify};
 use serde_json::{Value, json};
 use std::path::Path;
 use synod_attest::report_data::{Nonce, bind};
@@ -168,10 +168,7 @@ async fn a_bare_quote_is_refused_even_if_every_possible_check_passes() {
 async fn bad_evidence_gets_an_error_with_the_field_and_the_supported_versions() {
     let dir = tempfile::tempdir().unwrap();
     for (bytes, words) in [
-        (
-            &b"0300020000000000"[..],
-            "expected 4 or 5 as version of the quote, found 3",
-        ),
+        (&b"0300020000000000"[..], "expected 4 or 5, found 3"),
         (b"0400020081000000 0z", "the file is not hex"),
         (br#"{"quote":"04",}"#, "invalid JSON: trailing comma"),
         (
@@ -191,10 +188,34 @@ async fn bad_evidence_gets_an_error_with_the_field_and_the_supported_versions() 
         (b"<html>", "TDX quotes (version 4 or 5)"),
         (b"\n", "the file is empty"),
     ] {
-        let report = appraised(dir.path(), bytes, &[], REFUSED).await;
-        assert!(
-            report["verdict"].as_str().unwrap().contains(words),
-            "{report:#}"
-        );
+        let file = dir.path().join("evidence");
+        std::fs::write(&file, bytes).unwrap();
+        no_verdict(&[text(&file)], words).await;
     }
+}
+
+#[tokio::test]
+async fn files_saved_on_windows_and_loosely_typed_options_are_read() {
+    let member = Member::boot().await;
+    let windows = |name: &str, text: &str| {
+        let text = format!("\u{feff}{}\r\n", text.replace('\n', "\r\n"));
+        let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        member.file(name, bytes);
+    };
+    let policy = std::fs::read_to_string(policy_for(&member).await).unwrap();
+    let policy = policy.replace("compose_hashes", "compose-hashes");
+    windows("p.toml", &format!("[policy]\nmax_age_s = \"1h\"\n{policy}"));
+    windows("c.json", &member.world.collateral(now()));
+    let mut document = member.registered().await;
+    document.endorsements = None;
+    windows("e.json", &String::from_utf8(document.to_json()).unwrap());
+    let wallet = format!(" 0X{} ", hex(member.wallet).to_uppercase());
+    let output = tokio::process::Command::new(super::SYNOD)
+        .args(["verify", "~/e.json", "--any-age", "--policy=~/p.toml"])
+        .args(["--collateral=~/c.json", "--token='7'", "--wallet", &wallet])
+        .env_clear()
+        .env("HOME", member.dir.path())
+        .output();
+    let ended = super::Ended::of(output.await.unwrap()).with(SIMULATED);
+    assert!(ended.line("wallet").contains(" ok "), "{}", ended.all());
 }

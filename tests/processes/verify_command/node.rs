@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use synod_agent::Agent;
 use synod_attest::report_data::{Binding, Nonce, bind};
 use synod_attest::{Document, Endorsements, KeyChain, Statement};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 pub const CHAIN_ID: u64 = 31337;
@@ -65,6 +65,10 @@ impl Member {
 
     /// Its evidence over this nonce, with collateral.
     pub async fn document(&self, nonce: Nonce) -> Document {
+        self.document_with_tls_key(nonce, [3; 32]).await
+    }
+
+    pub async fn document_with_tls_key(&self, nonce: Nonce, tls_spki: [u8; 32]) -> Document {
         let binding = Binding {
             chain_id: CHAIN_ID,
             contract: CONTRACT,
@@ -72,7 +76,7 @@ impl Member {
             instance_id: self.instance,
             wallet: self.wallet,
             session_public: [2; 33],
-            tls_spki: [3; 32],
+            tls_spki,
         };
         let quote = self.agent.quote(&bind(&binding, &nonce)).await.unwrap();
         Document {
@@ -120,24 +124,34 @@ where
     let url = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
-            let mut request = Vec::new();
-            while !request.ends_with(b"\r\n\r\n") && request.len() < 8_192 {
-                let Ok(byte) = stream.read_u8().await else {
-                    break;
-                };
-                request.push(byte);
-            }
-            let request = String::from_utf8_lossy(&request).into_owned();
-            let target = request.split(' ').nth(1).unwrap_or_default().to_owned();
-            let (head, body) = answer(target).await;
-            let head = format!(
-                "HTTP/1.1 {head}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n",
-                body.len()
-            );
-            // whoever has read enough hangs up
-            let _ = stream.write_all(head.as_bytes()).await;
-            let _ = stream.write_all(&body).await;
+            let target = request_target(&mut stream).await;
+            let response = answer(target).await;
+            respond(&mut stream, response).await;
         }
     });
     url
+}
+
+/// Reads the head of a request, and returns its path and query.
+pub async fn request_target(stream: &mut (impl AsyncRead + Unpin)) -> String {
+    let mut request = Vec::new();
+    while !request.ends_with(b"\r\n\r\n") && request.len() < 8_192 {
+        let Ok(byte) = stream.read_u8().await else {
+            break;
+        };
+        request.push(byte);
+    }
+    let request = String::from_utf8_lossy(&request);
+    request.split(' ').nth(1).unwrap_or_default().to_owned()
+}
+
+pub async fn respond(stream: &mut (impl AsyncWrite + Unpin), (head, body): Answer) {
+    let head = format!(
+        "HTTP/1.1 {head}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n",
+        body.len()
+    );
+    // The client closes the connection early if the body is too large.
+    let _ = stream.write_all(head.as_bytes()).await;
+    let _ = stream.write_all(&body).await;
+    let _ = stream.shutdown().await;
 }

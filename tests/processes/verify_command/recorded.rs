@@ -27,10 +27,10 @@ async fn recorded_evidence_of_real_hardware_is_verified_by_a_policy_that_lists_i
     let args = [&[text(&answer), "--collateral", text(&collateral)], F].concat();
     // nobody is allowed without a policy, and nothing is unknown about this platform
     let ended = verify(&args).await.with(REFUSED).says(&[
-        "judged as of  2026-02-19 11:20:00 UTC (--at)",
+        "checked at    2026-02-19 11:20:00 UTC (--at)",
         "platform      UpToDate",
         "90c06f000000",
-        "bring the one that has to run: --compose FILE",
+        "--compose FILE",
     ]);
     assert!(!ended.stdout.contains("insecure"), "{}", ended.all());
     let offered = verify(&[&args[..], &["--json"]].concat()).await;
@@ -81,7 +81,7 @@ async fn refused_when_changed(args: &[&str], dir: &tempfile::TempDir) {
     };
     for (option, value, reason) in [
         ("--report-data", "1235", "report data"),
-        ("--at", "1774100000", "outside its validity"),
+        ("--at", "1774100000", "expired"),
     ] {
         let args = changed(option, value);
         let args: Vec<_> = args.iter().map(String::as_str).collect();
@@ -126,7 +126,7 @@ async fn the_public_simulators_quote_is_called_by_its_name() {
             ended.first(),
             "REFUSED: dstack simulator fixture: simulated, not verified"
         );
-        ended.says(&["no policy lets it through"]);
+        ended.says(&["No policy can allow it"]);
     }
 }
 
@@ -153,6 +153,11 @@ async fn the_compose_text_of_recorded_evidence_is_compared_with_its_log() {
     ];
     let ended = verify(&args).await.with(REFUSED);
     assert!(ended.first().contains("platform's TCB"), "{}", ended.all());
+    assert!(
+        ended.line("signatures").contains("TCB problem"),
+        "{}",
+        ended.all()
+    );
     // found, and not called held: the quote it stands on did not
     assert!(
         !ended.line("compose text").contains(" ok "),
