@@ -15,8 +15,8 @@ const PAGES: [(&str, &str); 5] = [
         "docs/quick-start.md",
         include_str!("../../docs/quick-start.md"),
     ),
-    ("docs/watch.md", include_str!("../../docs/watch.md")),
     ("docs/auditor.md", include_str!("../../docs/auditor.md")),
+    ("docs/watch.md", include_str!("../../docs/watch.md")),
     ("docs/api.md", include_str!("../../docs/api.md")),
     ("docs/cli.md", include_str!("../../docs/cli.md")),
 ];
