@@ -94,9 +94,8 @@ fn line_matches(pattern: &str, line: &str) -> bool {
     let Some(mut rest) = line.strip_prefix(prefix) else {
         return false;
     };
-    let mut parts = pattern.split(WILDCARD);
-    let suffix = parts.next_back().unwrap_or_default();
-    for part in parts {
+    let (middle, suffix) = pattern.rsplit_once(WILDCARD).unwrap_or(("", pattern));
+    for part in middle.split(WILDCARD) {
         match rest.split_once(part) {
             Some((_, after)) => rest = after,
             None => return false,
