@@ -1,4 +1,4 @@
-//! `synod completions SHELL`: what the shell offers after Tab, made of the command line itself. In no measured image: nobody types there.
+//! `synod completions SHELL`: prints a tab completion script. The measured image does not include it.
 
 use crate::output;
 use clap::{Arg, ArgMatches, Command};
@@ -13,24 +13,30 @@ const SHELLS: [(&str, Shell); 3] = [
 
 pub(crate) fn command() -> Command {
     Command::new("completions")
-        .about("A script that lets a shell complete synod's commands and options")
+        .about("Print a tab completion script for bash, fish or zsh")
         .arg(
             Arg::new("shell")
                 .value_name("SHELL")
-                .required(true)
+                .help("The shell to complete for")
+.required(true)
+.ignore_case(true)
                 .value_parser(SHELLS.map(|(name, _)| name)),
         )
         .after_help(
-            "bash: source <(synod completions bash)\n\
-             zsh:  source <(synod completions zsh), after compinit\n\
-             fish: synod completions fish | source",
+            "Examples:\n  source <(synod completions bash)\n  source <(synod completions zsh)    # after compinit\n  \
+             synod completions fish | source",
         )
 }
 
 pub(crate) fn run(args: &ArgMatches, mut all: Command) -> anyhow::Result<()> {
-    let asked = args.get_one::<String>("shell").map(String::as_str);
+    let asked = args
+        .get_one::<String>("shell")
+        .map(|it| synod_input::word(it));
     let mut script = Vec::new();
-    for (_, shell) in SHELLS.iter().filter(|(name, _)| Some(*name) == asked) {
+    for (_, shell) in SHELLS
+        .iter()
+        .filter(|(name, _)| Some(*name) == asked.as_deref())
+    {
         // it would panic over a pipe that is closed
         generate(*shell, &mut all, "synod", &mut script);
     }

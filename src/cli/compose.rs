@@ -10,6 +10,7 @@ mod tests;
 mod unique;
 
 use anyhow::{Context, bail, ensure};
+use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
 use serde_json::json;
 use sha2::{Digest, Sha256};
@@ -23,7 +24,6 @@ const NAME: &str = "synod";
 const INIT: &str = "rm -rf /var/lib/docker/containers";
 /// dstack's own limit is larger.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-const BOM: char = '\u{feff}';
 
 pub(crate) fn command() -> Command {
     let option = |name: &'static str, value: &'static str, help: &'static str| {
@@ -48,6 +48,10 @@ pub(crate) fn command() -> Command {
             "PATH",
             "Where to write [default: app-compose.json beside FILE]",
         ))
+        .after_help(
+            "Examples:\n  synod compose app-compose.yaml    Validate the file and write app-compose.json\n  \
+             synod compose app-compose.json    Audit an existing file",
+        )
 }
 
 pub(crate) fn hash_command() -> Command {
@@ -58,32 +62,42 @@ pub(crate) fn hash_command() -> Command {
 }
 
 pub(crate) fn show_hash(args: &ArgMatches) -> anyhow::Result<()> {
-    let file = PathBuf::from(args.get_one::<String>("file").map_or("", String::as_str));
+    let file = path(args, "file")?.context("no FILE is given")?;
     let shown = || file.display().to_string();
-    let text = read(&file).with_context(shown)?;
-    let measured = match is_json(&file, &text) {
-        true => audit::parse(&text).map(|_| text),
-        false => app_compose(NAME, None, &text),
+    let measured = match read(&file).with_context(shown)? {
+        Input::Json(text) => audit::parse(&text).map(|_| text),
+        Input::Yaml(text) => app_compose(NAME, None, &text),
     };
     let hash = hash(&measured.with_context(shown)?);
     Ok(writeln!(std::io::stdout(), "{hash}")?)
 }
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
-    let file = PathBuf::from(args.get_one::<String>("file").map_or("", String::as_str));
+    let file = path(args, "file")?.context("no FILE is given")?;
     let shown = || file.display().to_string();
-    let text = read(&file).with_context(shown)?;
     let kms = args.get_one::<String>("kms-id").map(String::as_str);
-    if is_json(&file, &text) {
-        let kms = kms.map(kms_id).transpose()?;
-        return check_json(&text, kms.as_deref()).with_context(shown);
-    }
+    let text = match read(&file).with_context(shown)? {
+        Input::Yaml(text) => text,
+        Input::Json(text) => {
+            for option in ["name", "out"] {
+                if args.value_source(option) == Some(ValueSource::CommandLine) {
+                    let warning = "has no effect, because an app-compose.json is only audited";
+                    writeln!(std::io::stderr(), "warning: --{option} {warning}")?;
+                }
+            }
+            let kms = kms.map(kms_id).transpose()?;
+            return check_json(&text, kms.as_deref()).with_context(shown);
+        }
+    };
     let name = args.get_one::<String>("name").map_or("", String::as_str);
     let measured = app_compose(name, kms, &text).with_context(shown)?;
+    for warning in docker::check_startup(&text).with_context(shown)? {
+        writeln!(std::io::stderr(), "warning: docker_compose_file: {warning}")?;
+    }
     warn_of_unpinned_sources(&measured)?;
     let beside = file.with_file_name("app-compose.json");
-    let path = args.get_one::<String>("out").map_or(beside, PathBuf::from);
-    std::fs::write(&path, &measured).with_context(|| format!("{}", path.display()))?;
+    let path = path(args, "out")?.unwrap_or(beside);
+    std::fs::write(&path, &measured).with_context(|| format!("cannot write {}", path.display()))?;
     let hash = hash(&measured);
     let mut out = std::io::stdout();
     writeln!(out, "written       {}", path.display())?;
@@ -112,7 +126,7 @@ fn check_json(text: &str, kms_id: Option<&str>) -> anyhow::Result<()> {
         report.errors.is_empty(),
         "the audit failed. Fix the errors above, and do not allow this hash"
     );
-    Ok(())
+    Ok(writeln!(std::io::stderr(), "The audit passed.")?)
 }
 
 fn warn_of_unpinned_sources(measured: &str) -> anyhow::Result<()> {
@@ -125,7 +139,20 @@ fn warn_of_unpinned_sources(measured: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn read(file: &Path) -> anyhow::Result<String> {
+fn path(args: &ArgMatches, name: &str) -> anyhow::Result<Option<PathBuf>> {
+    let home = crate::variable("HOME");
+    let read = |text: &String| synod_input::path(text, home.as_deref()).context(text.clone());
+    args.get_one::<String>(name).map(read).transpose()
+}
+
+enum Input {
+    /// The file's exact bytes, because they are hashed.
+    Json(String),
+    /// UTF-8 with LF line endings, so that the hash does not depend on the editor that saved the file.
+    Yaml(String),
+}
+
+fn read(file: &Path) -> anyhow::Result<Input> {
     let mut bytes = Vec::new();
     let mut limited = std::fs::File::open(file)?.take(FILE_BYTES_MAX + 1);
     limited.read_to_end(&mut bytes)?;
@@ -133,14 +160,26 @@ fn read(file: &Path) -> anyhow::Result<String> {
         limited.limit() > 0,
         "the file is larger than the limit of {FILE_BYTES_MAX} bytes"
     );
-    String::from_utf8(bytes).context("the file is not UTF-8. Save it as UTF-8")
+    decode(file, bytes)
+}
+
+fn decode(file: &Path, bytes: Vec<u8>) -> anyhow::Result<Input> {
+    let text = synod_input::text(&bytes)?;
+    if !is_json(file, &text) {
+        return Ok(Input::Yaml(text));
+    }
+    let exact = String::from_utf8(bytes)
+        .ok()
+        .filter(|it| !it.contains('\0'));
+    exact.map(Input::Json).context(
+        "the file is UTF-16, which dstack cannot parse and which changes the hash. Save it as UTF-8",
+    )
 }
 
 /// A `.json` file that is not a valid Docker Compose file counts too, so that its error is about JSON.
 fn is_json(file: &Path, text: &str) -> bool {
     let named_json = file.extension().is_some_and(|it| it == "json");
-    text.trim_start_matches(BOM).trim_start().starts_with('{')
-        || named_json && docker::check(text).is_err()
+    text.trim_start().starts_with('{') || named_json && docker::check(text).is_err()
 }
 
 fn hash(text: &str) -> String {
@@ -162,10 +201,8 @@ fn kms_id(typed: &str) -> anyhow::Result<String> {
 
 /// The exact bytes. `serde_json` sorts the keys of a map.
 fn app_compose(name: &str, kms: Option<&str>, text: &str) -> anyhow::Result<String> {
-    // the hash must not depend on the editor that saved the file
-    let text = text.trim_start_matches(BOM).replace("\r\n", "\n");
     let mut measured = json!({
-        "allowed_envs": docker::check(&text)?,
+        "allowed_envs": docker::check(text)?,
         "docker_compose_file": text,
         "gateway_enabled": true,
         "init_script": INIT,

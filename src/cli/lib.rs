@@ -1,5 +1,5 @@
-//! The command line. `synod node` is all that the measured image needs; `synod up`, `synod devnet`, `--join` and
-//! their simulated world exist only with the feature `demo`, and a build without it says so instead of pretending.
+//! The command line. The measured image needs only `synod node`. The simulator and the development chain, and with
+//! them `synod up`, `synod devnet` and `--join`, exist only with the feature `demo`.
 
 mod agent;
 mod api;
@@ -44,21 +44,49 @@ use std::process::ExitCode;
 /// Exit code of a refused configuration or start; see [`EXIT_CODES`].
 pub(crate) const EXIT_REFUSED: u8 = 1;
 
-/// What each exit code means; shown by `synod --help`.
-const EXIT_CODES: &str = "Exit codes: 0 done, stopped as asked, or nothing wrong found; 1 refused, stopped by itself, or something wrong found, the \
-                          reason is on stderr; 2 the command line is wrong. synod verify has its own: see synod verify --help.";
+/// The sections of `synod --help`, by audience.
+const SECTIONS: [(&str, &[&str]); 6] = [
+    ("Try it locally", &["up", "devnet"]),
+    ("Run a node", &["node", "doctor", "compose", "agent"]),
+    (
+        "Inspect a cluster",
+        &["status", "members", "health", "check", "statement", "bench"],
+    ),
+    (
+        "Own a node or the contract",
+        &["contract", "request", "leave", "recover"],
+    ),
+    ("Audit", &["verify", "compose-hash"]),
+    ("Help", &["explain", "completions"]),
+];
 
-/// Why a command of the simulated world is refused.
+const AFTER_HELP: &str = "\
+Examples:
+  synod up                              Start a local cluster of three nodes
+  synod status localhost:8081           Show the state of node 1
+  synod verify http://127.0.0.1:8081    Verify its attestation
+  synod node --help                     List a command's options
+
+Exit codes:
+  0  Success, or stopped on request
+  1  Failure, or a check found a problem; the reason is on stderr
+  2  Invalid command line
+synod verify has its own exit codes; see synod verify --help.";
+
+/// The error of a command that needs the feature `demo`.
 #[cfg(not(feature = "demo"))]
-pub(crate) const NO_DEMO: &str = "this build has no simulator and no development chain; build it with the feature `demo` (the default)";
+pub(crate) const NO_DEMO: &str =
+    "This build has no simulator or development chain. Rebuild with the default feature `demo`.";
+#[cfg(not(all(feature = "demo", feature = "operator")))]
+const NOT_BUILT: &str = "Not available in this node-only build";
 
-/// Parse, run, and say how it ended.
+/// Runs the command line and returns the exit code.
 pub fn main() -> ExitCode {
     let matches = command().get_matches();
     if let Some(("verify", args)) = matches.subcommand() {
         return verify::run(args);
     }
-    match run(&matches) {
+    match check_environment(&matches).and_then(|()| run(&matches)) {
         Ok(()) => ExitCode::SUCCESS,
         // `synod contract history | head`
         Err(why) if why.downcast_ref().map(std::io::Error::kind) == Some(ErrorKind::BrokenPipe) => {
@@ -72,32 +100,59 @@ pub fn main() -> ExitCode {
     }
 }
 
+/// For the commands that read node options from the environment.
+fn check_environment(matches: &ArgMatches) -> anyhow::Result<()> {
+    let Some((name @ ("node" | "up" | "devnet" | "doctor"), args)) = matches.subcommand() else {
+        return Ok(());
+    };
+    // The supervisor has warned already.
+    if name == "node" && args.contains_id("supervised-by") {
+        return Ok(());
+    }
+    for (variable, _) in std::env::vars_os() {
+        if let Some(warning) = options::unknown_variable(&variable.to_string_lossy()) {
+            // A closed stderr must not stop a node.
+            let _ = writeln!(std::io::stderr(), "warning: {warning}");
+        }
+    }
+    // A node that has a contract reports these errors together with all others, and so does `doctor`.
+    let resolves_itself = match name {
+        "node" => {
+            let has_contract = args.contains_id("contract") || args.contains_id("config");
+            args.get_flag("print-config") || has_contract
+        }
+        _ => name == "doctor",
+    };
+    if !resolves_itself {
+        options::check_environment(args)?;
+    }
+    Ok(())
+}
+
 /// A variable of the environment, as it is asked for by name.
 pub(crate) fn variable(name: &str) -> Option<String> {
     std::env::var_os(name).map(|value| value.to_string_lossy().into_owned())
 }
 
 fn command() -> Command {
-    let up = Command::new("up").about(
-        "Simulator, development chain, contract and three nodes: the whole world on this machine",
-    );
+    let up = Command::new("up")
+        .about("Start a local cluster with simulated TEEs and a development chain");
     #[cfg(feature = "demo")]
     let up = up::arguments(up);
-    let devnet = Command::new("devnet").about(
-        "Development chain and contract of a class, for nodes on this and other machines (node N --join)",
-    );
+    let devnet = Command::new("devnet")
+        .about("Start a development chain and contract for nodes that you start separately");
     #[cfg(feature = "demo")]
     let devnet = devnet::arguments(devnet);
     #[cfg(feature = "demo")]
     let bench = bench::command();
     #[cfg(not(feature = "demo"))]
-    let bench = Command::new("bench").about("Not in this build, which only runs nodes");
-    Command::new("synod")
+    let bench = Command::new("bench").about(NOT_BUILT);
+    let synod = Command::new("synod")
         .about(
-            "A confidential cluster node: elected by contract, replicated by log, attested by TDX",
+            "A Raft cluster of attested Intel TDX nodes, with membership in an Ethereum contract",
         )
         .version(env!("CARGO_PKG_VERSION"))
-        .after_help(EXIT_CODES)
+        .after_help(AFTER_HELP)
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(up)
@@ -114,7 +169,23 @@ fn command() -> Command {
         .subcommand(verify::command())
         .subcommand(compose::hash_command())
         .subcommands(owners())
-        .subcommand(completions())
+        .subcommand(completions());
+    let template = help_template(&synod);
+    synod.help_template(template)
+}
+
+/// clap cannot put commands under headings, so the template lists them itself.
+fn help_template(synod: &Command) -> String {
+    let mut template = "{about}\n\n{usage-heading} {usage}\n".to_owned();
+    for (heading, names) in SECTIONS {
+        template += &format!("\n{heading}:\n");
+        for command in names.iter().filter_map(|name| synod.find_subcommand(*name)) {
+            let about = command.get_about().map(ToString::to_string);
+            let (name, about) = (command.get_name(), about.unwrap_or_default());
+            template += &format!("  {name:<14}{about}\n");
+        }
+    }
+    template + "\nOptions:\n{options}{after-help}"
 }
 
 #[cfg(feature = "operator")]
@@ -132,7 +203,6 @@ fn completions() -> Command {
     absent("completions")
 }
 
-/// Said instead of pretended.
 #[cfg(not(feature = "operator"))]
 fn owners() -> [Command; 5] {
     ["contract", "leave", "recover", "request", "statement"].map(absent)
@@ -144,9 +214,7 @@ fn absent(name: &'static str) -> Command {
         .num_args(..)
         .trailing_var_arg(true)
         .allow_hyphen_values(true);
-    Command::new(name)
-        .about("Not in this build, which only runs nodes")
-        .arg(anything)
+    Command::new(name).about(NOT_BUILT).arg(anything)
 }
 
 fn run(matches: &ArgMatches) -> anyhow::Result<()> {
@@ -172,7 +240,7 @@ fn run(matches: &ArgMatches) -> anyhow::Result<()> {
             _,
         )) => {
             anyhow::bail!(
-                "synod {name} is for people; this build runs nodes: build it with the feature `operator` (the default)"
+                "This node-only build has no synod {name}. Rebuild with the default feature `operator`."
             )
         }
         #[cfg(feature = "demo")]
@@ -183,7 +251,7 @@ fn run(matches: &ArgMatches) -> anyhow::Result<()> {
         Some(("bench", args)) => bench::run(args),
         #[cfg(not(feature = "demo"))]
         Some(("up" | "devnet" | "bench", _)) => anyhow::bail!("{NO_DEMO}"),
-        _ => anyhow::bail!("no such command; see synod --help"),
+        _ => anyhow::bail!("Unknown command. See synod --help."),
     }
 }
 
@@ -209,6 +277,20 @@ mod tests {
                 commands.find_subcommand(name).is_some(),
                 "docs/cli.md lists {name}, which does not exist"
             );
+        }
+    }
+
+    #[test]
+    fn the_help_lists_every_command_once() {
+        let mut synod = command();
+        let names = synod.get_subcommands().map(|it| it.get_name().to_owned());
+        let names: Vec<String> = names.collect();
+        let help = synod.render_help().to_string();
+        for name in names {
+            let lines = help
+                .lines()
+                .filter(|it| it.starts_with(&format!("  {name} ")));
+            assert_eq!(lines.count(), 1, "{name} in {help}");
         }
     }
 

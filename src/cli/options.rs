@@ -1,156 +1,57 @@
-//! The node's options on the command line.
+//! The node's options on the command line and in the environment.
 
+mod table;
+
+use crate::output;
+use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
 use std::io::Write;
-use synod_node::{Config, SOURCES, Said};
+use synod_node::config::{self, variables};
+use synod_node::{Config, Faults, SOURCES, Said};
+use table::{GROUPS, Row};
 
-/// Every setting of a node as an option, for whoever starts one or asks what it would lack.
+/// Variables that other commands, the tests or CI read. So do all that start with `SYNOD_TEST_`.
+const OTHER_VARIABLES: &str = "KEY APP_ID BINARY CI COMPAT COST_SECONDS DEATHS FIGURES FLOOD HOSTILE IDLE_S KILLS \
+    KMS_ROOT LONG LONG_DISK LONG_S LOSS_S MODEL_DEPTH MODEL_STEPS OUTAGE_S SEEDS SEEDS_FROM SOCKET STORMS SWEEP TRIED \
+    VECTORS";
+
+/// Adds every node option to a command.
 pub(crate) fn settings(command: Command) -> Command {
-    SOURCES
+    let args = GROUPS
         .iter()
-        .fold(command, |command, (name, variable, default)| {
-            let origin = match default {
-                Some("") | None => format!("[env {variable}]"),
-                Some(default) => format!("[env {variable}, default {default}]"),
-            };
-            let arg = Arg::new(*name)
-                .value_name("VALUE")
-                .help(format!("{} {origin}", help(name)));
-            command.arg(match *name {
-                "token" => arg.index(1).value_name("N"),
-                "insecure-unattested-peers" | "no-preempt" => {
-                    let flag = arg.long(*name).num_args(0..=1);
-                    flag.require_equals(true).default_missing_value("true")
-                }
-                _ => arg.long(*name),
-            })
-        })
+        .flat_map(|(heading, rows)| rows.iter().map(move |row| argument(heading, row)));
+    command.args(args)
 }
 
-#[expect(clippy::too_many_lines, reason = "a table: one row for each setting")]
-fn help(name: &str) -> &'static str {
-    match name {
-        "token" => "Token id of the NFT that this node runs under",
-        "config" => {
-            "A file that fixes options, or its text; whoever says something else is refused (docs/deploy-dstack.md)"
-        }
-        "rpc" => {
-            "JSON-RPC endpoint of the chain, http:// or https://; several by commas have to agree"
-        }
-        "rpc-ca" => {
-            "Root certificates (PEM) of an https:// endpoint; empty = the public ones, which are compiled in"
-        }
-        "contract" => "Address of the membership contract",
-        "chain-id" => "Chain id, compared with what the endpoint says",
-        "data-dir" => "Directory for log and salt; one node, one directory",
-        "dstack-socket" => {
-            "Socket of the guest agent; empty = DSTACK_SIMULATOR_ENDPOINT, then the standard paths"
-        }
-        "node-name" => "Tells nodes apart that share one guest agent (development chains only)",
-        "insecure-unattested-peers" => {
-            "Run on dstack's official simulator, whose evidence proves nothing (development chains only)"
-        }
-        "policy" => {
-            "Policy file for evidence; empty = whoever runs what this node runs, on hardware, up to date"
-        }
-        "insecure-simulator-root" => {
-            "SHA-256 of a simulator's root certificate whose evidence is let through as SIMULATED (development chains only)"
-        }
-        "collateral" => {
-            "Where collateral comes from: a file, unix:PATH, http(s)://… of a PCCS or of Intel's PCS, or agent (a simulator's socket)"
-        }
-        "agent-wait" => "Seconds that the guest agent may take to appear",
-        "host" => "Address on which other members reach this node (link and frames)",
-        "rpc-hosts" => {
-            "Hosts that --rpc may name, by commas, by https:// only; for the measured file: else the host of a CVM chooses the chain"
-        }
-        "rpc-agree" => "How many endpoints have to say the same; empty = the majority",
-        "gateway" => {
-            "dstack gateways that forward TLS, DOMAIN[:PORT] by commas; the first one is before this node"
-        }
-        "advertise-url" => {
-            "URL that clients are given for this node's API, http(s)://HOST[:PORT]; empty = derived from --gateway, --http-host or --host"
-        }
-        "stale-after" => {
-            "Seconds that the newest block may be old; older: nothing is sent, and /status says why; empty = 300, on development chains any age"
-        }
-        "confirmations" => {
-            "Blocks that follow before a token that came or went changes the log's members; empty = 12, on development chains 0"
-        }
-        "gas-budget" => "Ether that this node's transactions may cost on one day (UTC)",
-        "webhook" => {
-            "https:// address that hears of trouble: attestation_expires, gas_low, disk_full, suspected, deposed, older_disk, diverged, alarm"
-        }
-        "webhook-ca" => {
-            "Root certificates (PEM) of the webhook's address; empty = the public ones, which are compiled in"
-        }
-        "http-host" => {
-            "Address of the API; on development chains others than loopback want --http-token"
-        }
-        "http-token" => {
-            "Who may write: a token of 32 characters or more, or file:PATH. Others sign (synod request); without one a development chain's API is open"
-        }
-        "http-keys" => "Accounts that may sign writes besides the token's owner, by commas",
-        "http-rate" => {
-            "Requests a second that one address, or one key, may make; more are answered 429, unless the API is open (a development chain). A higher rate also allows more connections"
-        }
-        "http-names" => "Further names that Host may carry, by commas",
-        "http-tls" => {
-            "self: the API's port shows this boot's own certificate, whose key the evidence names (tls_spki); on this machine http:// does, too"
-        }
-        "http-tls-cert" => {
-            "Certificate with its chain (PEM) that the API's port shows instead; a renewed one is read within a minute"
-        }
-        "http-tls-key" => "Its private key (PEM)",
-        "http-port" => "Port of the API; empty = 8080 + N",
-        "link-port" => "TCP port of the link; empty = the UDP port's number",
-        "udp-port" => "Port of unicast frames; empty = base + N",
-        "udp-port-base" => "Base of unicast ports",
-        "transport" => {
-            "How frames travel: auto, udp, or link (inside the TLS links, where a gateway passes no datagrams)"
-        }
-        "multicast-group" => "Multicast group of discovery and heartbeats",
-        "multicast-port" => "Its port",
-        "interface" => "Address of the interface that carries the group",
-        "peers" => "Where members are that multicast does not reach: 1:IP[:PORT],2:IP",
-        "nodes" => "Token ids that should be members; missing ones are named at the start",
-        "profile" => "Timing profile: lan (sub-second) or seed (the prototype's)",
-        "heartbeat-interval" => {
-            "Seconds between heartbeats; three round trips to the farthest member at least"
-        }
-        "heartbeat-timeout" => "Seconds of silence until SUSPECTED; FAILED at twice that",
-        "election-timeout" => "Seconds to wait for OK; COORDINATOR after twice that",
-        "preempt-after" => {
-            "Seconds that a node with a higher id than the leader's is well before it takes over; then not again for twenty times as long"
-        }
-        "no-preempt" => {
-            "Nobody takes over from a healthy leader, unless somebody calls an election"
-        }
-        "multicast-retries" => "Copies of JOIN and COORDINATOR",
-        "trades" => {
-            "Who agrees to trades that others offer: auto (this node, when it can) or ask (you: accept, reject)"
-        }
-        "offer-ttl" => {
-            "Seconds that an offer of this node lives, at most 600; the other side's owner answers within them"
-        }
-        "message-retry-count" => "Copies of an undecided offer before the pause between them grows",
-        "message-retry-delay" => "Seconds between copies of an undecided offer",
-        "gossip-interval" => "Of the prototype; accepted without effect: the log replicates",
-        "initial-credits" => {
-            "Credits of each new member, agreed on at the cluster's birth; another value than the cluster's is refused"
-        }
-        "snapshot-after" => {
-            "Kilobytes of log entries after which each node writes the state down and lets old entries go, agreed on at the cluster's birth (8192); another value than the cluster's is refused"
-        }
-        "log-level" => "Filter of the log: error, warn, info, debug, trace",
-        "log-format" => {
-            "json or text; empty = text on a terminal and under a supervisor, json elsewhere"
-        }
-        _ => "",
+fn argument(heading: &'static str, row: &Row) -> Arg {
+    let (name, value_name, _, description) = *row;
+    let default = default(row).map_or(String::new(), |it| format!(" [default: {it}]"));
+    let variables = variables(name).join(", ");
+    let help = format!("{description}{default} [env: {variables}]");
+    let arg = Arg::new(name).value_name(value_name).help(help);
+    if name == "token" {
+        return arg.index(1);
+    }
+    let arg = arg.long(name).help_heading(heading);
+    match value_name {
+        "BOOL" => arg
+            .num_args(0..=1)
+            .require_equals(true)
+            .default_missing_value("true"),
+        _ => arg,
     }
 }
 
-/// What the options of [`settings`] say.
+fn default((name, _, described, _): &Row) -> Option<&'static str> {
+    let listed = SOURCES.iter().find(|(known, ..)| known == name);
+    let listed = listed.and_then(|(_, _, default)| *default);
+    [Some(*described), listed]
+        .into_iter()
+        .flatten()
+        .find(|it| !it.is_empty())
+}
+
+/// The options of [`settings`] that the command line gives.
 pub(crate) fn said(args: &ArgMatches) -> Said {
     let said = SOURCES
         .iter()
@@ -158,7 +59,52 @@ pub(crate) fn said(args: &ArgMatches) -> Said {
     Said(said.collect())
 }
 
-/// What is known, also when something is missing or wrong; the faults come after it.
+/// Rejects variables that are unreadable or that disagree, unless a flag overrides them.
+pub(crate) fn check_environment(args: &ArgMatches) -> Result<(), Faults> {
+    let has_flag = |name: &str| {
+        args.try_contains_id(name).unwrap_or(false)
+            && args.value_source(name) == Some(ValueSource::CommandLine)
+    };
+    let faults: Vec<_> = SOURCES
+        .iter()
+        .filter(|(name, ..)| !has_flag(name))
+        .filter_map(|(name, ..)| config::from_environment(name, &crate::variable).err())
+        .collect();
+    match faults.is_empty() {
+        true => Ok(()),
+        false => Err(Faults(faults)),
+    }
+}
+
+/// A warning for a variable that looks like one of Synod's but that nothing reads.
+pub(crate) fn unknown_variable(name: &str) -> Option<String> {
+    let (prefix, rest) = name.split_once('_')?;
+    let prefix = prefix.to_ascii_uppercase();
+    let known: Vec<String> = SOURCES.iter().flat_map(|(it, ..)| variables(it)).collect();
+    let is_read_elsewhere = name.strip_prefix("SYNOD_").is_some_and(|rest| {
+        rest.starts_with("TEST_") || OTHER_VARIABLES.split(' ').any(|other| other == rest)
+    });
+    if !["SYNOD", "DS"].contains(&prefix.as_str())
+        || is_read_elsewhere
+        || known.iter().any(|it| it == name)
+    {
+        return None;
+    }
+    // The prefix may be the mistake, so only the rest of each name is compared.
+    let split = || known.iter().filter_map(|it| it.split_once('_'));
+    let meant = synod_input::suggest(rest, split().map(|(_, rest)| rest)).and_then(|meant| {
+        let candidates = split().filter(|(_, rest)| *rest == meant);
+        candidates.min_by_key(|(known, _)| *known != prefix)
+    });
+    let advice = match meant {
+        Some((prefix, rest)) => format!("Did you mean {prefix}_{rest}?"),
+        None => "See synod node --help for the variables.".to_owned(),
+    };
+    let name = output::plain(name);
+    Some(format!("unknown variable {name} is ignored. {advice}"))
+}
+
+/// Prints each option with its value and origin, then fails if the configuration has errors.
 pub(crate) fn print(said: &Said) -> anyhow::Result<()> {
     let (origins, faults) = Config::explain(said, &crate::variable);
     let mut out = std::io::stdout().lock();
@@ -175,10 +121,110 @@ pub(crate) fn print(said: &Said) -> anyhow::Result<()> {
 mod tests {
     use super::*;
 
+    const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
+    const GENERATED: &str =
+        "<!-- Generated below: DOCS=write cargo test --workspace --lib configuration_page -->\n";
+
+    fn rows() -> impl Iterator<Item = &'static Row> {
+        GROUPS.iter().flat_map(|(_, rows)| *rows)
+    }
+
+    fn reference() -> String {
+        let mut text = String::new();
+        for (heading, rows) in GROUPS {
+            text += &format!(
+                "\n## {heading}\n\n| Option | Variable | Default | Description |\n|---|---|---|---|\n"
+            );
+            for row @ (name, value_name, _, description) in *rows {
+                let option = match *name {
+                    "token" => (*value_name).to_owned(),
+                    _ => format!("--{name}"),
+                };
+                let (variables, default) =
+                    (variables(name).join("`, `"), default(row).unwrap_or(""));
+                text += &format!("| `{option}` | `{variables}` | {default} | {description} |\n");
+            }
+        }
+        text
+    }
+
     #[test]
-    fn every_setting_is_explained() {
-        for (name, ..) in SOURCES {
-            assert!(!help(name).is_empty(), "--{name} has no help");
+    fn configuration_page_matches_the_option_table() {
+        let page = std::fs::read_to_string(PAGE).unwrap();
+        let (prose, _) = page.split_once(GENERATED).unwrap();
+        let expected = format!("{prose}{GENERATED}{}", reference());
+        match crate::variable("DOCS").as_deref() {
+            Some("write") => std::fs::write(PAGE, expected).unwrap(),
+            _ => assert_eq!(page, expected, "run this test with DOCS=write"),
+        }
+    }
+
+    #[test]
+    fn the_table_describes_each_option_once() {
+        let mut described: Vec<&str> = rows().map(|(name, ..)| *name).collect();
+        let mut options: Vec<&str> = SOURCES.iter().map(|(name, ..)| *name).collect();
+        described.sort_unstable();
+        options.sort_unstable();
+        assert_eq!(described, options);
+    }
+
+    #[test]
+    fn documented_numeric_defaults_are_the_effective_ones() {
+        let resolve = |option: &[(&'static str, &str)]| {
+            let contract = "1".repeat(40);
+            let required = [
+                ("token", "1"),
+                ("chain-id", "1"),
+                ("data-dir", "d"),
+                ("contract", &contract),
+            ];
+            let said = required.iter().chain(option);
+            let said = Said(
+                said.map(|(name, text)| (*name, (*text).to_owned()))
+                    .collect(),
+            );
+            format!("{:?}", Config::resolve(&said, &|_| None).unwrap())
+        };
+        for name in [
+            "confirmations",
+            "stale-after",
+            "heartbeat-interval",
+            "heartbeat-timeout",
+            "election-timeout",
+            "multicast-retries",
+            "offer-ttl",
+            "message-retry-count",
+            "message-retry-delay",
+        ] {
+            let (_, _, default, _) = rows().find(|row| row.0 == name).unwrap();
+            let number = default.split(' ').next().unwrap();
+            assert_eq!(resolve(&[(name, number)]), resolve(&[]), "{name}");
+        }
+    }
+
+    #[test]
+    fn an_unknown_variable_gets_a_suggestion() {
+        for (typed, meant) in [
+            ("SYNOD_RPC_URL", "SYNOD_RPC"),
+            ("DS_HEARTBEAT_TIMOUT", "DS_HEARTBEAT_TIMEOUT"),
+            ("DS_HTTP_PORT", "SYNOD_HTTP_PORT"),
+            ("SYNOD_UNICAST_PORT_BASE", "DS_UNICAST_PORT_BASE"),
+            ("synod_host", "SYNOD_HOST"),
+        ] {
+            let warning = unknown_variable(typed).expect(typed);
+            assert!(warning.ends_with(&format!(" {meant}?")), "{warning}");
+        }
+        assert!(unknown_variable("SYNOD_ZZZZZZ").unwrap().contains("--help"));
+        for known in [
+            "SYNOD_HOST",
+            "DS_HOST",
+            "SYNOD_KEY",
+            "SYNOD_KMS_ROOT",
+            "SYNOD_TEST_CHAIN",
+            "LC_ALL",
+            "PATH",
+        ] {
+            assert_eq!(unknown_variable(known), None);
         }
     }
 }

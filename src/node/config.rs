@@ -1,20 +1,32 @@
-//! Configuration: what a measured file says, then command line, environment, default; every value with its origin, and
-//! *all* faults at once, because an operator at night should not have to start five times.
+//! The node's configuration, from a configuration file, flags, environment variables and defaults. Every value keeps
+//! its origin, and all errors are reported at once.
 
 mod appraisal;
 mod certificate;
 mod chain;
 mod development;
+mod fault;
+mod forms;
+#[cfg(test)]
+mod input_tests;
 mod measured;
 mod network;
 mod resolver;
+mod sources;
+mod token;
+mod tuning;
+
+pub use fault::{Fault, Faults};
+pub use sources::{from_environment, variables};
 
 use crate::advertised;
 use crate::endpoint::Gateways;
 use crate::fixture::NodeName;
 use crate::http::{Certificate, TokenHash};
 use crate::ways::Transport;
-use resolver::{Resolver, shown};
+use forms::shown;
+use measured::Measured;
+use resolver::Resolver;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
@@ -113,25 +125,6 @@ pub struct Config {
     pub log_json: Option<bool>,
 }
 
-/// One thing that is wrong with the configuration.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{origin}: expected {expected}, found {found:?}; {remedy}")]
-pub struct Fault {
-    /// Option or variable.
-    pub origin: String,
-    /// What it should be.
-    pub expected: String,
-    /// What it is.
-    pub found: String,
-    /// What to do.
-    pub remedy: String,
-}
-
-/// Every fault of a configuration.
-#[derive(Debug, thiserror::Error)]
-#[error("{} fault(s) in the configuration:\n{}", .0.len(), .0.iter().map(|f| format!("  - {f}")).collect::<Vec<_>>().join("\n"))]
-pub struct Faults(pub Vec<Fault>);
-
 impl Config {
     /// Which cluster this configuration belongs to.
     pub fn cluster(&self) -> ClusterId {
@@ -154,8 +147,8 @@ impl Config {
         shown(&self.rpc)
     }
 
-    /// `args` win over `env`; `env` is asked for the names of [`SOURCES`] only. A file that either names is contradicted by
-    /// neither.
+    /// `args` win over `env`, and neither may contradict the `config` file. `env` is asked only for each option's
+    /// [`variables`], and for `HOME` if a path starts with `~`.
     pub fn resolve(args: &Said, env: &dyn Fn(&str) -> Option<String>) -> Result<Self, Faults> {
         let mut r = Resolver::new(args, env);
         let config = r.config();
@@ -174,23 +167,43 @@ impl Config {
     }
 }
 
-/// Does this text fix options that exist, as `--config` would read it? Whether their values fit together, a start says.
+/// Checks the syntax and option names of a `--config` text, but not its values.
 pub fn check_measured(text: &str) -> Result<(), Faults> {
-    let text = format!("{text}\n");
-    measured::Measured::read(&text).map(drop).map_err(Faults)
+    measured_options(text).map(drop)
 }
 
 /// The options to which this `--config` text gives a value that is not empty.
 pub fn measured_options(text: &str) -> Result<Vec<&'static str>, Faults> {
-    let measured = measured::Measured::read(&format!("{text}\n")).map_err(Faults)?;
-    let fixed = measured.values.into_iter().filter(|(_, it)| !it.is_empty());
+    let (measured, faults) = Measured::read(&format!("{text}\n"));
+    if !faults.is_empty() {
+        return Err(Faults(faults));
+    }
+    let values = measured.values.into_iter();
+    let fixed = values.filter(|(_, it)| !synod_input::list(it).is_empty());
     Ok(fixed.map(|(name, _)| name).collect())
+}
+
+/// Validates a container's environment as [`Config::resolve`] would, before it is deployed. It skips the variables in
+/// `passed_on`, whose values are not known yet, and opens no files. Returns the values that are known.
+pub fn check_deployment(
+    literals: &BTreeMap<String, String>,
+    passed_on: &BTreeSet<String>,
+) -> Result<Vec<Origin>, Faults> {
+    let (args, env) = (Said::default(), |name: &str| literals.get(name).cloned());
+    let mut resolver = Resolver::new(&args, &env);
+    resolver.passed_on = Some(passed_on);
+    // The result is incomplete without the host's values.
+    let _ = resolver.config();
+    match resolver.faults.is_empty() {
+        true => Ok(resolver.origins),
+        false => Err(Faults(resolver.faults)),
+    }
 }
 
 /// Name of an option, its value, where it comes from; a missing value is empty, and the origin says how to give it.
 pub type Origin = (String, String, String);
 
-/// Option, environment variable, default. Seconds in `DS_*` may have decimals, as in the prototype.
+/// Option, environment variable, default. [`variables`] lists all variables of an option.
 pub const SOURCES: &[(&str, &str, Option<&str>)] = &[
     ("config", "SYNOD_CONFIG", Some("")),
     ("token", "SYNOD_TOKEN", None),
@@ -293,7 +306,7 @@ mod tests {
         assert_eq!(after(&[("preempt-after", "1.5")]), Some(1_500));
         assert_eq!(after(&[("no-preempt", "true")]), None);
         // what has no effect is read all the same
-        let wrong = said(&[("preempt-after", ""), ("no-preempt", "yes")]);
+        let wrong = said(&[("preempt-after", ""), ("no-preempt", "maybe")]);
         let Faults(faults) = Config::resolve(&wrong, &none).expect_err("no such word");
         assert_eq!(faults.len(), 1, "{faults:?}");
     }
@@ -413,7 +426,7 @@ mod tests {
 
         let wrong = [
             ("node-name", "Node 2"),
-            ("insecure-unattested-peers", "yes"),
+            ("insecure-unattested-peers", "maybe"),
         ];
         let Faults(faults) = Config::resolve(&said(&wrong), &none).expect_err("both malformed");
         assert_eq!(faults.len(), 2, "{faults:?}");

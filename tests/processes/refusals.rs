@@ -131,7 +131,7 @@ async fn every_bad_setting_is_named(world: &World) -> Result<()> {
     names(
         &text,
         &[
-            "3 fault(s)",
+            "3 errors",
             "DS_HEARTBEAT_INTERVAL",
             "fast",
             "DS_ELECTION_TIMEOUT",
@@ -148,7 +148,7 @@ async fn every_bad_setting_is_named(world: &World) -> Result<()> {
         &[],
     )
     .await?;
-    names(&text, &["3000 ms", "2000 ms", "DS_HEARTBEAT_TIMEOUT"]);
+    names(&text, &["3000 ms", "2000 ms", "heartbeat-timeout"]);
     Ok(())
 }
 
@@ -214,7 +214,7 @@ async fn a_taken_port_and_a_foreign_data_directory_are_named() -> Result<()> {
     let text = refused(&world, 1, &[("--data-dir", &fresh(&world, "other"))], &[]).await?;
     names(
         &text,
-        &["--http-port", &http, "--link-port", &link, "fault(s)"],
+        &["--http-port", &http, "--link-port", &link, "errors"],
     );
 
     let text = refused(&world, 1, &[], &[]).await?;
@@ -250,15 +250,15 @@ async fn print_config_shows_what_is_known_and_names_what_is_missing() -> Result<
         &[
             "heartbeat-interval",
             "DS_HEARTBEAT_INTERVAL",
-            "missing: give --contract or set SYNOD_CONTRACT",
-            "missing: give --data-dir or set SYNOD_DATA_DIR",
+            "missing: pass --contract or set SYNOD_CONTRACT",
+            "missing: pass --data-dir or set SYNOD_DATA_DIR",
         ],
     );
     names(
         &faults,
         &[
-            "3 fault(s)",
-            "SYNOD_CONTRACT",
+            "3 errors",
+            "No contract address",
             "SYNOD_DATA_DIR",
             "--peers, entry 2 of 2",
             "\"3:nowhere\"",

@@ -4,15 +4,17 @@
 //! than `synod compose` would write. Each check removes the keys that it knows. Any key that is left is an error, because a later
 //! dstack may act on it.
 
+use super::INIT;
 use super::docker::{self, PER_NODE};
 use super::unique::UniqueKeys;
-use super::{BOM, INIT};
 use anyhow::{Context, ensure};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use std::fmt;
+use synod_node::Faults;
 
+const BOM: char = '\u{feff}';
 /// The key of findings that concern the file as a whole.
 const WHOLE_FILE: &str = "file";
 /// Keys of `requirements` that can only stop a boot.
@@ -212,9 +214,13 @@ impl Audit {
 
     fn containers(&mut self) {
         let key = "docker_compose_file";
-        let passed_on = match self.require::<String>(key).map(|text| docker::check(&text)) {
-            Some(Ok(passed_on)) => passed_on,
-            Some(Err(why)) => {
+        let text = self.require::<String>(key);
+        let passed_on = match text.as_deref().map(|text| (text, docker::check(text))) {
+            Some((text, Ok(passed_on))) => {
+                self.startup(key, text);
+                passed_on
+            }
+            Some((_, Err(why))) => {
                 self.error(key, format!("{why:#}"));
                 BTreeSet::new()
             }
@@ -244,6 +250,14 @@ impl Audit {
                 "docker_config",
                 "registry settings are not audited, and dstack 0.5.5 and later ignore them. Remove them",
             );
+        }
+    }
+
+    fn startup(&mut self, key: &str, text: &str) {
+        match docker::check_startup(text).map_err(anyhow::Error::downcast::<Faults>) {
+            Ok(warnings) => warnings.into_iter().for_each(|it| self.warn(key, it)),
+            Err(Ok(Faults(faults))) => faults.iter().for_each(|it| self.error(key, it.to_string())),
+            Err(Err(why)) => self.error(key, format!("{why:#}")),
         }
     }
 

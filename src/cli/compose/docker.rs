@@ -7,13 +7,15 @@
 use anyhow::{Context, bail, ensure};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
+use synod_node::Origin;
 
 /// Variables that differ between the nodes of a cluster and that the host may set.
-pub(super) const PER_NODE: [&str; 10] = [
+pub(super) const PER_NODE: [&str; 11] = [
     "DS_HOST",
     "SYNOD_ADVERTISE_URL",
     "SYNOD_COLLATERAL",
     "SYNOD_GATEWAY",
+    "SYNOD_HOST",
     "SYNOD_HTTP_TOKEN",
     "SYNOD_INTERFACE",
     "SYNOD_PEERS",
@@ -21,6 +23,8 @@ pub(super) const PER_NODE: [&str; 10] = [
     "SYNOD_TOKEN",
     "SYNOD_WEBHOOK",
 ];
+/// The Dockerfile sets this variable, unless the compose file does.
+const IMAGE_DATA_DIR: (&str, &str) = ("SYNOD_DATA_DIR", "/data");
 /// The only path of the guest that the container may mount.
 const SOCKET: &str = "/var/run/dstack.sock:/var/run/dstack.sock";
 
@@ -67,6 +71,34 @@ pub(super) fn check(text: &str) -> anyhow::Result<BTreeSet<String>> {
     service.check(&volumes)
 }
 
+/// Runs the node's own validation on the environment that the file gives it, and returns warnings.
+pub(super) fn check_startup(text: &str) -> anyhow::Result<Vec<String>> {
+    let (service, volumes) = parse(text)?;
+    let mut unknown = service.check(&volumes)?;
+    let literals: BTreeMap<String, String> = service
+        .environment
+        .iter()
+        .filter(|(name, _)| !unknown.contains(*name))
+        .map(|(name, value)| (name.clone(), value.replace("$$", "$")))
+        .collect();
+    // Another image may set another directory, so a difference is only a warning.
+    let (variable, directory) = IMAGE_DATA_DIR;
+    unknown.insert(variable.to_owned());
+    let values = synod_node::config::check_deployment(&literals, &unknown)?;
+    let mut warnings: Vec<String> = literals
+        .keys()
+        .filter_map(|name| crate::options::unknown_variable(name))
+        .collect();
+    let differs = |(name, value, _): &Origin| name == "data-dir" && value != directory;
+    if !literals.contains_key(variable) && values.iter().any(differs) {
+        warnings.push(format!(
+            "data-dir contradicts {variable}={directory}, which the Synod image sets, so the node will not start. \
+             Set {variable} to the same directory"
+        ));
+    }
+    Ok(warnings)
+}
+
 /// Warnings for sources of trust that a valid file leaves to the host.
 pub(super) fn unpinned_sources(text: &str) -> Vec<&'static str> {
     let Ok((Service { environment, .. }, _)) = parse(text) else {
@@ -75,7 +107,8 @@ pub(super) fn unpinned_sources(text: &str) -> Vec<&'static str> {
     let config = environment.get("SYNOD_CONFIG");
     let measured = config.and_then(|text| synod_node::config::measured_options(text).ok());
     let is_fixed = |option: &str, variable: &str| {
-        let literal = |value: &String| !value.is_empty() && !passed_on(variable, value);
+        let literal =
+            |value: &String| !synod_input::list(value).is_empty() && !passed_on(variable, value);
         measured.iter().flatten().any(|name| *name == option)
             || environment.get(variable).is_some_and(literal)
     };

@@ -17,6 +17,14 @@ volumes:
   data:
 "#;
 
+const CONTRACT: &str = "0x5FbDB2315678afecb367f032d93F642f64180aa3";
+
+/// [`TEXT`] with all that a node needs to start.
+fn complete() -> String {
+    let line = "        chain-id = 1\n";
+    TEXT.replace(line, &format!("{line}        contract = \"{CONTRACT}\"\n"))
+}
+
 fn made(text: &str) -> anyhow::Result<String> {
     app_compose("synod", None, text)
 }
@@ -143,20 +151,103 @@ fn the_projects_own_text_passes_once_it_is_filled_in() {
     let text = include_str!("../../../app-compose.yaml");
     let why = made(text).expect_err("as it is").to_string();
     assert!(why.contains("REPLACE"), "{why}");
-    made(&filled(text)).expect("deployable");
+    made(&filled()).expect("deployable");
+    assert_eq!(docker::check_startup(&filled()).expect("valid"), [""; 0]);
 }
 
-fn filled(text: &str) -> String {
-    text.replace("REPLACE-WITH-THE-DIGEST", &"0".repeat(64))
+fn filled() -> String {
+    include_str!("../../../app-compose.yaml")
+        .replace("REPLACE-WITH-THE-REGISTRY", "registry.example")
+        .replace("REPLACE-WITH-THE-DIGEST", &"0".repeat(64))
         .replace("REPLACE-WITH-THE-CHAIN-ID", "1")
-        .replace("REPLACE-", "filled-")
+        .replace("REPLACE-WITH-THE-CONTRACT-ADDRESS", CONTRACT)
+        .replace(
+            "REPLACE-WITH-THE-HOSTS-OF-YOUR-ENDPOINTS",
+            "a.example,b.example,c.example",
+        )
+        .replace("REPLACE-WITH-THEIR-MAJORITY", "2")
+}
+
+#[test]
+fn a_configuration_that_no_node_starts_with_is_rejected() {
+    for (from, to, named) in [
+        (CONTRACT, &CONTRACT[..41], "contract"),
+        ("contract = ", "# contract = ", "No contract address"),
+        ("heartbeat-timeout = 5", "heartbeat-timeout = 1", "timing"),
+        ("chain-id = \"1\"", "chain-id = \"base\"", "chain-id"),
+        ("rpc-agree = \"2\"", "rpc-agree = \"4\"", "rpc-agree"),
+        ("a.example,", "https://a.example,", "rpc-hosts"),
+        ("transport = \"link\"", "node-name = \"a\"", "node-name"),
+        (
+            "      SYNOD_WEBHOOK:",
+            "      SYNOD_HOST: 10.0.0.1\n      SYNOD_WEBHOOK:",
+            "SYNOD_HOST",
+        ),
+        ("      SYNOD_TOKEN:", "      # SYNOD_TOKEN:", "No token id"),
+    ] {
+        let text = filled().replacen(from, to, 1);
+        let why = docker::check_startup(&text).expect_err(to).to_string();
+        assert!(why.contains(named), "{why}");
+        let (errors, _) = flagged(&made(&text).expect("it has a hash"), None);
+        assert_eq!(errors, ["docker_compose_file"], "{to}");
+    }
+}
+
+#[test]
+fn a_misspelt_variable_and_another_data_directory_get_warnings() {
+    let warnings = |text: &str| docker::check_startup(text).expect("valid");
+    let with = |text: &str, line: &str| {
+        text.replace(
+            "    environment:\n",
+            &format!("    environment:\n      {line}\n"),
+        )
+    };
+    let misspelt = with(&filled(), "SYNOD_LOG_LEVLE: debug");
+    assert!(matches!(&warnings(&misspelt)[..], [one] if one.contains("SYNOD_LOG_LEVEL")));
+    let moved = filled().replace("data-dir = \"/data\"", "data-dir = \"/data/a\"");
+    assert!(matches!(&warnings(&moved)[..], [one] if one.contains("SYNOD_DATA_DIR")));
+    assert_eq!(warnings(&with(&moved, "SYNOD_DATA_DIR: /data/a")), [""; 0]);
+}
+
+#[test]
+fn the_host_may_set_an_option_under_all_of_its_variables_or_none() {
+    for (option, ..) in synod_node::SOURCES {
+        let names = synod_node::config::variables(option);
+        let may_pass_on = |name: &&String| {
+            let line = format!("    environment:\n      {name}: \"${{{name}}}\"\n");
+            let (head, _) = TEXT.split_once("    environment:\n").expect("a service");
+            docker::check(&format!("{head}{line}")).is_ok()
+        };
+        let per_node = [
+            "advertise-url",
+            "collateral",
+            "gateway",
+            "host",
+            "http-token",
+            "interface",
+            "peers",
+            "rpc",
+            "token",
+            "webhook",
+        ];
+        let expected = if per_node.contains(option) {
+            names.len()
+        } else {
+            0
+        };
+        assert_eq!(
+            names.iter().filter(may_pass_on).count(),
+            expected,
+            "{option}"
+        );
+    }
 }
 
 /// The keys that Phala Cloud writes for `--no-pre-launch-script --secure-time`, with `changes` applied. Null removes a key.
 fn phala(changes: &Value) -> String {
     let mut file = json!({
         "allowed_envs": ["SYNOD_TOKEN", "SYNOD_RPC"],
-        "docker_compose_file": TEXT,
+        "docker_compose_file": complete(),
         "features": ["kms", "tproxy-net"],
         "gateway_enabled": true,
         "key_provider": "kms",
@@ -195,7 +286,7 @@ fn flagged(text: &str, kms_id: Option<&str>) -> (Vec<String>, Vec<String>) {
 #[test]
 fn our_own_output_passes_the_audit_without_warnings() {
     for kms in [None, Some("ab12")] {
-        let file = app_compose("synod", kms, TEXT).expect("complete");
+        let file = app_compose("synod", kms, &complete()).expect("complete");
         assert_eq!(flagged(&file, kms), (vec![], vec![]));
     }
 }
@@ -359,7 +450,24 @@ fn malformed_json_is_rejected() {
 #[test]
 fn a_compose_file_saved_on_windows_gives_the_same_bytes() {
     let windows = format!("\u{feff}{}", TEXT.replace('\n', "\r\n"));
-    assert_eq!(made(&windows).expect("BOM, CRLF"), made(TEXT).expect("LF"));
+    for bytes in [windows.clone().into_bytes(), utf16(&windows)] {
+        let input = decode(Path::new("a.yaml"), bytes);
+        assert!(matches!(input, Ok(Input::Yaml(text)) if text == TEXT));
+    }
+}
+
+fn utf16(text: &str) -> Vec<u8> {
+    text.encode_utf16().flat_map(u16::to_le_bytes).collect()
+}
+
+#[test]
+fn json_is_never_converted() {
+    let file = Path::new("a.json");
+    for json in ["{\r\n}\r\n", "\u{feff}{}"] {
+        let input = decode(file, json.into());
+        assert!(matches!(input, Ok(Input::Json(text)) if text == json));
+        assert!(decode(file, utf16(json)).is_err());
+    }
 }
 
 #[test]

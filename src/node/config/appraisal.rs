@@ -1,4 +1,4 @@
-//! How this node judges the evidence of others, and of itself. The compose text holds these words, so they are measured.
+//! Options that decide how attestation evidence is verified: the policy and the source of collateral.
 
 use super::measured;
 use super::resolver::{Resolver, Value};
@@ -21,8 +21,10 @@ impl Resolver<'_> {
             (None, inside) => inside.unwrap_or_else(same_as_own),
             (Some(value), None) => self.policy_file(value).unwrap_or_default(),
             (Some(value), Some(inside)) => {
-                let expected = format!("nothing, since {} holds the policy", self.measured.path);
-                self.fault(value, &expected, "leave it out: the measured file decides");
+                let (origin, path) = (&value.origin, &self.measured.path);
+                let problem =
+                    format!("{origin} names a policy file, but {path} has a [policy] table");
+                self.overridden(origin, problem);
                 inside
             }
         };
@@ -30,9 +32,8 @@ impl Resolver<'_> {
             let mut root = [0; 32];
             let digits = value.text.strip_prefix("0x").unwrap_or(&value.text);
             if hex::decode_to_slice(digits, &mut root).is_err() {
-                let expected = "the SHA-256 of a simulator's root certificate, 64 hex digits";
-                let remedy = "take what the simulator prints as \"quote root hash\", synod up as \"quote root\"; the KMS root \
-                              is another one";
+                let expected = "the SHA-256 of the simulator's root certificate (64 hex digits)";
+                let remedy = "copy the \"quote root\" that synod up or the simulator prints, not the KMS root";
                 self.fault(&value, expected, remedy);
             }
             policy.insecure_simulator_root = Some(root);
@@ -54,8 +55,8 @@ impl Resolver<'_> {
             && value.text != "agent"
             && let Err(why) = value.text.parse::<Place>()
         {
-            let expected = format!("{}, or agent (the guest agent's socket)", why.expected);
-            self.fault(value, &expected, "correct the value");
+            let remedy = "pass the URL of a PCCS or Intel's PCS, a file, unix:PATH or agent";
+            self.fault(value, why.expected, remedy);
         }
         let said = said.map(|value| value.text);
         said.or_else(|| policy.insecure_simulator_root.map(|_| "agent".to_owned()))
@@ -70,7 +71,7 @@ impl Resolver<'_> {
         let mut notices = Vec::new();
         if unattested_peers && let Some((_, _, origin)) = said("insecure-unattested-peers") {
             notices.push(format!(
-                "{origin}: this cluster is UNATTESTED; evidence that proves nothing is let through"
+                "{origin}: this cluster is UNATTESTED. It admits nodes without verifying their attestation."
             ));
         }
         if policy.insecure_simulator_root.is_some() {
@@ -82,18 +83,25 @@ impl Resolver<'_> {
                 }
             };
             notices.push(format!(
-                "{origin}: evidence of a simulator is let through; this cluster is SIMULATED"
+                "{origin}: this cluster is SIMULATED. It accepts quotes from a simulator, not only from hardware."
             ));
         }
         notices
     }
 
     fn policy_file(&mut self, value: &Value) -> Option<Policy> {
-        let read = measured::text(&value.text)
+        if !self.has_files() {
+            return None;
+        }
+        let read = measured::file(&value.text, synod_input::text)
             .and_then(|text| Policy::from_toml(&text).map_err(|why| why.to_string()));
         read.map_err(|why| {
-            let expected = format!("a policy file ({why})");
-            self.fault(value, &expected, "see docs/policy.toml for every field");
+            let problem = format!("cannot use the policy file {}: {why}", value.text);
+            self.reject(
+                &value.origin,
+                &problem,
+                "see docs/policy.toml for every field",
+            );
         })
         .ok()
     }

@@ -1,6 +1,6 @@
 //! TLS on the API's port: this boot's own certificate, or the operator's from files.
 
-use super::resolver::{Resolver, Value};
+use super::resolver::Resolver;
 use crate::http::{Certificate, CertificateFiles};
 use std::path::PathBuf;
 
@@ -10,29 +10,32 @@ impl Resolver<'_> {
         let own = self.optional("http-tls");
         let chain = self.optional("http-tls-cert");
         let key = self.optional("http-tls-key");
-        let remedy = "give --http-tls self, or --http-tls-cert and --http-tls-key";
+        let remedy = "pass either --http-tls self, or both --http-tls-cert and --http-tls-key";
         match (own, chain, key) {
             (None, None, None) => None,
             (Some(own), None, None) if own.text == "self" => Some(Certificate::Own),
+            (Some(own), None, None) => {
+                self.fault(&own, "self", remedy);
+                None
+            }
+            (None, Some(_), Some(_)) if !self.has_files() => None,
             (None, Some(chain), Some(key)) => {
                 let (cert, secret) = (PathBuf::from(&chain.text), PathBuf::from(&key.text));
-                match CertificateFiles::open(cert, secret) {
-                    Ok(files) => Some(Certificate::Files(files)),
-                    Err(text) => {
-                        let origin = format!("{} and {}", chain.origin, key.origin);
-                        let expected = "PEM files of a certificate with its chain and of its key";
-                        let remedy = "correct the path, or the file";
-                        self.fault(&Value { text, origin }, expected, remedy);
-                        None
-                    }
-                }
+                let files = CertificateFiles::open(cert, secret).map_err(|why| {
+                    let origin = format!("{} and {}", chain.origin, key.origin);
+                    let remedy = "pass the PEM files of a certificate chain and its private key";
+                    self.reject(&origin, &why, remedy);
+                });
+                files.ok().map(Certificate::Files)
             }
-            (Some(said), ..) => {
-                self.fault(&said, "self, and no files beside it", remedy);
+            (Some(own), ..) => {
+                let problem = "it cannot be combined with certificate files";
+                self.reject(&own.origin, problem, remedy);
                 None
             }
             (None, Some(alone), None) | (None, None, Some(alone)) => {
-                self.fault(&alone, "a certificate and its key", remedy);
+                let problem = "a certificate and its private key are both needed";
+                self.reject(&alone.origin, problem, remedy);
                 None
             }
         }

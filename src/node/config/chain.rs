@@ -1,6 +1,7 @@
 //! What the chain may cost and how far it is believed, and who hears of trouble.
 
-use super::resolver::{Resolver, Value, shown};
+use super::forms::shown;
+use super::resolver::{Resolver, Value};
 use crate::fixture::DEVELOPMENT_CHAIN;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,36 +19,21 @@ impl Resolver<'_> {
     /// A development chain makes blocks when somebody sends something, and may rest for days.
     pub(super) fn stale_after(&mut self, chain_id: Option<u64>) -> Option<Duration> {
         let default = (chain_id != Some(DEVELOPMENT_CHAIN)).then_some(STALE_AFTER);
-        let said = self.seconds("stale-after").map(Duration::from_millis);
+        let said = self.milliseconds("stale-after").map(Duration::from_millis);
         said.or(default)
     }
 
-    pub(super) fn confirmations(&mut self, chain_id: Option<u64>) -> Option<u64> {
+    pub(super) fn confirmations(&mut self, chain_id: Option<u64>) -> u64 {
         let development = chain_id == Some(DEVELOPMENT_CHAIN);
-        let Some(value) = self.optional("confirmations") else {
-            return Some(if development { 0 } else { CONFIRMATIONS });
-        };
-        let blocks = value.text.parse().ok();
-        let blocks = blocks.filter(|blocks| *blocks <= CONFIRMATIONS_MAX);
-        if blocks.is_none() {
-            let expected = format!("a number of blocks up to {CONFIRMATIONS_MAX}");
-            self.fault(
-                &value,
-                &expected,
-                "correct the value; 0 believes every block at once",
-            );
-        }
-        blocks
+        let default = if development { 0 } else { CONFIRMATIONS };
+        let blocks = self.number("confirmations", 0..=CONFIRMATIONS_MAX);
+        blocks.unwrap_or(default)
     }
 
     pub(super) fn gas_budget(&mut self) -> Option<u128> {
-        let value = self.value("gas-budget")?;
-        let wei = synod_chain::ether(&value.text);
-        if wei.is_none() {
-            let remedy = "for example 0.1; it is what all transactions of a day may cost together";
-            self.fault(&value, "ether a day, with at most 18 decimals", remedy);
-        }
-        wei
+        let expected = "an amount of ether with at most 18 decimals";
+        let remedy = "write it without a unit, such as 0.1";
+        self.convert("gas-budget", (expected, remedy), synod_chain::ether)
     }
 
     /// Whoever is on the way must not read when a node is weak.
@@ -65,8 +51,8 @@ impl Resolver<'_> {
                 text: shown(&value.text),
                 ..value
             };
-            let remedy = "for example https://alerts.example/synod";
-            self.fault(&value, "an https:// address", remedy);
+            let remedy = "use a URL such as https://alerts.example/synod";
+            self.fault(&value, "an https:// URL", remedy);
         }
         fits
     }
@@ -75,13 +61,16 @@ impl Resolver<'_> {
         let Some(value) = self.optional("http-keys") else {
             return BTreeSet::new();
         };
-        let keys = value.text.split(',').map(|key| key.trim().parse());
+        let keys = value.text.split(',').map(str::parse::<Address>);
         let keys: Result<BTreeSet<Address>, _> = keys.collect();
         let keys = keys.ok().filter(|keys| keys.len() <= KEYS_MAX);
         if keys.is_none() {
-            let expected =
-                format!("at most {KEYS_MAX} accounts by commas, 0x and 40 hex digits each");
-            self.fault(&value, &expected, "correct the list");
+            let expected = format!("a list of at most {KEYS_MAX} addresses");
+            self.fault(
+                &value,
+                &expected,
+                "write each as 0x followed by 40 hex digits, and separate them with commas",
+            );
         }
         keys.unwrap_or_default()
     }

@@ -8,7 +8,8 @@ impl Resolver<'_> {
         let value = self.optional("node-name")?;
         let name = value.text.parse().ok();
         if name.is_none() {
-            self.fault(&value, "1 to 32 of a-z, 0-9 and -", "correct the value");
+            let expected = "1 to 32 letters, digits or dashes";
+            self.fault(&value, expected, "use a name such as node2");
         }
         self.development_only(&value, chain_id);
         name
@@ -22,20 +23,21 @@ impl Resolver<'_> {
         said.is_some()
     }
 
-    /// Who said "true", if anybody did.
+    /// The value and its origin, if it is true.
     pub(super) fn flag(&mut self, name: &'static str) -> Option<Value> {
         let value = self.value(name)?;
-        if !["true", "false"].contains(&value.text.as_str()) {
-            self.fault(&value, "true or false", "correct the value");
+        if value.text.is_empty() {
+            self.fault(&value, "true or false", "set a value, or remove it");
         }
         Some(value).filter(|value| value.text == "true")
     }
 
     pub(super) fn development_only(&mut self, value: &Value, chain_id: Option<u64>) {
-        if chain_id.is_some_and(|id| id != DEVELOPMENT_CHAIN) {
-            let expected = format!("no such option on chains other than {DEVELOPMENT_CHAIN}");
-            let remedy = "leave it out: it is for development on a simulator";
-            self.fault(value, &expected, remedy);
+        if let Some(id) = chain_id.filter(|id| *id != DEVELOPMENT_CHAIN) {
+            let problem = format!(
+                "this development setting is allowed only on chain {DEVELOPMENT_CHAIN}, and the chain id is {id}"
+            );
+            self.reject(&value.origin, &problem, "remove it");
         }
     }
 }

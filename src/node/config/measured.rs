@@ -1,120 +1,215 @@
-//! One file that fixes what may not differ (`--config`). In a CVM it stands in the compose text, which the hardware
-//! measures; variables and arguments come from the host, which nobody measures.
+//! Reads the TOML of `--config`. In a CVM this text is part of the compose file, which the hardware measures, while
+//! flags and variables come from the host. The node therefore refuses to start if either contradicts it.
 //!
-//! Rule: the file wins by refusing. Whoever says something else than the file hears of it, and the node does not start.
-//!
-//! `--config` takes a path, or the text itself: whatever has more than one line. As a variable of the service it is as measured as
-//! the rest of the compose text, and a container is made anew when it changes (docker compose keeps one whose `configs` alone
-//! have changed).
+//! A value with a line break is the text itself, and any other value is a path. Compose files pass the text in a
+//! variable, because Docker Compose recreates a container when a variable changes, but not when only `configs` do.
 //!
 //! ```toml
-//! chain-id = 8453                  # every option of `synod node`, by its name
+//! chain-id = 8453                  # any option of `synod node`
 //! contract = "0x5fbd…0aa3"
-//! [policy]                         # what a policy file says, see docs/policy.toml
+//! [policy]                         # see docs/policy.toml
 //! compose_hashes = ["…"]
 //! ```
 
+use super::fault::shortened;
+use super::forms::Form;
 use super::{Fault, SOURCES};
 use std::collections::BTreeMap;
+use std::io::Read;
 use synod_attest::Policy;
 use toml::{Table, Value};
 
-/// Longest file of a configuration.
+/// Size limit of a file that the configuration names, in bytes.
 const LEN_MAX: u64 = 64 * 1024;
-/// The options that the file cannot hold: itself, and what everybody could read there.
-const ITSELF: &str = "config";
-const SECRET: &str = "http-token";
-const POLICY: &str = "policy";
-/// Options that name files.
-const FILES: [&str; 3] = [POLICY, "rpc-ca", "webhook-ca"];
+const QUOTE_ADDRESS: &str = "put the address in quotes";
 
-/// What is fixed, and by which file.
+/// The options that the file fixes.
 #[derive(Default)]
 pub(super) struct Measured {
-    /// Of the file, for messages.
+    /// The file's name in messages.
     pub path: String,
+    /// As written, not yet in canonical form.
     pub values: BTreeMap<&'static str, String>,
-    /// In the file itself.
+    /// The `[policy]` table.
     pub policy: Option<Policy>,
+    /// The text was given directly, as a compose file does.
+    inline: bool,
 }
+
+/// What is wrong, and what to do.
+type Problem = (String, String);
 
 impl Measured {
-    /// All that is wrong with it, at once.
-    pub(super) fn read(said: &str) -> Result<Self, Vec<Fault>> {
-        let inside = said.contains('\n');
-        let path = if inside { "the measured text" } else { said };
-        let fault = |expected: String, found: String| Fault {
-            origin: format!("--{ITSELF} {path}"),
-            expected,
-            found,
-            remedy: "correct the file; synod node --help names every option".to_owned(),
-        };
-        let text = if inside {
-            said.to_owned()
+    /// Returns the valid entries, and a fault for each other one.
+    pub(super) fn read(source: &str) -> (Self, Vec<Fault>) {
+        let inline = source.contains('\n');
+        let path = if inline {
+            "the measured configuration"
         } else {
-            text(path).map_err(|why| vec![fault("a readable file".to_owned(), why)])?
+            source
         };
-        let table: Table = text.parse().map_err(|why: toml::de::Error| {
-            let why = why.to_string().replace('\n', " ");
-            vec![fault("options as TOML".to_owned(), why)]
-        })?;
-        let mut read = Self {
+        let mut measured = Self {
             path: path.to_owned(),
+            inline,
             ..Self::default()
         };
-        let mut faults = Vec::new();
-        for (name, value) in table {
-            let known = SOURCES.iter().map(|(known, ..)| *known);
-            let known = known.filter(|known| ![ITSELF, SECRET].contains(known));
-            match (known.into_iter().find(|known| *known == name), value) {
-                (Some(POLICY), Value::Table(policy)) => match Policy::read(policy) {
-                    Ok(policy) => read.policy = Some(policy),
-                    Err(why) => faults.push(fault("a policy".to_owned(), why.to_string())),
-                },
-                // a volume may hold a file of another time
-                (Some(known), Value::String(path))
-                    if inside && FILES.contains(&known) && !path.contains('\n') =>
-                {
-                    let expected = format!("{name} itself, since no other file is measured");
-                    faults.push(fault(expected, path));
-                }
-                (Some(known), value) => match plain(&value) {
-                    Some(text) => drop(read.values.insert(known, text)),
-                    None => {
-                        let expected = format!("{name} as one text, number or truth");
-                        let found = format!("{} ({})", name, value.type_str());
-                        faults.push(fault(expected, found));
-                    }
-                },
-                (None, _) => faults.push(fault("an option of synod node".to_owned(), name)),
+        let problems = match table(source, inline) {
+            Ok(table) => measured.add_all(table),
+            Err(problem) => vec![problem],
+        };
+        let origin = format!("--config {path}");
+        let fault = |(problem, remedy): Problem| {
+            Fault::other(&origin, format!("{path}: {problem}"), &remedy)
+        };
+        (measured, problems.into_iter().map(fault).collect())
+    }
+
+    fn add_all(&mut self, table: Table) -> Vec<Problem> {
+        let mut spellings = BTreeMap::new();
+        let mut add = |key: String, value: Value| -> Result<(), Problem> {
+            let name = option(&key)?;
+            if let Some(first) = spellings.insert(name, key.clone()) {
+                let problem = format!("{first:?} and {key:?} are the same option");
+                return Err((problem, "remove one of them".to_owned()));
             }
-        }
-        match faults.is_empty() {
-            true => Ok(read),
-            false => Err(faults),
-        }
+            self.add(name, value)
+        };
+        let entries = table.into_iter();
+        entries
+            .filter_map(|(key, value)| add(key, value).err())
+            .collect()
+    }
+
+    fn add(&mut self, name: &'static str, value: Value) -> Result<(), Problem> {
+        let text = match value {
+            Value::Table(table) if name == "policy" => {
+                let remedy = "see docs/policy.toml for every field";
+                let policy = Policy::read(table)
+                    .map_err(|why| (format!("[policy]: {why}"), remedy.to_owned()))?;
+                self.policy = Some(policy);
+                return Ok(());
+            }
+            Value::Array(items) if [Form::Words, Form::Urls].contains(&Form::of(name)) => {
+                let items: Result<Vec<_>, _> =
+                    items.iter().map(|item| scalar(name, item)).collect();
+                items?.join(",")
+            }
+            value => scalar(name, &value)?,
+        };
+        // Only the text itself is measured. A file on a volume may be left over from another deployment.
+        let names_file =
+            name == "policy" || Form::of(name) == Form::PathOrContent && !text.contains('\n');
+        let (problem, remedy) = if self.inline && names_file {
+            let remedy = match name {
+                "policy" => "write the policy in a [policy] table",
+                _ => "write the PEM text itself",
+            };
+            ("names a file, whose content is not measured", remedy)
+        } else if self.inline && Form::of(name).uses_home(&text) {
+            (
+                "starts with ~, and HOME is not measured",
+                "write the full path",
+            )
+        } else {
+            self.values.insert(name, text);
+            return Ok(());
+        };
+        Err((format!("{name} {problem}"), remedy.to_owned()))
     }
 }
 
-/// A file that the configuration names.
-pub(super) fn text(path: &str) -> Result<String, String> {
-    let words = |why: std::io::Error| why.to_string();
-    let len = std::fs::metadata(path).map_err(words)?.len();
-    if len > LEN_MAX {
-        return Err(format!("{len} bytes, at most {LEN_MAX} are read"));
-    }
-    std::fs::read_to_string(path).map_err(words)
+fn table(source: &str, inline: bool) -> Result<Table, Problem> {
+    let text = match inline {
+        true => synod_input::text(source.as_bytes()).map_err(|why| why.to_string()),
+        false => file(source, synod_input::text),
+    };
+    let text = text.map_err(|why| {
+        let remedy = "pass --config the path of a TOML file, or TOML text with a line break";
+        (format!("cannot read the file: {why}"), remedy.to_owned())
+    })?;
+    text.parse().map_err(|why| syntax(&text, &why))
 }
 
-/// As a variable would say it.
-fn plain(value: &Value) -> Option<String> {
+/// Gives the line's number but not its text, which may hold an API key.
+fn syntax(text: &str, why: &toml::de::Error) -> Problem {
+    let start = why.span().map_or(0, |span| span.start);
+    let index = text.get(..start).unwrap_or(text).matches('\n').count();
+    let line = text.lines().nth(index).unwrap_or_default();
+    let is_hex = |part: &str| part.trim_start().to_ascii_lowercase().starts_with("0x");
+    let (cause, remedy) = match line.split(['=', '[', ',']).any(is_hex) {
+        true => ("TOML reads 0x… as a number", QUOTE_ADDRESS),
+        false => (
+            why.message().trim(),
+            "write one option per line, with text in quotes, as in heartbeat-timeout = \"10s\"",
+        ),
+    };
+    let problem = format!(
+        "line {} is not valid: {}",
+        index + 1,
+        cause.replace('\n', " ")
+    );
+    (problem, remedy.to_owned())
+}
+
+/// The option that a key names.
+fn option(key: &str) -> Result<&'static str, Problem> {
+    let names = || SOURCES.iter().map(|(name, ..)| *name);
+    let wanted = synod_input::key(key);
+    let (problem, remedy) = match names().find(|name| *name == wanted) {
+        Some("config") => (
+            "cannot be set in a configuration file",
+            "remove it".to_owned(),
+        ),
+        Some("http-token") => (
+            "is a secret, and a measured file is public",
+            "set SYNOD_HTTP_TOKEN instead".to_owned(),
+        ),
+        Some(name) => return Ok(name),
+        None => match synod_input::suggest(key, names()) {
+            Some(name) => (
+                "is not an option",
+                format!("write {name} if you meant that"),
+            ),
+            None => (
+                "is not an option",
+                "see synod node --help for the options".to_owned(),
+            ),
+        },
+    };
+    Err((format!("{:?} {problem}", shortened(key)), remedy))
+}
+
+/// The value as a flag would give it.
+fn scalar(name: &str, value: &Value) -> Result<String, Problem> {
     match value {
-        Value::String(text) => Some(text.clone()),
-        Value::Integer(number) => Some(number.to_string()),
-        Value::Float(number) => Some(number.to_string()),
-        Value::Boolean(truth) => Some(truth.to_string()),
-        Value::Datetime(_) | Value::Array(_) | Value::Table(_) => None,
+        Value::String(text) => Ok(text.clone()),
+        Value::Integer(_) if Form::of(name) == Form::Hex || name == "http-keys" => Err((
+            format!("TOML reads {name} as a number"),
+            QUOTE_ADDRESS.to_owned(),
+        )),
+        Value::Integer(number) => Ok(number.to_string()),
+        Value::Float(number) => Ok(number.to_string()),
+        Value::Boolean(truth) => Ok(truth.to_string()),
+        Value::Datetime(_) | Value::Array(_) | Value::Table(_) => Err((
+            format!("{name} cannot be a TOML {}", value.type_str()),
+            "write one string, number or boolean".to_owned(),
+        )),
     }
+}
+
+/// Reads and decodes a file that the configuration names.
+pub(super) fn file(
+    path: &str,
+    decode: fn(&[u8]) -> Result<String, synod_input::Error>,
+) -> Result<String, String> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)
+        .and_then(|file| file.take(LEN_MAX + 1).read_to_end(&mut bytes))
+        .map_err(|why| why.to_string())?;
+    if bytes.len() as u64 > LEN_MAX {
+        return Err(format!("it is larger than {LEN_MAX} bytes"));
+    }
+    decode(&bytes).map_err(|why| why.to_string())
 }
 
 #[cfg(test)]
@@ -171,10 +266,10 @@ mod tests {
 
     #[test]
     fn a_file_with_an_unknown_or_malformed_option_is_refused_with_all_its_faults() {
-        let text = "chain_id = 1\nconfig = \"x\"\nnodes = [1, 2]\n[policy]\nmax_age = 7\n";
+        let text = "chain-ib = 1\nconfig = \"x\"\nhost = [1, 2]\n[policy]\nmax_age = 7\n";
         let Faults(faults) = resolve(text, &[], &none).expect_err("four faults");
         let told = faults.iter().map(ToString::to_string).collect::<String>();
-        for part in ["chain_id", "\"config\"", "nodes as one", "max_age"] {
+        for part in ["chain-ib", "chain-id", "\"config\"", "array", "max_age"] {
             assert!(told.contains(part), "{part} is missing in {told}");
         }
         for text in ["chain-id", "= 1"] {
@@ -204,8 +299,11 @@ mod tests {
         assert_eq!((config.chain_id, config.policy.max_age_s), (1, 7));
         let forged = said(&[("config", TEXT), ("chain-id", "2")]);
         let why = Config::resolve(&forged, &none).expect_err("another chain");
-        assert!(why.to_string().contains("the measured text"), "{why}");
+        assert!(
+            why.to_string().contains("the measured configuration"),
+            "{why}"
+        );
         assert!(crate::check_measured("chain-id = 1\n").is_ok());
-        assert!(crate::check_measured("chain_id = 1\n").is_err());
+        assert!(crate::check_measured("chain-ib = 1\n").is_err());
     }
 }

@@ -1,11 +1,11 @@
 //! Where others are, and where this node is for them: endpoints of the chain, gateways, addresses, members.
 
+use super::forms::{ip, shown};
 use super::measured;
-use super::resolver::{Resolver, Value, shown};
+use super::resolver::{Resolver, Value};
 use crate::advertised::ApiUrl;
 use crate::endpoint::Gateways;
 use crate::fixture::DEVELOPMENT_CHAIN;
-use crate::http::TokenHash;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use synod_chain::{Roots, SCHEMES};
@@ -31,114 +31,154 @@ pub(super) fn loopback_notice(
     })
 }
 
+/// Without the brackets of an IPv6 address, which a list may have lost.
+fn bare(host: &str) -> &str {
+    host.trim_matches(['[', ']'])
+}
+
+fn is_host(text: &str) -> bool {
+    let in_name = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+    text.chars().all(in_name) || bare(text).parse::<IpAddr>().is_ok()
+}
+
+/// What an RPC URL must be and what to do, if it cannot be used. Without TLS, anyone on the network path could answer
+/// in the endpoint's place.
+fn endpoint_fault(
+    url: &str,
+    hosts: Option<&[String]>,
+    chain_id: Option<u64>,
+) -> Option<(String, &'static str)> {
+    let url = reqwest::Url::parse(url).ok();
+    let url = url.filter(|url| SCHEMES.contains(&url.scheme()));
+    let Some(host) = url.as_ref().and_then(reqwest::Url::host_str) else {
+        let expected = format!("a URL that starts with {}://", SCHEMES.join(":// or "));
+        return Some((expected, "write it as in http://127.0.0.1:8545"));
+    };
+    let tls = url.as_ref().is_some_and(|url| url.scheme() == "https");
+    let local = ["localhost", "127.0.0.1", "[::1]"].contains(&host);
+    if let Some(hosts) = hosts
+        && !(tls && hosts.iter().any(|listed| bare(listed) == bare(host)))
+    {
+        let expected = format!(
+            "an https:// URL on one of the rpc-hosts ({})",
+            hosts.join(", ")
+        );
+        return Some((
+            expected,
+            "use one of these hosts, or add this one to rpc-hosts",
+        ));
+    }
+    let production = chain_id.is_some_and(|id| id != DEVELOPMENT_CHAIN);
+    (production && !tls && !local).then(|| {
+        let remedy = "use the endpoint's https:// URL, or an endpoint on this machine";
+        (
+            format!("an https:// URL on chains other than {DEVELOPMENT_CHAIN}"),
+            remedy,
+        )
+    })
+}
+
 impl Resolver<'_> {
-    /// Whoever sits between us and an endpoint must not be able to answer in its place, and only endpoints of the hosts that are
-    /// listed, if any are, are asked.
-    pub(super) fn rpc(&mut self, chain_id: Option<u64>) -> Option<String> {
-        let hosts = self.optional("rpc-hosts").map(|value| value.text);
-        let value = self.value("rpc")?;
-        let count = value.text.split(',').count();
-        let mut complete = count <= ENDPOINTS_MAX;
-        for one in value.text.split(',') {
-            let url = reqwest::Url::parse(one).ok();
-            let url = url.filter(|url| SCHEMES.contains(&url.scheme()));
-            let host = url
-                .as_ref()
-                .and_then(reqwest::Url::host_str)
-                .unwrap_or_default();
-            let tls = url.as_ref().is_some_and(|url| url.scheme() == "https");
-            let here = ["localhost", "127.0.0.1", "[::1]"].contains(&host);
-            let listed = |hosts: &String| hosts.split(',').any(|listed| listed.trim() == host);
-            let (expected, remedy) = if host.is_empty() {
-                let expected =
-                    format!("an address that begins with {}://", SCHEMES.join(":// or "));
-                (expected, "for example http://127.0.0.1:8545")
-            } else if hosts.as_ref().is_some_and(|hosts| !tls || !listed(hosts)) {
-                let expected = format!(
-                    "https:// and one of --rpc-hosts {}",
-                    hosts.as_deref().unwrap_or_default()
-                );
-                (expected, "ask one of these, or list its host")
-            } else if !tls && !here && chain_id.is_some_and(|id| id != DEVELOPMENT_CHAIN) {
-                let expected = "https://, since anybody on the way could answer for it".to_owned();
-                (
-                    expected,
-                    "use the endpoint's https address, or a node on this machine",
-                )
-            } else {
-                continue;
-            };
-            complete = false;
-            // the path may hold a key
-            let text = shown(one);
-            let origin = value.origin.clone();
-            self.fault(&Value { text, origin }, &expected, remedy);
-        }
-        let mut named = BTreeSet::new();
-        let twice = value
-            .text
-            .split(',')
-            .map(shown)
-            .find(|one| !named.insert(one.clone()));
-        if let Some(text) = twice {
-            complete = false;
-            let origin = value.origin.clone();
-            let expected = "each endpoint once, since one that is named twice agrees with itself";
-            self.fault(&Value { text, origin }, expected, "name another one");
-        }
-        if count > ENDPOINTS_MAX {
-            let text = format!("{count} endpoints");
-            let value = Value {
-                text,
-                origin: value.origin,
-            };
-            self.fault(&value, &format!("at most {ENDPOINTS_MAX}"), "name fewer");
-            return None;
-        }
-        complete.then_some(value.text)
-    }
-
-    pub(super) fn rpc_agree(&mut self, rpc: Option<&str>) -> Option<usize> {
-        let value = self.optional("rpc-agree")?;
-        let all = rpc.map_or(ENDPOINTS_MAX, |rpc| rpc.split(',').count());
-        let agree = value.text.parse().ok().filter(|n| (1..=all).contains(n));
-        if agree.is_none() {
-            let expected = format!("a number from 1 to {all}, as many as --rpc has endpoints");
-            self.fault(
-                &value,
-                &expected,
-                "correct the number, or name more endpoints",
+    /// The hosts that `rpc` may name, if they are limited.
+    pub(super) fn rpc_hosts(&mut self) -> Option<Vec<String>> {
+        let Value { text, origin } = self.optional("rpc-hosts")?;
+        let hosts: Vec<String> = text.split(',').map(str::to_owned).collect();
+        // A deployed node whose measured list has one bad entry must keep starting.
+        let tolerated = self.has_files() && hosts.iter().any(|host| is_host(host));
+        for entry in hosts.iter().filter(|host| !is_host(host)) {
+            let problem = format!(
+                "{:?} is not a host name, so it matches no endpoint",
+                shown(entry)
             );
+            let remedy = "write only the host, such as rpc.example, without a scheme, port or path";
+            match tolerated {
+                true => self.notices.push(format!("{origin}: {problem}; {remedy}.")),
+                false => self.reject(&origin, &problem, remedy),
+            }
         }
-        agree
+        Some(hosts.into_iter().filter(|host| is_host(host)).collect())
     }
 
-    /// Of whom this option names a file, or the text itself.
+    pub(super) fn rpc(
+        &mut self,
+        hosts: Option<&[String]>,
+        chain_id: Option<u64>,
+    ) -> Option<String> {
+        let Value { text, origin } = self.value("rpc")?;
+        let faults = self.faults.len();
+        let mut seen = BTreeSet::new();
+        for url in text.split(',') {
+            let endpoint = Value {
+                text: shown(url),
+                origin: origin.clone(),
+            };
+            if let Some((expected, remedy)) = endpoint_fault(url, hosts, chain_id) {
+                self.fault(&endpoint, &expected, remedy);
+            } else if !seen.insert(endpoint.text.clone()) {
+                let problem = format!(
+                    "{} is listed twice, so its answer would count twice",
+                    endpoint.text
+                );
+                self.reject(&origin, &problem, "list each endpoint once");
+            }
+        }
+        let count = text.split(',').count();
+        if count > ENDPOINTS_MAX {
+            let problem = format!("{count} endpoints are listed");
+            self.reject(&origin, &problem, &format!("list at most {ENDPOINTS_MAX}"));
+        }
+        (self.faults.len() == faults).then_some(text)
+    }
+
+    /// If the host of a CVM chooses the endpoints, each must be able to have its own entry in `hosts`.
+    pub(super) fn rpc_agree(
+        &mut self,
+        rpc: Option<&str>,
+        hosts: Option<&[String]>,
+    ) -> Option<usize> {
+        let hosts = hosts.filter(|hosts| !hosts.is_empty() && self.is_left_to_host("rpc"));
+        let (most, of) = match (rpc, hosts) {
+            (Some(rpc), _) => (rpc.split(',').count(), "the number of rpc endpoints"),
+            (None, Some(hosts)) => (
+                hosts.len().min(ENDPOINTS_MAX),
+                "one for each of the rpc-hosts",
+            ),
+            (None, None) => (ENDPOINTS_MAX, "the limit on rpc endpoints"),
+        };
+        let expected = format!("a number from 1 to {most} ({of})");
+        let remedy = "change the number, or list more endpoints";
+        self.convert("rpc-agree", (&expected, remedy), |text| {
+            text.parse().ok().filter(|agree| (1..=most).contains(agree))
+        })
+    }
+
+    /// Root certificates from a PEM file or from PEM text.
     pub(super) fn roots(&mut self, name: &'static str) -> Roots {
         let Some(value) = self.optional(name) else {
             return Roots::default();
         };
-        let text = match value.text.contains('\n') {
-            true => Ok(value.text.clone()),
-            false => measured::text(&value.text),
+        let (source, text) = match value.text.contains('\n') {
+            true => ("the text", Ok(value.text.clone())),
+            false if !self.has_files() => return Roots::default(),
+            false => (
+                value.text.as_str(),
+                measured::file(&value.text, synod_input::text),
+            ),
         };
         let read = text.and_then(|text| Roots::from_pem(&text));
         read.unwrap_or_else(|why| {
-            let expected = format!("a PEM file of root certificates ({why})");
-            self.fault(&value, &expected, "leave it out for the public roots");
+            let problem = format!("cannot read root certificates from {source}: {why}");
+            let remedy =
+                "pass certificates in PEM format, or remove the option to use the built-in roots";
+            self.reject(&value.origin, &problem, remedy);
             Roots::default()
         })
     }
 
     pub(super) fn gateways(&mut self) -> Gateways {
-        let Some(value) = self.optional("gateway") else {
-            return Gateways::default();
-        };
-        value.text.parse().unwrap_or_else(|()| {
-            let expected = "at most 16 domains by commas, each DOMAIN or DOMAIN:PORT";
-            self.fault(&value, expected, "for example --gateway gateway.example");
-            Gateways::default()
-        })
+        let expected = "a list of at most 16 DOMAIN or DOMAIN:PORT entries";
+        let remedy = "write it as in gateway.example, without a scheme";
+        self.parse("gateway", expected, remedy).unwrap_or_default()
     }
 
     pub(super) fn advertise_url(&mut self) -> Option<ApiUrl> {
@@ -148,114 +188,81 @@ impl Resolver<'_> {
             if value.text.contains('@') {
                 value.text = format!("{} with credentials", shown(&value.text));
             }
-            let remedy =
-                "give the address that clients use, for example https://node1.example:8443";
+            let remedy = "pass the URL that clients use, such as https://node1.example:8443";
             self.fault(&value, &why.to_string(), remedy);
         }
         parsed.ok()
     }
 
-    /// Without a gateway this address is what the contract publishes.
+    /// Without a gateway, the contract publishes this address.
     pub(super) fn host(&mut self, gateways: &Gateways) -> Option<Ipv4Addr> {
+        let has_gateway = !gateways.is_empty() || self.is_left_to_host("gateway");
         let value = self.value("host")?;
         let host = value.text.parse::<Ipv4Addr>().ok();
-        if host.is_none_or(|host| host.is_unspecified() && gateways.is_empty()) {
-            let expected = "the IPv4 address on which other members reach this node";
-            let remedy = "name it; 0.0.0.0 only with the gateway before this node (--gateway)";
+        if host.is_none_or(|host| host.is_unspecified() && !has_gateway) {
+            let expected = "the IPv4 address at which other members reach this node";
+            let remedy = "write that address without a port; 0.0.0.0 needs --gateway";
             self.fault(&value, expected, remedy);
         }
         host
     }
 
-    /// The token itself, or `file:PATH`. It is in no message.
-    pub(super) fn http_token(&mut self) -> Option<TokenHash> {
-        let value = self.optional("http-token")?;
-        let read = match value.text.strip_prefix("file:") {
-            Some(path) => measured::text(path),
-            None => Ok(value.text.clone()),
-        };
-        let token = read.and_then(|text| {
-            let few = "shorter, longer, or with spaces".to_owned();
-            TokenHash::of(text.trim_end()).ok_or(few)
-        });
-        let fault = |found: String| Value {
-            text: found,
-            origin: value.origin.clone(),
-        };
-        let token = token.map_err(|found| {
-            let remedy = "for example openssl rand -hex 32";
-            self.fault(
-                &fault(found),
-                "a token of 32 to 512 characters, or file:PATH",
-                remedy,
-            );
-        });
-        token.ok()
-    }
-
-    /// Where whoever is here may write, nobody else may be.
-    pub(super) fn http_host(&mut self, token: bool, chain_id: Option<u64>) -> Option<IpAddr> {
+    /// On a development chain the API needs no credentials unless it has a token, so it must stay on loopback.
+    pub(super) fn http_host(&mut self, has_token: bool, chain_id: Option<u64>) -> Option<IpAddr> {
+        let is_open = !has_token && chain_id == Some(DEVELOPMENT_CHAIN);
         let value = self.value("http-host")?;
-        let signed = chain_id.is_some_and(|id| id != DEVELOPMENT_CHAIN);
-        match value.text.parse::<IpAddr>() {
-            Ok(address) if address.is_loopback() || token || signed => Some(address),
-            _ => {
-                let remedy = "give --http-token for any other, or reach it by an ssh tunnel";
-                self.fault(&value, "a loopback address", remedy);
-                None
-            }
-        }
+        let (expected, remedy) = match value.text.parse::<IpAddr>() {
+            Ok(address) if address.is_loopback() || !is_open => return Some(address),
+            Ok(_) => (
+                "a loopback address while the API has no authentication",
+                "pass --http-token, or connect through an SSH tunnel",
+            ),
+            Err(_) => (
+                "an IP address or localhost",
+                "set the port with --http-port",
+            ),
+        };
+        self.fault(&value, expected, remedy);
+        None
     }
 
     pub(super) fn group(&mut self) -> Option<SocketAddrV4> {
-        let group = self.value("multicast-group")?;
-        let address = group
-            .text
-            .parse::<Ipv4Addr>()
-            .ok()
-            .filter(Ipv4Addr::is_multicast);
-        if address.is_none() {
-            self.fault(
-                &group,
-                "an IPv4 multicast address, 224.0.0.0 to 239.255.255.255",
-                "correct the value",
-            );
-        }
-        let port = self.number(
-            "multicast-port",
-            "a port number from 1 to 65535",
-            1..=65_535,
+        let help = (
+            "an IPv4 multicast address",
+            "choose one from 224.0.0.0 to 239.255.255.255",
         );
-        Some(SocketAddrV4::new(address?, u16::try_from(port?).ok()?))
+        let address = self.convert("multicast-group", help, |text| {
+            text.parse().ok().filter(Ipv4Addr::is_multicast)
+        });
+        let port = self.number("multicast-port", 1..=65_535);
+        Some(SocketAddrV4::new(address?, port?))
     }
 
-    /// `1:IP[:PORT],2:IP`; without a port the prototype's base + id.
+    /// `1:IP[:PORT],2:IP`. The default port is `base` plus the id.
     pub(super) fn peers(&mut self, base: Option<u64>) -> BTreeMap<Token, SocketAddrV4> {
-        // a faulty base is a fault of its own
+        // An invalid base has been reported already.
         let base = base.unwrap_or_default();
         let peer = |text: &str| {
             let (id, rest) = text.split_once(':')?;
-            let id: u64 = id.parse().ok().filter(|id| *id > 0)?;
-            let address = match rest.split_once(':') {
-                Some(_) => rest.parse().ok()?,
-                None => {
-                    let port = u16::try_from(base.checked_add(id)?).ok()?;
-                    SocketAddrV4::new(rest.parse().ok()?, port)
-                }
+            let id = synod_input::integer(id).ok().filter(|id| *id > 0)?;
+            let (host, port) = match rest.split_once(':') {
+                Some((host, port)) => (host, synod_input::integer(port).ok()?),
+                None => (rest, base.checked_add(id)?),
             };
+            let address = SocketAddrV4::new(ip(host).parse().ok()?, u16::try_from(port).ok()?);
             Some((Token(id), address))
         };
-        let remedy = "for example --peers 1:192.168.1.10,3:192.168.1.12:6003";
-        self.list("peers", "ID:IP[:PORT], each ID once", remedy, peer)
+        let remedy = "write the list as in 1:192.168.1.10,3:192.168.1.12:6003";
+        self.list("peers", "ID:IP[:PORT] with a unique ID", remedy, peer)
     }
 
     pub(super) fn expected(&mut self) -> BTreeSet<Token> {
         let id = |text: &str| {
-            let id = text.parse().ok().filter(|id| *id > 0)?;
+            let id = synod_input::integer(text).ok().filter(|id| *id > 0)?;
             Some((Token(id), ()))
         };
-        let remedy = "for example --nodes 1,2,3";
-        let ids = self.list("nodes", "a token id, each once", remedy, id);
+        let remedy = "write the list as in 1,2,3";
+        let ids = self.list("nodes", "a unique token id", remedy, id);
         ids.into_keys().collect()
     }
 
@@ -273,12 +280,11 @@ impl Resolver<'_> {
         };
         let count = text.split(',').count();
         if count > PEERS_MAX {
-            let text = format!("{count} entries");
-            let value = Value { text, origin };
-            self.fault(&value, &format!("at most {PEERS_MAX} entries"), remedy);
+            let problem = format!("the list has {count} entries");
+            self.reject(&origin, &problem, &format!("list at most {PEERS_MAX}"));
             return found;
         }
-        for (position, entry) in (1..).zip(text.split(',').map(str::trim)) {
+        for (position, entry) in (1..).zip(text.split(',')) {
             let fresh = parse(entry).filter(|(token, _)| !found.contains_key(token));
             if let Some((token, value)) = fresh {
                 found.insert(token, value);

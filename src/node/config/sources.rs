@@ -1,0 +1,174 @@
+//! Finds the value of an option in the configuration file, the flags, the environment or the defaults.
+
+use super::fault::shortened;
+use super::forms::{Form, redacted, unreadable};
+use super::resolver::{Resolver, Value};
+use super::{Fault, SOURCES};
+
+type Env<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+/// The environment variables of an option: `SYNOD_<OPTION>`, then the name in [`SOURCES`] if that is another one.
+pub fn variables(option: &str) -> Vec<String> {
+    let Some((_, listed, _)) = SOURCES.iter().find(|(name, ..)| *name == option) else {
+        return Vec::new();
+    };
+    let regular = format!("SYNOD_{}", option.to_ascii_uppercase().replace('-', "_"));
+    let mut names = vec![regular, (*listed).to_owned()];
+    names.dedup();
+    names
+}
+
+/// The canonical value that the environment gives an option. It is an error if the value cannot be read, or if the
+/// option's two variables differ.
+pub fn from_environment(
+    option: &str,
+    env: &dyn Fn(&str) -> Option<String>,
+) -> Result<Option<String>, Fault> {
+    Ok(variable(option, env)?.map(|value| value.text))
+}
+
+fn variable(option: &str, env: Env<'_>) -> Result<Option<Value>, Fault> {
+    let mut names = variables(option).into_iter().map(|name| {
+        let text = env(&name);
+        text.map(|text| read(option, &text, name, env)).transpose()
+    });
+    let regular = names.next().transpose()?.flatten();
+    let Some(other) = names.next().transpose()? else {
+        return Ok(regular);
+    };
+    match (regular.filter(|it| !it.text.is_empty()), other) {
+        (Some(a), Some(b)) if !b.text.is_empty() && a.text != b.text => {
+            let problem = format!(
+                "{} is {:?} and {} is {:?}, but both set --{option}",
+                a.origin,
+                shortened(&a.text),
+                b.origin,
+                shortened(&b.text)
+            );
+            Err(Fault::other(&a.origin, problem, "unset one of them"))
+        }
+        (regular, other) => Ok(regular.or(other)),
+    }
+}
+
+fn read(option: &str, text: &str, origin: String, env: Env<'_>) -> Result<Value, Fault> {
+    let form = Form::of(option);
+    let home = form.uses_home(text).then(|| env("HOME")).flatten();
+    match form.canonical(text, home.as_deref()) {
+        Ok(text) => Ok(Value { text, origin }),
+        Err(why) => Err(unreadable(option, &origin, text, &why)),
+    }
+}
+
+fn flag(option: &str) -> String {
+    match option {
+        "token" => "N (the token id)".to_owned(),
+        _ => format!("--{option}"),
+    }
+}
+
+impl Resolver<'_> {
+    /// The canonical value and its origin. `None` after a fault, and for a value that only the host will know.
+    pub(super) fn value(&mut self, name: &'static str) -> Option<Value> {
+        let (_, _, default) = *SOURCES.iter().find(|(known, ..)| *known == name)?;
+        let given = match self.given(name) {
+            Ok(given) => given,
+            Err(fault) => {
+                let origin = format!("invalid: {}", fault.origin);
+                self.origins.push((name.to_owned(), String::new(), origin));
+                self.faults.push(fault);
+                return None;
+            }
+        };
+        if given.is_none() && self.is_left_to_host(name) {
+            return None;
+        }
+        // An empty data directory is the current one.
+        let may_be_empty = default.is_some() || name == "data-dir";
+        let given = given.filter(|value| may_be_empty || !value.text.is_empty());
+        let default = default.map(|text| Value {
+            text: text.to_owned(),
+            origin: "default".to_owned(),
+        });
+        let Some(value) = given.or(default) else {
+            self.missing(name);
+            return None;
+        };
+        let text = redacted(name, &value.text);
+        self.origins
+            .push((name.to_owned(), text, value.origin.clone()));
+        Some(value)
+    }
+
+    pub(super) fn optional(&mut self, name: &'static str) -> Option<Value> {
+        self.value(name).filter(|value| !value.text.is_empty())
+    }
+
+    /// Whether a compose file passes the option on from the host, and its configuration does not fix it.
+    pub(super) fn is_left_to_host(&self, name: &str) -> bool {
+        let passed_on = |it: &String| self.passed_on.is_some_and(|names| names.contains(it));
+        !self.measured.values.contains_key(name) && variables(name).iter().any(passed_on)
+    }
+
+    /// A flag wins over a variable. Neither may contradict the configuration file.
+    fn given(&mut self, name: &'static str) -> Result<Option<Value>, Fault> {
+        let outside = match self.args.0.get(name) {
+            Some(text) => Some(read(name, text, flag(name), self.env)?),
+            None => variable(name, self.env)?,
+        };
+        let Some(text) = self.measured.values.get(name) else {
+            return Ok(outside);
+        };
+        let origin = format!("{name} in {}", self.measured.path);
+        let fixed = read(name, text, origin, self.env)?;
+        if name != "data-dir" && Form::of(name).uses_home(text) {
+            self.notices.push(format!(
+                "{} starts with ~, so HOME selects {}. Write the full path to fix it in the file.",
+                fixed.origin, fixed.text
+            ));
+        }
+        if let Some(other) = outside.filter(|it| !it.text.is_empty() && it.text != fixed.text) {
+            let [found, fixed] = [&other, &fixed].map(|it| shortened(&redacted(name, &it.text)));
+            let values = match found == fixed {
+                true => "differs from".to_owned(),
+                false => format!("is {found:?}, which contradicts {fixed:?},"),
+            };
+            let path = &self.measured.path;
+            let problem = format!("{} {values} the {name} in {path}", other.origin);
+            self.overridden(&other.origin, problem);
+        }
+        Ok(Some(fixed))
+    }
+
+    pub(super) fn overridden(&mut self, origin: &str, problem: String) {
+        let remedy = format!("remove {origin}: a measured configuration cannot be overridden");
+        self.faults.push(Fault::other(origin, problem, &remedy));
+    }
+
+    fn missing(&mut self, name: &str) {
+        let (problem, remedy) = match (name, self.passed_on) {
+            ("token", None) => (
+                "No token id",
+                "pass it as in synod node 1, or set SYNOD_TOKEN",
+            ),
+            ("token", Some(_)) => (
+                "No token id",
+                "add SYNOD_TOKEN: \"${SYNOD_TOKEN}\" to the service's environment",
+            ),
+            ("contract", None) => (
+                "No contract address",
+                "pass --contract, or run synod up for a local cluster",
+            ),
+            ("contract", Some(_)) => ("No contract address", "set contract in SYNOD_CONFIG"),
+            _ => (
+                "No data directory",
+                "pass --data-dir, or set SYNOD_DATA_DIR",
+            ),
+        };
+        let (flag, variables) = (flag(name), variables(name).join(" or "));
+        let origin = format!("missing: pass {flag} or set {variables}");
+        self.origins.push((name.to_owned(), String::new(), origin));
+        self.faults
+            .push(Fault::other(&flag, problem.to_owned(), remedy));
+    }
+}
