@@ -4,7 +4,7 @@
 alloy::sol!(
     #[sol(extra_derives(Debug, serde::Serialize))]
     Contract,
-    "../../contracts/artifact/DstackMembershipNFT.json"
+    "DstackMembershipNFT.json"
 );
 
 pub use Contract::*;

@@ -5,7 +5,7 @@ use super::tag;
 use axum::response::Response;
 
 /// `OPENAPI=write cargo test -p synod-node openapi` writes it.
-pub(super) const DOCUMENT: &str = include_str!("../../../docs/openapi.json");
+pub(super) const DOCUMENT: &str = include_str!("openapi.json");
 
 pub(super) async fn show() -> Response {
     tag::written(DOCUMENT)
