@@ -110,27 +110,27 @@ impl Settings {
         } = *self;
         need(
             heartbeat_ms >= 10,
-            "the heartbeat interval is at least 0.01 s",
+            "the heartbeat interval must be at least 0.01 s",
             format!("{heartbeat_ms} ms"),
         );
         need(
             suspect_ms >= 2 * heartbeat_ms,
-            "the heartbeat timeout is at least twice the interval",
+            "the heartbeat timeout must be at least twice the interval",
             format!("timeout {suspect_ms} ms, interval {heartbeat_ms} ms"),
         );
         need(
             fail_ms > suspect_ms,
-            "FAILED comes after SUSPECTED",
+            "the FAILED timeout must be longer than the SUSPECTED timeout",
             format!("{fail_ms} ms, {suspect_ms} ms"),
         );
         need(
             self.ok_wait_ms >= 10,
-            "the election timeout is at least 0.01 s",
+            "the election timeout must be at least 0.01 s",
             format!("{} ms", self.ok_wait_ms),
         );
         need(
             (1..=60).contains(&self.ballot_ttl_s),
-            "ballots run 1 to 60 s",
+            "a ballot must be valid for 1 to 60 s",
             format!("{} s", self.ballot_ttl_s),
         );
         faults

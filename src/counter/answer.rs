@@ -24,7 +24,7 @@ pub async fn answer(engine: &Inner, from: Peer, bytes: &[u8]) -> Vec<u8> {
         Ok(answer) => answer,
         Err(refusal) => {
             engine.out.gate.count(&refusal);
-            tracing::debug!(from = %from.token, %refusal, "refused a request of the engine");
+            tracing::debug!(from = %from.token, %refusal, "rejected a Raft request");
             Answer::refused(&refusal)
         }
     };
@@ -109,7 +109,7 @@ async fn read_for(engine: &Inner, from: Peer, traced: &[TraceContext]) -> Result
     leads.map_err(|why| Refusal::NotDone(why.to_string()))?;
     for context in traced {
         let (trace_id, parent_id) = (context.trace(), context.parent());
-        tracing::debug!(from = %from.token, trace_id, parent_id, "reads for a client of another member");
+        tracing::debug!(from = %from.token, trace_id, parent_id, "serving a read forwarded by a peer");
     }
     let index = engine.confirmed(None, CLIENT_WITHIN).await;
     index.map(Answer::Read).map_err(client_refused)
@@ -124,7 +124,7 @@ async fn add_for(
 ) -> Result<Answer, Refusal> {
     if let Some(context) = traced {
         let (trace_id, parent_id) = (context.trace(), context.parent());
-        tracing::debug!(from = %from.token, trace_id, parent_id, "adds for a client of another member");
+        tracing::debug!(from = %from.token, trace_id, parent_id, "serving an increment forwarded by a peer");
     }
     let added = engine.add(add, CLIENT_WITHIN).await;
     added.map(Answer::Added).map_err(client_refused)
@@ -202,7 +202,7 @@ fn compare(
     };
     if let Some(prev) = append.prev_log_id {
         let named = prev_hash.ok_or_else(|| {
-            Refusal::Malformed("an append names no hash of the entry before".to_owned())
+            Refusal::Malformed("the append request has no hash of the previous entry".to_owned())
         })?;
         if cuts(prev.index) && Some(prev) > committed {
             return Err(below(prev.index));
@@ -238,7 +238,7 @@ pub fn diverged(engine: &Inner, index: u64, from: Token) -> Refusal {
         index: index.saturating_add(1),
         from,
     };
-    tracing::error!(%refusal, "this node's engine stops; compare the disks before it is started again");
+    tracing::error!(%refusal, "Raft is stopping on this node; compare its log with the other nodes' before you restart it");
     engine.stop_taking_part(refusal.to_string());
     refusal
 }

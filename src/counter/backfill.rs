@@ -76,11 +76,11 @@ impl Inner {
         for from in others {
             match self.leaves_of(from).await {
                 Ok(size) => {
-                    tracing::info!(size, %from, "the leaves of the log are whole again");
+                    tracing::info!(size, %from, "all Merkle leaves of the log are restored");
                     return true;
                 }
                 Err(why) => {
-                    tracing::info!(%from, %why, "a member does not have the leaves that we lack");
+                    tracing::info!(%from, %why, "a peer could not supply the missing Merkle leaves");
                 }
             }
         }
@@ -96,7 +96,7 @@ impl Inner {
         let (mut tree, mut asked) = (Tree::default(), 0);
         while tree.size() < size {
             if asked == size / PIECE_LEN + SHORT_PIECES_MAX {
-                return Err(format!("{asked} pieces are not all of {size} leaves"));
+                return Err(format!("{asked} chunks did not cover all {size} leaves"));
             }
             asked += 1;
             let mut leaves = self.ask_piece(from, tree.size() + 1).await?;
@@ -112,12 +112,14 @@ impl Inner {
         if tree.root() != root {
             let found = tree.root();
             return Err(format!(
-                "its leaves make another root: {root} expected, found {found}"
+                "the peer's leaves have the Merkle root {found}, not {root}"
             ));
         }
         match self.on_disk(move |file| file.complete(size)).await? {
             true => Ok(size),
-            false => Err(format!("all up to entry {size} are here, more are missing")),
+            false => Err(format!(
+                "the leaves up to entry {size} are restored, and later ones are still missing"
+            )),
         }
     }
 
@@ -128,7 +130,7 @@ impl Inner {
         let asked = self.out.call(from, office, None, ask, PIECE_WITHIN).await;
         match asked {
             Ok(Answer::Leaves(leaves)) if !leaves.is_empty() => Ok(leaves),
-            Ok(_) => Err(format!("it has none from entry {first} on")),
+            Ok(_) => Err(format!("the peer has no leaves from entry {first} on")),
             Err(Unanswered::Refused(why) | Unanswered::Lost(why)) => Err(why),
         }
     }
@@ -140,7 +142,7 @@ impl Inner {
     ) -> Result<T, String> {
         let turn = self.snapshots.turn().await;
         if *self.closed.borrow() {
-            return Err("the engine is closed".to_owned());
+            return Err("Raft has stopped".to_owned());
         }
         let snapshots = Arc::clone(&self.snapshots);
         let working = spawn_blocking(move || {

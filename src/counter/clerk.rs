@@ -59,7 +59,7 @@ impl Engine {
         // boxed, or each increment at the leader carried the room for it
         match Box::pin(self.0.out.ask_leader(ask, deadline)).await {
             Ok(Answer::Added(added)) => Ok(added),
-            Ok(_) => Err(unknown("the leader answered something else")),
+            Ok(_) => Err(unknown("the leader sent an unexpected response")),
             Err(why) => Err(why),
         }
     }
@@ -70,9 +70,7 @@ impl Inner {
     fn holds_the_pen(&self) -> Result<(), ProposeError> {
         match self.out.gate.read(|standing| standing.pen_down) {
             false => Ok(()),
-            true => Err(unavailable(
-                "this leader takes its office, or is handing it over",
-            )),
+            true => Err(unavailable("writes are paused during a leadership change")),
         }
     }
 
@@ -100,20 +98,20 @@ impl Inner {
             Ok(()) => {}
             Err(TrySendError::Full(_)) => {
                 return Err(unavailable(&format!(
-                    "{WAITING_LEN_MAX} increments wait already"
+                    "the queue is full with {WAITING_LEN_MAX} increments"
                 )));
             }
-            Err(TrySendError::Closed(_)) => return Err(unavailable("the engine has stopped")),
+            Err(TrySendError::Closed(_)) => return Err(unavailable("Raft has stopped")),
         }
         let told = async {
             tokio::select! {
                 biased;
-                answer = answer => answer.unwrap_or_else(|_| Err(unknown("the engine stopped"))),
+                answer = answer => answer.unwrap_or_else(|_| Err(unknown("Raft stopped"))),
                 // the others may have it, and another leader knows it by its key
                 why = self.out.store.room().ends() => Err(unknown(&why)),
             }
         };
-        let late = |_| Err(unknown("no majority answered before the deadline"));
+        let late = |_| Err(unknown("no quorum responded before the deadline"));
         tokio::time::timeout(deadline, told)
             .await
             .unwrap_or_else(late)

@@ -53,7 +53,7 @@ impl Compaction {
         if written.last != self.told {
             match trigger.snapshot().await {
                 Ok(()) => self.told = written.last,
-                Err(why) => tracing::debug!(%why, "the engine does not hear of the snapshot"),
+                Err(why) => tracing::debug!(%why, "cannot notify Raft of the snapshot"),
             }
         }
         let upto = written.last_but_one;
@@ -62,7 +62,7 @@ impl Compaction {
         }
         match trigger.purge_log(upto - 1).await {
             Ok(()) => self.let_go = upto,
-            Err(why) => tracing::debug!(%why, "the engine lets no entries go"),
+            Err(why) => tracing::debug!(%why, "cannot compact the log"),
         }
     }
 }
@@ -89,7 +89,7 @@ impl Inner {
             all_have && metrics.snapshot >= Some(last)
         };
         let waiting = self.raft.wait(Some(deadline));
-        let what = "the newest snapshot, and voters that have all before it";
+        let what = "compacting up to the newest snapshot that all voters have reached";
         let gone = match waiting.metrics(may_go, what).await {
             Ok(_) => {
                 let purging = self.raft.trigger().purge_log(last.index).await;
@@ -98,7 +98,7 @@ impl Inner {
             Err(why) => Err(why.to_string()),
         };
         if let Err(why) = gone {
-            tracing::debug!(%why, "no entries go: a newcomer gets all of them");
+            tracing::debug!(%why, "the log is not compacted, so new members receive every entry");
         }
         true
     }

@@ -22,7 +22,7 @@ pub fn told(path: &Path, why: Error) -> OpenError {
 pub fn named<T>(path: &Path, open: impl FnOnce() -> Result<T, OpenError>) -> Result<T, OpenError> {
     // whatever was half done goes with the file's handle
     catch_unwind(AssertUnwindSafe(open)).unwrap_or_else(|_| {
-        let what = "its pages do not hold together".to_owned();
+        let what = "the database pages are inconsistent".to_owned();
         Err(told(path, Error::Corrupted(what)))
     })
 }

@@ -35,7 +35,7 @@ const QUEUE_LEN_MAX: usize = 1024;
 pub enum OpenError {
     /// Another cluster's or another token's directory.
     #[error(
-        "{path} belongs to cluster {found_cluster}, token {found_token}; this node is cluster {cluster}, token {token}: give it its own directory"
+        "{path} belongs to token {found_token} of cluster {found_cluster}, but this node is token {token} of cluster {cluster}. Give it its own directory"
     )]
     Foreign {
         /// The file.
@@ -50,7 +50,9 @@ pub enum OpenError {
         found_token: Token,
     },
     /// Another format.
-    #[error("{path}: log format {FORMAT} expected, found {found:?}: written by another version")]
+    #[error(
+        "{path} was written by another version of Synod: expected log format {FORMAT}, found {found:?}. Run the version that wrote it"
+    )]
     Format {
         /// The file.
         path: PathBuf,
@@ -59,7 +61,7 @@ pub enum OpenError {
     },
     /// The file says something that no log says.
     #[error(
-        "{path}: {what}: the file is damaged; move the folder `log` out of the data directory, and nothing else, and let the node join anew; keep that folder unless `synod health --without` at another node says that this one may go"
+        "{path}: {what}: the file is damaged. Move only the folder `log` out of the data directory, and restart the node. Keep that folder until `synod health --without` on another node confirms that the others have all its data"
     )]
     Damaged {
         /// The file.
@@ -76,7 +78,7 @@ pub enum OpenError {
         why: String,
     },
     /// The engine.
-    #[error("the engine refuses to start: {0}")]
+    #[error("Raft cannot start: {0}")]
     Engine(String),
 }
 
@@ -192,7 +194,7 @@ impl Disk {
     pub fn order(&self, order: Order) -> io::Result<()> {
         self.orders
             .send(order)
-            .map_err(|_| io::Error::other("the log's writer has stopped"))
+            .map_err(|_| io::Error::other("the log writer has stopped"))
     }
 
     /// So much is committed. Nobody waits for the disk to know it, so nobody is woken: the writer looks when it writes, or rests.

@@ -50,18 +50,16 @@ pub struct Settings {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EngineError {
     /// Only the node that the highest known term names may do this, after it claimed the office.
-    #[error(
-        "this node does not hold the office: only the elected leader gives birth to a log or asks for votes"
-    )]
+    #[error("this node is not the elected leader, so it cannot bootstrap a log or request votes")]
     NotInOffice,
     /// There is a log, or a vote.
-    #[error("the log is born already: {0}")]
+    #[error("the log is already bootstrapped: {0}")]
     AlreadyBorn(String),
     /// A voter set without us.
     #[error("the first voter set must contain this node")]
     NotAMember,
     /// It takes no part any more.
-    #[error("the engine has stopped: {0}")]
+    #[error("Raft has stopped: {0}")]
     Stopped(String),
 }
 
@@ -279,7 +277,7 @@ impl Engine {
         let difference = lock(&self.0.roots).hear(from, index, root, &voters);
         if let Some(Difference::Ours(index)) = difference {
             self.0.stop_taking_part(format!(
-                "our log differs from that of most members at entry {index}: stop this node, delete the folder `log` in its data directory, and start it again"
+                "this node's log differs from the majority's at entry {index}. Stop this node, move the folder `log` out of its data directory, and start it again. Keep that folder: it may hold writes that the other nodes lack"
             ));
         }
         difference
@@ -328,7 +326,7 @@ impl Engine {
         self.0.out.store.room().give_up();
         self.0.closed.send_replace(true);
         if let Err(why) = self.0.raft.shutdown().await {
-            tracing::warn!(%why, "the engine did not stop in order");
+            tracing::warn!(%why, "Raft did not shut down cleanly");
         }
         self.0.snapshots.idle().await;
         self.0.out.store.close().await;

@@ -41,7 +41,7 @@ impl Files {
         let last = snapshots.last().map(|(id, _)| id);
         if store.purged() > last {
             return Err(damaged(format!(
-                "the log begins behind entry {}, the snapshot ends with entry {}",
+                "the log starts after entry {}, but the snapshot ends at entry {}",
                 outside(store.purged()),
                 outside(last)
             )));
@@ -51,7 +51,7 @@ impl Files {
             return Err(OpenError::Damaged {
                 path: dir.join(FILE),
                 what: format!(
-                    "expected the vote and the entries behind the snapshot of entry {}, found a file that was lost or emptied",
+                    "the log file is missing or empty, although there is a snapshot at entry {}",
                     outside(last)
                 ),
             });
@@ -61,7 +61,7 @@ impl Files {
             let held = held.map_err(|why| damage::told(&dir.join(FILE), why.into()))?;
             if let Some((id, found)) = held.filter(|held| *held != (last, hash)) {
                 return Err(damaged(format!(
-                    "entry {}: expected {last} with hash {hash} in the log, found {id} with hash {found}: these files are of two disks",
+                    "the snapshot and the log come from different disks: at entry {}, expected {last} with hash {hash}, found {id} with hash {found}",
                     outside(Some(last))
                 )));
             }

@@ -150,10 +150,10 @@ pub struct Now {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// Not the bytes of a request, or one that no honest engine sends.
-    #[error("not a request of this version: {0}")]
+    #[error("malformed request, or another protocol version: {0}")]
     Malformed(String),
     /// The link belongs to an older (or unknown) registration.
-    #[error("token {} speaks as incarnation {}, current is {known:?}: the older session ends", .peer.token, .peer.incarnation)]
+    #[error("token {} sent incarnation {}, but the current one is {known:?}; the older session is fenced", .peer.token, .peer.incarnation)]
     StaleIncarnation {
         /// Who.
         peer: Peer,
@@ -161,7 +161,9 @@ pub enum Refusal {
         known: Option<Incarnation>,
     },
     /// Another log.
-    #[error("log {own} expected, token {from} has log {found}: another birth of the cluster")]
+    #[error(
+        "token {from} has a log from another bootstrap of the cluster: expected log {own}, found {found}"
+    )]
     ForeignLog {
         /// Ours.
         own: Hash,
@@ -172,7 +174,7 @@ pub enum Refusal {
     },
     /// We know a later term.
     #[error(
-        "deposed: term {term} began (seen up to block {block}), the request names term {found}; look at the chain"
+        "deposed: the request is for term {found}, but term {term} has begun (seen up to block {block})"
     )]
     Deposed {
         /// The term we know.
@@ -184,7 +186,7 @@ pub enum Refusal {
     },
     /// They know a later term; we look at once.
     #[error(
-        "term {known} is the highest known here, the request names {found}; looking at the chain now, ask again"
+        "the request is for term {found}, but this node has seen only term {known}; it is reading the chain, so retry"
     )]
     Behind {
         /// The term we know.
@@ -193,7 +195,7 @@ pub enum Refusal {
         found: Term,
     },
     /// The term names somebody else, or nobody.
-    #[error("term {term} names {leader:?} as leader, not token {from}")]
+    #[error("the leader of term {term} is {leader:?}, not token {from}")]
     NotElected {
         /// The term.
         term: Term,
@@ -203,7 +205,9 @@ pub enum Refusal {
         from: Token,
     },
     /// Our ballot for a later term still binds us.
-    #[error("we signed for term {promised}; until that is decided nothing of term {found} passes")]
+    #[error(
+        "this node signed a ballot for term {promised}, and rejects term {found} until that election is decided"
+    )]
     Resting {
         /// The term we signed for.
         promised: Term,
@@ -211,15 +215,15 @@ pub enum Refusal {
         found: Term,
     },
     /// We restarted and may not vote yet.
-    #[error("muted since our restart: we take appends, we do not vote")]
+    #[error("this node is recovering after a restart; it accepts entries but cannot vote yet")]
     Muted,
     /// A roster that our own view of the chain has not shown.
-    #[error("roster {} is not confirmed by our own view of the chain at block {}; looking there now, ask again", .0.roster, .0.block)]
+    #[error("this node cannot confirm membership {} at block {}; it is reading the chain, so retry", .0.roster, .0.block)]
     Unconfirmed(RosterAt),
     /// A voter set of the engine that our own view of the chain does not bear out.
-    #[error("the voter set in entry {index} {} token {token}, {}; looking at the chain now, ask again",
+    #[error("the voter set in entry {index} {} token {token}, {}; this node is reading the chain, so retry",
         if *.named { "names" } else { "leaves out" },
-        if *.named { "whom neither our own view of the chain nor the log lists" } else { "whom our own view of the chain shows seated" })]
+        if *.named { "which is a member neither on the chain nor in the log" } else { "which is a voter on the chain" })]
     UnconfirmedVoters {
         /// Where it stands.
         index: u64,
@@ -230,18 +234,18 @@ pub enum Refusal {
     },
     /// Entries from the future.
     #[error(
-        "an entry is {ahead_ms} ms ahead of our clock, at most {CLOCK_AHEAD_MAX_MS} pass; check both clocks"
+        "an entry is {ahead_ms} ms ahead of this node's clock, and the limit is {CLOCK_AHEAD_MAX_MS} ms; check both clocks"
     )]
     ClockAhead {
         /// How far.
         ahead_ms: u64,
     },
     /// Never: only the contract moves the office.
-    #[error("{0:?}: the contract decides who leads, the engine hands over to nobody")]
+    #[error("{0:?} is not supported: the contract decides which node leads")]
     Unsupported(Kind),
     /// Other content under an id that we hold: one of the two logs is not the log.
     #[error(
-        "entry {index} from token {from} has another content than ours under the same id: one disk was rolled back or forged"
+        "entry {index} from token {from} has the same id as this node's but different content: one disk was rolled back or forged"
     )]
     Diverged {
         /// Where.
@@ -251,7 +255,7 @@ pub enum Refusal {
     },
     /// A snapshot that too few members know.
     #[error(
-        "the snapshot at entry {index}: more than half of {others} other members expected to have the same, found {same}; the leader offers it again: start the members that are away, or end the seat of one that is gone for good (synod contract deactivate); if most disks are lost, restart the leader and see synod recover"
+        "the snapshot at entry {index} is confirmed by {same} of {others} other members, and needs more than half. Start the missing members, or remove one that is gone for good with synod contract deactivate. If most disks are lost, restart the leader and see synod recover"
     )]
     Unvouched {
         /// Its last entry.
@@ -262,7 +266,7 @@ pub enum Refusal {
         others: usize,
     },
     /// It would cut what is committed.
-    #[error("token {from} asks to cut entry {index}, but {committed} is committed")]
+    #[error("token {from} tried to truncate entry {index}, but entry {committed} is committed")]
     BelowCommit {
         /// Where.
         index: u64,
@@ -278,7 +282,7 @@ pub enum Refusal {
     #[error("{0}")]
     Unknown(String),
     /// We stopped.
-    #[error("this node's engine has stopped: {0}")]
+    #[error("Raft has stopped on this node: {0}")]
     Stopped(String),
 }
 

@@ -74,7 +74,7 @@ impl Inner {
         if about.len > TEXT_LEN_MAX {
             let len = about.len;
             return Err(bad(format!(
-                "a snapshot of at most {TEXT_LEN_MAX} bytes expected, found {len}"
+                "the snapshot has {len} bytes, and the limit is {TEXT_LEN_MAX}"
             )));
         }
         self.vouched(from, about).await?;
@@ -94,12 +94,12 @@ impl Inner {
             |incoming: &&mut Incoming| incoming.from == from && incoming.about == piece.about;
         let incoming = slot.as_mut().filter(is_this);
         let incoming =
-            incoming.ok_or_else(|| bad("a piece of a snapshot that was not announced"))?;
+            incoming.ok_or_else(|| bad("received a chunk of a snapshot that was not announced"))?;
         let held = incoming.bytes.len() as u64;
         let end = held + piece.bytes.len() as u64;
         if piece.offset != held || end > piece.about.len {
             return Err(bad(format!(
-                "the piece from byte {held} up to byte {} expected, found one from {} to {end}",
+                "expected a snapshot chunk from byte {held} up to byte {}, found bytes {} to {end}",
                 piece.about.len, piece.offset
             )));
         }
@@ -171,7 +171,7 @@ impl Inner {
                 Some((_, Ok(Answer::SnapshotAt(Some(said))))) if said == about => same += 1,
                 Some((token, _)) => doubters.push(token),
                 None if self.out.gate.read(|s| does_without(s, &doubters)) => {
-                    tracing::warn!(index = about.index, %from, "too few members are left to vouch for a snapshot: it is taken upon the owner's word");
+                    tracing::warn!(index = about.index, %from, "too few members are left to confirm the snapshot; installing it because the owner approved the recovery");
                     break;
                 }
                 None => {
@@ -205,7 +205,7 @@ fn check(text: &Text, about: About, vote: &Vote) -> Result<Content, String> {
     let content = text.decode()?;
     check_voters(content.voters.membership())?;
     let (state, index) = (&content.state, outside(content.last));
-    let last = content.last.ok_or("a snapshot of nothing")?;
+    let last = content.last.ok_or("the snapshot is empty")?;
     let (root, term) = (&state.tree, last.leader_id.term);
     let rules = [
         (
@@ -219,7 +219,7 @@ fn check(text: &Text, about: About, vote: &Vote) -> Result<Content, String> {
     match rules.iter().find(|(_, holds)| !holds) {
         None => Ok(content),
         Some((what, _)) => Err(format!(
-            "snapshot at entry {index}: its {what} does not fit"
+            "the snapshot at entry {index} has an inconsistent {what}"
         )),
     }
 }

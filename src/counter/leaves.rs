@@ -36,10 +36,10 @@ pub enum NoProof {
         applied: u64,
     },
     /// This node came by a snapshot, or its file was damaged.
-    #[error("some leaves of the log are not here yet: other members have them, and prove it")]
+    #[error("this node is still fetching Merkle leaves; ask another member for the proof")]
     Missing,
     /// The disk.
-    #[error("the leaves of the log: {0}")]
+    #[error("cannot read or write the log's Merkle leaves: {0}")]
     Disk(String),
 }
 
@@ -206,7 +206,7 @@ impl Leaves {
             // what was made of them is worth nothing either
             Ok(_) | Err(_) => *lock(&self.blocks) = Blocks::default(),
         }
-        tracing::warn!(file = %self.path.display(), "it does not make the log's root: other members are asked for all of it");
+        tracing::warn!(file = %self.path.display(), "the stored leaves do not match the log's Merkle root; fetching them from peers");
         self.miss(size).map_err(disk)?;
         Err(NoProof::Missing)
     }

@@ -98,7 +98,7 @@ impl Machine {
         self.last = Some(id);
         self.applied.send_replace(index);
         if let Outcome::Refused(alarm) = &outcome {
-            tracing::warn!(%alarm, "a committed entry did not fit; look at its author");
+            tracing::warn!(%alarm, "a committed entry was invalid; check the node that proposed it");
         }
         outcome
     }
@@ -137,7 +137,7 @@ impl Machine {
             drop(turn);
             if let Err(why) = written {
                 let path = snapshots.path();
-                tracing::warn!(path = %path.display(), %why, "no snapshot can be written; the log grows until one can");
+                tracing::warn!(path = %path.display(), %why, "cannot write a snapshot; the log grows until one is written");
             }
         }));
         Ok(())
@@ -162,7 +162,7 @@ impl Machine {
 async fn put_leaves_away(snapshots: Arc<Snapshots>) {
     let putting = spawn_blocking(move || snapshots.leaves.put_away());
     if let Err(why) = putting.await.map_err(io::Error::other).flatten() {
-        tracing::debug!(%why, "the newest leaves of the log stay in memory for now");
+        tracing::debug!(%why, "cannot store the newest Merkle leaves; keeping them in memory");
     }
 }
 
@@ -174,7 +174,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<Types, Text>, io::Error> {
         let newest = newest(Arc::clone(&self.0)).await?;
-        newest.ok_or_else(|| io::Error::other("the state was never written down"))
+        newest.ok_or_else(|| io::Error::other("there is no snapshot"))
     }
 }
 
@@ -218,7 +218,7 @@ impl RaftStateMachine<Types> for Machine {
             let outcome = taken.map_err(|_| {
                 let index = outside(Some(entry.log_id()));
                 io::Error::other(format!(
-                    "entry {index} broke the state: the node's log says how"
+                    "applying entry {index} violated an invariant; see the node's log output"
                 ))
             })?;
             if let Some(responder) = responder {

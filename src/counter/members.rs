@@ -189,7 +189,9 @@ impl Inner {
         };
         let waiting = self.raft.wait(Some(self.lease));
         // whoever misses it sees by the leader's multicast that the log goes on, or ends by his own clock
-        let _ = waiting.metrics(are_told, "those who go know it").await;
+        let _ = waiting
+            .metrics(are_told, "notified the removed members")
+            .await;
     }
 
     fn scene(&self, metrics: &RaftMetrics<Types>, listed: BTreeSet<u64>) -> Scene {

@@ -119,7 +119,7 @@ impl Outbound {
         if !asked {
             self.unasked.fetch_add(1, Ordering::Relaxed);
             tracing::error!(
-                "the engine campaigns although nobody asked for it: its vote is held back, report this"
+                "Raft started an election on its own; the vote request was not sent. Please report this bug"
             );
         }
         asked
@@ -132,7 +132,7 @@ impl Outbound {
             return Err(why);
         }
         let Some(office) = *lock(&self.office) else {
-            return Err("this node claims no office, so it asks for nothing".to_owned());
+            return Err("this node is not the leader, so it sends no Raft requests".to_owned());
         };
         // a heartbeat to a member that lacks what is gone here names nothing: the member has what it has
         if let Ask::Append(append) = &mut ask
@@ -168,7 +168,7 @@ impl Outbound {
         }
         let (term, leader, block) = self.gate.read(|s| (s.term, s.leader, s.block));
         let Some(leader) = leader else {
-            return Err(unavailable("the office is vacant"));
+            return Err(unavailable("there is no leader"));
         };
         let writes = matches!(ask, Ask::Add(_) | Ask::AddTraced(..));
         let answer = self.call(leader, (term, block), None, ask, ttl).await;
@@ -203,7 +203,7 @@ impl Outbound {
                 true => Unanswered::Lost(e.why),
                 false => Unanswered::Refused(e.why),
             })?;
-        let nonsense = |e| Unanswered::Lost(format!("token {to} answered nonsense: {e}"));
+        let nonsense = |e| Unanswered::Lost(format!("token {to} sent a malformed response: {e}"));
         let answer = decode::<Answer>(&bytes).map_err(nonsense)?;
         if let Answer::Refused {
             reason,
@@ -269,12 +269,12 @@ impl Wire {
         option: &RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         if !self.out.asked() {
-            return Err(unreachable("nobody asked for this election".to_owned()));
+            return Err(unreachable("this election was not requested".to_owned()));
         }
         match self.out.send(self.to, ask, option.soft_ttl()).await {
             Ok(Answer::Vote(answer)) => Ok(answer),
             Ok(_) => Err(unreachable(format!(
-                "token {} answered something else than a vote",
+                "token {} sent an unexpected response to a vote request",
                 self.to
             ))),
             Err(why) => Err(unreachable(why)),
@@ -326,7 +326,7 @@ impl Wire {
     }
 
     async fn rest(&mut self, why: &str) {
-        tracing::info!(to = %self.to, %why, "a member that needs a snapshot does not take it yet");
+        tracing::info!(to = %self.to, %why, "a member that needs a snapshot has not accepted it yet");
         tokio::time::sleep(self.state_again).await;
         self.state_again = STATE_AGAIN_MAX.min(self.state_again * 2);
     }
@@ -338,7 +338,7 @@ impl Wire {
                 return Ok(vote);
             }
         }
-        Err("it has every piece and installed nothing".to_owned())
+        Err("the peer received every chunk but did not install the snapshot".to_owned())
     }
 
     /// The receiver's vote, if it has installed the snapshot.
@@ -358,7 +358,7 @@ impl Wire {
         match self.out.send(self.to, piece, PIECE_WITHIN).await? {
             Answer::Installed(vote) => Ok(Some(vote)),
             Answer::Piece => Ok(None),
-            _ => Err("it answered something else than where it is".to_owned()),
+            _ => Err("the peer sent an unexpected response to a snapshot chunk".to_owned()),
         }
     }
 }
@@ -382,7 +382,7 @@ impl RaftNetworkV2<Types> for Wire {
             ),
             Ok(Answer::Append(answer)) => Ok(answer),
             Ok(_) => Err(unreachable(format!(
-                "token {} answered something else than an append",
+                "token {} sent an unexpected response to an append request",
                 self.to
             ))),
             Err(why) => Err(unreachable(why)),
@@ -406,7 +406,7 @@ impl RaftNetworkV2<Types> for Wire {
         // a lease: from a granted pre-vote on for our own disk, and anew when the votes leave
         let (raft_term, time) = (rpc.vote.leader_id.term, option.hard_ttl());
         if lock(&self.out.round).is_spoilt_by(raft_term, time) {
-            return Err(unreachable("votes are on their way".to_owned()));
+            return Err(unreachable("a vote is in progress".to_owned()));
         }
         let answer = self.ask_vote(Ask::PreVote(rpc), &option).await?;
         if answer.vote_granted {
@@ -436,7 +436,7 @@ impl RaftNetworkV2<Types> for Wire {
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
         Err(unreachable(
-            "the engine's hand-over arrives with a later issue".to_owned(),
+            "Raft leadership transfer is not supported".to_owned(),
         ))
     }
 

@@ -37,7 +37,7 @@ pub struct Committed {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Somebody else leads. Nothing was written.
-    #[error("this node does not lead; the engine follows {leader:?}")]
+    #[error("this node is not the leader; it follows {leader:?}")]
     NotLeader {
         /// Whom the engine follows.
         leader: Option<Token>,
@@ -123,7 +123,7 @@ impl Engine {
             let told = |why| match why {
                 Unwritten::Final(why) => why,
                 Unwritten::Lease => unavailable(
-                    "no majority has answered lately; if members are far apart, give them a longer --heartbeat-interval",
+                    "no quorum has responded recently; if the nodes are far apart, raise --heartbeat-interval",
                 ),
             };
             return results.into_iter().map(|r| r.map_err(told)).collect();
@@ -143,8 +143,8 @@ impl Inner {
             results.push(match pending {
                 Ok(pending) => match timeout_at(until, pending).await {
                     Ok(Ok(answer)) => written(answer),
-                    Ok(Err(_)) => Err(unknown("the engine stopped").into()),
-                    Err(_) => Err(unknown("no majority answered before the deadline").into()),
+                    Ok(Err(_)) => Err(unknown("Raft stopped").into()),
+                    Err(_) => Err(unknown("no quorum responded before the deadline").into()),
                 },
                 Err(why) => Err(why.into()),
             });
@@ -159,7 +159,11 @@ impl Inner {
         until: Instant,
     ) -> Vec<Result<Pending, ProposeError>> {
         let Ok(mut stamp) = timeout_at(until, self.stamp.lock()).await else {
-            let late = || Err(unavailable("others were written until the deadline"));
+            let late = || {
+                Err(unavailable(
+                    "the write waited behind others until the deadline",
+                ))
+            };
             return bodies.iter().map(|_| late()).collect();
         };
         let mut handed_over = Vec::with_capacity(bodies.len());
@@ -223,9 +227,7 @@ impl Inner {
         match timeout_at(until, write).await {
             Ok(Ok(())) => Ok(answer),
             Ok(Err(why)) => Err(unavailable(&why.to_string())),
-            Err(_) => Err(unknown(
-                "the engine took no more entries until the deadline",
-            )),
+            Err(_) => Err(unknown("Raft accepted no more entries before the deadline")),
         }
     }
 }

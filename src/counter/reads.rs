@@ -69,9 +69,9 @@ impl Engine {
         let waited = tokio::time::timeout(deadline, applied.wait_for(|now| *now >= index)).await;
         match waited {
             Ok(Ok(now)) => Ok(*now),
-            Ok(Err(_)) => Err(unavailable("the engine has stopped")),
+            Ok(Err(_)) => Err(unavailable("Raft has stopped")),
             Err(_) => Err(unavailable(&format!(
-                "entry {index} is not applied here within {} ms, entry {} is",
+                "this node did not apply entry {index} within {} ms; it has applied entry {}",
                 deadline.as_millis(),
                 *self.0.applied.borrow()
             ))),
@@ -88,7 +88,7 @@ impl Inner {
     ) -> Result<u64, ProposeError> {
         let late = || {
             unavailable(&format!(
-                "no majority confirmed within {} ms who leads",
+                "no quorum confirmed the leader within {} ms",
                 deadline.as_millis()
             ))
         };
@@ -126,7 +126,7 @@ impl Inner {
         };
         match self.out.ask_leader(ask, deadline).await? {
             Answer::Read(index) => Ok(index),
-            _ => Err(unavailable("the leader answered something else")),
+            _ => Err(unavailable("the leader sent an unexpected response")),
         }
     }
 

@@ -146,7 +146,7 @@ pub fn decode<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Result<T, Refusal> 
     };
     match postcard::take_from_bytes(rest) {
         Ok((value, [])) => Ok(value),
-        Ok((_, more)) => Err(bad(format!("{} bytes behind the end", more.len()))),
+        Ok((_, more)) => Err(bad(format!("{} trailing bytes", more.len()))),
         Err(why) => Err(bad(why.to_string())),
     }
 }
@@ -259,14 +259,14 @@ impl Request {
             // it would spoil the entry that it shares with others
             Ask::Add(add) | Ask::AddTraced(add, _) => ensure(
                 (1..=COUNT_MAX).contains(&add.count),
-                "an increment by nothing, or by too much",
+                "the increment is zero or too large",
             ),
             Ask::ReadTraced(traced) => ensure(
                 (1..=TRACED_MAX).contains(&traced.len()),
-                "a read with no name, or with too many",
+                "the read has no idempotency keys, or too many",
             ),
             Ask::Snapshot(piece) => check_author(from, &piece.vote)
-                .and_then(|()| ensure(piece.vote.committed, "a snapshot needs a vote that is won")),
+                .and_then(|()| ensure(piece.vote.committed, "a snapshot needs a committed vote")),
             Ask::Leaves(first) => ensure(*first > 0, "the first leaf is number 1"),
             Ask::Transfer | Ask::Read | Ask::SnapshotAt(_) => Ok(()),
         };
@@ -368,11 +368,11 @@ fn check_vote(from: Token, request: &VoteRequest<Types>) -> Checked {
     check_author(from, &request.vote)?;
     ensure(
         !request.vote.committed,
-        "a vote request carries a vote that is already won",
+        "a vote request carries a committed vote",
     )?;
     ensure(
         !request.leadership_transfer,
-        "the engine's hand-over arrives with a later issue",
+        "Raft leadership transfer is not supported",
     )?;
     ensure(
         request
@@ -389,7 +389,7 @@ fn check_author(from: Token, vote: &Vote) -> Checked {
     )?;
     ensure(
         (1..NUMBER_MAX).contains(&vote.leader_id.term),
-        "engine term out of range",
+        "Raft term out of range",
     )
 }
 
@@ -399,7 +399,7 @@ fn in_range(id: LogId) -> bool {
 
 fn check_append(from: Token, request: &AppendEntriesRequest<Types>, cluster: ClusterId) -> Checked {
     check_author(from, &request.vote)?;
-    ensure(request.vote.committed, "an append needs a vote that is won")?;
+    ensure(request.vote.committed, "an append needs a committed vote")?;
     ensure(
         request.leader_commit.is_none_or(in_range),
         "commit index out of range",
@@ -418,14 +418,14 @@ fn check_append(from: Token, request: &AppendEntriesRequest<Types>, cluster: Clu
         )?;
         ensure(
             prev.is_none_or(|p| p.leader_id <= id.leader_id),
-            "engine terms go back",
+            "Raft terms decrease",
         )?;
         check_payload(entry, cluster)?;
         prev = Some(id);
     }
     ensure(
         prev.is_none_or(|p| p.leader_id.term <= request.vote.leader_id.term),
-        "entries of a later engine term than the sender's",
+        "entries have a later Raft term than the sender",
     )
 }
 
@@ -449,7 +449,7 @@ fn check_payload(entry: &RaftEntry, cluster: ClusterId) -> Checked {
                 entry.log_id.index != 0
                     || members.get_joint_config().len() == 1
                         && members.nodes().count() == members.voter_ids().count(),
-                "the first voter set is a single one without learners",
+                "the first voter set must not be joint or have learners",
             )
         }
     }
@@ -459,7 +459,7 @@ pub fn check_voters(members: &Voters) -> Checked {
     let sets = members.get_joint_config();
     ensure(
         (1..=2).contains(&sets.len()),
-        "a voter set is a single one, or two of which one replaces the other",
+        "a membership must have one voter set, or two in joint consensus",
     )?;
     ensure(
         sets.iter().all(|set| (1..=VOTERS_MAX).contains(&set.len())),
@@ -467,12 +467,12 @@ pub fn check_voters(members: &Voters) -> Checked {
     )?;
     ensure(
         members.nodes().count() <= VOTERS_MAX,
-        "at most 64 members take the log",
+        "a membership has at most 64 nodes",
     )?;
     ensure(
         sets.iter()
             .flatten()
             .all(|id| members.get_node(id).is_some()),
-        "a voter does not take the log",
+        "a voter is missing from the node list",
     )
 }

@@ -80,9 +80,9 @@ impl Room {
         }
         match &full {
             Some(why) => {
-                tracing::error!(%why, "the disk is full: nothing is written until there is room");
+                tracing::error!(%why, "the disk is full; writes are paused until space is freed");
             }
-            None => tracing::info!("there is room on the disk again: the log goes on"),
+            None => tracing::info!("the disk has free space again; writes resume"),
         }
         self.full.send_replace(full);
     }

@@ -148,7 +148,7 @@ impl Text {
         let (mut content, more) =
             postcard::take_from_bytes::<Content>(rest).map_err(|why| why.to_string())?;
         if !more.is_empty() {
-            return Err(format!("{} bytes behind the end", more.len()));
+            return Err(format!("{} trailing bytes", more.len()));
         }
         content.state.pace.wrote(self.bytes.len());
         content.state.let_terms_go();

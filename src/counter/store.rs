@@ -234,14 +234,14 @@ impl Store {
 async fn answered(answer: oneshot::Receiver<io::Result<()>>) -> io::Result<()> {
     answer
         .await
-        .map_err(|_| io::Error::other("the log's writer has stopped"))?
+        .map_err(|_| io::Error::other("the log writer has stopped"))?
 }
 
 fn decode(records: Vec<Record>) -> io::Result<Vec<RaftEntry>> {
     let one = |r: Record| {
         postcard::from_bytes(&r.bytes).map_err(|e| {
             io::Error::other(format!(
-                "entry {} on our own disk is unreadable: {e}",
+                "cannot read entry {} from this node's disk: {e}",
                 r.id.index
             ))
         })
@@ -349,7 +349,7 @@ impl RaftLogStorage<Types> for Store {
             let mut s = lock(&self.0.shared);
             if s.committed > last {
                 let message = format!(
-                    "refused to cut behind {}: {} is committed; asked under vote {:?}",
+                    "refused to truncate after {}: {} is committed (requested under vote {:?})",
                     outside(last),
                     outside(s.committed),
                     s.vote.map(|v| (v.leader_id.term, v.leader_id.voted_for)),

@@ -294,21 +294,21 @@ pub enum Declined {
         available: Wh,
     },
     /// We restarted and have not caught up.
-    #[error("this node is muted after its restart; try again when it serves")]
+    #[error("this node is recovering after a restart; retry when it is ready")]
     Muted,
     /// The log does not list this session yet.
-    #[error("the log does not list this node's session yet; try again in a moment")]
+    #[error("this node's session is not in the log yet; retry in a moment")]
     NotListed,
     /// The log has closed our messages: a gap in them could not be filled.
     #[error(
-        "the log has closed this node's messages, one of which nobody received; it begins anew by itself as soon as enough others are well"
+        "this node's trade stream was closed because no peer received one of its messages; it starts a new session by itself when a quorum is healthy"
     )]
     Closed,
     /// A clock names 32 members, and as many have traded before us.
-    #[error("{CLOCK_LEN_MAX} other members have traded, and a clock has no room for another one")]
+    #[error("the vector clock is full: {CLOCK_LEN_MAX} other members have traded")]
     NoRoom,
     /// Too many undecided trades.
-    #[error("{0} trades of this node are undecided; wait for some of them")]
+    #[error("this node has {0} pending trades; wait until some are decided")]
     Busy(usize),
 }
 

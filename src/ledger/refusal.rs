@@ -11,7 +11,7 @@ use synod_wire::{Tick, Token};
 pub enum Refusal {
     /// Its clock names what nobody has shown us to exist.
     #[error(
-        "its clock names message {} of token {about} in incarnation {}; we are at message {} of incarnation {}",
+        "its vector clock names message {} of token {about} in incarnation {}, but this node is at message {} of incarnation {}",
         .found.sequence, .found.incarnation, .known.sequence, .known.incarnation
     )]
     Implausible {
@@ -26,13 +26,13 @@ pub enum Refusal {
     #[error("two different messages have the number {0}")]
     Equivocation(u64),
     /// The clock of this node is full.
-    #[error("our clock has no room for another member")]
+    #[error("this node's vector clock is full")]
     NoRoom,
     /// An offer whose id is not the message that brings it, or an answer for another member.
-    #[error("it speaks in the name of token {0}")]
+    #[error("the message claims to be from token {0}")]
     NotItsOwn(Token),
     /// With oneself, of nothing, or for longer than [`crate::OFFER_TTL_MAX_MS`].
-    #[error("an offer that nobody may make: with oneself, of nothing, or expiring too late")]
+    #[error("invalid offer: it is addressed to its proposer, has no amount, or expires too late")]
     Offer,
     /// The other side never was a member.
     #[error("an offer to token {0}, which never was a member")]
@@ -41,7 +41,7 @@ pub enum Refusal {
     #[error("an offer that its proposer did not sign")]
     OfferSignature,
     /// Not the asked side's signature over the answer.
-    #[error("an answer that the asked side did not sign")]
+    #[error("an answer that the counterparty did not sign")]
     AnswerSignature,
     /// The same incarnation gave another answer before.
     #[error("a second, different answer to one offer")]
@@ -50,7 +50,7 @@ pub enum Refusal {
     #[error("too many undecided trades of token {0}")]
     TooMany(Token),
     /// A question for nothing, for too much, or for messages that cannot exist.
-    #[error("a question for messages {first} to {last} of token {author}")]
+    #[error("an invalid request for messages {first} to {last} of token {author}")]
     Range {
         /// Whose messages.
         author: Token,

@@ -22,21 +22,19 @@ pub enum Word {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoWord {
     /// Decided, expired, or never heard of.
-    #[error("no undecided trade {0} is known here; /trades lists those that are")]
+    #[error("this node has no pending trade {0}; GET /trades lists the trades")]
     Unknown(TradeId),
     /// To accept or reject what is offered to others, or what we offer.
-    #[error(
-        "trade {0} is not offered to this node: only whom it is offered to accepts or rejects it"
-    )]
+    #[error("trade {0} is not offered to this node; only its counterparty can accept or reject it")]
     NotToUs(TradeId),
     /// To cancel what others offer.
-    #[error("trade {0} is no offer of this node: only who offers it cancels it")]
+    #[error("this node did not offer trade {0}; only its proposer can cancel it")]
     NotOurs(TradeId),
     /// This node's word to an id never changes.
-    #[error("this node has given its word about trade {0} already; the log decides")]
+    #[error("this node has already responded to trade {0}; wait for the outcome")]
     Said(TradeId),
     /// Muted, not listed, or closed.
-    #[error("this node may not speak for its owner now; try again when it serves")]
+    #[error("this node cannot sign trades now; retry when it is ready")]
     Mute,
 }
 

@@ -45,7 +45,9 @@ impl fmt::Display for Wh {
 
 /// Not an amount of credits.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("expected credits as a number with at most three decimals, found {found:?}")]
+#[error(
+    "{found:?} is not an amount of credits; write a number with at most three decimals, such as 2.5"
+)]
 pub struct BadAmount {
     /// What stood there (cut after 40 characters).
     pub found: String,
@@ -62,11 +64,12 @@ impl FromStr for Wh {
     }
 }
 
-/// In units of the last of `places` decimals: ASCII digits, then perhaps a point and one to `places` more. As in a JSON
-/// number `.5` and `1.` are none; neither are signs, exponents and spaces, nor what does not fit. Zeros in front count nothing.
+/// Reads ASCII digits with up to `places` decimals, in units of the last place. Extra trailing zeros are allowed,
+/// except where they make three decimals: the price `4.200` could mean 4200. As in JSON, `.5` and `1.` are not numbers.
 pub(crate) fn decimal(text: &str, places: u32) -> Option<u64> {
     let (whole, decimals) = match text.split_once('.') {
         Some((_, "")) => return None,
+        Some((whole, decimals)) if decimals.len() > 3 => (whole, decimals.trim_end_matches('0')),
         Some(parts) => parts,
         None => (text, ""),
     };

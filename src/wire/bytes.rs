@@ -68,7 +68,7 @@ pub enum BadBytes {
         left: usize,
     },
     /// More than there should be.
-    #[error("{left} bytes behind the end")]
+    #[error("{left} trailing bytes")]
     Trailing {
         /// How many.
         left: usize,

@@ -97,7 +97,7 @@ pub enum Refused {
     #[error("not a frame")]
     NotAFrame,
     /// A version, seal or reserved byte that we do not speak.
-    #[error("{field} {found} is not spoken here (expected {expected})")]
+    #[error("unsupported {field}: expected {expected}, found {found}")]
     Unspoken {
         /// Which header field.
         field: &'static str,
@@ -147,11 +147,11 @@ pub enum Refused {
         sequence: u64,
     },
     /// A datagram that everybody can read, or could have written into.
-    #[error("a readable frame came as a datagram; expected a sealed one")]
+    #[error("a frame arrived unencrypted over UDP")]
     Readable,
     /// Not sealed with the key of this app's members, or changed on its way.
     #[error(
-        "the seal on a datagram of token {token} does not open: forged, or of a member that runs another app"
+        "cannot decrypt a datagram of token {token}: it is forged, or that member runs another app"
     )]
     Seal {
         /// Who it claims to be.

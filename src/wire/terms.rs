@@ -51,7 +51,7 @@ impl fmt::Display for Price {
 
 /// Not a price.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("expected a price above 0 with at most two decimals, found {found:?}")]
+#[error("{found:?} is not a price; write a number above 0 with at most two decimals, such as 4.20")]
 pub struct BadPrice {
     /// What stood there (cut after 40 characters).
     pub found: String,
@@ -108,12 +108,26 @@ impl fmt::Debug for Note {
 
 /// Not a note.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "expected a note of at most {NOTE_LEN_MAX} bytes in one line without double quotes that begins with none of = + - @ and a space, found {found:?}"
-)]
+#[error("{}", note_problem(found))]
 pub struct BadNote {
     /// What stood there (cut after 40 characters).
     pub found: String,
+}
+
+fn note_problem(found: &str) -> String {
+    let (characters, bytes) = (found.chars().count(), found.len());
+    if bytes <= NOTE_LEN_MAX {
+        return format!(
+            "{found:?} is not a valid note; write one line without double quotes, emoji or invisible characters, and \
+             do not start it with a space or one of = + - @"
+        );
+    }
+    // `found` holds only the first 40 characters.
+    let at_least = if characters < 40 { "" } else { "at least " };
+    format!(
+        "the note has {at_least}{characters} characters ({bytes} bytes in UTF-8), and the limit is {NOTE_LEN_MAX} \
+         bytes; shorten it"
+    )
 }
 
 impl FromStr for Note {
@@ -170,6 +184,12 @@ impl WishName {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_note_is_counted_in_characters_and_bytes() {
+        let error = "ж".repeat(17).parse::<Note>().unwrap_err().to_string();
+        assert!(error.contains("17 characters (34 bytes"), "{error}");
+    }
 
     #[test]
     fn a_price_has_two_decimals_and_is_never_nothing() {

@@ -19,7 +19,7 @@ pub struct TraceContext {
 /// Nothing that the Recommendation lets anybody read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "expected 00-<32 hex digits>-<16 hex digits>-<2 hex digits> in small letters, neither id zero"
+    "invalid traceparent; write 00-<32 hex digits>-<16 hex digits>-<2 hex digits> in lower case, with non-zero ids"
 )]
 pub struct BadTraceContext;
 

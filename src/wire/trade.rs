@@ -37,7 +37,7 @@ impl fmt::Display for TradeId {
 
 /// Not a trade's id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("expected the id of a trade, as 1-1-3, found {found:?}")]
+#[error("{found:?} is not a trade id; a trade id looks like 1-1-3")]
 pub struct BadTradeId {
     /// What stood there (cut after 40 characters).
     pub found: String,
@@ -115,7 +115,7 @@ pub enum BadOffer {
     #[error("the amount must be positive")]
     Zero,
     /// It names a first id that is not of an earlier incarnation.
-    #[error("a wish is offered anew by a later incarnation only")]
+    #[error("only a later incarnation can repeat a trade request")]
     First,
 }
 

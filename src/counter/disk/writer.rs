@@ -89,7 +89,7 @@ impl Writer {
                 && broken.is_none()
                 && let Err(why) = self.write(&batch, committed)
             {
-                tracing::error!(%why, "the log cannot be written; this node stops taking part until it is restarted with a working disk");
+                tracing::error!(%why, "cannot write the log; this node has stopped replicating. Restart it with a working disk");
                 broken = Some(why.to_string());
             }
             if flush && broken.is_none() {

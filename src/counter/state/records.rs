@@ -192,11 +192,11 @@ impl fmt::Display for Alarm {
         match kind {
             AlarmKind::CreditFull => write!(
                 f,
-                "entry {index} ({entry}) lists a member whose credit does not fit: it got none"
+                "entry {index} ({entry}) adds a member whose initial credit would overflow; it received none"
             ),
             AlarmKind::CounterFull => write!(
                 f,
-                "entry {index} ({entry}) has an increment that would pass the counter's highest value: it was not added"
+                "entry {index} ({entry}) has an increment that would overflow the counter; it was not applied"
             ),
             _ => write!(f, "entry {index} ({entry}) is a no-op: {kind:?}"),
         }

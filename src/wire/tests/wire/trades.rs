@@ -65,7 +65,7 @@ fn what_is_no_amount_is_refused_and_shown() {
         ".5",
         "1.",
         "1.2345",
-        "1.0000",
+        "1.00010",
         "1.2.3",
         "1..2",
         "-1",
@@ -101,10 +101,8 @@ fn what_is_no_amount_is_refused_and_shown() {
     }
     let long = "9".repeat(1_000).parse::<Wh>().unwrap_err();
     assert_eq!(long.found, "9".repeat(40));
-    assert_eq!(
-        ".5".parse::<Wh>().unwrap_err().to_string(),
-        "expected credits as a number with at most three decimals, found \".5\""
-    );
+    assert_eq!("0.1000".parse(), Ok(Wh(100)));
+    assert_eq!("2.000000".parse(), Ok(Wh(2_000)));
 }
 
 #[test]
