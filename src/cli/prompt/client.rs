@@ -35,7 +35,7 @@ const LINE_LEN_MAX: usize = 4_096;
 pub(crate) enum ClientError {
     /// Nobody serves the socket.
     #[error(
-        "node {node} does not run: {}: {why}; start it again, or wait until it has begun",
+        "Cannot reach node {node} at {}: {why}. Wait until it has started, or restart it.",
         socket.display()
     )]
     Away {
@@ -44,13 +44,13 @@ pub(crate) enum ClientError {
         why: std::io::Error,
     },
     /// It was there, and went.
-    #[error("node {node} ended the connection before its answer to {what}: {why}")]
+    #[error("Node {node} closed the connection before it answered {what}: {why}")]
     Ended {
         node: u64,
         what: String,
         why: hyper::Error,
     },
-    #[error("node {node}: expected an answer to {what} within {after:?}, found none; try again")]
+    #[error("Node {node} did not answer {what} within {after:?}. Try again.")]
     TimedOut {
         node: u64,
         what: String,
@@ -62,12 +62,11 @@ pub(crate) enum ClientError {
         error: String,
         detail: Option<String>,
     },
-    #[error("node {node}: {what}: expected {expected}, found {found}; is it the same version?")]
+    #[error("Cannot read node {node}'s response to {what}: {why}")]
     Strange {
         node: u64,
         what: String,
-        expected: &'static str,
-        found: String,
+        why: String,
     },
 }
 
@@ -168,8 +167,7 @@ impl Client {
         }
         Err(self.strange(
             "/trades",
-            "at most a thousand pages",
-            "more; read /trades itself",
+            "it has too many pages. Read it through the HTTP API.",
         ))
     }
 
@@ -218,10 +216,10 @@ impl Client {
     async fn message(&self, what: &str, within: Duration) -> Result<String, ClientError> {
         let body = self.call(Method::POST, what, String::new(), within).await?;
         let answer: Value = serde_json::from_slice(&body)
-            .map_err(|why| self.strange(what, "JSON", &why.to_string()))?;
+            .map_err(|why| self.strange(what, &format!("it is not JSON ({why})")))?;
         match answer.get("message").and_then(Value::as_str) {
             Some(message) => Ok(plain(message)),
-            None => Err(self.strange(what, "a message", &answer.to_string())),
+            None => Err(self.strange(what, &format!("it has no message field: {answer}"))),
         }
     }
 
@@ -272,7 +270,8 @@ impl Client {
         body: &[u8],
         parse: impl Fn(&[u8]) -> serde_json::Result<T>,
     ) -> Result<T, ClientError> {
-        parse(body).map_err(|why| self.strange(what, "the JSON of this version", &why.to_string()))
+        let hint = "Check that the node runs the same version of synod.";
+        parse(body).map_err(|why| self.strange(what, &format!("{why}. {hint}")))
     }
 
     /// The body of a success.
@@ -354,19 +353,18 @@ impl Client {
             })?;
             let data = frame.data_ref().map_or(&[][..], |data| data);
             if body.len() + data.len() > ANSWER_LEN_MAX {
-                return Err(self.strange(what, "at most 4 MiB", "more"));
+                return Err(self.strange(what, "it is larger than 4 MiB"));
             }
             body.extend_from_slice(data);
         }
         Ok(body)
     }
 
-    fn strange(&self, what: &str, expected: &'static str, found: &str) -> ClientError {
+    fn strange(&self, what: &str, why: &str) -> ClientError {
         ClientError::Strange {
             node: self.node,
             what: what.to_owned(),
-            expected,
-            found: plain(found),
+            why: plain(why),
         }
     }
 }
@@ -489,7 +487,7 @@ mod tests {
         assert!(why.is_away());
         let text = why.to_string();
         assert!(
-            text.starts_with("node 2 does not run: there-is-no-such-directory/control.sock: "),
+            text.starts_with("Cannot reach node 2 at there-is-no-such-directory/control.sock: "),
             "{text}"
         );
     }

@@ -91,7 +91,12 @@ pub(crate) async fn run<H: Hands>(seats: Vec<Seat>, hands: Option<H>) -> Ended {
             Typed::End if !heard && !keys.seated => return Ended::NobodyTypes,
             Typed::End | Typed::Interrupt => break,
             Typed::Broken(why) => {
-                aside(move || say(&format!("the prompt ends: {why}"))).await;
+                aside(move || {
+                    say(&format!(
+                        "Cannot read commands, so the prompt is closed: {why}"
+                    ))
+                })
+                .await;
                 return Ended::NobodyTypes;
             }
         };
@@ -208,7 +213,8 @@ impl<H: Hands> Prompt<H> {
             Command::Kill(node) | Command::Start(node) => {
                 self.seat(node)?;
                 let hands = self.hands.as_mut();
-                let hands = hands.context("Error: no process is in this prompt's hands")?;
+                let hands = hands
+                    .context("Error: this prompt does not manage node processes. Use synod up.")?;
                 return match command {
                     Command::Kill(_) => hands.kill(node).await,
                     _ => hands.start(node).await,
@@ -241,7 +247,7 @@ impl<H: Hands> Prompt<H> {
             Ok::<_, ClientError>((text, applied))
         };
         let late = format!(
-            "trade {id} is not decided within {} s; the next line does not wait for it",
+            "Trade {id} is still pending after {} s. Continuing with the next command.",
             DECIDED_WITHIN.as_secs()
         );
         let decided = tokio::time::timeout(DECIDED_WITHIN, decided).await;
@@ -291,7 +297,7 @@ impl<H: Hands> Prompt<H> {
         let found = self.seats.iter().find(|seat| seat.node() == node);
         found.cloned().ok_or_else(|| {
             let there: Vec<u64> = self.seats.iter().map(Client::node).collect();
-            anyhow::anyhow!("Error: expected one of the nodes {there:?}, found {node}")
+            anyhow::anyhow!("Error: there is no node {node}. The nodes are {there:?}.")
         })
     }
 
@@ -299,10 +305,10 @@ impl<H: Hands> Prompt<H> {
     async fn explain(&mut self, why: ClientError) -> anyhow::Error {
         let node = self.here.node();
         if self.down().await.all.contains(&node) {
-            return anyhow::anyhow!("node {node} does not run; start it with: start {node}");
+            return anyhow::anyhow!("Node {node} is not running. Restart it with: start {node}");
         }
         if why.is_away() && self.hands.is_some() {
-            return anyhow::anyhow!("node {node} is starting and does not answer yet; try again");
+            return anyhow::anyhow!("Node {node} is still starting. Try again in a moment.");
         }
         why.into()
     }

@@ -37,7 +37,7 @@ impl Above {
     fn say(&mut self, line: &str) {
         if self.lost > 0 {
             let told = format!(
-                "({} lines are lost: the terminal was too slow)\n",
+                "({} lines were dropped because the terminal was too slow)\n",
                 self.lost
             );
             if self.lines.try_send(told).is_ok() {
@@ -88,7 +88,10 @@ mod tests {
         above.say("five");
         assert_eq!(
             read(),
-            ["(2 lines are lost: the terminal was too slow)\n", "five\n"]
+            [
+                "(2 lines were dropped because the terminal was too slow)\n",
+                "five\n"
+            ]
         );
         above.say("six");
         assert_eq!(read(), ["six\n"], "told once");

@@ -30,37 +30,40 @@ pub(crate) fn help(several: bool) -> String {
         ("help", "Show this list"),
         (
             "status",
-            "Show role, coordinator, balance, active nodes and clock",
+            "Show role, leader, balance, active nodes and vector clock",
         ),
-        ("balance", "Show the balance of this node"),
+        ("balance", "Show this node's balance"),
         (
             "sell",
             "Sell credits: sell <node_id> <amount> [at <price>] [for <note>]",
         ),
-        ("buy", "Buy credits, in the same way"),
-        ("pending", "Show the undecided trades of this node"),
+        (
+            "buy",
+            "Buy credits: buy <node_id> <amount> [at <price>] [for <note>]",
+        ),
+        ("pending", "List this node's pending trades"),
         (
             "accept",
-            "Agree to a trade that is offered to you: accept <trade>",
+            "Accept an offer from another node: accept <trade>",
         ),
-        ("reject", "Refuse it: reject <trade>"),
-        ("cancel", "Take back what you offered: cancel <trade>"),
+        (
+            "reject",
+            "Reject an offer from another node: reject <trade>",
+        ),
+        ("cancel", "Withdraw an offer of this node: cancel <trade>"),
         ("nodes", "List the known nodes"),
-        ("history", "Show the trades of this node"),
-        ("election", "Force an election"),
+        ("history", "Show this node's latest trades"),
+        ("election", "Force a leader election"),
     ];
-    const QUIT: (&str, &str) = (
-        "quit",
-        "Stop this node; the others go on, and its token and credits stay",
-    );
+    const QUIT: (&str, &str) = ("quit", "Stop this node; it keeps its token and credits");
     const QUIT_ALL: (&str, &str) = (
         "quit",
-        "Stop all nodes and the chain; without --data-dir nothing of them is kept",
+        "Stop all nodes and the chain; their data is deleted unless --data-dir was given",
     );
     const OF_SEVERAL: &[(&str, &str)] = &[
-        ("use", "Talk to another node: use <node_id>"),
-        ("kill", "Kill a node (kill -9): kill <node_id>"),
-        ("start", "Start a node that does not run: start <node_id>"),
+        ("use", "Switch the prompt to another node: use <node_id>"),
+        ("kill", "Crash a node with SIGKILL: kill <node_id>"),
+        ("start", "Restart a stopped node: start <node_id>"),
     ];
     let (quit, more) = match several {
         true => (QUIT_ALL, OF_SEVERAL),
@@ -254,13 +257,15 @@ pub(crate) fn pending(balances: &Balances, open: &[Trade]) -> String {
         let note = trade.note.iter().map(|note| format!(", note {note:?}"));
         let terms: String = price.chain(note).collect();
         let next = match (trade.asks_you, &trade.reason) {
-            (true, _) => format!("waits for you: accept {id}, or reject {id}"),
-            (false, Some(why)) => format!("{why}; the log decides"),
+            (true, _) => format!("needs your answer: accept {id}, or reject {id}"),
+            (false, Some(why)) => format!("{why}; waiting for the commit"),
             (false, None) if trade.status == TradeStatus::Confirmed => {
-                "agreed; the log decides".to_owned()
+                "accepted; waiting for the commit".to_owned()
             }
-            (false, None) if trade.proposer == node => format!("not answered yet; cancel {id}"),
-            (false, None) => "not answered yet".to_owned(),
+            (false, None) if trade.proposer == node => {
+                format!("no answer yet; withdraw it with: cancel {id}")
+            }
+            (false, None) => "no answer yet".to_owned(),
         };
         line(&mut text, &format!("  {id}  {what}{terms} ({next})"));
     }
@@ -335,24 +340,25 @@ mod tests {
         let alone = "\
 Available Commands:
   help       - Show this list
-  status     - Show role, coordinator, balance, active nodes and clock
-  balance    - Show the balance of this node
+  status     - Show role, leader, balance, active nodes and vector clock
+  balance    - Show this node's balance
   sell       - Sell credits: sell <node_id> <amount> [at <price>] [for <note>]
-  buy        - Buy credits, in the same way
-  pending    - Show the undecided trades of this node
-  accept     - Agree to a trade that is offered to you: accept <trade>
-  reject     - Refuse it: reject <trade>
-  cancel     - Take back what you offered: cancel <trade>
+  buy        - Buy credits: buy <node_id> <amount> [at <price>] [for <note>]
+  pending    - List this node's pending trades
+  accept     - Accept an offer from another node: accept <trade>
+  reject     - Reject an offer from another node: reject <trade>
+  cancel     - Withdraw an offer of this node: cancel <trade>
   nodes      - List the known nodes
-  history    - Show the trades of this node
-  election   - Force an election
+  history    - Show this node's latest trades
+  election   - Force a leader election
   quit       - ";
-        let one = "Stop this node; the others go on, and its token and credits stay";
+        let one = "Stop this node; it keeps its token and credits";
         assert_eq!(help(false), format!("{alone}{one}"));
-        let several = "Stop all nodes and the chain; without --data-dir nothing of them is kept
-  use        - Talk to another node: use <node_id>
-  kill       - Kill a node (kill -9): kill <node_id>
-  start      - Start a node that does not run: start <node_id>";
+        let several =
+            "Stop all nodes and the chain; their data is deleted unless --data-dir was given
+  use        - Switch the prompt to another node: use <node_id>
+  kill       - Crash a node with SIGKILL: kill <node_id>
+  start      - Restart a stopped node: start <node_id>";
         assert_eq!(help(true), format!("{alone}{several}"));
     }
 
@@ -377,8 +383,8 @@ Available Commands:
         assert_eq!(
             pending(&balances, &open),
             "Reserved: 2.5 credits\n  \
-             1-1-3  SELL 2.5 credits to Node 2 (not answered yet; cancel 1-1-3)\n  \
-             2-1-4  SELL 2.5 credits to Node 2 (waits for you: accept 2-1-4, or reject 2-1-4)"
+             1-1-3  SELL 2.5 credits to Node 2 (no answer yet; withdraw it with: cancel 1-1-3)\n  \
+             2-1-4  SELL 2.5 credits to Node 2 (needs your answer: accept 2-1-4, or reject 2-1-4)"
         );
     }
 
@@ -429,8 +435,8 @@ Available Commands:
         assert_eq!(shown(&status, true), leading);
         status.is_leader = false;
         status.recoveries = 2;
-        let told = "  Recoveries: 2 times owners went on although something of the log was lost\n=";
-        assert!(shown(&status, true).contains(told));
+        let recoveries = crate::status::recoveries(2).unwrap();
+        assert!(shown(&status, true).contains(&format!("  Recoveries: {recoveries}\n=")));
         status.recoveries = 0;
         status.leader_token = None;
         status.phase = "waiting_for_gas".to_owned();

@@ -1,9 +1,9 @@
-//! A typed line becomes a command, or a sentence that says what was expected; the prototype's words where it had
-//! some. Nothing is asked of a node here.
+//! Parses a line typed at the prompt into a command. Messages that the prototype had keep its wording.
 
 use super::client::Word;
-use synod_wire::terms::{BadNote, BadPrice, Note};
-use synod_wire::trade::{BadAmount, BadTradeId, Side};
+use synod_input::value;
+use synod_wire::terms::{BadNote, Note, Price};
+use synod_wire::trade::Side;
 use synod_wire::{Terms, TradeId, Wh};
 
 /// Longest line that is looked at, in bytes.
@@ -59,40 +59,57 @@ pub(crate) enum Misunderstood {
     #[error("Unknown command: {0}. Type 'help' for commands.")]
     Unknown(String),
     #[error(
-        "'{word}' exists only at the prompt of synod up, which runs several nodes; this is the prompt of node {node} alone. Another node is started where \
-         it runs: synod node <token>"
+        "'{word}' works only at the prompt of synod up. This prompt controls node {node} only. To start another \
+         node, run `synod node <node_id>` in another terminal."
     )]
     OnlyOfSeveral { word: &'static str, node: u64 },
     #[error("Usage: {0}")]
     Usage(&'static str),
     #[error("Cannot trade with yourself")]
     Yourself,
-    #[error("Error: expected the number of a node, found {0:?}")]
+    #[error("Error: {0:?} is not a node id. Write a number, such as 2.")]
     NoNode(String),
-    #[error("Error: {0}")]
-    NoAmount(#[from] BadAmount),
-    #[error("Error: {0}")]
-    NoTrade(#[from] BadTradeId),
-    #[error("Error: {0}")]
-    NoPrice(#[from] BadPrice),
+    #[error(
+        "Error: {0:?} is not an amount. Write credits with at most three decimals, such as 2.5 (1 credit is 1 kWh)."
+    )]
+    NoAmount(String),
+    #[error("Error: {0:?} is not a trade id. Write an id such as 1-1-3; 'pending' lists them.")]
+    NoTrade(String),
+    #[error(
+        "Error: {0:?} is not a price. Write a number above 0 with at most two decimals and no currency, such as: \
+         at 4.20"
+    )]
+    NoPrice(String),
     #[error("Error: {0}")]
     NoNote(#[from] BadNote),
-    #[error("Error: expected more than 0 credits, found {0}")]
+    #[error(
+        "Error: the comma in {0:?} could mark decimals or thousands. Write 1000 without a separator, and 1.5 with \
+         a point."
+    )]
+    Comma(String),
+    #[error(
+        "Error: \"at {0}\" could be the price or part of the note. Put the price last (for January at 4.20), or put \
+         the note in quotes."
+    )]
+    PriceInNote(String),
+    #[error("Error: cannot trade {0} credits. The amount must be above 0.")]
     NotPositive(String),
-    #[error("Error: expected at most {LINE_LEN_MAX} bytes in a line, found {0}")]
+    #[error("Error: the line is longer than {LINE_LEN_MAX} bytes. Shorten it.")]
     TooLong(usize),
 }
 
 const SELL: &str = "sell <node_id> <amount> [at <price>] [for <note>]";
 const BUY: &str = "buy <node_id> <amount> [at <price>] [for <note>]";
+/// Units that may follow an amount. One credit is one kilowatt-hour.
+const UNITS: [&str; 3] = ["credits", "credit", "kwh"];
 
-/// Upper and lower case are the same but in a note, spaces count nothing.
+/// Letter case matters only in a note. The whole line, and any value in it, may be in quotes.
 pub(crate) fn parse(line: &str, place: Place) -> Result<Command, Misunderstood> {
     if line.len() > LINE_LEN_MAX {
         return Err(Misunderstood::TooLong(line.len()));
     }
-    let mut words = line.split_whitespace();
-    let Some(name) = words.next().map(str::to_lowercase) else {
+    let mut words = value(line).split_whitespace();
+    let Some(name) = words.next().map(synod_input::word) else {
         return Ok(Command::Nothing);
     };
     let rest: Vec<&str> = words.collect();
@@ -100,7 +117,7 @@ pub(crate) fn parse(line: &str, place: Place) -> Result<Command, Misunderstood> 
         [] => Ok(command),
         _ => Err(Misunderstood::Usage(usage)),
     };
-    let of_several = |word, usage, command: fn(u64) -> Command| match rest[..] {
+    let of_several = |word, usage, command: fn(u64) -> Command| match without_node(&rest) {
         _ if !place.several => Err(Misunderstood::OnlyOfSeveral {
             word,
             node: place.node,
@@ -135,42 +152,47 @@ fn trade(
     words: &[&str],
     here: u64,
 ) -> Result<Command, Misunderstood> {
-    let [with, amount, more @ ..] = words else {
+    let [with, credits, more @ ..] = without_node(words) else {
         return Err(Misunderstood::Usage(usage));
+    };
+    let more = match more {
+        [unit, rest @ ..] if UNITS.iter().any(|known| is(unit, known)) => rest,
+        _ => more,
     };
     let terms = terms(usage, more)?;
     let with = node(with)?;
     if with == here {
         return Err(Misunderstood::Yourself);
     }
-    // a sign is no part of an amount; what stands behind it says which mistake it is
-    let below_zero = amount
-        .strip_prefix('-')
-        .is_some_and(|rest| rest.parse::<Wh>().is_ok());
-    if below_zero {
-        return Err(Misunderstood::NotPositive(shown(amount)));
-    }
-    match amount.parse()? {
-        Wh(0) => Err(Misunderstood::NotPositive(shown(amount))),
-        amount => Ok(Command::Trade {
-            side,
-            with,
-            amount,
-            terms,
-        }),
-    }
+    Ok(Command::Trade {
+        side,
+        with,
+        amount: amount(credits)?,
+        terms,
+    })
 }
 
-/// `at 4.20 for January, roof`, both or one of them or none.
+/// Reads `at 4.20` and `for January, roof`. Both are optional, and may come in either order.
 fn terms(usage: &'static str, words: &[&str]) -> Result<Terms, Misunderstood> {
     let (price, words) = match words {
-        [at, price, rest @ ..] if at.eq_ignore_ascii_case("at") => (Some(price.parse()?), rest),
+        [at, number, rest @ ..] if is(at, "at") => (Some(price(number)?), rest),
+        [rest @ .., at, number] if is(at, "at") && resembles_price(number) => {
+            (Some(price(number)?), rest)
+        }
         _ => (None, words),
     };
     let note = match words {
         [] => Note::default(),
-        [word, note @ ..] if word.eq_ignore_ascii_case("for") && !note.is_empty() => {
-            note.join(" ").parse()?
+        [word, note @ ..] if is(word, "for") && !note.is_empty() => {
+            let text = note.join(" ");
+            let quoted = value(&text) != text;
+            // Without this check, `for January at 4.20 EUR` would settle without a price.
+            let mut pairs = note.iter().zip(note.iter().skip(1));
+            let inside = pairs.find(|(at, number)| is(at, "at") && resembles_price(number));
+            if let Some((_, number)) = inside.filter(|_| price.is_none() && !quoted) {
+                return Err(Misunderstood::PriceInNote(shown(number)));
+            }
+            value(&text).parse()?
         }
         _ => return Err(Misunderstood::Usage(usage)),
     };
@@ -181,19 +203,77 @@ fn terms(usage: &'static str, words: &[&str]) -> Result<Terms, Misunderstood> {
     })
 }
 
+fn amount(word: &str) -> Result<Wh, Misunderstood> {
+    let text = synod_input::word(word);
+    let number = UNITS.iter().find_map(|unit| text.strip_suffix(unit));
+    let number = number.unwrap_or(&text);
+    let magnitude = number.strip_prefix('-');
+    match decimal(magnitude.unwrap_or(number))?.parse() {
+        Ok(Wh(wh)) if wh > 0 && magnitude.is_none() => Ok(Wh(wh)),
+        Ok(_) => Err(Misunderstood::NotPositive(shown(number))),
+        Err(_) => Err(Misunderstood::NoAmount(shown(word))),
+    }
+}
+
+fn price(word: &str) -> Result<Price, Misunderstood> {
+    let price = decimal(value(word))?.parse();
+    price.map_err(|_| Misunderstood::NoPrice(shown(word)))
+}
+
+/// True for `4.20` and also for a faulty price such as `$4.20`, but not for `noon`, `10:30` or `5pm`.
+fn resembles_price(word: &str) -> bool {
+    let word = synod_input::word(word);
+    let currency = ["eur", "usd", "gbp", "chf"];
+    let number = currency.iter().find_map(|code| word.strip_suffix(code));
+    let number = number.unwrap_or(&word);
+    let allowed = |c: char| c.is_ascii_digit() || ".,-$€£¥".contains(c);
+    number.contains(|c: char| c.is_ascii_digit()) && number.chars().all(allowed)
+}
+
+/// Rewrites `2,5` and `.5` in the strict form that amounts and prices parse.
+fn decimal(text: &str) -> Result<String, Misunderstood> {
+    if let Some((whole, fraction)) = text.split_once(',')
+        && fraction.len() == 3
+        && whole.parse::<u64>().is_ok_and(|whole| whole > 0)
+    {
+        return Err(Misunderstood::Comma(shown(text)));
+    }
+    let zero = if text.starts_with(['.', ',']) {
+        "0"
+    } else {
+        ""
+    };
+    Ok(format!("{zero}{}", text.replacen(',', ".", 1)))
+}
+
 fn say(usage: &'static str, word: Word, words: &[&str]) -> Result<Command, Misunderstood> {
     let [id] = words else {
         return Err(Misunderstood::Usage(usage));
     };
-    let id = id.parse()?;
+    let parsed = value(id).parse();
+    let id = parsed.map_err(|_| Misunderstood::NoTrade(shown(id)))?;
     Ok(Command::Say { id, word })
 }
 
-/// Digits alone: `u64` would take a plus sign.
+/// Drops the first word of `node 2`.
+fn without_node<'a>(words: &'a [&'a str]) -> &'a [&'a str] {
+    match words {
+        [first, rest @ ..] if is(first, "node") => rest,
+        _ => words,
+    }
+}
+
+/// Reads `2` or `node2`. The digits are checked first, because `u64` also accepts a plus sign.
 fn node(word: &str) -> Result<u64, Misunderstood> {
-    let digits = word.bytes().all(|byte| byte.is_ascii_digit());
-    let number = word.parse().ok().filter(|_| digits);
+    let text = synod_input::word(word);
+    let text = text.strip_prefix("node").unwrap_or(&text);
+    let digits = text.bytes().all(|byte| byte.is_ascii_digit());
+    let number = text.parse().ok().filter(|_| digits);
     number.ok_or_else(|| Misunderstood::NoNode(shown(word)))
+}
+
+fn is(word: &str, keyword: &str) -> bool {
+    word.eq_ignore_ascii_case(keyword)
 }
 
 fn shown(word: &str) -> String {
@@ -294,95 +374,113 @@ mod tests {
     }
 
     #[test]
-    #[expect(clippy::too_many_lines, reason = "one table")]
-    fn what_is_no_command_is_refused_in_the_prototypes_words() {
-        let sell = "Usage: sell <node_id> <amount> [at <price>] [for <note>]";
-        for (line, words) in [
-            ("dance", "Unknown command: dance. Type 'help' for commands."),
-            (
-                "Dance 2",
-                "Unknown command: dance. Type 'help' for commands.",
-            ),
-            ("sell", sell),
-            ("sell 2", sell),
-            ("sell 2 3 4", sell),
-            ("sell 2 3 for", sell),
-            (
-                "buy 2",
-                "Usage: buy <node_id> <amount> [at <price>] [for <note>]",
-            ),
-            (
-                "sell 2 3 at nothing",
-                "Error: expected a price above 0 with at most two decimals, found \"nothing\"",
-            ),
-            ("sell 1 30", "Cannot trade with yourself"),
-            ("buy 1 30", "Cannot trade with yourself"),
-            (
-                "sell two 30",
-                "Error: expected the number of a node, found \"two\"",
-            ),
-            (
-                "sell +2 30",
-                "Error: expected the number of a node, found \"+2\"",
-            ),
-            (
-                "sell -2 30",
-                "Error: expected the number of a node, found \"-2\"",
-            ),
-            (
-                "sell 18446744073709551616 30",
-                "Error: expected the number of a node, found \"18446744073709551616\"",
-            ),
-            (
-                "sell 2 many",
-                "Error: expected credits as a number with at most three decimals, found \"many\"",
-            ),
-            (
-                "sell 2 1e3",
-                "Error: expected credits as a number with at most three decimals, found \"1e3\"",
-            ),
-            (
-                "buy 2 1.2345",
-                "Error: expected credits as a number with at most three decimals, found \"1.2345\"",
-            ),
-            ("sell 2 0", "Error: expected more than 0 credits, found 0"),
-            (
-                "sell 2 0.000",
-                "Error: expected more than 0 credits, found 0.000",
-            ),
-            (
-                "sell 2 -50",
-                "Error: expected more than 0 credits, found -50",
-            ),
-            ("accept", "Usage: accept <trade>"),
-            (
-                "cancel 1-2",
-                "Error: expected the id of a trade, as 1-1-3, found \"1-2\"",
-            ),
-            ("status now", "Usage: status"),
-            ("quit 1", "Usage: quit"),
-            ("use", "Usage: use <node_id>"),
-            ("kill 1 2", "Usage: kill <node_id>"),
-            (
-                "start all",
-                "Error: expected the number of a node, found \"all\"",
-            ),
+    fn common_spellings_mean_the_same_as_the_strict_form() {
+        for (typed, strict) in [
+            ("sell 2 2,5", "sell 2 2.5"),
+            ("sell 2 0,125", "sell 2 0.125"),
+            ("sell 2 .5", "sell 2 0.5"),
+            ("sell node2 1", "sell 2 1"),
+            ("buy Node 2 1", "buy 2 1"),
+            ("sell 2 1 kWh", "sell 2 1"),
+            ("sell 2 1kWh at 3", "sell 2 1 at 3"),
+            ("sell 2 30 credits for x", "sell 2 30 for x"),
+            ("sell 2 1 at 4,20", "sell 2 1 at 4.20"),
+            ("sell 2 1 for \"January\"", "sell 2 1 for January"),
+            ("sell '2' \"1\" at '4'", "sell 2 1 at 4"),
+            ("\u{feff}\"sell 2 1\" \r", "sell 2 1"),
+            ("KILL node 3", "kill 3"),
+            ("accept '1-2-3'", "accept 1-2-3"),
         ] {
-            let found = parse(line, UP).expect_err(line).to_string();
-            assert_eq!(found, words, "{line:?}");
+            let expected = parse(strict, UP).expect(strict);
+            assert_eq!(parse(typed, UP), Ok(expected), "{typed:?}");
         }
     }
 
     #[test]
-    fn at_the_prompt_of_one_node_use_kill_and_start_say_where_they_exist() {
+    fn price_and_note_are_told_apart_in_either_order() {
+        for (rest, price, note) in [
+            ("for January at 4.20", "4.20", "January"),
+            ("FOR \"tea at 5 pm\" AT 4,2", "4.20", "tea at 5 pm"),
+            ("for lunch at noon", "", "lunch at noon"),
+            ("for lunch at 12:30", "", "lunch at 12:30"),
+            ("for \"dinner at 7\"", "", "dinner at 7"),
+            ("for 'tea at 5 pm'", "", "tea at 5 pm"),
+            ("at 4 for dinner at 7", "4", "dinner at 7"),
+        ] {
+            let expected = priced(Side::Sell, 2, 1_000, terms(price, note));
+            assert_eq!(
+                parse(&format!("sell 2 1 {rest}"), UP),
+                Ok(expected),
+                "{rest}"
+            );
+        }
+    }
+
+    #[test]
+    fn invalid_lines_are_rejected_with_the_cause() {
+        use Misunderstood::{
+            Comma, NoAmount, NoNode, NoPrice, NoTrade, NotPositive, PriceInNote, Usage,
+        };
+        for (line, expected) in [
+            ("sell", Usage(SELL)),
+            ("sell 2 3 4", Usage(SELL)),
+            ("sell 2 3 MWh", Usage(SELL)),
+            ("sell 2 3 for", Usage(SELL)),
+            ("sell 2 3 for at 4", Usage(SELL)),
+            ("buy 2", Usage(BUY)),
+            ("buy 1 30", Misunderstood::Yourself),
+            ("sell 2 3 at nothing", NoPrice("nothing".into())),
+            ("sell 2 3 at $4.20", NoPrice("$4.20".into())),
+            ("sell 2 3 for May at 4.20€", NoPrice("4.20€".into())),
+            ("sell 2 3 for May at 4.205", NoPrice("4.205".into())),
+            ("sell 2 3 for May at 4.20 EUR", PriceInNote("4.20".into())),
+            ("sell 2 1,000", Comma("1,000".into())),
+            ("sell two 30", NoNode("two".into())),
+            ("sell +2 30", NoNode("+2".into())),
+            ("sell -2 30", NoNode("-2".into())),
+            (
+                "use 18446744073709551616",
+                NoNode("18446744073709551616".into()),
+            ),
+            ("sell 2 many", NoAmount("many".into())),
+            ("sell 2 1e3", NoAmount("1e3".into())),
+            ("sell 2 500Wh", NoAmount("500Wh".into())),
+            ("buy 2 1.2345", NoAmount("1.2345".into())),
+            ("sell 2 0.000", NotPositive("0.000".into())),
+            ("sell 2 -50", NotPositive("-50".into())),
+            ("accept", Usage("accept <trade>")),
+            ("cancel 1-2", NoTrade("1-2".into())),
+            ("status now", Usage("status")),
+            ("quit 1", Usage("quit")),
+            ("use", Usage("use <node_id>")),
+            ("kill 1 2", Usage("kill <node_id>")),
+        ] {
+            assert_eq!(parse(line, UP), Err(expected), "{line:?}");
+        }
+    }
+
+    #[test]
+    fn the_prototypes_error_lines_are_unchanged() {
+        for (line, start) in [
+            (
+                "Dance 2",
+                "Unknown command: dance. Type 'help' for commands.",
+            ),
+            ("sell 2", "Usage: sell <node_id> <amount>"),
+            ("sell 1 30", "Cannot trade with yourself"),
+            ("sell 2 many", "Error: "),
+        ] {
+            let found = parse(line, UP).expect_err(line).to_string();
+            assert!(found.starts_with(start), "{found}");
+        }
+    }
+
+    #[test]
+    fn use_kill_and_start_need_the_prompt_of_up() {
         for word in ["use", "kill", "start"] {
             for line in [format!("{word} 2"), word.to_owned()] {
-                let found = parse(&line, ALONE).expect_err("no command here");
-                let text = found.to_string();
-                let told = text.starts_with(&format!("'{word}' exists only at"))
-                    && text.contains("synod up")
-                    && text.contains("node 1 alone");
-                assert!(told, "{line:?}: {text}");
+                let expected = Misunderstood::OnlyOfSeveral { word, node: 1 };
+                assert_eq!(parse(&line, ALONE), Err(expected));
             }
         }
     }
