@@ -5,8 +5,9 @@
 //! Rule: it ends, whatever the node does: an answer has a length and a time, and what had its time and was not begun soon enough is counted as left out.
 
 use crate::progress::Progress;
+use crate::world::flags::{flag, up_to};
 use anyhow::{Context, bail, ensure};
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::{Arg, ArgMatches, Command};
 use hdrhistogram::Histogram;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
@@ -60,44 +61,63 @@ struct Plan {
     rate: Option<u64>,
 }
 
+const WORKLOADS: &str = "\
+Workloads:
+  counter  Increment the counter
+  read     Read the counter linearizably
+  mixed    Nine reads for each increment
+  trades   Sell one watt-hour to another node, and buy it back
+
+Examples:
+  synod bench counter                          Measure the cluster of `synod up` for 10 seconds
+  synod bench read --clients 128 --seconds 1m  Use more clients, for longer
+  synod bench mixed --rate 2000 --json         Measure latency at a fixed request rate";
+
 pub(crate) fn command() -> Command {
-    let number = |name: &'static str, default: &'static str, most, help: &'static str| {
-        Arg::new(name)
-            .long(name)
-            .value_name("N")
-            .default_value(default)
-            .value_parser(move |text: &str| up_to(most, text))
-            .help(help)
-    };
+    let workload = Arg::new("what")
+        .value_name("WORKLOAD")
+        .required(true)
+        .ignore_case(true)
+        .value_parser(["counter", "read", "mixed", "trades"])
+        .help("Requests to send. They change the counter or the ledger");
+    let url =
+        "API of any node; the load goes to its leader. With --http-token, this must be the leader";
+    let rate = "Send this many requests per second, at most 10000000 [default: as fast as the cluster responds]";
     Command::new("bench")
-        .about("Increments, reads or trades a second, and how long each takes; it changes the counter")
-        .arg(Arg::new("what").required(true).value_parser(["counter", "read", "mixed", "trades"]).help(
-            "counter: increments; read: the counter, confirmed by a majority; mixed: nine reads for each increment; trades: one watt-hour \
-             to another member and back, again and again",
-        ))
+        .about("Measure a cluster's throughput and latency")
+        .after_help(WORKLOADS)
+        .arg(workload)
+        .arg(flag("url", "URL", url).default_value("http://127.0.0.1:8081"))
+        .arg(flag("http-token", "TOKEN", "Bearer token of the API"))
+        .arg(crate::output::json_flag())
+        .next_help_heading("Load")
         .arg(
-            Arg::new("url")
-                .long("url")
-                .default_value("http://127.0.0.1:8081")
-                .help("Any node; its leader is asked (with --http-token: the leader itself). The node limits each address: see synod node --http-rate"),
+            flag("clients", "COUNT", "Concurrent requests, at most 4096")
+                .default_value("32")
+                .value_parser(|text: &str| up_to(CLIENTS_MAX, text)),
         )
-        .arg(number("clients", "32", CLIENTS_MAX, "Requests on their way at one time, at most 4096"))
-        .arg(number("seconds", "10", SECONDS_MAX, "How long, at most 3600"))
         .arg(
-            Arg::new("rate")
-                .long("rate")
-                .value_name("N")
-                .value_parser(|text: &str| up_to(RATE_MAX, text))
-                .help("Requests a second at appointed times, at most 10000000 [default: as fast as they are answered]"),
+            flag(
+                "seconds",
+                "DURATION",
+                "Length of the run in whole seconds, such as 30 or 5m, at most 1h",
+            )
+            .default_value("10")
+            .value_parser(seconds),
         )
-        .arg(Arg::new("http-token").long("http-token").value_name("TOKEN").help("As the nodes want it"))
-        .arg(Arg::new("json").long("json").action(ArgAction::SetTrue).help("For programs"))
+        .arg(flag("rate", "COUNT", rate).value_parser(|text: &str| up_to(RATE_MAX, text)))
 }
 
-/// A number from 1 on.
-fn up_to(most: u64, text: &str) -> Result<u64, String> {
-    let number = text.parse::<u64>().ok().filter(|n| (1..=most).contains(n));
-    number.ok_or_else(|| format!("expected a whole number from 1 to {most}"))
+fn seconds(text: &str) -> Result<u64, String> {
+    let duration = synod_input::duration(text).ok();
+    let whole = duration
+        .filter(|it| it.subsec_nanos() == 0)
+        .map(|it| it.as_secs());
+    whole
+        .filter(|seconds| (1..=SECONDS_MAX).contains(seconds))
+        .ok_or_else(|| {
+            format!("must be a whole number from 1 to {SECONDS_MAX} seconds, such as 30 or 5m")
+        })
 }
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
@@ -110,7 +130,7 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
         progress.say("looking for the leader");
         let host = leader(&url, text("http-token").as_deref()).await?;
         let plan = Plan {
-            what: match text("what").as_deref() {
+            what: match text("what").map(|what| synod_input::word(&what)).as_deref() {
                 Some("counter") => What::Counter,
                 Some("read") => What::Read,
                 Some("trades") => What::Trades(partner(&host).await?),
@@ -132,14 +152,14 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
 }
 
 /// What a node does to one address that asks for too much.
-const LIMITED: &str =
-    "a node limits the connections and requests of one address: start it with a higher --http-rate";
+const LIMITED: &str = "Nodes limit the connections and requests per client address. \
+                       If that is the cause, raise their --http-rate.";
 
 fn show(told: &Value) -> anyhow::Result<()> {
     let mut out = std::io::stdout();
     writeln!(
         out,
-        "{} answers in {} s: {} a second",
+        "{} responses in {} s: {} per second",
         told["answers"], told["seconds"], told["per_s"]
     )?;
     for name in ["p50_ms", "p90_ms", "p99_ms", "p999_ms", "max_ms"] {
@@ -153,12 +173,12 @@ fn show(told: &Value) -> anyhow::Result<()> {
     if told["left_out"] != 0 {
         writeln!(
             out,
-            "  {} requests were not made: the cluster takes less than --rate asks for",
+            "  {} requests were not sent, because the cluster cannot keep up with --rate",
             told["left_out"]
         )?;
     }
     for (reason, times) in told["refused"].as_object().into_iter().flatten() {
-        writeln!(out, "  {times} times {reason}")?;
+        writeln!(out, "  {times} requests failed: {reason}")?;
     }
     if told["refused"]
         .as_object()
@@ -169,15 +189,23 @@ fn show(told: &Value) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The `HOST:PORT` of a URL. The scheme may be left out.
+fn host(url: &str) -> anyhow::Result<String> {
+    let text = synod_input::word(url);
+    let host = text
+        .strip_prefix("http://")
+        .unwrap_or(&text)
+        .trim_end_matches('/');
+    ensure!(
+        !host.is_empty() && !host.contains('/'),
+        "Cannot benchmark {url:?}. synod bench supports plain HTTP only: pass --url http://HOST:PORT."
+    );
+    Ok(host.to_owned())
+}
+
 /// `host:port` of whoever leads, as this node knows it.
 async fn leader(url: &str, token: Option<&str>) -> anyhow::Result<String> {
     let bearer = token.map(|token| format!("Bearer {token}"));
-    let host = |url: &str| {
-        let rest = url
-            .strip_prefix("http://")
-            .map(|rest| rest.trim_end_matches('/').to_owned());
-        rest.with_context(|| format!("--url: expected http://HOST:PORT, found {url:?}"))
-    };
     let mut asked = host(url)?;
     for _ in 0..3 {
         let mut connection = connect(&asked).await?;
@@ -198,16 +226,19 @@ async fn leader(url: &str, token: Option<&str>) -> anyhow::Result<String> {
         let mut connection = connect(&asked).await?;
         let refusal = json_of(&mut connection, request.body(Full::default())?).await?;
         let Some(url) = refusal["leader"]["url"].as_str() else {
-            bail!("{asked} knows no leader: {refusal}");
+            bail!(
+                "The node at {asked} did not name a leader. Try again after an election. It responded: {refusal}"
+            );
         };
         // a member says itself where it is, and may name anybody
         ensure!(
             token.is_none(),
-            "expected the leader at {asked}, found one that names {url:?}: --http-token goes to the node of --url alone, so give the leader's own"
+            "The node at {asked} is not the leader, and points to {url:?}. --http-token is sent only to --url, so pass \
+             the leader's URL."
         );
         asked = host(url)?;
     }
-    bail!("the leader changes too often to be measured")
+    bail!("The leader keeps changing. Wait until the cluster is stable, then try again.")
 }
 
 /// Another member that is heard.
@@ -218,7 +249,9 @@ async fn partner(host: &str) -> anyhow::Result<u64> {
     let mut all = members["members"].as_array().into_iter().flatten();
     let other = all.find(|member| member["state"] == "ALIVE");
     let token = other.and_then(|member| member["token_id"].as_u64());
-    token.with_context(|| format!("nobody to trade with: {members}"))
+    token.with_context(|| {
+        format!("The node at {host} has no live peer to trade with. Start a second node.")
+    })
 }
 
 /// One request at a time. Who asks also moves the bytes: two tasks would wake each other for each answer, on the processors that are to be measured.
@@ -258,7 +291,12 @@ async fn answer(
         answered.await
     };
     let answered = timeout(ANSWER_MAX, answered).await;
-    answered.unwrap_or_else(|_| Err(anyhow::anyhow!("no answer in {} s", ANSWER_MAX.as_secs())))
+    answered.unwrap_or_else(|_| {
+        Err(anyhow::anyhow!(
+            "no response within {} s",
+            ANSWER_MAX.as_secs()
+        ))
+    })
 }
 
 async fn json_of(
@@ -266,12 +304,13 @@ async fn json_of(
     request: Request<Full<Bytes>>,
 ) -> anyhow::Result<Value> {
     let (_, body) = answer(connection, request).await?;
-    serde_json::from_slice(&body).context("expected the JSON of a node, found something else")
+    serde_json::from_slice(&body)
+        .context("the response is not JSON (check that --url is a Synod node)")
 }
 
 async fn connect(host: &str) -> anyhow::Result<Connection> {
     let connected = timeout(ANSWER_MAX, TcpStream::connect(host)).await;
-    let nobody = || format!("nobody answers at {host}");
+    let nobody = || format!("cannot connect to {host} (start a node, or pass --url)");
     let stream = connected.with_context(nobody)?.with_context(nobody)?;
     stream.set_nodelay(true)?;
     let (requests, bytes) = http1::handshake(TokioIo::new(stream)).await?;
@@ -404,7 +443,7 @@ async fn watched(load: &Load, progress: &Progress) {
     } = &load.plan;
     loop {
         let second = load.started.elapsed().min(*lasts).as_secs();
-        let what = format!("seconds; {clients} clients ask {host}");
+        let what = format!("seconds; {clients} clients on {host}");
         progress.step(second, lasts.as_secs(), &what);
         sleep(SECOND).await;
     }
@@ -426,7 +465,7 @@ async fn drive(plan: Plan, progress: &Progress) -> anyhow::Result<Value> {
     let Tally { latencies, refused } = &*tally;
     ensure!(
         !latencies.is_empty(),
-        "expected answers, found none: {refused:?}"
+        "No request succeeded. Failures by cause: {refused:?}"
     );
     let ms = |quantile| latencies.value_at_quantile(quantile) as f64 / 1_000.0;
     Ok(json!({

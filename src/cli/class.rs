@@ -29,18 +29,17 @@ pub(crate) struct ClassCode(SharedSecret<CODE_LEN>);
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ClassFault {
     #[error(
-        "class code: expected five words of five letters, as in lusab-babad-gutih-tugad-bisog, found {found} word(s); \
-         copy the line that synod devnet printed"
+        "A class code has five words, such as lusab-babad-gutih-tugad-bisog, but this one has {found}. Copy the code \
+         that synod devnet printed."
     )]
     Words { found: usize },
     #[error(
-        "class code: expected five letters in each word, found {found} in word {word}; copy the line that synod devnet \
-         printed"
+        "Word {word} of the class code has {found} letters instead of five. Copy the code that synod devnet printed."
     )]
     Letters { word: usize, found: usize },
     #[error(
-        "class code: expected one of {expected} as letter {letter} of word {word}, found {found:?}; copy the line that \
-         synod devnet printed"
+        "Letter {letter} of word {word} of the class code is {found:?}, but must be one of {expected}. Copy the code \
+         that synod devnet printed."
     )]
     Letter {
         word: usize,

@@ -1,5 +1,5 @@
 //! `synod devnet`: the development chain of a class, with the contract and nine tokens, for nodes that are started
-//! one by one on this or other machines with `synod node N --join`. No node runs in here.
+//! one by one on this or other machines with `synod node N`. No node runs in here.
 //!
 //! On 127.0.0.1 the chain is open, as development tools expect it. With `--lan` it is also on one named address,
 //! where every request must carry the key of the class door. The key is derived from the class code (`class`), which
@@ -8,59 +8,65 @@
 use crate::class::ClassCode;
 use crate::progress::Progress;
 use crate::up::say;
-use crate::world::{self, Deployment, OWNERS, Simulated, kept};
+use crate::world::flags::{self, NEXT_FAULT, flag};
+use crate::world::variables::{self, Environment, Variables};
+use crate::world::{self, Deployment, OWNERS, Simulated, discovery, kept};
 use anyhow::Context;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use dstack_simulator::HostVersion;
 use serde_json::json;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 use synod_devchain::{DEV_CHAIN_ID, Door};
+use synod_node::Said;
+use tempfile::NamedTempFile;
 
 /// The prototype's multicast group: asked for its route only, nothing is sent.
 const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(224, 1, 1, 1), 5007);
 
+const EXAMPLES: &str = "\
+Examples:
+  synod devnet                       Then run `synod node 1`, `synod node 2` and `synod node 3` in other terminals
+  synod devnet --lan --founders 3    Accept nodes from other machines, and elect once three have registered
+  synod devnet --data-dir ~/devnet   Keep the chain between runs";
+
 pub(crate) fn arguments(command: Command) -> Command {
-    let arg = |name: &'static str, value: &'static str, help: &'static str| {
-        Arg::new(name).long(name).value_name(value).help(help)
-    };
     command
-        .arg(world::other_chain())
-        .arg(world::dstack_version())
+        .after_help(EXAMPLES)
+        .arg(
+            flag("founders", "COUNT", "Nodes that must register before the first election, 1 to 9")
+                .default_value("1"),
+        )
+        .arg(flag(
+            "data-dir",
+            "DIR",
+            "Keep the chain and the class code here [default: a temporary directory, deleted on exit]",
+        ))
+        .next_help_heading("Network")
+        .arg(flag("rpc-port", "PORT", "JSON-RPC port of the development chain").default_value("8545"))
         .arg(
             Arg::new("lan")
                 .long("lan")
                 .action(ArgAction::SetTrue)
-                .help("Let other machines in, with the class code"),
+                .help("Also accept nodes from other machines, if they have the class code"),
         )
         .arg(
-            arg(
+            flag(
                 "host",
                 "IP",
-                "Address of this machine for --lan; default: the one that multicast leaves by",
+                "Address that --lan listens on [default: that of the multicast interface] [env: DS_HOST]",
             )
             .requires("lan"),
         )
-        .arg(arg("rpc-port", "PORT", "Port of the development chain").default_value("8545"))
-        .arg(
-            arg(
-                "founders",
-                "N",
-                "Nodes that must be there before the first election, 1 to 9",
-            )
-            .default_value("1"),
-        )
-        .arg(arg(
-            "data-dir",
-            "DIR",
-            "Keep chain, contract and class code here; default: a fresh temporary directory",
-        ))
-        .arg(arg(
+        .arg(flag(
             "class",
             "WORDS",
-            "Class code, five words; default: the directory's, or a new one",
+            "Class code, the five-word password of this devnet [default: that of the data directory, or a new one]",
         ))
+        .next_help_heading("Simulation")
+        .arg(flags::other_chain())
+        .arg(flags::dstack_version())
 }
 
 /// What was asked for.
@@ -72,49 +78,40 @@ struct Plan {
     founders: u64,
     class: Option<ClassCode>,
     dstack_version: Option<HostVersion>,
+    variables: Variables,
 }
 
 impl Plan {
-    fn from(args: &ArgMatches) -> anyhow::Result<Self> {
+    fn from(args: &ArgMatches, env: Environment<'_>) -> anyhow::Result<Self> {
         let mut faults = Vec::new();
-        let text = |name: &str| args.get_one::<String>(name).map_or("", String::as_str);
-        let mut number = |name: &str, least: u64, most: u64| {
-            let found = text(name)
-                .parse()
-                .ok()
-                .filter(|n| (least..=most).contains(n));
-            if found.is_none() {
-                faults.push(format!(
-                    "--{name}: expected {least} to {most}, found {:?}",
-                    text(name)
-                ));
+        let rpc_port = flags::port_number(args, "rpc-port", &mut faults);
+        let founders = flags::number(args, "founders", OWNERS, &mut faults);
+        let variables = Variables::read(env, &Said::default(), |option| match option {
+            "host" if args.get_flag("lan") => None,
+            _ => Some("synod devnet runs no node. Set node variables for synod node"),
+        });
+        let lan = match (args.get_one::<String>("host"), variables.get("host")) {
+            (Some(host), _) => Some(named(host).context("--host")),
+            (None, Some((name, _))) => {
+                let host = synod_node::config::from_environment("host", env)?;
+                Some(named(&host.unwrap_or_default()).with_context(|| name.to_owned()))
             }
-            found.unwrap_or(least)
+            (None, None) => args.get_flag("lan").then(own_address),
         };
-        let rpc_port = number("rpc-port", 1, 65_535);
-        let founders = number("founders", 1, OWNERS);
-        let mut given = |found: anyhow::Result<Ipv4Addr>| {
-            found
-                .map_err(|why| faults.push(format!("--host: {why:#}")))
-                .ok()
-        };
-        let lan = match args.get_one::<String>("host") {
-            Some(host) => given(named(host)),
-            None if args.get_flag("lan") => given(own_address()),
-            None => None,
-        };
+        let lan = lan.and_then(|found| found.map_err(|why| faults.push(format!("{why:#}"))).ok());
         let class = args.get_one::<String>("class").map(|words| words.parse());
         let class = class
             .transpose()
             .map_err(|why| faults.push(format!("--class: {why}")));
-        anyhow::ensure!(faults.is_empty(), "{}", faults.join("\n       "));
+        anyhow::ensure!(faults.is_empty(), "{}", faults.join(NEXT_FAULT));
         Ok(Self {
             lan,
-            rpc_port: u16::try_from(rpc_port)?,
+            rpc_port,
             other_chain: args.get_one("dev-chain").copied(),
             founders,
             class: class.unwrap_or_default(),
             dstack_version: args.get_one("dstack-version").copied(),
+            variables,
         })
     }
 
@@ -125,16 +122,18 @@ impl Plan {
 }
 
 fn named(host: &str) -> anyhow::Result<Ipv4Addr> {
-    let address: Ipv4Addr = host
-        .parse()
-        .map_err(|_| anyhow::anyhow!("expected an IPv4 address of this machine, found {host:?}"))?;
+    let address: Ipv4Addr = synod_input::value(host).parse().ok().with_context(|| {
+        format!(
+            "{host:?} is not an IPv4 address. Use this machine's LAN address, such as 192.168.1.10."
+        )
+    })?;
     anyhow::ensure!(
         !address.is_unspecified() && !address.is_multicast() && !address.is_broadcast(),
-        "expected the one address that the other machines reach, found {address}"
+        "{address} is not the address of one machine. Use this machine's LAN address, such as 192.168.1.10."
     );
     anyhow::ensure!(
         address != Ipv4Addr::LOCALHOST,
-        "expected an address that other machines reach, found {address}, which is open to this machine without --lan"
+        "Other machines cannot reach {address}. Use this machine's LAN address, or leave out --lan."
     );
     Ok(address)
 }
@@ -142,16 +141,15 @@ fn named(host: &str) -> anyhow::Result<Ipv4Addr> {
 /// The address by which this machine's multicast leaves: where the class is. A UDP `connect` asks the kernel for the
 /// route and sends nothing, and the group is no public address.
 fn own_address() -> anyhow::Result<Ipv4Addr> {
-    let found = route_to(GROUP).with_context(|| {
-        format!(
-            "expected a route to the multicast group {}, found none; name this machine's address",
+    let found = route_to(GROUP).map_err(|why| {
+        anyhow::anyhow!(
+            "Cannot detect this machine's LAN address: no route to multicast group {} ({why}). Pass --host.",
             GROUP.ip()
         )
     })?;
     anyhow::ensure!(
         is_local(found),
-        "expected an address of a local network on the way to the multicast group, found {found}; if the class is \
-         really there, name it"
+        "The detected address {found} is not on a private network. To listen on it anyway, pass --host {found}."
     );
     Ok(found)
 }
@@ -169,13 +167,16 @@ pub(crate) fn route_to(target: SocketAddrV4) -> anyhow::Result<Ipv4Addr> {
     socket.connect(target)?;
     match socket.local_addr()? {
         SocketAddr::V4(local) => Ok(*local.ip()),
-        SocketAddr::V6(local) => anyhow::bail!("expected an IPv4 address, found {local}"),
+        SocketAddr::V6(local) => {
+            anyhow::bail!("the route uses the IPv6 address {local}, and Synod needs IPv4")
+        }
     }
 }
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
-    let plan = Plan::from(args)?;
-    let kept = args.get_one::<String>("data-dir").map(PathBuf::from);
+    let plan = Plan::from(args, &crate::variable)?;
+    plan.variables.warn();
+    let kept = flags::path(args, "data-dir")?;
     let temporary = match kept {
         None => Some(tempfile::Builder::new().prefix("synod-").tempdir()?),
         Some(_) => None,
@@ -202,7 +203,7 @@ async fn devnet(mut plan: Plan, dir: &Path, progress: Progress) -> anyhow::Resul
     let class = kept::class(&class_file, plan.class.take())?;
     let mut chain = world::chain(dir, plan.rpc_port, plan.other_chain)
         .await
-        .context("--rpc-port moves the chain")?;
+        .context("cannot start the chain (if its port is in use, change it with --rpc-port)")?;
     let ended = tokio::select! {
         open = open(&plan, &class, host, dir, &mut chain, progress) => open,
         _ = stop.recv() => {
@@ -211,15 +212,19 @@ async fn devnet(mut plan: Plan, dir: &Path, progress: Progress) -> anyhow::Resul
         }
     };
     if ended.is_ok() {
+        let published = publish(&plan, &class);
+        say_how_to_join(&plan, &class, published.is_some());
         // until Ctrl-C; the sender lives as long as the runtime
         let _ = stop.recv().await;
+        // Withdraw the file while the port is still ours.
+        drop(published);
         say("stopping");
     }
     chain.stop().await;
     ended
 }
 
-/// Contract and tokens first, then the door, then the line that others start with.
+/// Deploys the contract, mints the tokens, accepts nodes, and prints the banner.
 async fn open(
     plan: &Plan,
     class: &ClassCode,
@@ -251,11 +256,13 @@ async fn open(
     chain
         .open(Door::new(class.door_key(), told.to_string()), lan)
         .await
-        .context("--host must be an address of this machine, with --rpc-port free")?;
+        .context(
+            "cannot listen on the LAN (--host must be this machine's address, and --rpc-port free)",
+        )?;
     say(&world::chain_shown(&rpc, plan.other_chain));
     if plan.lan.is_some() {
         say(&format!(
-            "lan         http://{} (for whoever has the class code; not encrypted)",
+            "lan         http://{} (needs the class code; not encrypted)",
             plan.entrance()
         ));
     }
@@ -263,18 +270,38 @@ async fn open(
     say(&simulated.shown());
     say(&format!("data        {}", dir.display()));
     say(&format!(
-        "tokens      1 to {OWNERS} are minted; the first election waits for {} node(s)",
+        "tokens      1 to {OWNERS} are minted; the first election needs {} node(s)",
         plan.founders
     ));
-    say(
-        "start a node on any machine of the class, each with a number of its own; stop with Ctrl-C:",
-    );
+    Ok(())
+}
+
+/// Lets nodes on this machine find the devnet. A failure is only a warning, because `--join` still works.
+fn publish(plan: &Plan, class: &ClassCode) -> Option<NamedTempFile> {
+    let published = discovery::directory()
+        .context("none of XDG_RUNTIME_DIR, XDG_DATA_HOME and HOME is set")
+        .and_then(|dir| discovery::publish(&dir, plan.entrance(), class));
+    let warn = |why| variables::warn(&format!("nodes on this machine will need --join: {why:#}"));
+    published.map_err(warn).ok()
+}
+
+fn say_how_to_join(plan: &Plan, class: &ClassCode, discoverable: bool) {
+    say(&format!(
+        "Stop with Ctrl-C. Start each node in its own terminal, with its own number from 1 to {OWNERS}:"
+    ));
+    if discoverable {
+        say("  synod node 1");
+        say(match plan.lan {
+            Some(_) => "On other machines:",
+            None => "Or name this devnet explicitly:",
+        });
+    }
+    // Scripts look for the line that starts with `synod`.
     say(&format!(
         "synod node 2 --join {} --class {}",
         plan.entrance(),
         class.words()
     ));
-    Ok(())
 }
 
 #[cfg(test)]
@@ -282,11 +309,25 @@ mod tests {
     use super::*;
 
     fn plan(words: &[&str]) -> Result<Plan, String> {
+        plan_in(words, &|_| None)
+    }
+
+    fn plan_in(words: &[&str], env: Environment<'_>) -> Result<Plan, String> {
         let command = arguments(Command::new("devnet"));
         let args = command
             .try_get_matches_from(["devnet"].iter().chain(words))
             .map_err(|why| why.to_string())?;
-        Plan::from(&args).map_err(|why| format!("{why:#}"))
+        Plan::from(&args, env).map_err(|why| format!("{why:#}"))
+    }
+
+    #[test]
+    fn ds_host_is_the_lan_address_only_with_lan_and_without_the_flag() {
+        let env = |name: &str| (name == "DS_HOST").then(|| "10.0.0.7".to_owned());
+        let lan = |words: &[&str]| plan_in(words, &env).unwrap().lan;
+        assert_eq!(lan(&[]), None);
+        assert_eq!(lan(&["--lan"]), Some(Ipv4Addr::new(10, 0, 0, 7)));
+        let flag = lan(&["--lan", "--host", "10.0.0.8"]);
+        assert_eq!(flag, Some(Ipv4Addr::new(10, 0, 0, 8)));
     }
 
     #[test]

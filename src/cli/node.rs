@@ -1,5 +1,5 @@
-//! `synod node N`: one node in this process, until a signal or a word at its prompt. `--join` starts it as a child
-//! instead (`join`).
+//! `synod node N`: runs one node in this process, until a signal arrives or the user quits the prompt. A node on a
+//! devnet runs as a child process instead; see `join`.
 
 use crate::options::{print, said, settings};
 use anyhow::Context;
@@ -25,14 +25,22 @@ use tracing_subscriber::{EnvFilter, Layer};
 /// After the second signal, or this long after the first, the process ends whatever is still running.
 const STOP_WITHIN: Duration = Duration::from_secs(3);
 
+const EXAMPLES: &str = "\
+Examples:
+  synod node 1                                         Join the `synod devnet` that runs on this machine
+  synod node 2 --join 192.168.1.10:8545 --class WORDS  Join a devnet on another machine
+  synod node 1 --config node.toml --data-dir /data     Run a node of a deployed cluster
+  synod node 1 --config node.toml --print-config       Check a configuration without starting";
+
 pub(crate) fn command() -> Command {
     let command = Command::new("node")
-        .about("One node: register, elect, replicate, serve")
+        .about("Run one node")
+        .after_help(EXAMPLES)
         .arg(
             Arg::new("print-config")
                 .long("print-config")
                 .action(ArgAction::SetTrue)
-                .help("Show each value and where it comes from, then stop"),
+                .help("Print each option's value and its source, then exit"),
         )
         .arg(
             Arg::new("supervised-by")
@@ -45,38 +53,40 @@ pub(crate) fn command() -> Command {
                 .long("debug")
                 .action(ArgAction::SetTrue)
                 .conflicts_with("quiet")
-                .help("As --log-level debug"),
+                .help("Same as --log-level debug"),
         )
         .arg(
             Arg::new("quiet")
                 .long("quiet")
                 .action(ArgAction::SetTrue)
-                .help("Errors only on the terminal; everything in node.log in the data directory"),
+                .help("Print only errors, and write a debug log to node.log in the data directory"),
         )
         .arg(
             Arg::new("join")
                 .long("join")
                 .value_name("HOST:PORT")
                 .conflicts_with_all(["print-config", "supervised-by"])
-                .help("Join the class whose chain `synod devnet` keeps there; finds chain, contract and guest agent itself"),
+                .help(
+                    "Join the `synod devnet` at this address. Without --join and --contract, the node joins a devnet \
+                     that runs on this machine"),
         )
         .arg(
             Arg::new("class")
                 .long("class")
                 .value_name("WORDS")
                 .requires("join")
-                .help("Class code that `synod devnet` printed, five words"),
+                .help("Class code for --join: the five words that `synod devnet` printed"),
         );
     settings(command)
 }
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
-    if args.contains_id("join") {
-        #[cfg(feature = "demo")]
+    #[cfg(feature = "demo")]
+    if crate::join::is_wanted(args, &crate::variable) {
         return crate::join::run(args);
-        #[cfg(not(feature = "demo"))]
-        anyhow::bail!("--join: {}", crate::NO_DEMO);
     }
+    #[cfg(not(feature = "demo"))]
+    anyhow::ensure!(!args.contains_id("join"), "--join: {}", crate::NO_DEMO);
     let supervisor = args.get_one::<String>("supervised-by");
     let supervised = supervisor.is_some();
     if let Some(pid) = supervisor {
@@ -129,7 +139,7 @@ fn start_again() -> anyhow::Result<()> {
     if let Some(name) = arguments.next() {
         program.arg0(name);
     }
-    Err(program.args(arguments).exec()).context("starting again")
+    Err(program.args(arguments).exec()).context("cannot restart the node")
 }
 
 /// Keys are in this process's memory: no core dump of it is ever written, and nobody without root reads it.
@@ -138,8 +148,9 @@ fn keep_memory_inside() -> anyhow::Result<()> {
         current: Some(0),
         maximum: Some(0),
     };
-    setrlimit(Resource::Core, none).context("forbidding core dumps")?;
-    set_dumpable_behavior(DumpableBehavior::NotDumpable).context("closing this process's memory")
+    setrlimit(Resource::Core, none).context("cannot disable core dumps")?;
+    set_dumpable_behavior(DumpableBehavior::NotDumpable)
+        .context("cannot protect the process's memory from debuggers")
 }
 
 /// The prompt beside the node: whoever leaves it asks the node to leave, by its control socket.
@@ -172,10 +183,11 @@ fn log(level: &str, json: bool, quiet: Option<&PathBuf>) -> anyhow::Result<()> {
             .init();
         return Ok(());
     };
-    std::fs::create_dir_all(dir)?;
+    std::fs::create_dir_all(dir)
+        .with_context(|| format!("cannot create data directory {}", dir.display()))?;
     let path = dir.join("node.log");
     let file = File::options().create(true).append(true).open(&path);
-    let file = file.map_err(|why| anyhow::anyhow!("--quiet: {}: {why}", path.display()))?;
+    let file = file.with_context(|| format!("cannot open log file {}", path.display()))?;
     let kept = tracing_subscriber::fmt::layer()
         .with_writer(Mutex::new(file))
         .with_ansi(false)
@@ -192,9 +204,7 @@ async fn signals(stop: watch::Sender<bool>) {
         signal(SignalKind::interrupt()),
         signal(SignalKind::terminate()),
     ) else {
-        tracing::error!(
-            "signals cannot be handled on this system; only kill -9 will stop this node"
-        );
+        tracing::error!("Cannot install signal handlers, so this node cannot shut down cleanly.");
         return;
     };
     let mut next = async || tokio::select! { _ = int.recv() => {}, _ = term.recv() => {} };
@@ -202,7 +212,7 @@ async fn signals(stop: watch::Sender<bool>) {
     tracing::info!("stopping");
     stop.send_replace(true);
     tokio::select! { () = next() => {}, () = tokio::time::sleep(STOP_WITHIN) => {} }
-    tracing::warn!("still not stopped: ending the process");
+    tracing::warn!("Shutdown did not finish. Exiting now.");
     std::process::exit(crate::EXIT_REFUSED.into());
 }
 
@@ -213,7 +223,7 @@ fn die_with(pid: &str) -> anyhow::Result<()> {
     // it may have died between the fork and the line above
     anyhow::ensure!(
         parent.is_some() && getppid() == parent,
-        "the supervisor {pid} is gone"
+        "The supervisor process {pid} has exited, so this node does not start."
     );
     Ok(())
 }

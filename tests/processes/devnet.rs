@@ -24,12 +24,22 @@ struct Process {
 
 impl Process {
     fn start(words: &[String], scratch: &Path, name: &str) -> Result<Self> {
+        Self::with(words, scratch, name, &[])
+    }
+
+    /// With these variables, in a working directory of its own.
+    fn with(words: &[String], scratch: &Path, name: &str, env: &[(&str, String)]) -> Result<Self> {
+        let cwd = scratch.join(format!("{name}.cwd"));
+        std::fs::create_dir_all(&cwd)?;
         let out = scratch.join(format!("{name}.out"));
         let file = std::fs::File::create(&out)?;
         let child = Command::new(SYNOD)
             .args(words)
             .env_clear()
             .env("XDG_DATA_HOME", scratch.join("home"))
+            .env("XDG_RUNTIME_DIR", scratch.join("run"))
+            .envs(env.iter().cloned())
+            .current_dir(cwd)
             .process_group(0)
             .stdin(Stdio::null())
             .stdout(file.try_clone()?)
@@ -236,7 +246,7 @@ async fn a_devnet_says_the_line_and_lets_only_the_class_in() -> Result<()> {
         "{said}"
     );
     assert!(
-        said.contains("SIMULATED") && said.contains("NO consensus"),
+        said.contains("SIMULATED") && said.contains("no consensus"),
         "{said}"
     );
 
@@ -291,18 +301,17 @@ async fn who_cannot_join_reads_why_and_what_to_do() -> Result<()> {
             .refused(&["node", "2", "--join", target, "--class", other])
             .await?;
         assert!(
-            said.contains("class code") && said.contains("another class"),
+            said.contains("access denied") && said.contains("class code"),
             "{said}"
         );
     }
     let said = class.refused(&["node", "2", "--join", &lan]).await?;
-    let expected = format!("the chain at {lan} asks for the class code: --class <words>");
-    assert!(said.contains(&expected), "{said}");
+    assert!(said.contains(&lan) && said.contains("--class"), "{said}");
     let said = class
         .refused(&["node", "2", "--join", &lan, "--class", "lusab-babad"])
         .await?;
     assert!(
-        said.contains("expected five words") && said.contains("found 2"),
+        said.contains("five words") && said.contains("has 2"),
         "{said}"
     );
     let nobody = format!("127.0.0.1:{}", free_port());
@@ -324,7 +333,7 @@ async fn who_cannot_join_reads_why_and_what_to_do() -> Result<()> {
             "node", "2", "--join", &lan, "--class", words, fixed[0], fixed[1],
         ])
         .await?;
-    assert!(said.contains("leave out --rpc"), "{said}");
+    assert!(said.contains("Leave out --rpc"), "{said}");
     assert!(
         !class.scratch.path().join("home").exists(),
         "nothing is kept of it"
@@ -403,7 +412,7 @@ async fn a_second_machine_that_says_the_same_number_fences_the_first() -> Result
         Some(1),
         "the first one stops by itself"
     );
-    assert!(first.out().contains("node 2 ended"), "{}", first.out());
+    assert!(first.out().contains("Node 2 exited"), "{}", first.out());
     let view = class.chain().await?.view().await?;
     assert_eq!(
         view.member(Token(2)).context("registered")?.incarnation,
@@ -430,7 +439,7 @@ async fn a_kept_directory_keeps_contract_chain_and_class() -> Result<()> {
         .refused(&[&second[..], &["--class", other]].concat())
         .await?;
     assert!(
-        said.contains("another class code") && !said.contains(class.words()),
+        said.contains("different class code") && !said.contains(class.words()),
         "{said}"
     );
     let said = class
@@ -441,5 +450,88 @@ async fn a_kept_directory_keeps_contract_chain_and_class() -> Result<()> {
     let again = Class::start_in(class.scratch, &[]).await?;
     assert_eq!(again.line[5], line[5]);
     assert_eq!(again.world().await?, world);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn plain_nodes_find_the_local_devnet_and_form_a_cluster() -> Result<()> {
+    let _turn = support::turn().await;
+    let class = Class::start(&[]).await?;
+    let mut nodes = Vec::new();
+    for node in ["1", "2", "3"] {
+        let http = free_port();
+        // Tests run in parallel, so they cannot use the default ports.
+        let env = [
+            ("SYNOD_HTTP_PORT", http.to_string()),
+            ("SYNOD_UDP_PORT", free_port().to_string()),
+            ("DS_MULTICAST_PORT", class.multicast.to_string()),
+        ];
+        let words = ["node", node].map(str::to_owned);
+        nodes.push((
+            Process::with(&words, class.scratch.path(), node, &env)?,
+            http,
+        ));
+    }
+    let joined = format!("joined the synod devnet at 127.0.0.1:{}", class.port);
+    for (process, http) in &mut nodes {
+        process.says(&joined).await?;
+        eventually(2 * WITHIN, "three voters", async || {
+            let members = ask(*http, "/members")
+                .await
+                .with_context(|| process.out())?;
+            let all = members["members"].as_array().context("members")?;
+            let voters = all.iter().filter(|member| member["seated"] == true);
+            ensure!(voters.count() == 3, "{members}");
+            Ok(())
+        })
+        .await?;
+    }
+    let url = format!("http://127.0.0.1:{}/increment?forward=true", nodes[0].1);
+    eventually(WITHIN, "an increment", async || {
+        let request = client().post(&url).json(&json!({ "key": "first" }));
+        request.send().await?.error_for_status()?;
+        Ok(())
+    })
+    .await?;
+    for (_, http) in &nodes {
+        eventually(WITHIN, "the increment is replicated", async || {
+            let counter = ask(*http, "/counter").await?;
+            ensure!(counter["value"] == 1, "{counter}");
+            Ok(())
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_plain_node_needs_exactly_one_running_devnet() -> Result<()> {
+    let _turn = support::turn().await;
+    let mut class = Class::start(&[]).await?;
+    let port = free_port().to_string();
+    let words = ["devnet", "--rpc-port", &port].map(str::to_owned);
+    let env = [("DS_HEARTBEAT_TIMEOUT", "10".to_owned())];
+    let mut second = Process::with(&words, class.scratch.path(), "second", &env)?;
+    second.says("--class").await?;
+    second.says("ignoring DS_HEARTBEAT_TIMEOUT").await?;
+    let said = class.refused(&["node", "1"]).await?;
+    for part in ["--join", &port, &class.port.to_string()] {
+        assert!(said.contains(part), "{part} is missing in: {said}");
+    }
+
+    second.ctrl_c().await?;
+    let files = class.scratch.path().join("run/synod/devnets");
+    assert_eq!(std::fs::read_dir(&files)?.count(), 1);
+    class.devnet.child.kill()?;
+    class.devnet.ended().await?;
+    let said = class.refused(&["node", "1"]).await?;
+    for part in ["synod devnet", "synod up", "--contract"] {
+        assert!(said.contains(part), "{part} is missing in: {said}");
+    }
+    assert_eq!(
+        std::fs::read_dir(&files)?.count(),
+        0,
+        "the stale file is deleted"
+    );
     Ok(())
 }

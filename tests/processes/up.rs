@@ -10,8 +10,8 @@ use std::io::Write;
 use std::process::{ChildStdin, Command, Stdio};
 use std::time::Duration;
 
-/// What a command line may hold: options, numbers, URLs without a path, 20-byte addresses, paths, words of the profile, and
-/// the public root of the quotes that the supervisor prints.
+/// What a command line may hold: options, numbers, URLs without a path, 20-byte addresses, paths, the loopback
+/// address, and the public root of the quotes that the supervisor prints.
 fn is_harmless(word: &str, root: &str) -> bool {
     let option = word
         .strip_prefix("--")
@@ -32,7 +32,7 @@ fn is_harmless(word: &str, root: &str) -> bool {
         || path
         || word.parse::<u32>().is_ok()
         || word == root
-        || ["node", "lan", "info"].contains(&word)
+        || ["node", "127.0.0.1"].contains(&word)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -71,12 +71,12 @@ async fn up_keeps_keys_apart_and_leaves_cleanly() -> Result<()> {
             "a child's environment is empty"
         );
         let cmdline = String::from_utf8(read("cmdline")?)?;
-        let told = format!("\0--insecure-simulator-root\0{root}\0");
+        let told = format!("\0--insecure-simulator-root={root}\0");
         assert!(
             cmdline.contains(&told),
             "the printed root is the right one: {cmdline}"
         );
-        for word in cmdline.split('\0').filter(|word| !word.is_empty()) {
+        for word in cmdline.split(['\0', '=']).filter(|word| !word.is_empty()) {
             assert!(
                 is_harmless(word, &root),
                 "neither option, number, URL, address nor path: {word}"

@@ -22,10 +22,19 @@ fn every_number_has_a_least_and_a_most() {
         let above = (most + 1).to_string();
         for wrong in ["0", "-1", "1.5", "many", &above, "99999999999999999999"] {
             let why = read(&format!("{option}={wrong}"), "--json").expect_err(wrong);
-            let plain = format!("expected a whole number from 1 to {most}");
+            let plain = format!("whole number from 1 to {most}");
             assert!(why.contains(&plain) && why.contains(option), "{why}");
         }
     }
+}
+
+#[test]
+fn durations_and_urls_are_read_in_common_forms() {
+    assert_eq!(seconds("5m"), Ok(300));
+    for url in ["localhost:8082", " HTTP://localhost:8082/ "] {
+        assert_eq!(host(url).unwrap(), "localhost:8082");
+    }
+    assert!(host("https://localhost:8082").is_err());
 }
 
 /// Each answer takes a hundred times as long as `--rate` leaves between two requests.

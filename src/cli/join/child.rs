@@ -1,14 +1,13 @@
-//! The node of `--join`: a child process of the same binary, with an empty environment and a process group of its
-//! own. Its log is a file in the data directory.
+//! The one child process of `--join`. It logs to a file in the data directory.
 
+use crate::world::child;
 use crate::world::log::Log;
-use anyhow::Context;
+use crate::world::variables::Variables;
 use rustix::process::{Pid, Signal, kill_process};
 use std::path::Path;
-use std::process::Stdio;
 use std::time::Duration;
 use synod_node::Said;
-use tokio::process::{Child as Process, Command};
+use tokio::process::Child as Process;
 
 const STOP_WITHIN: Duration = Duration::from_secs(4);
 const TAIL_LINES: usize = 8;
@@ -19,21 +18,9 @@ pub(crate) struct Child {
 }
 
 impl Child {
-    pub(crate) fn start(said: &Said, dir: &Path) -> anyhow::Result<Self> {
-        let program = std::env::current_exe().context("where is this program?")?;
-        let (log, file) = Log::open(&dir.join("node.log"))?;
-        let process = Command::new(&program)
-            .args(arguments(said))
-            .args(["--supervised-by".to_owned(), std::process::id().to_string()])
-            .env_clear()
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::from(file))
-            // Ctrl-C at a terminal goes to the whole group: the child is to hear of it from us, once
-            .process_group(0)
-            .kill_on_drop(true)
-            .spawn()
-            .context("starting the node")?;
+    pub(crate) fn start(flags: &Said, variables: &Variables, dir: &Path) -> anyhow::Result<Self> {
+        let log = dir.join("node.log");
+        let (process, log) = child::spawn(&child::program()?, flags, variables, &log)?;
         Ok(Self { process, log })
     }
 
@@ -43,7 +30,7 @@ impl Child {
             return Ok(None);
         };
         Ok(Some(format!(
-            "{status}; the end of {}:\n  {}",
+            "{status}. Last lines of {}:\n  {}",
             self.log.path().display(),
             self.log.end(TAIL_LINES)
         )))
@@ -62,14 +49,4 @@ impl Child {
             let _ = self.process.kill().await;
         }
     }
-}
-
-fn arguments(said: &Said) -> Vec<String> {
-    let options = said.0.iter().filter(|(name, _)| **name != "token");
-    let token = said.0.get("token").cloned();
-    std::iter::once("node".to_owned())
-        .chain(token)
-        // one word each: a value that begins with - stays a value
-        .chain(options.map(|(name, value)| format!("--{name}={value}")))
-        .collect()
 }

@@ -33,24 +33,28 @@ pub(crate) struct ClassWorld {
     pub host: HostVersion,
 }
 
-/// Nothing is asked without a class code: there is no simulator without it either.
-pub(crate) fn no_class(target: &str) -> String {
-    format!(
-        "the chain at {target} asks for the class code: --class <words>, printed by synod devnet"
-    )
-}
-
 impl Entrance {
+    pub(crate) fn at(address: SocketAddrV4) -> Self {
+        let shown = address.to_string();
+        Self { address, shown }
+    }
+
+    /// Resolves `HOST:PORT`, or the `http://HOST:PORT` that the devnet's banner shows.
     pub(crate) fn find(target: &str) -> anyhow::Result<Self> {
-        let resolved = target.to_socket_addrs().with_context(|| {
-            format!("--join: expected HOST:PORT, as in 192.168.1.10:8545, found {target:?}")
+        let target = synod_input::word(target);
+        let target = target.strip_prefix("http://").unwrap_or(&target);
+        let target = target.trim_end_matches('/');
+        let resolved = target.to_socket_addrs().map_err(|why| {
+            anyhow::anyhow!("Cannot resolve --join {target:?}: {why}. Write HOST:PORT, such as 192.168.1.10:8545.")
         })?;
         let first = resolved.into_iter().find_map(|address| match address {
             SocketAddr::V4(address) => Some(address),
             SocketAddr::V6(_) => None,
         });
         let address = first.with_context(|| {
-            format!("--join {target}: expected a host with an IPv4 address, found none")
+            format!(
+                "--join {target} has no IPv4 address. Use the address that synod devnet printed."
+            )
         })?;
         Ok(Self {
             address,
@@ -70,10 +74,10 @@ impl Entrance {
         let url = format!("{}/world", self.rpc(door_key));
         // the error's own text would show the key in the URL
         let mut response = client.get(url).send().await.map_err(|why| {
-            let found = if why.is_timeout() { "no answer in time" } else { "nobody listens there" };
+            let cause = if why.is_timeout() { "timed out" } else { "connection failed" };
             anyhow::anyhow!(
-                "--join {shown}: expected a synod devnet, found {found}; start `synod devnet --lan` on that machine, \
-                 or correct the address"
+                "Cannot reach a devnet at {shown}: {cause}. Check the address, or start `synod devnet --lan` on that \
+                 machine."
             )
         })?;
         let status = response.status();
@@ -85,11 +89,11 @@ impl Entrance {
         {
             ensure!(
                 body.len() + chunk.len() <= ANSWER_LEN_MAX,
-                "--join {shown}: expected at most {ANSWER_LEN_MAX} bytes, found more; is that a synod devnet?"
+                "{shown} is not a synod devnet: it sent more than {ANSWER_LEN_MAX} bytes. Check the address."
             );
             body.extend_from_slice(&chunk);
         }
-        judge(status, &body).with_context(|| format!("--join {shown}"))
+        judge(status, &body).with_context(|| format!("cannot join {shown}"))
     }
 }
 
@@ -97,22 +101,21 @@ fn judge(status: StatusCode, body: &[u8]) -> anyhow::Result<ClassWorld> {
     let answer: Value = serde_json::from_slice(body).unwrap_or_default();
     if status == StatusCode::UNAUTHORIZED {
         bail!(
-            "refused: {}",
+            "access denied: {}",
             answer["error"]["message"]
                 .as_str()
-                .map_or_else(|| "it asks for another class code".to_owned(), words)
+                .map_or_else(|| "the class code is wrong".to_owned(), words)
         );
     }
     ensure!(
         status == StatusCode::OK && answer.is_object(),
-        "expected the world of a synod devnet, found HTTP status {status}; nodes join what `synod devnet` started, \
-         not `synod up`"
+        "It is not a synod devnet (HTTP status {status}). Nodes can join `synod devnet`, but not `synod up`."
     );
     let chain_id = answer["chain_id"].as_u64();
     ensure!(
         chain_id == Some(DEV_CHAIN_ID) && answer["simulated"] == true,
-        "expected a simulated world on chain id {DEV_CHAIN_ID}, found chain id {}, simulated {}; --join is for \
-         development chains only: start a node of a real chain without it",
+        "It reports chain id {} and simulated: {}. --join works only with a simulated devnet on chain id \
+         {DEV_CHAIN_ID}. For a real chain, pass --rpc and --contract instead.",
         answer["chain_id"],
         answer["simulated"]
     );
@@ -120,7 +123,7 @@ fn judge(status: StatusCode, body: &[u8]) -> anyhow::Result<ClassWorld> {
         let text = answer[name].as_str().unwrap_or_default();
         text.parse()
             .ok()
-            .with_context(|| format!("expected an address as {name}, found {:?}", words(text)))
+            .with_context(|| format!("Its {name} is not an address: {:?}", words(text)))
     };
     let host = match &answer["dstack_version"] {
         // A devnet that does not name a version is of a release that simulated only 0.5.
@@ -135,7 +138,7 @@ fn judge(status: StatusCode, body: &[u8]) -> anyhow::Result<ClassWorld> {
         kms_root: address("kms_root")?,
         founders: answer["founders"]
             .as_u64()
-            .context("expected the number of founders, found none")?,
+            .context("Its response has no valid number of founders.")?,
     })
 }
 
@@ -218,7 +221,10 @@ mod tests {
 
     #[test]
     fn a_target_is_a_host_and_a_port() {
-        assert!(Entrance::find("127.0.0.1:8545").is_ok());
+        for target in ["127.0.0.1:8545", " 'HTTP://127.0.0.1:8545/' "] {
+            let found = Entrance::find(target).expect(target).address;
+            assert_eq!(found.to_string(), "127.0.0.1:8545");
+        }
         for target in [
             "",
             "127.0.0.1",

@@ -1,6 +1,5 @@
-//! `synod node N --join HOST:PORT --class WORDS`: one node of a class, whose chain another machine keeps
-//! (`synod devnet`). A supervisor like `up`, with one node: the guest agent is simulated in this process, the node
-//! is a child process of the same binary with an empty environment.
+//! Runs one node of a `synod devnet`, which `--join` names or `world::discovery` finds. Like `up`, this process
+//! simulates the guest agent and supervises the node as a child process.
 //!
 //! The class code seeds the simulator, so its KMS is the one that the contract names. The instance is this machine's
 //! own: its seed depends on a salt in the data directory, so two machines that both say node 2 are two instances;
@@ -13,6 +12,8 @@ mod child;
 mod entrance;
 mod plan;
 
+pub(crate) use plan::is_wanted;
+
 use crate::api::{Api, STATUS_MAX};
 use crate::prompt::{Ended, at_terminal};
 use crate::status::line;
@@ -23,7 +24,7 @@ use child::Child;
 use clap::ArgMatches;
 use dstack_simulator::InstanceConfig;
 use entrance::{ClassWorld, Entrance};
-use plan::{Plan, complete, data_dir, instance_seed};
+use plan::{Plan, default_data_dir, instance_seed};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -33,8 +34,10 @@ use synod_node::Config;
 use synod_wire::{Address, Token};
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let plan = Plan::from(args, &crate::variable)?;
+    plan.variables.warn();
     // the child is told to die with the thread that made it: this one, which lives as long as the process
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -94,22 +97,27 @@ impl Joined {
             node,
             entrance,
             class,
-            mut said,
+            mut flags,
+            variables,
+            data_dir,
         } = plan;
         let world = entrance.world(&class.door_key()).await?;
         let seed = class.world_seed();
         let simulated = Simulated::new(&seed, world.host)?;
         anyhow::ensure!(
             world.kms_root == simulated.authority.kms_root,
-            "expected the KMS root {} that follows from this class code, found {}; take the class code and the \
-             version of synod that the chain was started with",
+            "This class code gives KMS root {}, but the devnet uses {}. Use the devnet's class code and the same \
+             version of synod.",
             simulated.authority.kms_root,
             world.kms_root
         );
         let rpc = entrance.rpc(&class.door_key());
         let chain = world::connect(&rpc, world.contract).await?;
         minted(&chain, node, world.contract).await?;
-        let dir = data_dir(&said, node, world.contract, world.kms_root)?;
+        let dir = data_dir.map_or_else(
+            || default_data_dir(node, world.contract, world.kms_root),
+            Ok,
+        )?;
         kept::private_dir(&dir)?;
         let lock = kept::lock(&dir, "join.lock")?;
         // a data directory's path may be too long for a socket
@@ -120,24 +128,23 @@ impl Joined {
             instance_seed(&seed, node, &kept::secret(&dir.join("instance.salt"))?),
         );
         let agent = simulated.serve(vec![agent]).await?;
-        complete(&mut said, &entrance, &dir)?;
-        said.0.insert("rpc", rpc);
-        said.0.insert("contract", world.contract.to_string());
-        said.0.insert("chain-id", DEV_CHAIN_ID.to_string());
-        said.0.insert("dstack-socket", socket.display().to_string());
-        said.0.insert("insecure-simulator-root", simulated.root());
-        let config = Config::resolve(&said, &|_| None)?;
-        anyhow::ensure!(
-            config.http.port() != 0,
-            "--http-port: expected a port that this supervisor can ask, found 0"
-        );
+        flags.0.extend([
+            ("data-dir", dir.display().to_string()),
+            ("rpc", rpc),
+            ("contract", world.contract.to_string()),
+            ("chain-id", DEV_CHAIN_ID.to_string()),
+            ("dstack-socket", socket.display().to_string()),
+            ("insecure-simulator-root", simulated.root()),
+        ]);
+        let config = variables.resolve(&flags)?;
         let api = Api::at(&format!("http://{}", config.http))?.within(STATUS_MAX);
         tell(&entrance, &world, &simulated, &dir, &config);
+        variables.announce();
         Ok(Self {
             node,
             chain,
             api,
-            child: Child::start(&said, &dir)?,
+            child: Child::start(&flags, &variables, &dir)?,
             agent,
             adopted: false,
             funded: false,
@@ -153,7 +160,7 @@ impl Joined {
         let node = self.node;
         loop {
             if let Some(death) = self.child.died()? {
-                anyhow::bail!("node {node} ended: {death}");
+                anyhow::bail!("Node {node} exited: {death}");
             }
             // nobody answers while it begins
             if let Ok(status) = self.api.get::<Value>("/status").await {
@@ -178,7 +185,7 @@ impl Joined {
             let text = status[name].as_str().unwrap_or_default();
             text.parse()
                 .ok()
-                .with_context(|| format!("/status: expected an address as {name}, found {text:?}"))
+                .with_context(|| format!("The node's /status has an invalid {name}: {text:?}"))
         };
         let (wallet, instance) = (address("wallet_address")?, address("instance_id")?);
         let given = match phase {
@@ -221,8 +228,8 @@ impl Joined {
         let state = self.chain.token(Token(node), wallet, instance).await?;
         anyhow::ensure!(
             state.adopted,
-            "expected wallet {wallet} adopted for token {node}, found none or another: another machine says node {node} too \
-             (choose another number), or the owner took the adoption back"
+            "Token {node} no longer has wallet {wallet} adopted. Another machine also runs node {node}, or the owner \
+             revoked the adoption. Use another node number."
         );
         Ok(())
     }
@@ -247,12 +254,12 @@ async fn minted(chain: &Chain, node: u64, contract: Address) -> anyhow::Result<(
     match state.owner {
         Some(found) if found == expected => Ok(()),
         Some(found) => anyhow::bail!(
-            "token {node} of contract {contract}: expected the development account {expected} as its owner, found \
-             {found}; choose another number"
+            "Token {node} of contract {contract} belongs to {found}, not to the development account {expected}. Use \
+             another node number."
         ),
         None => anyhow::bail!(
-            "token {node} does not exist on contract {contract}: synod devnet mints 1 to {OWNERS} before it tells \
-             anybody; start it again, or choose another number"
+            "Contract {contract} has no token {node}, although synod devnet mints 1 to {OWNERS}. Restart the devnet, \
+             or use another node number."
         ),
     }
 }
@@ -265,17 +272,17 @@ fn tell(
     config: &Config,
 ) {
     say(&format!(
-        "chain       http://{} (chain id {DEV_CHAIN_ID}, of synod devnet, NO consensus: a development chain)",
+        "devnet      joined the synod devnet at {} (development chain, id {DEV_CHAIN_ID}, no consensus)",
         entrance.address
     ));
     say(&format!(
-        "contract    {} (first election with {} node(s))",
+        "contract    {} (the first election needs {} node(s))",
         world.contract, world.founders
     ));
     say(&simulated.shown());
     say(&format!("data        {}", dir.display()));
     say(&format!(
-        "node {}      {} (others reach it at {}); stop with Ctrl-C",
+        "node {}      {} (peers connect to {}); stop with Ctrl-C",
         config.token,
         config.api_url(),
         config.link

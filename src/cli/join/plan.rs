@@ -1,18 +1,21 @@
-//! What `--join` was asked for, and what follows from it: the node's own options pass through, those that say where
-//! chain, contract and guest agent are do not, since they are found here.
+//! Chooses the devnet to join, and checks the node's options before anything starts. The devnet supplies the chain,
+//! the contract and the guest agent. All other options pass through to the node.
 
-use super::entrance::{self, Entrance};
+use super::entrance::Entrance;
 use crate::class::ClassCode;
 use crate::devnet::route_to;
-use crate::world::{OWNERS, kept};
-use anyhow::Context;
+use crate::world::variables::{Environment, NO_GOSSIP, Variables};
+use crate::world::{OWNERS, discovery, flags, kept};
+use anyhow::{Context, anyhow, bail, ensure};
 use clap::ArgMatches;
 use dstack_simulator::SharedSecret;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use synod_devchain::DEV_CHAIN_ID;
-use synod_node::{SOURCES, Said};
+use synod_node::Said;
 use synod_wire::{Address, ClusterId};
 
+/// Options that point a node at a deployment. If a variable sets one, the node does not look for a devnet.
+const DEPLOYMENT: [&str; 4] = ["contract", "config", "rpc", "chain-id"];
 /// What `--join` finds out or makes itself.
 const OWN: &[&str] = &[
     "config",
@@ -34,56 +37,112 @@ pub(crate) struct Plan {
     pub node: u64,
     pub entrance: Entrance,
     pub class: ClassCode,
-    /// Options of the node, from the command line or the environment.
-    pub said: Said,
+    /// The node's flags, without those that depend on the devnet's response.
+    pub flags: Said,
+    pub variables: Variables,
+    /// `None` selects [`default_data_dir`].
+    pub data_dir: Option<PathBuf>,
+}
+
+/// Whether this `synod node` runs on a devnet: it has `--join`, or nothing points it at another deployment.
+pub(crate) fn is_wanted(args: &ArgMatches, env: Environment<'_>) -> bool {
+    let variables = Variables::read(env, &Said::default(), |_| None);
+    let flags = crate::options::said(args);
+    let configured = OWN.iter().any(|name| flags.0.contains_key(name))
+        || DEPLOYMENT.iter().any(|name| variables.get(name).is_some());
+    let plain = !configured && !args.contains_id("supervised-by") && !args.get_flag("print-config");
+    plain || args.contains_id("join")
 }
 
 impl Plan {
-    pub(crate) fn from(
-        args: &ArgMatches,
-        env: &dyn Fn(&str) -> Option<String>,
-    ) -> anyhow::Result<Self> {
-        let given = |name: &str| args.get_one::<String>(name);
-        let target = given("join").context("--join expects HOST:PORT")?;
-        let words = given("class").with_context(|| entrance::no_class(target))?;
-        let class = words.parse().context("--class")?;
-        let own: Vec<String> = OWN
-            .iter()
-            .filter(|name| given(name).is_some())
-            .map(|name| format!("--{name}"))
-            .collect();
-        anyhow::ensure!(
+    pub(crate) fn from(args: &ArgMatches, env: Environment<'_>) -> anyhow::Result<Self> {
+        let (entrance, class) = match args.get_one::<String>("join") {
+            Some(target) => named(target, args.get_one("class"))?,
+            None => discovered()?,
+        };
+        let mut flags = crate::options::said(args);
+        let own = OWN.iter().filter(|name| flags.0.contains_key(**name));
+        let own: Vec<String> = own.map(|name| format!("--{name}")).collect();
+        ensure!(
             own.is_empty(),
-            "--join finds chain, contract and guest agent itself; leave out {}",
+            "--join gets the chain, contract and guest agent from the devnet. Leave out {}.",
             own.join(", ")
         );
-        let value = |name: &str, variable: &str| given(name).cloned().or_else(|| env(variable));
-        let mut said = Said(
-            SOURCES
-                .iter()
-                .filter(|(name, ..)| !OWN.contains(name))
-                .filter_map(|(name, variable, _)| Some((*name, value(name, variable)?)))
-                .collect(),
-        );
-        // the log is a file anyway: `--quiet` asks for everything in it
+        // The node always logs to a file here, and `--quiet` puts debug lines in that file.
         if args.get_flag("debug") || args.get_flag("quiet") {
-            said.0.insert("log-level", "debug".to_owned());
+            flags.0.insert("log-level", "debug".to_owned());
         }
-        let token = said.0.get("token").map_or("", String::as_str);
-        let node = token
-            .parse()
-            .ok()
-            .filter(|node| (1..=OWNERS).contains(node))
-            .with_context(|| {
-                format!("node number: expected 1 to {OWNERS}, whose tokens synod devnet mints, found {token:?}")
-            })?;
+        let variables = Variables::read(env, &flags, |option| match option {
+            "gossip-interval" => Some(NO_GOSSIP),
+            _ => OWN
+                .contains(&option)
+                .then_some("the devnet supplies the chain, contract and guest agent"),
+        });
+        let given = |option: &str| {
+            let flag = flags.0.get(option).map(String::as_str);
+            flag.or_else(|| Some(variables.get(option)?.1))
+        };
+        let token = given("token").context("No node number. Pass one, such as `synod node 1`.")?;
+        let node = flags::up_to(OWNERS, token).map_err(|_| {
+            anyhow!("A devnet has no node {token:?}. Use a number from 1 to {OWNERS}.")
+        })?;
+        let config = variables.validate(&flags)?;
+        ensure!(
+            config.http.port() != 0,
+            "--http-port 0 does not work on a devnet, because synod must poll the node's API. Choose a port."
+        );
+        let host = match given("host") {
+            Some(_) => *config.link.ip(),
+            None => route_to(entrance.address).map_err(|why| {
+                anyhow!(
+                    "No route to the devnet at {}: {why}. Check the network, or pass --host.",
+                    entrance.address
+                )
+            })?,
+        };
+        let data_dir = given("data-dir").map(|_| config.data_dir);
+        let unset = ["host", "interface"].map(|option| given(option).is_none().then_some(option));
+        let unset = unset.into_iter().flatten();
+        flags
+            .0
+            .extend(unset.map(|option| (option, host.to_string())));
         Ok(Self {
             node,
-            entrance: Entrance::find(target)?,
+            entrance,
             class,
-            said,
+            flags,
+            variables,
+            data_dir,
         })
     }
+}
+
+fn named(target: &str, class: Option<&String>) -> anyhow::Result<(Entrance, ClassCode)> {
+    let class = class.with_context(|| {
+        format!("No class code for {target}. Pass --class with the five words that synod devnet printed.")
+    })?;
+    let class = class.parse().context("--class")?;
+    Ok((Entrance::find(target)?, class))
+}
+
+fn discovered() -> anyhow::Result<(Entrance, ClassCode)> {
+    let found = discovery::directory().map(|dir| discovery::find(&dir));
+    let found = found.transpose();
+    let found = found.context("no contract address, and the search for a local devnet failed")?;
+    let mut found = found.unwrap_or_default();
+    if found.len() > 1 {
+        let addresses: Vec<String> = found.iter().map(|it| it.address.to_string()).collect();
+        bail!(
+            "Several devnets are running on this machine ({}). Choose one with the --join and --class options that \
+             it printed.",
+            addresses.join(", ")
+        );
+    }
+    let devnet = found.pop().context(
+        "No contract address, and no devnet is running on this machine. Start `synod devnet` in another terminal, run \
+         `synod up` for a complete local cluster, or pass --contract (SYNOD_CONTRACT).",
+    )?;
+    Ok((Entrance::at(devnet.address), devnet.class))
 }
 
 /// This machine's own: the plain seed of the number, and a salt that only this directory has.
@@ -97,17 +156,13 @@ pub(crate) fn instance_seed(world_seed: &[u8; 32], node: u64, salt: &[u8; 32]) -
     *SharedSecret::new(both).derive("synod/join/v1/instance")
 }
 
-/// The directory that was named, or one per class, cluster and node, so that a restart finds its disk. Every fresh
-/// development chain has its contract at the same address: the KMS root, which follows from the class, tells them apart.
-pub(crate) fn data_dir(
-    said: &Said,
+/// One directory per class, cluster and node, so that a restart finds its data. The contract has the same address on
+/// every new development chain, so the KMS root, which depends on the class code, tells devnets apart.
+pub(crate) fn default_data_dir(
     node: u64,
     contract: Address,
     kms_root: Address,
 ) -> anyhow::Result<PathBuf> {
-    if let Some(dir) = said.0.get("data-dir") {
-        return Ok(PathBuf::from(dir));
-    }
     let digits = |id: String| -> String {
         let digits = id.trim_start_matches("0x").chars();
         digits.take(CLUSTER_DIGITS).collect()
@@ -117,20 +172,6 @@ pub(crate) fn data_dir(
     Ok(kept::data_home()?
         .join(format!("{cluster}-{class}"))
         .join(format!("node{node}")))
-}
-
-/// What follows from where the chain is: the address that others reach us by, and the group's interface.
-pub(crate) fn complete(said: &mut Said, entrance: &Entrance, dir: &Path) -> anyhow::Result<()> {
-    let host = match said.0.get("host") {
-        Some(host) => host.clone(),
-        None => route_to(entrance.address)
-            .context("--host: no route to the chain's machine; name this machine's address")?
-            .to_string(),
-    };
-    said.0.entry("interface").or_insert_with(|| host.clone());
-    said.0.insert("host", host);
-    said.0.insert("data-dir", dir.display().to_string());
-    Ok(())
 }
 
 #[cfg(test)]
@@ -157,18 +198,12 @@ mod tests {
             &words,
             &[
                 ("SYNOD_RPC", "http://10.0.0.1"),
-                ("DS_HEARTBEAT_INTERVAL", "0.5"),
+                ("DS_HEARTBEAT_INTERVAL", "0.05"),
             ],
         );
-        let said = plan_ok.expect("complete").said;
-        assert_eq!(
-            said.0.get("heartbeat-interval").map(String::as_str),
-            Some("0.5")
-        );
-        assert!(
-            !said.0.contains_key("rpc"),
-            "the command line wins over the environment"
-        );
+        let variables = plan_ok.expect("complete").variables;
+        let passed: Vec<_> = variables.environment().collect();
+        assert_eq!(passed, [("DS_HEARTBEAT_INTERVAL", "0.05")]);
         for own in super::OWN {
             let option = format!("--{own}");
             let words: Vec<&str> = words
@@ -182,10 +217,40 @@ mod tests {
     }
 
     #[test]
+    fn a_devnet_is_searched_only_when_no_deployment_is_configured() {
+        let wanted = |words: &[&str], variable: &str| {
+            let args = crate::node::command().get_matches_from(["node", "1"].iter().chain(words));
+            is_wanted(&args, &|name| (name == variable).then(|| "x".to_owned()))
+        };
+        assert!(wanted(&[], ""));
+        assert!(wanted(&["--http-port", "9000"], "DS_HEARTBEAT_INTERVAL"));
+        assert!(wanted(&["--join", "127.0.0.1:8545"], "SYNOD_CONTRACT"));
+        for flag in ["--contract=x", "--config=x", "--rpc=x", "--print-config"] {
+            assert!(!wanted(&[flag], ""), "{flag}");
+        }
+        for variable in [
+            "SYNOD_CONTRACT",
+            "SYNOD_CONFIG",
+            "SYNOD_RPC",
+            "SYNOD_CHAIN_ID",
+        ] {
+            assert!(!wanted(&[], variable), "{variable}");
+        }
+    }
+
+    #[test]
+    fn an_invalid_variable_is_reported_by_name() {
+        let words = ["2", "--join", "127.0.0.1:8545", "--class", CLASS];
+        let planned = plan(&words, &[("DS_ELECTION_TIMEOUT", "soon")]);
+        let text = planned.map(drop).expect_err("invalid");
+        assert!(text.contains("DS_ELECTION_TIMEOUT"), "{text}");
+    }
+
+    #[test]
     fn a_fuller_log_is_asked_for_by_either_word() {
         for word in ["--debug", "--quiet"] {
             let words = ["2", "--join", "127.0.0.1:8545", "--class", CLASS, word];
-            let said = plan(&words, &[]).expect("complete").said;
+            let said = plan(&words, &[]).expect("complete").flags;
             assert_eq!(
                 said.0.get("log-level").map(String::as_str),
                 Some("debug"),
@@ -199,10 +264,7 @@ mod tests {
         let text = plan(&["2", "--join", "127.0.0.1:8545"], &[])
             .map(drop)
             .expect_err("no class");
-        assert!(
-            text.contains("127.0.0.1:8545 asks for the class code: --class"),
-            "{text}"
-        );
+        assert!(text.contains("--class"), "{text}");
         for number in ["0", "10", "two"] {
             let words = [number, "--join", "127.0.0.1:8545", "--class", CLASS];
             let text = plan(&words, &[]).map(drop).expect_err("no owner");

@@ -85,23 +85,21 @@ impl Agents {
         }
     }
 
-    /// What a node is told about its agent.
-    pub(crate) fn arguments(&self, node: u64) -> Vec<String> {
-        let option = |path: &Path| vec!["--dstack-socket".to_owned(), path.display().to_string()];
+    /// The flags that connect a node to its guest agent.
+    pub(crate) fn flags(&self, node: u64) -> Vec<(&'static str, String)> {
+        let socket_flag = |path: &Path| ("dstack-socket", path.display().to_string());
         match self {
             Self::Simulated {
                 simulated, sockets, ..
-            } => {
-                let mut words = option(&sockets.join(format!("{node}.sock")));
-                words.extend(["--insecure-simulator-root".to_owned(), simulated.root()]);
-                words
-            }
-            Self::Shared { socket, .. } => {
-                let mut words = option(socket);
-                words.extend(["--node-name".to_owned(), format!("node{node}")]);
-                words.push("--insecure-unattested-peers".to_owned());
-                words
-            }
+            } => vec![
+                socket_flag(&sockets.join(format!("{node}.sock"))),
+                ("insecure-simulator-root", simulated.root()),
+            ],
+            Self::Shared { socket, .. } => vec![
+                socket_flag(socket),
+                ("node-name", format!("node{node}")),
+                ("insecure-unattested-peers", "true".to_owned()),
+            ],
         }
     }
 
@@ -116,8 +114,8 @@ impl Agents {
                 sockets.join("N.sock").display()
             ),
             Self::Shared { socket, authority } => format!(
-                "agent       {}, KMS root {}, app {} (UNATTESTED: both by the agent's own word, and all nodes are one \
-                 instance; for development only)",
+                "agent       {}, KMS root {}, app {} (UNATTESTED: the agent's claims are not verified, and all \
+                 nodes share one instance; for development only)",
                 socket.display(),
                 authority.kms_root,
                 authority.app_id

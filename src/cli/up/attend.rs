@@ -10,8 +10,6 @@ use crate::progress::Progress;
 use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, Notify};
 
-/// From the first child to the first leader.
-const LEADER_WITHIN: Duration = Duration::from_secs(60);
 /// From the first leader until it is ready without the others.
 const OTHERS_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -40,8 +38,8 @@ pub(super) async fn attend(
                 Life::Down => continue,
                 Life::Died(how) => {
                     let led = led_since.is_some();
-                    anyhow::ensure!(led, "node {node} ended before there was a leader: {how}");
-                    say(&format!("node {node}     ended: {how}"));
+                    anyhow::ensure!(led, "Node {node} exited before the first election: {how}");
+                    say(&format!("node {node}      exited: {how}"));
                     continue;
                 }
             }
@@ -58,7 +56,7 @@ pub(super) async fn attend(
             progress.step(
                 up as u64,
                 plan.nodes,
-                "nodes are registered; then they elect",
+                "nodes registered; waiting for a leader",
             );
         }
         if !is_ready && up > registered {
@@ -81,8 +79,9 @@ pub(super) async fn attend(
             }
         }
         anyhow::ensure!(
-            is_ready || plan.elsewhere || started.elapsed() < LEADER_WITHIN,
-            "no leader that takes writes after {LEADER_WITHIN:?}; see the nodes' logs in the data directory"
+            is_ready || plan.elsewhere || started.elapsed() < plan.leader_timeout,
+            "No leader accepts writes after {} s. See node*/node.log in the data directory.",
+            plan.leader_timeout.as_secs()
         );
         let line = leader(&found);
         if is_ready && line != said {
@@ -124,7 +123,7 @@ fn leader(found: &[Status]) -> String {
     let leader = found.iter().rfind(|node| node.is_leader);
     leader.map_or("no leader".to_owned(), |node| {
         format!(
-            "term {}: node {} leads, counter {}",
+            "term {}: node {} is the leader, counter {}",
             node.term, node.token, node.counter_value
         )
     })

@@ -1,16 +1,16 @@
-//! The nodes: child processes of the same binary, with an empty environment and a command line that holds
-//! paths, URLs, addresses and ports. Their logs are files in the data directory. Each can be killed and started again
-//! from its disk.
+//! The child processes of `synod up`. Each node logs to a file in its data directory, and can be killed and restarted.
 
-use super::{CREDITS, Plan, World};
+use super::{Plan, World};
 use crate::prompt::{Down, Hands};
+use crate::world::child::{self, spawn};
 use crate::world::log::Log;
+use crate::world::variables::Variables;
 use anyhow::Context;
 use rustix::process::{Pid, Signal, kill_process};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
-use tokio::process::{Child, Command};
+use synod_node::Said;
+use tokio::process::Child;
 use tokio::sync::Mutex;
 
 const STOP_WITHIN: Duration = Duration::from_secs(4);
@@ -18,6 +18,7 @@ const TAIL_LINES: usize = 3;
 
 pub(crate) struct Children {
     program: PathBuf,
+    variables: Variables,
     /// Empty when they run elsewhere.
     nodes: Vec<Node>,
 }
@@ -26,8 +27,7 @@ struct Node {
     number: u64,
     /// Where it is written; the lines since it was started.
     log: Log,
-    /// The words that start it by hand.
-    arguments: Vec<String>,
+    flags: Said,
     state: State,
 }
 
@@ -51,22 +51,27 @@ pub(crate) enum Life {
 impl Children {
     /// All of them. On the thread that lives as long as the process: a child dies with the one that made it.
     pub(crate) fn start(plan: &Plan, dir: &Path, world: &World) -> anyhow::Result<Self> {
-        let program = std::env::current_exe().context("where is this program?")?;
+        let program = child::program()?;
+        let variables = plan.variables.clone();
         let mut nodes = Vec::new();
         let ours = if plan.elsewhere { 0 } else { plan.nodes };
         for number in 1..=ours {
             let home = home(dir, number);
             std::fs::create_dir_all(&home)?;
-            let (log, arguments) = (home.join("node.log"), arguments(plan, number, &home, world));
-            let (child, log) = spawn(&program, &arguments, &log, number)?;
+            let flags = flags(plan, number, &home, world);
+            let (child, log) = spawn(&program, &flags, &variables, &home.join("node.log"))?;
             nodes.push(Node {
                 number,
                 log,
-                arguments,
+                flags,
                 state: State::Runs(child),
             });
         }
-        Ok(Self { program, nodes })
+        Ok(Self {
+            program,
+            variables,
+            nodes,
+        })
     }
 
     /// How this node is. Its end is told once. Of one elsewhere nothing is known: it is taken to run.
@@ -84,9 +89,10 @@ impl Children {
         };
         node.state = State::Ended;
         let tail = node.log.end(TAIL_LINES);
-        let (again, log) = (node.arguments.join(" "), node.log.path().display());
+        let again = child::arguments(&node.flags).join(" ");
+        let log = node.log.path().display();
         Ok(Life::Died(format!(
-            "{status}; bring it back with\n  {program} {again}\nthe end of {log}:\n  {tail}"
+            "{status}. Restart it with:\n  {program} {again}\nLast lines of {log}:\n  {tail}"
         )))
     }
 
@@ -94,26 +100,26 @@ impl Children {
     async fn kill(&mut self, number: u64) -> anyhow::Result<()> {
         let node = self.node(number)?;
         let State::Runs(child) = &mut node.state else {
-            anyhow::bail!("node {number} does not run; start it with: start {number}");
+            anyhow::bail!("Node {number} is not running. Restart it with: start {number}");
         };
         child
             .kill()
             .await
-            .with_context(|| format!("killing node {number}"))?;
+            .with_context(|| format!("Cannot kill node {number}"))?;
         node.state = State::Killed;
         Ok(())
     }
 
     /// Once more, from its disk.
     fn start_again(&mut self, number: u64) -> anyhow::Result<()> {
-        let program = self.program.clone();
+        let (program, variables) = (self.program.clone(), self.variables.clone());
         let node = self.node(number)?;
         if let State::Runs(child) = &mut node.state
             && child.try_wait()?.is_none()
         {
-            anyhow::bail!("node {number} runs already");
+            anyhow::bail!("Node {number} is already running.");
         }
-        let (child, log) = spawn(&program, &node.arguments, node.log.path(), number)?;
+        let (child, log) = spawn(&program, &node.flags, &variables, node.log.path())?;
         (node.state, node.log) = (State::Runs(child), log);
         Ok(())
     }
@@ -131,7 +137,7 @@ impl Children {
 
     fn node(&mut self, number: u64) -> anyhow::Result<&mut Node> {
         let found = self.nodes.iter_mut().find(|node| node.number == number);
-        found.with_context(|| format!("there is no node {number} here"))
+        found.with_context(|| format!("There is no node {number}."))
     }
 
     /// SIGTERM, then a deadline, then SIGKILL.
@@ -172,13 +178,13 @@ impl Hands for Held<'_> {
     async fn kill(&mut self, node: u64) -> anyhow::Result<String> {
         self.0.lock().await.kill(node).await?;
         Ok(format!(
-            "node {node} killed (SIGKILL); its disk is as it was; start it with: start {node}"
+            "Killed node {node} (SIGKILL). Its data is kept. Restart it with: start {node}"
         ))
     }
 
     async fn start(&mut self, node: u64) -> anyhow::Result<String> {
         self.0.lock().await.start_again(node)?;
-        Ok(format!("node {node} started from its disk"))
+        Ok(format!("Restarted node {node} from its data directory."))
     }
 
     async fn down(&mut self) -> Down {
@@ -191,51 +197,15 @@ pub(crate) fn home(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("node{number}"))
 }
 
-fn spawn(
-    program: &Path,
-    arguments: &[String],
-    log: &Path,
-    number: u64,
-) -> anyhow::Result<(Child, Log)> {
-    let (log, file) = Log::open(log)?;
-    let supervised = ["--supervised-by".to_owned(), std::process::id().to_string()];
-    let child = Command::new(program)
-        .args(arguments.iter().chain(&supervised))
-        .env_clear()
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::from(file))
-        // Ctrl-C at a terminal goes to the whole group: the children are to hear of it from us, once
-        .process_group(0)
-        .kill_on_drop(true)
-        .spawn()
-        .with_context(|| format!("starting node {number}"))?;
-    Ok((child, log))
-}
-
-fn arguments(plan: &Plan, node: u64, home: &Path, world: &World) -> Vec<String> {
-    let text = |path: &Path| path.display().to_string();
-    let credits = plan.initial_credit.map(|credit| credit.to_string());
-    let credits = credits.map(|credits| [format!("--{CREDITS}"), credits]);
-    [
-        ("node", None),
-        ("", Some(node.to_string())),
-        ("--rpc", Some(format!("http://127.0.0.1:{}", plan.rpc_port))),
-        ("--contract", Some(world.contract.to_string())),
-        ("--data-dir", Some(text(home))),
-        ("--http-port", Some(plan.http_port(node).to_string())),
-        ("--udp-port", Some(plan.udp_port(node).to_string())),
-        ("--multicast-port", Some(plan.multicast_port.to_string())),
-        ("--profile", Some(plan.profile.clone())),
-        ("--log-level", Some(plan.log_level.clone())),
-        ("--http-rate", Some(plan.http_rate.to_string())),
-        // who comes back shows what it is there for, and gas is free here
-        ("--preempt-after", Some("1".to_owned())),
-    ]
-    .into_iter()
-    .flat_map(|(option, value)| [Some(option.to_owned()).filter(|o| !o.is_empty()), value])
-    .flatten()
-    .chain(world.agents.arguments(node))
-    .chain(credits.into_iter().flatten())
-    .collect()
+fn flags(plan: &Plan, node: u64, home: &Path, world: &World) -> Said {
+    let mut flags = plan.node_flags.clone();
+    flags.0.extend([
+        ("token", node.to_string()),
+        ("rpc", format!("http://127.0.0.1:{}", plan.rpc_port)),
+        ("contract", world.contract.to_string()),
+        ("data-dir", home.display().to_string()),
+        ("http-port", plan.http_port(node).to_string()),
+    ]);
+    flags.0.extend(world.agents.flags(node));
+    flags
 }

@@ -24,7 +24,7 @@ impl World {
         dir: &Path,
         progress: &Progress,
     ) -> anyhow::Result<Self> {
-        progress.say("starting guest agents and the chain");
+        progress.say("starting the simulator and the chain");
         let agents = Agents::start(plan, dir).await?;
         let chain = world::chain(dir, plan.rpc_port, plan.other_chain).await?;
         let rpc = format!("http://127.0.0.1:{}", plan.rpc_port);
@@ -46,7 +46,7 @@ impl World {
     /// What nodes elsewhere have to know of this world, as a file for their `--config`.
     pub(crate) fn tell_nodes(&self, dir: &Path) -> anyhow::Result<PathBuf> {
         let Agents::Simulated { simulated, .. } = &self.agents else {
-            anyhow::bail!("expected guest agents of our own");
+            anyhow::bail!("--no-nodes cannot be used with --dstack-socket.");
         };
         let (path, beside) = (dir.join("node.toml"), dir.join("node.toml.new"));
         let text = format!(

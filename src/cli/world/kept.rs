@@ -14,7 +14,7 @@ const FILE_LEN_MAX: u64 = 256;
 
 /// A directory that only this user may enter.
 pub(crate) fn private_dir(dir: &Path) -> anyhow::Result<()> {
-    let named = || format!("data directory {}", dir.display());
+    let named = || format!("cannot create data directory {}", dir.display());
     std::fs::create_dir_all(dir).with_context(named)?;
     std::fs::set_permissions(dir, Permissions::from_mode(0o700)).with_context(named)
 }
@@ -24,7 +24,7 @@ pub(crate) fn secret(path: &Path) -> anyhow::Result<[u8; 32]> {
     if let Some(bytes) = read(path)? {
         return bytes.try_into().map_err(|found: Vec<u8>| {
             anyhow::anyhow!(
-                "{}: expected 32 bytes, found {}; give another --data-dir",
+                "{} is damaged: it has {} bytes instead of 32. Use another --data-dir.",
                 path.display(),
                 found.len()
             )
@@ -45,11 +45,11 @@ pub(crate) fn class(path: &Path, asked: Option<ClassCode>) -> anyhow::Result<Cla
     };
     let kept: ClassCode = String::from_utf8_lossy(&bytes)
         .parse()
-        .with_context(|| format!("{}: damaged; give another --data-dir", path.display()))?;
+        .ok()
+        .with_context(|| format!("{} is damaged. Use another --data-dir.", path.display()))?;
     anyhow::ensure!(
         asked.is_none_or(|asked| asked.is(&kept)),
-        "{} keeps another class code than --class says: contract and chain belong to that one; leave out --class, or \
-         give another --data-dir",
+        "{} holds a different class code than --class. Leave out --class, or use another --data-dir.",
         path.display()
     );
     Ok(kept)
@@ -62,10 +62,9 @@ pub(crate) fn class(path: &Path, asked: Option<ClassCode>) -> anyhow::Result<Cla
 pub(crate) fn host_version(seed: &Path, asked: Option<HostVersion>) -> anyhow::Result<HostVersion> {
     let path = seed.with_file_name("dstack-version");
     let kept = match read(&path)? {
-        Some(bytes) => String::from_utf8_lossy(&bytes)
-            .trim_start_matches('\u{feff}')
-            .trim()
-            .parse()
+        Some(bytes) => synod_input::text(&bytes)
+            .map_err(anyhow::Error::new)
+            .and_then(|text| Ok(synod_input::value(&text).parse::<HostVersion>()?))
             .with_context(|| path.display().to_string())?,
         None if seed.exists() => HostVersion::V0_5,
         None => {
@@ -76,7 +75,7 @@ pub(crate) fn host_version(seed: &Path, asked: Option<HostVersion>) -> anyhow::R
     };
     anyhow::ensure!(
         asked.is_none_or(|asked| asked == kept),
-        "this data directory was made for dstack {kept}; leave out --dstack-version, or give another --data-dir"
+        "This data directory was created for dstack {kept}. Leave out --dstack-version, or use another --data-dir."
     );
     Ok(kept)
 }
@@ -93,7 +92,7 @@ pub(crate) fn lock(dir: &Path, name: &str) -> anyhow::Result<File> {
         .with_context(|| path.display().to_string())?;
     file.try_lock().map_err(|_| {
         anyhow::anyhow!(
-            "data directory {} is in use by another process; stop it, or give --data-dir another directory",
+            "Data directory {} is in use by another process. Stop that process, or use another --data-dir.",
             dir.display()
         )
     })?;
@@ -102,15 +101,18 @@ pub(crate) fn lock(dir: &Path, name: &str) -> anyhow::Result<File> {
 
 /// Where data of this user lives that nobody named: `synod` in the XDG data home.
 pub(crate) fn data_home() -> anyhow::Result<PathBuf> {
-    let absolute = |name: &str| {
-        std::env::var_os(name)
-            .map(PathBuf::from)
-            .filter(|path| path.is_absolute())
-    };
-    absolute("XDG_DATA_HOME")
-        .or_else(|| Some(absolute("HOME")?.join(".local/share")))
+    absolute_path("XDG_DATA_HOME")
+        .or_else(|| Some(absolute_path("HOME")?.join(".local/share")))
         .map(|home| home.join("synod"))
-        .context("neither XDG_DATA_HOME nor HOME names a directory for data; give --data-dir DIR")
+        .context(
+            "No default data directory: neither XDG_DATA_HOME nor HOME is set. Pass --data-dir.",
+        )
+}
+
+/// The path in an environment variable. The XDG Base Directory Specification treats a relative path as not set.
+pub(super) fn absolute_path(variable: &str) -> Option<PathBuf> {
+    let path = std::env::var_os(variable).map(PathBuf::from);
+    path.filter(|path| path.is_absolute())
 }
 
 fn read(path: &Path) -> anyhow::Result<Option<Vec<u8>>> {

@@ -3,8 +3,12 @@
 //! next ones own one token each, as in the prototype. The full key chain is used: the contract knows the
 //! simulator's KMS root, and nothing is excepted from its checks.
 
+pub(crate) mod child;
+pub(crate) mod discovery;
+pub(crate) mod flags;
 pub(crate) mod kept;
 pub(crate) mod log;
+pub(crate) mod variables;
 
 use crate::progress::Progress;
 use anyhow::Context;
@@ -71,29 +75,11 @@ impl Simulated {
         format!(
             "simulator   KMS root {kms_root}, app {app_id} (SIMULATED: keys and quotes prove nothing)\n\
              dstack      {} (simulated)\n\
-             quote root  {} (what --insecure-simulator-root takes)",
+             quote root  {} (for --insecure-simulator-root)",
             self.world.host_version().agent_version(),
             self.root()
         )
     }
-}
-
-/// The option of `up` and `devnet` for another development chain.
-pub(crate) fn other_chain() -> clap::Arg {
-    clap::Arg::new("dev-chain")
-        .long("dev-chain")
-        .value_name("PORT")
-        .value_parser(clap::value_parser!(u16).range(1..))
-        .help("Another development chain on 127.0.0.1, such as anvil (chain id 31337, its ten known accounts), instead of our own")
-}
-
-/// The option of `up` and `devnet` that selects the simulated host.
-pub(crate) fn dstack_version() -> clap::Arg {
-    clap::Arg::new("dstack-version")
-        .long("dstack-version")
-        .value_name("0.5|0.6")
-        .value_parser(clap::value_parser!(HostVersion))
-        .help("dstack release that the simulator imitates; default: the data directory's, or 0.6 for a new one")
 }
 
 /// The development chain of a data directory, on loopback; or the doors to another one.
@@ -117,10 +103,10 @@ pub(crate) async fn chain(
 /// What kind of chain it is, for people.
 pub(crate) fn chain_shown(rpc: &str, other: Option<u16>) -> String {
     let kind = match other {
-        Some(port) => format!("the one on port {port}: a development chain"),
-        None => "embedded revm, NO consensus: a development chain".to_owned(),
+        Some(port) => format!("forwarded to port {port}"),
+        None => "embedded revm, no consensus".to_owned(),
     };
-    format!("chain       {rpc} (chain id {DEV_CHAIN_ID}, {kind})")
+    format!("chain       {rpc} (development chain, id {DEV_CHAIN_ID}, {kind})")
 }
 
 /// The contract, through this endpoint; no other chain than a development chain.
@@ -163,18 +149,19 @@ pub(crate) async fn contract(
     let (contract, kept) = text
         .trim()
         .split_once(' ')
-        .with_context(|| format!("{shown}: damaged; give another --data-dir"))?;
+        .with_context(|| format!("{shown} is damaged. Use another --data-dir."))?;
     anyhow::ensure!(
         kept == founders.to_string(),
-        "{shown} was made for {kept} nodes, found {} {founders}; give another --data-dir",
+        "The contract in {shown} was deployed for {kept} nodes, which conflicts with {0} {founders}. Pass {0} {kept}, \
+         or use another --data-dir.",
         wanted.option
     );
     let chain = connect(rpc, contract.parse()?).await?;
     let (expected, found) = (wanted.authority.kms_root, chain.kms_root().await?);
     anyhow::ensure!(
         found == expected,
-        "{shown}: expected a contract with the KMS root {expected} of this guest agent's keys, found {found}: it \
-         was made by another command or for another class; give another --data-dir"
+        "The contract in {shown} trusts KMS root {found}, but the guest agent has {expected}. Another command or \
+         class code created this data directory. Use another --data-dir."
     );
     Ok(chain)
 }
@@ -197,10 +184,10 @@ async fn deploy(
     };
     let contract = operator::deploy(rpc, &deployer, &params)
         .await
-        .context("deploying the contract")?;
+        .context("cannot deploy the contract")?;
     let chain = connect(rpc, contract).await?;
     for node in 1..=wanted.tokens {
-        progress.step(node - 1, wanted.tokens, "tokens are minted");
+        progress.step(node - 1, wanted.tokens, "tokens minted");
         operator::mint(
             &chain,
             &deployer,
@@ -229,7 +216,7 @@ fn account<T>(accounts: &[T], node: u64) -> anyhow::Result<&T> {
         .and_then(|index| accounts.get(usize::try_from(index).ok()?))
         .with_context(|| {
             format!(
-                "expected a node from 1 to {OWNERS}, which development accounts own, found {node}"
+                "No development account owns token {node}. Use a node number from 1 to {OWNERS}."
             )
         })
 }
@@ -267,7 +254,7 @@ pub(crate) async fn fund(
     let owner = owner(node)?;
     operator::adopt(chain, &owner, Token(node), wallet, instance, FIRST_GAS_WEI)
         .await
-        .with_context(|| format!("adopting wallet {wallet} for node {node}"))?;
+        .with_context(|| format!("cannot adopt wallet {wallet} for node {node}"))?;
     Ok(())
 }
 

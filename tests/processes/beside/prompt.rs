@@ -104,7 +104,7 @@ async fn the_nine_words_and_the_seven_lines() -> Result<()> {
         "sell 2 101",
         &["Cannot sell 101 energy credits - insufficient balance"],
     )?;
-    ask(&mut pty, "sell 2 0", &["expected more than 0 credits"])?;
+    ask(&mut pty, "sell 2 0", &["must be above 0"])?;
     ask(&mut pty, "sell 2 -5", &["Error:"])?;
     ask(&mut pty, "sell two 5", &["Error:"])?;
     ask(&mut pty, "sell 2", &["Usage: sell <node_id> <amount>"])?;
@@ -363,7 +363,8 @@ async fn a_node_of_its_own_has_the_same_prompt() -> Result<()> {
     command
         .args(["devnet", "--data-dir"])
         .arg(dir.path().join("devnet"))
-        .args(other);
+        .args(other)
+        .env("XDG_RUNTIME_DIR", dir.path());
     let mut devnet = Pty::spawn(command)?;
     devnet.expect("--class ", START)?;
     let words = devnet.expect("\n", SOON)?.trim().to_owned();
@@ -381,11 +382,7 @@ async fn a_node_of_its_own_has_the_same_prompt() -> Result<()> {
         &["Node 2 is not available in the system. Active nodes: [1]"],
     )?;
     ask(&mut node, "election", &["COORDINATOR for term 2"])?;
-    ask(
-        &mut node,
-        "start 2",
-        &["'start' exists only at the prompt of synod up"],
-    )?;
+    ask(&mut node, "start 2", &["only at the prompt of synod up"])?;
     ask(&mut node, "exit", &["Shutting down..."])?;
     let ended = node.wait(SOON)?;
     ensure!(ended.success(), "{ended}\n{}", node.transcript());

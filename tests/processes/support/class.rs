@@ -60,6 +60,8 @@ impl Class {
             .args(["devnet", "--lan", "--host", "10.77.0.1", "--data-dir"])
             .arg(dir.path().join("devnet"))
             .args(other)
+            // Keeps this devnet out of the developer's own discovery directory.
+            .env("XDG_RUNTIME_DIR", dir.path())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(File::create(dir.path().join("devnet.log"))?)

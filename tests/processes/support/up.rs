@@ -71,12 +71,18 @@ impl Up {
             ("--udp-port-base", ports(nodes + 1)),
             ("--multicast-port", free_port()),
         ];
-        let ports = ports.map(|(option, port)| [option.to_owned(), port.to_string()]);
+        // A flag would override the variable.
+        let base_is_set = env.iter().any(|(name, _)| *name == "DS_UNICAST_PORT_BASE");
+        let ports = ports
+            .into_iter()
+            .filter(|(option, _)| !base_is_set || *option != "--udp-port-base")
+            .flat_map(|(option, port)| [option.to_owned(), port.to_string()]);
         let child = Command::new(SYNOD)
             .args(["up", "--nodes", &nodes.to_string(), "--data-dir"])
             .arg(dir)
             .args(chain)
-            .args(ports.concat())
+            .args(ports)
+            .env_clear()
             .envs(env.iter().copied())
             .process_group(0)
             .stdin(Stdio::piped())
@@ -100,7 +106,7 @@ impl Up {
         let (root, what) = line
             .and_then(|rest| rest.trim().split_once(' '))
             .with_context(|| told.clone())?;
-        ensure!(what == "(what --insecure-simulator-root takes)", "{told}");
+        ensure!(what == "(for --insecure-simulator-root)", "{told}");
         let digits = root.chars().all(|c| c.is_ascii_hexdigit());
         ensure!(root.len() == 64 && digits, "{told}");
         Ok(root.to_owned())

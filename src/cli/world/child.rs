@@ -1,0 +1,48 @@
+//! Starts a node as a child process of a supervisor (`up`, `--join`).
+
+use super::log::Log;
+use super::variables::Variables;
+use anyhow::Context;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use synod_node::Said;
+use tokio::process::{Child, Command};
+
+/// The path of the running `synod`.
+pub(crate) fn program() -> anyhow::Result<PathBuf> {
+    std::env::current_exe().context("cannot find the path of the synod executable")
+}
+
+/// Starts `synod node` with these flags and no environment except `variables`. Its standard error is appended to `log`.
+pub(crate) fn spawn(
+    program: &Path,
+    flags: &Said,
+    variables: &Variables,
+    log: &Path,
+) -> anyhow::Result<(Child, Log)> {
+    let (log, file) = Log::open(log)?;
+    let child = Command::new(program)
+        .args(arguments(flags))
+        .arg(format!("--supervised-by={}", std::process::id()))
+        .env_clear()
+        .envs(variables.environment())
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::from(file))
+        // A terminal sends Ctrl-C to the whole process group. The child must get one signal only, from the supervisor.
+        .process_group(0)
+        .kill_on_drop(true)
+        .spawn()
+        .with_context(|| format!("cannot run {} node", program.display()))?;
+    Ok((child, log))
+}
+
+/// The command line of a node, without the program.
+pub(crate) fn arguments(flags: &Said) -> Vec<String> {
+    let options = flags.0.iter().filter(|(name, _)| **name != "token");
+    std::iter::once("node".to_owned())
+        .chain(flags.0.get("token").cloned())
+        // With `=`, a value that starts with a dash is not taken for a flag.
+        .chain(options.map(|(name, value)| format!("--{name}={value}")))
+        .collect()
+}
