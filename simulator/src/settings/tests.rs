@@ -259,6 +259,11 @@ fn faults_of_the_file_name_the_line_and_never_repeat_a_key() {
         );
         assert!(!fault.contains("secret"), "{fault}");
     }
+}
+
+#[test]
+fn an_oversized_file_is_rejected() {
+    let place = Place::new();
     let large = format!("# {}", "x".repeat(FILE_BYTES_MAX as usize));
     assert!(place.fault(&large, &[]).contains("at most 1048576 bytes"));
 }
