@@ -19,7 +19,7 @@ const BALLOT_GAS: u128 = 14_000;
 /// A plain payment, with the margin that estimates get.
 const PAYMENT_GAS: u128 = 21_000 / 4 * 5;
 
-/// Everything that `register` binds together; section 6 of the design names each check.
+/// The values that the contract's `register` checks and binds together.
 #[derive(Clone)]
 pub struct Registration {
     /// Which token.
@@ -276,7 +276,7 @@ impl Chain {
         found.map(|log| log.data).ok_or_else(|| {
             self.nonsense(
                 function,
-                format!("the receipt lacks the event {}", E::SIGNATURE),
+                format!("the receipt has no {} event", E::SIGNATURE),
             )
         })
     }

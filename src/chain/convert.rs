@@ -50,10 +50,10 @@ pub fn key(public: &[u8; 64]) -> abi::Key {
 fn member(member: abi::Member) -> Result<Member, Misshapen> {
     let token = token(member.tokenId)?;
     let session = SessionPublic::from_x(member.sessionX.0, member.sessionYOdd)
-        .map_err(|_| format!("the session key of token {token} is no point of the curve"))?;
+        .map_err(|_| format!("the session key of token {token} is not a point on the curve"))?;
     if session.address().ok() != Some(address(member.sessionAddress)) {
         return Err(format!(
-            "the session key of token {token} does not belong to its address {}",
+            "the session key of token {token} does not match its address {}",
             member.sessionAddress
         ));
     }
@@ -90,12 +90,12 @@ pub fn view(
     let former = former.into_iter().filter(|member| member.incarnation > 0);
     let former = former.map(member).collect::<Result<Vec<_>, _>>()?;
     if !members.is_sorted_by(|a, b| a.token < b.token) {
-        return Err("members are not ascending by token".to_owned());
+        return Err("the members are not sorted by token id".to_owned());
     }
     let seated = members.iter().filter(|member| member.seated).count() as u64;
     if seated != office.seatedCount {
         return Err(format!(
-            "{seated} members are seated, the office counts {}",
+            "the member list has {seated} voters, but the contract counts {}",
             office.seatedCount
         ));
     }

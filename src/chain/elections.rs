@@ -54,7 +54,7 @@ impl Chain {
             (Some(Err(why)), _) => Err(self.nonsense("eth_getLogs", why)),
             (Some(Ok(_)), _) => Err(self.nonsense(
                 "eth_getLogs",
-                format!("expected one election of term {term}, found others"),
+                format!("the logs do not show exactly one election for term {term}"),
             )),
         }
     }

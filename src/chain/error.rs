@@ -1,14 +1,17 @@
-//! What can go wrong between a node and its contract; each says what was expected, what was found, from whom
-//! and what to do. Addresses of endpoints are shown without path and credentials: those are often secret.
+//! Errors of the RPC client and the wallet. Endpoint URLs appear without path and credentials, which are often secret.
 
 use synod_wire::{Address, Hash};
 
-/// Families: misconfigured (`Rpc…`, `WrongChain`, `NoCode`, `NotOurContract`, `BadKey`), unavailable (`Unavailable`,
-/// `Unmined`, `Stale`, `Ahead`), refused (`Reverted`, `NoGas`, `OverBudget`, `TooExpensive`, `Refused`) and nonsense from the endpoint (`BadAnswer`).
+/// Why a read or a transaction failed.
+///
+/// - Configuration: `RpcAddress`, `WrongChain`, `NoCode`, `NotOurContract`, `BadKey`.
+/// - Temporary: `Unavailable`, `Unmined`, `Stale`, `Ahead`.
+/// - Rejected: `Reverted`, `NoGas`, `OverBudget`, `TooExpensive`, `Refused`.
+/// - Invalid response: `BadAnswer`.
 #[derive(Debug, thiserror::Error)]
 pub enum ChainError {
     /// Not an address of an endpoint.
-    #[error("RPC address {found:?}: {why}; expected for example http://127.0.0.1:8545")]
+    #[error("cannot use the RPC URL {found:?}: {why}. Write a URL such as http://127.0.0.1:8545")]
     RpcAddress {
         /// What was configured, without path and credentials.
         found: String,
@@ -16,7 +19,9 @@ pub enum ChainError {
         why: String,
     },
     /// Nobody answers, or not in time. A transaction that was being sent may still be mined: look before sending again.
-    #[error("RPC {rpc} is unavailable ({method}: {why}); start it or try again")]
+    #[error(
+        "RPC endpoint {rpc} is unavailable ({method}: {why}). Check that it is running and reachable"
+    )]
     Unavailable {
         /// Which endpoint.
         rpc: String,
@@ -27,7 +32,7 @@ pub enum ChainError {
     },
     /// Another chain.
     #[error(
-        "RPC {rpc}: expected chain id {expected}, found {found}; correct the chain id or the RPC address"
+        "RPC endpoint {rpc}: expected chain id {expected}, found {found}. Correct the chain id or the RPC URL"
     )]
     WrongChain {
         /// Configured.
@@ -39,7 +44,8 @@ pub enum ChainError {
     },
     /// Nothing lives at the address.
     #[error(
-        "no contract at {contract}: RPC {rpc} finds no code there (chain id {chain_id}); correct the address or deploy the contract"
+        "no contract code at {contract} on chain id {chain_id} (RPC endpoint {rpc}). Correct the address or deploy the \
+         contract"
     )]
     NoCode {
         /// Configured.
@@ -51,7 +57,8 @@ pub enum ChainError {
     },
     /// Something else lives at the address.
     #[error(
-        "the contract at {contract} (RPC {rpc}) is not a Synod membership contract of this version: {why}; correct the address"
+        "the contract at {contract} (RPC endpoint {rpc}) is not a Synod membership contract of this version ({why}). \
+         Check the contract address"
     )]
     NotOurContract {
         /// Configured.
@@ -62,10 +69,10 @@ pub enum ChainError {
         why: String,
     },
     /// 32 bytes that are no secp256k1 key (zero, or not below the group's order).
-    #[error("the wallet's secret is not a secp256k1 key; ask the guest agent for another one")]
+    #[error("the wallet's secret is not a valid secp256k1 private key. Use another key")]
     BadKey,
     /// The contract said no.
-    #[error("the contract refused {function}: {reason}")]
+    #[error("the contract rejected {function}: {reason}")]
     Reverted {
         /// Which function.
         function: &'static str,
@@ -73,7 +80,7 @@ pub enum ChainError {
         reason: String,
     },
     /// The wallet cannot pay.
-    #[error("wallet {wallet} cannot pay for {function}: {why}; send it some ether")]
+    #[error("wallet {wallet} cannot pay for {function}: {why}. Send ether to this wallet")]
     NoGas {
         /// Whose purse.
         wallet: Address,
@@ -84,8 +91,8 @@ pub enum ChainError {
     },
     /// The day's gas is spent.
     #[error(
-        "{function}: wallet {wallet} may spend {budget} wei a day on gas, {left} are left and {needed} are needed; wait for the next day (UTC), \
-         or raise --gas-budget"
+        "{function} would exceed the daily gas budget of wallet {wallet}: it needs {needed} wei, and {left} of \
+         {budget} wei are left. Wait until midnight UTC, or raise --gas-budget"
     )]
     OverBudget {
         /// Whose purse.
@@ -101,8 +108,8 @@ pub enum ChainError {
     },
     /// The newest block is old: the endpoint lags, or the chain stands still. What it shows may be over.
     #[error(
-        "RPC {rpc}: expected a newest block of the last {max_s} s, found block {block}, which is {age_s} s old; nothing is signed until there is a \
-         newer one: use another endpoint, or set this machine's clock"
+        "RPC endpoint {rpc} is stale: its latest block, {block}, is {age_s} s old, and the limit is {max_s} s. Signing \
+         is paused until a newer block arrives. Use another endpoint, or correct this machine's clock"
     )]
     Stale {
         /// Which endpoint.
@@ -116,8 +123,8 @@ pub enum ChainError {
     },
     /// The newest block is of a time that has not come: the endpoint lies, or this machine's clock is behind.
     #[error(
-        "RPC {rpc}: expected a newest block of today, found block {block}, which is {ahead_s} s ahead of this machine's clock; nothing is signed by \
-         it: set the clock, or use another endpoint"
+        "RPC endpoint {rpc} reports block {block} with a timestamp {ahead_s} s ahead of this machine's clock. Signing \
+         is paused. Correct the clock, or use another endpoint"
     )]
     Ahead {
         /// Which endpoint.
@@ -129,7 +136,8 @@ pub enum ChainError {
     },
     /// The endpoint wants us to sign away more than is sane.
     #[error(
-        "{function}: expected {what} of at most {max}, found {found} from RPC {rpc}; nothing was signed"
+        "{function} is too expensive: RPC endpoint {rpc} asks for {found} {what}, and the limit is {max}. Nothing was \
+         signed at this cost. Wait for lower fees, or use another endpoint"
     )]
     TooExpensive {
         /// For what.
@@ -145,7 +153,8 @@ pub enum ChainError {
     },
     /// Sent, but not in a block in time. It may still be mined: look before sending again.
     #[error(
-        "{function}: transaction {tx} was sent but is in no block after {waited_s} s (RPC {rpc}); look at the chain before sending again"
+        "{function}: transaction {tx} was sent to {rpc} but was not mined within {waited_s} s. It may still be mined, \
+         so look it up on the chain before you send another"
     )]
     Unmined {
         /// For what.
@@ -158,7 +167,7 @@ pub enum ChainError {
         rpc: String,
     },
     /// The endpoint answered with an error of its own.
-    #[error("RPC {rpc} refused {method}: {message} (code {code})")]
+    #[error("RPC endpoint {rpc} rejected {method}: {message} (code {code})")]
     Refused {
         /// Which endpoint.
         rpc: String,
@@ -170,7 +179,7 @@ pub enum ChainError {
         message: String,
     },
     /// The endpoint answered nonsense.
-    #[error("RPC {rpc} answered {method} with nonsense: {why}; use another endpoint")]
+    #[error("RPC endpoint {rpc} sent an invalid response to {method}: {why}. Use another endpoint")]
     BadAnswer {
         /// Which endpoint.
         rpc: String,
@@ -182,28 +191,28 @@ pub enum ChainError {
 }
 
 impl ChainError {
-    /// For strangers: a code and our own words. Whatever else an error says may be the text of whoever answers at the endpoint.
+    /// A code and a fixed message for unauthenticated clients. The full error may quote text from the endpoint.
     pub fn aloud(&self) -> &'static str {
         match self {
-            Self::RpcAddress { .. } => "rpc_address: the address of the RPC endpoint is none",
-            Self::Unavailable { .. } => "rpc_unavailable: the RPC endpoint does not answer",
-            Self::WrongChain { .. } => "wrong_chain: the RPC endpoint is of another chain",
+            Self::RpcAddress { .. } => "rpc_address: the RPC URL is invalid",
+            Self::Unavailable { .. } => "rpc_unavailable: the RPC endpoint is unavailable",
+            Self::WrongChain { .. } => "wrong_chain: the RPC endpoint serves a different chain",
             Self::NoCode { .. } => "no_contract: there is no contract at the configured address",
             Self::NotOurContract { .. } => {
-                "other_contract: another contract is at the configured address"
+                "other_contract: the configured address is not a Synod contract"
             }
-            Self::BadKey => "bad_key: the wallet's secret is no key",
-            Self::Reverted { .. } => "reverted: the contract refused a call",
+            Self::BadKey => "bad_key: the wallet's private key is invalid",
+            Self::Reverted { .. } => "reverted: the contract rejected a call",
             Self::NoGas { .. } => "no_gas: the wallet cannot pay for a transaction",
-            Self::OverBudget { .. } => "over_budget: the gas of this day is spent",
-            Self::Stale { .. } => "rpc_stale: the newest block of the RPC endpoint is old",
+            Self::OverBudget { .. } => "over_budget: the daily gas budget is used up",
+            Self::Stale { .. } => "rpc_stale: the RPC endpoint's latest block is too old",
             Self::Ahead { .. } => {
-                "rpc_ahead: the newest block of the RPC endpoint is of the future"
+                "rpc_ahead: the RPC endpoint's latest block is dated in the future"
             }
             Self::TooExpensive { .. } => "too_expensive: the RPC endpoint asks for too much gas",
-            Self::Unmined { .. } => "unmined: a transaction was sent and is in no block yet",
-            Self::Refused { .. } => "rpc_refused: the RPC endpoint answered with an error",
-            Self::BadAnswer { .. } => "rpc_nonsense: the RPC endpoint answered nonsense",
+            Self::Unmined { .. } => "unmined: a transaction was sent but is not mined yet",
+            Self::Refused { .. } => "rpc_refused: the RPC endpoint returned an error",
+            Self::BadAnswer { .. } => "rpc_nonsense: the RPC endpoint sent an invalid response",
         }
     }
 }

@@ -184,8 +184,7 @@ mod follow {
 
     fn event(log: &Placed) -> Result<Event, String> {
         let said = abi::ContractEvents::decode_log(&log.said());
-        let said =
-            said.map_err(|why| format!("an event that this contract does not have: {why}"))?;
+        let said = said.map_err(|why| format!("unknown contract event: {why}"))?;
         Ok(Event {
             block: log.block_number.to(),
             block_hash: convert::hash(log.block_hash),

@@ -18,6 +18,8 @@ mod facts;
 #[cfg(feature = "operator")]
 pub mod governance;
 #[cfg(feature = "operator")]
+mod keystore;
+#[cfg(feature = "operator")]
 pub mod operator;
 mod price;
 mod purse;
@@ -40,5 +42,5 @@ pub use price::Cost;
 pub use purse::{Budget, Spent};
 pub use read::{Chain, ChainSettings};
 pub use rpc::shown;
-pub use tls::{Roots, SCHEMES};
+pub use tls::{Roots, SCHEMES, pinned_client};
 pub use wallet::{Pace, Wallet};

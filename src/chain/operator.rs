@@ -13,13 +13,13 @@ use crate::tls::Roots;
 use crate::wallet::{Order, Pace, Wallet, Way};
 use crate::witness::Endpoints;
 use alloy::primitives::{Bytes, TxKind, U64, U256};
-use alloy::signers::local::PrivateKeySigner;
 use alloy::sol_types::SolConstructor as _;
 use serde_json::json;
-use std::path::Path;
 use std::time::Duration;
 use synod_wire::ballot::Domain;
 use synod_wire::{Address, Incarnation, Token};
+
+pub use crate::keystore::{Keystore, open_keystore};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -78,8 +78,12 @@ impl Ground {
         let receipt = wallet.send(self.way(), &deployment(params)).await?;
         let rpc = self.endpoints.first();
         let made = receipt.contract_address;
-        made.map(convert::address)
-            .ok_or_else(|| rpc.nonsense("eth_getTransactionReceipt", "no contract address"))
+        made.map(convert::address).ok_or_else(|| {
+            rpc.nonsense(
+                "eth_getTransactionReceipt",
+                "the receipt has no contract address",
+            )
+        })
     }
 
     /// What an account holds.
@@ -198,14 +202,6 @@ pub fn sign(wallet: &Wallet, digest: [u8; 32]) -> Vec<u8> {
     wallet.sign_digest(digest)
 }
 
-/// The wallet in an encrypted key file, as `cast wallet` and geth write them (Web3 Secret Storage 3).
-pub fn open_keystore(file: &Path, password: &str) -> Result<Wallet, String> {
-    let signer = PrivateKeySigner::decrypt_keystore(file, password);
-    let signer = signer.map_err(|why| why.to_string())?;
-    let secret = zeroize::Zeroizing::new(signer.to_bytes().0);
-    Wallet::from_secret(&secret).map_err(|why| why.to_string())
-}
-
 /// Sell or give away a token; by its owner.
 pub async fn transfer(
     chain: &Chain,
@@ -269,11 +265,13 @@ pub async fn votes(chain: &Chain) -> Result<(u64, u64), ChainError> {
     Ok((office.against, office.seatedCount))
 }
 
-/// An account as people write it: with capital letters among its digits they have to be the checksum (EIP-55).
+/// Parses an address, with or without `0x`. Mixed case must be a valid checksum (EIP-55).
 pub fn account(text: &str) -> Result<Address, String> {
+    let text = synod_input::value(text);
+    let text = text.strip_prefix("0X").unwrap_or(text);
     let address: Address = text
         .parse()
-        .map_err(|why: synod_wire::ids::BadHex| why.to_string())?;
+        .map_err(|_| "not an address. Write 40 hex digits, with or without 0x")?;
     let digits = text.trim_start_matches("0x");
     let mixed = digits.contains(|c: char| c.is_ascii_uppercase())
         && digits.contains(|c: char| c.is_ascii_lowercase());
@@ -281,7 +279,8 @@ pub fn account(text: &str) -> Result<Address, String> {
     match !mixed || checked.ends_with(digits) {
         true => Ok(address),
         false => Err(format!(
-            "expected {checked}, if these digits are right, found {text}: one of them is mistyped"
+            "the checksum (EIP-55) of {text} is wrong, so a digit may be mistyped. Copy the address again. If the \
+             digits are right, write {checked}"
         )),
     }
 }

@@ -216,7 +216,12 @@ impl Chain {
             newest.block()
         } else {
             let block = self.block_at(reached).await?;
-            block.ok_or_else(|| self.nonsense(BLOCK, format!("block {reached} is gone")))?
+            block.ok_or_else(|| {
+                self.nonsense(
+                    BLOCK,
+                    format!("block {reached} was reported earlier and is now missing"),
+                )
+            })?
         };
         fresh(&block, rpc, self.inner.pace.stale, unix_s())?;
         Ok(block)
@@ -302,7 +307,7 @@ impl Chain {
             if members.len() as u64 >= TOKENS_MAX {
                 return Err(self.nonsense(
                     "members",
-                    format!("more than {TOKENS_MAX} tokens, which is the limit"),
+                    format!("the list exceeds the limit of {TOKENS_MAX} tokens"),
                 ));
             }
             let page = self.page(from, at).await?;
@@ -323,7 +328,7 @@ impl Chain {
         if page.len() as u64 > PAGE_LEN {
             return Err(self.nonsense(
                 "members",
-                format!("asked for {PAGE_LEN} members, found {}", page.len()),
+                format!("requested {PAGE_LEN} members, received {}", page.len()),
             ));
         }
         Ok(page)
@@ -424,8 +429,8 @@ impl Head {
     }
 }
 
-/// By a newest block that is old nothing is decided: an endpoint that stands still shows yesterday's members. Nor by one of tomorrow: a ballot that is
-/// signed by its time would count when nobody thinks of it any more (attack F24).
+/// Rejects a latest block that is too old, because a stalled endpoint shows outdated members. Also rejects one dated in
+/// the future, because a ballot deadline derived from it would stay valid for too long.
 fn fresh(block: &BlockRef, rpc: &Rpc, stale: Option<Duration>, now: u64) -> Result<(), ChainError> {
     // a development chain's time goes as its user wants
     let Some(max) = stale else { return Ok(()) };

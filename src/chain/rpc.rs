@@ -89,7 +89,7 @@ impl Rpc {
         let shown = shown(address);
         let url = Url::parse(address).map_err(|error| refused(shown.clone(), error.to_string()))?;
         if !SCHEMES.contains(&url.scheme()) {
-            let why = format!("this build speaks {}", SCHEMES.join(" and "));
+            let why = format!("this build supports only {}", SCHEMES.join(" and "));
             return Err(refused(shown, why));
         }
         let client = roots.client().and_then(|client| {
@@ -163,7 +163,9 @@ impl Rpc {
             .map_err(|error| self.unavailable(method, &error))?
         {
             if body.len() + chunk.len() > ANSWER_LEN_MAX {
-                return Err(self.nonsense(method, format!("more than {ANSWER_LEN_MAX} bytes")));
+                return Err(
+                    self.nonsense(method, format!("it is larger than {ANSWER_LEN_MAX} bytes"))
+                );
             }
             body.extend_from_slice(&chunk);
         }
@@ -178,11 +180,11 @@ impl Rpc {
 
     fn unavailable(&self, method: &'static str, error: &reqwest::Error) -> ChainError {
         let why = if error.is_timeout() {
-            "no answer in time".to_owned()
+            "timed out".to_owned()
         } else if error.is_connect() {
-            format!("no connection: {}", innermost(error))
+            format!("cannot connect: {}", innermost(error))
         } else {
-            "the connection broke".to_owned()
+            "connection lost".to_owned()
         };
         ChainError::Unavailable {
             rpc: self.shown(),

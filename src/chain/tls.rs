@@ -1,7 +1,8 @@
-//! Whom an `https://` endpoint has to be: public roots that are compiled in, so that they are measured with the program, or
-//! the roots that a configuration names instead. The system's are never looked at.
+//! TLS for HTTP clients. A server is trusted through the compiled-in public roots (so they are measured with the
+//! program), through configured roots, or through a pinned key. The system's trust store is never used.
 
 use reqwest::{Client, ClientBuilder, redirect};
+use synod_wire::Hash;
 
 /// Certificates at which an endpoint's chain may end.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -11,14 +12,29 @@ pub struct Roots {
 }
 
 impl Roots {
-    /// For one named address: no proxy (its address would come from the environment, which our host writes) and no redirect.
+    /// A client that trusts these roots, uses no proxy and follows no redirect.
     pub fn client(&self) -> Result<ClientBuilder, String> {
-        let client = Client::builder()
-            .no_proxy()
-            .redirect(redirect::Policy::none());
-        self.bind(client)
+        self.bind(direct())
     }
 }
+
+/// Like [`Roots::client`], but trusts only a server that holds one of these keys, whatever its certificate's issuer,
+/// names and dates. Each pin is the SHA-256 of a DER SubjectPublicKeyInfo (RFC 7469).
+pub fn pinned_client(pins: &[Hash]) -> Result<ClientBuilder, String> {
+    pin(direct(), pins)
+}
+
+/// A proxy's address would come from the environment, which the untrusted host controls.
+fn direct() -> ClientBuilder {
+    Client::builder()
+        .no_proxy()
+        .redirect(redirect::Policy::none())
+}
+
+#[cfg(feature = "tls")]
+use with::pin;
+#[cfg(not(feature = "tls"))]
+use without::pin;
 
 /// What an address may begin with.
 #[cfg(feature = "tls")]
@@ -30,10 +46,18 @@ pub const SCHEMES: &[&str] = &["http"];
 #[cfg(feature = "tls")]
 mod with {
     use super::Roots;
+    use alloy::signers::k256::sha2::{Digest as _, Sha256};
     use reqwest::ClientBuilder;
-    use rustls::pki_types::{CertificateDer, pem::PemObject};
-    use rustls::{ClientConfig, RootCertStore, crypto::ring, pki_types::pem};
+    use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+    use rustls::crypto::{self, WebPkiSupportedAlgorithms, ring};
+    use rustls::pki_types::{CertificateDer, ServerName, UnixTime, pem, pem::PemObject};
+    use rustls::server::ParsedCertificate;
+    use rustls::{
+        CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore,
+        SignatureScheme,
+    };
     use std::sync::Arc;
+    use synod_wire::Hash;
 
     impl Roots {
         /// From PEM text: certificates, one after the other, and nothing else that PEM can hold.
@@ -48,7 +72,7 @@ mod with {
             }
             let named: Vec<_> = listed.iter().map(|one| one.to_vec()).collect();
             match named.is_empty() {
-                true => Err("no certificate in it".to_owned()),
+                true => Err("it contains no PEM certificate".to_owned()),
                 false => Ok(Self { named }),
             }
         }
@@ -72,17 +96,86 @@ mod with {
             Ok(client.tls_backend_preconfigured(tls))
         }
     }
+
+    pub(super) fn pin(client: ClientBuilder, pins: &[Hash]) -> Result<ClientBuilder, String> {
+        let provider = Arc::new(ring::default_provider());
+        let verifier = Pinned {
+            pins: pins.to_vec(),
+            algorithms: provider.signature_verification_algorithms,
+        };
+        let tls = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(|why| why.to_string())?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier))
+            .with_no_client_auth();
+        Ok(client.tls_backend_preconfigured(tls))
+    }
+
+    /// Accepts a certificate for a pinned key. The handshake signature then proves that the server holds that key.
+    #[derive(Debug)]
+    struct Pinned {
+        pins: Vec<Hash>,
+        algorithms: WebPkiSupportedAlgorithms,
+    }
+
+    impl ServerCertVerifier for Pinned {
+        fn verify_server_cert(
+            &self,
+            certificate: &CertificateDer<'_>,
+            _: &[CertificateDer<'_>],
+            _: &ServerName<'_>,
+            _: &[u8],
+            _: UnixTime,
+        ) -> Result<ServerCertVerified, Error> {
+            let key = ParsedCertificate::try_from(certificate)?.subject_public_key_info();
+            let found = Hash(Sha256::digest(key.as_ref()).into());
+            match self.pins.contains(&found) {
+                true => Ok(ServerCertVerified::assertion()),
+                false => Err(CertificateError::ApplicationVerificationFailure.into()),
+            }
+        }
+
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            crypto::verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            crypto::verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            self.algorithms.supported_schemes()
+        }
+    }
 }
 
 #[cfg(not(feature = "tls"))]
 mod without {
     use super::Roots;
     use reqwest::ClientBuilder;
+    use synod_wire::Hash;
+
+    const NO_TLS: &str = "this build has no TLS client. Build it with the `tls` feature";
+
+    pub(super) fn pin(_: ClientBuilder, _: &[Hash]) -> Result<ClientBuilder, String> {
+        Err(NO_TLS.into())
+    }
 
     impl Roots {
         /// Refused: nothing would ever use them.
         pub fn from_pem(_: &str) -> Result<Self, String> {
-            Err("this build speaks no TLS to the endpoint; build it with the feature `tls`".into())
+            Err(NO_TLS.into())
         }
 
         pub(super) fn bind(&self, client: ClientBuilder) -> Result<ClientBuilder, String> {

@@ -348,7 +348,7 @@ impl Wallet {
         (balance < needed).then(|| ChainError::NoGas {
             wallet: self.address(),
             function: order.function,
-            why: format!("{needed} wei are needed, {balance} are there"),
+            why: format!("it needs {needed} wei and holds {balance}"),
         })
     }
 
@@ -476,7 +476,8 @@ impl Wallet {
             }
         }
         let tx = receipt.transaction_hash;
-        let reason = format!("mined and reverted (transaction {tx}); the reason could not be read");
+        let reason =
+            format!("transaction {tx} was mined but reverted, and the reason is not available");
         ChainError::Reverted { function, reason }
     }
 }

@@ -130,8 +130,12 @@ impl Endpoints {
         let answers = self.others(asked).map(|other| async move {
             match other.try_ask::<T>(method, params.clone()).await {
                 Ok(Ok(found)) if found == *answer => Ok(()),
-                Ok(Ok(_)) => Err(format!("{} says something else", other.shown())),
-                Ok(Err(fault)) => Err(format!("{} says {}", other.shown(), words(&fault.message))),
+                Ok(Ok(_)) => Err(format!("{} returned a different result", other.shown())),
+                Ok(Err(fault)) => Err(format!(
+                    "{} returned an error: {}",
+                    other.shown(),
+                    words(&fault.message)
+                )),
                 Err(why) => Err(why.to_string()),
             }
         });
@@ -262,7 +266,7 @@ impl Endpoints {
         others: &[String],
     ) -> ChainError {
         let why = format!(
-            "expected {} endpoints that say the same, found {}; {}",
+            "{} endpoints must agree, but only {} did; {}",
             self.needed + 1,
             agree + 1,
             others.join("; ")

@@ -1,10 +1,12 @@
 //! An endpoint behind TLS, as providers offer them: a real chain, a real handshake, a root of its own.
 
 use crate::common::{Kms, deploy, devchain, settings, url};
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+use k256::sha2::{Digest as _, Sha256};
+use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PublicKeyData as _};
 use std::sync::Arc;
-use synod_chain::{Chain, ChainError, ChainSettings, Roots};
-use synod_wire::Address;
+use synod_chain::{Chain, ChainError, ChainSettings, Roots, pinned_client};
+use synod_wire::{Address, Hash};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, rustls};
 
@@ -85,6 +87,51 @@ async fn the_contract_is_read_through_tls_from_an_endpoint_that_a_root_vouches_f
         ..https
     };
     refused(&clear).await;
+}
+
+/// Serves one TLS connection with `certificate`, signs the handshake with `key`, and returns the URL.
+async fn serve_once(certificate: &rcgen::Certificate, key: &KeyPair) -> String {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let key = rustls::pki_types::PrivatePkcs8KeyDer::from(key.serialize_der());
+    let key = provider.key_provider.load_private_key(key.into()).unwrap();
+    let pair = rustls::sign::CertifiedKey::new(vec![certificate.der().clone()], key);
+    let config = rustls::ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(pair)));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("https://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        let (tcp, _) = listener.accept().await?;
+        let mut stream = TlsAcceptor::from(Arc::new(config)).accept(tcp).await?;
+        stream.read_u8().await?;
+        stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await?;
+        stream.flush().await?;
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+    });
+    url
+}
+
+#[tokio::test]
+async fn a_pinned_client_accepts_only_a_server_that_holds_a_pinned_key() {
+    let (key, other_key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
+    let params = CertificateParams::new(Vec::new()).unwrap();
+    let certificate = params.self_signed(&key).unwrap();
+    let pin = Hash(Sha256::digest(key.subject_public_key_info()).into());
+    let other_pin = Hash([7; 32]);
+    for (pins, signer, accepted) in [
+        (&[other_pin, pin][..], &key, true),
+        (&[other_pin], &key, false),
+        (&[], &key, false),
+        // a copy of the certificate without its private key
+        (&[pin], &other_key, false),
+    ] {
+        let url = serve_once(&certificate, signer).await;
+        let client = pinned_client(pins).unwrap().build().unwrap();
+        let response = client.get(url).send().await;
+        assert_eq!(response.is_ok(), accepted, "{pins:?}: {response:?}");
+    }
 }
 
 #[test]
