@@ -1,10 +1,10 @@
-//! `synod check URL…`: the prototype's cluster test, from outside. Every node answers for one cluster, one of them leads, the others refuse to count, and an
-//! increment at the leader is seen everywhere.
+//! `synod check`: tests a cluster through its HTTP API. All nodes must respond and agree on one leader, followers must
+//! reject an increment, and an increment at the leader must become visible on every node.
 //!
-//! Rules: nothing is contacted but what is named; it counts once, at the leader, and with `--read-only` not at all. Each line stands by itself: what one
-//! fault hides is said to be unseen, never right.
+//! It contacts only the given addresses and increments the counter once, or not at all with `--read-only`. A check that
+//! depends on a failed one is reported as skipped, never as passed.
 
-use crate::api::{Answer, Api};
+use crate::api::{self, Answer, Api};
 use crate::findings::{self, Finding};
 use crate::output;
 use crate::progress::Progress;
@@ -26,29 +26,40 @@ const FOLLOWERS: &str = "followers";
 const INCREMENT: &str = "increment";
 const EVERYWHERE: &str = "everywhere";
 
+const HELP: &str = "\
+Checks that every node responds, that all agree on one leader, that followers reject an increment, and that an
+increment at the leader reaches every node. This adds 1 to the counter. Exits with code 1 if a check fails.
+
+Examples:
+  synod check localhost:8081 localhost:8082 localhost:8083
+  synod check --read-only https://node1.example https://node2.example
+  synod check --http-token file:token.txt https://node1.example https://node2.example";
+
 pub(crate) fn command() -> Command {
     let token = Arg::new("http-token")
         .long("http-token")
-        .value_name("TOKEN")
+        .value_name("SECRET|file:PATH")
         .env("SYNOD_HTTP_TOKEN")
         .hide_env_values(true)
-        .help("The operator's, for nodes that want one: better file:PATH than the token itself, which others on this machine can see");
+        .help("API token, if the nodes require one. Prefer file:PATH, since other users can see a command line");
     Command::new("check")
-        .about("Test a cluster: every node answers, one leads, the others refuse to count, an increment is seen everywhere")
+        .about("Test a running cluster through its HTTP API")
+        .after_help(HELP)
         .arg(
             Arg::new("url")
                 .value_name("URL")
                 .required(true)
                 .num_args(1..=NODES_MAX)
-                .help("http://HOST:PORT of each node"),
+                .help("Each node, as HOST:PORT or a URL"),
         )
         .arg(
             Arg::new("read-only")
                 .long("read-only")
                 .action(ArgAction::SetTrue)
-                .help("Count nothing: followers and increment are left out"),
+                .help("Skip the checks that increment the counter"),
         )
         .arg(token)
+        .arg(api::tls_pin_option())
         .arg(output::json_flag())
 }
 
@@ -57,7 +68,15 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let token = token.filter(|text| !text.is_empty());
     let token = token.map(|text| secret(text)).transpose()?;
     let named = args.get_many::<String>("url").into_iter().flatten();
-    let nodes = named.map(|url| Api::at(url)?.with_token(token.clone()));
+    // a single argument may be a comma-separated list
+    let named: Vec<&str> = named.flat_map(|text| synod_input::list(text)).collect();
+    ensure!(
+        (1..=NODES_MAX).contains(&named.len()),
+        "give between 1 and {NODES_MAX} node addresses, such as localhost:8081"
+    );
+    let nodes = named
+        .iter()
+        .map(|url| Api::named(args, url)?.with_token(token.clone()));
     let nodes: Vec<Api> = nodes.collect::<anyhow::Result<_>>()?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -70,20 +89,28 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     findings::tell(&found, args.get_flag("json"))
 }
 
-/// The token itself, or what the file holds.
+/// Reads `--http-token`: the token itself, or `file:PATH`.
 fn secret(text: &str) -> anyhow::Result<String> {
+    let expand = |path| synod_input::path(path, crate::variable("HOME").as_deref());
     let Some(path) = text.strip_prefix("file:") else {
+        ensure!(
+            !expand(text).is_ok_and(|path| path.is_file()),
+            "the value of --http-token is the path of a file. Write file:PATH to read the token from it"
+        );
         return Ok(text.to_owned());
     };
-    let mut token = String::new();
-    let read = std::fs::File::open(path)
-        .and_then(|file| file.take(TOKEN_LEN_MAX + 1).read_to_string(&mut token));
-    let read = read.with_context(|| format!("--http-token file:{path}"))?;
-    ensure!(
-        u64::try_from(read).is_ok_and(|read| read <= TOKEN_LEN_MAX),
-        "--http-token file:{path}: expected at most {TOKEN_LEN_MAX} bytes, found more"
-    );
-    Ok(token.trim_end().to_owned())
+    let read = || {
+        let mut bytes = Vec::new();
+        let file = std::fs::File::open(expand(path)?)?;
+        file.take(TOKEN_LEN_MAX + 1).read_to_end(&mut bytes)?;
+        ensure!(
+            bytes.len() as u64 <= TOKEN_LEN_MAX,
+            "the file is larger than {TOKEN_LEN_MAX} bytes"
+        );
+        // a token contains no spaces
+        Ok(synod_input::secret(&bytes)?.trim_end().to_owned())
+    };
+    read().with_context(|| format!("cannot read --http-token file:{path}"))
 }
 
 /// A node that answers.
@@ -114,16 +141,18 @@ async fn look(nodes: &[Api], writes: bool, progress: Progress) -> Vec<Finding> {
     let leader = match leader {
         Ok(leader) if writes => leader,
         hidden => {
-            let why = hidden
-                .err()
-                .unwrap_or("nothing is counted with --read-only");
+            let why = hidden.err().unwrap_or("skipped because of --read-only");
             found.extend([FOLLOWERS, INCREMENT, EVERYWHERE].map(|name| Finding::unseen(name, why)));
             return found;
         }
     };
-    progress.step(asked, all, "asking followers to count, which they refuse");
+    progress.step(asked, all, "checking that followers reject writes");
     found.push(followers_refuse(&seen, leader.token()).await);
-    progress.step(asked + 1, all, "counting, and looking for it everywhere");
+    progress.step(
+        asked + 1,
+        all,
+        "incrementing the counter and reading it back",
+    );
     found.extend(counted_everywhere(&seen, leader).await);
     found
 }
@@ -135,47 +164,53 @@ fn tokens(seen: &[&Seen<'_>]) -> String {
 
 fn all_answer(seen: &[Seen<'_>], silent: &[String]) -> Finding {
     if !silent.is_empty() {
-        let remedy =
-            "start it, or correct the address; synod doctor on its machine says what it lacks";
+        let remedy = "Start the node, or correct its address. `synod doctor` on its machine shows what it is missing.";
         return Finding::bad(NODES, silent.join("; "), remedy);
     }
     for (place, node) in seen.iter().enumerate() {
-        let chain = |of: &Seen<'_>| (of.status.chain.chain_id, of.status.chain.contract.clone());
+        let chain = |of: &Seen<'_>| {
+            let chain = &of.status.chain;
+            format!("{} on chain id {}", chain.contract, chain.chain_id)
+        };
         let before = seen.iter().take(place);
         if let Some(twin) = before.clone().find(|other| other.token() == node.token()) {
             let (one, two, token) = (twin.api.place(), node.api.place(), node.token());
-            let detail =
-                format!("expected another node at {two} than at {one}, found node {token} at both");
-            return Finding::bad(NODES, detail, "name each node once");
+            let detail = format!("{one} and {two} are both node {token}");
+            return Finding::bad(NODES, detail, "List each node once.");
         }
         if let Some(other) = before.clone().find(|other| chain(other) != chain(node)) {
             let detail = format!(
-                "expected nodes of one contract, found {:?} at {} and {:?} at {}",
+                "the nodes use different contracts: {} at {}, and {} at {}",
                 chain(other),
                 other.api.place(),
                 chain(node),
                 node.api.place()
             );
-            return Finding::bad(NODES, detail, "name the nodes of one cluster");
+            return Finding::bad(NODES, detail, "List the nodes of one cluster only.");
         }
     }
     let all: Vec<&Seen<'_>> = seen.iter().collect();
-    Finding::good(NODES, format!("{} answer: {}", all.len(), tokens(&all)))
+    Finding::good(NODES, format!("{} reachable: {}", all.len(), tokens(&all)))
 }
 
 /// Whom everybody names, if it is one of those that were asked; else what to say of all that it would have shown.
 fn one_leader<'s, 'a>(seen: &'s [Seen<'a>]) -> (Result<&'s Seen<'a>, &'static str>, Finding) {
-    const REMEDY: &str = "an election takes about a second: try again; if it lasts, synod status URL says what is missing";
+    const REMEDY: &str = "An election may be running, so repeat the check in a few seconds. If it still fails, \
+                          `synod status URL` shows what each node is waiting for.";
     if seen.is_empty() {
-        let why = "nobody answers";
+        let why = "skipped: no node is reachable";
         return (Err(why), Finding::unseen(LEADER, why));
     }
     let named: Vec<String> = seen
         .iter()
         .map(|node| {
             let leader = node.status.leader_token;
-            let leader = leader.map_or("nobody".to_owned(), |leader| format!("node {leader}"));
-            format!("node {}: {leader}, term {}", node.token(), node.status.term)
+            let leader = leader.map_or("no leader".to_owned(), |leader| format!("leader {leader}"));
+            format!(
+                "node {} reports {leader} in term {}",
+                node.token(),
+                node.status.term
+            )
         })
         .collect();
     let said = |node: &Seen<'_>| (node.status.leader_token, node.status.term);
@@ -187,12 +222,12 @@ fn one_leader<'s, 'a>(seen: &'s [Seen<'a>]) -> (Result<&'s Seen<'a>, &'static st
     let first = seen.first().map(said);
     let (Some((Some(token), term)), true) = (first, agreed && in_office.len() <= 1) else {
         let detail = format!(
-            "expected everybody to name one leader, found [{}]; {} say that they lead",
+            "the nodes do not agree on one leader: {}. Nodes that accept writes: {}",
             named.join("; "),
             in_office.len()
         );
         return (
-            Err("nobody leads for everybody"),
+            Err("skipped: there is no agreed leader"),
             Finding::bad(LEADER, detail, REMEDY),
         );
     };
@@ -203,24 +238,22 @@ fn one_leader<'s, 'a>(seen: &'s [Seen<'a>]) -> (Result<&'s Seen<'a>, &'static st
         .filter(|node| node.token() == token)
     {
         Some(leader) => {
-            let detail = format!("node {token}, of term {term}, for everybody");
+            let detail = format!("all agree on node {token} in term {term}");
             (Ok(leader), Finding::good(LEADER, detail))
         }
         None if here => {
-            let detail = format!(
-                "expected node {token}, leader of term {term}, to take writes, found that it does not"
-            );
+            let detail =
+                format!("node {token} is the leader of term {term} but does not accept writes");
             (
-                Err("the leader takes no writes"),
+                Err("skipped: the leader does not accept writes"),
                 Finding::bad(LEADER, detail, REMEDY),
             )
         }
         None => {
-            let detail = format!(
-                "node {token}, of term {term}, for everybody; it is not among those that are asked"
-            );
+            let detail =
+                format!("all agree on node {token} in term {term}, whose address was not given");
             (
-                Err("the leader's URL is not among those that are named"),
+                Err("skipped: the leader's address was not given"),
                 Finding::good(LEADER, detail),
             )
         }
@@ -235,7 +268,7 @@ async fn count(node: &Seen<'_>) -> anyhow::Result<Answer> {
 async fn followers_refuse(seen: &[Seen<'_>], leader: u64) -> Finding {
     let followers: Vec<&Seen<'_>> = seen.iter().filter(|node| node.token() != leader).collect();
     if followers.is_empty() {
-        return Finding::unseen(FOLLOWERS, "only the leader was named");
+        return Finding::unseen(FOLLOWERS, "skipped: only the leader's address was given");
     }
     let mut wrong = Vec::new();
     for node in &followers {
@@ -247,10 +280,13 @@ async fn followers_refuse(seen: &[Seen<'_>], leader: u64) -> Finding {
         wrong.push(format!("node {}: {found}", node.token()));
     }
     if wrong.is_empty() {
-        return Finding::good(FOLLOWERS, format!("403 from {}", tokens(&followers)));
+        return Finding::good(
+            FOLLOWERS,
+            format!("increment rejected with 403 by {}", tokens(&followers)),
+        );
     }
     let detail = format!(
-        "expected 403 from each follower, found {}",
+        "a follower did not reject the increment with 403: {}",
         wrong.join("; ")
     );
     Finding::bad(FOLLOWERS, detail, remedy_of_writes(&wrong))
@@ -258,8 +294,10 @@ async fn followers_refuse(seen: &[Seen<'_>], leader: u64) -> Finding {
 
 fn remedy_of_writes(wrong: &[String]) -> &'static str {
     match wrong.iter().any(|found| found.contains("401 Unauthorized")) {
-        true => "these nodes want the operator's token: --http-token file:PATH",
-        false => "try again: the office may have changed hands just now",
+        true => "These nodes require an API token. Pass --http-token file:PATH.",
+        false => {
+            "The leader may have changed during the check. Repeat it; each run may add 1 to the counter."
+        }
     }
 }
 
@@ -270,13 +308,16 @@ async fn counted_everywhere(seen: &[Seen<'_>], leader: &Seen<'_>) -> [Finding; 2
     let (value, index) = match added(counted) {
         Ok(added) => added,
         Err(found) => {
-            let detail = format!("expected node {} to count, found {found}", leader.token());
+            let detail = format!("the increment at node {} failed: {found}", leader.token());
             let wrong = Finding::bad(INCREMENT, detail, remedy_of_writes(&[found]));
-            return [wrong, Finding::unseen(EVERYWHERE, "nothing was counted")];
+            return [
+                wrong,
+                Finding::unseen(EVERYWHERE, "skipped: the increment failed"),
+            ];
         }
     };
     let counted = format!(
-        "node {} counted {value}, entry {index} of the log",
+        "node {} incremented the counter to {value} at log index {index}",
         leader.token()
     );
     let counted = Finding::good(INCREMENT, counted);
@@ -286,7 +327,7 @@ async fn counted_everywhere(seen: &[Seen<'_>], leader: &Seen<'_>) -> [Finding; 2
         let page = format!("/counter?min_index={index}");
         let found = match node.api.get::<Counter>(&page).await {
             Ok(counter) if counter.value >= value => continue,
-            Ok(counter) => format!("counter {}", counter.value),
+            Ok(counter) => format!("the counter is {}", counter.value),
             Err(why) => format!("{why:#}"),
         };
         wrong.push(format!("node {}: {found}", node.token()));
@@ -297,13 +338,15 @@ async fn counted_everywhere(seen: &[Seen<'_>], leader: &Seen<'_>) -> [Finding; 2
             let took = began.elapsed().as_millis();
             Finding::good(
                 EVERYWHERE,
-                format!("{value} at {} within {took} ms", tokens(&all)),
+                format!("{value} read from {} within {took} ms", tokens(&all)),
             )
         }
         false => {
-            let detail = format!("expected {value} at every node, found {}", wrong.join("; "));
-            let remedy =
-                "synod status URL of that node says whether it is muted, cut off, or its disk full";
+            let detail = format!(
+                "the value {value} did not reach every node: {}",
+                wrong.join("; ")
+            );
+            let remedy = "Run `synod status URL` on that node. It may be recovering, cut off or out of disk space.";
             Finding::bad(EVERYWHERE, detail, remedy)
         }
     };
@@ -342,6 +385,14 @@ mod tests {
     }
 
     #[test]
+    fn a_token_file_needs_the_file_prefix() {
+        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
+        let why = secret(file).unwrap_err().to_string();
+        assert!(why.contains("file:PATH"), "{why}");
+        assert_eq!(secret("\"Token\"").unwrap(), "\"Token\"");
+    }
+
+    #[test]
     fn one_leader_is_one_whom_everybody_names_for_one_term() {
         let api = Api::at("http://127.0.0.1:1").expect("an address");
         let at = |token, leader, term| node(&api, token, leader, term);
@@ -373,17 +424,13 @@ mod tests {
         let good = all_answer(&[one, two], &[]);
         assert_eq!(
             (good.ok, good.detail.as_str()),
-            (Some(true), "2 answer: 1, 2")
+            (Some(true), "2 reachable: 1, 2")
         );
         let twice = [1, 1].map(|token| node(&api, token, Some(1), 4));
-        assert!(
-            all_answer(&twice, &[])
-                .detail
-                .contains("found node 1 at both")
-        );
+        assert!(all_answer(&twice, &[]).detail.contains("both node 1"));
         let mut two = [1, 2].map(|token| node(&api, token, Some(1), 4));
         two[1].status.chain.chain_id = 1;
-        assert!(all_answer(&two, &[]).detail.contains("one contract"));
+        assert!(all_answer(&two, &[]).detail.contains("different contracts"));
         assert_eq!(all_answer(&[], &["nobody".to_owned()]).ok, Some(false));
     }
 }

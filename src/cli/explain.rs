@@ -1,22 +1,29 @@
-//! `synod explain CODE`: what an error of the API means and what to do, from the catalogue that the API itself answers from. Needs no node.
+//! `synod explain`: looks up an error code in the catalogue of the HTTP API. It needs no running node.
 
 use crate::output;
 use anyhow::bail;
 use clap::{Arg, ArgMatches, Command};
 use serde_json::{Value, json};
 use std::fmt::Write;
-use synod_node::catalogue::{ALL, Fault, find};
+use synod_node::catalogue::{ALL, Fault};
 
 /// How a problem's `type` begins (RFC 9457).
 const TYPE: &str = "/errors/";
 
+const EXAMPLES: &str = "\
+Examples:
+  synod explain               List every error code
+  synod explain not-leader    Explain one code
+  synod explain 503           Explain the codes that have this HTTP status";
+
 pub(crate) fn command() -> Command {
     Command::new("explain")
-        .about("What an error of the API means, and what to do; without a code: all of them")
+        .about("Explain an error code of the HTTP API")
+        .after_help(EXAMPLES)
         .arg(
             Arg::new("code")
                 .value_name("CODE")
-                .help("`code` or `type` of an answer, or its HTTP status"),
+                .help("The `code` or `type` of an error response, or an HTTP status [default: list all codes]"),
         )
         .arg(output::json_flag())
 }
@@ -36,9 +43,13 @@ fn asked(code: Option<&str>) -> anyhow::Result<Vec<&'static Fault>> {
     let Some(text) = code else {
         return Ok(ALL.iter().collect());
     };
-    // whoever copies a `type` may have the host before it
-    let code = text.rsplit_once(TYPE).map_or(text, |(_, code)| code);
-    if let Some(fault) = find(code) {
+    let text = synod_input::value(text);
+    // a copied `type` may be a whole URL
+    let code = synod_input::key(text.rsplit_once(TYPE).map_or(text, |(_, code)| code));
+    if let Some(fault) = ALL
+        .iter()
+        .find(|fault| synod_input::key(fault.code) == code)
+    {
         return Ok(vec![fault]);
     }
     let status = code.parse().ok();
@@ -48,7 +59,15 @@ fn asked(code: Option<&str>) -> anyhow::Result<Vec<&'static Fault>> {
         .collect();
     if faults.is_empty() {
         let known: Vec<&str> = ALL.iter().map(|fault| fault.code).collect();
-        bail!("expected one of {}, found {text:?}", known.join(", "));
+        if let Some(close) = synod_input::suggest(&code, known.iter().copied()) {
+            bail!(
+                "unknown error code {text:?}. Did you mean {close}? `synod explain` lists all codes"
+            );
+        }
+        bail!(
+            "unknown error code {text:?}. The codes are: {}",
+            known.join(", ")
+        );
     }
     Ok(faults)
 }
@@ -76,7 +95,7 @@ fn people(faults: &[&Fault]) -> String {
         // writing to a String cannot fail
         let _ = writeln!(
             text,
-            "{code} ({status}): {title}\n  means:  {meaning}\n  repair: {remedy}"
+            "{code} ({status}): {title}\n  meaning: {meaning}\n  fix:     {remedy}"
         );
     }
     text
@@ -96,7 +115,8 @@ mod tests {
         let first = ALL.first().expect("a catalogue");
         let address = format!("http://127.0.0.1:8081{TYPE}{}", first.code);
         let kind = format!("{TYPE}{}", first.code);
-        for text in [first.code, &kind, &address] {
+        let typed = format!(" \"{}\" ", synod_input::key(first.code).to_uppercase());
+        for text in [first.code, &kind, &address, &typed] {
             assert_eq!(codes(Some(text)), [first.code]);
         }
         let status = first.status.to_string();
@@ -111,6 +131,12 @@ mod tests {
     }
 
     #[test]
+    fn a_misspelt_code_gets_a_suggestion() {
+        let why = asked(Some("not_laeder")).map(drop).unwrap_err().to_string();
+        assert!(why.contains("mean not-leader?"), "{why}");
+    }
+
+    #[test]
     fn people_read_title_meaning_and_repair() {
         let fault = Fault {
             code: "late",
@@ -121,7 +147,7 @@ mod tests {
         };
         assert_eq!(
             people(&[&fault]),
-            "late (504): Late\n  means:  it took too long\n  repair: ask again\n"
+            "late (504): Late\n  meaning: it took too long\n  fix:     ask again\n"
         );
     }
 }

@@ -1,5 +1,5 @@
-//! What `synod check` and `synod doctor` found: a line for each thing that was looked at, and below a fault its repair. For programs the
-//! shape is that of `GET /readyz?verbose`. A fault ends the command with code 1.
+//! Prints the results of `synod check` and `synod doctor`: one line for each check, and a fix under each failure.
+//! The JSON has the shape of `GET /readyz?verbose`. A failed check makes the command exit with code 1.
 
 use crate::output::{self, plain};
 use anyhow::ensure;
@@ -71,7 +71,7 @@ pub(crate) fn tell(findings: &[Finding], as_json: bool) -> anyhow::Result<()> {
     let wrong: Vec<&str> = wrong.map(|found| found.name).collect();
     ensure!(
         wrong.is_empty(),
-        "expected nothing wrong, found {} of {}: {}",
+        "{} of {} checks failed: {}",
         wrong.len(),
         findings.len(),
         wrong.join(", ")
@@ -85,7 +85,7 @@ fn people(findings: &[Finding], coloured: bool) -> String {
         let (mark, colour) = match found.ok {
             Some(true) if found.remedy.is_some() => ("WARN", YELLOW),
             Some(true) => ("ok", GREEN),
-            Some(false) => ("WRONG", RED),
+            Some(false) => ("FAIL", RED),
             None => ("-", ""),
         };
         let (colour, end) = match coloured && !colour.is_empty() {
@@ -96,7 +96,7 @@ fn people(findings: &[Finding], coloured: bool) -> String {
         // writing to a String cannot fail
         let _ = writeln!(text, "{colour}{mark:<6}{end}{name:<15} {detail}");
         if let Some(remedy) = &found.remedy {
-            let _ = writeln!(text, "      {:<15} {}", "  repair:", plain(remedy));
+            let _ = writeln!(text, "      {:<15} {}", "  fix:", plain(remedy));
         }
     }
     text
@@ -118,14 +118,14 @@ mod tests {
     fn a_fault_stands_above_its_repair_and_colour_marks_the_verdict_alone() {
         let told = "\
 ok    disk            1 MB written
-WRONG ports           8081 is taken\\u{1b}[2J
-        repair:       stop who holds it
+FAIL  ports           8081 is taken\\u{1b}[2J
+        fix:          stop who holds it
 -     gas             there is no wallet yet
 ";
         assert_eq!(people(&three(), false), told);
         let coloured = people(&three(), true);
         assert!(
-            coloured.contains("\x1b[31mWRONG \x1b[0mports "),
+            coloured.contains("\x1b[31mFAIL  \x1b[0mports "),
             "{coloured}"
         );
         assert_eq!(coloured.matches('\x1b').count(), 4, "{coloured:?}");

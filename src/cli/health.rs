@@ -1,14 +1,14 @@
-//! `synod health [URL]`: for a container's HEALTHCHECK. Healthy is a node that answers for itself, also while it waits for
-//! gas, for others or for room on its disk: a restart would help nowhere. A node whose log has stopped is not. What it waits for is in the line that is printed.
+//! `synod health`: a container's HEALTHCHECK. A node is healthy if it responds and its log has not stopped. Waiting for
+//! gas, a quorum or disk space counts as healthy, because a restart would not help.
 //!
-//! `synod health --without N`: may node N lose its disk? The members are the backup (docs/operate.md).
+//! `synod health --without N` checks that the other voters hold the log before node N's disk is discarded.
 
-use crate::api::{Api, STATUS_MAX};
+use crate::api::{self, Api, STATUS_MAX};
 use crate::output;
 use crate::progress::Progress;
 use crate::status::{line, recoveries};
 use anyhow::{Context, ensure};
-use clap::{Arg, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgMatches, Command};
 use serde_json::{Value, json};
 use std::time::Duration;
 use synod_node::{Config, Said};
@@ -19,19 +19,30 @@ const PORT_BASE: u64 = 8_080;
 const HEARD_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
 
+const HELP: &str = "\
+Exits with code 0 if the node responds, even while it waits for gas, a quorum or disk space.
+Exits with code 1 if the node does not respond or its log has stopped.
+
+Examples:
+  synod health                               In the node's container, as its HEALTHCHECK
+  synod health localhost:8082
+  synod health localhost:8081 --without 3    Before you discard the disk of node 3";
+
 pub(crate) fn command() -> Command {
     Command::new("health")
-        .about("Whether a node answers for itself: exit code 0, also while it waits for others, or 1 with the reason")
+        .about("Check that a node is alive, for a container health check")
+        .after_help(HELP)
         .arg(Arg::new("url").value_name("URL").help(
-            "http://HOST:PORT [default: this machine, at SYNOD_HTTP_PORT or 8080 + SYNOD_TOKEN]",
+            "The node, as HOST:PORT or a URL [default: localhost, port SYNOD_HTTP_PORT or 8080 + SYNOD_TOKEN]",
         ))
         .arg(
             Arg::new("without")
                 .long("without")
-                .value_name("TOKEN")
-                .value_parser(value_parser!(u64))
-                .help("Instead: whether this member may lose its disk, since most of all members hold everything without it"),
+                .value_name("TOKEN_ID")
+                .value_parser(synod_input::integer)
+                .help("Check instead that a majority of voters holds the committed log without this node"),
         )
+        .arg(api::tls_pin_option())
         .arg(output::json_flag())
 }
 
@@ -44,9 +55,10 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
         .enable_all()
         .build()?;
     let said = runtime.block_on(async {
+        let node = Api::named(args, &url)?.within(STATUS_MAX);
         match args.get_one::<u64>("without") {
-            Some(token) => held_without(&url, *token, Progress::start(args)).await,
-            None => healthy(&url).await,
+            Some(token) => held_without(&node, *token, Progress::start(args)).await,
+            None => healthy(&node).await,
         }
     });
     if !args.get_flag("json") {
@@ -65,15 +77,14 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
 }
 
 /// One sentence, and all of what the node waits for.
-async fn healthy(url: &str) -> anyhow::Result<String> {
-    let node = Api::at(url)?.within(STATUS_MAX);
+async fn healthy(node: &Api) -> anyhow::Result<String> {
     let status: Value = node.get("/status").await?;
     let token = status["token_id"]
         .as_u64()
-        .with_context(|| format!("expected the status of a node at {url}, found something else"))?;
+        .with_context(|| node.not_a_node())?;
     if let Some(why) = status["log"]["fault"].as_str() {
         let why = output::plain(why);
-        anyhow::bail!("node {token} takes no part in the log: {why}");
+        anyhow::bail!("the log of node {token} has stopped: {why}");
     }
     let line = match status["summary"].as_str() {
         Some(summary) if !summary.is_empty() => format!("node {token}: {summary}"),
@@ -85,19 +96,24 @@ async fn healthy(url: &str) -> anyhow::Result<String> {
 }
 
 /// Who holds all that is committed now, if that is most of the members even without this one. Heartbeats say who has what, so it takes one of each.
-async fn held_without(url: &str, token: u64, progress: Progress) -> anyhow::Result<String> {
-    let node = Api::at(url)?.within(STATUS_MAX);
+async fn held_without(node: &Api, token: u64, progress: Progress) -> anyhow::Result<String> {
     let status: Value = node.get("/status").await?;
     let committed = status["log"]["committed"].as_u64().filter(|at| *at > 0);
-    let mut newest = committed.with_context(|| format!("expected a log at {url}, found none: keep the disk of node {token}, and ask a node that has its log"))?;
+    let url = node.place();
+    let mut newest = committed.with_context(|| {
+        format!("{url} has no committed log. Keep the disk of node {token}, and ask another node")
+    })?;
     let takes_part = status["log"]["fault"].is_null() && status["log"]["full"].is_null();
     let deadline = tokio::time::Instant::now() + HEARD_WITHIN;
-    progress.say("hearing from every member");
+    progress.say("waiting for heartbeats");
     for first in std::iter::once(true).chain(std::iter::repeat(false)) {
         let listed: Value = node.get("/members").await?;
         let all = listed["members"].as_array().map_or(&[][..], Vec::as_slice);
         let is_known = all.iter().any(|m| m["token_id"] == token);
-        ensure!(is_known, "expected a member, found that {token} is none");
+        ensure!(
+            is_known,
+            "node {token} is not a member. `synod members` lists the members"
+        );
         // the node that is asked may lag behind the one that is to go
         let applied = all.iter().filter_map(|m| m["applied"].as_u64()).max();
         if first {
@@ -119,16 +135,18 @@ async fn held_without(url: &str, token: u64, progress: Progress) -> anyhow::Resu
         let names = holders.join(", ");
         if 2 * holders.len() > seats {
             return Ok(format!(
-                "node {token} may lose its disk: members {names} ({} of {seats}) hold everything up to entry {newest}",
+                "node {token} may lose its disk: nodes {names} ({} of {seats} voters) have applied the log up to index \
+                 {newest}",
                 holders.len()
             ));
         }
+        let (there, most) = (holders.len() as u64, (seats / 2 + 1) as u64);
         ensure!(
             tokio::time::Instant::now() < deadline,
-            "node {token} must keep its disk: expected more than half of {seats} members to hold entry {newest} without it, found [{names}]"
+            "node {token} must keep its disk: without it, {there} of {seats} voters have applied the log up to index \
+             {newest}, and {most} are needed. `synod members` shows which nodes are down or behind"
         );
-        let (there, most) = (holders.len() as u64, (seats / 2 + 1) as u64);
-        progress.step(there, most, "members hold everything; hearing the others");
+        progress.step(there, most, "voters are up to date; waiting for the others");
         tokio::time::sleep(LOOK_AGAIN).await;
     }
     unreachable!("the deadline ends it")
@@ -140,11 +158,11 @@ pub(crate) fn own(variable: &dyn Fn(&str) -> Option<String>) -> anyhow::Result<S
     let (said, _) = Config::explain(&Said::default(), variable);
     let number = |wanted: &str| {
         let (_, value, _) = said.iter().find(|(name, ..)| name == wanted)?;
-        value.parse::<u64>().ok()
+        synod_input::integer(value).ok()
     };
     let by_token = || Some(number("token")?.saturating_add(PORT_BASE));
     let port = number("http-port").or_else(by_token).context(
-        "expected a URL, SYNOD_HTTP_PORT or SYNOD_TOKEN, found none; say synod health http://127.0.0.1:8081",
+        "no node address. Pass one, as in `synod health localhost:8081`, or set SYNOD_HTTP_PORT or SYNOD_TOKEN",
     )?;
     Ok(format!("http://127.0.0.1:{port}"))
 }

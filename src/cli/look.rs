@@ -1,11 +1,11 @@
-//! `synod status` and `synod members`: one node's own word about itself and the others; with `--json` as its API gives it.
+//! `synod status` and `synod members`: print a node's `/status` and `/members`.
 
-use crate::api::Api;
+use crate::api::{self, Api};
 use crate::health;
 use crate::output::{self, plain};
 use anyhow::Context;
 use clap::{Arg, ArgMatches, Command};
-use serde::de::DeserializeOwned;
+use serde::Deserialize;
 use serde_json::Value;
 use std::fmt::Write;
 use synod_node::http::types::{Member, Members, Status};
@@ -13,46 +13,59 @@ use synod_node::http::types::{Member, Members, Status};
 /// Where node 1 of `synod up` answers.
 const FIRST_OF_UP: &str = "http://127.0.0.1:8081";
 
+const STATUS_EXAMPLES: &str = "\
+Examples:
+  synod status
+  synod status localhost:8082
+  synod status --json | jq .leader_token
+  synod status https://node1.example:8081 --tls-pin HASH";
+
+const MEMBERS_HELP: &str = "\
+Columns:
+  STATE     What this node's failure detector reports: self, alive, suspected, failed or unknown
+  ROLE      leader, follower (a voter) or learner (no vote yet); a recovering node cannot vote until it catches up
+  APPLIED   The last log index that the member reported as applied
+  EVIDENCE  Whether this node accepted the member's attestation evidence
+
+Examples:
+  synod members
+  synod members localhost:8082 --json";
+
 pub(crate) fn commands() -> [Command; 2] {
-    let url = || {
-        Arg::new("url").value_name("URL").help(
-            "http://HOST:PORT [default: this machine, at SYNOD_HTTP_PORT or 8080 + SYNOD_TOKEN, else port 8081]",
-        )
-    };
-    let status = Command::new("status").about(
-        "What a node says of itself: one sentence, then leader, members, log, chain and gas",
+    let url = Arg::new("url").value_name("URL").help(
+        "The node, as HOST:PORT or a URL [default: localhost, port SYNOD_HTTP_PORT, 8080 + SYNOD_TOKEN or 8081]",
     );
-    let members = Command::new("members").about(
-        "Whom a node knows: who is heard, who leads, and what everybody's evidence is worth",
-    );
-    [status, members].map(|command| command.arg(url()).arg(output::json_flag()))
+    let status = Command::new("status")
+        .about("Show a node's state: leader, term, log, chain and gas")
+        .after_help(STATUS_EXAMPLES);
+    let members = Command::new("members")
+        .about("List the cluster's members as one node sees them")
+        .after_help(MEMBERS_HELP);
+    let arguments = [url, api::tls_pin_option(), output::json_flag()];
+    [status, members].map(|command| command.args(&arguments))
 }
 
 pub(crate) fn run(name: &str, args: &ArgMatches) -> anyhow::Result<()> {
     let place = match args.get_one::<String>("url") {
         Some(url) => url.clone(),
-        // nobody said where
         None => health::own(&crate::variable).unwrap_or_else(|_| FIRST_OF_UP.to_owned()),
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let page: Value = runtime.block_on(Api::at(&place)?.get(&format!("/{name}")))?;
-    // also for programs: what another server answers is no node's word
+    let node = Api::named(args, &place)?;
+    let page: Value = runtime.block_on(node.get(&format!("/{name}")))?;
+    // parsed for --json too, so that another server's response is not passed on as a node's
     let told = match name {
-        "members" => members(&read(&page, &place)?),
-        _ => status(&read(&page, &place)?),
+        "members" => Members::deserialize(&page).map(|page| members(&page)),
+        _ => Status::deserialize(&page).map(|page| status(&page)),
     };
+    let told = told.with_context(|| node.not_a_node())?;
     output::write(&match args.get_flag("json") {
         true => output::json(&page)?,
         false => told,
     })?;
     Ok(())
-}
-
-fn read<T: DeserializeOwned>(page: &Value, place: &str) -> anyhow::Result<T> {
-    serde_json::from_value(page.clone())
-        .with_context(|| format!("expected a node at {place}, found something else"))
 }
 
 /// One fact on one line.
@@ -65,36 +78,37 @@ fn status(status: &Status) -> String {
     let Status { chain, log, .. } = status;
     let mut text = format!("node {}: {}\n", status.token_id, plain(&status.summary));
     let leader = match status.leader_token {
-        Some(leader) if leader == status.token_id => "this node leads".to_owned(),
-        Some(leader) => format!("node {leader} leads"),
-        None => "nobody leads".to_owned(),
+        Some(leader) if leader == status.token_id => format!("node {leader} (this node)"),
+        Some(leader) => format!("node {leader}"),
+        None => "none".to_owned(),
     };
     line(&mut text, "phase", &status.phase.replace('_', " "));
-    line(&mut text, "term", &format!("{}: {leader}", status.term));
+    line(&mut text, "leader", &leader);
+    line(&mut text, "term", &status.term.to_string());
     let members = format!(
-        "{}, an election takes {} ballots",
+        "{} active, quorum {}",
         status.total_active_nodes, status.required_votes
     );
     line(&mut text, "members", &members);
     line(&mut text, "counter", &status.counter_value.to_string());
-    let entries = format!("entry {} applied, {} committed", log.applied, log.committed);
+    let entries = format!("applied {}, committed {}", log.applied, log.committed);
     line(&mut text, "log", &entries);
     line(&mut text, "evidence", &status.attestation);
     let block = chain
         .block
         .map_or("no block yet".to_owned(), |at| format!("block {at}"));
-    let place = format!("{block} of chain id {} at {}", chain.chain_id, chain.rpc);
+    let place = format!("id {}, {block}, RPC {}", chain.chain_id, chain.rpc);
     line(&mut text, "chain", &place);
     line(&mut text, "contract", &chain.contract);
     if let Some(gas) = &chain.gas {
-        let low = if gas.low { ", which is low" } else { "" };
+        let low = if gas.low { " (low)" } else { "" };
         let left = gas.elections_left;
         let gas = format!("{} ether, enough for {left} elections{low}", gas.balance);
         line(&mut text, "gas", &gas);
     }
     let troubles = [&chain.why, &log.fault, &log.full];
     for trouble in troubles.into_iter().flatten().chain(&status.alarms) {
-        line(&mut text, "trouble", trouble);
+        line(&mut text, "problem", trouble);
     }
     if let Some(told) = crate::status::recoveries(status.recoveries) {
         line(&mut text, "recoveries", &told);
@@ -102,40 +116,40 @@ fn status(status: &Status) -> String {
     text
 }
 
-fn members(members: &Members) -> String {
-    let mut text = String::new();
-    for member in &members.members {
-        let name = format!("node {}", member.token_id);
-        let heard = format!("{}, {}", plain(&member.name), standing(member));
-        line(&mut text, &name, &heard);
-        if !member.evidence.verdict.is_empty() {
-            line(&mut text, "", &member.evidence.verdict);
-        }
+fn members(Members { members, .. }: &Members) -> String {
+    if members.is_empty() {
+        return "This node knows no registered members.\n".to_owned();
     }
-    if text.is_empty() {
-        line(
-            &mut text,
-            "members",
-            "none is registered, as far as this node knows",
-        );
+    let header = ["NODE", "NAME", "STATE", "ROLE", "APPLIED", "EVIDENCE"];
+    let rows: Vec<_> = members.iter().map(row).collect();
+    let mut text = output::table(header, &rows);
+    let mut heading = "\nEvidence:\n";
+    for member in members {
+        let verdict = plain(&member.evidence.verdict);
+        if !verdict.is_empty() {
+            // writing to a String cannot fail
+            let _ = writeln!(text, "{heading}  node {}: {verdict}", member.token_id);
+            heading = "";
+        }
     }
     text
 }
 
-/// What is to be known of a member in a few words.
-fn standing(member: &Member) -> String {
-    let state = member.state.to_lowercase();
-    let evidence = format!("evidence {}", member.evidence.standing);
-    let words = [
-        Some(state.as_str()),
-        member.is_leader.then_some("leads"),
-        member.muted.then_some("muted"),
-        (!member.seated).then_some("no seat yet"),
-        (member.evidence.standing != "self").then_some(evidence.as_str()),
-    ];
-    let entry = format!("has entry {}", member.applied);
-    let words = words.into_iter().flatten().chain([entry.as_str()]);
-    words.collect::<Vec<_>>().join(", ")
+fn row(member: &Member) -> [String; 6] {
+    let role = match (member.is_leader, member.seated) {
+        (true, _) => "leader",
+        (false, true) => "follower",
+        (false, false) => "learner",
+    };
+    let recovering = if member.muted { " (recovering)" } else { "" };
+    [
+        member.token_id.to_string(),
+        member.name.clone(),
+        member.state.to_lowercase(),
+        format!("{role}{recovering}"),
+        member.applied.to_string(),
+        member.evidence.standing.clone(),
+    ]
 }
 
 #[cfg(test)]
@@ -179,15 +193,16 @@ mod tests {
         let told = "\
 node 2: follows node 3, leader of term 4
 phase        serving
-term         4: node 3 leads
-members      3, an election takes 2 ballots
+leader       node 3
+term         4
+members      3 active, quorum 2
 counter      41
-log          entry 7 applied, 8 committed
+log          applied 7, committed 8
 evidence     SIMULATED\\u{1b}[2J
-chain        block 12 of chain id 31337 at http://127.0.0.1:8545
+chain        id 31337, block 12, RPC http://127.0.0.1:8545
 contract     0x5f
-gas          0.5 ether, enough for 9 elections, which is low
-trouble      no space
+gas          0.5 ether, enough for 9 elections (low)
+problem      no space
 ";
         assert_eq!(status(&known), told);
     }
@@ -217,14 +232,17 @@ trouble      no space
             ..Members::default()
         };
         let told = "\
-node 1       node1, self, has entry 7
-             verdict 1
-node 2       node2, alive, leads, evidence admitted, has entry 7
-             verdict 2
-node 3       node3, failed, no seat yet, evidence refused, has entry 7
-             verdict 3
+NODE  NAME   STATE   ROLE      APPLIED  EVIDENCE
+1     node1  self    follower  7        self
+2     node2  alive   leader    7        admitted
+3     node3  failed  learner   7        refused
+
+Evidence:
+  node 1: verdict 1
+  node 2: verdict 2
+  node 3: verdict 3
 ";
         assert_eq!(members(&listed), told);
-        assert!(members(&Members::default()).contains("none is registered"));
+        assert!(members(&Members::default()).contains("no registered members"));
     }
 }

@@ -15,7 +15,7 @@ pub(crate) fn json_flag() -> Arg {
     Arg::new("json")
         .long("json")
         .action(ArgAction::SetTrue)
-        .help("For programs; fields may be added, none is renamed or removed (docs/cli.md)")
+        .help("Print JSON. Later releases may add fields, but never rename or remove one")
 }
 
 /// One JSON value and a line's end, in ASCII: outside of it a terminal knows control characters too.
@@ -46,6 +46,29 @@ fn plain_up_to(most: usize, text: &str) -> String {
         shown.push('…');
     }
     shown
+}
+
+/// Aligns rows in columns. Each cell goes through [`plain`].
+pub(crate) fn table<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> String {
+    let mut lines = vec![header.map(str::to_owned)];
+    lines.extend(
+        rows.iter()
+            .map(|row| row.each_ref().map(|cell| plain(cell))),
+    );
+    let widths: [usize; N] = std::array::from_fn(|column| {
+        let widths = lines.iter().map(|line| line[column].chars().count());
+        widths.max().unwrap_or_default()
+    });
+    let mut text = String::new();
+    for line in &lines {
+        let cells = line.iter().zip(widths);
+        let cells: Vec<_> = cells
+            .map(|(cell, width)| format!("{cell:<width$}"))
+            .collect();
+        text.push_str(cells.join("  ").trim_end());
+        text.push('\n');
+    }
+    text
 }
 
 /// An error with its causes, for people: its lines stay lines, and whoever's words are in it, they steer no terminal.

@@ -1,4 +1,4 @@
-//! What a node's `/status` comes to in one line: for whoever supervises one, and for a container's health check.
+//! One-line summaries of a node's `/status`.
 
 use serde_json::Value;
 
@@ -17,14 +17,12 @@ pub(crate) fn line(node: u64, status: &Value) -> String {
     }
 }
 
-/// What the log keeps saying once owners have accepted a loss (`synod recover`); none = never.
+/// Describes how often owners ran `synod recover`, or returns `None` if they never did.
 pub(crate) fn recoveries(times: u64) -> Option<String> {
     let how_often = match times {
         0 => return None,
         1 => "once".to_owned(),
         more => format!("{more} times"),
     };
-    Some(format!(
-        "{how_often} owners went on although something of the log was lost"
-    ))
+    Some(format!("owners accepted a loss of log entries {how_often}"))
 }

@@ -90,7 +90,7 @@ async fn a_health_check_says_whether_a_node_answers(world: &mut World) -> Result
     world.kill(1)?;
     let (code, said) = synod(&["health", &url]).await?;
     ensure!(
-        code == Some(1) && said.contains("found nobody"),
+        code == Some(1) && said.contains("cannot connect"),
         "{code:?} {said}"
     );
     Ok(())
@@ -180,7 +180,10 @@ async fn a_node_may_lose_its_disk_while_most_members_hold_everything_without_it(
         "{said}"
     );
     let (code, said) = synod(&["health", "--without", "9", &url]).await?;
-    ensure!(code == Some(1) && said.contains("9 is none"), "{said}");
+    ensure!(
+        code == Some(1) && said.contains("9 is not a member"),
+        "{said}"
+    );
     // it has the entry, and hears a moment later that it counts
     world.all_count(2, Duration::from_secs(20)).await?;
     world.kill(leader)?;

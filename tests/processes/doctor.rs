@@ -127,7 +127,7 @@ async fn faults_of_the_agent(world: &World) -> Result<()> {
         1,
         &socket,
         "agent socket",
-        &[&dead, "start the guest agent"],
+        &[&dead, "Start the guest agent"],
     )
     .await?;
 
@@ -153,7 +153,7 @@ async fn faults_of_the_agent(world: &World) -> Result<()> {
     let stranger = "aa".repeat(20);
     let allow = format!("synod contract allow-app 0x{stranger}");
     for (field, value, fault, says) in [
-        ("instance_id", "", "instance", "remove no_instance_id"),
+        ("instance_id", "", "instance", "no_instance_id"),
         ("app_id", stranger.as_str(), "app", allow.as_str()),
     ] {
         let value = json!(value);
@@ -175,7 +175,7 @@ async fn faults_of_the_chain(world: &World) -> Result<()> {
         1,
         &[("--rpc", &nobody)],
         "RPC endpoint",
-        &[&nobody, "start it"],
+        &[&nobody, "Start the endpoint"],
     )
     .await?;
     let settings = Settings {
@@ -199,7 +199,7 @@ async fn faults_of_the_chain(world: &World) -> Result<()> {
         1,
         &[("--contract", empty)],
         "contract",
-        &[empty, "correct --contract"],
+        &[empty, "Correct --contract"],
     )
     .await?;
     names(
@@ -221,7 +221,7 @@ async fn faults_of_the_machine(world: &World) -> Result<()> {
             1,
             &[(option, &port)],
             "ports",
-            &[option, &port, "stop the process"],
+            &[option, &port, "Stop the process"],
         )
         .await?;
     }
@@ -253,7 +253,7 @@ async fn faults_of_the_machine(world: &World) -> Result<()> {
     std::fs::write(other.join("node"), "synod data 1, somebody else's")?;
     let other = other.display().to_string();
     let dir = [("--data-dir", other.as_str())];
-    names(world, 1, &dir, "disk", &[&other, "of this node alone"]).await?;
+    names(world, 1, &dir, "disk", &[&other, "no other node uses"]).await?;
     if !may_mount("each_fault_around_a_node_that_was_never_started") {
         return Ok(());
     }
@@ -266,7 +266,7 @@ async fn faults_of_the_machine(world: &World) -> Result<()> {
         1,
         &[("--data-dir", &dir)],
         "disk",
-        &[&dir, "make room"],
+        &[&dir, "Free some disk space"],
     )
     .await?;
     volume.make_room()?;
@@ -283,7 +283,7 @@ async fn a_node_that_waits_a_member_that_is_gone_and_a_wrong_clock_are_named() -
         let found = examined(&world, 1, &[]).await?;
         let text = found.to_string();
         ensure!(wrong(&found) == ["node", "gas"], "{found:#}");
-        ensure!(text.contains("held by this node, which runs"), "{found:#}");
+        ensure!(text.contains("in use by this node"), "{found:#}");
         ensure!(
             text.contains("synod contract adopt 1 --wallet"),
             "{found:#}"
@@ -300,7 +300,7 @@ async fn a_node_that_waits_a_member_that_is_gone_and_a_wrong_clock_are_named() -
         async || {
             let found = examined(&world, 2, &[]).await?;
             ensure!(wrong(&found).is_empty(), "{found:#}");
-            ensure!(found.to_string().contains("1 of 1 answer"), "{found:#}");
+            ensure!(found.to_string().contains("1 of 1 reachable"), "{found:#}");
             Ok(())
         },
     )
@@ -311,7 +311,7 @@ async fn a_node_that_waits_a_member_that_is_gone_and_a_wrong_clock_are_named() -
         2,
         &[],
         "peers",
-        &["node 1 at 127.0.0.1:", "start what does not run"],
+        &["node 1 at 127.0.0.1:", "Start the missing nodes"],
     )
     .await?;
     world

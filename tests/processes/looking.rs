@@ -43,16 +43,12 @@ async fn a_cluster_is_checked_from_outside_and_a_dead_node_is_named() -> Result<
     let urls = [url(1), url(2), url(3)];
     let [one, two, three] = urls.each_ref().map(String::as_str);
     looks(&["status", one], "\nphase        serving\n").await?;
-    looks(
-        &["members", one],
-        &format!("node {leader}       node{leader}, "),
-    )
-    .await?;
+    looks(&["members", one], &format!("\n{leader}     node{leader}  ")).await?;
     looks(&["health", one], "node 1: ").await?;
 
     looks(
         &["check", one, two, three],
-        "ok    everywhere      1 at 1, 2, 3 within ",
+        "ok    everywhere      1 read from 1, 2, 3 within ",
     )
     .await?;
     // the same for programs counted once more, and looking alone counts nothing
@@ -67,13 +63,13 @@ async fn a_cluster_is_checked_from_outside_and_a_dead_node_is_named() -> Result<
     world.kill(dead)?;
     let (code, out, err) = synod(&["check", one, two, three]).await?;
     let gone = urls[dead as usize - 1].as_str();
-    let silent = format!("expected a node at {gone}, found nobody");
+    let silent = format!("cannot connect to {gone}");
     ensure!(
-        code == Some(1) && out.contains("WRONG nodes") && out.contains(&silent),
+        code == Some(1) && out.contains("FAIL  nodes") && out.contains(&silent),
         "{code:?} {out}{err}"
     );
     ensure!(
-        err.contains("found 1 of 5: nodes"),
+        err.contains("1 of 5 checks failed: nodes"),
         "the others go on: {out}{err}"
     );
     world.all_count(3, SOON).await?;
@@ -85,7 +81,7 @@ async fn a_cluster_is_checked_from_outside_and_a_dead_node_is_named() -> Result<
     ] {
         let (code, out, err) = synod(words).await?;
         ensure!(
-            code == Some(1) && out.is_empty() && err.contains("found nobody"),
+            code == Some(1) && out.is_empty() && err.contains("cannot connect"),
             "{words:?}: {code:?} {out}{err}"
         );
     }
@@ -126,7 +122,7 @@ async fn a_follower_that_counts_by_itself_or_lacks_an_increment_is_named() -> Re
     ] {
         let follower = pretends(1, status, value).await;
         let (code, out, err) = synod(&["check", &leader, &follower]).await?;
-        let lines = out.lines().filter_map(|line| line.strip_prefix("WRONG "));
+        let lines = out.lines().filter_map(|line| line.strip_prefix("FAIL  "));
         let named: Vec<&str> = lines.filter_map(|it| it.split(' ').next()).collect();
         ensure!(
             named.join(" ") == wrong && code == Some(i32::from(!wrong.is_empty())),
@@ -142,7 +138,7 @@ async fn an_error_is_explained_without_any_node_and_an_unknown_one_is_refused() 
     ensure!(code == Some(0), "{code:?}");
     let all = golden::keeps_shape("explain", &all)?;
     let first = all[0]["code"].as_str().unwrap_or_default();
-    looks(&["explain", first], "  repair: ").await?;
+    looks(&["explain", first], "  fix: ").await?;
     let (code, out, err) = synod(&["explain", "no-such-code"]).await?;
     ensure!(
         code == Some(1) && out.is_empty() && err.contains(first),
@@ -211,18 +207,18 @@ async fn colour_and_progress_are_for_terminals_and_no_color_ends_colour() -> Res
         command.env("TERM", "xterm").env(variable, "1");
         pty::written(command)
     };
-    let (red, asking) = ("\x1b[31mWRONG", format!("asking {url}"));
+    let (red, asking) = ("\x1b[31mFAIL", format!("asking {url}"));
     let shown = on_a_terminal("ANYTHING")?;
     ensure!(shown.contains(red) && shown.contains(&asking), "{shown:?}");
     let shown = on_a_terminal("NO_COLOR")?;
     ensure!(
-        !shown.contains("\x1b[3") && shown.contains("WRONG"),
+        !shown.contains("\x1b[3") && shown.contains("FAIL"),
         "{shown:?}"
     );
     ensure!(shown.contains(&asking), "it is no colour: {shown:?}");
     let (code, out, err) = synod(&["check", &url]).await?;
     ensure!(
-        code == Some(1) && out.contains("WRONG") && !format!("{out}{err}").contains(['\x1b', '\r']),
+        code == Some(1) && out.contains("FAIL") && !format!("{out}{err}").contains(['\x1b', '\r']),
         "{code:?} {out:?}{err:?}"
     );
     ensure!(!err.contains("asking"), "{err}");
@@ -253,7 +249,7 @@ async fn the_line_of_progress_is_written_in_its_place_fits_the_terminal_and_does
     }
     let left = shown.rsplit(ANEW).next().unwrap_or_default();
     ensure!(
-        left.contains("WRONG") && !left.contains("asking"),
+        left.contains("FAIL") && !left.contains("asking"),
         "{shown:?}"
     );
     let narrow = on_a_terminal("40", &[])?;

@@ -142,7 +142,7 @@ fn signed_at_a_terminal(world: &World, print: &[&str], signature: &str) -> Resul
     command.arg(format!("SYNOD_CONTRACT={}", world.contract));
     command.arg(SYNOD).args(print);
     let mut terminal = Pty::spawn(command)?;
-    let shown = terminal.expect("signature: ", SOON)?;
+    let shown = terminal.expect("Signature: ", SOON)?;
     ensure!(shown.contains('█'), "no picture: {shown}");
     terminal.type_line(signature)?;
     terminal.expect("registers as soon as it has gas", SOON)?;
@@ -176,7 +176,7 @@ async fn a_first_boot_without_gas_is_adopted_by_a_cold_wallet_through_the_printe
     let right = digest(&message)?;
     for wrong in [sign(3, right)?, sign(0, keccak(b"something else"))?] {
         let args = [&print[..], &["--signature", &wrong]].concat();
-        refused(&world, None, &args, &["expected a signature of"]).await?;
+        refused(&world, None, &args, &["not the signature of"]).await?;
     }
     // hardware wallets end a signature with 0 or 1, where others have 27 or 28
     let signature = sign(0, right)?;
@@ -193,7 +193,7 @@ async fn a_first_boot_without_gas_is_adopted_by_a_cold_wallet_through_the_printe
         .context("wallet")?
         .to_owned();
     let fund = ["contract", "fund", &wallet, "--value", "0.5"];
-    refused(&world, Some(5), &fund, &["costs", "--yes"]).await?;
+    refused(&world, Some(5), &fund, &["cost ", "--yes"]).await?;
     let said = done(&world, Some(5), &[&fund[..], &["--yes"]].concat()).await?;
     ensure!(said.contains("0.5 ether"), "{said}");
     world.leader(SOON).await?;
@@ -252,7 +252,7 @@ async fn an_owner_mints_adopts_funds_votes_and_reads_with_commands_alone() -> Re
     // the public key of the private key 1, as kmsInfo() would give it
     let kms = "0x0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798";
     let deploy = ["contract", "deploy", "--kms-root", kms, "--founders", "1"];
-    refused(&world, Some(0), &deploy, &["costs", "--yes"]).await?;
+    refused(&world, Some(0), &deploy, &["cost ", "--yes"]).await?;
     // through several endpoints, as everything else
     let several = format!("{},{}", world.rpc.url(), world.direct_rpc);
     let yes = ["--yes", "--rpc", &several];
@@ -274,7 +274,7 @@ async fn an_owner_mints_adopts_funds_votes_and_reads_with_commands_alone() -> Re
     ensure!(sent().await? == before, "{said}");
 
     let mint = ["contract", "mint", &holder, "fifth", "--yes"];
-    refused(&world, Some(4), &mint, &["expected the contract's owner"]).await?;
+    refused(&world, Some(4), &mint, &["only the contract's owner"]).await?;
     let said = done(&world, Some(0), &mint).await?;
     ensure!(said.contains("token 2"), "{said}");
     refused(&world, None, &mint, &["SYNOD_KEY", "--keystore"]).await?;
@@ -285,13 +285,7 @@ async fn an_owner_mints_adopts_funds_votes_and_reads_with_commands_alone() -> Re
     let adopt = [
         "contract", "adopt", "1", "--node", &url, "--fund", "0.02", "--yes",
     ];
-    refused(
-        &world,
-        Some(4),
-        &adopt,
-        &["expected the key of the token's owner"],
-    )
-    .await?;
+    refused(&world, Some(4), &adopt, &["token 1 is owned by"]).await?;
     done(&world, Some(0), &adopt).await?;
     world.leader(SOON).await?;
 
@@ -371,7 +365,7 @@ async fn votes_and_history(world: &World) -> Result<()> {
     let kept = std::fs::read_to_string(&mark)?;
     let foreign = kept.replace("on chain id 31337", "on chain id 1");
     std::fs::write(&mark, foreign)?;
-    refused(world, None, &followed, &["expected a place in the history"]).await?;
+    refused(world, None, &followed, &["belongs to another contract"]).await?;
 
     // a wallet that is nowhere here sends what is printed
     let fund = ["contract", "fund", "1", "--value", "0.25", "--unsigned"];
@@ -497,7 +491,7 @@ async fn a_key_file_is_opened_with_its_password_and_a_compose_hash_is_a_hash() -
         &world,
         None,
         &[&fund[..], &[&right]].concat(),
-        &["expected 0.01 ether", account],
+        &["needs 0.01 ether", account],
     )
     .await?;
 

@@ -28,17 +28,13 @@ pub(super) async fn look(config: &Config) -> ([Finding; 3], Option<(Agent, Info)
             ..
         }) => Finding::good(INSTANCE, format!("0x{}", hex::encode(id))),
         Ok(_) => {
-            let remedy = "remove no_instance_id from the app's compose: without it all instances share one identity";
-            Finding::bad(
-                INSTANCE,
-                "expected an instance id of 20 bytes, found an empty one",
-                remedy,
-            )
+            let remedy = "Remove no_instance_id from app-compose.json. With it, all instances share one identity.";
+            Finding::bad(INSTANCE, "the guest agent reports no instance id", remedy)
         }
         Err(why) => Finding::bad(
             INSTANCE,
             why,
-            "restart the guest agent; its log says why it refuses",
+            "Check the log of the guest agent, then restart it.",
         ),
     };
     (
@@ -52,14 +48,15 @@ async fn find(config: &Config) -> Result<Agent, AgentError> {
     Agent::wait(&socket, config.agent_wait.min(WAIT_MAX), |_| ()).await
 }
 
-const OTHER_AGENT: &str = "run a dstack guest agent of 0.5.7 or later; on a machine without TDX its simulator, or ours (simulator/README.md)";
+const OTHER_AGENT: &str = "Run dstack guest agent 0.5.7 or later. Without TDX, run dstack's simulator or Synod's \
+                           (simulator/README.md).";
 
 /// Somebody who refuses is there all the same: then the socket is right, and the agent is not.
 fn unanswered(why: &AgentError) -> [Finding; 3] {
-    let hidden = |name| Finding::unseen(name, "no guest agent answers");
+    let hidden = |name| Finding::unseen(name, "skipped: the guest agent is unavailable");
     match why.family() {
         Family::Refused => {
-            let socket = Finding::good(SOCKET, "somebody answers there");
+            let socket = Finding::good(SOCKET, "a server responds on the socket");
             [
                 socket,
                 Finding::bad(VERSION, why, OTHER_AGENT),
@@ -67,7 +64,8 @@ fn unanswered(why: &AgentError) -> [Finding; 3] {
             ]
         }
         Family::Misconfigured => {
-            let remedy = "name the agent's socket: --dstack-socket PATH or DSTACK_SOCKET; a container has to mount it";
+            let remedy =
+                "Set --dstack-socket PATH or DSTACK_SOCKET. In a container, mount the socket.";
             [
                 Finding::bad(SOCKET, why, remedy),
                 hidden(VERSION),
@@ -75,7 +73,8 @@ fn unanswered(why: &AgentError) -> [Finding; 3] {
             ]
         }
         Family::Unavailable => {
-            let remedy = "start the guest agent; on a machine without TDX that is a simulator (synod up brings one along)";
+            let remedy =
+                "Start the guest agent. Without TDX, start a simulator; `synod up` includes one.";
             [
                 Finding::bad(SOCKET, why, remedy),
                 hidden(VERSION),

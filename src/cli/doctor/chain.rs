@@ -15,8 +15,9 @@ const CONTRACT: &str = "contract";
 const APP: &str = "app";
 const GAS: &str = "gas";
 
-const SET_THE_CLOCK: &str = "set this machine's clock (in a CVM: secure_time in app-compose.json); if it is the chain that stands still, ask another \
-                             endpoint with --rpc";
+const RETRY: &str = "Run `synod doctor` again, or set --rpc to another endpoint.";
+const SET_THE_CLOCK: &str = "Correct this machine's clock (in a CVM, set secure_time in app-compose.json). If the \
+                             endpoint has stalled, set --rpc to another one.";
 
 /// And the contract as it is now, if it can be read.
 pub(super) async fn look(
@@ -47,31 +48,33 @@ pub(super) async fn look(
 fn unread(why: &ChainError) -> Vec<Finding> {
     let (name, remedy) = match why {
         ChainError::NoCode { .. } | ChainError::NotOurContract { .. } => {
-            let remedy =
-                "correct --contract (or SYNOD_CONTRACT), or deploy one: synod contract deploy";
+            let remedy = "Correct --contract or SYNOD_CONTRACT, or run `synod contract deploy`.";
             (CONTRACT, remedy)
         }
         ChainError::Stale { .. } | ChainError::Ahead { .. } => (CLOCK, SET_THE_CLOCK),
         ChainError::WrongChain { .. } => (
             ENDPOINT,
-            "give --rpc an endpoint of the chain that you mean, or correct --chain-id",
+            "Set --rpc to an endpoint of the right chain, or correct --chain-id.",
         ),
-        _ => (ENDPOINT, "start it, or give --rpc another endpoint"),
+        _ => (ENDPOINT, "Start the endpoint, or set --rpc to another one."),
     };
     let one = |other: &'static str| match (other == name, other == ENDPOINT) {
         (true, _) => Finding::bad(name, why, remedy),
-        (false, true) => Finding::good(ENDPOINT, "it answers"),
-        (false, false) => Finding::unseen(other, "the contract could not be read"),
+        (false, true) => Finding::good(ENDPOINT, "reachable"),
+        (false, false) => Finding::unseen(other, "skipped: the contract could not be read"),
     };
     [ENDPOINT, CLOCK, CONTRACT, APP, GAS].map(one).into()
 }
 
 fn clock(config: &Config, block: &BlockRef) -> Finding {
     match clock_off(block.time, wall_seconds() as u64, config.chain_id) {
-        None => Finding::good(CLOCK, format!("it fits the time of block {}", block.number)),
+        None => Finding::good(
+            CLOCK,
+            format!("consistent with the timestamp of block {}", block.number),
+        ),
         Some(found) => {
-            let expected = "expected the time of the chain's newest block, found this machine's";
-            Finding::bad(CLOCK, format!("{expected} {found}"), SET_THE_CLOCK)
+            let detail = format!("compared with the latest block, this machine's clock is {found}");
+            Finding::bad(CLOCK, detail, SET_THE_CLOCK)
         }
     }
 }
@@ -86,37 +89,34 @@ async fn token(config: &Config, chain: &Chain) -> Finding {
             format!("{contract}: token {token} belongs to {owner}"),
         ),
         Ok(None) => {
-            let detail = format!("expected token {token} on contract {contract}, found none");
+            let detail = format!("token {token} does not exist in contract {contract}");
             let mint = format!("synod contract mint ADDRESS NAME {}", place(config));
             Finding::bad(
                 CONTRACT,
                 detail,
-                format!("correct the token id, or have it minted: {mint}"),
+                format!("Correct the token id, or mint the token: {mint}"),
             )
         }
-        Err(why) => Finding::bad(CONTRACT, why, "try again, or give --rpc another endpoint"),
+        Err(why) => Finding::bad(CONTRACT, why, RETRY),
     }
 }
 
 async fn allowed(config: &Config, chain: &Chain, app: Option<Address>) -> Finding {
     let Some(app) = app else {
-        return Finding::unseen(APP, "no guest agent says which it is");
+        return Finding::unseen(APP, "skipped: the guest agent did not report an app id");
     };
     match chain.allowed(app).await {
         Ok(true) => Finding::good(APP, format!("{app} may register")),
         Ok(false) => {
-            let detail = format!(
-                "expected an app that contract {} allows, found {app}",
-                config.contract
-            );
+            let detail = format!("contract {} does not allow app {app}", config.contract);
             let allow = format!("synod contract allow-app {app} {}", place(config));
             Finding::bad(
                 APP,
                 detail,
-                format!("the contract's owner allows it: {allow}"),
+                format!("Ask the contract's owner to run: {allow}"),
             )
         }
-        Err(why) => Finding::bad(APP, why, "try again, or give --rpc another endpoint"),
+        Err(why) => Finding::bad(APP, why, RETRY),
     }
 }
 
@@ -130,7 +130,7 @@ async fn gas(
     let member = view.member(config.token);
     let named = running.and_then(|running| running.status.wallet_address.parse::<Address>().ok());
     let Some(wallet) = named.or(member.map(|member| member.wallet)) else {
-        let why = "the first start makes the wallet, and says what it has to hold";
+        let why = "skipped: the node creates its wallet when it first starts";
         return Finding::unseen(GAS, why);
     };
     let priced = async {
@@ -145,14 +145,14 @@ async fn gas(
     match priced.await {
         Ok((held, need)) if held < need => {
             let (held, need) = (in_ether(held), in_ether(need));
-            let detail = format!("expected {need} ether in wallet {wallet}, found {held}");
+            let detail = format!("wallet {wallet} holds {held} ether and needs {need}");
             let fund = format!(
                 "synod contract fund {wallet} --value {need} {}",
                 place(config)
             );
-            Finding::bad(GAS, detail, format!("send it there; for example: {fund}"))
+            Finding::bad(GAS, detail, format!("Fund the wallet: {fund}"))
         }
         Ok((held, _)) => Finding::good(GAS, format!("{} ether in {wallet}", in_ether(held))),
-        Err(why) => Finding::bad(GAS, why, "try again, or give --rpc another endpoint"),
+        Err(why) => Finding::bad(GAS, why, RETRY),
     }
 }

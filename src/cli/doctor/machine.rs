@@ -17,7 +17,7 @@ const ECHO_MAX: Duration = Duration::from_secs(1);
 
 pub(super) fn ports(config: &Config, running: bool) -> Finding {
     if running {
-        return Finding::good(PORTS, "held by this node, which runs");
+        return Finding::good(PORTS, "in use by this node");
     }
     let (link, frames) = (SocketAddr::from(config.link), SocketAddr::from(config.udp));
     // all at the same time, as a start takes them
@@ -33,9 +33,7 @@ pub(super) fn ports(config: &Config, running: bool) -> Finding {
     ];
     let taken = taken.into_iter().filter_map(|(option, address, why)| {
         let why = why?;
-        Some(format!(
-            "{option}: expected a free port at {address}, found {why}"
-        ))
+        Some(format!("{option}: cannot bind {address}: {why}"))
     });
     let taken: Vec<String> = taken.collect();
     if taken.is_empty() {
@@ -44,14 +42,15 @@ pub(super) fn ports(config: &Config, running: bool) -> Finding {
             format!("{}, {link} and {frames} are free", config.http),
         );
     }
-    let remedy = "stop the process that holds it (ss -lntup names it), or choose another port with that option";
+    let remedy =
+        "Stop the process that uses the port (`ss -lntup` shows it), or choose another port.";
     Finding::bad(PORTS, taken.join("; "), remedy)
 }
 
 /// What goes to the group comes back to this machine too, if it goes anywhere.
 pub(super) async fn multicast(config: &Config) -> Finding {
     if config.transport == Transport::Link {
-        return Finding::unseen(MULTICAST, "not used with --transport link");
+        return Finding::unseen(MULTICAST, "skipped: not used with --transport link");
     }
     let settings = UdpSettings {
         group: config.group,
@@ -75,17 +74,15 @@ pub(super) async fn multicast(config: &Config) -> Finding {
     let (group, interface) = (config.group, config.interface);
     let found = match tokio::time::timeout(ECHO_MAX, echo).await {
         Ok(Ok(())) => {
-            let detail = format!("{group} through {interface} comes back to this machine");
+            let detail = format!("a test datagram to {group} on {interface} was received");
             return Finding::good(MULTICAST, detail);
         }
         Ok(Err(why)) => why,
-        Err(_) => format!("nothing within {ECHO_MAX:?}"),
+        Err(_) => format!("timed out after {ECHO_MAX:?}"),
     };
-    let detail = format!(
-        "expected an own datagram to {group} through {interface} to come back, found: {found}"
-    );
-    let remedy = "name an interface of this machine that carries multicast with --interface; where a network has none, name members with --peers or use \
-                  --transport link";
+    let detail = format!("a test datagram to {group} on {interface} was not received: {found}");
+    let remedy = "Set --interface to a local interface that supports multicast. On a network without multicast, list \
+                  the members with --peers, or use --transport link.";
     Finding::bad(MULTICAST, detail, remedy)
 }
 
@@ -93,16 +90,15 @@ pub(super) fn disk(config: &Config) -> Finding {
     match disk::examine(&config.data_dir, config.cluster(), config.token) {
         Ok(()) => {
             let dir = config.data_dir.display();
-            Finding::good(DISK, format!("{dir} takes what a start writes"))
+            Finding::good(DISK, format!("{dir} is writable"))
         }
         Err(why) if why.is_full() => {
             let remedy =
-                "make room on that disk; a node that runs goes on by itself then (docs/operate.md)";
+                "Free some disk space. A running node then resumes by itself (docs/operate.md).";
             Finding::bad(DISK, why, remedy)
         }
         Err(why) => {
-            let remedy =
-                "give --data-dir a directory of this node alone, which this user may write";
+            let remedy = "Set --data-dir to a writable directory that no other node uses.";
             Finding::bad(DISK, why, remedy)
         }
     }

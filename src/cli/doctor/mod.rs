@@ -1,7 +1,8 @@
-//! `synod doctor`: everything that `synod node` with the same options needs, looked at with the code of a start; each fault with its repair.
+//! `synod doctor`: checks what `synod node` with the same options needs, using the node's own start-up code.
 //!
-//! Rules: a fault hides no other, and what cannot be looked at is said to be unseen. Nothing is locked, sent to the chain or kept: one datagram goes to the
-//! group, a megabyte is written and removed, one quote is taken, other members' ports are knocked at.
+//! One failure does not hide another, and a check that cannot run is reported as skipped. Nothing is locked, stored or
+//! sent to the chain. It sends one multicast datagram, writes and removes one megabyte, takes one quote, and opens a
+//! TCP connection to each other member.
 
 mod agent;
 mod chain;
@@ -24,11 +25,21 @@ const NODE: &str = "node";
 /// Places that are looked at, one after the other.
 const PLACES: u64 = 7;
 
+const HELP: &str = "\
+Checks the configuration, guest agent, chain, clock, contract, gas, ports, multicast, peers, disk and TCB level.
+Give it the options and variables of `synod node`. It changes nothing and can run beside the node.
+Exits with code 1 if a check fails; a warning does not change the exit code.
+
+Examples:
+  synod doctor 2 --contract ADDRESS --data-dir DIR
+  synod doctor 2 --json | jq '.[] | select(.ok == false)'
+  docker exec CONTAINER /synod doctor";
+
 pub(crate) fn command() -> Command {
-    let command = Command::new("doctor").about(
-        "Look at everything that synod node with the same options needs; each fault with its repair",
-    );
-    options::settings(command).arg(output::json_flag())
+    let command = Command::new("doctor").about("Diagnose why a node does not start or serve");
+    options::settings(command)
+        .arg(output::json_flag())
+        .after_help(HELP)
 }
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
@@ -46,18 +57,11 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
 
 /// Before these are mended nobody knows where to look for the rest.
 fn misconfigured(fault: &Fault) -> Finding {
-    let Fault {
-        origin,
-        expected,
-        found,
-        remedy,
-    } = fault;
-    let detail = format!("{origin}: expected {expected}, found {found:?}");
-    Finding::bad(CONFIGURATION, detail, remedy)
+    Finding::bad(CONFIGURATION, fault.problem(), &fault.remedy)
 }
 
 async fn examine(config: &Config, progress: Progress) -> Vec<Finding> {
-    let look = |done, what: &str| progress.step(done, PLACES, &format!("looking at {what}"));
+    let look = |done, what: &str| progress.step(done, PLACES, &format!("checking {what}"));
     look(0, "the node");
     let running = Running::find(config).await;
     let of = format!("token {}, chain id {}", config.token, config.chain_id);
@@ -101,15 +105,18 @@ impl Running {
 /// The node's own word, which has a remedy for everything that it waits for.
 fn itself(running: Option<&Running>) -> Finding {
     let Some(Running { status, .. }) = running else {
-        return Finding::unseen(NODE, "it does not run, or belongs to another user");
+        return Finding::unseen(
+            NODE,
+            "skipped: the node is not running, or belongs to another user",
+        );
     };
     if let Some(missing) = status.missing.first() {
         let (what, expected, found) = (&missing.what, &missing.expected, &missing.found);
-        let detail = format!("waits for {what}: expected {expected}, found {found}");
+        let detail = format!("Waiting for {what}. Needed: {expected}. Found: {found}");
         return Finding::bad(NODE, detail, missing.remedy.as_str());
     }
     if let Some(why) = &status.log.fault {
-        let remedy = "see \"What a node says of its disk\" in docs/operate.md";
+        let remedy = "See \"Disk problems\" in docs/operate.md.";
         return Finding::bad(NODE, why, remedy);
     }
     Finding::good(NODE, &status.summary)

@@ -26,19 +26,23 @@ pub(super) async fn look(
         (None, None) => {
             return Finding::unseen(
                 PEERS,
-                "the contract says where they are, and could not be read",
+                "skipped: the member list could not be read from the contract",
             );
         }
     };
     if many == 0 {
-        return Finding::unseen(PEERS, "no other member is registered");
+        return Finding::unseen(PEERS, "skipped: no other member is registered");
     }
     if wrong.is_empty() {
-        return Finding::good(PEERS, format!("{many} of {many} answer"));
+        return Finding::good(PEERS, format!("{many} of {many} reachable"));
     }
-    let detail = format!("expected {many} to answer, found {}", wrong.join("; "));
-    let remedy = "start what does not run, and look there with synod doctor; what runs needs its ports open to this machine, and --host with an address \
-                  that others reach";
+    let detail = format!(
+        "{} of {many} unavailable: {}",
+        wrong.len(),
+        wrong.join("; ")
+    );
+    let remedy = "Start the missing nodes, or run `synod doctor` on their machines. Each node needs open ports and a \
+                  --host that the others can reach.";
     Finding::bad(PEERS, detail, remedy)
 }
 
@@ -52,8 +56,11 @@ fn heard(members: &Members) -> (usize, Vec<String>) {
         let (token, evidence) = (member.token_id, &member.evidence);
         match member.state.as_str() {
             "ALIVE" if evidence.standing != "refused" => None,
-            "ALIVE" => Some(format!("node {token} kept out: {}", evidence.verdict)),
-            state => Some(format!("node {token} {state}")),
+            "ALIVE" => Some(format!(
+                "node {token} is not admitted: {}",
+                evidence.verdict
+            )),
+            state => Some(format!("node {token} is {state}")),
         }
     };
     (others.clone().count(), others.filter_map(wrong).collect())
@@ -81,7 +88,8 @@ async fn knocked(config: &Config, view: &ChainView) -> (usize, Vec<String>) {
 
 /// A connection, and not a word on it.
 async fn knock(endpoint: Option<Endpoint>) -> Result<(), String> {
-    let endpoint = endpoint.ok_or("no address that this node may dial; see --gateway")?;
+    let endpoint =
+        endpoint.ok_or("this node is not allowed to dial the address; check --gateway")?;
     let dialled = async {
         match endpoint {
             Endpoint::At(address) => TcpStream::connect(address).await,
@@ -91,7 +99,7 @@ async fn knock(endpoint: Option<Endpoint>) -> Result<(), String> {
     match tokio::time::timeout(KNOCK_MAX, dialled).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(why)) => Err(why.to_string()),
-        Err(_) => Err(format!("no answer within {KNOCK_MAX:?}")),
+        Err(_) => Err(format!("timed out after {KNOCK_MAX:?}")),
     }
 }
 
@@ -125,7 +133,10 @@ mod tests {
         assert_eq!(many, 3);
         assert_eq!(
             wrong,
-            ["node 3 kept out: REFUSED: compose text", "node 4 FAILED"]
+            [
+                "node 3 is not admitted: REFUSED: compose text",
+                "node 4 is FAILED"
+            ]
         );
     }
 }

@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) async fn look(config: &Config, agent: Option<&Agent>) -> Finding {
     let Some(agent) = agent else {
-        return Finding::unseen(NAME, "no guest agent answers");
+        return Finding::unseen(NAME, "skipped: the guest agent is unavailable");
     };
     let check = async {
         let quote = agent.quote(&[0; 64]).await?;
@@ -22,8 +22,11 @@ pub(super) async fn look(config: &Config, agent: Option<&Agent>) -> Finding {
         anyhow::Ok(tcb::check(config, agent.socket(), &quote.bytes, now).await?)
     };
     match tokio::time::timeout(TIMEOUT, check).await {
-        Err(_) => Finding::unseen(NAME, "the guest agent or the collateral source timed out"),
-        Ok(Err(why)) => Finding::unseen(NAME, why),
+        Err(_) => Finding::unseen(
+            NAME,
+            "skipped: the guest agent or the collateral source timed out",
+        ),
+        Ok(Err(why)) => Finding::unseen(NAME, format!("skipped: {why}")),
         Ok(Ok(tcb)) if tcb.state == TcbState::Rejected => Finding::bad(NAME, tcb.detail, REMEDY),
         Ok(Ok(tcb)) if tcb.needs_update() => Finding::warning(NAME, tcb.detail, REMEDY),
         Ok(Ok(tcb)) => Finding::good(NAME, tcb.detail),

@@ -1,11 +1,12 @@
-//! `synod contract adopt`: the token's owner says which wallet of which instance runs it, by transaction (with its first gas) or, with `--print`, by a signature
-//! that a cold wallet makes and that the node itself hands in.
+//! `synod contract adopt`: a token's owner authorises one wallet and instance to run the token's node. The owner sends
+//! a transaction that also funds the node, or signs a message (`--print`) that the node submits itself.
 //!
-//! The node's word about itself is shown, never taken for granted: `synod verify` judges its evidence.
+//! What the node reports about itself is shown but not verified here. `synod verify` does that.
 
 use super::options::{address, text, value, wei};
 use super::send::Owner;
-use super::{cold, node, typed, waiting};
+use super::{cold, node, signer, typed, waiting};
+use crate::api::tls_pin_option;
 use crate::output::plain;
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgMatches, Command};
@@ -16,23 +17,38 @@ use synod_node::gas;
 use synod_wire::{Address, Token};
 
 pub(super) fn command(token: Arg) -> Command {
+    let node = value("node", "URL")
+        .help("The waiting node, as HOST:PORT or a URL. It supplies its wallet and instance id");
+    let wallet = value("wallet", "ADDRESS")
+        .value_parser(address)
+        .help("The node's wallet. With --node, the node must report the same one");
+    let instance = value("instance", "HEX").value_parser(address).help(
+        "The node's instance id, 40 hex digits. With --node, the node must report the same one",
+    );
+    let fund = value("fund", "ETHER")
+        .default_value("0.01")
+        .value_parser(wei)
+        .conflicts_with("print")
+        .help("Ether to send to the node's wallet for gas");
     Command::new("adopt")
-        .about("Say which node runs a token, and give it its first gas; by the token's owner")
-        .arg(token)
-        .arg(value("node", "URL").help("The node that waits: it is asked for wallet and instance, and given the signature of --print"))
-        .arg(value("wallet", "ADDRESS").value_parser(address).help("The node's wallet; with --node it has to be this one"))
-        .arg(value("instance", "HEX").value_parser(address).help("The node's instance id, 20 bytes; with --node it has to be this one"))
-        .arg(value("fund", "ETHER").default_value("0.01").value_parser(wei).conflicts_with("print").help("First gas of the node"))
+        .about("Authorise a node to run under a token, and fund it (token owner)")
+        .args([token, node, wallet, instance, fund])
         .args(cold::arguments())
+        .arg(tls_pin_option().requires("node"))
+        .after_help(signer::help(
+            "synod contract adopt 1 --node localhost:8081 --keystore owner.json\n\
+             synod contract adopt 1 --wallet ADDRESS --instance HEX --fund 0.05 --keystore owner.json\n\
+             synod contract adopt 1 --node https://node1.example --print",
+        ))
 }
 
 pub(super) async fn run(chain: &Chain, args: &ArgMatches) -> anyhow::Result<()> {
     let token = Token(*args.get_one::<u64>("token").context("TOKEN")?);
     let (wallet, instance_id) = whom(chain, args, token).await?;
     let state = chain.token(token, wallet, instance_id).await?;
-    let owner = state
-        .owner
-        .with_context(|| format!("token {token} does not exist"))?;
+    let owner = state.owner.with_context(|| {
+        format!("token {token} does not exist. `synod contract members` lists the tokens")
+    })?;
     let asked = Asked {
         token,
         owner,
@@ -41,9 +57,9 @@ pub(super) async fn run(chain: &Chain, args: &ArgMatches) -> anyhow::Result<()> 
         number: state.adoption_number,
     };
     say!("token      {token}, owned by {owner}");
-    say!("node       wallet {wallet} of instance {instance_id}");
+    say!("node       wallet {wallet}, instance {instance_id}");
     say!(
-        "           whoever runs it votes and pays for you: is it your code, on hardware? synod verify judges its evidence"
+        "warning    This node will vote and trade for your token. Check its evidence with `synod verify` first."
     );
     if args.get_flag("print") {
         return by_signature(chain, args, &asked).await;
@@ -53,7 +69,8 @@ pub(super) async fn run(chain: &Chain, args: &ArgMatches) -> anyhow::Result<()> 
     if let Some(found) = sender.address() {
         ensure!(
             found == owner,
-            "expected the key of the token's owner {owner}, found that of {found}; for a cold wallet there is --print"
+            "this key belongs to {found}, but token {token} is owned by {owner}. Use the owner's key, or --print for a \
+             cold wallet"
         );
     }
     let adopt = Decision::Adopt {
@@ -63,7 +80,7 @@ pub(super) async fn run(chain: &Chain, args: &ArgMatches) -> anyhow::Result<()> 
         gas_wei,
     };
     let what = format!(
-        "adopt this node for token {token}, with {} ether as its first gas",
+        "adopt this node for token {token} and send it {} ether for gas",
         in_ether(gas_wei)
     );
     if sender.take(&adopt, &what).await?.is_some() {
@@ -73,13 +90,14 @@ pub(super) async fn run(chain: &Chain, args: &ArgMatches) -> anyhow::Result<()> 
         );
         if found < needed {
             say!(
-                "the node registers when it can pay for that and for some elections: its wallet holds {} ether, {} are needed (synod contract fund {token} --value {})",
+                "The node cannot register yet: its wallet holds {} ether and needs {} for registration and elections. \
+                 Run: synod contract fund {wallet} --value {}",
                 in_ether(found),
                 in_ether(needed),
                 in_ether(needed - found)
             );
         } else {
-            say!("the node registers by itself as soon as it sees this");
+            say!("The node will register as soon as it sees the adoption.");
         }
     }
     Ok(())
@@ -96,15 +114,18 @@ async fn whom(
     let url = text(args, "node");
     if url.is_empty() {
         let both = wallet.zip(instance);
-        return both.context("expected --wallet and --instance, or --node URL to ask the node; its log and /status name them");
+        return both.context(
+            "no node given. Pass --node URL, or --wallet and --instance from its log or /status",
+        );
     }
-    let status = node::status(url).await?;
+    let status = node::status(args, url).await?;
     let domain = chain.domain();
     ensure!(
         status.token_id == token.0
             && status.chain.contract == domain.contract.to_string()
             && status.chain.chain_id == domain.chain_id,
-        "--node {url}: expected a node for token {token} of contract {} on chain id {}, found one for token {} of {} on {}",
+        "--node {url} is a different node: expected token {token} of contract {} on chain id {}, found token {} of {} \
+         on chain id {}",
         domain.contract,
         domain.chain_id,
         status.token_id,
@@ -113,10 +134,13 @@ async fn whom(
     );
     let found = |name: &str, text: &str, said: Option<Address>| {
         let found: Address = text.parse().with_context(|| {
-            format!("--node {url}: it does not say its {name} yet; ask again in a moment")
+            format!("the node at {url} has not reported its {name} yet; wait until it has finished starting")
         })?;
         let fits = said.is_none_or(|said| said == found);
-        ensure!(fits, "--{name}: the node at {url} says {found}");
+        ensure!(
+            fits,
+            "--{name} does not match the node at {url}, which reports {found}"
+        );
         Ok(found)
     };
     Ok((
@@ -134,20 +158,20 @@ async fn by_signature(chain: &Chain, args: &ArgMatches, asked: &Asked) -> anyhow
     let signed = synod_node::adoption::signed(chain, asked, &signature).await?;
     ensure!(
         signed,
-        "expected a signature of {} under exactly this message, found {} bytes that are not one; sign what is shown above",
+        "this is not the signature of {} for the message above ({} bytes given). Sign exactly that message",
         asked.owner,
         signature.len()
     );
     let url = super::options::text(args, "node");
     ensure!(
         !url.is_empty(),
-        "the signature is right; give --node URL, and the node gets it"
+        "the signature is valid but was not delivered. Add --node URL to send it to the node"
     );
-    let told = waiting(args, node::ANSWER, node::adopt(url, &signature)).await?;
-    say!("the node   {told}");
+    let told = waiting(args, node::ANSWER, node::adopt(args, url, &signature)).await?;
+    say!("response   {told}");
     let gas_wei = synod_node::gas::first_wei(chain).await?;
     say!(
-        "its gas    synod contract fund {} --value {}",
+        "next       synod contract fund {} --value {}",
         asked.wallet,
         in_ether(gas_wei)
     );

@@ -1,5 +1,4 @@
-//! A cold wallet signs a message that is shown here, as JSON and as a QR code, and its signature is typed in or given by `--signature`: no key comes near this
-//! machine.
+//! Signing with a cold wallet: prints an EIP-712 message as JSON and as a QR code, and reads the signature back.
 
 use super::options::{text, value};
 use anyhow::Context;
@@ -14,8 +13,8 @@ pub(super) fn arguments() -> [Arg; 2] {
     let print = Arg::new("print").long("print").action(ArgAction::SetTrue);
     let signature = value("signature", "HEX").requires("print");
     [
-        print.help("No key here: show the message (EIP-712) as JSON and as a QR code, and take the signature back"),
-        signature.help("With --print: the signature, instead of asking for it"),
+        print.help("Print the EIP-712 message as JSON and a QR code for a cold wallet, then ask for its signature"),
+        signature.help("With --print, use this signature instead of asking for it"),
     ]
 }
 
@@ -27,7 +26,7 @@ pub(super) fn signature(
     again: &str,
 ) -> anyhow::Result<Option<Vec<u8>>> {
     let message = message.to_string();
-    say!("sign this with {whose} (eth_signTypedData_v4; for example cast wallet sign --data):\n");
+    say!("Sign this message with {whose} (eth_signTypedData_v4, or `cast wallet sign --data`):\n");
     say!("{message}\n");
     if stdout().is_terminal() {
         let columns = rustix::termios::tcgetwinsize(stdout()).map_or(0, |size| size.ws_col);
@@ -36,18 +35,18 @@ pub(super) fn signature(
     let mut text = text(args, "signature").to_owned();
     if text.is_empty() {
         if !stdin().is_terminal() {
-            say!("then: the same command with {again} --signature 0x…");
+            say!("Then run the same command with {again} --signature 0x…");
             return Ok(None);
         }
-        write!(stdout(), "signature: ")?;
+        write!(stdout(), "Signature: ")?;
         stdout().flush()?;
         stdin().read_line(&mut text)?;
     }
-    let text = text.trim();
-    let signature = hex::decode(text.strip_prefix("0x").unwrap_or(text));
+    let text = synod_input::word(&text);
+    let signature = hex::decode(text.strip_prefix("0x").unwrap_or(&text));
     signature
         .map(Some)
-        .context("expected the signature as hex digits")
+        .context("the signature must be hex digits, with or without 0x")
 }
 
 /// Black on white whatever the terminal's colours are: cameras want it so. Half a line for each row, one column for each dot.
@@ -57,7 +56,7 @@ fn picture(message: &str, columns: usize) -> anyhow::Result<String> {
     let width = width.unwrap_or_default();
     if width > columns {
         return Ok(format!(
-            "(its QR code is {width} columns wide, this terminal {columns})"
+            "(The QR code needs {width} columns, and this terminal has {columns}.)"
         ));
     }
     let line = |line: &str| format!("\x1b[30;107m{line}\x1b[0m");

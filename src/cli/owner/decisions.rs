@@ -1,9 +1,11 @@
-//! Decisions that take one word: whom and what the contract allows, and which token it lets go. A row here is a command.
+//! The `synod contract` commands that take one argument and send one transaction.
 
-use super::options::{address, hash};
+use super::options::address;
 use super::send::Owner;
+use super::signer;
+use crate::api::hash;
 use anyhow::Context;
-use clap::{Arg, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgMatches, Command};
 use synod_chain::governance::Decision;
 use synod_wire::{Address, Hash, Token};
 
@@ -11,35 +13,41 @@ use synod_wire::{Address, Hash, Token};
 #[derive(Clone, Copy)]
 enum Word {
     App(fn(Address) -> Decision),
-    Hash(fn(Hash) -> Decision),
+    /// With the argument's help text.
+    Hash(fn(Hash) -> Decision, &'static str),
     Token(fn(Token) -> Decision),
 }
 
-/// Name, what it does, its word.
-const ALL: [(&str, &str, Word); 5] = [
+/// Each command's name, its summary, the account that may send it, and its argument.
+const ALL: [(&str, &str, &str, Word); 5] = [
     (
         "allow-app",
-        "Code of another app may register",
+        "Let the nodes of another dstack app register",
+        "contract owner",
         Word::App(Decision::AllowApp),
     ),
     (
         "allow-compose",
-        "The KMS may give keys to code with this compose hash (synod compose-hash)",
-        Word::Hash(Decision::AllowCompose),
+        "Let the KMS give keys to a compose file",
+        "contract owner",
+        Word::Hash(Decision::AllowCompose, "Hash from `synod compose-hash`"),
     ),
     (
         "allow-image",
-        "The KMS may give keys to machines with this dstack image (its digest.txt)",
-        Word::Hash(Decision::AllowImage),
+        "Let the KMS give keys to a dstack OS image",
+        "contract owner",
+        Word::Hash(Decision::AllowImage, "Hash from the image's digest.txt"),
     ),
     (
         "deactivate",
-        "End a token's registration and its adoption; by its owner or the contract's",
+        "End a node's registration and adoption",
+        "token owner or contract owner",
         Word::Token(Decision::Deactivate),
     ),
     (
         "revoke",
-        "Burn a token, with every right that it has; by the contract's owner",
+        "Burn a token and end all its rights",
+        "contract owner",
         Word::Token(Decision::Revoke),
     ),
 ];
@@ -47,23 +55,24 @@ const ALL: [(&str, &str, Word); 5] = [
 const WORD: &str = "word";
 
 pub(super) fn commands() -> impl Iterator<Item = Command> {
-    ALL.into_iter().map(|(name, about, word)| {
+    ALL.into_iter().map(|(name, about, sender, word)| {
         let arg = Arg::new(WORD).required(true);
-        let arg = match word {
-            Word::App(_) => arg
-                .value_name("APP")
-                .value_parser(address)
-                .help("Its app id, 20 bytes"),
-            Word::Hash(_) => arg
-                .value_name("HASH")
-                .value_parser(hash)
-                .help("32 bytes in hex"),
-            Word::Token(_) => arg
-                .value_name("TOKEN")
-                .value_parser(value_parser!(u64))
-                .help("Token id"),
+        let (value_name, arg) = match word {
+            Word::App(_) => (
+                "APP_ID",
+                arg.value_parser(address).help("App id, 40 hex digits"),
+            ),
+            Word::Hash(_, help) => ("HASH", arg.value_parser(hash).help(help)),
+            Word::Token(_) => (
+                "TOKEN_ID",
+                arg.value_parser(synod_input::integer).help("Token id"),
+            ),
         };
-        Command::new(name).about(about).arg(arg)
+        let example = format!("synod contract {name} {value_name} --keystore owner.json");
+        Command::new(name)
+            .about(format!("{about} ({sender})"))
+            .arg(arg.value_name(value_name))
+            .after_help(signer::help(&example))
     })
 }
 
@@ -73,13 +82,13 @@ pub(super) async fn take(
     owner: &Owner<'_>,
     args: &ArgMatches,
 ) -> Option<anyhow::Result<()>> {
-    let (_, about, word) = ALL.into_iter().find(|(known, ..)| *known == name)?;
+    let (_, about, _, word) = ALL.into_iter().find(|(known, ..)| *known == name)?;
     let decision = match word {
         Word::App(decision) => args
             .get_one(WORD)
             .copied()
             .map(|app| (decision(app), app.to_string())),
-        Word::Hash(decision) => args
+        Word::Hash(decision, _) => args
             .get_one(WORD)
             .copied()
             .map(|hash| (decision(hash), hash.to_string())),
@@ -89,8 +98,8 @@ pub(super) async fn take(
         }
     };
     let taken = async {
-        let (decision, shown) = decision.context("a word")?;
-        let what = format!("{name} {shown}: {}", about.to_lowercase());
+        let (decision, shown) = decision.context("the argument is missing")?;
+        let what = format!("{name} {shown}: {about}");
         owner.take(&decision, &what).await.map(drop)
     };
     Some(taken.await)

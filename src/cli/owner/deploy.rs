@@ -1,32 +1,54 @@
-//! `synod contract deploy`: what is said here is fixed for ever, so all of it is shown before.
+//! `synod contract deploy`: prints the constructor arguments, then deploys the membership contract.
 
-use super::options::{address, roots, rpc, seconds, value};
-use super::{send, signer, waiting};
+use super::options::{address, positive, roots, rpc, seconds, value};
+use super::{send, signer};
 use anyhow::{Context, ensure};
-use clap::{ArgAction, ArgMatches, Command, value_parser};
+use clap::{ArgAction, ArgMatches, Command};
 use serde_json::json;
 use synod_chain::Wallet;
 use synod_chain::operator::{DeployParams, Ground};
 use synod_wire::Address;
 
 pub(super) fn command() -> Command {
+    let kms_root = value("kms-root", "KEY|ADDRESS")
+        .required(true)
+        .value_parser(|text: &str| crate::kms::root_address(synod_input::value(text)))
+        .help("KMS root that signs app keys: its public key (k256Pubkey from kmsInfo()) or its address");
+    let allow_app = value("allow-app", "APP_ID")
+        .action(ArgAction::Append)
+        .value_parser(address)
+        .help("Also let nodes of this dstack app register, besides the contract's own app. Can be repeated");
+    let founders = value("founders", "NUMBER")
+        .default_value("3")
+        .value_parser(positive)
+        .help("Nodes that must register before the first election");
+    let max_nodes = value("max-nodes", "NUMBER")
+        .default_value("100")
+        .value_parser(positive)
+        .help("Maximum number of tokens, up to 2000");
+    let lifetime = value("lifetime", "DURATION")
+        .default_value("86400")
+        .value_parser(seconds)
+        .help("Maximum lifetime of a registration, in seconds or as 24h. Nodes renew after a third of it");
+    let owner = value("owner", "ADDRESS")
+        .value_parser(address)
+        .help("Contract owner, who mints tokens and allows code [default: the deploying account]");
     Command::new("deploy")
-        .about("Put a new membership contract on the chain")
-        .arg(value("kms-root", "KEY").required(true).value_parser(crate::kms::root_address).help("The KMS root that must sign every app key: its public key (k256Pubkey of kmsInfo()) or its address"))
-        .arg(value("allow-app", "APP").action(ArgAction::Append).value_parser(address).help("App whose code may register; may be given several times. The app that this contract itself guards always may"))
-        .arg(value("founders", "N").default_value("3").value_parser(value_parser!(u64).range(1..)).help("Nodes that have to be there before the first election"))
-        .arg(value("max-nodes", "N").default_value("100").value_parser(value_parser!(u64).range(1..)).help("Most tokens at one time, at most 2000"))
-        .arg(value("lifetime", "SECONDS").default_value("86400").value_parser(seconds()).help("Longest registration; nodes renew at a third of it"))
-        .arg(value("owner", "ADDRESS").value_parser(address).help("Who mints and allows; default: whoever deploys"))
+        .about("Deploy a new membership contract")
+        .args([kms_root, allow_app, founders, max_nodes, lifetime, owner])
+        .after_help(signer::help(
+            "synod contract deploy --rpc URL --chain-id NUMBER --kms-root KEY --keystore owner.json\n\
+             synod contract deploy --kms-root KEY --owner ADDRESS --unsigned",
+        ))
 }
 
 pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let rpc = rpc(args)?;
-    let ground = Ground::find(rpc, &roots(args)?).await?;
+    let ground = Ground::find(&rpc, &roots(args)?).await?;
     let meant = *args.get_one::<u64>("chain-id").context("--chain-id")?;
     ensure!(
         ground.chain_id == meant,
-        "--chain-id: expected chain id {meant}, found {} at {rpc}",
+        "the RPC endpoint serves another chain: expected chain id {meant}, found {}. Correct --chain-id or --rpc",
         ground.chain_id
     );
     let wallet = match args.get_flag("unsigned") {
@@ -38,7 +60,9 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let number = |name| args.get_one::<u64>(name).copied().unwrap_or_default();
     let apps = args.get_many::<Address>("allow-app");
     let params = DeployParams {
-        owner: owner.context("give --owner ADDRESS: who deploys is not known here")?,
+        owner: owner.context(
+            "--unsigned needs --owner ADDRESS, because the deploying account is unknown",
+        )?,
         kms_root: *args.get_one::<Address>("kms-root").context("--kms-root")?,
         allowed_apps: apps.into_iter().flatten().copied().collect(),
         founders: number("founders"),
@@ -52,12 +76,14 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
         say!("app        {app}");
     }
     let what = format!(
-        "deploy a contract for {} founders and at most {} tokens, with registrations of at most {} s",
+        "deploy a contract with {} founding nodes, at most {} tokens and registrations that last up to {} s",
         params.founders, params.max_nodes, params.max_lifetime_s
     );
     let Some(wallet) = wallet else {
-        say!("does       {what}");
-        say!("send this with any wallet, to nobody; the receipt names the contract's address:");
+        say!("action     {what}");
+        say!(
+            "Send this transaction from any wallet, with no recipient. The receipt has the contract's address:"
+        );
         say!(
             "{}",
             json!({ "chainId": ground.chain_id, "to": null, "value": "0", "data": params.unsigned() })
@@ -71,7 +97,7 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
     );
     send::agree(&what, from, balance, cost, 0, args.get_flag("yes"))?;
     let deploying = ground.deploy(&wallet, &params);
-    let contract = waiting(args, send::TO_A_BLOCK, deploying).await?;
+    let contract = send::mined(args, deploying).await?;
     say!("contract   {contract}");
     Ok(())
 }

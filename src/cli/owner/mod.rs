@@ -1,5 +1,5 @@
-//! What owners do: `synod contract …` (deploy, mint, adopt, fund, vote, look), `synod leave`, `synod recover` and `synod request` (a write that is signed instead of
-//! shown a token). Rule: nothing is sent before its cost was shown and agreed to.
+//! The commands for owners: `synod contract`, `leave`, `recover`, `request` and `statement`.
+//! No transaction is sent before its cost has been shown and confirmed.
 
 /// A line for people or programs; whoever closes our output ends the command, and nobody's panic.
 macro_rules! say {
@@ -22,8 +22,8 @@ mod typed;
 
 use crate::progress::Progress;
 use anyhow::{Context, bail, ensure};
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use options::{address, text, value, wei};
+use clap::{Arg, ArgMatches, Command};
+use options::{address, flag, text, value, wei};
 use send::Owner;
 use synod_chain::governance::Decision;
 use synod_chain::{in_ether, operator};
@@ -37,10 +37,15 @@ pub(crate) fn commands() -> [Command; 5] {
 
 fn contract() -> Command {
     let command = Command::new("contract")
-        .about("What the owners of the contract and of its tokens do; costs are shown before anything is sent")
+        .about("Deploy and manage the membership contract and its tokens")
         .subcommand_required(true)
         .arg_required_else_help(true)
-        .after_help(signer::HELP);
+        .after_help(signer::help(
+            "synod contract members --contract ADDRESS\n\
+             synod contract mint ADDRESS node4 --keystore owner.json\n\
+             synod contract adopt 4 --node localhost:8084 --keystore owner.json\n\
+             synod contract fund 4 --value 0.1 --unsigned",
+        ));
     options::arguments(command)
         .subcommands([
             deploy::command(),
@@ -61,51 +66,69 @@ async fn waiting<T>(args: &ArgMatches, what: &str, work: impl Future<Output = T>
 }
 
 fn token() -> Arg {
-    let token = Arg::new("token").value_name("TOKEN").required(true);
-    token.value_parser(value_parser!(u64)).help("Token id")
-}
-
-fn flag(name: &'static str, help: &'static str) -> Arg {
-    Arg::new(name)
-        .long(name)
-        .action(ArgAction::SetTrue)
-        .help(help)
+    let token = Arg::new("token").value_name("TOKEN_ID").required(true);
+    token.value_parser(synod_input::integer).help("Token id")
 }
 
 fn mint_command() -> Command {
     let to = Arg::new("to").value_name("ADDRESS").required(true);
     let name = Arg::new("name").value_name("NAME").required(true);
     Command::new("mint")
-        .about("A new token; by the contract's owner, or by anybody while minting is open")
-        .arg(to.value_parser(address).help("Its holder: a cold wallet"))
-        .arg(name.help("1 to 64 characters"))
+        .about("Mint a membership token (contract owner, or anyone while minting is open)")
+        .arg(
+            to.value_parser(address)
+                .help("Owner of the new token, ideally a cold wallet"),
+        )
+        .arg(name.help("Name of the node, 1 to 64 characters"))
+        .after_help(signer::help(
+            "synod contract mint ADDRESS node4 --keystore owner.json",
+        ))
 }
 
 fn fund_command() -> Command {
-    let node = Arg::new("node").value_name("TOKEN|ADDRESS").required(true);
+    let node = Arg::new("node")
+        .value_name("TOKEN_ID|ADDRESS")
+        .required(true);
     let value = value("value", "ETHER").default_value("0.01");
     Command::new("fund")
-        .about("Send gas to a node")
-        .arg(node.help("A registered node, or a wallet"))
-        .arg(value.value_parser(wei).help("How much"))
+        .about("Send ether to a node's wallet for gas")
+        .arg(node.help("Token id of a registered node, or a wallet address"))
+        .arg(value.value_parser(wei).help("Amount to send"))
+        .after_help(signer::help(
+            "synod contract fund 2 --value 0.1 --keystore owner.json\n\
+             synod contract fund ADDRESS --unsigned",
+        ))
 }
 
 fn platform_command() -> Command {
     Command::new("platform")
-        .about(
-            "Which machines the KMS may give keys to; without options: listed devices, up to date",
-        )
-        .arg(flag("any-device", "Whatever the device"))
-        .arg(flag("any-tcb", "Also with firmware that is not up to date"))
+        .about("Set which machines may get keys from the KMS (contract owner)")
+        .arg(flag(
+            "any-device",
+            "Allow any device [default: listed devices only]",
+        ))
+        .arg(flag(
+            "any-tcb",
+            "Allow an outdated TCB (firmware) [default: up to date only]",
+        ))
+        .after_help(signer::help(
+            "synod contract platform --any-device --keystore owner.json",
+        ))
 }
 
 fn vote_command() -> Command {
-    let back = flag("for", "Take a vote against it back");
+    let back = flag("for", "Withdraw your vote of no confidence");
     Command::new("vote")
-        .about("A token's owner votes about the leader; a majority against it ends its office")
-        .arg(token().help("Whose vote it is: a token that you own"))
-        .arg(flag("against", "No confidence in the leader"))
+        .about("Vote against the leader; a majority of voters' tokens removes it (token owner)")
+        .arg(token().help("A token that you own"))
+        .arg(flag(
+            "against",
+            "Cast a vote of no confidence in the leader",
+        ))
         .arg(back.conflicts_with("against"))
+        .after_help(signer::help(
+            "synod contract vote 1 --against --keystore owner.json",
+        ))
 }
 
 pub(crate) fn run(name: &str, args: &ArgMatches) -> anyhow::Result<()> {
@@ -126,11 +149,11 @@ pub(crate) fn run(name: &str, args: &ArgMatches) -> anyhow::Result<()> {
 async fn on_the_contract(args: &ArgMatches) -> anyhow::Result<()> {
     let (name, args) = args
         .subcommand()
-        .context("no such command; see synod contract --help")?;
+        .context("no command given. See `synod contract --help`")?;
     if name == "deploy" {
         return deploy::run(args).await;
     }
-    let chain = waiting(args, "asking the chain", options::chain(args)).await?;
+    let chain = waiting(args, "connecting to the chain", options::chain(args)).await?;
     match name {
         "members" => return show::members(&chain, args.get_flag("json")).await,
         "history" => return show::history(&chain, args).await,
@@ -165,19 +188,19 @@ async fn on_the_contract(args: &ArgMatches) -> anyhow::Result<()> {
                 "listed devices"
             };
             let tcb = if any_tcb {
-                "whatever its firmware"
+                "with any TCB status"
             } else {
-                "up to date"
+                "with an up-to-date TCB"
             };
             owner
-                .take(&rule, &format!("let the KMS give keys to {device}, {tcb}"))
+                .take(&rule, &format!("let the KMS give keys to {device} {tcb}"))
                 .await
                 .map(drop)
         }
         "vote" => vote(&owner, args).await,
         other => match decisions::take(other, &owner, args).await {
             Some(taken) => taken,
-            None => bail!("{other}: no such command; see synod contract --help"),
+            None => bail!("unknown command {other}. See `synod contract --help`"),
         },
     }
 }
@@ -190,9 +213,8 @@ async fn mint(owner: &Owner<'_>, to: Address, name: &str) -> anyhow::Result<()> 
         from.is_none_or(|from| from == rules.owner) && !(from.is_none() && rules.minting_open);
     ensure!(
         governed || rules.minting_open,
-        "expected the contract's owner {}, since minting is closed, found {}",
-        rules.owner,
-        from.map_or("nobody".to_owned(), |from| from.to_string())
+        "minting is closed, so only the contract's owner can mint. Sign with the key of {}",
+        rules.owner
     );
     let price_wei = if governed { 0 } else { rules.price_wei };
     let mint = Decision::Mint {
@@ -200,7 +222,7 @@ async fn mint(owner: &Owner<'_>, to: Address, name: &str) -> anyhow::Result<()> 
         name: name.to_owned(),
         price_wei,
     };
-    let what = format!("mint a token called {name:?} to {to}");
+    let what = format!("mint a token named {name:?} to {to}");
     if owner.take(&mint, &what).await?.is_none() {
         return Ok(());
     }
@@ -210,9 +232,11 @@ async fn mint(owner: &Owner<'_>, to: Address, name: &str) -> anyhow::Result<()> 
         .rev()
         .find(|access| access.owner == to && access.name == name);
     let token = minted
-        .context("the token is not in the contract's list yet; see synod contract members")?
+        .context("the token was minted but is not listed yet. Do not mint again; see `synod contract members`")?
         .token;
-    say!("minted     token {token}; when its node waits: synod contract adopt {token} --node URL");
+    say!(
+        "minted     token {token}\nnext       start its node, then run: synod contract adopt {token} --node URL"
+    );
     Ok(())
 }
 
@@ -220,13 +244,13 @@ async fn vote(owner: &Owner<'_>, args: &ArgMatches) -> anyhow::Result<()> {
     let (against, back) = (args.get_flag("against"), args.get_flag("for"));
     ensure!(
         against || back,
-        "expected --against or --for, found neither"
+        "no vote given. Pass --against, or --for to withdraw a vote"
     );
     let token = Token(*args.get_one::<u64>("token").context("TOKEN")?);
     let view = owner.chain.view().await?;
     let target = view
         .leader
-        .context("the office is vacant: there is nobody to vote about")?;
+        .context("the cluster has no leader to vote on. Wait for the next election")?;
     let vote = Decision::Vote {
         token,
         target,
@@ -240,7 +264,7 @@ async fn vote(owner: &Owner<'_>, args: &ArgMatches) -> anyhow::Result<()> {
     if owner.take(&vote, &what).await?.is_some() {
         let (against, seated) = operator::votes(owner.chain).await?;
         say!(
-            "votes      {against} of {seated} owners have no confidence; more than half end the office"
+            "votes      {against} of {seated} owners have no confidence; more than half removes the leader"
         );
     }
     Ok(())
@@ -248,15 +272,16 @@ async fn vote(owner: &Owner<'_>, args: &ArgMatches) -> anyhow::Result<()> {
 
 /// A wallet, or that of a registered node.
 async fn wallet_of(chain: &synod_chain::Chain, text: &str) -> anyhow::Result<Address> {
-    let Ok(token) = text.parse::<u64>() else {
+    // not `synod_input::integer`, which would read an address such as 0x00…aa as a token id
+    let Ok(token) = synod_input::value(text).parse::<u64>() else {
         return address(text).map_err(|why| {
-            anyhow::anyhow!("expected a token id or an address, found {text:?}: {why}")
+            anyhow::anyhow!("{text:?} is neither a token id nor a valid address: {why}")
         });
     };
     let view = chain.view().await?;
     let member = view.member(Token(token));
     let wallet = member.map(|member| member.wallet);
     wallet.with_context(|| {
-        format!("token {token} has no registered node; give the wallet that its /status shows")
+        format!("token {token} has no registered node. Pass the wallet address from the node's /status instead")
     })
 }

@@ -1,17 +1,16 @@
-//! A node over HTTP, as its owner speaks to it: its status, the adoption it waits for, `synod leave`, and `synod request` for any write that is signed.
+//! The owner's requests to a node's API: `synod leave`, `synod recover`, `synod request`, and adoption by signature.
 
-use super::options::{address, text, value};
+use super::options::{self, flag, text, value, yes_flag};
 use super::{cold, send, signer, typed, waiting};
-use crate::api::Api;
+use crate::api::{Api, tls_pin_option};
 use crate::output::plain;
 use anyhow::{Context, ensure};
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::{Arg, ArgMatches, Command};
 use rand_core::{OsRng, RngCore};
 use reqwest::{Method, Url};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::fmt;
-use std::path::Path;
 use std::time::Duration;
 use synod_chain::operator;
 use synod_node::clock::wall_seconds;
@@ -19,10 +18,10 @@ use synod_node::disk::CONTROL;
 use synod_node::http::types::Status;
 use synod_wire::ballot::Domain;
 use synod_wire::key;
-use synod_wire::{Address, Incarnation, Request, Token};
+use synod_wire::{Incarnation, Request, Token};
 
 /// What a command waits for, for whoever watches.
-pub(super) const ANSWER: &str = "waiting for the node, which may have to wait for the chain";
+pub(super) const ANSWER: &str = "waiting for the node's response";
 /// Two transactions on a slow chain.
 const ANSWER_MAX: Duration = Duration::from_secs(180);
 /// A signature's time, seconds.
@@ -31,116 +30,107 @@ const DEADLINE_S: u64 = 120;
 const DEADLINE_COLD_S: u64 = 240;
 
 fn keys(command: Command) -> Command {
-    command
-        .arg(
-            value("keystore", "FILE")
-                .help("Encrypted key file of the token's owner; its password is asked for"),
-        )
-        .arg(value("password-file", "FILE").help("Its password, for scripts"))
-        .arg(
-            value("token", "TOKEN")
-                .value_parser(clap::value_parser!(u64))
-                .help("The node that you mean: a signature serves for no other"),
-        )
-        .arg(
-            value("contract", "ADDRESS")
-                .env("SYNOD_CONTRACT")
-                .value_parser(address)
-                .help("Its contract"),
-        )
-        .arg(
-            value("chain-id", "NUMBER")
-                .env("SYNOD_CHAIN_ID")
-                .default_value("31337")
-                .value_parser(clap::value_parser!(u64))
-                .help("Its chain"),
-        )
-        .after_help(signer::HELP)
+    let token = value("token", "TOKEN_ID")
+        .value_parser(synod_input::integer)
+        .help("Token id of the node. The signature is valid for this node only");
+    let options = [token].into_iter().chain(options::contract_options());
+    let options = options.chain(options::key_options());
+    command.args(options.map(|arg| arg.help_heading("Signing")))
 }
 
-/// Of a node that its owner speaks to.
+/// Adds the options that select a node, and those that sign for it.
 pub(super) fn place(command: Command) -> Command {
     let dir = value("data-dir", "DIR");
     let node = value("node", "URL").conflicts_with("data-dir");
     keys(command)
-        .arg(dir.help("Of a node on this machine: no signature is needed"))
-        .arg(node.help("Of a node anywhere: the token's owner signs"))
+        .arg(dir.help("Data directory of a node on this machine. Needs no signature"))
+        .arg(
+            node.help(
+                "A node anywhere, as HOST:PORT or a URL. The token's owner signs the request",
+            ),
+        )
+        .arg(tls_pin_option().conflicts_with("data-dir"))
 }
 
-/// The same, and a cold wallet may sign. At the node's own socket nobody signs.
+/// Like [`place`], with the options for a cold wallet.
 fn signed_place(command: Command) -> Command {
-    let asked = value("asked", "ID").value_parser(Moment::read);
+    let asked = value("asked", "ID")
+        .value_parser(Moment::read)
+        .requires("signature")
+        .help("With --signature, the id that --print showed for the signed message");
     let [print, signature] = cold::arguments();
-    place(command)
-        .arg(print.requires("node"))
-        .arg(signature.requires("asked"))
-        .arg(
-            asked
-                .requires("signature")
-                .help("With --signature: which message was signed, as --print has named it"),
-        )
+    let cold = [print.requires("node"), signature.requires("asked"), asked];
+    place(command).args(cold.map(|arg| arg.help_heading("Cold wallet")))
 }
 
 pub(super) fn recover_command() -> Command {
     signed_place(Command::new("recover"))
-        .about("Most disks are lost: let a node vote for the longest log that is left, although something may be missing; the log says so for ever")
-        .arg(
-            Arg::new("yes")
-                .long("yes")
-                .short('y')
-                .action(ArgAction::SetTrue)
-                .help("Without asking"),
+        .about("Resume a cluster after a majority of its disks is lost")
+        .long_about(
+            "Resume a cluster after a majority of its disks is lost.\n\n\
+             The node is allowed to vote for the longest remaining log, which may lack committed entries.\n\
+             The log records the recovery permanently.",
         )
+        .arg(yes_flag())
+        .after_help(signer::help(
+            "synod recover --data-dir DIR\n\
+             synod recover --node https://node1.example --token 1 --contract ADDRESS --keystore owner.json",
+        ))
 }
 
 pub(super) fn leave_command() -> Command {
     signed_place(Command::new("leave"))
-        .about("End a node's registration and stop it, until somebody starts it again; its token and credits stay")
-        .arg(
-            Arg::new("refund")
-                .long("refund")
-                .action(ArgAction::SetTrue)
-                .help("The rest of its gas goes to the token's owner; else it stays in the node's wallet"),
-        )
-        .arg(
-            Arg::new("yes")
-                .long("yes")
-                .short('y')
-                .action(ArgAction::SetTrue)
-                .help("Without asking"),
-        )
+        .about("Deregister a node and stop it; its token and credits remain")
+        .arg(flag(
+            "refund",
+            "Send the node's remaining ether to the token's owner [default: keep it in the node's wallet]",
+        ))
+        .arg(yes_flag())
+        .after_help(signer::help(
+            "synod leave --data-dir DIR --refund\n\
+             synod leave --node https://node1.example --token 1 --contract ADDRESS --keystore owner.json\n\
+             synod leave --node https://node1.example --token 1 --contract ADDRESS --print",
+        ))
 }
 
 pub(super) fn request_command() -> Command {
+    let method = Arg::new("method").value_name("METHOD").required(true);
+    let url = Arg::new("url").value_name("URL").required(true);
+    let body = Arg::new("body").value_name("JSON");
     keys(Command::new("request"))
-        .about("A request that the token's owner signs (EIP-712), instead of showing the operator's token")
-        .arg(Arg::new("method").value_name("METHOD").required(true).help("GET or POST"))
-        .arg(Arg::new("url").value_name("URL").required(true).help("For example https://node.example/increment"))
-        .arg(Arg::new("body").value_name("JSON").help("What a POST carries"))
+        .about("Send an API request signed by the token's owner, without an API token")
+        .arg(method.help("GET or POST"))
+        .arg(url.help("Node and path, such as localhost:8081/increment"))
+        .arg(body.help("Body of a POST request, signed (EIP-712) and sent exactly as given"))
+        .arg(tls_pin_option())
+        .after_help(signer::help(
+            "synod request --token 1 --keystore owner.json POST localhost:8081/increment\n\
+             synod request --token 1 POST localhost:8081/trades '{\"type\":\"sell\",\"with\":2,\"amount\":1}'",
+        ))
 }
 
 pub(super) async fn leave(args: &ArgMatches) -> anyhow::Result<()> {
     let refund = args.get_flag("refund");
     let gas = match refund {
-        true => "the rest of its gas goes to the token's owner",
-        false => "its gas stays in its wallet, see --refund",
+        true => "Its remaining ether goes to the token's owner",
+        false => "Its ether stays in its wallet unless you pass --refund",
     };
-    let what = format!("it stops being a member; {gas}");
-    agreed(args, &what, "End it?")?;
+    let what = format!("The node leaves the cluster and stops until it is started again. {gas}");
+    agreed(args, &what, "Continue?")?;
     let body = json!({ "refund": refund }).to_string();
-    tell(args, "/leave", body, "left").await
+    tell(args, "/leave", body, "The node has left.").await
 }
 
 pub(super) async fn recover(args: &ArgMatches) -> anyhow::Result<()> {
-    let what = "what only the lost disks held is gone for ever";
-    agreed(args, what, "Are all of them lost for good?")?;
-    tell(args, "/recovery", String::new(), "accepted").await
+    let what = "Log entries that exist only on the lost disks are discarded permanently";
+    agreed(args, what, "Are those disks lost for good?")?;
+    tell(args, "/recovery", String::new(), "Recovery accepted.").await
 }
 
 /// Whoever signs with a cold wallet agrees by that.
 fn agreed(args: &ArgMatches, what: &str, question: &str) -> anyhow::Result<()> {
     if args.get_flag("print") {
-        say!("does       {what}");
+        say!("action     {what}");
         return Ok(());
     }
     send::confirmed(&format!("{what}. {question}"), args.get_flag("yes"))
@@ -165,65 +155,78 @@ pub(super) async fn ask<T: DeserializeOwned>(
     path: &str,
     body: String,
 ) -> anyhow::Result<T> {
-    let (dir, url) = (text(args, "data-dir"), text(args, "node"));
-    if !dir.is_empty() {
-        let node = Api::behind(&Path::new(dir).join(CONTROL))?;
+    if let Some(dir) = options::path(args, "data-dir")? {
+        let node = Api::behind(&dir.join(CONTROL))?;
         return node.within(ANSWER_MAX).call(method, path, body).await;
     }
+    let url = text(args, "node");
     ensure!(
         !url.is_empty(),
-        "expected --data-dir DIR or --node URL, found neither"
+        "no node given. Pass --node URL, or --data-dir DIR for a node on this machine"
     );
+    let node = client(args, url)?;
     match method == Method::GET && args.get_one::<u64>("token").is_none() {
-        true => anybody(url)?.get(path).await,
-        false => {
-            let url: Url = url.parse().context("--node")?;
-            signed(args, method, &url.join(path)?, body).await
-        }
+        true => node.get(path).await,
+        false => signed(args, node, method, path, body).await,
     }
 }
 
 pub(super) async fn request(args: &ArgMatches) -> anyhow::Result<()> {
-    let method = text(args, "method").to_uppercase();
-    let method = Method::from_bytes(method.as_bytes())?;
-    let url: Url = text(args, "url").parse().context("URL")?;
-    let asking = signed(args, method, &url, text(args, "body").to_owned());
+    let typed = synod_input::value(text(args, "method"));
+    let method = Method::from_bytes(typed.to_uppercase().as_bytes()).ok();
+    let method =
+        method.with_context(|| format!("{typed:?} is not an HTTP method. Write GET or POST"))?;
+    let node = client(args, text(args, "url"))?;
+    let path = target(node.url())?;
+    let asking = signed(args, node, method, &path, text(args, "body").to_owned());
     let answer: Value = waiting(args, ANSWER, asking).await?;
     say!("{answer:#}");
     Ok(())
 }
 
-/// A node anywhere, asked without a signature.
-fn anybody(url: &str) -> anyhow::Result<Api> {
-    Ok(Api::at(url)?.within(ANSWER_MAX))
+/// The path and query of a URL, as they are signed.
+fn target(url: &Url) -> anyhow::Result<String> {
+    let path = url.path();
+    // joined to the node's URL, `//name` would send the signed request to the host `name`
+    ensure!(
+        !path.starts_with("//"),
+        "the path {path} starts with two slashes. Remove one"
+    );
+    let query = url.query();
+    Ok(query.map_or(path.to_owned(), |query| format!("{path}?{query}")))
 }
 
-/// What a node says of itself.
-pub(super) async fn status(url: &str) -> anyhow::Result<Status> {
-    anybody(url)?.get("/status").await
+fn client(args: &ArgMatches, url: &str) -> anyhow::Result<Api> {
+    Ok(Api::named(args, url)?.within(ANSWER_MAX))
 }
 
-/// The owner's signature, for the node that waits for it.
-pub(super) async fn adopt(url: &str, signature: &[u8]) -> anyhow::Result<String> {
-    let body = json!({ "signature": format!("0x{}", hex::encode(signature)) }).to_string();
-    let node = anybody(url)?;
-    let answer: Value = node.call(Method::POST, "/adoption", body).await?;
-    Ok(plain(answer["message"].as_str().unwrap_or("took it")))
+pub(super) async fn status(args: &ArgMatches, url: &str) -> anyhow::Result<Status> {
+    client(args, url)?.get("/status").await
 }
 
-/// What is signed names the node that was meant, not the one that the address says it is.
-async fn meant(
+/// Delivers the owner's signature to a node that waits for adoption, and returns the node's message.
+pub(super) async fn adopt(
     args: &ArgMatches,
-    url: &Url,
-) -> anyhow::Result<(Api, Domain, (Token, Incarnation))> {
+    url: &str,
+    signature: &[u8],
+) -> anyhow::Result<String> {
+    let body = json!({ "signature": format!("0x{}", hex::encode(signature)) }).to_string();
+    let node = client(args, url)?;
+    let answer: Value = node.call(Method::POST, "/adoption", body).await?;
+    Ok(plain(
+        answer["message"].as_str().unwrap_or("signature accepted"),
+    ))
+}
+
+/// Checks that `node` is the one that the options name, so a wrong address cannot obtain a signature for itself.
+async fn meant(args: &ArgMatches, node: &Api) -> anyhow::Result<(Domain, (Token, Incarnation))> {
     let meant = |name: &str| args.get_one::<u64>(name).copied();
-    let token = meant("token").context("give --token TOKEN: which node do you mean?")?;
-    let contract = args.get_one::<Address>("contract").copied();
+    let token =
+        meant("token").context("a signed request is for one node. Pass --token TOKEN_ID")?;
     let domain = Domain {
         chain_id: meant("chain-id").context("--chain-id")?,
-        contract: contract.context("give --contract ADDRESS (or SYNOD_CONTRACT)")?,
+        contract: options::contract(args)?,
     };
-    let node = anybody(url.as_str())?;
     let status: Status = node.get("/status").await?;
     let found = (
         status.token_id,
@@ -232,7 +235,9 @@ async fn meant(
     );
     ensure!(
         found == (token, &domain.contract.to_string(), domain.chain_id),
-        "{url}: expected node {token} of contract {} on chain id {}, found node {} of {} on {}",
+        "{} is a different node: expected node {token} of contract {} on chain id {}, found node {} of {} on chain id \
+         {}. Correct the address, --token, --contract or --chain-id",
+        node.place(),
         domain.contract,
         domain.chain_id,
         found.0,
@@ -240,36 +245,34 @@ async fn meant(
         found.2
     );
     let boot = (Token(token), Incarnation(status.incarnation));
-    Ok((node, domain, boot))
+    Ok((domain, boot))
 }
 
 /// With the key that is here.
 async fn signed<T: DeserializeOwned>(
     args: &ArgMatches,
+    node: Api,
     method: Method,
-    url: &Url,
+    path: &str,
     body: String,
 ) -> anyhow::Result<T> {
-    let (node, domain, boot) = meant(args, url).await?;
+    let (domain, boot) = meant(args, &node).await?;
     let wallet = signer::open(args, domain.chain_id)?;
-    let path = url.query().map_or(url.path().to_owned(), |query| {
-        format!("{}?{query}", url.path())
-    });
     let moment = Moment::now(DEADLINE_S)?;
-    let request = moment.request(boot, &method, &path, &body);
+    let request = moment.request(boot, &method, path, &body);
     let signature = operator::sign(&wallet, domain.request_digest(&request));
     let authorization = moment.authorization(&signature);
-    node.signed(authorization).call(method, &path, body).await
+    node.signed(authorization).call(method, path, body).await
 }
 
 /// With a key that is elsewhere; none: the message is shown, and its signature is yet to come.
 async fn signed_cold(args: &ArgMatches, path: &str, body: String) -> anyhow::Result<Option<Value>> {
-    let url: Url = text(args, "node").parse().context("--node")?;
-    let (node, domain, boot) = meant(args, &url).await?;
+    let node = client(args, text(args, "node"))?;
+    let (domain, boot) = meant(args, &node).await?;
     let moment = match args.get_one::<Moment>("asked") {
         Some(asked) => *asked,
         None => {
-            say!("in time    its signature counts for {DEADLINE_COLD_S} s");
+            say!("deadline   the signature is valid for {DEADLINE_COLD_S} s");
             Moment::now(DEADLINE_COLD_S)?
         }
     };
@@ -284,7 +287,7 @@ async fn signed_cold(args: &ArgMatches, path: &str, body: String) -> anyhow::Res
     // whose it has to be says the node
     ensure!(
         key::signer(&domain.request_digest(&request), &signature).is_some(),
-        "expected a signature of 65 bytes under exactly this message, found {} bytes that are none",
+        "this is not a valid 65-byte signature ({} bytes given). Sign exactly the message above",
         signature.len()
     );
     let authorization = moment.authorization(&signature);
@@ -312,13 +315,15 @@ impl Moment {
     /// As it is displayed.
     fn read(text: &str) -> Result<Self, String> {
         let read = || {
-            let (deadline, digits) = text.split_once('-')?;
+            let (deadline, digits) = synod_input::value(text).split_once('-')?;
             let mut nonce = [0; 32];
             hex::decode_to_slice(digits, &mut nonce).ok()?;
             let deadline = deadline.parse().ok()?;
             Some(Self { deadline, nonce })
         };
-        read().ok_or_else(|| "expected what --print has shown behind --asked".to_owned())
+        read().ok_or_else(|| {
+            "not a message id. Copy the value that --print showed after --asked".to_owned()
+        })
     }
 
     fn request<'a>(
@@ -358,6 +363,13 @@ impl fmt::Display for Moment {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_signed_path_cannot_name_another_host() {
+        let of = |url: &str| target(&url.parse().unwrap());
+        assert_eq!(of("http://node/trades?from=1").unwrap(), "/trades?from=1");
+        assert!(of("http://node//increment").is_err());
+    }
 
     #[test]
     fn a_message_is_named_so_that_its_signature_finds_it_again() {

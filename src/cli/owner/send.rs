@@ -1,16 +1,31 @@
-//! One way for every decision: what it does, whose key, what it costs, agreed or not, sent, mined.
+//! Sends an owner's transaction: shows its effect and cost, asks for confirmation, and waits until it is mined.
 
 use super::{signer, waiting};
-use anyhow::{bail, ensure};
+use anyhow::{anyhow, bail, ensure};
 use clap::ArgMatches;
 use serde_json::json;
 use std::io::{IsTerminal, Write, stdin, stdout};
 use synod_chain::governance::{Decision, decide, price, unsigned};
-use synod_chain::{Chain, Cost, Sent, Wallet, in_ether};
+use synod_chain::{Chain, ChainError, Cost, Sent, Wallet, in_ether};
 use synod_wire::Address;
 
-/// What a transaction waits for; it may have to be offered again, for more.
-pub(super) const TO_A_BLOCK: &str = "waiting for a block that has the transaction";
+/// Waits until a transaction is mined. If the outcome is unknown, the error warns against sending it twice.
+pub(super) async fn mined<T>(
+    args: &ArgMatches,
+    sending: impl Future<Output = Result<T, ChainError>>,
+) -> anyhow::Result<T> {
+    let result = waiting(args, "waiting for the transaction to be mined", sending).await;
+    result.map_err(|why| match why {
+        ChainError::Unavailable { .. }
+        | ChainError::Refused { .. }
+        | ChainError::BadAnswer { .. }
+        | ChainError::TooExpensive { .. } => anyhow!(
+            "{why}.\nThe transaction may have been sent and may still be mined. Check the account's transactions \
+             before you run this command again."
+        ),
+        other => other.into(),
+    })
+}
 
 /// An owner at work.
 pub(super) struct Owner<'a> {
@@ -51,8 +66,8 @@ impl<'a> Owner<'a> {
         );
         let Some(wallet) = &self.wallet else {
             let (to, data) = unsigned(self.chain, decision);
-            say!("does       {what}");
-            say!("send this with the wallet that may decide it:");
+            say!("action     {what}");
+            say!("Send this transaction from a wallet that is authorised for it:");
             let value = decision.value_wei().to_string();
             say!(
                 "{}",
@@ -64,15 +79,15 @@ impl<'a> Owner<'a> {
         let balance = self.chain.balance_wei(from).await?;
         ensure!(
             balance >= decision.value_wei(),
-            "expected {} ether in {from}, found {}",
-            in_ether(decision.value_wei()),
-            in_ether(balance)
+            "account {from} holds {} ether and needs {} ether plus gas. Fund it first",
+            in_ether(balance),
+            in_ether(decision.value_wei())
         );
         let cost = price(self.chain, from, decision).await?;
         let yes = self.args.get_flag("yes");
         agree(what, from, balance, cost, decision.value_wei(), yes)?;
         let deciding = decide(self.chain, wallet, decision);
-        let sent = waiting(self.args, TO_A_BLOCK, deciding).await?;
+        let sent = mined(self.args, deciding).await?;
         say!("done       transaction {} in block {}", sent.tx, sent.block);
         Ok(Some(sent))
     }
@@ -87,27 +102,27 @@ pub(super) fn agree(
     yes: bool,
 ) -> anyhow::Result<()> {
     say!(
-        "from       {from}, which holds {} ether",
+        "from       {from} (balance {} ether)",
         in_ether(balance_wei)
     );
-    say!("does       {what}");
+    say!("action     {what}");
     let along = match value_wei {
         0 => String::new(),
-        wei => format!(", and {} ether that go along", in_ether(wei)),
+        wei => format!(", plus {} ether transferred", in_ether(wei)),
     };
     say!(
-        "costs      at most {} ether for {} gas{along}",
+        "cost       at most {} ether for {} gas{along}",
         in_ether(cost.most_wei()),
         cost.gas
     );
     let needed = cost.most_wei().saturating_add(value_wei);
     ensure!(
         balance_wei >= needed,
-        "expected {} ether in {from}, found {}; send it some first",
-        in_ether(needed),
-        in_ether(balance_wei)
+        "account {from} holds {} ether and needs {} ether. Fund it first",
+        in_ether(balance_wei),
+        in_ether(needed)
     );
-    confirmed("send it?", yes)
+    confirmed("Send the transaction?", yes)
 }
 
 /// Somebody at a terminal agrees, or has done so with `--yes`.
@@ -117,14 +132,14 @@ pub(super) fn confirmed(question: &str, yes: bool) -> anyhow::Result<()> {
     }
     ensure!(
         stdin().is_terminal(),
-        "nothing was sent: give --yes to agree to it without a terminal"
+        "nothing was sent, because there is no terminal to confirm on. Pass --yes to confirm"
     );
     write!(stdout(), "{question} [y/N] ")?;
     stdout().flush()?;
     let mut answer = String::new();
     stdin().read_line(&mut answer)?;
-    if !["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
-        bail!("nothing was sent");
+    if !["y", "yes"].contains(&synod_input::word(&answer).as_str()) {
+        bail!("cancelled; nothing was sent");
     }
     Ok(())
 }

@@ -1,10 +1,10 @@
-//! Looking: members, gas, history. Nothing is signed here.
+//! The read-only commands of `synod contract`: members, gas and history.
 
-use super::options::value;
+use super::options::{flag, path, read, value};
 use crate::output::{self, plain};
 use crate::progress::{Progress, above};
 use anyhow::{Context, ensure};
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use clap::{ArgMatches, Command};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::path::Path;
@@ -18,46 +18,45 @@ const FOLLOW_EVERY: Duration = Duration::from_secs(1);
 const BOOKMARK_LEN_MAX: u64 = 64 * 1024;
 
 pub(super) fn members_command() -> Command {
-    let json = Arg::new("json").long("json").action(ArgAction::SetTrue);
     Command::new("members")
-        .about("Every token: who holds it, whether its node is registered, and until when")
-        .arg(json.help("One JSON array"))
+        .about("List all tokens with their owners and registrations")
+        .arg(flag("json", "Print a JSON array"))
+        .after_help("Examples:\n  synod contract members --contract ADDRESS")
 }
 
 pub(super) fn gas_command() -> Command {
-    Command::new("gas").about("What each node's wallet can pay for, in elections")
+    Command::new("gas")
+        .about("Show each node's balance and how many elections it pays for")
+        .after_help("Examples:\n  synod contract gas --contract ADDRESS")
 }
 
 pub(super) fn history_command() -> Command {
     Command::new("history")
-        .about("Everything that the contract has said, oldest first")
-        .arg(
-            Arg::new("json")
-                .long("json")
-                .action(ArgAction::SetTrue)
-                .help("One JSON object a line, with each event's fields"),
-        )
-        .arg(
-            Arg::new("follow")
-                .long("follow")
-                .action(ArgAction::SetTrue)
-                .help("Go on with what comes; a reorganisation is told as \"taken back\""),
-        )
+        .about("List the contract's events, oldest first")
+        .arg(flag("json", "Print one JSON object per line"))
+        .arg(flag(
+            "follow",
+            "Keep printing new events, and report reorganisations",
+        ))
         .arg(
             value("from", "BLOCK")
-                .value_parser(value_parser!(u64))
-                .help("Begin there; default: where the contract was deployed"),
+                .value_parser(synod_input::integer)
+                .help("First block to read [default: the deployment block]"),
         )
         .arg(
             value("bookmark", "FILE")
                 .conflicts_with("from")
-                .help("Go on where this file says, and keep it up to date"),
+                .help("Resume from the position saved in this file, and update it"),
         )
         .arg(
             value("depth", "BLOCKS")
                 .default_value("0")
-                .value_parser(value_parser!(u64))
-                .help("Leave so many newest blocks for later"),
+                .value_parser(synod_input::integer)
+                .help("Leave out this many of the newest blocks"),
+        )
+        .after_help(
+            "Examples:\n  synod contract history --contract ADDRESS\n  \
+             synod contract history --follow --depth 12 --bookmark history.json --json",
         )
 }
 
@@ -88,46 +87,62 @@ pub(super) async fn members(chain: &Chain, as_json: bool) -> anyhow::Result<()> 
         return Ok(());
     }
     say!("term {}, block {}", view.term, view.block.number);
-    for access in &tokens {
-        let mut state = state(access).to_owned();
-        if view.leader == Some(access.token) {
-            state.push_str(", leads");
-        }
-        let left = access.expires_at.saturating_sub(now());
-        let until = if access.active {
-            format!(", for {left} s more")
-        } else {
-            String::new()
+    let row = |access: &Access| {
+        let state = match state(access) {
+            "seated" if view.leader == Some(access.token) => "leader".to_owned(),
+            "seated" => "voter".to_owned(),
+            other if view.leader == Some(access.token) => format!("leader ({other})"),
+            other => other.to_owned(),
         };
-        say!(
-            "{:>5}  {:<16} {state}{until}\n       owner {}  boots {}",
-            access.token,
-            access.name,
-            access.owner,
-            access.incarnation
-        );
-    }
-    Ok(())
+        let expires_in = match access.active {
+            true => format!("{} s", access.expires_at.saturating_sub(now())),
+            false => "-".to_owned(),
+        };
+        [
+            access.token.to_string(),
+            access.name.clone(),
+            state,
+            expires_in,
+            access.incarnation.to_string(),
+            access.owner.to_string(),
+        ]
+    };
+    let header = [
+        "TOKEN",
+        "NAME",
+        "STATE",
+        "EXPIRES IN",
+        "INCARNATION",
+        "OWNER",
+    ];
+    let rows: Vec<_> = tokens.iter().map(row).collect();
+    Ok(output::write(&output::table(header, &rows))?)
 }
 
 pub(super) async fn gas(chain: &Chain) -> anyhow::Result<()> {
     let view = chain.view().await?;
     let price = chain.prices(view.seated_count.max(1)).await?.election_wei;
-    say!("an election costs at most {} ether today", in_ether(price));
+    say!(
+        "An election costs at most {} ether at the current gas price.",
+        in_ether(price)
+    );
+    let mut rows = Vec::new();
     for member in &view.members {
         let balance = chain.balance_wei(member.wallet).await?;
         let elections = balance
             .checked_div(price)
             .map_or("any number of".to_owned(), |n| n.to_string());
-        say!(
-            "{:>5}  {:<16} {} holds {} ether: {elections} elections",
-            member.token,
-            member.name,
-            member.wallet,
-            in_ether(balance)
-        );
+        rows.push([
+            member.token.to_string(),
+            member.name.clone(),
+            member.wallet.to_string(),
+            format!("{} ether", in_ether(balance)),
+            format!("{elections} elections"),
+        ]);
     }
-    say!("more: synod contract fund TOKEN --value ETHER");
+    let header = ["TOKEN", "NAME", "WALLET", "BALANCE", "PAYS FOR"];
+    output::write(&output::table(header, &rows))?;
+    say!("To add gas: synod contract fund TOKEN_ID --value ETHER");
     Ok(())
 }
 
@@ -141,12 +156,15 @@ struct Kept {
 impl Kept {
     fn read(file: &Path, contract: &str) -> anyhow::Result<Self> {
         let name = file.display().to_string();
-        let text = super::signer::read(&name, BOOKMARK_LEN_MAX)?;
-        let kept: Self = serde_json::from_str(&text)
-            .with_context(|| format!("--bookmark {name}: expected a file of this command"))?;
+        let load = || {
+            let text = synod_input::text(&read(file, BOOKMARK_LEN_MAX)?)?;
+            serde_json::from_str::<Self>(&text)
+                .context("not a bookmark of `synod contract history`")
+        };
+        let kept = load().with_context(|| format!("--bookmark {name}"))?;
         ensure!(
             kept.contract == contract,
-            "--bookmark {name}: expected a place in the history of {contract}, found one of {}",
+            "--bookmark {name} belongs to another contract: expected {contract}, found {}. Use another file",
             plain(&kept.contract)
         );
         Ok(kept)
@@ -158,12 +176,17 @@ impl Kept {
         beside.push(".new");
         let written = std::fs::write(&beside, serde_json::to_vec(self)?)
             .and_then(|()| std::fs::rename(&beside, file));
-        written.with_context(|| format!("--bookmark {}", file.display()))
+        written.with_context(|| format!("cannot write --bookmark {}", file.display()))
     }
 }
 
 pub(super) async fn history(chain: &Chain, args: &ArgMatches) -> anyhow::Result<()> {
-    let file = args.get_one::<String>("bookmark").map(Path::new);
+    let file = path(args, "bookmark")?;
+    let file = file.as_deref();
+    ensure!(
+        file.is_some() || !args.contains_id("bookmark"),
+        "--bookmark is empty. Name a file"
+    );
     let depth = args.get_one::<u64>("depth").copied().unwrap_or_default();
     let domain = chain.domain();
     let contract = format!("{} on chain id {}", domain.contract, domain.chain_id);
@@ -186,7 +209,7 @@ pub(super) async fn history(chain: &Chain, args: &ArgMatches) -> anyhow::Result<
     let mut told = 0;
     loop {
         if let Some(progress) = &progress {
-            progress.count(told, "events; reading the chain");
+            progress.count(told, "events read");
         }
         let text = match chain.news(&mut kept.mark, depth).await? {
             News::Nothing if follows => {
@@ -198,7 +221,7 @@ pub(super) async fn history(chain: &Chain, args: &ArgMatches) -> anyhow::Result<
                 format!("{}\n", json!({ "taken_back_above": block }))
             }
             News::TakenBack(block) => {
-                format!("taken back: whatever was said above block {block}\n")
+                format!("reorganisation: discard the events after block {block}\n")
             }
             News::Events(events) => {
                 told += events.len() as u64;
@@ -217,7 +240,7 @@ fn line(event: &Event, as_json: bool) -> serde_json::Result<String> {
     Ok(match as_json {
         true => serde_json::to_string(event)? + "\n",
         false => format!(
-            "block {:<8} {}\n               in {}\n",
+            "block {:<8} {}\n               transaction {}\n",
             event.block,
             in_words(&event.event),
             event.tx

@@ -1,70 +1,97 @@
-//! The key that signs: from an encrypted file, or in the open on development chains alone. Neither key nor password is ever shown.
+//! Opens the signing key: a keystore, or `SYNOD_KEY` on the development chain. Key and password are never printed.
 
-use super::options::text;
+use super::options::{path, read};
 use anyhow::{Context, bail, ensure};
 use clap::ArgMatches;
-use std::fs::File;
-use std::io::{IsTerminal, Read, Write, stderr, stdin};
+use std::io::{IsTerminal, Write, stderr, stdin};
 use std::path::Path;
-use synod_chain::{Wallet, operator};
+use synod_chain::Wallet;
+use synod_chain::operator::Keystore;
 use zeroize::Zeroizing;
 
-pub(super) const HELP: &str = "Who signs: --keystore FILE, whose password is asked for (or read from --password-file). On chain id 31337 alone SYNOD_KEY may hold the key \
-                               itself, as 64 hex digits.";
+const KEY_HELP: &str = "\
+Sign with --keystore FILE. On the development chain (id 31337) only, SYNOD_KEY may hold the private key instead, as
+64 hex digits.";
 
-/// For wallets whose key is never here.
-const COLD: &str = "For a cold wallet, synod contract has --unsigned; synod contract adopt, leave and recover have --print.";
+/// The end of `--help` for a command that signs.
+pub(super) fn help(examples: &str) -> String {
+    format!(
+        "{KEY_HELP}\n\nExamples:\n  {}",
+        examples.replace('\n', "\n  ")
+    )
+}
 
 /// A private key in the open.
 const RAW: &str = "SYNOD_KEY";
 const DEVELOPMENT_CHAIN: u64 = 31_337;
 const PASSWORD_LEN_MAX: u64 = 4_096;
 
-/// Whose key it is says the caller: it is what the chain sees.
+type Password = Zeroizing<String>;
+
+/// Opens the key. The caller checks whose it is.
 pub(super) fn open(args: &ArgMatches, chain_id: u64) -> anyhow::Result<Wallet> {
-    let keystore = text(args, "keystore");
-    if !keystore.is_empty() {
-        let password = password(args, keystore)?;
-        let opened = operator::open_keystore(Path::new(keystore), &password);
-        return opened.map_err(|why| {
-            let why = match why.as_str() {
-                "Mac Mismatch" => "the password is wrong",
-                why if why.starts_with("serde") => {
-                    "expected an encrypted key file (Web3 Secret Storage), found something else"
-                }
-                why => why,
-            };
-            anyhow::anyhow!("--keystore {keystore}: {why}")
-        });
+    if let Some(keystore) = path(args, "keystore")? {
+        return unlock(args, &keystore);
     }
     let Some(raw) = crate::variable(RAW).map(Zeroizing::new) else {
-        bail!("expected a key to sign with, found none; {HELP} {COLD}");
+        bail!(
+            "no signing key. Pass --keystore FILE, or set {RAW} on the development chain (id {DEVELOPMENT_CHAIN}). For \
+             a cold wallet, use --unsigned with `synod contract`, or --print with adopt, leave and recover"
+        );
     };
     ensure!(
         chain_id == DEVELOPMENT_CHAIN,
-        "{RAW} is for chain id {DEVELOPMENT_CHAIN} only, found chain id {chain_id}: a key in the environment is no secret; use --keystore"
+        "{RAW} is not allowed on chain id {chain_id}, because the environment is no place for a real key. It works \
+         only on chain id {DEVELOPMENT_CHAIN}. Use --keystore FILE"
     );
-    let digits = raw.strip_prefix("0x").unwrap_or(&raw);
+    let digits = raw.trim();
+    let digits = digits.strip_prefix("0x").unwrap_or(digits);
     let mut secret = Zeroizing::new([0; 32]);
-    let read = hex::decode_to_slice(digits, secret.as_mut_slice());
-    read.ok()
-        .with_context(|| format!("{RAW}: expected 64 hex digits"))?;
+    ensure!(
+        hex::decode_to_slice(digits, secret.as_mut_slice()).is_ok(),
+        "{RAW} is not a private key. Set it to 64 hex digits, without quotes"
+    );
     Ok(Wallet::from_secret(&secret)?)
 }
 
-fn password(args: &ArgMatches, keystore: &str) -> anyhow::Result<Zeroizing<String>> {
-    let file = text(args, "password-file");
-    if !file.is_empty() {
-        let text = Zeroizing::new(read(file, PASSWORD_LEN_MAX)?);
-        let line = text.lines().next().unwrap_or_default();
-        return Ok(Zeroizing::new(line.to_owned()));
+fn unlock(args: &ArgMatches, file: &Path) -> anyhow::Result<Wallet> {
+    let name = file.display().to_string();
+    let failed = |why: String| anyhow::anyhow!("--keystore {name}: {why}");
+    let keystore = Keystore::read(file).map_err(failed)?;
+    let passwords = match path(args, "password-file")? {
+        Some(file) => read(&file, PASSWORD_LEN_MAX)
+            .and_then(|bytes| passwords(&bytes))
+            .with_context(|| format!("--password-file {}", file.display()))?,
+        None => vec![ask_password(&name)?],
+    };
+    for password in &passwords {
+        if let Some(wallet) = keystore.unlock(password).map_err(failed)? {
+            return Ok(wallet);
+        }
     }
+    bail!("--keystore {name}: the password is wrong. Spaces, quotes and letter case are part of it")
+}
+
+/// The passwords that a file may mean: its first line decoded, then its first line byte for byte. A tool that encrypted
+/// the key with the same file may have taken a byte order mark as part of the password.
+fn passwords(bytes: &[u8]) -> anyhow::Result<Vec<Password>> {
+    let first_line = |text: &str| Password::new(text.lines().next().unwrap_or_default().to_owned());
+    let decoded = synod_input::secret(bytes).map(|text| first_line(&Password::new(text)));
+    let verbatim = str::from_utf8(bytes).ok().map(first_line);
+    Ok(match (decoded, verbatim) {
+        (Ok(decoded), Some(verbatim)) if decoded != verbatim => vec![decoded, verbatim],
+        (Ok(only), _) | (Err(_), Some(only)) => vec![only],
+        (Err(why), None) => return Err(why.into()),
+    })
+}
+
+fn ask_password(keystore: &str) -> anyhow::Result<Password> {
     ensure!(
         stdin().is_terminal(),
-        "expected --password-file or a terminal to ask for the password of {keystore}, found neither"
+        "cannot ask for the password of {keystore} without a terminal. Pass --password-file FILE"
     );
     let typed = crate::progress::above(|| {
-        write!(stderr(), "password of {keystore}: ")?;
+        write!(stderr(), "Password for {keystore}: ")?;
         let typed = without_echo(|| {
             let mut line = Zeroizing::new(String::new());
             stdin().read_line(&mut line).map(|_| line)
@@ -89,16 +116,30 @@ fn without_echo<T>(typing: impl FnOnce() -> std::io::Result<T>) -> anyhow::Resul
     Ok(typed?)
 }
 
-/// A short text file.
-pub(super) fn read(path: &str, len_max: u64) -> anyhow::Result<String> {
-    let mut text = String::new();
-    let file = File::open(path).with_context(|| path.to_owned())?;
-    file.take(len_max + 1)
-        .read_to_string(&mut text)
-        .with_context(|| path.to_owned())?;
-    ensure!(
-        text.len() as u64 <= len_max,
-        "{path}: expected at most {len_max} bytes"
-    );
-    Ok(text)
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn candidates(bytes: &[u8]) -> Vec<String> {
+        let passwords = passwords(bytes).unwrap();
+        passwords
+            .iter()
+            .map(|text| text.as_str().to_owned())
+            .collect()
+    }
+
+    #[test]
+    fn a_password_keeps_its_spaces_quotes_and_case() {
+        assert_eq!(candidates(b" \"Pw\" \r\nsecond line\r\n"), [" \"Pw\" "]);
+        assert_eq!(candidates(b"\xff\xfeP\0w\0 \0\r\0\n\0"), ["Pw "]);
+        assert_eq!(candidates(b""), [""]);
+        assert!(passwords(b"Gr\xfc\xdfe").is_err());
+    }
+
+    #[test]
+    fn the_verbatim_first_line_is_tried_too() {
+        assert_eq!(candidates(b"\xef\xbb\xbfPw\n"), ["Pw", "\u{feff}Pw"]);
+        assert_eq!(candidates(b"Pw\r"), ["Pw", "Pw\r"]);
+        assert_eq!(candidates(b"P\0w\0x"), ["P\0w\0x"]);
+    }
 }

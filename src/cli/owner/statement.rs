@@ -1,6 +1,6 @@
-//! `synod statement`: what a node's credits did, a row for each trade that the log has settled, with the place that proves it.
+//! `synod statement`: lists a node's settled trades, each with its log index and Merkle root.
 
-use super::node;
+use super::{node, signer};
 use crate::output;
 use crate::progress::{Progress, above};
 use anyhow::{Context, ensure};
@@ -19,17 +19,22 @@ const COLUMNS: [&str; 10] = [
 
 pub(super) fn command() -> Command {
     node::place(Command::new("statement"))
-        .about("Every settled trade of a node, oldest first, each with its place in the log and the log root there")
+        .about("List a node's settled trades, oldest first, with log index and Merkle root")
+        .after_help(signer::help(
+            "synod statement --node localhost:8081\n\
+             synod statement --data-dir DIR --csv > trades.csv\n\
+             synod statement --node https://node1.example --token 1 --contract ADDRESS --keystore owner.json",
+        ))
         .arg(
             Arg::new("csv")
                 .long("csv")
                 .action(ArgAction::SetTrue)
-                .help("Comma-separated, for other programs (RFC 4180)"),
+                .help("Print CSV (RFC 4180)"),
         )
         .arg(
             output::json_flag()
                 .conflicts_with("csv")
-                .help("One JSON object a line, amounts in whole watt-hours; fields may be added, none is renamed or removed (docs/cli.md)"),
+                .help("Print one JSON object per line, with amounts in watt-hours"),
         )
 }
 
@@ -39,7 +44,7 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
         anyhow::Ok(page)
     };
     let (progress, mut read) = (Progress::start(args), 0);
-    progress.say("asking for the node's trades");
+    progress.say("fetching the node's trades");
     let balances: Balances = node::ask(args, Method::GET, "/balances", String::new()).await?;
     let (csv, json) = (args.get_flag("csv"), args.get_flag("json"));
     let line = |cells: &[String]| match csv {
@@ -68,14 +73,14 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
         above(|| output::write(&rows))?;
         rows.clear();
         read += page.trades.len() as u64;
-        progress.step(read, page.total_trades, "trades are read");
+        progress.step(read, page.total_trades, "trades read");
         ensure!(
             page.next > from || page.next.is_none(),
-            "the node sends the same page again"
+            "the node returned the same page of trades twice, so the statement is incomplete"
         );
         from = page.next;
     }
-    anyhow::bail!("expected at most {PAGES_MAX} pages, found more; read /trades itself")
+    anyhow::bail!("the statement stops after {PAGES_MAX} pages. Read the rest from GET /trades")
 }
 
 /// No cell holds a quote: notes may not.
@@ -137,7 +142,7 @@ fn row(me: u64, trade: &Trade) -> anyhow::Result<Option<Row<'_>>> {
         true => ("SELL", trade.payee, trade.payer_balance_wh),
         false => ("BUY", trade.payer, trade.payee_balance_wh),
     };
-    let expected = || format!("expected a settled trade, found {trade:?}");
+    let expected = || format!("the node returned a settled trade with missing fields: {trade:?}");
     Ok(Some(Row {
         time: trade.timestamp.with_context(expected)? as u64,
         trade: &trade.id,
