@@ -62,7 +62,7 @@ pub struct Due {
     /// Whose, and everything that the contract says of him.
     pub member: Member,
     /// What the contract names was judged before: a quote over a challenge of our own shows that he still is what he was,
-    /// whether the chain can be reached or not (attack F18).
+    /// whether the chain can be reached or not.
     pub challenge: bool,
 }
 
@@ -147,7 +147,7 @@ impl Entry {
             .unwrap_or("its evidence has not been fetched yet");
         match self.until {
             Some(until) if until <= now_s => format!(
-                "its verdict ended at {until} (unix time) and there is no newer one: {trouble}"
+                "its verdict expired at {until} (Unix time) and has not been renewed: {trouble}"
             ),
             None if !self.refused => format!("no verdict yet: {trouble}"),
             _ => self.verdict.clone(),

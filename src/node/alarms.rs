@@ -28,8 +28,12 @@ impl Alarms {
         let leader = terms
             .rfind(|term| term.index < alarm.index)
             .map(|term| term.leader);
-        let led = leader.map_or("nobody".to_owned(), |leader| format!("Node {leader}"));
-        let text = format!("{alarm}; {led} led when it was written, and GET /proofs has it");
+        let led = leader.map_or("An unknown node".to_owned(), |leader| {
+            format!("Node {leader}")
+        });
+        let text = format!(
+            "{alarm}. {led} was the leader when the entry was written; GET /proofs returns the entry"
+        );
         Some((leader, text))
     }
 
@@ -85,7 +89,8 @@ mod tests {
         apply(&mut state, wrong());
         let (leader, text) = alarms.look(&state).expect("news");
         assert_eq!(leader, Some(Token(3)));
-        let told = text.starts_with("entry 5 (Close) is a no-op") && text.contains("Node 3 led");
+        let told = text.starts_with("entry 5 (Close) is a no-op")
+            && text.contains("Node 3 was the leader");
         assert!(told, "{text}");
         assert_eq!(alarms.look(&state), None, "once");
         let counted = [("before_genesis", 1), ("foreign_close", 2)];

@@ -238,7 +238,7 @@ impl Attester {
             return Err(self.unfit(
                 format!("evidence of at most {DOCUMENT_MAX} bytes"),
                 format!("{} bytes", bytes.len()),
-                "make the compose text shorter",
+                "shorten the compose file",
             ));
         }
         let held = Arc::new(Held {
@@ -377,7 +377,7 @@ impl Attester {
         if let Class::Refused(Reason::NoEndorsements { fmspc, remedy }) = verdict.class() {
             return Err(self.endorser.missing(fmspc, remedy, trouble));
         }
-        let expected = "evidence of this guest alone that this node's own policy admits";
+        let expected = "evidence that is specific to this guest and passes this node's own policy";
         Err(self.unfit(expected.to_owned(), found, remedy))
     }
 

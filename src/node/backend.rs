@@ -307,9 +307,12 @@ impl Backend for NodeBackend {
                     Err(why)
                 }
                 Ok(Err(ProposeError::NotLeader { .. })) => {
-                    Err("the leader changed meanwhile".to_owned())
+                    Err("the leader changed during the read".to_owned())
                 }
-                Err(_) => Err(format!("not within {} s", READ_DEADLINE.as_secs())),
+                Err(_) => Err(format!(
+                    "the read timed out after {} s",
+                    READ_DEADLINE.as_secs()
+                )),
             }
         }
         .boxed()

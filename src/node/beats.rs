@@ -2,7 +2,7 @@
 //! somebody on the path kept it back: it refutes no suspicion, and shows no address. Nor does anything else that a member says refute one.
 //!
 //! Numbers alone do not tell a recording that is played in its order: we may have restarted and know no number yet, or somebody on the path delivers ever later
-//! and saves up the rest (attack F16c). So a member's datagrams show life only near what it has said over a link of its own, where nobody else can speak. Our
+//! and saves up the rest. So a member's datagrams show life only near what it has said over a link of its own, where nobody else can speak. Our
 //! heartbeats name those whose word we want, as they name those who are not heard (`speak`), and then theirs come over the link too.
 
 use crate::links::LinkPeer;
@@ -205,7 +205,7 @@ mod tests {
         }
     }
 
-    /// We have restarted and know no number; its member died before we heard it (attack F16c).
+    /// We have restarted and know no number; its member died before we heard it.
     #[test]
     fn a_recording_of_an_hour_keeps_a_dead_member_alive_for_half_a_minute() {
         let (mut beats, beat) = (Beats::default(), heartbeat());

@@ -1,5 +1,5 @@
 //! The address book: sessions as the contract lists them, addresses as verified frames show them. No
-//! address is believed because of a datagram that did not verify (defect D15 of the prototype). Whoever is listed may say
+//! address is believed because of a datagram that did not verify. Whoever is listed may say
 //! hello and ask for evidence; frames and links are for those whom `admission` lets in ([`Book::admitted`]).
 
 use crate::admission::Admissions;
@@ -112,7 +112,7 @@ impl Members for Admitted<'_> {
     }
 }
 
-/// Active members, and former ones that the log has not taken out yet: a node that begins anew has to know them, or it could not lead (attack F10).
+/// Active members, and former ones that the log has not taken out yet: a node that begins anew has to know them, or it could not lead.
 pub(crate) fn taking_part<'a>(
     view: &'a ChainView,
     replicas: &'a [Token],
@@ -282,7 +282,7 @@ mod tests {
         assert_eq!(follow(&sold, &replicas[..1]), None);
     }
 
-    /// Somebody who hears a member's multicast says it again to us, and comes first once (D15).
+    /// Somebody who hears a member's multicast says it again to us, and comes first once.
     #[test]
     fn who_repeats_a_datagram_before_its_author_is_heard_moves_no_address() {
         let [own, other] = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));

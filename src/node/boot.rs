@@ -1,4 +1,4 @@
-//! From an empty process to a registered member (design section 5): find the agent, derive the wallet, make a
+//! From an empty process to a registered member: find the agent, derive the wallet, make a
 //! session, bind both in a quote, wait for the owner and for gas, register. Nothing here is skipped on a
 //! simulator; what cannot be proven refuses.
 
@@ -55,7 +55,9 @@ pub enum BootError {
     #[error(transparent)]
     Chain(#[from] ChainError),
     /// The agent serves something that a node must not run on.
-    #[error("guest agent at {socket}: expected {expected}, found {found}; {remedy}")]
+    #[error(
+        "cannot use the guest agent at {socket}: the node needs {expected}, but got {found}; {remedy}"
+    )]
     Unfit {
         /// Its socket.
         socket: String,
@@ -68,8 +70,8 @@ pub enum BootError {
     },
     /// This machine and the chain do not agree on the time.
     #[error(
-        "clock: expected the time of the chain's newest block, found this machine's {found}; set the clock (in a CVM: \
-         secure_time in app-compose.json), or ask another endpoint if it is the chain that stands still"
+        "this machine's clock is {found} compared with the chain's latest block. Set the clock (in a CVM, enable \
+         secure_time in app-compose.json). If the chain has stalled, use another RPC endpoint"
     )]
     Clock {
         /// By how much.
@@ -89,7 +91,7 @@ pub enum BootError {
     #[error(transparent)]
     Evidence(AttestError),
     /// The system has no randomness, or TLS keys cannot be made.
-    #[error("making keys: {0}")]
+    #[error("cannot generate keys: {0}")]
     Keys(String),
 }
 
@@ -165,14 +167,14 @@ pub async fn identify(
     };
     let info = patience::ask(config, board, async || Ok(agent.info().await?)).await?;
     let of_agent = info.instance_id.ok_or_else(|| {
-        let remedy = "remove no_instance_id from the app's compose: without it all instances share one identity";
+        let remedy = "remove no_instance_id from app-compose.json, because it gives all instances the same identity";
         unfit("an instance id of 20 bytes", "an empty one".to_owned(), remedy)
     })?;
     let instance_id = fixture::instance(of_agent, config.node_name.as_ref());
     let app_id = Address(info.app_id);
     let compose = app_compose(&info.tcb_info).ok_or_else(|| {
-        let remedy = "set public_tcbinfo in the app's compose";
-        let expected = "the app's compose text in tcb_info";
+        let remedy = "set public_tcbinfo in app-compose.json";
+        let expected = "the app's compose file in tcb_info";
         unfit(expected, "none".to_owned(), remedy)
     })?;
     let salt = hex::encode(disk.wallet_salt()?);
@@ -185,9 +187,9 @@ pub async fn identify(
     let derived = derive(config, board, &agent, &path, &purpose).await?;
     let kms_root = chain.kms_root().await?;
     let links = key_links(&derived, &purpose, &info.app_id, kms_root).map_err(|found| {
-        let remedy = "use an agent whose KMS the contract names, and an allowed app";
+        let remedy = "use a guest agent whose KMS root matches the contract's, and an app that the contract allows";
         let expected = "a key chain that ends at the contract's KMS root";
-        unfit(expected, format!("another one: {found}"), remedy)
+        unfit(expected, format!("a different chain ({found})"), remedy)
     })?;
     if let Some((expected, remedy)) = not_allowed(config, chain, app_id).await? {
         return Err(unfit(&expected, format!("app {app_id}"), remedy));
@@ -246,7 +248,10 @@ fn budget(config: &Config, disk: &Arc<Disk>) -> Budget {
     let shelf = Arc::clone(disk);
     let keep = move |spent| {
         if let Err(why) = shelf.keep_spent(spent) {
-            tracing::warn!("what was spent on gas today will be forgotten by a restart: {why}");
+            tracing::warn!(
+                "cannot save today's gas spending, so the gas budget will not count it after a restart: \
+                {why}"
+            );
         }
     };
     Budget {
@@ -263,7 +268,7 @@ async fn not_allowed(
     app_id: Address,
 ) -> Result<Option<(String, &'static str)>, BootError> {
     let expected = format!("an app that contract {} allows", config.contract);
-    let remedy = "run this node as an allowed app, or have the contract's owner allow it: synod contract allow-app APP";
+    let remedy = "run this node as an allowed app, or ask the contract's owner to run synod contract allow-app APP";
     Ok((!chain.allowed(app_id).await?).then_some((expected, remedy)))
 }
 
@@ -383,12 +388,13 @@ pub async fn register(
         match sent {
             Err(BootError::Chain(why)) if may_pass(&why) || is_doubtful(&why, &mut reverted) => {
                 board.held_up(Phase::Registering, &Trouble::from(&why), |why| {
-                    (format!("registration: {why}; it is tried again"), None)
+                    (format!("registration failed: {why}; retrying"), None)
                 });
             }
             Err(other) => return Err(other),
             Ok(()) => tracing::warn!(
-                "registration: the endpoint shows its receipt, and the contract does not show the registration: trying again"
+                "the RPC endpoint returned a receipt for the registration, but the contract does not list it yet; \
+                 retrying"
             ),
         }
         tokio::time::sleep(LOOK_AGAIN).await;
@@ -412,7 +418,7 @@ async fn registered(config: &Config, identity: &Identity, chain: &Chain) -> Opti
     let incarnation = member.incarnation;
     // it was made for this registration: whoever knows this session's key has it
     if identity.attester.adopt(member.evidence_hash).is_none() {
-        tracing::warn!(evidence = %member.evidence_hash, "the contract names evidence that this boot did not keep");
+        tracing::warn!(evidence = %member.evidence_hash, "this process lacks the evidence that the contract lists");
     }
     tracing::info!(
         incarnation = incarnation.0,

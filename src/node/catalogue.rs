@@ -8,13 +8,13 @@
 pub struct Fault {
     /// For programs: lower case and hyphens. `/errors/<code>` is the problem's `type` (RFC 9457).
     pub code: &'static str,
-    /// The answer's HTTP status.
+    /// HTTP status of the response.
     pub status: u16,
-    /// A few words, the same in each answer.
+    /// Short summary, fixed for each code.
     pub title: &'static str,
-    /// What it says about the request, or about the node.
+    /// What the error means.
     pub meaning: &'static str,
-    /// What ends it.
+    /// How to fix it.
     pub remedy: &'static str,
 }
 
@@ -37,137 +37,145 @@ macro_rules! faults {
 
 faults! {
     BAD_QUERY "bad-query" 400 "Bad query":
-        "What stands behind the ? of the address is not what this route takes.",
-        "Send what `detail` expects; /openapi.json lists the parameters of each route.";
+        "The query string has a parameter or value that this route does not accept.",
+        "Correct the parameter named in `detail`. /openapi.json lists the parameters of each route.";
     BAD_INCREMENT "bad-increment" 400 "Bad increment":
-        "The body of POST /increment is neither empty nor an object with a count that one request may add.",
-        "Send nothing, or {\"count\": 1}.";
+        "The body of POST /increment must be empty, or a JSON object with a valid count.",
+        "Send an empty body, or {\"count\": 1}.";
     BAD_TRADE "bad-trade" 400 "Bad trade":
-        "The body of POST /trades is no wish and no list of wishes. Nothing was offered.",
-        "Send {\"type\":\"sell\",\"with\":2,\"amount\":2.5}; `detail` names all fields, and `wish` the place in a list.";
+        "The body of POST /trades is not a valid trade request or array of requests. Nothing was offered.",
+        "Send {\"type\":\"sell\",\"with\":2,\"amount\":2.5}. `detail` lists the fields. For an array, `wish` is \
+         the position of the invalid request, starting at 1.";
     BAD_AMOUNT "bad-amount" 400 "Bad amount":
-        "An amount is a positive number of credits with at most three decimals, or of whole watt-hours. Nothing was offered.",
-        "Write it without sign and exponent: 2.5, or \"amount_wh\": 2500.";
+        "An amount must be a positive number of credits with at most three decimals, or a whole number of \
+         watt-hours. Nothing was offered.",
+        "Write the amount without a sign or exponent: \"amount\": 2.5, or \"amount_wh\": 2500.";
     BAD_KEY "bad-idempotency-key" 400 "Bad Idempotency-Key":
-        "The name by which a wish may be sent again is missing, too long, or there is more than one.",
-        "Send one key of 1 to 200 characters, a new one for each wish (a UUID), in the header or as \"key\" in the body.";
+        "The idempotency key is empty, too long, or given more than once.",
+        "Send one key of 1 to 200 characters, in the Idempotency-Key header or as \"key\" in the body. Use a new \
+         key, such as a UUID, for each request.";
     BAD_ADOPTION "bad-adoption" 400 "Bad adoption":
-        "The body of POST /adoption holds no signature.",
-        "Send {\"signature\":\"0x…\"}; synod contract adopt --print shows what the owner signs.";
-    BAD_FAREWELL "bad-farewell" 400 "Bad farewell":
-        "The body of POST /leave is neither empty nor a wish about the rest of the gas.",
-        "Send nothing, or {\"refund\":true}.";
+        "The body of POST /adoption does not contain a signature in hex.",
+        "Send {\"signature\":\"0x…\"}. To see what the owner must sign, run synod contract adopt --print.";
+    BAD_FAREWELL "bad-farewell" 400 "Bad leave request":
+        "The body of POST /leave must be empty, or a JSON object with a boolean `refund`.",
+        "Send an empty body, or {\"refund\":true}.";
     TLS_EXPECTED "tls-expected" 400 "TLS expected":
-        "This port has a certificate, and the request came in the clear: it could be read on the way.",
-        "Use https://, and change a token that was in the request.";
+        "This port requires TLS, but the request was sent unencrypted.",
+        "Use https://. If the request contained a bearer token, replace that token.";
     TOKEN_MISSING "token-missing" 401 "Token missing or wrong":
-        "This route is not for everybody who reaches this address.",
-        "Send the operator's token as Authorization: Bearer, or sign the request as the token's owner (synod request).";
-    SIGNATURE_REFUSED "signature-refused" 401 "Signature refused":
-        "The signature of this request is not one of somebody who may write here, or it is over something else, too old, or was used.",
-        "Sign this very request again with a new nonce (synod request); it names node, boot, method, path and body.";
+        "This route requires authentication.",
+        "Send the operator's token as Authorization: Bearer, or sign the request as the node's owner with synod \
+         request.";
+    SIGNATURE_REFUSED "signature-refused" 401 "Signature rejected":
+        "The signature is from an unauthorized key, covers a different request, has expired, or was already used.",
+        "Sign the request again with a new nonce (synod request). A signature covers the node, its incarnation, \
+         the method, the path and the body.";
     NOT_LEADER "not-leader" 403 "Only leader can increment counter":
-        "The contract elected another member; only that one adds to the counter. Nothing was added.",
-        "Ask the node under `leader`, or this one with ?forward=true; while nobody leads, ask again in a second.";
+        "This node is not the leader, and only the leader increments the counter. Nothing was added.",
+        "Send the request to the node in `leader`, or add ?forward=true. If there is no leader, retry in a second.";
     FOREIGN_ORIGIN "foreign-origin" 403 "Foreign origin":
-        "A page of somebody else asked the browser for this.",
-        "Open the node's own address; other pages may not use this API.";
+        "The request came from a web page on another origin.",
+        "Open the node's own address in the browser. Cross-origin requests are not allowed.";
     CROSS_SITE "cross-site" 403 "Cross-site request":
-        "A page of another site led the browser here.",
-        "Type the node's address yourself.";
+        "The browser sent this request on behalf of another site.",
+        "Enter the node's address in the browser directly.";
     NOT_THE_OWNER "not-the-owner" 403 "Not the owner's signature":
-        "Somebody else than the token's owner signed the adoption, or he signed another one.",
-        "Have the owner sign what synod contract adopt --print shows.";
+        "The signature is not from the token's owner, or it covers a different adoption.",
+        "Ask the owner to sign the output of synod contract adopt --print.";
     NO_ROUTE "no-such-route" 404 "No such route":
-        "Nothing is at this address.",
+        "No route matches this path.",
         "`detail` lists the routes, and /openapi.json describes them.";
     NO_MEMBER "no-such-member" 404 "No such member":
-        "Nobody who is a member has this token.",
-        "/members lists them.";
+        "No member has this token id.",
+        "GET /members lists the members.";
     WRONG_METHOD "wrong-method" 405 "Wrong method":
-        "The route exists, but not for this method.",
-        "Use a method of the header Allow.";
+        "The route exists, but does not support this method.",
+        "Use a method listed in the Allow header.";
     BODY_TOO_SLOW "body-too-slow" 408 "Body too slow":
-        "The request's body did not arrive in time. Nothing was done.",
-        "Send it again at once and whole.";
+        "The request body did not arrive in time. Nothing was done.",
+        "Retry, and send the whole body without pausing.";
     TRADE_REFUSED "trade-refused" 409 "Trade refused":
-        "The other side or the log refused this trade. No credits moved.",
-        "`error` says why; a new wish needs a new Idempotency-Key.";
+        "The counterparty rejected the trade, or it failed validation in the replicated log. No credits moved.",
+        "See `error` for the reason. Use a new Idempotency-Key for a new attempt.";
     TRADE_EXPIRED "trade-expired" 409 "Trade expired":
-        "Nobody confirmed this trade in time. No credits moved.",
-        "See in /members whether the other side is ALIVE, and offer it again with a new Idempotency-Key.";
+        "The counterparty did not confirm the trade in time. No credits moved.",
+        "Check in /members that the counterparty is ALIVE, then retry with a new Idempotency-Key.";
     SELF_TRADE "self-trade" 409 "Cannot trade with yourself":
-        "The wish names this node as the other side.",
-        "Name another member in \"with\"; /members lists them.";
+        "The request names this node as the counterparty.",
+        "Set \"with\" to another member's token id. GET /members lists the members.";
     UNKNOWN_NODE "unknown-node" 409 "No such member":
-        "The wish names a token that no active member has.",
-        "Name one of those that `error` lists.";
+        "The counterparty is not an active member.",
+        "Set \"with\" to one of the nodes listed in `error`.";
     INSUFFICIENT "insufficient-credits" 409 "Insufficient balance":
-        "This node's balance, less what its undecided trades reserve, does not cover the wish.",
-        "Offer less, or wait until those trades are decided; /balances shows both.";
+        "The amount exceeds this node's balance minus the credits reserved for pending trades.",
+        "Offer less, or wait for the pending trades to finish. GET /balances shows the balance and the reserved \
+         credits.";
     CANNOT_TRADE "cannot-trade" 409 "This node cannot trade":
-        "This boot of this node has no part in the ledger, or its other side is not admitted here.",
-        "`detail` says what ends it; trying again does not.";
-    NOTHING_SAID "nothing-said" 409 "Nothing was said":
-        "There is no undecided trade of this id about which this node's owner has a word, or the disk does not take it.",
-        "`detail` says which; `open` in /trades lists those that wait.";
-    NOT_LEFT "not-left" 409 "Not left":
-        "The registration was not ended, and the process goes on.",
-        "`detail` says why; ask again when that has ended.";
+        "This node's current session cannot trade, or this node has not admitted the counterparty.",
+        "Fix the cause given in `detail`. Retrying alone does not help.";
+    NOTHING_SAID "nothing-said" 409 "Trade not updated":
+        "No pending trade with this id allows this action at this node, or the action could not be written to disk.",
+        "See `detail` for the cause. `open` in GET /trades lists the pending trades.";
+    NOT_LEFT "not-left" 409 "Cannot leave":
+        "The registration was not deactivated, and the node keeps running.",
+        "Fix the cause given in `detail`, then retry.";
     NO_ELECTION "no-election" 409 "No election":
-        "No election was held: this node may not call one, or one was held a moment ago.",
-        "`error` says why; ask again in some seconds, or at another member.";
-    NOTHING_TO_ACCEPT "nothing-to-accept" 409 "Nothing to accept":
-        "No loss waits for this node's owner.",
-        "Nothing has to be done; /status says what the node waits for.";
-    NO_ADOPTION_AWAITED "no-adoption-awaited" 409 "No adoption is awaited":
-        "This node does not wait for its adoption.",
-        "/status says what it waits for.";
-    DROPPED "dropped-route" 410 "This route was dropped":
-        "The prototype had this route; it let whoever reached it spend the operator's money.",
-        "`detail` says what does the same.";
-    BODY_REFUSED "body-refused" 413 "Body refused":
-        "The body is longer than any that makes sense here, or it broke off.",
-        "Send less; trades may come in several lists.";
+        "No election was held. This node cannot call one now, or one has just been held.",
+        "See `error` for the reason. Retry in a few seconds, or use another member.";
+    NOTHING_TO_ACCEPT "nothing-to-accept" 409 "No recovery pending":
+        "This node is not waiting for its owner to accept data loss.",
+        "No action is needed. GET /status shows what the node is waiting for.";
+    NO_ADOPTION_AWAITED "no-adoption-awaited" 409 "No adoption pending":
+        "This node is not waiting to be adopted.",
+        "GET /status shows what the node is waiting for.";
+    DROPPED "dropped-route" 410 "Route removed":
+        "This route of the prototype was removed because it let any client spend the operator's funds.",
+        "See `detail` for the replacement.";
+    BODY_REFUSED "body-refused" 413 "Body too large":
+        "The request body exceeds the size limit, or is incomplete.",
+        "Send a smaller body. Split a long array of trades into several requests.";
     UNKNOWN_HOST "unknown-host" 421 "Unknown host name":
-        "The request names a host that this node does not answer to: a foreign name may lead a browser here.",
-        "Use the node's IP address or localhost, or give the node the name with --http-names.";
+        "The Host header has a name that this node does not serve. This check prevents DNS rebinding.",
+        "Use the node's IP address or localhost, or add the name with --http-names.";
     KEY_USED "key-used-before" 422 "Idempotency-Key used before":
-        "This key belongs to another wish. Nothing was done.",
-        "Take a new key for a new wish.";
+        "This key was already used for a different request. Nothing was done.",
+        "Use a new key for each new request.";
     TOO_MANY_REQUESTS "too-many-requests" 429 "Too many requests":
-        "One address or key asks more often than this node answers.",
-        "Wait for as long as Retry-After says; --http-rate allows more.";
+        "This address or key exceeded the rate limit.",
+        "Wait for the time given in Retry-After. The operator can raise the limit with --http-rate.";
     TOO_MANY_QUOTES "too-many-quotes" 429 "Too many quotes":
-        "The hardware takes one quote after the other, and others wait already.",
-        "Wait for as long as Retry-After says; /evidence has the registered document at once.";
-    NOT_NOW "not-now" 503 "Not now":
-        "The node cannot do this at the moment. Nothing was done.",
-        "Ask again after Retry-After; if it lasts, /readyz?verbose names what is missing.";
+        "The hardware generates one quote at a time, and this request exceeds the rate or queue limit.",
+        "Wait for the time given in Retry-After, or use GET /evidence, which returns the registered document \
+         immediately.";
+    NOT_NOW "not-now" 503 "Temporarily unavailable":
+        "The node cannot handle this request at the moment. Nothing was done.",
+        "Wait for the time given in Retry-After. If the error persists, check GET /readyz?verbose.";
     NOT_READY "not-ready" 503 "Not ready":
-        "A part that this node needs for its work is missing.",
-        "`detail` names it with its remedy; /readyz?verbose lists all parts.";
-    NOT_FRESH "not-fresh-enough" 503 "Not fresh enough":
-        "Too few members answered in time to show that nothing is missed here, or the entry that was asked for is not applied.",
-        "Ask again after Retry-After, or with consistency=local for what is applied here.";
-    NO_QUOTE "no-quote-now" 503 "No quote now":
-        "The guest agent gave no quote in time.",
-        "Ask again after Retry-After; if it lasts, see whether the guest agent runs.";
+        "A readiness check failed.",
+        "`detail` names the check and the fix. GET /readyz?verbose lists all checks.";
+    NOT_FRESH "not-fresh-enough" 503 "Read consistency not met":
+        "A quorum did not confirm the linearizable read in time, or this node has not applied the log up to \
+         min_index.",
+        "Wait for the time given in Retry-After, or use consistency=local to read possibly stale data.";
+    NO_QUOTE "no-quote-now" 503 "Quote unavailable":
+        "The guest agent did not return a quote in time.",
+        "Wait for the time given in Retry-After. If the error persists, check that the guest agent is running.";
     NOT_REGISTERED "not-registered-yet" 503 "Not registered yet":
-        "This node has registered no evidence: it is starting.",
-        "/status says what it waits for.";
+        "This node is still starting and has not registered its evidence.",
+        "GET /status shows what the node is waiting for.";
     TOO_MANY_SIGNED "too-many-signed-requests" 503 "Too many signed requests":
-        "Used signatures are remembered until their deadlines, and there is no room for more.",
-        "Ask again after Retry-After, and sign with closer deadlines.";
+        "The replay cache is full. It keeps each used signature until its deadline.",
+        "Wait for the time given in Retry-After, and sign with shorter deadlines.";
     TOO_MANY_READERS "too-many-readers" 503 "Too many readers":
-        "As many as are allowed read this node's lines, or its events, already.",
-        "End one of them: a prompt, or a page that is open.";
+        "The limit on concurrent event streams is reached.",
+        "Close a prompt or a web console that is connected to this node.";
     OUTCOME_UNKNOWN "outcome-unknown" 504 "Outcome unknown":
-        "The wish went out, and nobody can say yet what became of it: it may still count.",
-        "Ask again with the same Idempotency-Key; without one look at /log or /trades first.";
-    NO_ANSWER "no-answer-in-time" 504 "No answer in time":
-        "The node took too long. What was asked for may still happen.",
-        "Look at /status before you ask again.";
+        "The request was submitted, but its outcome is not known yet. It may still be committed.",
+        "Retry with the same Idempotency-Key. If you sent none, check /log or /trades before you retry.";
+    NO_ANSWER "no-answer-in-time" 504 "Request timed out":
+        "The node did not finish the request in time. It may still take effect.",
+        "Check GET /status before you retry.";
 }
 
 #[cfg(test)]

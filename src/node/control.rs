@@ -50,7 +50,7 @@ const ROUTES: &str = "GET /control/lines /control/lines/all and POST /control/qu
 pub enum ControlError {
     /// Another process serves it.
     #[error(
-        "control socket {path}: expected nobody, found a process that answers there; stop it, or give another --data-dir"
+        "control socket {path} is in use by another process; stop that process, or use another --data-dir"
     )]
     Live {
         /// Where.
@@ -58,7 +58,7 @@ pub enum ControlError {
     },
     /// Not ours to replace.
     #[error(
-        "control socket {path}: expected nothing or a socket, found another kind of file; move it away"
+        "cannot create control socket {path}: a file that is not a socket is in the way; move that file"
     )]
     Foreign {
         /// Where.
@@ -66,7 +66,7 @@ pub enum ControlError {
     },
     /// The kernel takes no such path.
     #[error(
-        "control socket {path}: expected a path of at most {PATH_LEN_MAX} bytes, found {found}; give a shorter --data-dir"
+        "control socket path {path} is too long ({found} bytes, at most {PATH_LEN_MAX}); use a shorter --data-dir"
     )]
     TooLong {
         /// Where.
@@ -75,7 +75,9 @@ pub enum ControlError {
         found: usize,
     },
     /// The file system.
-    #[error("control socket {path}: {why}; the data directory must be a local, writable one")]
+    #[error(
+        "cannot create control socket {path}: {why}; the data directory must be local and writable"
+    )]
     Io {
         /// Where.
         path: PathBuf,
@@ -150,7 +152,7 @@ fn feed(
     let place = desk.readers.try_acquire_owned().map_err(|_| {
         Problem::of(&TOO_MANY_READERS)
             .detail(format!(
-                "expected at most {READERS_MAX} readers of lines, found another one; end a prompt"
+                "At most {READERS_MAX} clients can read event lines at once. Close a prompt."
             ))
             .retry_after(1)
     })?;
@@ -191,7 +193,8 @@ impl Feed {
         match line {
             Ok(line) => Some(one_line(&line)),
             Err(RecvError::Lagged(lost)) => Some(format!(
-                "({lost} event lines are lost: this reader was too slow; /status and /trades have the facts)\n"
+                "({lost} event lines were dropped because this client read too slowly; see /status and /trades for \
+                 the current state)\n"
             )),
             Err(RecvError::Closed) => None,
         }

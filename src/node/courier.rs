@@ -21,7 +21,7 @@ const FRAMES_MAX: usize = 1_024;
 /// Those of one member. Behind a gateway everybody's heartbeats come this way, and none may be kept out by a member that says too much.
 const FRAMES_OF_ONE: usize = 256;
 /// Parts of trades that one member may say or hand on in a second: each costs a signature or more. Twice what the busiest says that we measured, copies included
-/// (docs/measured/trades.md), and what a newcomer asks for beside it.
+/// (docs/benchmarks.md), and what a newcomer asks for beside it.
 const TRADES_PER_S: u32 = 4_000;
 /// Everything else of one member: ten heartbeats a second, and some more in an election.
 const OTHERS_PER_S: u32 = 500;
@@ -47,7 +47,8 @@ impl Courier for LinkCourier {
     ) -> BoxFuture<'static, Result<Vec<u8>, CourierError>> {
         let links = self.0.get().cloned();
         async move {
-            let links = links.ok_or_else(|| CourierError::unsent("the links are not up yet"))?;
+            let links = links
+                .ok_or_else(|| CourierError::unsent("peer connections are not started yet"))?;
             let answer = links.call(to, request, deadline).await;
             answer.map_err(|why| match why {
                 // a deadline may have passed while we dialled, too: then nobody knows

@@ -228,7 +228,7 @@ impl Desk {
     }
 
     async fn ask(&self, what: impl FnOnce(Reply) -> Ask) -> Result<String, String> {
-        let gone = |_| "this node is stopping, or too busy".to_owned();
+        let gone = |_| "this node is shutting down or overloaded".to_owned();
         let (reply, answer) = oneshot::channel();
         self.asks.try_send(what(reply)).map_err(|_| gone(()))?;
         answer.await.map_err(|_| gone(()))?
@@ -333,7 +333,7 @@ impl Desk {
         if dropped {
             tracing::warn!(
                 alert = topic.name(),
-                "the webhook is behind: it is not told"
+                "the webhook queue is full; alert dropped"
             );
         }
     }

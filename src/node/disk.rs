@@ -1,5 +1,5 @@
 //! The data directory: one node, one cluster, one process. What it holds besides the log is the salt of the
-//! wallet's path (design section 5): any instance of an app can compute any key whose path it can guess, so
+//! wallet's path: any instance of an app can compute any key whose path it can guess, so
 //! the path holds 32 bytes that only this disk knows. Directory lost = new wallet = the owner adopts again.
 
 mod outbox;
@@ -25,7 +25,10 @@ pub struct Disk {
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
     /// The file system refuses.
-    #[error("data directory {}: {path}: {why}; give --data-dir a directory that this user may write", dir.display())]
+    #[error(
+        "cannot use data directory {}: {path}: {why}; set --data-dir to a directory that this user can write to",
+        dir.display()
+    )]
     Io {
         /// The directory.
         dir: PathBuf,
@@ -35,7 +38,7 @@ pub enum DiskError {
         why: io::Error,
     },
     /// Nothing can be written. Each start costs a registration, and this one would lead to no log.
-    #[error("data directory {}: {why}; make room for {SPARE_LEN} bytes and more", dir.display())]
+    #[error("cannot write to data directory {}: {why}; free at least {SPARE_LEN} bytes of disk space", dir.display())]
     Full {
         /// The directory.
         dir: PathBuf,
@@ -43,13 +46,17 @@ pub enum DiskError {
         why: io::Error,
     },
     /// Somebody else has it open.
-    #[error("data directory {} is in use by another process; stop it, or give --data-dir another directory", dir.display())]
+    #[error(
+        "data directory {} is in use by another process; stop that process, or use another --data-dir",
+        dir.display()
+    )]
     Locked {
         /// The directory.
         dir: PathBuf,
     },
     /// Made for another node.
-    #[error("data directory {} belongs to {found}, this node is {expected}; give --data-dir another directory", dir.display())]
+    #[error("data directory {} does not belong to this node: expected {expected}, found {found}; use another \
+        --data-dir", dir.display())]
     Foreign {
         /// The directory.
         dir: PathBuf,
@@ -157,7 +164,7 @@ impl Disk {
             std::fs::rename(beside, &path)
         };
         if let Err(why) = in_place().or_else(anew) {
-            tracing::debug!("{TOLD}: {why}");
+            tracing::debug!("cannot write {TOLD}: {why}");
         }
     }
 

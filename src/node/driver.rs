@@ -194,7 +194,7 @@ impl Driver {
             self.tick();
             self.perform().await;
             if !self.cluster.is_calling() {
-                self.tell_caller(Ok("an election is under way"));
+                self.tell_caller(Ok("an election is in progress"));
             }
             self.publish();
         }
@@ -236,10 +236,10 @@ impl Driver {
         let led = std::mem::replace(&mut self.led, leads);
         if led && !leads && !self.desk.is_leaving() {
             let (term, now) = (self.cluster.highest_term(), self.cluster.leader());
-            let now = now.map_or("the office is vacant".to_owned(), |now| {
-                format!("node {now} leads")
+            let now = now.map_or("there is no leader".to_owned(), |now| {
+                format!("node {now} is the leader")
             });
-            let text = format!("no longer the leader: since term {term} {now}");
+            let text = format!("no longer the leader: in term {term}, {now}");
             self.desk.alert(Alert::Deposed, &text);
         }
     }

@@ -3,7 +3,7 @@
 //! dstack's gateway has one address for all its guests. It reads the name in the first bytes of a TLS connection and passes
 //! everything on, unopened, to `<instance id>-<port>s.<domain>` (dstack's usage guide; the `s` says "do not terminate").
 //!
-//! An endpoint on chain is written by whoever holds an NFT (attack F17). Addresses are dialled if they are one host's, private ones
+//! An endpoint on chain is written by whoever holds an NFT. Addresses are dialled if they are one host's, private ones
 //! too, since clusters live on LANs; all that leaves is a TLS hello. Names are dialled only if they are a guest's at a gateway that our own
 //! configuration lists.
 

@@ -136,7 +136,7 @@ impl Errands {
                     Report::Elected { term, mined: true }
                 }
                 Err(why) => {
-                    tracing::warn!("elect({term}): {why}");
+                    tracing::warn!("elect({term}) failed: {why}");
                     match why {
                         ChainError::NoGas { .. } | ChainError::OverBudget { .. } => {
                             let why = why.to_string();
@@ -157,7 +157,7 @@ impl Errands {
         let engine = self.engine.clone();
         self.run(&self.birthing, async move {
             if let Err(why) = engine.birth(&members).await {
-                tracing::warn!("the log's birth: {why}");
+                tracing::warn!("cannot bootstrap the Raft log: {why}");
             }
             Report::Done
         });
@@ -168,7 +168,7 @@ impl Errands {
         let engine = self.engine.clone();
         self.run(&self.seeking, async move {
             if let Err(why) = engine.seek().await {
-                tracing::debug!("seeking the engine's vote: {why}");
+                tracing::debug!("cannot start a Raft election: {why}");
             }
             Report::Done
         });
@@ -196,8 +196,9 @@ impl Errands {
                     .election(term, elected_block)
                     .await
                     .map_err(|why| why.to_string())?;
-                let record = record
-                    .ok_or_else(|| format!("no LeaderElected({term}) in block {elected_block}"))?;
+                let record = record.ok_or_else(|| {
+                    format!("block {elected_block} has no LeaderElected({term}) event")
+                })?;
                 if engine.with_state(|state| state.log_id.is_none()) {
                     let genesis = Body::Genesis {
                         cluster,
@@ -230,7 +231,7 @@ impl Errands {
                 Ok(committed) => {
                     tracing::info!(index = committed.index, "TermStart({term}) is committed")
                 }
-                Err(why) => tracing::warn!("TermStart({term}): {why}"),
+                Err(why) => tracing::warn!("cannot commit TermStart({term}): {why}"),
             }
             Report::Done
         });
@@ -300,9 +301,9 @@ impl Errands {
             match engine.propose(entry, PROPOSE_DEADLINE).await {
                 Ok(committed) => tracing::info!(
                     index = committed.index,
-                    "the log adopted roster {roster_hash}"
+                    "committed membership {roster_hash} to the log"
                 ),
-                Err(why) => tracing::debug!("Members: {why}"),
+                Err(why) => tracing::debug!("cannot commit the membership change: {why}"),
             }
             Report::Done
         });
@@ -314,8 +315,8 @@ impl Errands {
         self.run(&self.following, async move {
             match engine.follow_members(PROPOSE_DEADLINE).await {
                 Ok(MembersStep::Steady) => {}
-                Ok(step) => tracing::debug!("the log's voters: {step:?}"),
-                Err(why) => tracing::debug!("the log's voters: {why}"),
+                Ok(step) => tracing::debug!("changing the Raft voters: {step:?}"),
+                Err(why) => tracing::debug!("cannot change the Raft voters: {why}"),
             }
             tokio::time::sleep(FOLLOW_EVERY).await;
             Report::Done
@@ -340,11 +341,11 @@ impl Errands {
         self.run(&self.seating, async move {
             match chain.seat(&wallet, &due).await {
                 Ok(sent) => {
-                    tracing::info!(tx = %sent.tx, block = sent.block, "seated {due:?}");
+                    tracing::info!(tx = %sent.tx, block = sent.block, "nodes {due:?} are now voting members");
                     Report::Seated
                 }
                 Err(why) => {
-                    tracing::warn!("seat({due:?}): {why}");
+                    tracing::warn!("seat({due:?}) failed: {why}");
                     tokio::time::sleep(SEAT_AGAIN).await;
                     Report::Done
                 }
@@ -382,7 +383,7 @@ impl Errands {
     fn write(&self, entry: Body) -> bool {
         let taken = self.entries.try_send(entry).is_ok();
         if !taken {
-            tracing::debug!("the log is behind: an entry waits for its next turn");
+            tracing::debug!("the proposal queue is full; the entry will be retried");
         }
         taken
     }
@@ -438,7 +439,7 @@ async fn write_in_order(engine: Engine, desk: Arc<Desk>, mut queue: mpsc::Receiv
         for (name, outcome) in names.iter().zip(written) {
             match outcome {
                 Ok(at) => tracing::debug!("entry {name} at {}: {:?}", at.index, at.outcome),
-                Err(why) => tracing::debug!("entry {name}: {why}"),
+                Err(why) => tracing::debug!("entry {name} failed: {why}"),
             }
         }
     }

@@ -73,14 +73,19 @@ pub struct Missing {
     pub remedy: String,
 }
 
-/// Without the remedy, which stands beside it or behind it.
+impl Missing {
+    /// `what` of a lost quorum.
+    pub(crate) const QUORUM: &'static str = "a majority of members";
+}
+
+/// Leaves out the remedy and the final period.
 impl fmt::Display for Missing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{}: expected {}, found {}",
-            self.what, self.expected, self.found
-        )
+        let (what, expected, found) = (self.what, &self.expected, &self.found);
+        match what {
+            Self::QUORUM => write!(f, "No quorum: {found} reachable, {expected} needed"),
+            _ => write!(f, "Waiting for {what}. Needed: {expected}. Found: {found}"),
+        }
     }
 }
 
@@ -107,7 +112,7 @@ pub type Told = (String, Option<Missing>);
 
 /// What is said while something is missing.
 pub fn waiting(missing: Missing) -> Told {
-    let summary = format!("waiting: {missing}; {}", missing.remedy);
+    let summary = format!("{missing}. {}", missing.remedy);
     (summary, Some(missing))
 }
 
@@ -194,7 +199,7 @@ impl Facts {
     /// One sentence without the remedy of what is missing.
     pub fn sentence(&self) -> String {
         match &self.missing {
-            Some(missing) => format!("waiting: {missing}"),
+            Some(missing) => missing.to_string(),
             None if self.summary.is_empty() => "this node is starting".to_owned(),
             None => self.summary.clone(),
         }

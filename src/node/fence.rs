@@ -1,5 +1,5 @@
 //! When this boot ends by itself. Another boot of its token ends it at once, and for good. Whom the contract lists no longer keeps its vote in the log, and
-//! nothing else, until the log has taken it out: two that went together would leave the others without a quorum (attack F10). Whose messages the log has
+//! nothing else, until the log has taken it out: two that went together would leave the others without a quorum. Whose messages the log has
 //! closed while it was cut off begins anew, because only another session may trade.
 
 use crate::driver::{Driver, Ended};
@@ -88,18 +88,19 @@ impl Driver {
             Some(m) if m.incarnation > ours => {
                 let (newer, place) = (m.incarnation, &m.endpoint);
                 Some(Fence::Superseded(format!(
-                    "incarnation {newer} of token {token} has registered from {place}; this one is {ours}: only one may \
-                     run, the newer wins"
+                    "incarnation {newer} of token {token} has registered from {place} and replaces this process \
+                     (incarnation {ours}); only one process may run per token"
                 )))
             }
             Some(m) if m.incarnation < ours => Some(Fence::TakenBack(format!(
-                "the contract lists incarnation {} of token {token}, this one is {ours}: a reorganisation took its registration back",
+                "the contract lists incarnation {} of token {token}, but this process is incarnation {ours}: a \
+                 chain reorganisation reverted its registration",
                 m.incarnation
             ))),
             Some(m) if view.founding && view.elected_block != 0 && !m.seated => {
                 Some(Fence::Unseated(format!(
-                    "the last seat of the cluster is gone and it is founded anew, by whoever registers from now on; start this \
-                     node again (token {token} has no seat)"
+                    "the cluster lost its last voter and is bootstrapping again, and token {token} is not one of \
+                     its voters; restart this node to register"
                 )))
             }
             Some(_) => None,
@@ -189,8 +190,8 @@ impl Driver {
         let enough =
             well.len() as u64 >= self.view.majority() || self.view.seated_count == 2 && leads;
         if turn && enough && self.can_pay_a_boot() {
-            let why = "the log has closed what this session says in the ledger, because it was cut off for too long";
-            self.say(Loudness::Warn, &format!("begins anew: {why}"));
+            let why = "the cluster closed this node's trading session because the node was unreachable for too long";
+            self.say(Loudness::Warn, &format!("restarting: {why}"));
             self.ended = Some(Ended::Anew(why.to_owned()));
         }
     }
@@ -202,8 +203,8 @@ impl Driver {
         let voters = self.engine.view().voters;
         if now >= self.resting_until && self.gate.is_disputed(&voters, patience) {
             self.resting_until = now + REST_MS;
-            let text = "the others take nothing that we write, because they do not see the members that our RPC endpoint shows, or because our clock is ahead \
-                        of theirs: check both; another node may lead";
+            let text = "the other nodes reject this leader's entries. Either its RPC endpoint shows a different \
+                membership than theirs, or its clock is ahead. Check both. Another node may take over as leader";
             self.say(Loudness::Warn, text);
         }
         now < self.resting_until

@@ -65,16 +65,17 @@ pub fn objection(verdict: &Verdict, config: &Config) -> Option<(String, &'static
     }
     let remedy = match reason {
         Reason::DstackFixture => {
-            "use another agent (dstack-simulator, or a machine with TDX); for development only: give \
-             --insecure-unattested-peers, and --node-name NAME to each node that shares this socket"
+            "use another guest agent (dstack-simulator, or a machine with TDX). For development only, pass \
+             --insecure-unattested-peers, and give each node that shares this socket its own --node-name NAME"
         }
         Reason::SimulatorNotAllowed => {
-            "use a machine with TDX; for development only: give --insecure-simulator-root with the simulator's root, which \
-             the simulator prints as \"quote root hash\", synod up as \"quote root\", and synod agent quote as \"root\""
+            "use a machine with TDX. For development only, pass the simulator's root to --insecure-simulator-root. \
+             The simulator prints it as \"quote root hash\", synod up as \"quote root\", and synod agent quote as \
+             \"root\""
         }
         _ => {
-            "correct the policy (--policy; docs/policy.toml has every field), the image or the compose text, so that this \
-             node admits what it is itself"
+            "change the policy (--policy; see docs/policy.toml), the image or the compose file so that this node \
+             passes its own policy"
         }
     };
     Some((refusal(reason, verdict), remedy))
@@ -94,7 +95,8 @@ fn refusal(reason: &Reason, verdict: &Verdict) -> String {
     }
     let whole = match failed.iter().any(|told| told.contains(CUT)) {
         true => {
-            "; values that end in … are whole in what `synod verify --json` makes of the guest agent's answer to GetQuote"
+            "; for the full values of those ending in …, run `synod verify --json` on the guest agent's \
+             GetQuote response"
         }
         false => "",
     };
@@ -123,7 +125,7 @@ pub fn shown(verdict: &Verdict, config: &Config) -> String {
     match text.strip_prefix("REFUSED: ") {
         Some(why) => format!("UNATTESTED: {why}"),
         None => format!(
-            "UNATTESTED: this node shares its guest agent or was told to run unattested; {text}"
+            "UNATTESTED: this node shares its guest agent or is configured to run unattested; {text}"
         ),
     }
 }

@@ -80,7 +80,7 @@ pub async fn keep(keeper: Keeper) {
                 }
             }
             // the watcher says that the chain is silent
-            Err(why) => tracing::debug!("the wallet's balance: {why}"),
+            Err(why) => tracing::debug!("cannot read the wallet's balance: {why}"),
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
@@ -103,12 +103,12 @@ impl Keeper {
         let elections = gas.elections();
         let text = if low {
             format!(
-                "gas is low: wallet {wallet} holds {holds} ether, enough for {elections} elections of {ELECTIONS_LOW}; synod contract fund {} sends \
-                 some",
+                "gas is low: wallet {wallet} holds {holds} ether, enough for {elections} elections \
+                 ({ELECTIONS_LOW} are recommended). Add funds: synod contract fund {}",
                 self.token
             )
         } else {
-            format!("gas is enough again: {holds} ether, {elections} elections")
+            format!("gas is sufficient again: {holds} ether, enough for {elections} elections")
         };
         let line = format!("Node {}: {text}", self.token);
         if low {

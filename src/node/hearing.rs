@@ -71,13 +71,18 @@ impl Driver {
             Some(Difference::Theirs(token, index)) => (
                 token,
                 format!(
-                    "the log of node {token} is another one than ours at entry {index}: its disk or its program is at fault, or ours if others say so too; whoever is wrong deletes the folder `log` in its data directory and starts again"
+                    "the log of node {token} differs from this node's log at entry {index}. If other nodes also \
+                     report node {token}, its disk or software is faulty; otherwise this node's may be. First \
+                     check that a quorum of the other nodes is healthy and has the log. Then stop the faulty \
+                     node, delete the `log` directory in its data directory, and restart it"
                 ),
             ),
             Some(Difference::Ours(index)) => (
                 self.config.token,
                 format!(
-                    "our log is another one than that of most members at entry {index}: this node takes no part any more; stop it, delete the folder `log` in its data directory, and start it again"
+                    "this node's log differs from the majority's at entry {index}, so it has stopped \
+                     participating. First check that a quorum of the other nodes is healthy and has the log. Then \
+                     stop this node, delete the `log` directory in its data directory, and restart it"
                 ),
             ),
         };
@@ -121,8 +126,9 @@ impl Driver {
             from.map_or("a link".to_owned(), |a| a.to_string()),
         );
         let text = format!(
-            "frames of another process as node {} (incarnation {found}) arrive from {place}: this one is incarnation \
-             {ours}, the newer wins; if that one still runs it stops by itself, if not somebody plays a recording",
+            "received messages from an older process of node {} (incarnation {found}) via {place}; this process is \
+             incarnation {ours} and replaces it. If the older process is still running, it will stop by itself; \
+             otherwise its messages are being replayed",
             self.config.token
         );
         self.say(lines::Loudness::Warn, &text);

@@ -216,9 +216,12 @@ fn guarded(backend: Shared, access: Access) -> (Router, Bare) {
 pub(crate) fn trusted(backend: Shared, more: Router, more_routes: &str) -> Router {
     let more = more.route_layer(from_fn(query::check));
     let all = routes().with_state(backend).merge(more);
-    closed(all, &format!("{ROUTES}; here also {more_routes}"))
-        .layer(from_fn(guard::bounded))
-        .layer(Extension(Reader::Own))
+    closed(
+        all,
+        &format!("{ROUTES}; on the control socket also {more_routes}"),
+    )
+    .layer(from_fn(guard::bounded))
+    .layer(Extension(Reader::Own))
 }
 
 const ROUTES: &str = "GET / /status /counter /members /members/<token>/verdict /log /balances /trades /clock /proofs /peers /info \
@@ -243,7 +246,7 @@ fn readable(backend: &Shared) -> Result<(), Problem> {
 
 fn unknown(uri: &Uri, routes: &str) -> Problem {
     Problem::of(&NO_ROUTE).detail(format!(
-        "{:?} is not a route; there are {routes}",
+        "{:?} is not a route. Available routes: {routes}",
         path(uri)
     ))
 }
@@ -251,7 +254,7 @@ fn unknown(uri: &Uri, routes: &str) -> Problem {
 fn wrong_method(method: &Method, uri: &Uri, routes: &str) -> Problem {
     let method: String = method.as_str().chars().take(20).collect();
     Problem::of(&WRONG_METHOD).detail(format!(
-        "{} does not take {method}; there are {routes}",
+        "{} does not support {method}. Available routes: {routes}",
         path(uri)
     ))
 }

@@ -39,21 +39,21 @@ pub fn of_cluster(leader: Option<Token>, notice: &Notice) -> (Loudness, String) 
         } => (
             Warn,
             format!(
-                "Node {token} restarted with an older disk, or an empty one: its log ends at entry {}, its boot before had {}; it \
-                 stays muted until the leader has brought it up to date",
+                "Node {token} restarted with an older or empty disk: its log ends at entry {}, but had reached \
+                 entry {} before. It cannot vote until it has caught up with the leader",
                 found.index, expected.index
             ),
         ),
         Notice::CannotPay(term) => (
             Warn,
             format!(
-                "elected for term {term}, and cannot pay for the transaction: whoever can hands the ballots in; give this node gas \
-                 (synod contract fund)"
+                "elected for term {term}, but cannot pay for the election transaction. Another member may submit \
+                 it. Add gas with synod contract fund"
             ),
         ),
         Notice::Pays { term, candidate } => (
             Info,
-            format!("pays for the election of Node {candidate}, term {term}"),
+            format!("paying for the election of Node {candidate}, term {term}"),
         ),
         Notice::LeaderGone(term) if leader.is_some() => (
             Warn,
@@ -61,7 +61,7 @@ pub fn of_cluster(leader: Option<Token>, notice: &Notice) -> (Loudness, String) 
         ),
         Notice::LeaderGone(term) => (
             Info,
-            format!("the office is vacant - triggering election for term {term}"),
+            format!("no leader - triggering election for term {term}"),
         ),
         Notice::Candidate(term) => (
             Info,
@@ -70,7 +70,7 @@ pub fn of_cluster(leader: Option<Token>, notice: &Notice) -> (Loudness, String) 
         Notice::Leading(term) => (Info, format!("COORDINATOR for term {term}")),
         Notice::Unmuted(term) => (
             Info,
-            format!("caught up with term {term}: votes, signs and answers again"),
+            format!("caught up with term {term}; voting and serving reads again"),
         ),
         Notice::Synchronized { leader, members } => {
             let known: Vec<u64> = members.iter().map(|token| token.0).collect();
@@ -81,7 +81,7 @@ pub fn of_cluster(leader: Option<Token>, notice: &Notice) -> (Loudness, String) 
         Notice::CallRefused(why) => (Warn, format!("No election: {}", refusal(*why))),
         Notice::HandsOver { term, to } if leader == Some(*to) => (
             Info,
-            format!("Node {to} stands again - election for term {term}"),
+            format!("Node {to} is a candidate again - election for term {term}"),
         ),
         Notice::HandsOver { term, to } => (
             Info,
@@ -89,68 +89,79 @@ pub fn of_cluster(leader: Option<Token>, notice: &Notice) -> (Loudness, String) 
         ),
         Notice::ColdStart(term) => (
             Warn,
-            format!("no unmuted majority is left: voting by disk for term {term} (cold start)"),
+            format!(
+                "cold start: a majority has restarted, so nodes vote in term {term} using the log on their disk"
+            ),
         ),
         Notice::Lost(loss) => (Warn, lost(*loss)),
         Notice::NoLog(term) => (
             Warn,
             format!(
-                "elected for term {term} after a restart with an empty disk: the log is lost or was never born; \
-                 restart a node that still holds it"
+                "elected for term {term}, but restarted with an empty disk: the log is lost or was never created. \
+                 Start a node that still has the log"
             ),
         ),
     }
 }
 
 /// Behind the state of a node that may not trade.
-pub const CLOSED: &str = "; it was cut off for so long that the log has closed what it says in the ledger: to trade again it begins anew, as soon as enough others are well";
+pub const CLOSED: &str = "; its trading session was closed because it was unreachable for too long. It will \
+    restart to trade again once enough other nodes are healthy";
 /// After a full disk.
-pub const ROOM: &str = "there is room on the disk again: the log goes on";
+pub const ROOM: &str = "disk space is available again; writes have resumed";
 
 /// What ends a silence of the chain in which nobody leads, and what works until then.
-pub const UNLED: &str = "start the chain, or correct --rpc: until then nobody can be elected, and this node is read-only";
+pub const UNLED: &str = "Start the chain, or correct --rpc. Until then, no leader can be elected and this node is \
+    read-only.";
 
 /// What a node is while its disk is full.
 pub fn full(why: &str) -> String {
     format!(
-        "read-only, because the disk is full ({why}): reads are answered with what is applied here, others lead, and all goes on by itself when there is room"
+        "read-only because the disk is full ({why}). This node serves local reads and cannot be the leader. It \
+         resumes automatically when space is freed"
     )
 }
 
 /// To an owner who accepts a loss that is none.
-pub const NOTHING_LOST: &str = "nothing waits for an owner here: it is asked for at a node that has restarted and whose /status names synod recover, when most members cannot elect by their disks";
+pub const NOTHING_LOST: &str = "no recovery is pending on this node. Run synod recover only on a restarted node \
+    whose /status asks for it";
 /// To one whose word counts.
 pub const LOSS_ACCEPTED: &str =
-    "its owner lets this node vote although something of the log may be lost, until somebody leads";
+    "the owner accepted possible data loss; this node may vote until a leader is elected";
 /// When that is not enough.
-pub const LOSS_WAITS: &str = "its owner accepts that something of the log may be lost; waits for the owners of as many nodes as make a majority. If no member has a log any more, \
-     all that have a seat must be here before another one begins: end the seat of a machine that is gone (synod contract deactivate)";
+pub const LOSS_WAITS: &str = "the owner accepted possible data loss; waiting for the owners of a majority of nodes \
+    to do the same. If no member has a log, every voter must be online before a new log starts. Remove a voter \
+    that is permanently lost with synod contract deactivate";
 
 /// Why nobody is elected after a cold start, and what ends that.
 pub fn lost(loss: Loss) -> String {
     let what = match loss {
         Loss::NoLog => {
-            "this node has lost its log, and too few others are there with theirs".to_owned()
+            "this node has lost its log, and too few nodes with a log are online".to_owned()
         }
         Loss::Short { found } => format!(
-            "most members had more of the log when they elected last than anybody here, where it ends at entry {found}: the disks are old copies"
+            "the disks are out of date: the longest log online ends at entry {found}, but a majority had more \
+             entries at the last election"
         ),
     };
     format!(
-        "{what}; start the members that still have their disks; only if those are lost for good, the owner lets this node go on without: synod recover"
+        "{what}. Start the members that still have their disks. Only if those disks are permanently lost, the \
+         owner can accept the data loss with synod recover"
     )
 }
 
 fn refusal(why: CallRefusal) -> &'static str {
     match why {
-        CallRefusal::Muted => "this node is muted after its restart",
-        CallRefusal::NotAVoter => "only seated members with a live registration may call one",
-        CallRefusal::TooSoon => {
-            "one was held a moment ago, or is under way; try again in some seconds"
+        CallRefusal::Muted => "this node is recovering from a restart and cannot vote yet",
+        CallRefusal::NotAVoter => {
+            "only voting members with a valid registration can call an election"
         }
-        CallRefusal::ChainSilent => "the chain cannot be read, so none could end",
+        CallRefusal::TooSoon => {
+            "an election is in progress or has just finished; try again in a few seconds"
+        }
+        CallRefusal::ChainSilent => "the chain is unreachable, so an election cannot complete",
         CallRefusal::NoAnswer => {
-            "the leader did not hand over in time; it hears each member once in a while, try again or ask at another node"
+            "the leader did not hand over in time; try again, or use another node"
         }
     }
 }
@@ -169,10 +180,10 @@ pub fn of_ledger(me: Token, news: &News) -> Option<(Loudness, String)> {
                 offer.with
             ),
         ),
-        News::Declined { why, .. } => (Debug, format!("a wish was declined: {why}")),
+        News::Declined { why, .. } => (Debug, format!("trade request declined: {why}")),
         News::AskedBefore { offer, .. } => (
             Debug,
-            format!("a wish was sent again: it is trade {}", offer.id),
+            format!("trade request is a retry of trade {}", offer.id),
         ),
         News::Asks(offer) => (Info, asks(offer)),
         News::Heard(offer) => (Debug, format!("TRADE_REQUEST {} delivered", offer.id)),
@@ -188,21 +199,22 @@ pub fn of_ledger(me: Token, news: &News) -> Option<(Loudness, String)> {
         News::OfferedAnew { void, offer } => (
             Info,
             format!(
-                "trade {void} ended with its session: offered again as {}",
+                "trade {void} was dropped when its session ended; offered again as {}",
                 offer.id
             ),
         ),
         News::Void(offer) => (
             Info,
             format!(
-                "trade {} is void: it ended with the session that offered it",
+                "trade {} is void: the session that offered it has ended",
                 undecided(me, offer)
             ),
         ),
         News::Outdone { offer, by } => (
             Warn,
             format!(
-                "trade {} refused: Node {} signed two offers under this number, and the log has decided the other one, of {} credits with Node {}",
+                "trade {} refused: Node {} signed two offers with this id, and the other one ({} credits with Node \
+                 {}) was committed",
                 undecided(me, offer),
                 offer.id.proposer,
                 by.amount,
@@ -213,7 +225,9 @@ pub fn of_ledger(me: Token, news: &News) -> Option<(Loudness, String)> {
             Info,
             format!("Buffering message for causal delivery ({from}:{sequence})"),
         ),
-        News::Refused { from, why } => (Warn, format!("refused a message of node {from}: {why}")),
+        News::Refused { from, why } => {
+            (Warn, format!("rejected a message from node {from}: {why}"))
+        }
     })
 }
 
@@ -265,7 +279,8 @@ pub fn expired(record: &TradeRecord) -> String {
     match offer.expires_ms.saturating_sub(record.time_ms) / 1_000 {
         0 => "nobody confirmed it in time".to_owned(),
         left_s => format!(
-            "by the leader's clock it would live for {left_s} s, and {most_s} s are the most: the clock of Node {} is ahead of the leader's; set the one that is wrong, and offer again",
+            "the offer would be valid for {left_s} s by the leader's clock, but the limit is {most_s} s. The clock \
+             of Node {} is ahead of the leader's. Correct the wrong clock and offer again",
             offer.id.proposer
         ),
     }
@@ -275,7 +290,7 @@ pub fn expired(record: &TradeRecord) -> String {
 pub fn waits(me: Token, offer: &Offer, now_unix_ms: u64) -> (Loudness, String) {
     let left_s = offer.expires_ms.saturating_sub(now_unix_ms).div_ceil(1_000);
     let text = format!(
-        "trade {} waits: Node {} does not answer; the offer lives until {} UTC ({left_s} s)",
+        "trade {} is pending: Node {} is not responding. The offer expires at {} UTC ({left_s} s)",
         undecided(me, offer),
         offer.with,
         time_of_day(offer.expires_ms)
@@ -288,7 +303,7 @@ fn asks(offer: &Offer) -> String {
     let (id, amount, from) = (offer.id, offer.amount, offer.id.proposer);
     let what = match offer.side {
         Side::Sell => format!("wants to sell you {amount} credits"),
-        Side::Buy => format!("wants to buy {amount} credits of you"),
+        Side::Buy => format!("wants to buy {amount} credits from you"),
     };
     let price = offer.terms.price;
     let price = price.map_or(", no price".to_owned(), |price| format!(" at {price}"));
@@ -302,19 +317,20 @@ fn asks(offer: &Offer) -> String {
 }
 
 /// To whoever takes an offer back while the disk takes nothing.
-pub const CANCELLED_IN_MEMORY: &str = "the offer is not taken back for good yet: the disk does not take it (make room if it is full). It is taken back as soon as it does; if this \
-     node restarts before, it makes the offer again";
+pub const CANCELLED_IN_MEMORY: &str = "the cancellation could not be written to disk (free some space if the disk \
+    is full). The node keeps retrying. If it restarts before that succeeds, it will send the offer again";
 /// To whoever says something of a trade in a cluster of too many members.
-pub const NO_ROOM_TO_SAY: &str = "nothing was said: more members trade than a clock has room for";
+pub const NO_ROOM_TO_SAY: &str =
+    "the trade was not updated: the vector clock has no room for another trading member";
 
 /// That a word went out.
 pub fn said(id: TradeId, word: Word) -> String {
     let what = match word {
         Word::Accept => "accepted",
         Word::Reject => "rejected",
-        Word::Cancel => "taken back",
+        Word::Cancel => "cancelled",
     };
-    format!("trade {id} is {what}; the log decides")
+    format!("trade {id} is {what}; waiting for the outcome to be committed")
 }
 
 /// `HH:MM:SS`, UTC.
@@ -360,7 +376,7 @@ mod tests {
         };
         assert_eq!(
             waits(Token(1), &offer, 1_795_305_569_500).1,
-            "trade 1-1-3 (sell 2.5 to Node 2) waits: Node 2 does not answer; the offer lives until 23:59:59 UTC (30 s)"
+            "trade 1-1-3 (sell 2.5 to Node 2) is pending: Node 2 is not responding. The offer expires at 23:59:59 UTC (30 s)"
         );
         let mut record = TradeRecord {
             offer,

@@ -1,5 +1,5 @@
 //! Links between members: mutual TLS, then one hello in each direction, then messages. Until both hellos have
-//! verified nothing else is read (attack F17), so whoever reaches [`LinkService`] is a registered member in
+//! verified nothing else is read, so whoever reaches [`LinkService`] is a registered member in
 //! its current incarnation, on this very TLS session, and one whose evidence we have admitted. Evidence itself is fetched
 //! the same way, by a connection that carries nothing else ([`Links::evidence`]): any registered member may ask for it.
 //!
@@ -143,7 +143,8 @@ pub trait LinkService: Send + Sync + 'static {
 pub enum LinkError {
     /// The port.
     #[error(
-        "cannot listen for links on {address}: {why}; another process (perhaps a second copy of this node) has the port: stop it, or choose with --link-port"
+        "cannot listen for peer connections on {address}: {why}. Stop the process that uses the port (possibly \
+         another copy of this node), or set --link-port"
     )]
     Bind {
         /// Which.
@@ -162,14 +163,14 @@ pub enum LinkError {
     },
     /// Its evidence is not admitted.
     #[error(
-        "token {token} is not admitted: its evidence does not hold here; GET /members says why"
+        "token {token} is not admitted because its evidence has not passed verification; see GET /members"
     )]
     NotAdmitted {
         /// Whom we meant.
         token: Token,
     },
     /// It does not hold this document (yet), or cannot take a quote now.
-    #[error("token {token} at {endpoint} has no such evidence now ({wanted:?})")]
+    #[error("token {token} at {endpoint} cannot provide the requested evidence now ({wanted:?})")]
     NoEvidence {
         /// Whom we meant.
         token: Token,
@@ -180,7 +181,8 @@ pub enum LinkError {
     },
     /// The contract lists no usable endpoint.
     #[error(
-        "token {token} has no endpoint that may be dialled: an address, or a name below one of --gateway; its owner sets it in the contract"
+        "token {token} has no usable endpoint. Its owner must set an IP address, or a name under a --gateway \
+         domain, in the contract"
     )]
     NoAddress {
         /// Whom we meant.
@@ -217,7 +219,7 @@ pub enum LinkError {
         why: HelloRefused,
     },
     /// It refused our hello.
-    #[error("token {token} at {endpoint} refused our hello: {reason}; its own log says more")]
+    #[error("token {token} at {endpoint} refused the handshake: {reason}; see that node's log")]
     RefusedThere {
         /// Whom we meant.
         token: Token,
@@ -227,7 +229,7 @@ pub enum LinkError {
         reason: &'static str,
     },
     /// Dialling failed a moment ago.
-    #[error("token {token}: not dialled again for {wait_ms} ms after: {last}")]
+    #[error("token {token}: next connection attempt in {wait_ms} ms; last error: {last}")]
     BackOff {
         /// Whom we meant.
         token: Token,
@@ -237,13 +239,13 @@ pub enum LinkError {
         last: String,
     },
     /// Our own message is longer than a link carries.
-    #[error("a message of {len} bytes; a link carries {BODY_LEN_MAX}")]
+    #[error("a message of {len} bytes exceeds the link limit of {BODY_LEN_MAX} bytes")]
     TooLong {
         /// Its length.
         len: usize,
     },
     /// Too many requests wait.
-    #[error("token {token}: {IN_FLIGHT_MAX} requests wait for an answer already")]
+    #[error("token {token}: too many requests in flight (limit {IN_FLIGHT_MAX})")]
     Busy {
         /// Whom we meant.
         token: Token,
@@ -367,7 +369,7 @@ impl Links {
     pub fn close_all(&self) {
         self.0.stop.send_replace(true);
         for pipe in self.0.lock_pipes().drain(..) {
-            pipe.close("this node stops its links");
+            pipe.close("this node is closing its links");
         }
     }
 }
@@ -420,8 +422,7 @@ impl Shared {
     }
 }
 
-const ENDED_INCARNATION: &str =
-    "the incarnation of one side has ended, or its evidence no longer holds";
+const ENDED_INCARNATION: &str = "one side restarted or left, or its evidence is no longer valid";
 
 /// A task that panicked must not take the links with it: what they share is only maps.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -440,7 +441,7 @@ fn hurry(tcp: &tokio::net::TcpStream) -> std::io::Result<()> {
         let even = socket.set_tcp_thin_linear_timeouts(true);
         let limited = socket.set_tcp_user_timeout(Some(UNTAKEN_MAX));
         if let Err(why) = even.and(limited) {
-            tracing::debug!(%why, "this kernel sends lost messages again at its own pace");
+            tracing::debug!(%why, "cannot set TCP retransmission options; using the kernel's defaults");
         }
     }
     tcp.set_nodelay(true)

@@ -6,10 +6,8 @@
 use crate::facts::Missing;
 use synod_wire::{ChainView, Token};
 
-const SPEAKS: &str =
-    "start them again: until then this node's reads are local, and writes wait for a majority";
-const MUTED: &str =
-    "start them again: until then this restarted node answers no reads, and nobody can write";
+const SPEAKS: &str = "Until then, this node serves only local reads, and writes are unavailable.";
+const MUTED: &str = "Until then, this restarted node serves no reads, and writes are unavailable.";
 
 /// See the head of this file.
 pub(crate) struct Majority {
@@ -49,14 +47,19 @@ impl Majority {
             return None;
         }
         let lost_at = *self.lost_at.get_or_insert(now);
-        (now - lost_at >= self.patience_ms).then(|| Missing {
-            what: "a majority of members",
+        if now - lost_at < self.patience_ms {
+            return None;
+        }
+        let start = match needed - heard {
+            1 => gone.join(" or "),
+            count => format!("{count} of these: {}", gone.join(", ")),
+        };
+        let meanwhile = if muted { MUTED } else { SPEAKS };
+        Some(Missing {
+            what: Missing::QUORUM,
             expected: format!("{needed} of {seats}"),
-            found: format!(
-                "{heard}, this node included, and no word of {}",
-                gone.join(", ")
-            ),
-            remedy: if muted { MUTED } else { SPEAKS }.to_owned(),
+            found: format!("{heard} of {seats} voters"),
+            remedy: format!("Start {start}, or restore the network. {meanwhile}"),
         })
     }
 }
@@ -86,16 +89,14 @@ mod tests {
         let missing = majority.look(800, &view(), &[TWO, THREE], false);
         let missing = missing.expect("it has lasted");
         assert_eq!(missing.expected, "2 of 3");
-        assert_eq!(
-            missing.found,
-            "1, this node included, and no word of node 2, node 3"
-        );
-        for words in ["start them again", "reads are local", "writes wait"] {
+        assert_eq!(missing.found, "1 of 3 voters");
+        assert!(missing.to_string().starts_with("No quorum"), "{missing}");
+        for words in ["Start node 2 or node 3", "only local reads"] {
             assert!(missing.remedy.contains(words), "{}", missing.remedy);
         }
         let muted = majority.look(900, &view(), &[TWO, THREE], true);
         let remedy = muted.expect("still").remedy;
-        assert!(remedy.contains("answers no reads"), "{remedy}");
+        assert!(remedy.contains("serves no reads"), "{remedy}");
         assert_eq!(majority.look(1_000, &view(), &[THREE], false), None);
     }
 

@@ -316,43 +316,43 @@ impl Counted {
             ("frames_sent", "Frames sent", "kind", self.sent.clone()),
             (
                 "frames_received",
-                "Frames that verified",
+                "Frames received and verified",
                 "kind",
                 self.received.clone(),
             ),
             (
                 "frames_refused",
-                "Datagrams that were not read",
+                "Frames rejected",
                 "reason",
                 self.refused.clone(),
             ),
             (
                 "gate_refusals",
-                "Refusals by this node's own gates",
+                "Raft messages rejected by this node's fencing checks",
                 "reason",
                 self.gate_refusals.clone(),
             ),
             (
                 "alarms",
-                "Entries of the log that did not fit and did nothing, as applied here",
+                "Invalid log entries that this node applied as no-ops",
                 "kind",
                 self.alarms.clone(),
             ),
             (
                 "links_refused",
-                "Handshakes and link messages refused",
+                "Peer handshakes and link messages rejected",
                 "reason",
                 links,
             ),
             (
                 "attestation_refused",
-                "Challenges of strangers and members that got no quote",
+                "Attestation requests from clients and members that got no quote",
                 "reason",
                 self.attestations_refused.clone(),
             ),
             (
                 "evidence_renewals",
-                "Renewals of the registration that were tried",
+                "Attempts to renew the registration",
                 "outcome",
                 self.renewals.clone(),
             ),
@@ -361,7 +361,8 @@ impl Counted {
 
     /// Absent before the registration: an end in 1970 would alarm somebody.
     fn evidence(&self) -> Option<Named> {
-        let help = "Unix time at which the registered evidence ends, and with it this node's vote";
+        let help =
+            "Unix time at which the registered evidence expires and this node loses its vote";
         (self.evidence_until > 0).then_some((
             "evidence_expires_timestamp_seconds",
             help,
@@ -371,7 +372,7 @@ impl Counted {
 
     /// Absent until the wallet was looked at.
     fn gas(&self) -> Option<Named> {
-        let help = "Elections that this node's wallet can pay at today's price";
+        let help = "Elections that this node's wallet can pay for at the current gas price";
         let left = self.shown.gas.map(|gas| gas.elections());
         left.map(|left| ("gas_elections_left", help, left))
     }
@@ -382,47 +383,51 @@ impl Counted {
         [
             (
                 "links_accepted",
-                "Links accepted, both hellos verified",
+                "Incoming peer links that completed the handshake",
                 links.accepted,
             ),
             (
                 "links_dialled",
-                "Links dialled, both hellos verified",
+                "Outgoing peer links that completed the handshake",
                 links.dialled,
             ),
             (
                 "link_bytes_in",
-                "Bytes of link messages read",
+                "Bytes of link messages received",
                 links.bytes_in,
             ),
             (
                 "link_bytes_out",
-                "Bytes of link messages written",
+                "Bytes of link messages sent",
                 links.bytes_out,
             ),
             (
                 "datagrams_received",
-                "Datagrams handed to the driver",
+                "Datagrams that passed the packet filter and were queued",
                 udp.received,
             ),
             (
                 "datagrams_dropped",
-                "Datagrams dropped, queue full",
+                "Datagrams dropped because the queue was full",
                 udp.dropped,
             ),
             ("datagrams_sent", "Datagrams sent", udp.sent),
             (
                 "datagram_receive_errors",
-                "Errors of receiving",
+                "UDP receive errors",
                 udp.receive_errors,
             ),
-            ("datagram_send_errors", "Errors of sending", udp.send_errors),
+            ("datagram_send_errors", "UDP send errors", udp.send_errors),
             (
                 "engine_timer_elections",
-                "Elections the engine began unasked",
+                "Elections that Raft started on its own timer; should stay 0",
                 unasked,
             ),
-            ("trades", "Trades the log has decided", self.shown.trades),
+            (
+                "trades",
+                "Trades with a committed outcome",
+                self.shown.trades,
+            ),
         ]
     }
 
@@ -430,30 +435,34 @@ impl Counted {
         let (links, shown) = (&self.links, &self.shown);
         let reachable = shown.chain_reachable.into();
         [
-            ("links_open", "Links open now", links.open),
+            ("links_open", "Open peer links", links.open),
             (
                 "counter_value",
-                "The counter as applied here",
+                "Counter value applied on this node",
                 shown.counter_value,
             ),
-            ("term", "Election term of the contract", shown.term),
+            ("term", "Election term in the contract", shown.term),
             (
                 "is_leader",
-                "1 while this node is the leader in office",
+                "1 while this node is the leader",
                 shown.is_leader.into(),
             ),
             (
                 "muted",
-                "1 while this node may not vote, sign or answer reads",
+                "1 while this node is recovering from a restart and cannot vote, sign or serve reads",
                 shown.muted.into(),
             ),
             ("members", "Active members in the contract", shown.members),
             (
                 "chain_block",
-                "Newest block of the chain as read here",
+                "Latest block number that this node has read",
                 shown.chain_block,
             ),
-            ("chain_reachable", "1 while the chain answers", reachable),
+            (
+                "chain_reachable",
+                "1 while the RPC endpoint is reachable",
+                reachable,
+            ),
             (
                 "applied_index",
                 "Last log index applied",
@@ -461,27 +470,27 @@ impl Counted {
             ),
             (
                 "cold_starts",
-                "How often muted voters elected a leader by their disks",
+                "Elections in which restarted nodes voted using the log on their disk",
                 shown.cold_starts,
             ),
             (
                 "recoveries",
-                "How often owners went on although something of the log was lost",
+                "Recoveries in which owners accepted data loss",
                 shown.recoveries,
             ),
             (
                 "disk_full",
-                "1 while the disk is full and nothing is written",
+                "1 while the disk is full and this node is read-only",
                 shown.disk_full.into(),
             ),
             (
                 "log_stopped",
-                "1 when this node takes no part in the log: its disk is broken, or its log is another one",
+                "1 if this node has stopped replicating because its disk failed or its log diverged",
                 shown.log_stopped.into(),
             ),
             (
                 "event_listeners",
-                "Listeners of /events now",
+                "Clients connected to /events",
                 shown.listeners,
             ),
         ]

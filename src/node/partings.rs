@@ -59,16 +59,16 @@ impl Parting {
     fn words(&self, token: Token) -> String {
         let Some(Ending { tx, block, fate }) = self.ending else {
             return format!(
-                "Node {token} is no member any more since block {}; by which transaction is not known here",
+                "Node {token} is no longer a member since block {}; the transaction is not known",
                 self.block
             );
         };
         let what = match fate {
-            Fate::Transferred(to) => format!("its token went to {to}"),
+            Fate::Transferred(to) => format!("its token was transferred to {to}"),
             Fate::Revoked => "its token was revoked".to_owned(),
-            Fate::Kept => "its registration was ended".to_owned(),
+            Fate::Kept => "its registration was deactivated".to_owned(),
         };
-        format!("Node {token} is no member any more: {what} by transaction {tx} in block {block}")
+        format!("Node {token} is no longer a member: {what} by transaction {tx} in block {block}")
     }
 }
 
@@ -137,7 +137,7 @@ mod tests {
         partings.follow(&everybody, &fewer);
         let why = partings.why(ME, &theirs).expect("it is gone");
         assert!(
-            why.contains("since block 12") && why.contains("not known here"),
+            why.contains("since block 12") && why.contains("not known"),
             "{why}"
         );
         let ending = Ending {

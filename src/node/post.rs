@@ -47,7 +47,7 @@ impl Post {
 async fn deliver(links: Links, to: Token, mut frames: mpsc::Receiver<Vec<u8>>) {
     while let Some(frame) = frames.recv().await {
         if let Err(why) = links.frame(to, frame, SEND_WITHIN).await {
-            tracing::trace!(%to, "a frame did not leave over the link: {why}");
+            tracing::trace!(%to, "cannot send a frame over the link: {why}");
         }
     }
 }

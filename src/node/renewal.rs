@@ -156,11 +156,12 @@ impl Renewal {
             return;
         }
         let why = self.why.as_deref();
-        let why = why.unwrap_or("its renewal is under way and has not come about yet");
+        let why = why.unwrap_or("the renewal has not completed yet");
         if now >= self.until {
             self.expired = true;
             self.effects.push_back(Effect::Expired(format!(
-                "this node has NO VOTE since {}: its registration ended, because {why}; it still takes the leader's entries",
+                "this node has NO VOTE since {}: its registration expired because {why}. It still replicates the \
+                 leader's log",
                 moment(self.until)
             )));
             return;
@@ -173,7 +174,7 @@ impl Renewal {
         if due > self.warned {
             self.warned = due;
             self.effects.push_back(Effect::Warn(format!(
-                "this node loses its vote at {} (in {left} s), because {why}; it is tried again until then",
+                "this node loses its vote at {} (in {left} s) because {why}. It keeps retrying the renewal",
                 moment(self.until)
             )));
         }

@@ -44,7 +44,7 @@ pub enum NodeError {
     #[error("stopped: {0}")]
     Fenced(String),
     /// The same process should start again.
-    #[error("begins anew: {0}")]
+    #[error("restarting: {0}")]
     Anew(String),
     /// A setting contradicts what the cluster has agreed on.
     #[error("misconfigured: {0}")]
@@ -227,7 +227,7 @@ async fn open_doors(config: &mut Config) -> Result<Doors, Faults> {
             origin: format!("--{option}"),
             expected: format!("a free port at {address}"),
             found: why,
-            remedy: format!("stop the process that holds it, or give another --{option}"),
+            remedy: format!("stop the process that uses it, or set another --{option}"),
         });
     };
     let http = TcpListener::bind(config.http).await;
@@ -251,7 +251,7 @@ async fn open_doors(config: &mut Config) -> Result<Doors, Faults> {
         taken("link-port", config.link.to_string(), why.to_string());
     }
     if let Err(why) = &udp {
-        let both = format!("{} and the group {}", config.udp, config.group);
+        let both = format!("{} and multicast group {}", config.udp, config.group);
         taken("udp-port or --multicast-port", both, why.to_string());
     }
     match (http, links, udp) {

@@ -26,7 +26,8 @@ impl Driver {
             Sight::Turned(block, again) => self.turned(block.number, again),
             Sight::Trouble(trouble) => {
                 let text = format!(
-                    "the chain cannot be read: {}; the leader goes on, nobody can be elected, nothing is sent",
+                    "the chain is unreachable: {}. The current leader keeps working, but elections and \
+                     transactions are paused",
                     trouble.whole
                 );
                 let now = self.clock.now_ms();
@@ -86,7 +87,8 @@ impl Driver {
                 *trouble = Trouble {
                     aloud: "rpc_lags: the RPC endpoint shows an earlier block than before",
                     whole: format!(
-                        "RPC {rpc}: expected block {known} or a later one, found block {found}; nothing is decided until it has caught up"
+                        "RPC {rpc} is behind: expected block {known} or later, found block {found}. The node \
+                         ignores it until it catches up"
                     ),
                 };
             }
@@ -103,7 +105,7 @@ impl Driver {
         self.view.block.number = 0;
         self.cluster.handle(now, Event::ChainTurned);
         let text = format!(
-            "the chain was reorganised: block {block} is another one now; {again} transaction(s) of this node are sent again"
+            "the chain was reorganised: block {block} was replaced; resending {again} transaction(s) of this node"
         );
         self.say(lines::Loudness::Warn, &text);
     }

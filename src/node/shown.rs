@@ -135,7 +135,7 @@ impl Driver {
             .full
             .filter(|_| self.outgoing.is_none())?;
         if muted {
-            let text = format!("muted, and cannot catch up: the disk is full ({why})");
+            let text = format!("recovering, but cannot catch up because the disk is full ({why})");
             return Some((Phase::Joining, text));
         }
         Some((Phase::ReadOnly, lines::full(&why)))
@@ -174,8 +174,9 @@ impl Driver {
         let silent = self.board.update(|facts| facts.chain_trouble.is_some());
         (silent && self.cluster.leader_gone()).then(|| Missing {
             what: "RPC endpoint",
-            expected: format!("answers at {}", self.config.rpc_shown()),
-            found: "none that counts (chain.why), while nobody leads".to_owned(),
+            expected: format!("a response from {}", self.config.rpc_shown()),
+            found: "no usable response (see chain.why in /status), and there is no leader"
+                .to_owned(),
             remedy: lines::UNLED.to_owned(),
         })
     }
@@ -183,7 +184,8 @@ impl Driver {
     /// `listed`: the log lists this session, so what it says in the ledger counts.
     fn sentence(&self, muted: bool, listed: bool) -> (Phase, String) {
         if self.outgoing.is_some() {
-            let text = "the contract lists this node no longer: it keeps its vote in the log, and does nothing else, until the others have taken it out";
+            let text = "the contract no longer lists this node; it only acts as a Raft voter until the other nodes \
+                remove it";
             return (Phase::Fenced, text.to_owned());
         }
         let term = self.cluster.highest_term();
@@ -193,8 +195,8 @@ impl Driver {
             .member(self.config.token)
             .is_some_and(|m| !m.seated)
         {
-            let text = "registered after the log was born: the leader takes this node into the log, then into the \
-                        contract's quorum";
+            let text = "joining a running cluster: waiting for the leader to add this node to the log and make it \
+                a voter";
             return (Phase::Joining, text.to_owned());
         }
         // before the log is born nobody is listed, and nobody waits for it
@@ -210,30 +212,31 @@ impl Driver {
             return (phase, lines::lost(loss));
         }
         if muted {
-            let text = "restarted and muted: takes the leader's appends, does not vote, sign or answer reads yet";
+            let text = "recovering after a restart: catching up with the leader; cannot vote, sign or serve reads yet";
             return (phase, text.to_owned());
         }
         let text = match self.cluster.leader() {
             _ if self.cluster.in_office() => format!("leads term {term}"),
             Some(leader) if leader == self.config.token => {
-                format!("elected for term {term}, taking the office")
+                format!("elected for term {term}, becoming leader")
             }
             Some(leader) if self.cluster.leader_gone() => {
-                format!("node {leader}, leader of term {term}, is gone: electing")
+                format!("node {leader}, leader of term {term}, is gone: electing a new leader")
             }
             Some(leader) if phase == Phase::Joining => {
                 format!(
-                    "follows node {leader}, leader of term {term}, and waits until the log lists this session"
+                    "follows node {leader}, leader of term {term}; waiting for this session to be committed to the \
+                     log"
                 )
             }
             Some(leader) => format!("follows node {leader}, leader of term {term}"),
             None if self.view.lacks_founders() => {
                 format!(
-                    "waits for {} founding members, {} are registered",
+                    "waiting for {} founding members, {} are registered",
                     self.view.founders, self.view.seated_count
                 )
             }
-            None => format!("the office is vacant since term {term}: electing"),
+            None => format!("no leader since term {term}: electing one"),
         };
         (phase, text)
     }

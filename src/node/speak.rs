@@ -43,7 +43,7 @@ impl Driver {
     async fn direct(&mut self, token: Token, frame: &[u8]) {
         match self.book.udp(token) {
             Some(address) => self.udp.send_to(address, &self.seal.seal(frame)).await,
-            None => tracing::debug!("no address of node {token} yet"),
+            None => tracing::debug!("the address of node {token} is not known yet"),
         }
         if self.ways.needs_link(self.clock.now_ms(), token) {
             self.post.send(token, frame.to_vec());

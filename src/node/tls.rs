@@ -34,13 +34,13 @@ pub struct TlsIdentity {
 
 /// The certificate could not be made; a fault of this machine (no random numbers), not of a peer.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot make this boot's TLS certificate: {0}")]
+#[error("cannot generate this node's TLS certificate: {0}")]
 pub struct TlsFault(String);
 
 /// Another key than the one that this member's verified hello named.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "certificate key differs from the one of this member's verified hello: expected {expected}, found {found}"
+    "certificate key differs from the one in this member's earlier handshake: expected {expected}, found {found}"
 )]
 pub struct PinDiffers {
     /// SHA-256 of the SubjectPublicKeyInfo seen before, in the same incarnation.

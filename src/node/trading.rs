@@ -95,7 +95,7 @@ impl Driver {
             Ask::CallElection { reply } if self.caller.is_some() => {
                 // he may have gone
                 let _ = reply.send(Err(
-                    "another call for an election waits for its answer".to_owned()
+                    "another election request is already in progress".to_owned()
                 ));
             }
             Ask::CallElection { reply } => {
@@ -275,7 +275,7 @@ impl Driver {
         let again_at = self.clock.now_ms() + KEEP_AGAIN_MS;
         self.unkept = kept.err().map(|why| {
             if !why.is_full() {
-                let text = format!("the outbox cannot be kept: {why}");
+                let text = format!("cannot save pending trades to the outbox: {why}");
                 self.ended = Some(Ended::Broken(text));
             }
             Unkept { intents, again_at }
@@ -332,7 +332,8 @@ impl Driver {
         };
         let other = |option: &str, expected: String, found: String| {
             Some(Ended::Contradicted(format!(
-                "{option}: expected {expected} as in the cluster's Genesis, found {found}; leave it out, or correct it"
+                "{option} differs from the value that the cluster was created with: expected {expected}, found \
+                 {found}. Remove the option, or correct it"
             )))
         };
         if let Some(said) = credit.filter(|said| *said != agreed) {

@@ -4,7 +4,7 @@
 //! Each socket has a thread of its own, which asks a [`FirstLook`] about what comes: a flood keeps that thread busy, and neither the driver nor the API. It has
 //! no lower priority than others, or a busy machine would take living members for silent ones.
 //!
-//! Best effort by design: an I/O error is counted and never ends a loop (defect D20 of the prototype), a full
+//! Best effort by design: an I/O error is counted and never ends a loop, a full
 //! queue drops the newest. Nothing here looks into a datagram; who wrote it is decided by `wire::seal`.
 
 use crate::ways::Way;
@@ -163,17 +163,17 @@ impl Udp {
     /// Both sockets, or a sentence about the one that could not be had.
     pub fn bind(settings: UdpSettings) -> Result<Self, UdpError> {
         let unicast = unicast_socket(&settings).map_err(|why| UdpError {
-            act: "take",
+            act: "bind",
             address: settings.unicast,
             why,
-            remedy: "another process (perhaps a second copy of this node) has the port, or the address is \
-                     not of this machine: stop it, or choose with --udp-port and --host",
+            remedy: "stop the process that uses the port (possibly another copy of this node), or set --udp-port, \
+                and check that --host is an address of this machine",
         })?;
         let group = group_socket(&settings).map_err(|why| UdpError {
             act: "join",
             address: settings.group,
             why,
-            remedy: "name an interface of this machine with --interface, or a multicast group",
+            remedy: "set --interface to an interface of this machine, and check the multicast group address",
         })?;
         Ok(Self::over(Some(Sockets {
             to_all: settings.group.into(),
@@ -235,7 +235,8 @@ impl Udp {
                 && let Ok(SocketAddr::V4(own)) = sockets.unicast.local_addr()
                 && let Err(why) = SockRef::from(&*sockets.group).attach_filter(&but_from(own))
             {
-                tracing::debug!(%why, "this kernel hands us our own datagrams");
+                tracing::debug!(%why, "cannot attach the socket filter; this node will receive its own multicast \
+                    datagrams");
             }
         }
     }

@@ -175,7 +175,7 @@ impl Watcher {
         match self.chain.view_at(number).await {
             Ok(past) => past.map(|past| Sight::Past(Box::new(past))),
             Err(why) => {
-                tracing::debug!("the contract at block {number}: {why}");
+                tracing::debug!("cannot read the contract at block {number}: {why}");
                 None
             }
         }
@@ -257,7 +257,9 @@ async fn tell_endings(
                     }
                 }
                 Err(why) => {
-                    tracing::debug!("what ended the registration of token {token}: {why}");
+                    tracing::debug!(
+                        "cannot find the transaction that ended the registration of token {token}: {why}"
+                    );
                     break;
                 }
             }

@@ -68,7 +68,7 @@ pub(crate) async fn deliver(
     });
     let client = match client {
         Ok(client) => client,
-        Err(why) => return tracing::error!("the webhook cannot be used: {why}"),
+        Err(why) => return tracing::error!("cannot create the webhook client: {why}"),
     };
     let mut letters = Letters::default();
     tokio::select! {
@@ -165,7 +165,7 @@ impl Webhook {
         let taken = taken.map_or(0, |all| all.iter().filter(|one| one.is_ok()).count());
         if taken < rest.len() {
             tracing::warn!(
-                "this node ends, and the webhook did not take {} of the last {} alerts in time",
+                "shutting down with {} of the last {} webhook alerts undelivered",
                 rest.len() - taken,
                 rest.len()
             );
@@ -199,7 +199,7 @@ impl Webhook {
             };
             tracing::warn!(
                 alert = letter.alert.name(),
-                "the webhook did not take it ({turn} of {TRIES_MAX} tries): {why}"
+                "webhook delivery failed (attempt {turn} of {TRIES_MAX}): {why}"
             );
             if turn < TRIES_MAX {
                 tokio::time::sleep(pause).await;

@@ -258,7 +258,7 @@ async fn a_member_whose_log_is_another_one_is_named_and_the_others_go_on(
         let frame = liar.frame(None, &Message::Heartbeat(said));
         liar.send(world, leader, &frame)?;
         let told = std::fs::read_to_string(&world.node(leader).log)?;
-        ensure!(told.contains("the log of node 3 is another one than ours"));
+        ensure!(told.contains("the log of node 3 differs"));
         Ok(())
     })
     .await?;

@@ -232,7 +232,7 @@ async fn a_sold_node_that_is_told_to_leave_gives_the_seller_his_gas_and_ends_wel
     let answer = client().post(url).body("{\"refund\":true}").send().await?;
     let (code, said) = (answer.status().as_u16(), answer.text().await?);
     ensure!(
-        code == 200 && said.contains("had ended before"),
+        code == 200 && said.contains("had already ended"),
         "{code}: {said}"
     );
     let back = world.chain.balance_wei(seller.address()).await? - before;
@@ -264,10 +264,11 @@ async fn whoever_trades_with_a_sold_member_is_told_the_transaction_that_ended_it
     let seller = Wallet::from_secret(&DEV_KEYS[sold as usize - 1])?;
     let buyer = Address([0x92; 20]);
     let sale = operator::transfer(&world.chain, &seller, Token(sold), buyer).await?;
-    let why = format!("Node {sold} is no member any more");
-    let void = format!("of Node {sold} is void: it ended with the session that offered it; {why}");
+    let why = format!("Node {sold} is no longer a member");
+    let void = format!("of Node {sold} is void: the session that offered it has ended; {why}");
     let (tx, block) = (sale.tx, sale.block);
-    let by = format!("{why}: its token went to {buyer} by transaction {tx} in block {block}");
+    let by =
+        format!("{why}: its token was transferred to {buyer} by transaction {tx} in block {block}");
     eventually(SOON, "it is told", async || {
         let told = std::fs::read_to_string(&world.node(asked).log)?;
         ensure!(told.contains(&void), "not yet: {void}");

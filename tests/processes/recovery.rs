@@ -97,7 +97,7 @@ async fn two_disks_of_three_are_lost_and_an_owner_lets_the_third_go_on() -> Resu
     let leader = world.leader(SOON).await?;
     count(&world, leader, 5).await?;
     let (works, said) = recover(&world, 1).await?;
-    ensure!(!works && said.contains("nothing waits"), "{said}");
+    ensure!(!works && said.contains("no recovery is pending"), "{said}");
     let term = world.chain.view().await?.term;
     restart_all(&mut world, |world| {
         for id in [2, 3] {
@@ -113,10 +113,10 @@ async fn two_disks_of_three_are_lost_and_an_owner_lets_the_third_go_on() -> Resu
     let url = format!("http://127.0.0.1:{}", world.node(2).http);
     let words = ["recover", "--node", &url, "--token", "2"];
     let (works, said) = by_cold_wallet(&world, 0, &words).await?;
-    ensure!(!works && said.contains("expected a signature of"), "{said}");
+    ensure!(!works && said.contains("must be signed by"), "{said}");
     waits_for_its_owner(&world, 2, "lost its log").await?;
     let (works, said) = by_cold_wallet(&world, 1, &words).await?;
-    ensure!(works && said.contains("may be lost"), "{said}");
+    ensure!(works && said.contains("possible data loss"), "{said}");
     let leader = world.leader_after(term, SOON).await?;
     world.all_speak(SOON).await?;
     assert_eq!(count(&world, leader, 1).await?, 6);
@@ -182,7 +182,7 @@ async fn old_copies_of_all_disks_lead_nobody_before_owners_accept_what_is_missin
     })
     .await?;
     for id in 1..=3 {
-        waits_for_its_owner(&world, id, "old copies").await?;
+        waits_for_its_owner(&world, id, "out of date").await?;
     }
     for id in 1..=3 {
         let (works, said) = recover(&world, id).await?;
@@ -442,7 +442,7 @@ async fn overheard(world: &World, id: u64) -> Result<Vec<u8>> {
 /// What the older one said arrives late: the newer one tells its people that there was, or is, another.
 async fn reports_the_older_one(world: &World, id: u64, udp: u16, said: &[u8]) -> Result<()> {
     let socket = UdpSocket::bind("127.0.0.1:0")?;
-    let told = format!("frames of another process as node {id} (incarnation 1) arrive");
+    let told = format!("an older process of node {id} (incarnation 1)");
     eventually(SOON, "the newer one reports the older one", async || {
         socket.send_to(said, ("127.0.0.1", udp))?;
         let log = std::fs::read_to_string(world.dir.path().join("twin.log"))?;
@@ -471,7 +471,7 @@ async fn of_two_live_copies_of_one_disk_the_older_incarnation_stops() -> Result<
     let stopped = stopped.with_context(|| world.logs())?;
     ensure!(stopped.success(), "a supervisor starts it again: {stopped}");
     let said = std::fs::read_to_string(&world.node(leader).log)?;
-    let why = "only one may run, the newer wins";
+    let why = "only one process may run per token";
     ensure!(said.contains(why), "{said}");
     world.kill(leader)?; // it has ended: nobody asks it any more
     world.leader_after(term, SOON).await?;

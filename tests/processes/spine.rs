@@ -178,9 +178,9 @@ async fn a_killed_leader_is_replaced_and_comes_back_muted_then_speaks(
         "the killed node was muted and caught up",
         async || {
             let log = std::fs::read_to_string(&world.node(first).log)?;
-            ensure!(log.contains("restarted and muted"), "never muted");
+            ensure!(log.contains("recovering after a restart"), "never muted");
             ensure!(
-                log.contains("votes, signs and answers again"),
+                log.contains("voting and serving reads again"),
                 "never unmuted"
             );
             Ok(())

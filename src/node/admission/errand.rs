@@ -101,7 +101,10 @@ impl UnderWay {
     async fn next(&mut self) -> Option<(Due, Result<Verdict, String>)> {
         let (task, outcome) = match self.tasks.join_next_with_id().await? {
             Ok((task, outcome)) => (task, outcome),
-            Err(why) => (why.id(), Err(format!("judging it failed: {why}"))),
+            Err(why) => (
+                why.id(),
+                Err(format!("the verification task failed: {why}")),
+            ),
         };
         self.whose.remove(&task).map(|due| (due, outcome))
     }
@@ -117,7 +120,10 @@ fn conclude(
     match outcome {
         Ok(verdict) => admissions.judged(due, &verdict, now_ms, now_s),
         Err(why) => {
-            tracing::debug!("evidence of node {}: {why}", due.member.token);
+            tracing::debug!(
+                "cannot verify the evidence of node {}: {why}",
+                due.member.token
+            );
             admissions.failed(due, &why, now_ms);
             None
         }
@@ -158,7 +164,7 @@ impl Appraiser {
             let found = Hash(Sha256::digest(&fetched.document).into());
             if found != expected {
                 return Err(format!(
-                    "the document it shows has hash {found}, the contract names {expected}"
+                    "the member sent an evidence document with hash {found}, but the contract lists {expected}"
                 ));
             }
         }
@@ -181,13 +187,13 @@ impl Appraiser {
             tls_spki: Some(fetched.spki.0),
             nonce: Some(nonce),
             nonce_time: Some(nonce_time),
-            // the contract's own acts go by it; among peers it stops nobody (attack F18)
+            // the contract's own acts go by it; among peers it stops nobody
             registered_until: None,
         };
         let judged = self.attester.appraise(&document, &expected, now).await;
         judged.map_err(|why| {
             // what members make of each other is for strangers, too
-            tracing::debug!("judging the evidence of node {}: {why}", member.token);
+            tracing::debug!("cannot verify the evidence of node {}: {why}", member.token);
             why.aloud().to_owned()
         })
     }
@@ -209,12 +215,12 @@ impl Appraiser {
             .await
             .map_err(|why| {
                 // as above
-                tracing::debug!("block {number} for the evidence of node {token}: {why}");
+                tracing::debug!("cannot read block {number} to verify the evidence of node {token}: {why}");
                 why.aloud().to_owned()
             })?
             .ok_or_else(|| {
                 format!(
-                    "node {token}'s quote names block {number}, which our endpoint does not have"
+                    "node {token}'s quote refers to block {number}, which this node's RPC endpoint does not have"
                 )
             })?;
         let nonce = Nonce::Block {
@@ -235,10 +241,11 @@ pub fn line(change: &Change) -> String {
     match standing {
         Standing::Admitted => format!("node {token} is admitted: {why}"),
         Standing::Refused => format!(
-            "node {token} is NOT admitted: {why}; it gets no link, no new seat and no trade until its evidence holds"
+            "node {token} is NOT admitted: {why}. It cannot connect, become a voter or trade until its evidence \
+             passes verification"
         ),
         Standing::Pending => format!("node {token} is no longer admitted: {why}"),
-        Standing::Unattested => format!("node {token} is let in UNATTESTED: {why}"),
+        Standing::Unattested => format!("node {token} is admitted UNATTESTED: {why}"),
     }
 }
 
@@ -262,7 +269,7 @@ mod tests {
         let (whose, outcome) = under_way.next().await.expect("one ended");
         assert_eq!(whose.member.token, Token(2));
         let why = outcome.expect_err("no verdict");
-        assert!(why.starts_with("judging it failed"), "{why}");
+        assert!(why.starts_with("the verification task failed"), "{why}");
         assert!(under_way.has_room_for(Token(2)) && under_way.next().await.is_none());
     }
 

@@ -142,7 +142,11 @@ fn a_verdict_is_made_anew_before_it_ends_and_its_lapse_is_said_once() {
     assert_eq!(before, "VERIFIED", "it holds to its end");
     let shown = a.shown(PEER, 1_005).expect("listed");
     assert_eq!(shown.standing, Standing::Pending);
-    assert!(shown.verdict.contains("ended at 1005"), "{}", shown.verdict);
+    assert!(
+        shown.verdict.contains("expired at 1005"),
+        "{}",
+        shown.verdict
+    );
     assert!(
         shown.verdict.contains("its node does not answer"),
         "what keeps it out: {}",
@@ -265,7 +269,7 @@ fn the_insecure_option_lets_everybody_in_and_says_so() {
     assert!(admits(&a, 5));
 }
 
-/// Whoever begins anew has judged nobody, and needs the votes of those that were sold meanwhile (F10).
+/// Whoever begins anew has judged nobody, and needs the votes of those that were sold meanwhile.
 #[test]
 fn a_former_member_that_votes_in_the_log_is_judged_by_whoever_has_not_yet() {
     let a = Admissions::new(ME, false);

@@ -118,7 +118,7 @@ impl Endorser {
         trouble: Option<CollateralError>,
     ) -> AttestError {
         let found = trouble.map_or_else(|| "nothing".to_owned(), |why| why.to_string());
-        let nowhere = || "nowhere: --collateral is not given".to_owned();
+        let nowhere = || "no source (--collateral is not set)".to_owned();
         AttestError::NoCollateral {
             fmspc: fmspc.to_owned(),
             from: self.cache.as_ref().map_or_else(nowhere, Cache::name),

@@ -1,6 +1,6 @@
 //! Whose quote is next. The TDX driver takes one quote at a time, so whoever asks for many delays everybody behind him:
 //! strangers could keep a node from renewing its own registration, and a member that was refused could keep the others from
-//! going on to admit us (attack F26).
+//! going on to admit us.
 //!
 //! Rule: one quote is under way at a time; upon a free driver the node's own wish goes first, then members that we admit,
 //! then the other members, then strangers; but after each turn of a member that we do not admit, one stranger goes before
@@ -126,7 +126,7 @@ impl Lane {
     pub fn place(self: &Arc<Self>, who: Asker) -> Result<Place, NoPlace> {
         let (rank, line, kind, member) = match who {
             Asker::Owner | Asker::Address(_) => {
-                (Rank::Stranger, &self.strangers, "strangers", None)
+                (Rank::Stranger, &self.strangers, "API clients", None)
             }
             Asker::Member { token, admitted } => match admitted {
                 true => (Rank::Admitted, &self.admitted, "members", Some(token)),

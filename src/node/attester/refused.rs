@@ -13,7 +13,7 @@ pub enum AttestError {
     #[error(transparent)]
     Agent(#[from] AgentError),
     /// Nothing to judge the platform by.
-    #[error("collateral: expected one for FMSPC {fmspc} from {from}, found {found}; {remedy}")]
+    #[error("cannot get collateral for FMSPC {fmspc} from {from}: {found}; {remedy}")]
     NoCollateral {
         /// Family of the processor.
         fmspc: String,
@@ -25,7 +25,9 @@ pub enum AttestError {
         remedy: &'static str,
     },
     /// What the agent serves proves too little for this node's own policy.
-    #[error("guest agent at {socket}: expected {expected}, found {found}; {remedy}")]
+    #[error(
+        "cannot use the guest agent at {socket}: the node needs {expected}, but got {found}; {remedy}"
+    )]
     Unfit {
         /// Its socket.
         socket: String,
@@ -40,7 +42,7 @@ pub enum AttestError {
     #[error("--collateral: {0}")]
     Place(#[from] PlaceRefused),
     /// The process ends.
-    #[error("this node is stopping: no quote is taken any more")]
+    #[error("this node is shutting down and generates no more quotes")]
     Stopping,
 }
 
@@ -64,12 +66,12 @@ impl AttestError {
         match self {
             Self::Agent(why) => why.aloud(),
             Self::NoCollateral { .. } => {
-                "collateral_missing: there is none that counts for this platform"
+                "collateral_missing: no valid collateral is available for this platform"
             }
             Self::Unfit { .. } => {
-                "evidence_unfit: this node's own policy refuses what its guest agent shows"
+                "evidence_unfit: this node's own policy rejects the evidence from its guest agent"
             }
-            Self::Place(_) => "collateral_place: the place of collateral is none",
+            Self::Place(_) => "collateral_place: the collateral source is invalid",
             Self::Stopping => "stopping: this node is stopping",
         }
     }
@@ -101,14 +103,17 @@ impl From<AttestError> for BootError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChallengeRefused {
     /// This address or member had one a moment ago.
-    #[error("expected a pause of {} s between two quotes for one address or member; try again in {retry_after_s} s", super::lane::INTERVAL_MS / 1_000)]
+    #[error(
+        "each address or member may request one quote every {} s; retry in {retry_after_s} s",
+        super::lane::INTERVAL_MS / 1_000
+    )]
     TooSoon {
         /// When to try again.
         retry_after_s: u64,
     },
     /// Others wait.
     #[error(
-        "expected at most {} {kind} at one time, and they are there already; quotes are taken one after the other; try again in {retry_after_s} s",
+        "the quote queue is full (at most {} requests from {kind}); retry in {retry_after_s} s",
         super::lane::STRANGERS_MAX
     )]
     Busy {
@@ -118,15 +123,16 @@ pub enum ChallengeRefused {
         retry_after_s: u64,
     },
     /// This member waits already.
-    #[error(
-        "expected at most one quote of a member at a time, and one of yours waits or is being taken; try again in {retry_after_s} s"
-    )]
+    #[error("this member already has a quote request in progress; retry in {retry_after_s} s")]
     HasOne {
         /// When to try again.
         retry_after_s: u64,
     },
     /// It took too long.
-    #[error("expected a quote within {} s, found none: the agent is slow, or takes this node's own first", Self::DEADLINE.as_secs())]
+    #[error(
+        "no quote within {} s: the guest agent is slow, or busy with this node's own quote",
+        Self::DEADLINE.as_secs()
+    )]
     Late {
         /// When to try again.
         retry_after_s: u64,
@@ -148,7 +154,7 @@ impl ChallengeRefused {
     /// Before any of the rest exists.
     pub fn not_yet() -> Self {
         Self::Unavailable {
-            why: "this node is starting: it has no keys to vouch for yet".to_owned(),
+            why: "this node is starting and has no keys to attest yet".to_owned(),
             retry_after_s: 1,
         }
     }

@@ -4,7 +4,8 @@ use super::NodeBackend;
 use crate::facts::{Facts, Missing, Phase};
 use crate::http::types::{AdmissionStatus, Rejection};
 
-const REMEDY: &str = "run the compose file, dstack image and firmware that the other members' policy allows; rejected_by in /status has both values";
+const REMEDY: &str = "Run a compose file, dstack image and firmware that the other members' policy allows. See \
+    rejected_by in /status for the expected and actual values.";
 
 impl NodeBackend {
     pub(super) fn admission_status(&self) -> AdmissionStatus {

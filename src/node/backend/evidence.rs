@@ -60,7 +60,7 @@ impl NodeBackend {
             return None;
         }
         let verdict = admissions.shown(with, now).unwrap_or_default().verdict;
-        let why = format!("node {with} is not admitted here: {verdict}");
+        let why = format!("node {with} is not admitted by this node: {verdict}");
         Some(TradeRefused::Barred { why })
     }
 }

@@ -34,13 +34,17 @@ impl NodeBackend {
                 return Err(IncrementRefused::NotLeader { leader });
             }
             if leads && facts.pen_down {
-                return Err(unavailable("this leader is handing its office over"));
+                return Err(unavailable(
+                    "writes are paused while this node transfers leadership",
+                ));
             }
             if leads && let Err(why) = facts.writable() {
                 return Err(unavailable(&why));
             }
             if leads && !facts.in_office {
-                return Err(unavailable("elected, but the log has not confirmed it yet"));
+                return Err(unavailable(
+                    "this node was elected, but the first entry of its term is not committed yet",
+                ));
             }
             Ok(late.engine.clone())
         })
@@ -87,10 +91,11 @@ pub(super) fn told(
         Ok(Added::Before(written)) => Ok((incremented(written), true)),
         Ok(Added::OtherCount(count)) => Err(IncrementRefused::OtherBody { count }),
         Ok(Added::NoRoom) => Err(IncrementRefused::Unavailable {
-            why: "too many idempotency keys are remembered, and none is forgotten within its day; ask without one, or later".to_owned(),
+            why: "the idempotency key table is full, and keys are kept for a day; retry later, or send the request \
+                without a key".to_owned(),
             retry_after_s: NO_ROOM_RETRY_AFTER_S,
         }),
-        Ok(Added::Full) => Err(unavailable("the counter is at its highest value")),
+        Ok(Added::Full) => Err(unavailable("the counter has reached its maximum value")),
         Err(ProposeError::NotLeader { .. }) => Err(IncrementRefused::NotLeader { leader: None }),
         Err(ProposeError::Unavailable { why }) => Err(unavailable(&why)),
         Err(ProposeError::Unknown { why }) => Err(IncrementRefused::Unknown { why }),

@@ -49,7 +49,7 @@ impl NodeBackend {
             None => match Arc::clone(&self.judging).try_acquire_owned() {
                 Ok(turn) => Some(turn),
                 Err(_) => {
-                    let why = "another signature is being looked at";
+                    let why = "another adoption signature is being verified";
                     return ready(Err(unavailable(why.to_owned()))).boxed();
                 }
             },
@@ -59,15 +59,15 @@ impl NodeBackend {
             let _turn = turn;
             let found = signed(&chain, &asked, &signature).await.map_err(|why| {
                 // anybody may bring a signature
-                tracing::info!("a signature under the adoption cannot be judged: {why}");
+                tracing::info!("cannot verify an adoption signature: {why}");
                 unavailable(why.aloud().to_owned())
             });
             if !found? {
                 tokio::time::sleep(WRONG_COSTS).await;
                 return Err(AdoptionRefused::Wrong {
                     why: format!(
-                        "expected the signature of {} under the adoption of wallet {} of instance {} for token {} with number {}; synod contract \
-                         adopt --print shows what to sign",
+                        "This is not the signature of {} for adopting wallet {} of instance {} for token {} with \
+                         number {}. To see what to sign, run synod contract adopt --print.",
                         asked.owner, asked.wallet, asked.instance_id, asked.token, asked.number
                     ),
                 });
@@ -75,7 +75,7 @@ impl NodeBackend {
             let kept = adoption.keep(signature);
             kept.map_err(|why| unavailable(why.to_string()))?;
             Ok(format!(
-                "adopted by {}: this node registers as soon as it has gas",
+                "adopted by {}; this node will register as soon as it has gas",
                 asked.owner
             ))
         }
@@ -87,13 +87,15 @@ impl NodeBackend {
         let token = self.config.token;
         let refused = |why: &str| ready(Err(why.to_owned())).boxed();
         let Some((chain, wallet)) = self.chain.get().zip(self.purse.get()) else {
-            return refused("this node has no wallet yet, so there is nothing to leave; stop it");
+            return refused(
+                "this node has no wallet yet, so it is not registered; stop the process instead",
+            );
         };
         let Some((owner, tie)) = self.board.update(|facts| tie(facts, token)) else {
-            return refused("this node is registering at this moment; ask again in some seconds");
+            return refused("this node is registering; retry in a few seconds");
         };
         if self.desk.is_leaving() {
-            return refused("this node is leaving already");
+            return refused("this node is already leaving");
         }
         let farewell = Farewell {
             chain: chain.clone(),
@@ -177,10 +179,10 @@ impl Farewell {
     async fn say(&self, refund: bool) -> Result<String, String> {
         let (token, owner) = (self.token, self.owner);
         let mut message = match self.tie {
-            Tie::Waits | Tie::Registered => format!("node {token} ends"),
+            Tie::Waits | Tie::Registered => format!("node {token} is shutting down"),
             Tie::Over => format!(
-                "the registration of token {token} had ended before (sold, deactivated or expired): node {token} ends as soon as the others have taken \
-                 its vote out of the log"
+                "the registration of token {token} had already ended (sold, deactivated or expired). Node {token} \
+                 shuts down once the other nodes have removed it from the Raft voters"
             ),
         };
         if let Some(engine) = self.engine.as_ref().filter(|_| self.tie == Tie::Registered) {
@@ -188,16 +190,17 @@ impl Farewell {
             let told = tokio::time::timeout(TAIL_WITHIN, all_is_committed(engine)).await;
             if told.is_err() {
                 tracing::warn!(
-                    "the others do not answer: what this node wrote last may be lost with it"
+                    "the other nodes do not respond, so this node's latest uncommitted entries may be lost when it \
+                     leaves"
                 );
             }
             if let Err(why) = self.chain.deactivate(&self.wallet, token).await {
                 self.desk.leave(false);
-                return Err(format!("the registration was not ended: {why}"));
+                return Err(format!("cannot deactivate the registration: {why}"));
             }
             message = format!(
-                "node {token} has left: its registration has ended. Started again it registers again, unless the owner ends its adoption \
-                 (synod contract deactivate {token})"
+                "node {token} has left: its registration has ended. It registers again if restarted, unless the \
+                 owner revokes its adoption (synod contract deactivate {token})"
             );
         }
         if refund {
@@ -224,7 +227,7 @@ impl Farewell {
                 .is_err()
         {
             tracing::warn!(
-                "the others have not taken this node out of the log within {} s",
+                "the other nodes did not remove this node from the Raft voters within {} s; shutting down anyway",
                 self.longest.as_secs()
             );
         }
@@ -239,22 +242,23 @@ fn refunded(
     wallet: Address,
     left: Option<u128>,
 ) -> String {
-    let left = left.map_or("what is left".to_owned(), |wei| {
+    let left = left.map_or("the remainder".to_owned(), |wei| {
         format!("{} ether", in_ether(wei))
     });
     match paid {
         Ok(Some((sent, wei))) => format!(
-            ". Refund: {} ether went to {whom} (transaction {}); {left} stayed in the node's wallet {wallet}: put aside for the fee of this payment, and not \
-             needed for it",
+            ". Refund: {} ether went to {whom} (transaction {}); {left} stayed in the node's wallet {wallet} as \
+             the unused part of the fee reserve",
             in_ether(wei),
             sent.tx
         ),
         Ok(None) => format!(
-            ". Refund: nothing went to {whom}; {left} stayed in the node's wallet {wallet}, since the fee of sending it could take all of it"
+            ". Refund: nothing went to {whom}; {left} stayed in the node's wallet {wallet}, because the transfer \
+             fee could exceed it"
         ),
         Err(why) => format!(
-            ". Refund: no payment to {whom} is confirmed, because {why}; {left} stayed in the node's wallet {wallet}. Started again, the node can try once \
-             more: synod leave --refund"
+            ". Refund: the payment to {whom} is not confirmed ({why}); {left} stayed in the node's wallet \
+             {wallet}. To retry, start the node and run synod leave --refund"
         ),
     }
 }
@@ -307,12 +311,12 @@ mod tests {
         let paid = told(Ok(Some((sent, ETHER / 2))), Some(ETHER / 100));
         named(
             &paid,
-            &["0.5 ether went to", "0.01 ether stayed", "for the fee"],
+            &["0.5 ether went to", "0.01 ether stayed", "fee reserve"],
         );
         let poor = told(Ok(None), Some(ETHER / 100));
         named(
             &poor,
-            &["nothing went to", "0.01 ether stayed", "take all of it"],
+            &["nothing went to", "0.01 ether stayed", "could exceed"],
         );
         let silent = ChainError::Unavailable {
             rpc: "http://127.0.0.1:8545".to_owned(),
@@ -322,7 +326,7 @@ mod tests {
         let failed = told(Err(silent), None);
         named(
             &failed,
-            &["no payment", "no answer in time", "what is left stayed"],
+            &["not confirmed", "no answer in time", "the remainder stayed"],
         );
     }
 }

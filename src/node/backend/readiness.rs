@@ -10,9 +10,10 @@ use crate::http::types::Part;
 use crate::lines;
 use synod_chain::in_ether;
 
-const ROOM: &str = "make room: the node goes on by itself";
-const LOG: &str = "if its log is another one than the others', stop it, delete the folder `log` in its data directory and start it again; if its disk is \
-                   broken, start it with one that works (docs/operate.md)";
+const ROOM: &str = "Free some disk space. The node resumes automatically.";
+const LOG: &str = "If the disk has failed, restart the node on a working disk. If its log has diverged, first \
+    check that a quorum of the other nodes is healthy and has the log. Then stop this node, delete the `log` \
+    directory in its data directory, and restart it (docs/operate.md).";
 
 impl NodeBackend {
     pub(super) fn parts(&self, reader: Reader) -> Vec<Part> {
@@ -34,7 +35,7 @@ fn parts(facts: &Facts, fault: Option<&str>) -> Vec<Part> {
                 held_up = starting;
                 Some(waiting(facts))
             }
-            _ if held_up => Some((format!("waits for {waits_for}"), String::new())),
+            _ if held_up => Some((format!("waiting for {waits_for}"), String::new())),
             // elections end by themselves; what keeps them from that is another part
             ("leader", ..) if !is_led(facts) => Some((facts.summary.clone(), String::new())),
             _ => None,
@@ -96,38 +97,46 @@ fn well(facts: &Facts) -> [Part; 10] {
         // whoever leads goes on without it
         (Some(trouble), _) => {
             let why = &trouble.whole;
-            format!("silent, and needed for the next election: {why}")
+            format!("unreachable, and needed for the next election: {why}")
         }
         (None, Some(block)) => format!("read at block {block}"),
-        (None, None) => "answers".to_owned(),
+        (None, None) => "reachable".to_owned(),
     };
     let gas = facts.gas.map(|gas| {
         let balance = in_ether(gas.balance_wei);
-        format!("{balance} ether, {} elections", gas.elections())
+        format!("{balance} ether, enough for {} elections", gas.elections())
     });
     let low = facts.gas.filter(|gas| gas.elections() < ELECTIONS_LOW);
     let wallet = facts.wallet.map(|wallet| wallet.to_string());
     let wallet = wallet.unwrap_or_default();
     let seats = facts.view.as_ref().map_or(0, |view| view.seated_count);
-    let leader = facts.leader.map(|leader| format!("node {leader} leads"));
+    let leader = facts
+        .leader
+        .map(|leader| format!("node {leader} is the leader"));
     [
         part("chain", chain),
-        part("agent", format!("answers at {}", facts.socket)),
+        part("agent", format!("reachable at {}", facts.socket)),
         part("evidence", facts.attestation.clone()),
         part("adoption", format!("the owner adopted wallet {wallet}")),
         Part {
             remedy: low.map_or_else(String::new, |_| {
-                format!("soon it pays no election: synod contract fund {wallet}")
+                format!("Gas is low. Add funds: synod contract fund {wallet}")
             }),
-            ..part("gas", gas.unwrap_or_else(|| "enough".to_owned()))
+            ..part("gas", gas.unwrap_or_else(|| "sufficient".to_owned()))
         },
         part(
             "registration",
             format!("incarnation {}", facts.incarnation.0),
         ),
-        part("disk", "has room".to_owned()),
-        part("log", "up to date, votes and answers".to_owned()),
-        part("majority", format!("of {seats} seats is heard")),
+        part("disk", "has free space".to_owned()),
+        part(
+            "log",
+            "up to date; this node votes and serves reads".to_owned(),
+        ),
+        part(
+            "majority",
+            format!("a quorum of the {seats} voters is reachable"),
+        ),
         part("leader", leader.unwrap_or_default()),
     ]
 }
@@ -168,9 +177,12 @@ mod tests {
         let behind = ["gas", "registration", "disk", "log", "majority", "leader"];
         assert_eq!(names(&parts), behind);
         let gas = parts.iter().find(|part| !part.ok).expect("gas");
-        assert_eq!(gas.detail, "gas: expected 0.1 ether, found 0 ether");
+        assert_eq!(
+            gas.detail,
+            "Waiting for gas. Needed: 0.1 ether. Found: 0 ether"
+        );
         assert_eq!(gas.remedy, "send it there");
-        assert_eq!(parts[5].detail, "waits for gas");
+        assert_eq!(parts[5].detail, "waiting for gas");
     }
 
     #[test]

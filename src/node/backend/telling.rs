@@ -156,7 +156,7 @@ fn next_line(lines: &mut broadcast::Receiver<String>) -> Option<types::LineEvent
     let text = match lines.try_recv() {
         Ok(line) => line.chars().take(LINE_LEN_MAX).collect(),
         Err(TryRecvError::Lagged(lost)) => {
-            format!("({lost} lines are lost here; the log has them)")
+            format!("({lost} lines were dropped from this stream; see the node's log)")
         }
         Err(TryRecvError::Empty | TryRecvError::Closed) => return None,
     };
@@ -178,12 +178,15 @@ mod tests {
         };
         let mut facts = Facts {
             phase: Phase::WaitingForGas,
-            summary: "waiting: gas: expected 1 ether, found none; send some".to_owned(),
+            summary: "Waiting for gas. Needed: 1 ether. Found: none. send some".to_owned(),
             missing: Some(missing),
             ..Facts::default()
         };
         let told = state(&facts);
-        assert_eq!(told.sentence, "waiting: gas: expected 1 ether, found none");
+        assert_eq!(
+            told.sentence,
+            "Waiting for gas. Needed: 1 ether. Found: none"
+        );
         assert_eq!(told.remedy.as_deref(), Some("send some"));
         (facts.missing, facts.summary) = (None, "leads term 4".to_owned());
         (facts.in_office, facts.pen_down) = (true, true);
@@ -212,7 +215,7 @@ mod tests {
         });
         let [own, aloud] = states(&board.read());
         for (told, why) in [(own, trouble.whole.as_str()), (aloud, trouble.aloud)] {
-            let sentence = format!("waiting: RPC endpoint: expected answers, found {why}");
+            let sentence = format!("Waiting for RPC endpoint. Needed: answers. Found: {why}");
             assert_eq!(told.sentence, sentence);
             assert_eq!(told.remedy, Some(format!("mend it: {why}")));
         }

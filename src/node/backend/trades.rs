@@ -174,9 +174,9 @@ pub(super) async fn trade(
         why: why.to_owned(),
         retry_after_s: RETRY_AFTER_S,
     };
-    let mut progress = desk.trade(wish).ok_or_else(|| {
-        unavailable("this node is stopping, or has too many wishes before this one")
-    })?;
+    let mut progress = desk
+        .trade(wish)
+        .ok_or_else(|| unavailable("this node is shutting down, or its trade queue is full"))?;
     let first = tokio::time::timeout(OFFERED_WITHIN, progress.recv()).await;
     let offer = match first {
         Ok(Some(Progress::Offered(offer))) => offer,
@@ -197,7 +197,7 @@ pub(super) async fn trade(
             return Err(TradeRefused::OtherWish { id: offer.id });
         }
         Ok(None) | Err(_) => {
-            let why = "the node has not said whether the offer left".to_owned();
+            let why = "the node did not confirm that it sent the offer".to_owned();
             return Err(TradeRefused::OutcomeUnknown { why });
         }
     };

@@ -34,7 +34,7 @@ pub async fn connect(config: &Config, board: &Board) -> Result<Chain, BootError>
     let several = config.rpc.contains(',');
     let not_yet = Trouble {
         aloud: "rpc_not_asked: the RPC endpoint has not answered yet",
-        whole: "it has not answered yet".to_owned(),
+        whole: "no response yet".to_owned(),
     };
     board.update(|facts| facts.chain_trouble = Some(not_yet));
     loop {
@@ -86,9 +86,9 @@ pub(super) fn away(config: &Config, board: &Board, why: &ChainError) {
     board.held_up(Phase::WaitingForChain, &trouble, |why| {
         waiting(Missing {
             what: "RPC endpoint",
-            expected: format!("answers at {}", config.rpc_shown()),
+            expected: format!("a response from {}", config.rpc_shown()),
             found: why.to_owned(),
-            remedy: "start the chain, or correct --rpc".to_owned(),
+            remedy: "Start the chain, or correct --rpc.".to_owned(),
         })
     });
     board.update(|facts| facts.chain_trouble = Some(trouble));

@@ -26,10 +26,10 @@ pub(super) async fn ask<T>(
             Ok(answer) => {
                 match waited {
                     Some((phase @ Phase::WaitingForCollateral, what)) => {
-                        board.enter(phase, format!("there is {what} now"));
+                        board.enter(phase, format!("{what} is available now"));
                     }
                     Some((phase, what)) => {
-                        board.enter(phase, format!("the {what} answers again"));
+                        board.enter(phase, format!("the {what} is responding again"));
                     }
                     None => {}
                 }
@@ -42,7 +42,7 @@ pub(super) async fn ask<T>(
 
 /// Shown until it passes: the phase, and what is missing.
 fn hold_up(config: &Config, board: &Board, why: &AttestError) -> (Phase, &'static str) {
-    let again = format!("it is asked again for up to {:?}", config.agent_wait);
+    let again = format!("The node retries for up to {:?}.", config.agent_wait);
     let (phase, what, expected, whole, remedy) = match why {
         AttestError::NoCollateral {
             fmspc,
@@ -52,14 +52,14 @@ fn hold_up(config: &Config, board: &Board, why: &AttestError) -> (Phase, &'stati
         } => (
             Phase::WaitingForCollateral,
             "collateral",
-            format!("one for FMSPC {fmspc} from {from}"),
+            format!("collateral for FMSPC {fmspc} from {from}"),
             found.clone(),
-            format!("{remedy}; {again}"),
+            format!("To fix this, {remedy}. {again}"),
         ),
         other => (
             Phase::WaitingForAgent,
             "guest agent",
-            "an answer".to_owned(),
+            "a response".to_owned(),
             other.to_string(),
             again,
         ),
@@ -141,6 +141,6 @@ mod tests {
         .unwrap();
         let (phase, summary) = seen();
         assert_eq!(phase.name(), "waiting_for_collateral");
-        assert_eq!(summary, "there is collateral now");
+        assert_eq!(summary, "collateral is available now");
     }
 }

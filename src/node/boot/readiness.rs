@@ -62,11 +62,11 @@ pub(super) async fn ready(
         let missing = Missing {
             what: "gas",
             expected: format!(
-                "{need} ether (a registration and {ELECTIONS_LOW} elections) in wallet {wallet}"
+                "{need} ether in wallet {wallet}, for one registration and {ELECTIONS_LOW} elections"
             ),
             found: format!("{} ether", in_ether(state.balance_wei)),
             remedy: format!(
-                "send it there; for example: synod contract fund {wallet} --value {need} {}",
+                "Fund the wallet, for example: synod contract fund {wallet} --value {need} {}",
                 place(config)
             ),
         };
@@ -86,11 +86,11 @@ fn unadopted(config: &Config, asked: &Asked) -> Missing {
     } = asked;
     Missing {
         what: "adoption by the token's owner",
-        expected: format!("wallet {wallet} of instance {instance_id}"),
-        found: "none, or of another pair".to_owned(),
+        expected: format!("an adoption of wallet {wallet} of instance {instance_id}"),
+        found: "none for this wallet and instance".to_owned(),
         remedy: format!(
-            "as the owner {owner}: synod contract adopt {token} --wallet {wallet} --instance {instance_id} {}; for a cold wallet add \
-             --print --node {}",
+            "As the owner {owner}, run: synod contract adopt {token} --wallet {wallet} --instance {instance_id} \
+             {}; for a cold wallet add --print --node {}",
             place(config),
             advertised::own(config, Some(*instance_id))
                 .as_deref()

@@ -77,7 +77,7 @@ impl Outbox {
         synced.map_err(|why| self.disk.io(OUTBOX, why))?;
         parse(&bytes).map_err(|why| DiskError::Foreign {
             dir: self.disk.dir.clone(),
-            expected: format!("{OUTBOX} as this version writes it"),
+            expected: format!("{OUTBOX} in this version's format"),
             found: why.to_string(),
         })
     }

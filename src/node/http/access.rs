@@ -189,7 +189,7 @@ impl Keeper {
             let claim = Claim::read(claim)?;
             if request.headers().contains_key(idempotency::HEADER) {
                 return Err(idempotency::bad(
-                    "a header, which the signature does not cover: put \"key\" into the body",
+                    "A signature does not cover the Idempotency-Key header. Put \"key\" in the body instead.",
                 ));
             }
             return self.in_turn(subject, Some(claim));
@@ -228,11 +228,13 @@ impl Keeper {
         };
         let open = match self.access.from {
             Callers::Here(_) => "everything can be read".to_owned(),
-            Callers::Anywhere => format!("there are only GET {}", PUBLIC.join(" ")),
+            Callers::Anywhere => {
+                format!("only these routes are available: GET {}", PUBLIC.join(" "))
+            }
         };
         format!(
-            "expected the header Authorization: {bearer}{SCHEME} with a signature of the token's owner (synod request makes one); without \
-             it {open}"
+            "Send an Authorization header: {bearer}{SCHEME} with a signature of the node's owner (see synod \
+             request). Without it, {open}."
         )
     }
 }

@@ -3,50 +3,37 @@
 
 use super::Shared;
 use super::problem::Problem;
+use super::query::Parameters;
 use super::server::Caller;
 use crate::attester::ChallengeRefused;
 use crate::catalogue::{BAD_QUERY, NO_QUOTE, TOO_MANY_QUOTES};
 use axum::Extension;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
-use axum::http::header;
+use axum::extract::State;
+use axum::http::{Uri, header};
 use axum::response::{IntoResponse, Response};
-use serde::Deserialize;
 
-/// What stands behind the `?`.
-pub(super) const EXPECTED: &str =
-    "nonce= and 64 hex digits (32 bytes that nobody could foresee, from your own random source)";
-/// Characters of a wrong nonce that are shown.
-const SHOWN_MAX: usize = 80;
-
-#[derive(Debug, Deserialize)]
-pub(super) struct NonceQuery {
-    nonce: Option<String>,
-}
+pub(super) const USAGE: &str =
+    "Send nonce= with 64 hex digits (32 random bytes that you generate).";
 
 pub(super) async fn show(
     State(backend): State<Shared>,
     Extension(Caller(from)): Extension<Caller>,
-    query: Result<Query<NonceQuery>, QueryRejection>,
+    uri: Uri,
 ) -> Result<Response, Problem> {
-    let nonce = nonce(query)?;
+    let nonce = nonce(&uri)?;
     let json = backend.attestation(from, nonce).await?;
     let kind = [(header::CONTENT_TYPE, "application/json")];
     Ok((kind, json).into_response())
 }
 
-fn nonce(query: Result<Query<NonceQuery>, QueryRejection>) -> Result<[u8; 32], Problem> {
-    let bad = |found: String| {
-        Problem::of(&BAD_QUERY).detail(format!("expected {EXPECTED}, found {found}"))
-    };
-    let Query(query) = query.map_err(|why| bad(why.body_text()))?;
-    let text = query.nonce.ok_or_else(|| bad("none".to_owned()))?;
-    let mut nonce = [0; 32];
-    hex::decode_to_slice(&text, &mut nonce).map_err(|_| {
-        let shown: String = text.chars().take(SHOWN_MAX).collect();
-        bad(format!("{} characters: {shown:?}", text.chars().count()))
+fn nonce(uri: &Uri) -> Result<[u8; 32], Problem> {
+    let nonce = Parameters::of(uri)?.single("nonce", |text| {
+        let (text, mut nonce) = (synod_input::word(text), [0; 32]);
+        hex::decode_to_slice(text.strip_prefix("0x").unwrap_or(&text), &mut nonce)
+            .map(|()| nonce)
+            .map_err(|_| format!("not 32 bytes in hex. {USAGE}"))
     })?;
-    Ok(nonce)
+    nonce.ok_or_else(|| Problem::of(&BAD_QUERY).detail(format!("The nonce is missing. {USAGE}")))
 }
 
 impl From<ChallengeRefused> for Problem {

@@ -88,13 +88,15 @@ impl CertificateFiles {
                     digest = pair.digest;
                     shown.send_replace(pair.tls);
                     tracing::info!(
-                        "the API shows the renewed certificate of {}",
+                        "loaded the renewed API certificate from {}",
                         chain.display()
                     );
                 }
                 // perhaps one of two files is new, and the other one will be
                 Err(why) if why != said => {
-                    tracing::warn!("the API goes on with the certificate that it has: {why}");
+                    tracing::warn!(
+                        "cannot reload the API certificate, keeping the current one: {why}"
+                    );
                     said = why;
                 }
                 Err(_) => {}
@@ -113,10 +115,10 @@ impl Pair {
             .collect::<Result<Vec<_>, _>>()
             .map_err(|why| format!("{}: {why}", chain.display()))?;
         if certificates.is_empty() {
-            return Err(format!("{}: no certificate in PEM", chain.display()));
+            return Err(format!("{}: no certificate in PEM format", chain.display()));
         }
         let secret = PrivateKeyDer::from_pem_slice(&key_pem)
-            .map_err(|why| format!("{}: no private key in PEM ({why})", key.display()))?;
+            .map_err(|why| format!("{}: no private key in PEM format ({why})", key.display()))?;
         let fits = |why: rustls::Error| format!("{}: {why}", key.display());
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut tls = ServerConfig::builder_with_provider(provider)
@@ -139,10 +141,12 @@ fn bytes(path: &Path) -> Result<zeroize::Zeroizing<Vec<u8>>, String> {
     if len > FILE_LEN_MAX {
         let path = path.display();
         return Err(format!(
-            "{path}: {len} bytes, at most {FILE_LEN_MAX} are read"
+            "{path}: {len} bytes exceed the limit of {FILE_LEN_MAX} bytes for a PEM file"
         ));
     }
-    std::fs::read(path).map(Into::into).map_err(words)
+    let raw = zeroize::Zeroizing::new(std::fs::read(path).map_err(words)?);
+    // The PEM parser handles CRLF itself, and skips comments in any encoding. It needs help with a BOM and UTF-16.
+    Ok(synod_input::secret(&raw).map_or(raw, |text| text.into_bytes().into()))
 }
 
 #[cfg(test)]
@@ -178,6 +182,26 @@ mod tests {
         renewed.await.expect("a renewal").unwrap();
         drop(shown);
         following.await.unwrap();
+    }
+
+    #[test]
+    fn pem_files_may_have_a_bom_crlf_utf16_or_latin1_comments() {
+        let dir = tempfile::tempdir().unwrap();
+        let (chain, key) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
+        let pems = made("one.example");
+        let encodings: [fn(&str) -> Vec<u8>; 3] = [
+            |pem| format!("\u{feff}{}", pem.replace('\n', "\r\n")).into_bytes(),
+            |pem| {
+                let text = format!("\u{feff}{pem}");
+                text.encode_utf16().flat_map(u16::to_le_bytes).collect()
+            },
+            |pem| [b"M\xfcller\n".as_slice(), pem.as_bytes()].concat(),
+        ];
+        for encode in encodings {
+            std::fs::write(&chain, encode(&pems.0)).unwrap();
+            std::fs::write(&key, encode(&pems.1)).unwrap();
+            CertificateFiles::open(chain.clone(), key.clone()).unwrap();
+        }
     }
 
     #[test]

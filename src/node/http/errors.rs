@@ -15,7 +15,7 @@ pub(super) async fn list() -> Response {
 pub(super) async fn one(code: Result<Path<String>, PathRejection>) -> Result<Response, Problem> {
     let found = code.ok().and_then(|Path(code)| catalogue::find(&code));
     let fault = found.ok_or_else(|| {
-        Problem::of(&NO_ROUTE).detail("expected the code of a refusal; GET /errors lists them")
+        Problem::of(&NO_ROUTE).detail("Unknown error code. GET /errors lists all codes.")
     })?;
     Ok(tag::json(&told(fault)))
 }

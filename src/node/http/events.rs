@@ -32,7 +32,7 @@ pub(super) async fn show(
         let most = if from.is_none() { LISTENERS_HERE_MAX } else { LISTENERS_MAX };
         Problem::of(&TOO_MANY_READERS)
             .detail(format!(
-                "expected at most {most} listeners at one time, found another one; close a page that listens, or ask /status now and then"
+                "At most {most} clients can read /events at once. Close a web console, or poll /status instead."
             ))
             .retry_after(RETRY_AFTER_S)
     })?;

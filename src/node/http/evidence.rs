@@ -11,7 +11,8 @@ use axum::response::{IntoResponse, Response};
 pub(super) async fn show(State(backend): State<Shared>) -> Result<Response, Problem> {
     let document = backend.evidence().ok_or_else(|| {
         Problem::of(&NOT_REGISTERED)
-            .detail("expected a registered evidence document, found none: this node is starting; /status says what it waits for")
+            .detail("This node is starting and has not registered its evidence yet. GET /status shows what it is \
+                waiting for.")
             .retry_after(1)
     })?;
     let head = [

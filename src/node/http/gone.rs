@@ -4,33 +4,33 @@
 use super::problem::Problem;
 use crate::catalogue::DROPPED;
 
-const WHY: &str = "it let whoever reached this port spend the operator's money";
+const WHY: &str = "This route was removed because it let any client spend the operator's funds";
 
 /// `/mint-nft`.
 pub(super) async fn mint() -> Problem {
     gone(
-        "tokens are minted in the contract by its owner: synod contract mint ADDRESS NAME, or mintNodeAccess(to, name) with \
-         any wallet",
+        "The contract's owner mints tokens: run synod contract mint ADDRESS NAME, or call mintNodeAccess(to, name) \
+         from any wallet.",
     )
 }
 
 /// `/register` and `/register-instance`.
 pub(super) async fn register() -> Problem {
     gone(
-        "a node registers itself when it starts, as soon as the token's owner has adopted it (synod contract adopt, or \
-         adopt(tokenId, wallet, instanceId) with any wallet) and it can pay; GET /status says under \"missing\" what it \
-         waits for, with the command that brings it",
+        "A node registers itself at startup, once it has gas and the token's owner has adopted it (synod contract \
+         adopt, or adopt(tokenId, wallet, instanceId) from any wallet). \"missing\" in GET /status shows what it \
+         is waiting for and the command to run.",
     )
 }
 
 /// `/register-peer`.
 pub(super) async fn register_peer() -> Problem {
     gone(
-        "a node's endpoint is a part of the registration that it makes itself when it starts: restart it with another \
-         --link-port, or have the token's owner call setEndpoint(tokenId, endpoint); GET /members shows the endpoints",
+        "A node registers its endpoint at startup. To change it, restart the node with another --link-port, or \
+         have the token's owner call setEndpoint(tokenId, endpoint). GET /members shows the endpoints.",
     )
 }
 
 fn gone(instead: &str) -> Problem {
-    Problem::of(&DROPPED).detail(format!("{WHY}; {instead}"))
+    Problem::of(&DROPPED).detail(format!("{WHY}. {instead}"))
 }

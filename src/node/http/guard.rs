@@ -51,8 +51,10 @@ impl<'a> Guard<'a> {
             .any(|origin| !same_origin(origin, scheme, host))
         {
             let found = shown(headers.get(header::ORIGIN));
-            return Err(Problem::of(&FOREIGN_ORIGIN)
-                .detail(format!("expected no Origin or \"{scheme}://{host}\", found {found}; other pages may not use this API")));
+            return Err(Problem::of(&FOREIGN_ORIGIN).detail(format!(
+                "Cross-origin requests are not allowed. The Origin header must be absent or \
+                    \"{scheme}://{host}\", but is {found}."
+            )));
         }
         let site = headers.get_all("sec-fetch-site");
         if site
@@ -61,7 +63,7 @@ impl<'a> Guard<'a> {
             && !follows_a_link(request)
         {
             return Err(Problem::of(&CROSS_SITE).detail(
-                "a page of another site asked the browser for this; open the address yourself",
+                "Cross-site requests are not allowed. Enter the node's address in the browser directly.",
             ));
         }
         Ok(())
@@ -77,7 +79,7 @@ impl<'a> Guard<'a> {
         host.filter(|host| self.is_ours(host)).ok_or_else(|| {
             let found = shown(first);
             Problem::of(&UNKNOWN_HOST).detail(format!(
-                "expected Host to be an IP address, localhost or a name of --http-names, found {found}"
+                "The Host header must be an IP address, localhost or a name in --http-names, but is {found}."
             ))
         })
     }
@@ -200,7 +202,7 @@ pub(super) async fn in_time(
     let answer = tokio::time::timeout(answer_max, answer).await;
     answer.unwrap_or_else(|_| {
         Problem::of(&NO_ANSWER)
-            .detail("the outcome is unknown; ask /status before you try again")
+            .detail("The outcome is unknown. Check GET /status before you retry.")
             .into_response()
     })
 }
@@ -222,10 +224,10 @@ async fn with_bounded_body(request: Request) -> Result<Request, Problem> {
     match tokio::time::timeout(BODY_MAX, reading).await {
         Ok(Ok(bytes)) => Ok(Request::from_parts(parts, Body::from(bytes))),
         Ok(Err(_)) => Err(Problem::of(&BODY_REFUSED).detail(format!(
-            "expected a complete body of at most {BODY_LEN_MAX} bytes; no route needs more"
+            "The request body is incomplete or larger than {BODY_LEN_MAX} bytes."
         ))),
         Err(_) => Err(Problem::of(&BODY_TOO_SLOW).detail(format!(
-            "expected the whole body within {} s",
+            "The request body did not arrive within {} s.",
             BODY_MAX.as_secs()
         ))),
     }

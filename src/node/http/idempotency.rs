@@ -18,22 +18,25 @@ pub(super) fn key(headers: &HeaderMap, body: Option<String>) -> Result<Option<St
         (None, _, None) => return Ok(None),
         (None, _, Some(key)) => key,
         (Some(one), None, None) => {
-            let text = one.to_str().map_err(|_| bad("other bytes"))?;
+            let text = one
+                .to_str()
+                .map_err(|_| bad("The key contains characters that are not printable ASCII."))?;
             let inner = text.strip_prefix('"').and_then(|t| t.strip_suffix('"'));
             inner.unwrap_or(text).to_owned()
         }
-        (Some(_), ..) => return Err(bad("several")),
+        (Some(_), ..) => return Err(bad("More than one key was sent.")),
     };
     let len = text.chars().count();
     match (1..=KEY_LEN_MAX).contains(&len) {
         true => Ok(Some(text)),
-        false => Err(bad(&format!("{len} characters"))),
+        false => Err(bad(&format!("The key has {len} characters."))),
     }
 }
 
-pub(super) fn bad(found: &str) -> Problem {
+pub(super) fn bad(why: &str) -> Problem {
     Problem::of(&BAD_KEY).detail(format!(
-        "expected one key of 1 to {KEY_LEN_MAX} printable characters, a new one for each wish (a UUID), found {found}"
+        "{why} Send one key of 1 to {KEY_LEN_MAX} printable characters, and use a new one (such as a UUID) for \
+         each request."
     ))
 }
 

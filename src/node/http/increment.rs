@@ -1,15 +1,16 @@
 //! `POST /increment`: only the leader adds; others say who it is, or pass it on if they are asked to (`?forward=true`). A refusal means "not
-//! added", except for 504, which means "nobody knows yet": asked again with the same `Idempotency-Key` it is added once (attack F23).
+//! added", except for 504, which means "nobody knows yet": asked again with the same `Idempotency-Key` it is added once.
 
+use super::object::{self, Field, Object};
 use super::problem::Problem;
-use super::{Shared, idempotency, object, traced, types};
+use super::query::Parameters;
+use super::{Shared, idempotency, traced, types};
 use crate::catalogue::{BAD_INCREMENT, KEY_USED, NOT_LEADER, NOT_NOW, OUTCOME_UNKNOWN};
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Response};
-use serde::Deserialize;
 use serde_json::{Value, json};
 use synod_wire::TraceContext;
 
@@ -41,19 +42,6 @@ pub struct Increment {
     pub forward: bool,
     /// The client's own name for the request, for the leader's log.
     pub traced: Option<TraceContext>,
-}
-
-/// The body; none = by one.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Body {
-    #[serde(default = "one")]
-    count: u32,
-    key: Option<String>,
-}
-
-fn one() -> u32 {
-    1
 }
 
 /// Why nothing was added.
@@ -89,10 +77,12 @@ pub(super) async fn add(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
-    let forward = uri
-        .query()
-        .is_some_and(|query| query.split('&').any(|p| p == "forward=true"));
-    let Body { count, key } = read(&body)?;
+    let forward = Parameters::of(&uri)?.forward()?;
+    let (count, key) = read(&body).map_err(|why| {
+        Problem::of(&BAD_INCREMENT).detail(format!(
+            r#"{why}. Send an empty body, or {{"count": N}} with N from 1 to {COUNT_MAX}."#
+        ))
+    })?;
     let wish = Increment {
         count,
         key: idempotency::key(&headers, key)?,
@@ -114,7 +104,7 @@ async fn told(backend: &Shared, wish: Increment) -> Result<Response, Problem> {
 /// Upon a request that says nothing more, by one.
 pub(super) async fn add_one(backend: &Shared) -> Response {
     let wish = Increment {
-        count: one(),
+        count: 1,
         key: None,
         forward: false,
         traced: None,
@@ -122,22 +112,19 @@ pub(super) async fn add_one(backend: &Shared) -> Response {
     told(backend, wish).await.into_response()
 }
 
-fn read(body: &[u8]) -> Result<Body, Problem> {
-    let bad = |found: String| {
-        let expected = format!(r#"expected nothing or {{"count": 1…{COUNT_MAX}}}"#);
-        Problem::of(&BAD_INCREMENT).detail(format!("{expected}, found {found}"))
+/// The count and the idempotency key.
+fn read(body: &[u8]) -> Result<(u32, Option<String>), String> {
+    let body = object::decode(body)?;
+    let fields = Object::parse(&body, &["count", "key"])?;
+    let count = match fields.get("count") {
+        None => 1,
+        Some(field) => match u32::try_from(field.integer()?) {
+            Ok(count @ 1..=COUNT_MAX) => count,
+            Ok(_) | Err(_) => return Err(field.invalid("out of range")),
+        },
     };
-    if body.is_empty() {
-        return Ok(Body {
-            count: one(),
-            key: None,
-        });
-    }
-    let asked: Body = object::read(body).map_err(bad)?;
-    match (1..=COUNT_MAX).contains(&asked.count) {
-        true => Ok(asked),
-        false => Err(bad(format!("count {}", asked.count))),
-    }
+    let key = fields.non_null("key").map(Field::string).transpose()?;
+    Ok((count, key))
 }
 
 impl From<IncrementRefused> for Problem {
@@ -149,11 +136,11 @@ impl From<IncrementRefused> for Problem {
                         token,
                         url: Some(url),
                         ..
-                    }) => format!("the leader is token {token} at {url}; ask there"),
+                    }) => format!("The leader is node {token} at {url}. Send the request there, or add ?forward=true."),
                     Some(LeaderHint {
                         token, url: None, ..
-                    }) => format!("the leader is token {token}; ask it"),
-                    None => "nobody leads now, and an election is under way: ask again".to_owned(),
+                    }) => format!("The leader is node {token}. Send the request there, or add ?forward=true."),
+                    None => "There is no leader while an election is in progress. Retry shortly.".to_owned(),
                 };
                 let refused = Self::of(&NOT_LEADER).detail(detail);
                 let refused = match leader {
@@ -169,12 +156,14 @@ impl From<IncrementRefused> for Problem {
             }
             IncrementRefused::OtherBody { count } => {
                 Self::of(&KEY_USED).detail(format!(
-                    "this key added {count}, and now asks for another count; nothing was added: take a new key for a new wish"
+                    "This key was already used to add {count}, and this request has a different count. Nothing was \
+                     added. Use a new key."
                 ))
             }
             IncrementRefused::Unknown { why } => {
                 Self::of(&OUTCOME_UNKNOWN).detail(format!(
-                    "{why}; it may still be added: ask again with the same Idempotency-Key, or without one look at /log first"
+                    "{why}. The increment may still be committed. Retry with the same Idempotency-Key; if you sent \
+                     none, check /log first."
                 ))
             }
         }

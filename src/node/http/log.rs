@@ -2,19 +2,19 @@
 //! from `first` on.
 
 use super::fresh::Answerable;
-use super::paging::{PageQuery, page};
+use super::paging::page;
 use super::problem::Problem;
 use super::{Shared, tag, types};
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::State;
+use axum::http::Uri;
 use axum::response::Response;
 
 pub(super) async fn show(
     State(backend): State<Shared>,
     Answerable(consistency): Answerable,
-    query: Result<Query<PageQuery>, QueryRejection>,
+    uri: Uri,
 ) -> Result<Response, Problem> {
-    let (from, limit) = page(query)?;
+    let (from, limit) = page(&uri)?;
     let log = backend.log(from, limit);
     Ok(tag::json(&types::LogPage { consistency, ..log }))
 }

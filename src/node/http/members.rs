@@ -30,7 +30,7 @@ pub(super) async fn verdict(
     found.map(Json).ok_or_else(|| {
         let token: String = token.chars().take(20).collect();
         Problem::of(&NO_MEMBER).detail(format!(
-            "expected the token of a member, as /members lists them, found {token:?}"
+            "No member has the token id {token:?}. GET /members lists the members."
         ))
     })
 }

@@ -1,35 +1,27 @@
-//! `from=`, `limit=` and `next`: how lists that only grow are read, the same in /log, /trades and /proofs.
+//! Pagination of the append-only lists `/log`, `/trades` and `/proofs`, with `from`, `limit` and `next`.
 //!
-//! Rule: `next` is a place in the log's own order, null at the end. It is the same at every member and after every restart, so whoever stopped
-//! reading goes on where he was, wherever he asks.
+//! `next` is a position in the replicated log's order, and null on the last page. It is the same on every member and
+//! across restarts, so a client can continue at any node.
 
 use super::problem::Problem;
-use crate::catalogue::BAD_QUERY;
-use axum::extract::Query;
-use axum::extract::rejection::QueryRejection;
-use serde::Deserialize;
+use super::query::Parameters;
+use axum::http::Uri;
 
 /// Items of one page.
 pub(super) const LIMIT_MAX: u32 = 1_000;
 
-/// As asked for; other names do not come this far (`query`).
-#[derive(Clone, Copy, Debug, Default, Deserialize)]
-pub(super) struct PageQuery {
-    from: Option<u64>,
-    limit: Option<u32>,
+/// The start of the page and its maximum length.
+pub(super) fn page(uri: &Uri) -> Result<(u64, u32), Problem> {
+    let parameters = Parameters::of(uri)?;
+    let from = parameters.single("from", synod_input::integer)?;
+    let limit = parameters.single("limit", limit)?;
+    Ok((from.unwrap_or(0), limit.unwrap_or(LIMIT_MAX)))
 }
 
-/// Where the page begins, and how long it is at the most.
-pub(super) fn page(query: Result<Query<PageQuery>, QueryRejection>) -> Result<(u64, u32), Problem> {
-    let bad = |found: String| {
-        Problem::of(&BAD_QUERY).detail(format!(
-            "expected from=0… and limit=1…{LIMIT_MAX}, found {found}"
-        ))
-    };
-    let Query(query) = query.map_err(|why| bad(why.body_text()))?;
-    let limit = query.limit.unwrap_or(LIMIT_MAX);
-    if !(1..=LIMIT_MAX).contains(&limit) {
-        return Err(bad(format!("limit={limit}")));
+fn limit(text: &str) -> Result<u32, String> {
+    let limit = synod_input::integer(text).map_err(|why| why.to_string())?;
+    match u32::try_from(limit) {
+        Ok(limit @ 1..=LIMIT_MAX) => Ok(limit),
+        Ok(_) | Err(_) => Err(format!("the limit must be between 1 and {LIMIT_MAX}")),
     }
-    Ok((query.from.unwrap_or(0), limit))
 }

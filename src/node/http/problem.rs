@@ -39,7 +39,7 @@ impl Problem {
         self.with("error", Value::from(words))
     }
 
-    /// What was expected, what was found, what to do.
+    /// What failed and what to do.
     pub fn detail(self, detail: impl Into<String>) -> Self {
         self.with("detail", Value::from(detail.into()))
     }

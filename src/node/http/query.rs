@@ -1,22 +1,19 @@
-//! What may stand behind the `?` of a route, told before the route sees it: a parameter that nobody reads would be a
-//! wish that is silently not met.
+//! Reads query parameters through `synod_input`, and rejects those that a route does not use before the route runs.
 
-use super::paging::LIMIT_MAX;
+use super::object::{canonical, did_you_mean};
 use super::problem::Problem;
 use super::{attestation, tag};
 use crate::catalogue::BAD_QUERY;
-use axum::extract::Request;
+use axum::extract::{Query, Request};
 use axum::http::{Method, Uri};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use std::fmt::Display;
 
-const PAGE: &[&str] = &["from", "limit", "consistency", "min_index"];
-const LIST: &[&str] = &["from", "limit"];
-const FRESH: &[&str] = &["consistency", "min_index"];
-const NONCE: &[&str] = &["nonce"];
-const VERBOSE: &[&str] = &["verbose"];
+/// Characters of the client's input that an error repeats.
+const SHOWN_MAX: usize = 80;
 
-/// The layer of every route that answers: the only one, since each takes a dozen pieces of memory for each request.
+/// The only layer around the routes, because each layer costs about a dozen allocations per request.
 pub(super) async fn check(request: Request, next: Next) -> Response {
     match admit(request.method(), request.uri()) {
         Ok(()) => tag::compare(request, next).await,
@@ -25,59 +22,90 @@ pub(super) async fn check(request: Request, next: Next) -> Response {
 }
 
 fn admit(method: &Method, uri: &Uri) -> Result<(), Problem> {
-    let taken = match uri.path() {
-        "/log" => PAGE,
-        "/counter" | "/balances" | "/clock" => FRESH,
-        "/attestation" => NONCE,
-        "/proofs" => LIST,
-        "/readyz" => VERBOSE,
-        "/trades" if *method != Method::POST => PAGE,
+    let known: &[&str] = match uri.path() {
+        "/trades" if *method == Method::POST => &[],
+        "/log" | "/trades" => &["from", "limit", "consistency", "min_index"],
+        "/counter" | "/balances" | "/clock" => &["consistency", "min_index"],
+        "/attestation" => &["nonce"],
+        "/proofs" => &["from", "limit"],
+        "/readyz" => &["verbose"],
+        "/increment" => &["forward"],
         _ => &[],
     };
-    let all = uri.query().unwrap_or_default().split('&');
-    for parameter in all.filter(|parameter| !parameter.is_empty()) {
-        match parameter.split_once('=').unwrap_or((parameter, "")) {
-            ("forward", "true") if uri.path() == "/increment" => {}
-            ("forward", "true") => return Err(no_forwarding(parameter)),
-            // what happens anyway
-            ("forward", "false") => {}
-            ("forward", _) => return Err(bad("forward=true or forward=false", parameter)),
-            ("verbose", value) if taken == VERBOSE && !["", "true", "false"].contains(&value) => {
-                return Err(bad("verbose, verbose=true or verbose=false", parameter));
-            }
-            (name, _) if taken.contains(&name) => {}
-            _ if *method == Method::POST => {
-                return Err(bad(
-                    "no parameters (what there is to say stands in the body)",
-                    parameter,
-                ));
-            }
-            _ if taken.is_empty() => return Err(bad("no parameters", parameter)),
-            _ if taken == NONCE => return Err(bad(attestation::EXPECTED, parameter)),
-            _ if taken == FRESH => return Err(bad(FRESHNESS, parameter)),
-            _ if taken == VERBOSE => return Err(bad("verbose", parameter)),
-            _ if taken == LIST => {
-                return Err(bad(&format!("from=0…, limit=1…{LIMIT_MAX}"), parameter));
-            }
-            _ => {
-                let expected = format!("from=0…, limit=1…{LIMIT_MAX}, {FRESHNESS}");
-                return Err(bad(&expected, parameter));
-            }
-        }
+    let parameters = Parameters::of(uri)?;
+    // Every route accepts forward=false, which asks for the default.
+    if parameters.forward()? && !known.contains(&"forward") {
+        return Err(bad(
+            "Only POST /increment accepts forward=true. For an up-to-date read, use consistency=linearizable. \
+             Each node makes its own trades.",
+        ));
     }
-    Ok(())
+    let is_unknown = |name: &str| {
+        canonical(name, known)
+            .or_else(|| canonical(name, &["forward"]))
+            .is_none()
+    };
+    let Some((name, value)) = parameters.0.iter().find(|(name, _)| is_unknown(name)) else {
+        return Ok(());
+    };
+    let usage = match known {
+        _ if *method == Method::POST => "Put the request's fields in the JSON body.".to_owned(),
+        [] => "This route has no parameters.".to_owned(),
+        ["nonce"] => attestation::USAGE.to_owned(),
+        _ => format!("This route accepts: {}.", known.join(", ")),
+    };
+    let (found, hint) = (shown(name, value), did_you_mean(name, known));
+    Err(bad(format!("Unknown parameter {found:?}{hint}. {usage}")))
 }
 
-const FRESHNESS: &str = "consistency=local or consistency=linearizable, min_index=0…";
+/// The percent-decoded parameters of a request, in order.
+pub(super) struct Parameters(Vec<(String, String)>);
 
-fn no_forwarding(found: &str) -> Problem {
-    bad(
-        "forward=true at POST /increment only (reads take consistency=linearizable, and each node trades for itself)",
-        found,
-    )
+impl Parameters {
+    pub(super) fn of(uri: &Uri) -> Result<Self, Problem> {
+        let Query(all) = Query::try_from_uri(uri).map_err(|why| bad(why.body_text()))?;
+        Ok(Self(all))
+    }
+
+    /// Every value of a parameter that may be repeated.
+    pub(super) fn all<T, E: Display>(
+        &self,
+        name: &'static str,
+        read: impl Fn(&str) -> Result<T, E>,
+    ) -> Result<Vec<T>, Problem> {
+        let given = self.0.iter();
+        let given = given.filter(|(typed, _)| canonical(typed, &[name]).is_some());
+        let values = given.map(|(_, value)| {
+            read(value)
+                .map_err(|why| bad(format!("Invalid parameter {:?}: {why}", shown(name, value))))
+        });
+        values.collect()
+    }
+
+    /// The value of a parameter that must not be repeated.
+    pub(super) fn single<T, E: Display>(
+        &self,
+        name: &'static str,
+        read: impl Fn(&str) -> Result<T, E>,
+    ) -> Result<Option<T>, Problem> {
+        let mut all = self.all(name, read)?;
+        if all.len() > 1 {
+            return Err(bad(format!(
+                "The parameter {name:?} is given more than once."
+            )));
+        }
+        Ok(all.pop())
+    }
+
+    pub(super) fn forward(&self) -> Result<bool, Problem> {
+        Ok(self.all("forward", synod_input::boolean)?.contains(&true))
+    }
 }
 
-fn bad(expected: &str, found: &str) -> Problem {
-    let found: String = found.chars().take(80).collect();
-    Problem::of(&BAD_QUERY).detail(format!("expected {expected}, found {found:?}"))
+fn shown(name: &str, value: &str) -> String {
+    format!("{name}={value}").chars().take(SHOWN_MAX).collect()
+}
+
+fn bad(detail: impl Into<String>) -> Problem {
+    Problem::of(&BAD_QUERY).detail(detail)
 }

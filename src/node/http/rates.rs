@@ -149,7 +149,8 @@ impl Rates {
             Ok(subject) => Ok(Turn(Arc::clone(self), subject)),
             Err(seconds) => Err(Problem::of(&TOO_MANY_REQUESTS)
                 .detail(format!(
-                    "expected at most {per_s} requests a second and {at_once} at one time of one key or address (--http-rate), found more"
+                    "Rate limit exceeded. Each key or address may send {per_s} requests per second and {at_once} \
+                     at once (--http-rate)."
                 ))
                 .retry_after(seconds)),
         }

@@ -2,15 +2,13 @@
 //! `GET /readyz?verbose` lists all parts.
 
 use super::problem::Problem;
+use super::query::Parameters;
 use super::{Reader, Shared};
 use crate::catalogue::NOT_READY;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-
-/// How the list is asked for; `query` lets nothing else pass.
-const VERBOSE: [&str; 3] = ["verbose", "verbose=", "verbose=true"];
 
 pub(super) async fn live() -> &'static str {
     "ok"
@@ -21,10 +19,13 @@ pub(super) async fn ready(
     Extension(reader): Extension<Reader>,
     uri: Uri,
 ) -> Result<Response, Problem> {
+    let verbose = Parameters::of(&uri)?.all("verbose", |value| match value {
+        "" => Ok(true),
+        value => synod_input::boolean(value),
+    })?;
     let parts = backend.readiness(reader);
     let missing = parts.iter().find(|part| !part.ok);
-    let mut asked = uri.query().unwrap_or_default().split('&');
-    if asked.any(|parameter| VERBOSE.contains(&parameter)) {
+    if verbose.contains(&true) {
         let status = match missing {
             None => StatusCode::OK,
             Some(_) => StatusCode::SERVICE_UNAVAILABLE,
@@ -36,7 +37,7 @@ pub(super) async fn ready(
         Some(part) => {
             let remedy = match part.remedy.as_str() {
                 "" => String::new(),
-                remedy => format!("; {remedy}"),
+                remedy => format!(". {remedy}"),
             };
             Err(Problem::of(&NOT_READY)
                 .detail(format!("{}: {}{remedy}", part.name, part.detail))

@@ -291,8 +291,8 @@ async fn greet<D: Door>(
                     over.encrypted = true;
                     talk(stream, caller, over, router, bare).await;
                 }
-                Ok(Err(why)) => tracing::debug!(%why, "API connection refused"),
-                Err(_) => tracing::debug!("API connection refused: no handshake in time"),
+                Ok(Err(why)) => tracing::debug!(%why, "TLS handshake on the API port failed"),
+                Err(_) => tracing::debug!("TLS handshake on the API port timed out"),
             }
         }
         Ok(Some(_)) if caller.0.is_none_or(|address| address.is_loopback()) => {
@@ -311,7 +311,8 @@ fn in_the_clear() -> Router {
 
 pub(super) fn not_encrypted() -> Problem {
     Problem::of(&TLS_EXPECTED)
-        .detail("expected https:// (this port has a certificate), found http://; what you sent could be read on the way, so change a token that was in it")
+        .detail("This port requires https://, but the request used http://. If it contained a bearer token, \
+            replace that token, because it was sent unencrypted.")
 }
 
 async fn talk(

@@ -47,7 +47,8 @@ impl Claim {
         };
         read().ok_or_else(|| {
             refused(format!(
-                "expected Authorization: {SCHEME} deadline=<unix seconds>,nonce=<64 hex digits>,signature=0x<130 hex digits>"
+                "Malformed signature header. Use Authorization: {SCHEME} deadline=<unix seconds>,nonce=<64 hex \
+                 digits>,signature=0x<130 hex digits>"
             ))
         })
     }
@@ -88,7 +89,7 @@ impl Signers {
         self.latest.fetch_max(now, Ordering::Relaxed);
         if !(now..=now.saturating_add(DEADLINE_MAX_S)).contains(&claim.deadline) {
             return Err(refused(format!(
-                "expected a deadline from {now} to {} (unix seconds, by this node's clock), found {}",
+                "The deadline must be between {now} and {} (Unix seconds, by this node's clock), but is {}.",
                 now.saturating_add(DEADLINE_MAX_S),
                 claim.deadline
             )));
@@ -107,10 +108,11 @@ impl Signers {
         let may = |who: &Address| boot.owner == Some(*who) || self.keys.contains(who);
         let Some(who) = found.filter(may) else {
             let owner = named(boot.owner);
-            let found = found.map_or("nobody".to_owned(), |found| found.to_string());
+            let found = found.map_or("no address".to_owned(), |found| found.to_string());
             return Err(refused(format!(
-                "expected a signature of token {}'s owner ({owner}) or of a key of --http-keys over this very request at incarnation {}, found one \
-                 of {found}: another request, node or boot gives another signer",
+                "The request must be signed by token {}'s owner ({owner}) or a key in --http-keys, for incarnation \
+                 {}. The signature recovers to {found}. A signature made for another request, node or incarnation \
+                 recovers to a different address.",
                 boot.token, boot.incarnation
             )));
         };
@@ -126,7 +128,7 @@ impl Signers {
         }
         let owner = named(owner);
         Err(refused(format!(
-            "expected a signature of the token's owner ({owner}), found one of {who}"
+            "Only the token's owner ({owner}) may sign this request, but it was signed by {who}."
         )))
     }
 
@@ -135,13 +137,16 @@ impl Signers {
         *used = used.split_off(&(now, [0; 32]));
         if used.len() >= USED_MAX {
             return Err(Problem::of(&TOO_MANY_SIGNED)
-                .detail(format!("{USED_MAX} are remembered until their deadlines"))
+                .detail(format!(
+                    "The replay cache already holds {USED_MAX} signatures whose deadlines have not \
+                    passed."
+                ))
                 .retry_after(DEADLINE_MAX_S));
         }
         match used.insert((claim.deadline, claim.nonce)) {
             true => Ok(()),
             false => Err(refused(
-                "this signature was used already; sign the request again, with another nonce"
+                "This signature was already used. Sign the request again with a new nonce."
                     .to_owned(),
             )),
         }
@@ -149,8 +154,8 @@ impl Signers {
 }
 
 fn named(owner: Option<Address>) -> String {
-    let nobody = "nobody: not known yet, or the registration has ended";
-    owner.map_or(nobody.to_owned(), |owner| owner.to_string())
+    let unknown = "not known yet, or the registration has ended";
+    owner.map_or(unknown.to_owned(), |owner| owner.to_string())
 }
 
 fn refused(why: String) -> Problem {

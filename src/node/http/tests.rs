@@ -4,6 +4,7 @@ mod attestation;
 mod control;
 mod encrypted;
 mod events;
+mod input;
 mod limits;
 mod openapi;
 mod page;

@@ -3,7 +3,7 @@
 
 use super::fresh::Answerable;
 use super::idempotency::again;
-use super::paging::{PageQuery, page};
+use super::paging::page;
 use super::problem::Problem;
 use super::types::{Trade, TradeEnd, TradeStatus, TradesPage};
 use super::wish::{self, Wished};
@@ -14,9 +14,9 @@ use crate::catalogue::{
 };
 use axum::Json;
 use axum::body::Bytes;
-use axum::extract::rejection::{PathRejection, QueryRejection};
-use axum::extract::{Path, Query, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -27,9 +27,9 @@ use synod_wire::{TradeId, Wh};
 pub(super) async fn list(
     State(backend): State<Shared>,
     Answerable(consistency): Answerable,
-    query: Result<Query<PageQuery>, QueryRejection>,
+    uri: Uri,
 ) -> Result<Response, Problem> {
-    let (from, limit) = page(query)?;
+    let (from, limit) = page(&uri)?;
     let trades = backend.trades(from, limit);
     Ok(tag::json(&TradesPage {
         consistency,
@@ -78,9 +78,9 @@ pub(super) async fn say(
     State(backend): State<Shared>,
     path: Result<Path<(String, String)>, PathRejection>,
 ) -> Result<Json<Value>, Problem> {
-    let unknown = |expected: &str| {
+    let unknown = |why: &str| {
         Problem::of(&NO_ROUTE).detail(format!(
-            "expected POST /trades/<id>/accept, reject or cancel: {expected}"
+            "{why}. Use POST /trades/<id>/accept, reject or cancel."
         ))
     };
     let Path((id, word)) = path.map_err(|why| unknown(&why.body_text()))?;
@@ -91,7 +91,7 @@ pub(super) async fn say(
         "accept" => Word::Accept,
         "reject" => Word::Reject,
         "cancel" => Word::Cancel,
-        _ => return Err(unknown("there is no other word")),
+        _ => return Err(unknown("Unknown action")),
     };
     match backend.say_of_trade(id, word).await {
         Ok(message) => Ok(Json(json!({ "success": true, "message": message }))),
@@ -172,18 +172,18 @@ impl From<TradeRefused> for Problem {
     fn from(refused: TradeRefused) -> Self {
         match refused {
             TradeRefused::SelfTrade => Self::of(&SELF_TRADE)
-                .detail("expected the token of another member in \"with\", found this node's own"),
+                .detail("\"with\" is this node's own token id. Name another member."),
             TradeRefused::NotPositive => wish::not_positive(),
             TradeRefused::UnknownNode { with, active } => Self::of(&UNKNOWN_NODE).error(&format!(
                 "Node {with} is not available in the system. Active nodes: {active:?}"
             ))
-            .detail("expected the token of an active member in \"with\"; /members lists them"),
+            .detail("\"with\" must be the token id of an active member. GET /members lists the members."),
             TradeRefused::Insufficient { amount, available } => Self::of(&INSUFFICIENT).error(&format!(
                 "Cannot sell {amount} energy credits - insufficient balance"
             ))
             .detail(format!(
-                "expected at most {available} credits, which is the balance less what undecided trades \
-                 reserve, found {amount}; /balances shows both"
+                "Cannot sell {amount} credits: at most {available} credits are available after reservations for \
+                 pending trades. See GET /balances."
             )),
             TradeRefused::Unavailable { why, retry_after_s } => {
                 Self::of(&NOT_NOW)
@@ -195,12 +195,14 @@ impl From<TradeRefused> for Problem {
             }
             TradeRefused::OtherWish { id } => {
                 Self::of(&KEY_USED).detail(format!(
-                    "this key made trade {id}, and now asks for another one; nothing was offered: take a new key for a new wish"
+                    "This key was already used for trade {id}, and this request differs from it. Nothing was \
+                     offered. Use a new key."
                 ))
             }
             TradeRefused::OutcomeUnknown { why } => {
                 Self::of(&OUTCOME_UNKNOWN).detail(format!(
-                    "{why}; it may still be settled: ask again with the same Idempotency-Key, or without one look at /trades first"
+                    "{why}. The trade may still settle. Retry with the same Idempotency-Key; if you sent none, \
+                     check /trades first."
                 ))
             }
         }

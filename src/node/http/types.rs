@@ -26,133 +26,133 @@ pub struct Status {
     pub instance_id: String,
     /// Name given at minting.
     pub name: String,
-    /// NFT.
+    /// Token id of the node's NFT.
     pub token_id: u64,
     /// Address of the node's wallet.
     pub wallet_address: String,
-    /// The same, under the prototype's later name.
+    /// Alias of `wallet_address`, kept for clients of the prototype.
     pub host_key_address: String,
-    /// We are the leader in office.
+    /// True if this node is the leader.
     pub is_leader: bool,
-    /// We are, and we are not handing the office over: increments are taken here.
+    /// True if this node is the leader and is not transferring leadership, so it accepts increments.
     #[serde(default)]
     pub takes_writes: bool,
-    /// As applied here; while `muted` it may be that of an older disk.
+    /// Counter value applied on this node. It may be stale while `muted` is true.
     pub counter_value: u64,
     /// Active members in the contract.
     pub total_active_nodes: u64,
-    /// Ballots that an election needs.
+    /// Votes needed to win an election.
     pub required_votes: u64,
-    /// The leader's address; the zero address while nobody leads.
+    /// The leader's wallet address, or the zero address if there is no leader.
     pub current_leader: String,
-    /// The leader's token; none while nobody leads, or whoever did has failed.
+    /// The leader's token id. Null if there is no leader or the leader has failed.
     pub leader_token: Option<u64>,
-    /// Unix time.
+    /// Unix time of the leader's last heartbeat.
     pub last_leader_heartbeat: Option<f64>,
-    /// Term of the contract.
+    /// Election term in the contract.
     pub term: u64,
-    /// Our registration.
+    /// Number of this node's registration. It increases with each restart.
     pub incarnation: u64,
-    /// We may not vote, sign or answer reads.
+    /// True while this node is recovering from a restart and cannot vote, sign or serve reads.
     pub muted: bool,
-    /// How far this node has got: `waiting_for_agent` … `serving`, `fenced`.
+    /// Lifecycle phase, such as `waiting_for_agent`, `serving` or `fenced`.
     pub phase: String,
-    /// The phase in one sentence.
+    /// Human-readable description of the phase.
     pub summary: String,
-    /// What somebody must bring.
+    /// Prerequisites that the node is waiting for.
     pub missing: Vec<Missing>,
-    /// The chain as seen here.
+    /// This node's view of the chain.
     pub chain: Chain,
-    /// The log as held here.
+    /// State of this node's Raft log.
     pub log: Log,
-    /// The last term that the log itself names.
+    /// The latest term recorded in the log.
     pub log_term: Option<LogTerm>,
-    /// The newest terms that the log names, oldest first; of those before them the ones that owners let begin although something was lost.
+    /// Recent terms in the log, and earlier terms that began with accepted data loss, oldest first.
     pub log_terms: Vec<LogTerm>,
-    /// How often the cluster started with muted voters.
+    /// Elections in which restarted nodes voted using the log on their disk.
     pub cold_starts: u64,
-    /// How often owners went on although something was lost (`synod recover`).
+    /// Recoveries in which owners accepted data loss (`synod recover`).
     #[serde(default)]
     pub recoveries: u64,
-    /// Datagrams.
+    /// Counts of signed peer messages.
     pub frames: Frames,
-    /// Links.
+    /// Counts of TLS connections to peers.
     pub links: Links,
-    /// Causal messages.
+    /// Counts of causally ordered trade messages.
     pub ledger: Causal,
-    /// Members that signed two different messages under one number; `/proofs` has both.
+    /// Members that equivocated (signed two messages with one sequence number). `/proofs` has both messages.
     #[serde(default)]
     pub contradictions: Vec<u64>,
-    /// Refusals by our own gates.
+    /// Raft messages rejected by this node's fencing checks, by reason.
     pub gate_refusals: BTreeMap<String, u64>,
-    /// Elections that the engine began unasked; 0 or a bug.
+    /// Elections that Raft started on its own timer. A value above 0 is a bug.
     pub unasked_elections: u64,
-    /// What this node's evidence is worth: `SIMULATED …`, `UNATTESTED …`.
+    /// Verdict on this node's own evidence, such as `VERIFIED …`, `SIMULATED …` or `UNATTESTED …`.
     pub attestation: String,
-    /// What an operator should look at.
+    /// Problems that need the operator's attention.
     pub alarms: Vec<String>,
 }
 
-/// `GET /proofs`: what shows others that somebody was wrong. It holds trades, so strangers do not get it. Pages are of alarms.
+/// `GET /proofs`: proofs of misbehaviour. It contains trades, so it is not public. Pagination applies to `alarms`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Proofs {
-    /// Entries that were no-ops, hex, by index: each is a leaf under the log's root.
+    /// Invalid entries that were applied as no-ops, in hex, by log index. Each is a leaf of the log's Merkle tree.
     pub alarms: BTreeMap<u64, String>,
-    /// Two different messages under one number, as this process has heard them; in every page.
+    /// Equivocations that this process has seen. Repeated on every page.
     pub contradictions: Vec<Contradiction>,
-    /// `from` of the next page, an index; null at the end.
+    /// `from` of the next page (a log index). Null on the last page.
     #[serde(default)]
     pub next: Option<u64>,
 }
 
-/// A member that contradicts itself.
+/// Proof that a member signed two different messages with one sequence number.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Contradiction {
-    /// NFT.
+    /// Token id of the node's NFT.
     pub token_id: u64,
-    /// Its registration.
+    /// Number of the member's registration.
     pub incarnation: u64,
-    /// The number that both messages have.
+    /// The sequence number of both messages.
     pub sequence: u64,
-    /// What it said twice: `frames`, `offers` or `answers`.
+    /// The kind of message: `frames`, `offers` or `answers`.
     pub what: String,
-    /// Both as the member signed them, hex: whole frames, or bodies of TRADE_REQUEST or TRADE_CONFIRM with an empty clock.
+    /// Both signed messages in hex: whole frames, or bodies of TRADE_REQUEST or TRADE_CONFIRM with an empty clock.
     pub said: [String; 2],
 }
 
-/// Something that must come from outside.
+/// A prerequisite that the node cannot provide itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Missing {
-    /// What.
+    /// Name of the prerequisite.
     pub what: String,
-    /// What it should be.
+    /// What the node needs.
     pub expected: String,
-    /// What it is.
+    /// What the node found.
     pub found: String,
     /// What to do.
     pub remedy: String,
 }
 
-/// The chain.
+/// A node's view of the chain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Chain {
-    /// EIP-155.
+    /// Chain id (EIP-155).
     pub chain_id: u64,
     /// Membership contract.
     pub contract: String,
-    /// Endpoint, without secrets.
+    /// RPC endpoint, without secrets.
     pub rpc: String,
     /// Number of the block last read.
     pub block: Option<u64>,
-    /// The last read succeeded; after a silence, with a block that is no older than what was read before it.
+    /// True if the last read succeeded. After an outage, the endpoint must also have caught up.
     pub reachable: bool,
-    /// Why not: nothing is decided by the chain then, and nothing is sent to it.
+    /// Why the chain is unreachable. Elections and transactions are paused meanwhile.
     pub why: Option<String>,
-    /// The wallet's, once it was looked at.
+    /// The wallet's funds. Null until the balance has been read.
     pub gas: Option<Gas>,
 }
 
@@ -160,17 +160,17 @@ pub struct Chain {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Gas {
-    /// Ether, as text: it has more digits than a number of JSON.
+    /// Balance in ether, as a string to preserve precision.
     pub balance: String,
-    /// Most that an election costs at today's price, ether.
+    /// Maximum cost of an election at the current gas price, in ether.
     pub election: String,
-    /// How many of them the wallet pays.
+    /// Elections that the wallet can pay for.
     pub elections_left: u64,
-    /// Fewer than ten.
+    /// True if `elections_left` is below ten.
     pub low: bool,
 }
 
-/// The log.
+/// State of a node's Raft log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Log {
@@ -178,35 +178,35 @@ pub struct Log {
     pub log_id: Option<String>,
     /// Last durable entry.
     pub position: Position,
-    /// Last committed index known here.
+    /// Last committed index known to this node.
     pub committed: u64,
-    /// Last index applied here.
+    /// Last log index applied on this node.
     pub applied: u64,
-    /// Its first entry on this disk; what came before is in the snapshot.
+    /// First index on this node's disk. Earlier entries are in the snapshot.
     pub begins: u64,
-    /// Entries that stood on this disk alone, or on too few, and went since the start; nobody was told that they count.
+    /// Uncommitted entries truncated since this process started. None of them was acknowledged to a client.
     pub cut: u64,
-    /// Entries that did not fit and did nothing, wholly or in part: each raised an alarm.
+    /// Invalid entries that were wholly or partly applied as no-ops. Each raised an alarm.
     #[serde(default)]
     pub skipped: u64,
-    /// Over all that is applied: equal logs have equal roots (RFC 6962).
+    /// Merkle root of all applied entries (RFC 6962).
     pub root: String,
-    /// The engine's word: leader, follower, learner …
+    /// Raft role, such as leader, follower or learner.
     pub role: String,
-    /// Why this node takes no part any more: its disk is broken, or its log is another one.
+    /// Why this node has stopped replicating: its disk failed, or its log diverged.
     pub fault: Option<String>,
-    /// Why nothing is written here now: the disk is full. It goes on by itself when there is room.
+    /// The error while the disk is full. The node resumes automatically when space is freed.
     #[serde(default)]
     pub full: Option<String>,
 }
 
-/// A place in the log.
+/// A position in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Position {
-    /// The engine's own term; not the contract's.
+    /// Raft term, which is separate from the contract's election term.
     pub raft_term: u64,
-    /// Index.
+    /// Log index.
     pub index: u64,
 }
 
@@ -214,7 +214,7 @@ pub struct Position {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct LogTerm {
-    /// Contract's term.
+    /// Election term in the contract.
     pub term: u64,
     /// Token of its leader.
     pub leader: u64,
@@ -224,14 +224,14 @@ pub struct LogTerm {
     pub tx: String,
     /// Number of its block.
     pub block: u64,
-    /// Tokens that voted although muted.
+    /// Members that voted while recovering from a restart (a cold start).
     pub voted_muted: Vec<u64>,
-    /// Those of them whose owners accepted that something is lost.
+    /// Members in `voted_muted` whose owners accepted data loss.
     #[serde(default)]
     pub recovered: Vec<u64>,
 }
 
-/// Datagrams by kind or reason.
+/// Counts of signed peer messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Frames {
@@ -239,46 +239,46 @@ pub struct Frames {
     pub sent: BTreeMap<String, u64>,
     /// By kind.
     pub received: BTreeMap<String, u64>,
-    /// By reason.
+    /// Rejected, by reason.
     pub refused: BTreeMap<String, u64>,
-    /// Received, by way (`multicast`, `unicast`, `link`) and then by kind.
+    /// Received, by transport (`multicast`, `unicast`, `link`) and then by kind.
     pub by_way: BTreeMap<String, BTreeMap<String, u64>>,
 }
 
-/// Causal messages since the start.
+/// Counts of causally ordered trade messages since this process started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Causal {
     /// Delivered, in causal order.
     pub delivered: u64,
-    /// Known already.
+    /// Received more than once.
     pub duplicates: u64,
-    /// Had to wait for others.
+    /// Buffered until earlier messages arrived.
     pub held: u64,
-    /// Had no place to wait.
+    /// Dropped because the buffer was full.
     pub dropped: u64,
-    /// Questions after missing ones.
+    /// Requests for missing messages.
     pub asked: u64,
-    /// Handed on to who missed them.
+    /// Relayed to members that missed them.
     pub relayed: u64,
-    /// Of an incarnation that has ended.
+    /// Discarded because the sender's incarnation had ended.
     pub void: u64,
-    /// Gaps that nobody could fill, and that count as history here.
+    /// Gaps that were skipped because no member could supply the messages.
     #[serde(default)]
     pub skipped: u64,
     /// Refused, by reason.
     pub refused: BTreeMap<String, u64>,
 }
 
-/// Links.
+/// Counts of TLS connections to peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Links {
-    /// Now.
+    /// Currently open.
     pub open: u64,
-    /// Handshakes with both hellos verified, dialled ones too.
+    /// Completed handshakes, incoming and outgoing.
     pub accepted: u64,
-    /// By reason.
+    /// Rejected, by reason.
     pub refused: BTreeMap<String, u64>,
 }
 
@@ -286,31 +286,31 @@ pub struct Links {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Counter {
-    /// As applied here.
+    /// Counter value applied on this node.
     pub value: u64,
     /// dstack instance id, hex.
     pub instance_id: String,
-    /// We are the leader in office.
+    /// True if this node is the leader.
     pub is_leader: bool,
-    /// Last index applied here.
+    /// Last log index applied on this node.
     pub applied_index: u64,
-    /// What the value misses at the most.
+    /// Consistency of this read.
     pub consistency: super::Consistency,
 }
 
-/// `POST /increment`, added.
+/// Result of a successful `POST /increment`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Incremented {
-    /// Always true; a refusal has another status.
+    /// Always true. Errors use another HTTP status.
     pub success: bool,
-    /// The counter after it.
+    /// Counter value after this increment.
     pub new_value: u64,
-    /// Which operation this was, from 1.
+    /// Sequence number of this increment, starting at 1.
     pub operation_id: u64,
     /// Its log index.
     pub index: u64,
-    /// Contract's term.
+    /// Election term in the contract.
     pub term: u64,
 }
 
@@ -320,16 +320,16 @@ pub struct Incremented {
 pub struct LogPage {
     /// Oldest first.
     pub operations: Vec<Operation>,
-    /// Of the whole log.
+    /// Number of increments in the whole log.
     pub total_operations: u64,
-    /// The oldest one that is still told in detail, counted from 0.
+    /// Position of the oldest increment that can still be listed, starting at 0.
     pub first: u64,
-    /// `from` of the next page; null at the end.
+    /// `from` of the next page. Null on the last page.
     pub next: Option<u64>,
-    /// Last index applied here.
+    /// Last log index applied on this node.
     #[serde(default)]
     pub applied_index: u64,
-    /// What the page misses at the most.
+    /// Consistency of this read.
     #[serde(default)]
     pub consistency: super::Consistency,
 }
@@ -342,9 +342,9 @@ pub struct Operation {
     pub timestamp: f64,
     /// `increment`.
     pub operation: String,
-    /// The counter after it.
+    /// Counter value after this increment.
     pub new_value: u64,
-    /// By how much.
+    /// Amount added.
     pub count: u32,
     /// Address of the leader that added it.
     pub leader: String,
@@ -358,9 +358,9 @@ pub struct Operation {
 pub struct Members {
     /// Instance ids, hex without 0x.
     pub active_instances: Vec<String>,
-    /// How many.
+    /// Number of items in the list.
     pub total_active: u64,
-    /// In detail, by token.
+    /// The members, ordered by token id.
     pub members: Vec<Member>,
 }
 
@@ -368,50 +368,50 @@ pub struct Members {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Member {
-    /// NFT.
+    /// Token id of the node's NFT.
     pub token_id: u64,
     /// Name given at minting.
     pub name: String,
     /// dstack instance id, hex.
     pub instance_id: String,
-    /// Wallet.
+    /// Address of the member's wallet.
     pub wallet_address: String,
-    /// Registration.
+    /// Number of the member's registration. It increases with each restart.
     pub incarnation: u64,
-    /// Has a seat in the contract.
+    /// True if the contract lists it as a voting member.
     pub seated: bool,
     /// `SELF`, `ALIVE`, `SUSPECTED`, `FAILED` or `UNKNOWN`.
     pub state: String,
-    /// It says that it is muted.
+    /// True if it reports that it is recovering from a restart and cannot vote yet.
     pub muted: bool,
-    /// How much of the log it has, as its newest heartbeat says.
+    /// Its last applied log index, from its latest heartbeat.
     pub applied: u64,
-    /// Its API: host and port, behind `https://` if it speaks TLS.
+    /// Host and port of its API, prefixed with `https://` if it uses TLS.
     pub http: Option<String>,
-    /// Its link, as the contract has it.
+    /// Its peer endpoint, as listed in the contract.
     pub endpoint: String,
     /// Milliseconds since its last verified frame.
     pub last_heard_ms: Option<u64>,
-    /// Leader in office.
+    /// True if it is the leader.
     pub is_leader: bool,
-    /// What its evidence is worth here.
+    /// This node's verdict on its evidence.
     pub evidence: MemberEvidence,
 }
 
-/// What a member's evidence is worth to the node that is asked.
+/// The responding node's verdict on a member's evidence.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct MemberEvidence {
-    /// `admitted`, `refused`, `pending`, `unattested`, or `self`. Only the first has links, seats and trades (and
-    /// `unattested`, which `--insecure-unattested-peers` lets in).
+    /// `admitted`, `refused`, `pending`, `unattested` or `self`. A peer can connect, become a voter and trade only if
+    /// it is `admitted`, or `unattested` under `--insecure-unattested-peers`.
     pub standing: String,
-    /// The verdict in words: `SIMULATED …`, `VERIFIED …`, `REFUSED …` with expected and found.
+    /// The verdict as text: `VERIFIED …`, `SIMULATED …`, or `REFUSED …` with the failed check.
     pub verdict: String,
-    /// End of that verdict, unix seconds; 0 = there is none.
+    /// Expiry of the verdict in Unix seconds, or 0 if there is no verdict.
     pub until: u64,
-    /// SHA-256 of its evidence document, as the contract has it.
+    /// SHA-256 of its evidence document, as listed in the contract.
     pub hash: String,
-    /// End of its registration, unix seconds.
+    /// Expiry of its registration in Unix seconds.
     pub registered_until: u64,
 }
 
@@ -419,7 +419,7 @@ pub struct MemberEvidence {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Health {
-    /// Always `healthy`: the process answers.
+    /// Always `healthy`.
     pub status: String,
     /// dstack instance id, hex.
     pub instance_id: String,

@@ -1,22 +1,19 @@
 //! `GET /peers`, `/info`, `/wallet-info`: what `/status` and `/members` say, in the prototype's shapes; and `/proofs?from=&limit=`.
 
-use super::paging::{PageQuery, page};
+use super::paging::page;
 use super::problem::Problem;
 use super::{Shared, tag, types};
 use axum::Json;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::State;
+use axum::http::Uri;
 use axum::response::Response;
 
 pub(super) async fn peers(State(backend): State<Shared>) -> Json<types::Peers> {
     Json(backend.peers())
 }
 
-pub(super) async fn proofs(
-    State(backend): State<Shared>,
-    query: Result<Query<PageQuery>, QueryRejection>,
-) -> Result<Response, Problem> {
-    let (from, limit) = page(query)?;
+pub(super) async fn proofs(State(backend): State<Shared>, uri: Uri) -> Result<Response, Problem> {
+    let (from, limit) = page(&uri)?;
     Ok(tag::json(&backend.proofs(from, limit)))
 }
 

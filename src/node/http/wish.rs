@@ -1,153 +1,134 @@
-//! The body of `POST /trades`: one wish, or a list of them. Numbers stay text until `Wh` and `Price` read them, digit by digit:
-//! floating point would lose what was typed.
+//! Reads the body of `POST /trades`: one trade request, or an array of them.
 
+use super::idempotency;
+use super::object::{self, Field, Object};
 use super::problem::Problem;
 use super::types::TradeWish;
-use super::{idempotency, object};
 use crate::catalogue::{BAD_AMOUNT, BAD_TRADE, BODY_REFUSED};
 use axum::http::HeaderMap;
-use serde::Deserialize;
+use serde_json::json;
 use serde_json::value::RawValue;
-use serde_json::{from_slice, from_str, json};
-use std::borrow::Cow;
-use synod_wire::amount::BadAmount;
-use synod_wire::terms::{BadNote, BadPrice, WishName};
+use std::fmt::Display;
+use synod_wire::terms::{Note, Price, WishName};
 use synod_wire::trade::Side;
 use synod_wire::{Terms, Wh};
 
-/// Longest text of a wish: the longest one that makes sense is half of it.
+/// Bytes of one request. The longest sensible request takes half of this.
 pub(super) const WISH_LEN_MAX: usize = 1 << 10;
-/// Wishes in a list.
+/// Requests in an array.
 pub(super) const WISHES_MAX: usize = 64;
-/// What people are told of a body that is none.
-const WISH: &str = r#"{"type":"sell"|"buy","with":<token>,"amount":<credits>} or "amount_wh" instead of "amount"; if wanted "price":<for all of it>, "note":<a few words>, "key":<as the header Idempotency-Key>, and "wait":false if the end is not awaited; or a list of 1 to 64 of these"#;
+const FIELDS: &[&str] = &[
+    "type",
+    "with",
+    "amount",
+    "amount_wh",
+    "price",
+    "note",
+    "key",
+    "wait",
+];
+const USAGE: &str = concat!(
+    r#"A trade request looks like {"type":"sell","with":2,"amount":2.5}. "#,
+    r#"Use "amount" for credits or "amount_wh" for watt-hours. "#,
+    r#"Optional fields: "price", "note", "key", "wait"."#
+);
 
-/// What was asked for.
+/// The requests in a body.
 pub(super) enum Wished {
     One(TradeWish),
     Many(Vec<TradeWish>),
 }
 
-/// As sent.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Asked<'a> {
-    #[serde(rename = "type")]
-    side: AskedSide,
-    with: u64,
-    #[serde(borrow)]
-    amount: Option<&'a RawValue>,
-    #[serde(borrow)]
-    amount_wh: Option<&'a RawValue>,
-    #[serde(borrow)]
-    price: Option<&'a RawValue>,
-    note: Option<String>,
-    key: Option<String>,
-    wait: Option<bool>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum AskedSide {
-    Sell,
-    Buy,
-}
-
-/// Nothing is offered of a list with a mistake in it. Each wish of a list may have a key of its own: what a busy node declined is sent again alone.
+/// One invalid request rejects the whole array. Each request has its own key, so that it can be retried alone.
 pub(super) fn read(body: &[u8], headers: &HeaderMap) -> Result<Wished, Problem> {
-    if !body.trim_ascii_start().starts_with(b"[") {
-        return one(body, headers).map(Wished::One);
+    let body = object::decode(body).map_err(bad)?;
+    if !body.trim_ascii_start().starts_with('[') {
+        return one(&body, headers).map(Wished::One);
     }
     if headers.contains_key(idempotency::HEADER) {
         return Err(idempotency::bad(
-            "one for a list: put \"key\" into each wish",
+            "The Idempotency-Key header cannot be used with an array. Put \"key\" in each request instead.",
         ));
     }
-    let all: Vec<&RawValue> = from_slice(body).map_err(|why| bad(&why.to_string()))?;
+    let all: Vec<&RawValue> =
+        serde_json::from_str(&body).map_err(|why| bad(object::not_json(&why)))?;
     if !(1..=WISHES_MAX).contains(&all.len()) {
-        return Err(bad(&format!("a list of {}", all.len())));
+        return Err(bad(format!(
+            "An array must have 1 to {WISHES_MAX} requests, but this one has {}",
+            all.len()
+        )));
     }
-    let wishes = (0..).zip(&all).map(|(place, wish)| {
-        let wish = one(wish.get().as_bytes(), headers);
-        wish.map_err(|problem| problem.with("wish", json!(place + 1)))
+    let wishes = (1..).zip(&all).map(|(position, wish)| {
+        one(wish.get(), headers).map_err(|problem| problem.with("wish", json!(position)))
     });
     wishes.collect::<Result<_, _>>().map(Wished::Many)
 }
 
-fn bad(found: &str) -> Problem {
-    let found: String = found.chars().take(160).collect();
-    Problem::of(&BAD_TRADE).detail(format!("expected {WISH}, found {found}"))
+fn bad(why: impl Display) -> Problem {
+    Problem::of(&BAD_TRADE).detail(format!("{why}. {USAGE}"))
 }
 
-fn one(body: &[u8], headers: &HeaderMap) -> Result<TradeWish, Problem> {
-    if body.len() > WISH_LEN_MAX {
+fn one(text: &str, headers: &HeaderMap) -> Result<TradeWish, Problem> {
+    if text.len() > WISH_LEN_MAX {
         return Err(Problem::of(&BODY_REFUSED).detail(format!(
-            "expected at most {WISH_LEN_MAX} bytes for a wish, found {}; {WISH}",
-            body.len()
+            "A trade request may have at most {WISH_LEN_MAX} bytes, but this one has {}.",
+            text.len()
         )));
     }
-    let asked: Asked<'_> = object::read(body).map_err(|found| bad(&found))?;
-    let amount = match (asked.amount, asked.amount_wh) {
-        (Some(credits), None) => amount_in_credits(credits)?,
-        (None, Some(wh)) => amount_in_wh(wh)?,
-        (Some(_), Some(_)) => return Err(bad("both amounts")),
-        (None, None) => return Err(bad("no amount")),
-    };
-    if amount == Wh(0) {
-        return Err(not_positive());
-    }
-    let key = idempotency::key(headers, asked.key)?;
-    let price = asked.price.map(|price| text_of(price).parse()).transpose();
-    let note = asked.note.unwrap_or_default().parse();
+    let fields = Object::parse(text, FIELDS).map_err(bad)?;
+    let side = fields.required("type").and_then(side).map_err(bad)?;
+    let with = fields.required("with").and_then(Field::integer);
+    let with = with.map_err(bad)?;
+    let amount = amount(&fields)?;
+    let key = fields.non_null("key").map(Field::string).transpose();
+    let key = idempotency::key(headers, key.map_err(bad)?)?;
+    let price = fields.non_null("price");
+    let price = price.map(|price| price.text().parse::<Price>()).transpose();
+    let note = fields.non_null("note").map(Field::string).transpose();
+    let note = note.map_err(bad)?.unwrap_or_default().parse::<Note>();
+    let wait = fields.non_null("wait").map_or(Ok(true), Field::boolean);
     Ok(TradeWish {
-        side: match asked.side {
-            AskedSide::Sell => Side::Sell,
-            AskedSide::Buy => Side::Buy,
-        },
-        with: asked.with,
+        side,
+        with,
         amount,
         terms: Terms {
-            price: price.map_err(|why: BadPrice| bad(&why.to_string()))?,
-            note: note.map_err(|why: BadNote| bad(&why.to_string()))?,
+            price: price.map_err(bad)?,
+            note: note.map_err(bad)?,
             name: key.as_deref().map(WishName::of),
         },
-        wait: asked.wait.unwrap_or(true),
+        wait: wait.map_err(bad)?,
     })
 }
 
-/// A JSON number or string, as it was sent.
-fn text_of(raw: &RawValue) -> Cow<'_, str> {
-    let text = raw.get();
-    match text.starts_with('"') {
-        true => Cow::Owned(from_str(text).unwrap_or_default()),
-        false => Cow::Borrowed(text),
+fn side(field: Field<'_>) -> Result<Side, String> {
+    match synod_input::word(&field.text()).as_str() {
+        "sell" => Ok(Side::Sell),
+        "buy" => Ok(Side::Buy),
+        _ => Err(field.invalid("write sell or buy")),
     }
 }
 
-fn amount_in_credits(raw: &RawValue) -> Result<Wh, Problem> {
-    let amount = text_of(raw).parse();
-    amount.map_err(|why: BadAmount| bad_amount(&why.to_string()))
-}
-
-fn amount_in_wh(raw: &RawValue) -> Result<Wh, Problem> {
-    let text = raw.get();
-    // u64 would take a plus sign, JSON does not
-    text.parse().map(Wh).map_err(|_| {
-        let found: String = text.chars().take(40).collect();
-        bad_amount(&format!(
-            "expected whole watt-hours as a number (1,000 make one credit), found {found}"
-        ))
-    })
-}
-
-fn bad_amount(what: &str) -> Problem {
-    Problem::of(&BAD_AMOUNT).error(what).detail(format!(
-        "{what}; the amount is positive, without sign and exponent"
-    ))
+fn amount(fields: &Object<'_>) -> Result<Wh, Problem> {
+    let amount = match (fields.non_null("amount"), fields.non_null("amount_wh")) {
+        (Some(credits), None) => credits.text().parse::<Wh>().map_err(|why| why.to_string()),
+        (None, Some(wh)) => wh
+            .integer()
+            .map(Wh)
+            .map_err(|why| format!("{why}. Give whole watt-hours; 1000 Wh are one credit")),
+        (Some(_), Some(_)) => return Err(bad("Both \"amount\" and \"amount_wh\" are given")),
+        (None, None) => return Err(bad("The amount is missing")),
+    };
+    match amount {
+        Ok(Wh(0)) => Err(not_positive()),
+        Ok(amount) => Ok(amount),
+        Err(why) => Err(Problem::of(&BAD_AMOUNT).error(&why).detail(format!(
+            "{why}. Write a positive amount without a sign or exponent."
+        ))),
+    }
 }
 
 pub(super) fn not_positive() -> Problem {
     Problem::of(&BAD_AMOUNT)
         .error("the amount must be positive")
-        .detail("expected more than 0 credits, found 0")
+        .detail("The amount is 0. Offer more than 0 credits.")
 }

@@ -107,7 +107,7 @@ async fn accept_loop(listener: TcpListener, acceptor: TlsAcceptor, shared: Weak<
         let (tcp, from) = match accepted {
             Ok(accepted) => accepted,
             Err(why) => {
-                tracing::warn!(%why, "cannot accept links now");
+                tracing::warn!(%why, "cannot accept peer connections");
                 tokio::time::sleep(RETRY).await;
                 continue;
             }
@@ -119,7 +119,7 @@ async fn accept_loop(listener: TcpListener, acceptor: TlsAcceptor, shared: Weak<
                 () = greet(&shared, &acceptor, tcp, from) => {}
                 () = place.is_taken() => {
                     shared.counts.refuse("busy");
-                    tracing::debug!(%from, "the oldest unfinished handshake made room for a newer one");
+                    tracing::debug!(%from, "too many pending handshakes; dropped the oldest");
                 }
             }
         });
@@ -137,7 +137,7 @@ fn place(greetings: &Arc<Greetings>, from: IpAddr, behind_gateway: bool) -> Gree
 
 async fn greet(shared: &Arc<Shared>, acceptor: &TlsAcceptor, tcp: TcpStream, from: SocketAddr) {
     if let Err(why) = super::hurry(&tcp) {
-        tracing::debug!(%from, %why, "connection lost at once");
+        tracing::debug!(%from, %why, "cannot set up the incoming connection");
         return;
     }
     let greeting = handshake::accept(shared, acceptor, tcp);
@@ -175,7 +175,7 @@ fn serve_evidence(
     let shared = Arc::clone(shared);
     tokio::spawn(async move {
         if let Err(why) = handshake::serve_evidence(&shared, stream, peer, wanted).await {
-            tracing::debug!(token = %peer.token, %why, "evidence not handed over");
+            tracing::debug!(token = %peer.token, %why, "cannot send evidence");
         }
         drop(place);
     });
@@ -192,7 +192,7 @@ fn make_room(shared: &Shared, peer: LinkPeer) {
     of_peer
         .iter()
         .take(excess)
-        .for_each(|pipe| pipe.close("a newer link of this member took its place"));
+        .for_each(|pipe| pipe.close("replaced by a newer link from the same member"));
 }
 
 #[cfg(test)]

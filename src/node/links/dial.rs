@@ -45,7 +45,7 @@ pub(super) async fn link(shared: &Arc<Shared>, token: Token) -> Result<Arc<Pipe>
     if shared.stopped() {
         return Err(LinkError::Ended {
             token,
-            why: "this node stops its links".into(),
+            why: "this node is closing its links".into(),
         });
     }
     let (incarnation, _) = shared

@@ -14,9 +14,10 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 pub(super) async fn tell(book: Arc<dyn PeerBook>, peer: LinkPeer, endpoint: Endpoint, why: String) {
     let token = peer.token;
     if has_ended(&*book, peer, NEWS_WITHIN).await {
-        tracing::info!("node {token} has restarted or left: what it showed before counts no more");
+        tracing::info!("node {token} has restarted or left; its previous keys are no longer valid");
     } else {
-        tracing::warn!(%token, %endpoint, %why, "link refused by this side, and no restart of this member explains it");
+        tracing::warn!(%token, %endpoint, %why, "link refused: the peer's identity does not match, and the \
+            contract shows no restart of this member");
     }
 }
 

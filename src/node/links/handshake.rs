@@ -36,22 +36,22 @@ pub(super) enum Refusal {
     Pin(PinDiffers),
     #[error("{0}")]
     Hello(#[from] HelloRefused),
-    #[error("its evidence is not admitted here")]
+    #[error("the peer's evidence is not admitted by this node")]
     Unattested,
     #[error("no such evidence document")]
     NoEvidence,
-    #[error("no verified hello in time")]
+    #[error("the handshake timed out")]
     Slow,
-    #[error("a verified hello, and no evidence document within {} s", EVIDENCE_WITHIN.as_secs())]
+    #[error("the handshake succeeded, but no evidence document arrived within {} s", EVIDENCE_WITHIN.as_secs())]
     SlowDocument,
-    #[error("connection lost before the hello: {0}")]
+    #[error("connection lost during the handshake: {0}")]
     Gone(String),
     /// The stream ended inside of the document, or instead of it.
     #[error(
-        "a verified hello, and then no whole evidence document: {0}; the places at which one side hands over may all be taken: ask again"
+        "the handshake succeeded, but the evidence document is incomplete: {0}. The peer may be busy; try again"
     )]
     CutDocument(String),
-    #[error("refused there: {0}")]
+    #[error("refused by the peer: {0}")]
     There(&'static str),
 }
 
@@ -66,7 +66,9 @@ impl Session {
     fn of<D>(connection: &rustls::ConnectionCommon<D>) -> Result<Self, Refusal> {
         let tls = |why: rustls::Error| Refusal::Tls(why.to_string());
         if connection.alpn_protocol() != Some(tls::ALPN) {
-            return Err(Refusal::Tls("the other side does not speak synod/1".into()));
+            return Err(Refusal::Tls(
+                "the peer does not support the synod/1 protocol".into(),
+            ));
         }
         let shown: Option<&CertificateDer<'_>> =
             connection.peer_certificates().and_then(<[_]>::first);
@@ -160,7 +162,7 @@ impl Owing {
         }
         if length > DOCUMENT_MAX {
             return Err(Refusal::Tls(format!(
-                "an evidence document of {length} bytes, at most {DOCUMENT_MAX} are read"
+                "an evidence document of {length} bytes exceeds the limit of {DOCUMENT_MAX} bytes"
             )));
         }
         let mut document = vec![0; length];

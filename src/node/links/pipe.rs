@@ -100,7 +100,7 @@ impl Pipe {
             }
         });
         if shared.stopped() {
-            pipe.close("this node stops its links");
+            pipe.close("this node is closing its links");
         }
         pipe
     }
@@ -185,7 +185,7 @@ impl Pipe {
     /// A call ran into its deadline: is the peer gone, or only slow?
     pub(super) fn missed(&self) {
         if lock(&self.silent_since).is_some_and(|since| since.elapsed() >= SILENCE_MAX) {
-            self.close("the peer has said nothing while it owed answers");
+            self.close("the peer stopped responding to requests");
         }
     }
 
@@ -223,7 +223,7 @@ impl Pipe {
                         if let Ok(answer) = tokio::time::timeout(ANSWER_MAX, work).await
                             && let Err(why) = pipe.send(Kind::Answer, message.id, answer).await
                         {
-                            tracing::debug!(token = %pipe.peer.token, %why, "answer not sent");
+                            tracing::debug!(token = %pipe.peer.token, %why, "cannot send the response");
                         }
                         drop(permit);
                     });
@@ -232,7 +232,10 @@ impl Pipe {
                 (Side::Dialler, Kind::Answer) => self.answered(message),
                 (Side::Acceptor, Kind::Answer) | (Side::Dialler, Kind::Request | Kind::Frame) => {
                     shared.counts.refuse("wrong_kind");
-                    return format!("{:?} is not for this side of a link", message.kind);
+                    return format!(
+                        "unexpected {:?} message for this side of the link",
+                        message.kind
+                    );
                 }
             }
         }
@@ -269,11 +272,11 @@ impl Pipe {
                     .counts
                     .bytes_out
                     .fetch_add(bytes.len() as u64, Ordering::Relaxed),
-                Ok(Err(why)) => return format!("not sent: {why}"),
-                Err(_) => return "the peer takes nothing".to_owned(),
+                Ok(Err(why)) => return format!("write failed: {why}"),
+                Err(_) => return "write timed out".to_owned(),
             };
         }
-        "this side let go".to_owned()
+        "closed by this node".to_owned()
     }
 }
 
@@ -288,17 +291,17 @@ impl Drop for Forget<'_> {
 
 #[derive(Debug, thiserror::Error)]
 enum Fault {
-    #[error("closed there")]
+    #[error("closed by the peer")]
     Closed,
-    #[error("lost: {0}")]
+    #[error("connection lost: {0}")]
     Lost(io::Error),
     #[error("no message for {} s", IDLE_MAX.as_secs())]
     Idle,
     #[error("a message took longer than {} s", MESSAGE_MAX.as_secs())]
     Slow,
-    #[error("a message of {0} bytes; a link carries {BODY_LEN_MAX}")]
+    #[error("a message of {0} bytes exceeds the link limit of {BODY_LEN_MAX} bytes")]
     TooLong(usize),
-    #[error("message kind {0} is not spoken here")]
+    #[error("unknown message kind {0}")]
     Kind(u8),
 }
 

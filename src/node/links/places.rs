@@ -1,4 +1,4 @@
-//! Places that are few in all and fewer for each: nobody holds all of them (attacks F17, F26).
+//! Places that are few in all and fewer for each: nobody holds all of them.
 
 use super::lock;
 use std::collections::BTreeMap;

@@ -27,7 +27,7 @@ pub(super) fn by_way(
     encoder: &mut DescriptorEncoder<'_>,
     ways: &BTreeMap<String, BTreeMap<String, u64>>,
 ) -> Result<(), fmt::Error> {
-    let help = "Frames that verified, by the way they came";
+    let help = "Frames received and verified, by transport";
     let mut family =
         encoder.encode_descriptor("frames_arrived", help, None, MetricType::Counter)?;
     for (way, kinds) in ways {

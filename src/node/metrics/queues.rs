@@ -20,22 +20,22 @@ impl Queues {
         [
             (
                 "increments_waiting",
-                "Increments that wait for a place in an entry",
+                "Increments waiting to be batched into a log entry",
                 self.increments,
             ),
             (
                 "entries_unsynced",
-                "Entries of the log that the disk has not synced yet",
+                "Log entries not yet synced to disk",
                 self.unsynced,
             ),
             (
                 "messages_held_back",
-                "Causal messages that wait for others",
+                "Messages buffered for causal delivery",
                 self.held_back,
             ),
             (
                 "trades_undecided",
-                "Trades that were delivered here and not decided by the log",
+                "Trades delivered to this node whose outcome is not committed yet",
                 self.undecided,
             ),
         ]

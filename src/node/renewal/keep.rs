@@ -95,8 +95,8 @@ pub async fn keep(keeper: Keeper, registered_until: u64) -> String {
                 }
                 Effect::BootAnew(why) => {
                     return format!(
-                        "the registration of token {} (incarnation {}) has ended and cannot be renewed ({why}); start this \
-                         node again: it registers anew",
+                        "the registration of token {} (incarnation {}) has ended and cannot be renewed ({why}); \
+                         restart this node to register again",
                         keeper.token, keeper.incarnation
                     );
                 }
@@ -140,7 +140,7 @@ impl Keeper {
                 Event::Renewed { until }
             }
             Err(Failed::Now(why)) => {
-                tracing::info!("renewal of the registration: {why}");
+                tracing::info!("cannot renew the registration: {why}");
                 Event::Failed { why }
             }
             Err(Failed::ForGood(why)) => Event::Ended { why },
@@ -159,8 +159,8 @@ impl Keeper {
         let held = self.attester.for_block(block, lifetime).await?;
         if held.expires_at <= member.expires_at {
             return Err(Failed::Now(format!(
-                "expected evidence that lasts longer than until {}, found an end at {}: the collateral or the policy's \
-                 max_age_s ends it; give the node newer collateral",
+                "new evidence would not extend the registration: it expires at {}, and the new evidence at {}. The \
+                 collateral or the policy's max_age_s sets this limit; give the node newer collateral",
                 member.expires_at, held.expires_at
             )));
         }

@@ -209,7 +209,7 @@ async fn it_is_renewed_in_time_and_without_a_chain_it_ends_with_warnings_at_the_
     let _running = synod_devchain::serve(settings).await.unwrap();
     let why = tokio::time::timeout(LONG, keeping).await.unwrap().unwrap();
     assert!(
-        why.contains("Expired") && why.contains("registers anew"),
+        why.contains("Expired") && why.contains("register again"),
         "{why}"
     );
 }

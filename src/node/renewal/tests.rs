@@ -171,7 +171,7 @@ fn who_slept_through_all_warnings_hears_one_and_a_slow_renewal_is_a_reason_too()
         panic!("no warning");
     };
     assert!(
-        text.contains("under way") && text.contains("in 50 s"),
+        text.contains("not completed yet") && text.contains("in 50 s"),
         "{text}"
     );
     assert_eq!(renewal.poll(), None, "one attempt at a time, one warning");

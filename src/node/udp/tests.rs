@@ -128,7 +128,7 @@ async fn a_send_that_fails_is_counted_and_hurts_nobody() {
     assert_eq!(a.stats().sent, 0);
 }
 
-/// In the prototype an error ended the loop that receives: the node was deaf, and beat on (D20).
+/// In the prototype an error ended the loop that receives: the node was deaf, and beat on.
 #[tokio::test]
 async fn an_error_of_receiving_is_counted_and_the_next_datagram_is_heard() {
     let shared = settings(free_port());

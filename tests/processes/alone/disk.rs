@@ -59,7 +59,7 @@ async fn does_not_start(world: &mut World, id: u64) -> Result<()> {
     });
     let ended = ended.await?;
     let log = std::fs::read_to_string(&world.node(id).log)?;
-    let told = ended.code() == Some(1) && log.contains("make room");
+    let told = ended.code() == Some(1) && log.contains("free at least");
     ensure!(told, "{ended}: {}", world.logs());
     let after = world.chain.view().await?;
     ensure!(before.members == after.members, "{before:?} {after:?}");
@@ -132,7 +132,7 @@ async fn whoever_has_a_full_disk_is_read_only_until_there_is_room() -> Result<()
         let (code, said) = post(&world, leader, &path, json!({})).await?;
         // it is taken back in memory; nobody is told that a restart cannot change that
         let detail = said["detail"].as_str().unwrap_or_default();
-        ensure!(code == 409 && detail.contains("make room"), "{code} {said}");
+        ensure!(code == 409 && detail.contains("to disk"), "{code} {said}");
     }
 
     volume(leader).make_room()?;

@@ -338,9 +338,7 @@ async fn a_trade_that_death_interrupts_is_offered_anew_and_settles_once() -> Res
         sold(&world, payer, round).await?;
     }
     let log = std::fs::read_to_string(&world.node(payer).log)?;
-    let anew = log
-        .matches("ended with its session: offered again as")
-        .count();
+    let anew = log.matches("; offered again as").count();
     ensure!(anew == 1, "the payer's outbox spoke {anew} times:\n{log}");
     Ok(())
 }

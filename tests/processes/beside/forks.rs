@@ -142,7 +142,7 @@ async fn a_leader_whose_endpoint_says_that_the_others_are_gone_changes_no_roster
     ensure!(view.members == before.members, "{:?}", view.members);
     // it was tried, and no log has it
     let log = std::fs::read_to_string(&world.node(leader).log)?;
-    let taken = log.contains(&format!("adopted roster {}", shown.roster_hash()));
+    let taken = log.contains(&format!("committed membership {}", shown.roster_hash()));
     ensure!(!taken, "the log took the lie");
     for id in &others {
         goes_on_without(&world, *id, leader).await?;

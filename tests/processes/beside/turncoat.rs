@@ -172,7 +172,7 @@ async fn raises_alarms(world: &World, node: u64, proofs: &[(u64, String)]) -> Re
     );
     ensure!(metrics.contains(&counted), "{metrics}");
     let told = std::fs::read_to_string(&world.node(node).log)?;
-    let led = format!("Node {TURNCOAT} led when it was written");
+    let led = format!("Node {TURNCOAT} was the leader when");
     ensure!(told.contains(&led), "nobody was told who led");
     Ok(())
 }

@@ -178,7 +178,7 @@ async fn begins_anew(class: &Class, node: u64) -> Result<()> {
     .with_context(|| class.logs())?;
     let home = class.dir.path().join(format!("node{node}"));
     let log = std::fs::read_to_string(home.join("node.log"))?;
-    let why = "begins anew: the log has closed what this session says";
+    let why = "restarting: the cluster closed this node's trading session";
     ensure!(log.contains(why), "{log}");
     Ok(())
 }

@@ -167,9 +167,9 @@ async fn a_node_whose_root_differs_is_named_stops_and_is_nobodys_backup() -> Res
     world.kill(bent)?;
     bend_tree(&world, bent)?;
     world.start(bent)?;
-    let named = format!("the log of node {bent} is another one than ours");
+    let named = format!("the log of node {bent} differs");
     says(&world, leader, &named).await?;
-    says(&world, bent, "this node takes no part any more").await?;
+    says(&world, bent, "has stopped participating").await?;
     let url = format!("http://127.0.0.1:{}", world.node(bent).http);
     let read = client().get(format!("{url}/counter?consistency=local"));
     assert_eq!(read.send().await?.status(), 503);

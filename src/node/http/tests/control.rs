@@ -236,7 +236,7 @@ async fn a_slow_reader_loses_lines_and_is_told_how_many() {
         control.say(&format!("line {n}"));
     }
     let told = reader.chunk().await;
-    assert!(told.starts_with("(7 event lines are lost"), "{told}");
+    assert!(told.starts_with("(7 event lines were dropped"), "{told}");
     for n in 7..SAID_MAX + 7 {
         assert_eq!(reader.chunk().await, format!("line {n}\n"));
     }

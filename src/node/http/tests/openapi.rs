@@ -27,7 +27,8 @@ fn document() -> Value {
         "openapi": "3.1.0",
         "info": {
             "title": "Synod node",
-            "summary": "A confidential cluster node: elected by contract, replicated by log, attested by TDX",
+            "summary": "HTTP API of a Synod node: a Raft cluster member that runs in an Intel TDX VM and is \
+                registered on chain",
             "description": parts::ABOUT,
             "version": env!("CARGO_PKG_VERSION"),
             "license": { "name": "MIT OR Apache-2.0", "identifier": "MIT OR Apache-2.0" },
@@ -59,7 +60,8 @@ fn the_document_is_what_the_code_says() {
     differences(&kept, &made, "", &mut different);
     assert!(
         different.is_empty(),
-        "docs/openapi.json differs from the code; OPENAPI=write cargo test -p synod-node openapi writes it anew:\n{}",
+        "docs/openapi.json differs from the code; regenerate it with OPENAPI=write cargo test -p synod-node \
+         openapi:\n{}",
         different.join("\n")
     );
 }

@@ -67,9 +67,9 @@ async fn a_node_is_ready_or_names_the_part_that_is_not() {
     let refused = ask(&api, "GET /readyz", &[]).await.problem(503);
     assert_eq!(
         (&refused["part"], &refused["detail"]),
-        (&json!("log"), &json!("log: muted; wait"))
+        (&json!("log"), &json!("log: muted. wait"))
     );
-    for all in ["verbose", "verbose=", "verbose=true"] {
+    for all in ["verbose", "verbose=", "verbose=true", "Verbose=1"] {
         let all = ask(&api, &format!("GET /readyz?{all}"), &[]).await;
         assert_eq!(all.status, 503);
         let parts: Vec<Part> = serde_json::from_str(&all.body).unwrap();
@@ -77,7 +77,7 @@ async fn a_node_is_ready_or_names_the_part_that_is_not() {
     }
     // the process answers all the same
     assert_eq!(ask(&api, "GET /livez", &[]).await.status, 200);
-    for bad in ["verbose=yes", "verbos", "from=1"] {
+    for bad in ["verbose=maybe", "verbos", "from=1"] {
         ask(&api, &format!("GET /readyz?{bad}"), &[])
             .await
             .problem(400);

@@ -149,7 +149,7 @@ async fn a_follower_refuses_in_the_prototypes_words_and_names_the_leader() {
     let body = electing.problem(403);
     assert_eq!(body["leader"], Value::Null);
     let detail = body["detail"].as_str().unwrap();
-    assert!(detail.contains("an election is under way"), "{detail}");
+    assert!(detail.contains("election is in progress"), "{detail}");
     refuse(IncrementRefused::Unavailable {
         why: "no quorum".into(),
         retry_after_s: 4,
@@ -163,7 +163,7 @@ async fn a_follower_refuses_in_the_prototypes_words_and_names_the_leader() {
         ask(&api, "POST /increment", &[]).await.problem(504)["detail"]
             .as_str()
             .unwrap()
-            .contains("may still be added")
+            .contains("may still be committed")
     );
     ask(&api, "POST /increment?by=5", &[]).await.problem(400);
     assert_eq!(*api.memory.added.lock().unwrap(), 0);
@@ -269,7 +269,7 @@ async fn an_increment_has_a_count_a_key_and_may_be_passed_on() {
     ] {
         let problem = post(http, bad).await.problem(400);
         assert!(
-            problem["detail"].as_str().unwrap().contains("1…1000000"),
+            problem["detail"].as_str().unwrap().contains("1 to 1000000"),
             "{bad}"
         );
     }
@@ -283,12 +283,7 @@ async fn an_increment_has_a_count_a_key_and_may_be_passed_on() {
     let other = post(&format!("{http}\r\nIdempotency-Key: a"), "")
         .await
         .problem(422);
-    assert!(
-        other["detail"]
-            .as_str()
-            .unwrap()
-            .contains("this key added 7")
-    );
+    assert!(other["detail"].as_str().unwrap().contains("used to add 7"));
 }
 
 #[tokio::test]
@@ -448,7 +443,7 @@ async fn dropped_routes_are_gone_by_every_method_and_name_the_contracts_function
             let body = ask(&api, &format!("{method} {path}"), &[])
                 .await
                 .problem(410);
-            assert_eq!(body["error"], "This route was dropped");
+            assert_eq!(body["error"], "Route removed");
             assert!(
                 body["detail"].as_str().unwrap().contains(instead),
                 "{path}: {body}"

@@ -69,7 +69,7 @@ async fn on_a_production_chain_whoever_is_here_reads_and_only_the_owner_writes()
     // the very same bytes once more
     let again = ask(&api, "POST /increment", &[&signed]).await.problem(401);
     assert!(
-        again["detail"].as_str().unwrap().contains("used already"),
+        again["detail"].as_str().unwrap().contains("already used"),
         "{again}"
     );
     let listed = Request {

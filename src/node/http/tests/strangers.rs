@@ -229,7 +229,7 @@ async fn what_somebody_outside_has_said_is_told_to_whoever_may_write_and_to_no_s
         let status = ask(api, "GET /status", &[header]).await.json();
         assert_eq!(status["chain"]["why"], told);
         let ready = ask(api, "GET /readyz", &[header]).await.problem(503);
-        assert_eq!(ready["detail"], format!("log: {told}; wait"));
+        assert_eq!(ready["detail"], format!("log: {told}. wait"));
         let parts = ask(api, "GET /readyz?verbose", &[header]).await.json();
         assert_eq!(parts[1]["detail"], told);
     }

@@ -1,33 +1,33 @@
-//! What tells a program how this node is, and what its refusals mean.
+//! Readiness checks and descriptions of error codes.
 
 use serde::{Deserialize, Serialize};
 
-/// One line of `GET /readyz?verbose`.
+/// One readiness check of `GET /readyz?verbose`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Part {
     /// `chain`, `agent`, `evidence`, `adoption`, `gas`, `registration`, `disk`, `log`, `majority` or `leader`.
     pub name: String,
-    /// The node's work does not wait for it.
+    /// True if this check does not block the node.
     pub ok: bool,
     /// What was found.
     pub detail: String,
-    /// What to do; empty = nothing. Also said of what works and will not for long.
+    /// What to do, or empty. It is also set for a check that passes but will fail soon.
     pub remedy: String,
 }
 
-/// One kind of refusal (`GET /errors`); a problem's `type` leads to it.
+/// Description of an error code (`GET /errors`). An error's `type` links to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Refusal {
-    /// For programs; it never changes its meaning.
+    /// Stable machine-readable code.
     pub code: String,
-    /// The answer's HTTP status.
+    /// HTTP status of the response.
     pub status: u16,
-    /// A few words, the same in each answer.
+    /// Short summary, fixed for each code.
     pub title: String,
-    /// What it says about the request, or about the node.
+    /// What the error means.
     pub meaning: String,
-    /// What ends it.
+    /// How to fix it.
     pub remedy: String,
 }

@@ -11,7 +11,7 @@ pub struct StateEvent {
     pub remedy: Option<String>,
     /// As in `/status`.
     pub phase: String,
-    /// Term of the contract.
+    /// Election term in the contract.
     pub term: u64,
     /// The leader's token.
     pub leader: Option<u64>,

@@ -11,29 +11,29 @@ use synod_wire::{Terms, Wh};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Balances {
-    /// Everybody's, by token.
+    /// Every member's balance, ordered by token id.
     pub balances: Vec<Balance>,
-    /// Their sum.
+    /// Sum of all balances, in credits.
     pub total: f64,
     /// The same in watt-hours.
     pub total_wh: u64,
-    /// What all members together were ever credited; `total_wh` is never another number.
+    /// Total ever issued, in watt-hours. It always equals `total_wh`.
     pub issued_wh: u64,
-    /// What this node's own undecided payments keep back.
+    /// Credits that this node has reserved for pending trades.
     pub reserved: f64,
     /// The same in watt-hours.
     pub reserved_wh: u64,
     /// dstack instance id, hex.
     pub instance_id: String,
-    /// Whose node answers.
+    /// Token id of the responding node.
     pub token_id: u64,
-    /// Its own balance.
+    /// The responding node's balance, in credits.
     pub balance: f64,
     /// The same in watt-hours.
     pub balance_wh: u64,
-    /// Last index applied here.
+    /// Last log index applied on this node.
     pub applied_index: u64,
-    /// What the balances miss at the most.
+    /// Consistency of this read.
     #[serde(default)]
     pub consistency: Consistency,
 }
@@ -42,7 +42,7 @@ pub struct Balances {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Balance {
-    /// NFT.
+    /// Token id of the node's NFT.
     pub token_id: u64,
     /// Name given at minting.
     pub name: String,
@@ -52,64 +52,64 @@ pub struct Balance {
     pub balance_wh: u64,
 }
 
-/// How far a trade is.
+/// Status of a trade.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum TradeStatus {
-    /// Offered; the other side has not answered here.
+    /// Offered. This node has not seen the counterparty's response.
     #[default]
     Open,
-    /// The other side agrees; the log has not decided.
+    /// The counterparty accepted, but the trade is not committed yet.
     Confirmed,
-    /// The log moved the credits.
+    /// Committed. The credits have moved.
     Settled,
-    /// Refused, by the other side or by the log.
+    /// The counterparty rejected the trade, or it failed validation in the log.
     Refused,
-    /// Nobody confirmed it in time.
+    /// The counterparty did not confirm in time.
     Expired,
 }
 
-/// One trade. What only a decision gives is null before it.
+/// One trade. Fields that describe the outcome are null while it is pending.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Trade {
     /// `proposer-incarnation-sequence`.
     pub id: String,
-    /// Seen from the proposer: `SELL` or `BUY`.
+    /// `SELL` or `BUY`, from the proposer's point of view.
     #[serde(rename = "type")]
     pub side: String,
-    /// Token that offered it.
+    /// Token id of the node that offered the trade.
     pub proposer: u64,
-    /// Token of the other side.
+    /// Token id of the counterparty.
     pub with: u64,
-    /// Token that pays.
+    /// Token id of the node that gives the credits.
     pub payer: u64,
-    /// Token that is paid.
+    /// Token id of the node that receives the credits.
     pub payee: u64,
     /// Credits.
     pub amount: f64,
     /// The same in watt-hours.
     pub amount_wh: u64,
-    /// For all of it, as `4.20`, in whatever money both sides mean.
+    /// Total price, such as `4.20`, in a currency that both parties agree on.
     #[serde(default)]
     pub price: Option<String>,
-    /// The proposer's.
+    /// The proposer's note.
     #[serde(default)]
     pub note: Option<String>,
-    /// How far it is.
+    /// Status of the trade.
     pub status: TradeStatus,
     /// Why it was refused or has expired.
     pub reason: Option<String>,
-    /// It waits for the word of this node's owner: accept or reject.
+    /// True if the trade is waiting for this node's owner to accept or reject it.
     #[serde(default)]
     pub asks_you: bool,
-    /// Log index of the decision.
+    /// Log index of the outcome.
     pub index: Option<u64>,
-    /// Log root there.
+    /// Merkle root of the log at that index.
     #[serde(default)]
     pub root: Option<String>,
-    /// Unix time of the decision by the leader's clock.
+    /// Unix time of the outcome, by the leader's clock.
     pub timestamp: Option<f64>,
     /// The payer's balance after it.
     pub payer_balance_wh: Option<u64>,
@@ -121,51 +121,51 @@ pub struct Trade {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TradesPage {
-    /// Decided ones, oldest first.
+    /// Finished trades, oldest first.
     pub trades: Vec<Trade>,
-    /// Undecided ones that were delivered here; in every page.
+    /// Pending trades known to this node. Repeated on every page.
     pub open: Vec<Trade>,
-    /// Decided ones in the whole log.
+    /// Number of finished trades in the whole log.
     pub total_trades: u64,
-    /// `from` of the next page; null at the end.
+    /// `from` of the next page. Null on the last page.
     pub next: Option<u64>,
-    /// Last index applied here.
+    /// Last log index applied on this node.
     #[serde(default)]
     pub applied_index: u64,
-    /// What the page misses at the most.
+    /// Consistency of this read.
     #[serde(default)]
     pub consistency: Consistency,
 }
 
-/// `GET /clock`: the causal messages that were delivered here.
+/// `GET /clock`: this node's vector clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ClockView {
-    /// Token to sequence, as the prototype showed it.
+    /// Sequence numbers by token id, in the prototype's format.
     pub clock: BTreeMap<u64, u64>,
     /// The same with incarnations.
     pub entries: Vec<ClockEntry>,
-    /// Messages that wait for those before them.
+    /// Messages buffered for causal delivery.
     pub buffered: u64,
     /// dstack instance id, hex.
     pub instance_id: String,
-    /// Last index of the log applied here.
+    /// Last log index applied on this node.
     #[serde(default)]
     pub applied_index: u64,
-    /// What of the log is missing here at the most.
+    /// Consistency of this read with respect to the replicated log.
     #[serde(default)]
     pub consistency: Consistency,
 }
 
-/// How far one member had got.
+/// One member's entry in the vector clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ClockEntry {
-    /// NFT.
+    /// Token id of the node's NFT.
     pub token_id: u64,
-    /// Its registration.
+    /// Number of the member's registration.
     pub incarnation: u64,
-    /// Messages of that registration so far.
+    /// Messages delivered from that incarnation.
     pub sequence: u64,
 }
 
@@ -174,7 +174,7 @@ pub struct ClockEntry {
 pub struct TradeWish {
     /// Which way.
     pub side: Side,
-    /// Token of the other side.
+    /// Token id of the counterparty.
     pub with: u64,
     /// How much.
     pub amount: Wh,
@@ -184,13 +184,13 @@ pub struct TradeWish {
     pub wait: bool,
 }
 
-/// Body of an answer to `POST /trades`; its HTTP status follows from `trade.status`.
+/// Response to `POST /trades`. The HTTP status depends on `trade.status`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TradeEnd {
-    /// The credits moved.
+    /// True if the trade settled.
     pub success: bool,
-    /// As far as it is.
+    /// The trade in its current state.
     pub trade: Trade,
 }
 

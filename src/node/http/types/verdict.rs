@@ -7,15 +7,15 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct MemberVerdict {
-    /// NFT.
+    /// Token id of the node's NFT.
     pub token_id: u64,
-    /// In short, as in `GET /members`.
+    /// Summary, as in `GET /members`.
     pub evidence: MemberEvidence,
-    /// In the order of trust, as they were when the evidence was judged last; none before that.
+    /// Checks of the last verification, in the order of the chain of trust. Empty before the first verification.
     pub checks: Vec<Check>,
 }
 
-/// One comparison.
+/// One attestation check.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Check {
@@ -25,8 +25,8 @@ pub struct Check {
     pub name: String,
     /// The value that was expected.
     pub expected: String,
-    /// The value that was there.
+    /// The value that was found.
     pub found: String,
-    /// `passed`, `failed`, `not_configured` (nothing was expected), `not_reached` (something before it failed).
+    /// `passed`, `failed`, `not_configured` (the policy sets no value) or `not_reached` (an earlier check failed).
     pub outcome: String,
 }

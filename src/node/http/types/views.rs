@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Peers {
-    /// Addresses of the other members' APIs, as far as they have told us.
+    /// API addresses that the other members have advertised.
     pub peers: Vec<String>,
-    /// How many.
+    /// Number of items in the list.
     pub count: u64,
     /// Unix time.
     pub timestamp: f64,
@@ -28,7 +28,7 @@ pub struct Info {
     pub contract_address: String,
     /// RPC endpoint, without secrets.
     pub rpc_url: String,
-    /// The contract lists this boot as a member.
+    /// True if the contract lists this incarnation as a member.
     pub registered: bool,
     /// Unix time.
     pub timestamp: f64,
@@ -43,13 +43,13 @@ pub struct WalletInfo {
     pub kind: String,
     /// Address of the node's wallet; empty until the agent has answered.
     pub address: String,
-    /// `synod/wallet/<instance id>/<salt>`, the last part not filled in.
+    /// `synod/wallet/<instance id>/<salt>`, with the salt left as a placeholder.
     pub key_path: String,
     /// `synod-v1:<chain id>:<contract>:<instance id>`.
     pub key_purpose: String,
     /// The guest agent's socket.
     pub socket: String,
-    /// The address, under the prototype's later name.
+    /// Alias of `address`, kept for clients of the prototype.
     pub host_key_address: String,
     /// dstack instance id, hex.
     pub instance_id: String,

@@ -100,11 +100,8 @@ async fn who_finds_no_place_for_evidence_is_not_told_of_a_missing_hello() {
     .await;
     let why = a.links.evidence(B, Wanted::Fresh([1; 32])).await;
     let why = why.map(|_| ()).unwrap_err().to_string();
-    assert!(
-        why.contains("a verified hello, and then no whole evidence document"),
-        "{why}"
-    );
-    assert!(!why.contains("before the hello"), "{why}");
+    assert!(why.contains("evidence document is incomplete"), "{why}");
+    assert!(!why.contains("during the handshake"), "{why}");
 }
 
 #[tokio::test]
@@ -115,7 +112,7 @@ async fn evidence_of_who_cannot_be_reached_is_given_up_soon_and_a_slow_quote_is_
     let begun = Instant::now();
     let why = a.links.evidence(B, Wanted::Registered(DOCUMENT)).await;
     let why = why.map(|_| ()).unwrap_err();
-    assert!(why.to_string().contains("hello"), "{why}");
+    assert!(why.to_string().contains("handshake"), "{why}");
     let took = begun.elapsed();
     assert!(took < HANDSHAKE_MAX * 4, "took {took:?}");
 

@@ -1,4 +1,4 @@
-//! Endpoints are written by whoever holds an NFT: what a service gets at which one of them points (attack F17).
+//! Endpoints are written by whoever holds an NFT: what a service gets at which one of them points.
 
 use super::*;
 

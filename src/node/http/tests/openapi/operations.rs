@@ -147,19 +147,14 @@ pub(super) fn all(types: &mut SchemaGenerator) -> Vec<Operation> {
     let offered = json!({ "anyOf": [of::<TradeEnd>(types), parts::trades_offered()] });
     let done = parts::done;
     vec![
-        get(
-            "/status",
-            "Everything this node knows about itself",
-            of::<FullStatus>(types),
-        )
-        .tagged(),
-        get("/counter", "The counter", of::<Counter>(types))
+        get("/status", "Get the node's status", of::<FullStatus>(types)).tagged(),
+        get("/counter", "Read the counter", of::<Counter>(types))
             .takes(FRESH)
             .refuses(STALE)
             .tagged(),
         post(
             "/increment",
-            "Add to the counter, at the leader",
+            "Increment the counter (leader only, unless forwarded)",
             Some(parts::increment()),
             of::<Incremented>(types),
         )
@@ -174,25 +169,29 @@ pub(super) fn all(types: &mut SchemaGenerator) -> Vec<Operation> {
         ]),
         get(
             "/members",
-            "Who is a member, and what its evidence is worth here",
+            "List the members and their attestation status",
             of::<Members>(types),
         )
         .tagged(),
         get(
             "/log",
-            "Applied increments, oldest first",
+            "List applied increments, oldest first",
             of::<LogPage>(types),
         )
         .takes(PAGE)
         .refuses(STALE)
         .tagged(),
-        get("/balances", "Everybody's credits", of::<Balances>(types))
-            .takes(FRESH)
-            .refuses(STALE)
-            .tagged(),
+        get(
+            "/balances",
+            "List all members' balances",
+            of::<Balances>(types),
+        )
+        .takes(FRESH)
+        .refuses(STALE)
+        .tagged(),
         get(
             "/trades",
-            "Decided trades, oldest first, and those that are open",
+            "List finished trades, oldest first, and pending trades",
             of::<TradesPage>(types),
         )
         .takes(PAGE)
@@ -200,7 +199,7 @@ pub(super) fn all(types: &mut SchemaGenerator) -> Vec<Operation> {
         .tagged(),
         post(
             "/trades",
-            "Offer a trade, or several",
+            "Offer one or more trades",
             Some(parts::wish()),
             offered,
         )
@@ -222,7 +221,7 @@ pub(super) fn all(types: &mut SchemaGenerator) -> Vec<Operation> {
         ]),
         post(
             "/trades/{id}/{word}",
-            "Accept or reject an offer, or take one back",
+            "Accept, reject or cancel a pending trade",
             None,
             done(),
         )
@@ -230,7 +229,7 @@ pub(super) fn all(types: &mut SchemaGenerator) -> Vec<Operation> {
         .refuses(&[NO_ROUTE, NOTHING_SAID]),
         get(
             "/clock",
-            "Causal messages delivered here",
+            "Get the node's vector clock",
             of::<ClockView>(types),
         )
         .takes(FRESH)
@@ -238,99 +237,93 @@ pub(super) fn all(types: &mut SchemaGenerator) -> Vec<Operation> {
         .tagged(),
         get(
             "/proofs",
-            "What shows others that somebody was wrong",
+            "List proofs of misbehaviour by members",
             of::<Proofs>(types),
         )
         .takes(&["from", "limit"])
         .tagged(),
-        get("/peers", "The other members' APIs", of::<Peers>(types)),
+        get(
+            "/peers",
+            "List the other members' API addresses",
+            of::<Peers>(types),
+        ),
         get(
             "/info",
-            "Where this node is, and its contract",
+            "Get the node's address and contract",
             of::<Info>(types),
         ),
         get(
             "/wallet-info",
-            "Where the wallet's key comes from",
+            "Get the node's wallet address and key derivation path",
             of::<WalletInfo>(types),
         ),
         get(
             "/health",
-            "The process answers, as in the prototype",
+            "Liveness check in the prototype's format",
             of::<Health>(types),
         ),
-        text("/", "The first page", 200, "text/html"),
+        text("/", "Web console", 200, "text/html"),
         events(),
         get(
             "/members/{token}/verdict",
-            "What a member's evidence is worth here, with every comparison",
+            "Get the attestation verdict for a member, with every check",
             of::<MemberVerdict>(types),
         )
         .takes(&["token"])
         .refuses(&[NO_MEMBER]),
-        text("/livez", "The process answers", 200, TEXT),
-        text(
-            "/readyz",
-            "The node does its work, or what keeps it from that",
-            200,
-            TEXT,
-        )
-        .or(200, JSON, of::<Vec<Part>>(types))
-        .or(503, JSON, of::<Vec<Part>>(types))
-        .or(503, "application/problem+json", parts::problem_ref())
-        .takes(&["verbose"])
-        .refuses(&[NOT_READY]),
+        text("/livez", "Liveness check", 200, TEXT),
+        text("/readyz", "Readiness check", 200, TEXT)
+            .or(200, JSON, of::<Vec<Part>>(types))
+            .or(503, JSON, of::<Vec<Part>>(types))
+            .or(503, "application/problem+json", parts::problem_ref())
+            .takes(&["verbose"])
+            .refuses(&[NOT_READY]),
         text(
             "/metrics",
-            "Prometheus text",
+            "Metrics in the OpenMetrics text format",
             200,
             "application/openmetrics-text",
         ),
         get(
             "/attestation",
-            "An evidence document over a quote for your nonce",
+            "Get fresh attestation evidence for a nonce",
             parts::evidence(),
         )
         .takes(&["nonce"])
         .refuses(&[TOO_MANY_QUOTES, NO_QUOTE]),
         get(
             "/evidence",
-            "The registered evidence document",
+            "Get the evidence document registered on chain",
             parts::evidence(),
         )
         .refuses(&[NOT_REGISTERED])
         .tagged(),
         post(
             "/adoption",
-            "Bring the owner's signature under the adoption that this node waits for",
+            "Submit the owner's adoption signature",
             Some(parts::adoption()),
             done(),
         )
         .refuses(&[BAD_ADOPTION, NOT_THE_OWNER, NO_ADOPTION_AWAITED, NOT_NOW]),
         post(
             "/leave",
-            "End the registration, then the process",
+            "Deactivate the node's registration and shut it down",
             Some(parts::farewell()),
             done(),
         )
         .refuses(&[BAD_FAREWELL, NOT_LEFT]),
-        post("/election", "Hold an election now", None, done()).refuses(&[NO_ELECTION]),
+        post("/election", "Call an election", None, done()).refuses(&[NO_ELECTION]),
         post(
             "/recovery",
-            "The owner accepts what a cold start lacks",
+            "Accept data loss after a cold start (owner only)",
             None,
             done(),
         )
         .refuses(&[NOTHING_TO_ACCEPT]),
-        get(
-            "/errors",
-            "Every kind of refusal",
-            of::<Vec<Refusal>>(types),
-        )
-        .tagged(),
+        get("/errors", "List all error codes", of::<Vec<Refusal>>(types)).tagged(),
         get(
             "/errors/{code}",
-            "What a refusal means, and what ends it",
+            "Get the meaning and remedy of an error code",
             of::<Refusal>(types),
         )
         .takes(&["code"])
@@ -338,7 +331,7 @@ pub(super) fn all(types: &mut SchemaGenerator) -> Vec<Operation> {
         .tagged(),
         get(
             "/openapi.json",
-            "This document",
+            "Get this OpenAPI document",
             json!({ "type": "object" }),
         )
         .tagged(),
@@ -372,7 +365,7 @@ fn events() -> Operation {
     });
     Operation {
         answers: vec![],
-        ..get("/events", "What happens here, as it happens", Value::Null)
+        ..get("/events", "Stream events (server-sent events)", Value::Null)
     }
     .or(200, "text/event-stream", event)
     .refuses(&[TOO_MANY_READERS])

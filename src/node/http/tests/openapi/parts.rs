@@ -10,13 +10,17 @@ use schemars::{JsonSchema, SchemaGenerator};
 use synod_counter::COUNT_MAX;
 use synod_wire::terms::NOTE_LEN_MAX;
 
-pub(super) const ABOUT: &str = "Every refusal is a problem (RFC 9457) of a kind that /errors lists. Lists that only grow are read with `from`, `limit` and \
-                                `next`, which is the same place at every member and after every restart. Fields may be added; those that are here stay.";
-/// Amounts as text: above 0, with at most three decimals.
+pub(super) const ABOUT: &str = "Errors are RFC 9457 problem documents, and /errors lists their codes. Append-only \
+    lists are paginated with `from`, `limit` and `next`; a position is the same on every member and across \
+    restarts. Later releases may add fields but do not remove any. The schemas give the canonical form of a \
+    request. The node also accepts a byte order mark, names and keywords in any letter case, dashes for \
+    underscores in names, spaces around numbers and keywords, numbers as strings, and booleans as 1/0, yes/no or \
+    on/off. Unknown fields and parameters are errors.";
+/// Amounts as text: above 0, with at most three decimals before any trailing zeros.
 const CREDITS: &str =
-    r"^([1-9][0-9]{0,11}(\.[0-9]{1,3})?|0\.([1-9][0-9]{0,2}|0[1-9][0-9]?|00[1-9]))$";
-/// Prices as text: above 0, with at most two decimals.
-const PRICE: &str = r"^([1-9][0-9]{0,11}(\.[0-9]{1,2})?|0\.([1-9][0-9]?|0[1-9]))$";
+    r"^([1-9][0-9]{0,11}(\.[0-9]{1,3}0{0,6})?|0\.([1-9][0-9]{0,2}|0[1-9][0-9]?|00[1-9])0{0,6})$";
+/// Prices as text: above 0, with at most two decimals before any trailing zeros.
+const PRICE: &str = r"^([1-9][0-9]{0,11}(\.[0-9]{1,2}0{0,6})?|0\.([1-9][0-9]?|0[1-9])0{0,6})$";
 /// Nobody has more.
 const MOST: u64 = 999_999_999_999;
 
@@ -39,16 +43,16 @@ pub(super) fn of<T: JsonSchema>(types: &mut SchemaGenerator) -> Value {
 pub(super) fn problem() -> Value {
     let codes: Vec<&str> = ALL.iter().map(|fault| fault.code).collect();
     json!({
-        "description": "A refusal (RFC 9457). Some have more fields, such as `leader` or `trade`.",
+        "description": "An error (RFC 9457). Some errors have extra fields, such as `leader` or `trade`.",
         "type": "object",
         "required": ["type", "title", "status", "code", "error", "detail"],
         "properties": {
-            "type": { "type": "string", "description": "Leads to what the code means: `/errors/<code>`." },
-            "title": { "type": "string", "description": "A few words, the same for each code." },
+            "type": { "type": "string", "description": "Path of the error's description: `/errors/<code>`." },
+            "title": { "type": "string", "description": "Short summary, fixed for each code." },
             "status": { "type": "integer", "minimum": 400, "maximum": 599 },
             "code": { "type": "string", "enum": codes },
-            "error": { "type": "string", "description": "The prototype's words." },
-            "detail": { "type": "string", "description": "What was expected, what was found, what to do." },
+            "error": { "type": "string", "description": "The title, or a more specific message." },
+            "detail": { "type": "string", "description": "What failed and what to do." },
         },
     })
 }
@@ -76,16 +80,17 @@ pub(super) fn security() -> Value {
         "operator": { "type": "http", "scheme": "bearer", "description": "The operator's token (--http-token)." },
         "signature": {
             "type": "apiKey", "in": "header", "name": "Authorization",
-            "description": "`Synod deadline=…,nonce=…,signature=…` by the token's owner over this very request; `synod request` makes one.",
+            "description": "`Synod deadline=…,nonce=…,signature=…`: the owner's EIP-712 signature. \
+                `synod request` creates it.",
         },
     })
 }
 
 pub(super) fn status_in_words(status: u16) -> &'static str {
     match status {
-        200 => "Done",
-        202 => "On its way; the log has not decided",
-        304 => "The asker has it already",
+        200 => "OK",
+        202 => "Offered, but not yet settled",
+        304 => "Not modified",
         503 => "Not ready",
         other => panic!("{other} has no words here"),
     }
@@ -100,63 +105,64 @@ pub(super) fn parameters() -> Value {
         (
             "query",
             "from",
-            "Where the page begins: 0, or the `next` of the page before",
+            "Start of the page: 0, or `next` from the previous page",
             number.clone(),
             json!(0),
         ),
         (
             "query",
             "limit",
-            "Items of the page at the most",
+            "Maximum number of items in the page",
             json!({ "type": "integer", "minimum": 1, "maximum": LIMIT_MAX, "default": LIMIT_MAX }),
             json!(100),
         ),
         (
             "query",
             "consistency",
-            "`linearizable` misses nothing that was acknowledged before the question, `local` what is not applied at this node. Unasked the leader answers `linearizable`, and every other node `local`",
+            "`linearizable` includes every write acknowledged before the request. `local` returns this node's \
+             state, which may be stale. The default is `linearizable` on the leader and `local` on other nodes",
             json!({ "type": "string", "enum": ["local", "linearizable"] }),
             json!("local"),
         ),
         (
             "query",
             "min_index",
-            "Wait until this entry is applied here",
+            "Wait until this node has applied the log up to this index",
             number,
             json!(5),
         ),
         (
             "query",
             "forward",
-            "A follower passes it on to the leader",
+            "Let a follower forward the request to the leader",
             json!({ "type": "boolean", "default": false }),
             json!(true),
         ),
         (
             "query",
             "verbose",
-            "A list of all parts instead of a word",
+            "Return the result of every readiness check",
             json!({ "type": "boolean", "default": false }),
             json!(true),
         ),
         (
             "query",
             "nonce",
-            "32 bytes that nobody could foresee, from your own random source",
-            json!({ "type": "string", "pattern": "^[0-9a-fA-F]{64}$" }),
+            "32 random bytes in hex, generated by the caller",
+            json!({ "type": "string", "pattern": "^(0x)?[0-9a-fA-F]{64}$" }),
             json!("5d".repeat(32)),
         ),
         (
             "header",
             "Idempotency-Key",
-            "A name for the wish: sent again under the same one it counts once",
+            "A unique key for the request. A retry with the same key takes effect only once",
             json!({ "type": "string", "pattern": "^[!-~]([ -~]*[!-~])?$", "maxLength": KEY_LEN_MAX }),
             json!("2f1c6f0a-6d3c-4a55-9a3e-0d6c1f1e7b11"),
         ),
         (
             "header",
             "If-None-Match",
-            "The `ETag` of an earlier answer",
+            "The `ETag` of an earlier response",
             json!({ "type": "string" }),
             json!("\"0123\""),
         ),
@@ -170,21 +176,21 @@ pub(super) fn parameters() -> Value {
         (
             "path",
             "word",
-            "What its owner says",
+            "The action to take",
             json!({ "type": "string", "enum": ["accept", "reject", "cancel"] }),
             json!("accept"),
         ),
         (
             "path",
             "token",
-            "A member's token",
+            "A member's token id",
             json!({ "type": "integer", "minimum": 1 }),
             json!(1),
         ),
         (
             "path",
             "code",
-            "The `code` of a refusal",
+            "An error `code`",
             json!({ "type": "string" }),
             json!("not-now"),
         ),
@@ -204,7 +210,13 @@ pub(super) fn increment() -> Value {
     let schema = json!({
         "type": "object", "additionalProperties": false,
         "properties": {
-            "count": { "type": "integer", "minimum": 1, "maximum": COUNT_MAX, "default": 1 },
+            "count": {
+                "type": ["integer", "string"],
+                "minimum": 1,
+                "maximum": COUNT_MAX,
+                "pattern": format!("^([1-9][0-9]{{0,{}}}|{COUNT_MAX})$", COUNT_MAX.ilog10() - 1),
+                "default": 1,
+            },
             "key": key(),
         },
     });
@@ -213,7 +225,12 @@ pub(super) fn increment() -> Value {
 
 /// As the header `Idempotency-Key`, where a signature covers it.
 fn key() -> Value {
-    json!({ "type": ["string", "null"], "minLength": 1, "maxLength": KEY_LEN_MAX, "description": "As the header Idempotency-Key, of which there is none then." })
+    json!({
+        "type": ["string", "null"],
+        "minLength": 1,
+        "maxLength": KEY_LEN_MAX,
+        "description": "Idempotency key. Use either this field or the Idempotency-Key header.",
+    })
 }
 
 /// `POST /trades`: a wish, or several.
@@ -227,18 +244,34 @@ pub(super) fn wish() -> Value {
         json!({
             "type": "object", "additionalProperties": false, "required": ["type", "with", amount],
             "properties": {
-                "type": { "type": "string", "enum": ["sell", "buy"] },
-                "with": { "type": "integer", "minimum": 0, "maximum": u64::MAX, "description": "Token of the other side." },
+                "type": { "type": "string", "enum": ["sell", "buy", "SELL", "BUY"] },
+                "with": {
+                    "type": ["integer", "string"],
+                    "minimum": 0,
+                    "maximum": u64::MAX,
+                    "pattern": "^[0-9]{1,19}$",
+                    "description": "Token id of the counterparty.",
+                },
                 amount: schema,
-                "price": { "anyOf": price, "description": "For all of it, in whatever money both sides mean." },
+                "price": { "anyOf": price, "description": "Total price, in a currency that both parties agree on." },
                 // limits of text that people read (`wire::terms`); a program's notes are plain
                 "note": { "type": ["string", "null"], "maxLength": NOTE_LEN_MAX, "pattern": "^([A-Za-z0-9][A-Za-z0-9 .,#]*)?$" },
                 "key": key(),
-                "wait": { "type": ["boolean", "null"], "default": true, "description": "Answer when it is decided, not when it is on its way." },
+                "wait": {
+                    "enum": [true, false, null, 1, 0, "true", "false", "1", "0"],
+                    "default": true,
+                    "description": "If true, respond when the trade is finished. If false, respond once it is offered.",
+                },
             },
         })
     };
-    let whole = json!({ "type": "integer", "minimum": 1, "maximum": u64::MAX, "description": "Watt-hours; 1,000 make a credit." });
+    let whole = json!({
+        "type": ["integer", "string"],
+        "minimum": 1,
+        "maximum": u64::MAX,
+        "pattern": "^[1-9][0-9]{0,18}$",
+        "description": "Amount in watt-hours. 1000 Wh are one credit.",
+    });
     let wishes = [
         one("amount", json!({ "anyOf": decimal(0.001, CREDITS) })),
         one("amount_wh", whole),
@@ -264,8 +297,12 @@ pub(super) fn trades_offered() -> Value {
     json!({
         "type": "object", "required": ["success", "trades"],
         "properties": {
-            "success": { "type": "boolean", "description": "All credits moved." },
-            "trades": { "type": "array", "items": { "type": "object", "required": ["status"] }, "description": "For each wish what it alone would have been answered." },
+            "success": { "type": "boolean", "description": "True if every trade settled." },
+            "trades": {
+                "type": "array",
+                "items": { "type": "object", "required": ["status"] },
+                "description": "One result per request, in order, with its HTTP status in `status`.",
+            },
         },
     })
 }
@@ -281,7 +318,13 @@ pub(super) fn adoption() -> Value {
 pub(super) fn farewell() -> Value {
     let schema = json!({
         "type": "object", "additionalProperties": false,
-        "properties": { "refund": { "type": "boolean", "default": false, "description": "The rest of the gas goes to the token's owner." } },
+        "properties": {
+            "refund": {
+                "enum": [true, false, 1, 0, "true", "false", "1", "0"],
+                "default": false,
+                "description": "Send the wallet's remaining ether to the token's owner.",
+            },
+        },
     });
     json!({ "schema": schema, "example": { "refund": true } })
 }
@@ -296,5 +339,5 @@ pub(super) fn done() -> Value {
 
 /// `synod verify` reads it; `src/attest/document.rs` has its fields.
 pub(super) fn evidence() -> Value {
-    json!({ "type": "object", "description": "An evidence document: `synod verify` says what it proves." })
+    json!({ "type": "object", "description": "An evidence document. Check it with `synod verify`." })
 }
