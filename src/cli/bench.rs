@@ -88,7 +88,7 @@ pub(crate) fn command() -> Command {
         .after_help(WORKLOADS)
         .arg(workload)
         .arg(flag("url", "URL", url).default_value("http://127.0.0.1:8081"))
-        .arg(flag("http-token", "TOKEN", "Bearer token of the API"))
+        .arg(flag("http-token", "TOKEN", "API token, or file:PATH"))
         .arg(crate::output::json_flag())
         .next_help_heading("Load")
         .arg(
@@ -124,11 +124,13 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let number = |name: &str| args.get_one::<u64>(name).copied();
     let text = |name: &str| args.get_one::<String>(name).cloned();
     let url = text("url").unwrap_or_default();
+    let token = text("http-token").map(|text| crate::check::secret(&text));
+    let token = token.transpose()?;
     let runtime = tokio::runtime::Runtime::new()?;
     let told = runtime.block_on(async {
         let progress = Progress::start(args);
         progress.say("looking for the leader");
-        let host = leader(&url, text("http-token").as_deref()).await?;
+        let host = leader(&url, token.as_deref()).await?;
         let plan = Plan {
             what: match text("what").map(|what| synod_input::word(&what)).as_deref() {
                 Some("counter") => What::Counter,
@@ -137,7 +139,7 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
                 _ => What::Mixed,
             },
             host,
-            token: text("http-token"),
+            token,
             clients: number("clients").unwrap_or(1),
             lasts: Duration::from_secs(number("seconds").unwrap_or(1)),
             rate: number("rate"),

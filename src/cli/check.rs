@@ -90,7 +90,7 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
 }
 
 /// Reads `--http-token`: the token itself, or `file:PATH`.
-fn secret(text: &str) -> anyhow::Result<String> {
+pub(crate) fn secret(text: &str) -> anyhow::Result<String> {
     let expand = |path| synod_input::path(path, crate::variable("HOME").as_deref());
     let Some(path) = text.strip_prefix("file:") else {
         ensure!(

@@ -1,14 +1,14 @@
 //! Bully, the deciding half: when does a member sign? When it too considers the leader gone, the
 //! candidate's log is at least as far as its own, and the ballot's facts are those that it reads from the
-//! contract itself. A ballot is also a promise: until its deadline no append of an earlier term's leader passes
-//! (attack F9b), so whoever live signers elect also wins in the engine.
+//! contract itself. A ballot is also a promise: until its deadline no append of an earlier term's leader passes,
+//! so whoever live signers elect also wins in the engine.
 
 use crate::{Cluster, Effect, Promise};
 use synod_wire::ballot::Ballot;
 use synod_wire::message::{BallotRefusal, Cold, Voice};
 use synod_wire::{LogPosition, Message, Term, Token};
 
-/// The contract refuses deadlines further away than this many seconds (attack F24); so do we.
+/// The contract refuses deadlines further away than this many seconds; so do we.
 pub const DEADLINE_MAX_S: u64 = 60;
 /// Blocks come late: a promise outlives its deadline by this much of our own clock.
 const PROMISE_SLACK_MS: u64 = 1_000;

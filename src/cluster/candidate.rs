@@ -1,6 +1,6 @@
 //! Bully, the proposing half: upon "the leader is gone", ask those that rank higher; if none answers,
 //! gather ballots and hand the certificate to the contract. Rank = (log position, id): a plain highest-id
-//! rule picks nodes that the engine must refuse for ever (attack F9). Every wait ends by itself.
+//! rule picks nodes that the engine must refuse for ever. Every wait ends by itself.
 
 use crate::ballots::DEADLINE_MAX_S;
 use crate::{Cluster, Effect, Health, Notice};
@@ -402,7 +402,7 @@ impl Cluster {
         }
     }
 
-    /// The contract names us, and yet we do not lead: our engine hangs or cannot win (attack F7). Rank alone
+    /// The contract names us, and yet we do not lead: our engine hangs or cannot win. Rank alone
     /// would elect us again and again, so it is the others' turn first.
     fn failed_in_office(&self) -> bool {
         let view = self.chain.as_ref();
@@ -429,7 +429,7 @@ impl Cluster {
             .any(|m| m.token == token && m.expires_at > time)
     }
 
-    /// The contract takes it as a candidate (attack F22c: owners vote a leader out, and the nodes elect it again).
+    /// Whether the contract accepts it as a candidate. A leader that the owners voted out is barred for one term.
     pub(crate) fn may_lead(&self, token: Token) -> bool {
         let view = self.chain.as_ref();
         self.may_elect(token) && view.is_some_and(|view| view.voted_out != Some(token))

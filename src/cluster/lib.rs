@@ -2,7 +2,7 @@
 //!
 //! Pure: told what happened and what time it is, answers what to do. Bully *proposes*, signed ballots
 //! *decide*, the contract *records*, the log *confirms*: nothing in this crate can make two leaders, whatever
-//! it gets wrong; it can only elect too often or too late. Design sections 8 and 11.
+//! it gets wrong; it can only elect too often or too late. See docs/design/elections.md.
 //!
 //! The leader in office hands over to the highest id that keeps up: when people force an election, and by itself to a higher id that has been well
 //! for a while (`handover.rs`).

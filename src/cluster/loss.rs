@@ -1,4 +1,4 @@
-//! What a cold start may go on without (design section 11). Two things it does not do unasked: count the vote of a disk that was lost, and
+//! What a cold start may go on without. Two things it does not do unasked: count the vote of a disk that was lost, and
 //! go on from a log without the *log anchor*, the place that the contract keeps: most members had it when they elected. Then the owners decide
 //! (`synod recover`), each for its own node, and the log says for ever that they did.
 

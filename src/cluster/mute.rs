@@ -1,4 +1,4 @@
-//! Muting (design section 11, attack F6). What I acknowledged before a restart is contained in every
+//! Muting. What I acknowledged before a restart is contained in every
 //! leader that was elected without my new vote; so I may take its appends, but until I have caught up with
 //! it I do not vote, sign, or answer reads: my disk may be an older one.
 //!

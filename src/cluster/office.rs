@@ -1,6 +1,6 @@
 //! Who holds the office, when it counts as empty, and what its winner does next. The highest term
 //! known counts, whether the contract or the log told it; of equal terms the log's first TermStart is right
-//! for ever (attack F8).
+//! for ever.
 
 use crate::{Cluster, Effect, Health, Notice, STALLED_MAX_MS};
 use synod_wire::message::Role;
@@ -58,7 +58,7 @@ impl Cluster {
         self.engine.leading || self.engine.stalled && may_stall && followed()
     }
 
-    /// Design section 8: FAILED; or vacant, or held by an older incarnation; or for the fail time no append of the
+    /// The leader is gone if it is FAILED; or vacant, or held by an older incarnation; or for the fail time no append of the
     /// leader in office reached us and it does not say that it leads. A process that beats but does not lead is gone, if later.
     pub fn leader_gone(&self) -> bool {
         let Some(view) = &self.chain else {
@@ -152,7 +152,7 @@ impl Cluster {
         }
     }
 
-    /// Only a node that was here before the first election gives birth to the log, and after a restart only if its disk knows that (attack F11):
+    /// Only a node that was here before the first election gives birth to the log, and after a restart only if its disk knows that:
     /// whoever else comes with an empty disk cannot know that this is the whole truth. Where every disk is lost the owners know it.
     fn birth(&mut self, term: Term) {
         let never_was = !self.me.restarted || self.me.founder;

@@ -2,7 +2,7 @@
 //! nobody may be able to lead without their vote in the log. So in a cold start the winner asks for it, by a BALLOT_REQUEST for the term that has begun, and
 //! nothing is signed.
 //!
-//! Their disks may be older ones (attack F6), and no ballot of theirs keeps a winner out that lacks what they held. Therefore both sides have to see the cold start;
+//! Their disks may be older ones, and no ballot of theirs keeps a winner out that lacks what they held. Therefore both sides have to see the cold start;
 //! nobody asks who is behind another voter that is here; the term has begun after their registration; and the vote is for that term alone (`mute.rs`).
 
 use crate::{Cluster, Effect};
@@ -66,7 +66,7 @@ impl Cluster {
     }
 
     /// The office is empty, or ours while the log does not know it yet, and too few of the log's voters are members that are here and may speak: what the others of them
-    /// have, whom the contract has ended, nobody else may have (attack F10).
+    /// have, whom the contract has ended, nobody else may have.
     pub fn needs_the_ended(&self) -> bool {
         let Some(view) = &self.chain else {
             return false;

@@ -210,7 +210,7 @@ impl Engine {
         }
     }
 
-    /// The winner before us died between our vote for it and its first append, and the engine makes no log where there is a vote (attack F11). So we
+    /// The winner before us died between our vote for it and its first append, and the engine makes no log where there is a vote. So we
     /// write that append for it: its first entry holds the voters and nothing else, and was the same whoever made it. The vote stays, and nobody votes
     /// twice in that Raft term. Whoever had more than that entry would outrank us in the ballots.
     async fn begin_after(
@@ -344,7 +344,7 @@ fn config(settings: &Settings) -> Config {
         snapshot_policy: SnapshotPolicy::Never,
         // the contract decides who campaigns
         enable_elect: false,
-        // a restarted leader asks for votes like everybody else (attack F1)
+        // a restarted leader asks for votes like everybody else
         enable_leader_restore: Some(false),
         // it would hand over without the contract
         removed_leader_step_down: StepDownPolicy::Never,

@@ -1,4 +1,4 @@
-//! ONE gate before the engine for all its requests: vote, pre-vote, append, snapshot, transfer (attack F2).
+//! ONE gate before the engine for all its requests: vote, pre-vote, append, snapshot, transfer.
 //! `judge` is pure; `Gate` holds what the node knows and counts what it refused. It never lets through what the
 //! engine alone would have obeyed: a vote of somebody whom no term names, an append of a deposed leader.
 
@@ -39,7 +39,7 @@ pub struct Peer {
 pub enum Mute {
     /// Yes.
     Unmuted,
-    /// No: it restarted and has not caught up (attack F6). It takes appends.
+    /// No: it restarted and has not caught up. It takes appends.
     #[default]
     Muted,
     /// Muted, but so are too many: it votes by its disk, and the TermStart will say so.
@@ -312,7 +312,7 @@ impl Refusal {
     }
 }
 
-/// The rule (design section 8). The order matters: the first thing that is wrong is said.
+/// The rule. The order matters: the first thing that is wrong is said.
 pub fn judge(
     standing: &Standing,
     now: Now,

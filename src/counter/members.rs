@@ -53,7 +53,7 @@ struct Scene {
 }
 
 /// The rule. Who has left goes first, since he counts in quorums and helps none; one change at a time. All voters that have left go in one: if they went one by
-/// one, a majority without the first would still need the others, who may not answer any more (attack F10).
+/// one, a majority without the first would still need the others, who may not answer any more.
 fn next(scene: &Scene) -> (MembersStep, Option<Change>) {
     let one = |id: u64| BTreeSet::from([id]);
     if let Some(id) = scene.pending {

@@ -1,5 +1,5 @@
 //! Reads that miss nothing acknowledged: a majority confirms that its leader still leads, and what the leader had committed then is applied here
-//! before anybody looks. ReadIndex, never the lease: a host may stop our clock (attack F25). Whoever comes while a confirmation is under
+//! before anybody looks. ReadIndex, never the lease: a host may stop our clock. Whoever comes while a confirmation is under
 //! way shares the next one.
 
 use crate::engine::{Engine, Inner};

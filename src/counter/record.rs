@@ -1,5 +1,5 @@
 //! One entry as it is kept, and the chain hash beside it: SHA-256("synod/entry/v1" ‖ 0 ‖ hash before ‖ the entry's bytes with its log id). The engine compares
-//! ids, not contents (attack F1), and the file's own checksums are looked at only after a crash, so whatever is read is compared here.
+//! ids, not contents, and the file's own checksums are looked at only after a crash, so whatever is read is compared here.
 
 use crate::raft::{LogId, outside};
 use sha2::{Digest, Sha256};

@@ -1,5 +1,5 @@
-//! What is true: a function of the log alone, evaluated when entries are applied, on every node alike
-//! (attack F4). An entry that does not fit changes nothing and raises an alarm. No clock, no view of the chain.
+//! What is true: a function of the log alone, evaluated when entries are applied, on every node alike.
+//! An entry that does not fit changes nothing and raises an alarm. No clock, no view of the chain.
 
 mod charter;
 mod keys;

@@ -1,4 +1,4 @@
-//! What the engine does if it is asked wrongly, or not told otherwise: `docs/defects.md` lists its traps.
+//! Pins openraft behaviour that Synod works around. `docs/design/openraft.md` lists what to check on an upgrade.
 
 use crate::gate::Peer;
 use crate::raft::{Types, Vote};

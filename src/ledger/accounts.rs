@@ -1,4 +1,4 @@
-//! Who has how much: a function of the log alone (design section 10). An entry is judged when it is applied, on
+//! Who has how much: a function of the log alone. An entry is judged when it is applied, on
 //! every node alike, by the sessions that the `Members` entry before it lists. A trade id is decided once, by the
 //! first entry that names it; the sum of all balances is what was issued, after every entry.
 
@@ -384,7 +384,7 @@ impl Accounts {
         sum == u128::from(self.issued.0)
     }
 
-    /// P3. Ours to keep: what others send is judged before it comes here.
+    /// Asserts that the balances add up to the credits issued. Input from peers is validated before this point.
     pub fn assert_conserved(&self) {
         assert!(
             self.is_conserved(),

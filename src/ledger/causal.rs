@@ -2,8 +2,8 @@
 //! delivered before has been delivered here; until then it waits, within bounds. What each author showed of itself
 //! is kept for those who missed it. Missing messages are asked for by `gaps.rs`.
 //!
-//! A clock that is heard is never merged: our own grows by deliveries alone (seed defect D16). An incarnation that
-//! the log has ended, or closed, owes nothing any more (review F14).
+//! A clock that is heard is never merged: our own grows by deliveries alone. An incarnation that
+//! the log has ended, or closed, owes nothing any more.
 
 use crate::plausible::baseline_bound;
 use crate::proof::{Contradiction, Twice};

@@ -4,7 +4,7 @@
 //! shows that it has delivered what is missing, then to all others; the first one after a random delay. Upon a gap that stays
 //! `gap_ttl_ms` the leader in office closes an incarnation in the log: that of a member that signed two messages with one
 //! number; else the author's, when a frame of its own or the clocks of two members prove that it spoke; else that of the
-//! single member that claims so, because one liar must not silence another member (review F14 d). Messages that are
+//! single member that claims so, because one liar must not silence another member. Messages that are
 //! here and wait themselves are no gap, and neither is what its author has let go of and says so (CAUSAL_BASE). Whoever misses more than may wait, and was
 //! handed nothing of it by anybody, asks how far the others are, as one that joins (`hearsay.rs`). Whoever still misses something three times as long
 //! afterwards takes as history what the author itself has shown, and forgets the claims of others.

@@ -1,5 +1,5 @@
 //! Energy credits between members: accounts (what the log says), causal order (who had heard what), trades (how
-//! two members agree). Design section 10.
+//! two members agree). See docs/design/ledger.md.
 //!
 //! Pure: told what happened and what time it is, answers what to do. Datagrams may be lost, doubled and turned
 //! around; the log decides each trade once, and nothing here moves a credit.

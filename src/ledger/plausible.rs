@@ -1,4 +1,4 @@
-//! Clocks that cannot be: refused before anything of them is stored (seed defect D16, review F14 d). A baseline is
+//! Clocks that cannot be: refused before anything of them is stored. A baseline is
 //! bounded by what the log knows: where nobody else can bear witness (`hearsay.rs`), nothing but that speaks against a leader that invents one.
 
 use crate::causal::{Causal, Rumour};

@@ -1,5 +1,5 @@
 //! What we say ourselves: offers, answers, the same again until the log has decided, and offers anew after a restart.
-//! Each message of ours is numbered by our clock; whatever must survive us is kept before it is said (design section 10).
+//! Each message of ours is numbered by our clock; whatever must survive us is kept before it is said.
 
 use crate::machine::Ledger;
 use crate::trades::Sent;

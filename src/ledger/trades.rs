@@ -1,6 +1,6 @@
 //! The undecided trades as this node has heard of them: who offered, who answered, what the leader may settle.
 //! Everything here goes by trade id and may be said twice: negotiation does not depend on causal history, so a member
-//! that joined after a request can still answer it (review F15 e). Nothing here decides: the log does.
+//! that joined after a request can still answer it. Nothing here decides: the log does.
 
 use crate::proof::Contradiction;
 use crate::{Accounts, Judgement, OpenTrade, Refusal, Settlement, WrongTrade};

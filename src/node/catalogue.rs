@@ -10,7 +10,7 @@ pub struct Fault {
     pub code: &'static str,
     /// HTTP status of the response.
     pub status: u16,
-    /// Short summary, fixed for each code.
+    /// Short summary. It is also the `error` field, which clients compare, so it never changes.
     pub title: &'static str,
     /// What the error means.
     pub meaning: &'static str,
@@ -57,7 +57,7 @@ faults! {
     BAD_ADOPTION "bad-adoption" 400 "Bad adoption":
         "The body of POST /adoption does not contain a signature in hex.",
         "Send {\"signature\":\"0x…\"}. To see what the owner must sign, run synod contract adopt --print.";
-    BAD_FAREWELL "bad-farewell" 400 "Bad leave request":
+    BAD_FAREWELL "bad-farewell" 400 "Bad farewell":
         "The body of POST /leave must be empty, or a JSON object with a boolean `refund`.",
         "Send an empty body, or {\"refund\":true}.";
     TLS_EXPECTED "tls-expected" 400 "TLS expected":
@@ -67,7 +67,7 @@ faults! {
         "This route requires authentication.",
         "Send the operator's token as Authorization: Bearer, or sign the request as the node's owner with synod \
          request.";
-    SIGNATURE_REFUSED "signature-refused" 401 "Signature rejected":
+    SIGNATURE_REFUSED "signature-refused" 401 "Signature refused":
         "The signature is from an unauthorized key, covers a different request, has expired, or was already used.",
         "Sign the request again with a new nonce (synod request). A signature covers the node, its incarnation, \
          the method, the path and the body.";
@@ -114,25 +114,25 @@ faults! {
     CANNOT_TRADE "cannot-trade" 409 "This node cannot trade":
         "This node's current session cannot trade, or this node has not admitted the counterparty.",
         "Fix the cause given in `detail`. Retrying alone does not help.";
-    NOTHING_SAID "nothing-said" 409 "Trade not updated":
+    NOTHING_SAID "nothing-said" 409 "Nothing was said":
         "No pending trade with this id allows this action at this node, or the action could not be written to disk.",
         "See `detail` for the cause. `open` in GET /trades lists the pending trades.";
-    NOT_LEFT "not-left" 409 "Cannot leave":
+    NOT_LEFT "not-left" 409 "Not left":
         "The registration was not deactivated, and the node keeps running.",
         "Fix the cause given in `detail`, then retry.";
     NO_ELECTION "no-election" 409 "No election":
         "No election was held. This node cannot call one now, or one has just been held.",
         "See `error` for the reason. Retry in a few seconds, or use another member.";
-    NOTHING_TO_ACCEPT "nothing-to-accept" 409 "No recovery pending":
+    NOTHING_TO_ACCEPT "nothing-to-accept" 409 "Nothing to accept":
         "This node is not waiting for its owner to accept data loss.",
         "No action is needed. GET /status shows what the node is waiting for.";
-    NO_ADOPTION_AWAITED "no-adoption-awaited" 409 "No adoption pending":
+    NO_ADOPTION_AWAITED "no-adoption-awaited" 409 "No adoption is awaited":
         "This node is not waiting to be adopted.",
         "GET /status shows what the node is waiting for.";
-    DROPPED "dropped-route" 410 "Route removed":
+    DROPPED "dropped-route" 410 "This route was dropped":
         "This route of the prototype was removed because it let any client spend the operator's funds.",
         "See `detail` for the replacement.";
-    BODY_REFUSED "body-refused" 413 "Body too large":
+    BODY_REFUSED "body-refused" 413 "Body refused":
         "The request body exceeds the size limit, or is incomplete.",
         "Send a smaller body. Split a long array of trades into several requests.";
     UNKNOWN_HOST "unknown-host" 421 "Unknown host name":
@@ -148,17 +148,17 @@ faults! {
         "The hardware generates one quote at a time, and this request exceeds the rate or queue limit.",
         "Wait for the time given in Retry-After, or use GET /evidence, which returns the registered document \
          immediately.";
-    NOT_NOW "not-now" 503 "Temporarily unavailable":
+    NOT_NOW "not-now" 503 "Not now":
         "The node cannot handle this request at the moment. Nothing was done.",
         "Wait for the time given in Retry-After. If the error persists, check GET /readyz?verbose.";
     NOT_READY "not-ready" 503 "Not ready":
         "A readiness check failed.",
         "`detail` names the check and the fix. GET /readyz?verbose lists all checks.";
-    NOT_FRESH "not-fresh-enough" 503 "Read consistency not met":
+    NOT_FRESH "not-fresh-enough" 503 "Not fresh enough":
         "A quorum did not confirm the linearizable read in time, or this node has not applied the log up to \
          min_index.",
         "Wait for the time given in Retry-After, or use consistency=local to read possibly stale data.";
-    NO_QUOTE "no-quote-now" 503 "Quote unavailable":
+    NO_QUOTE "no-quote-now" 503 "No quote now":
         "The guest agent did not return a quote in time.",
         "Wait for the time given in Retry-After. If the error persists, check that the guest agent is running.";
     NOT_REGISTERED "not-registered-yet" 503 "Not registered yet":
@@ -173,7 +173,7 @@ faults! {
     OUTCOME_UNKNOWN "outcome-unknown" 504 "Outcome unknown":
         "The request was submitted, but its outcome is not known yet. It may still be committed.",
         "Retry with the same Idempotency-Key. If you sent none, check /log or /trades before you retry.";
-    NO_ANSWER "no-answer-in-time" 504 "Request timed out":
+    NO_ANSWER "no-answer-in-time" 504 "No answer in time":
         "The node did not finish the request in time. It may still take effect.",
         "Check GET /status before you retry.";
 }

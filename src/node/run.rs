@@ -225,8 +225,8 @@ async fn open_doors(config: &mut Config) -> Result<Doors, Faults> {
     let mut taken = |option: &str, address: String, why: String| {
         faults.push(Fault {
             origin: format!("--{option}"),
-            expected: format!("a free port at {address}"),
-            found: why,
+            expected: String::new(),
+            found: format!("--{option}: cannot listen on {address}: {why}"),
             remedy: format!("stop the process that uses it, or set another --{option}"),
         });
     };

@@ -1,5 +1,5 @@
 //! The ballot: "for term T I support C, until D", EIP-712, signed by the session key and counted by
-//! the contract. It is also a promise (design section 8): until D, or until the contract shows a later
+//! the contract. It is also a promise: until D, or until the contract shows a later
 //! term, its signer passes on no append of a leader of an earlier term.
 
 use crate::ids::{Address, Hash, Incarnation, Term, Token};

@@ -1,6 +1,6 @@
 //! The vector clock that causal messages carry: how many messages of each member the sender had delivered.
 //! An entry is (incarnation, sequence): a restart begins a new count, so no state needs to survive it. Entries are
-//! never removed, and only trades add to them (design section 10).
+//! never removed, and only trades add to them.
 
 use crate::bytes::{BadBytes, Reader, Writer};
 use crate::ids::{Incarnation, Token};

@@ -1,4 +1,4 @@
-//! The first words on a link (attack F17): nothing but `Hello` passes until both sides have checked the
+//! The first words on a link: nothing but `Hello` passes until both sides have checked the
 //! other's. It ties the TLS certificate and this very TLS session (its exporter value) to a registered
 //! session key, so a relay, another certificate or another session is refused.
 

@@ -115,7 +115,7 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// The engine's last *durable* log id, compared as (Raft term, index): design section 8, attack F9.
+/// The engine's last *durable* log id, compared as (Raft term, index).
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]

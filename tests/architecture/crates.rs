@@ -49,7 +49,14 @@ const ARROWS: &[(&str, &[&str])] = &[
 ];
 
 /// Told what happened, answer what to do.
-const PURE: &[&str] = &["input", "wire", "attest", "cluster", "ledger", "base2histogram"];
+const PURE: &[&str] = &[
+    "input",
+    "wire",
+    "attest",
+    "cluster",
+    "ledger",
+    "base2histogram",
+];
 
 /// What a pure crate may use: arithmetic, text, signatures and ciphers, nothing that can reach the world.
 const PURE_DEPENDENCIES: &[&str] = &[
@@ -250,7 +257,7 @@ fn the_raft_engine_is_one_exact_version_that_commits_with_a_majority() {
     let number = alpha.and_then(|n| n.parse::<u32>().ok());
     assert!(
         number.is_some_and(|n| n >= 26),
-        "expected =0.10.0-alpha.26 or later, found {version:?}: another line needs another look at the traps in docs/defects.md"
+        "expected =0.10.0-alpha.26 or later, found {version:?}: before changing the release line, check each item in docs/design/openraft.md"
     );
 }
 

@@ -195,7 +195,7 @@ async fn a_node_with_another_compose_text_is_kept_out_by_name_and_the_others_go_
     .await
 }
 
-/// Members of different apps do not share the secret that seals datagrams (attack F20).
+/// Members of different apps do not share the secret that seals datagrams.
 #[tokio::test(flavor = "multi_thread")]
 async fn members_of_two_apps_hear_each_other_over_links_alone() -> Result<()> {
     let _turn = turn().await;
@@ -390,7 +390,7 @@ async fn evidence_is_renewed_unnoticed_and_whoever_cannot_renew_says_so_before_i
     }
     let told = receiver.hears(&world, 1, "attestation_expires").await?;
     ensure!(told["about"] == 1, "{told}");
-    eventually(SOON, "it goes on by the last roster (F18)", async || {
+    eventually(SOON, "it goes on by the last roster", async || {
         let (code, body) = world.increment(leader).await?;
         ensure!(code == 200, "{code} {body}");
         Ok(())
@@ -402,7 +402,7 @@ async fn evidence_is_renewed_unnoticed_and_whoever_cannot_renew_says_so_before_i
     eventually(SOON, "node 1 ends and says what to do", async || {
         ensure!(world.ended(1)?.is_some(), "it still runs");
         let log = log(&world, 1)?;
-        ensure!(log.contains("start this node again"), "{log}");
+        ensure!(log.contains("restart this node"), "{log}");
         Ok(())
     })
     .await

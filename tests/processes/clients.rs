@@ -173,8 +173,8 @@ fn a_request_is_found_in_the_logs_by_its_own_name(
 ) -> Result<()> {
     for (id, what) in [
         (follower, "answered POST /increment"),
-        (leader, "adds for a client of another member"),
-        (leader, "reads for a client of another member"),
+        (leader, "serving an increment forwarded by a peer"),
+        (leader, "serving a read forwarded by a peer"),
     ] {
         let log = std::fs::read_to_string(&world.node(id).log)?;
         let named = |line: &str| line.contains(what) && line.contains(TRACE);

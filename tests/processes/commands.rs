@@ -114,6 +114,9 @@ async fn the_measured_file_of_a_compose_text_has_the_hash_that_is_shown() -> Res
     std::fs::write(
         &text,
         ours.replace("REPLACE-WITH-THE-DIGEST", &"0".repeat(64))
+            .replace("REPLACE-WITH-THE-CHAIN-ID", "1")
+            .replace("REPLACE-WITH-THE-CONTRACT-ADDRESS", &"1".repeat(40))
+            .replace("REPLACE-WITH-THEIR-MAJORITY", "1")
             .replace("REPLACE-WITH-", "filled-"),
     )?;
     let (code, said) = synod(&["compose", &shown(&text)]).await?;
@@ -126,7 +129,7 @@ async fn the_measured_file_of_a_compose_text_has_the_hash_that_is_shown() -> Res
         said.contains(&format!("allow-compose {hash}")),
         "the contract's line: {said}"
     );
-    let (code, again) = synod(&["compose", &shown(&made)]).await?;
+    let (code, again, _) = looking::synod(&["compose", &shown(&made)]).await?;
     ensure!(code == Some(0) && again.trim() == hash, "{again} {hash}");
 
     // a final newline gives another hash, and a warning
@@ -203,7 +206,7 @@ async fn the_last_of_three_says_who_is_gone_and_what_to_do(
             .iter()
             .all(|id| missing.contains(&format!("node {id}")));
         ensure!(
-            phase == "waiting_for_majority" && named && missing.contains("start them again"),
+            phase == "waiting_for_majority" && named && missing.contains("Start node"),
             "{phase}: {}",
             status["summary"]
         );
@@ -213,7 +216,7 @@ async fn the_last_of_three_says_who_is_gone_and_what_to_do(
     let (code, body) = world.increment(last).await?;
     let detail = body["detail"].as_str().unwrap_or_default();
     ensure!(
-        code == 503 && detail.contains("majority") && body["leader"].is_null(),
+        code == 503 && detail.contains("No quorum") && body["leader"].is_null(),
         "a client is sent to a dead leader: {code} {body}"
     );
     let counter = world.get(last, "/counter").await?;
@@ -221,7 +224,7 @@ async fn the_last_of_three_says_who_is_gone_and_what_to_do(
     let url = format!("http://127.0.0.1:{}", world.node(last).http);
     let (code, said) = synod(&["health", &url]).await?;
     ensure!(
-        code == Some(0) && said.contains("start them again"),
+        code == Some(0) && said.contains("Start node"),
         "{code:?} {said}"
     );
     Ok(())

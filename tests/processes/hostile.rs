@@ -281,7 +281,7 @@ fn addressee(frame: &[u8]) -> Result<Token> {
     Ok(Token(u64::from_be_bytes(to.try_into()?)))
 }
 
-/// In the prototype any datagram moved the address of the member that it named (D15).
+/// In the prototype any datagram moved the address of the member that it named.
 async fn a_forged_or_repeated_frame_moves_no_address(world: &World, liar: &mut Liar) -> Result<()> {
     let leader = world.leader(SOON).await?;
     let term = world.chain.view().await?.term;

@@ -248,7 +248,7 @@ async fn whoever_contradicts_the_measured_file_or_hides_the_agent_reads_why_it_d
         "",
     )?;
     ensure!(
-        told.contains("SYNOD_CONTRACT") && told.contains("the measured file decides"),
+        told.contains("SYNOD_CONTRACT") && told.contains("cannot be overridden"),
         "{told}"
     );
     let told = forged(
@@ -260,7 +260,7 @@ async fn whoever_contradicts_the_measured_file_or_hides_the_agent_reads_why_it_d
     // a variable that the file does not fix, on a chain where it is refused anyway
     let told = forged("SYNOD_CHAIN_ID", "1", "")?;
     ensure!(
-        told.contains("insecure-simulator-root in the measured text"),
+        told.contains("insecure-simulator-root in the measured configuration"),
         "{told}"
     );
 

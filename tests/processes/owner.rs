@@ -145,7 +145,7 @@ fn signed_at_a_terminal(world: &World, print: &[&str], signature: &str) -> Resul
     let shown = terminal.expect("Signature: ", SOON)?;
     ensure!(shown.contains('█'), "no picture: {shown}");
     terminal.type_line(signature)?;
-    terminal.expect("registers as soon as it has gas", SOON)?;
+    terminal.expect("as soon as it has gas", SOON)?;
     Ok(())
 }
 
@@ -409,7 +409,7 @@ async fn who_leaves_with_a_refund_gives_the_gas_back_to_the_owner_and_ends() -> 
         &world,
         Some(1),
         &[&leave[..], &["1"]].concat(),
-        &["expected a signature of"],
+        &["must be signed by"],
     )
     .await?;
     let increment = format!("{url}/increment");
@@ -419,10 +419,10 @@ async fn who_leaves_with_a_refund_gives_the_gas_back_to_the_owner_and_ends() -> 
     // a cold wallet does the same, and a key that is at hand is not needed
     let recover = ["recover", "--node", &url, "--token", "1"];
     let (_, said) = by_cold_wallet(&world, 0, &recover).await?;
-    ensure!(said.contains("nothing waits for an owner"), "{said}");
+    ensure!(said.contains("no recovery is pending"), "{said}");
     let leave = [&leave[..], &["1"]].concat();
     let (left, said) = by_cold_wallet(&world, 1, &leave).await?;
-    ensure!(!left && said.contains("expected a signature of"), "{said}");
+    ensure!(!left && said.contains("must be signed by"), "{said}");
     let (left, said) = by_cold_wallet(&world, 0, &leave).await?;
     ensure!(left, "{said}");
     let told = [
@@ -612,7 +612,7 @@ async fn the_owners_lines_work_as_they_stand() -> Result<()> {
         "node1",
         "elections",
         "0.1 ether",
-        "vote against",
+        "no confidence",
         "LeaderElected",
         "trade",
     ] {

@@ -1,5 +1,5 @@
 //! Members that go for good: sold, or by their own wish. Their votes take them out of the log before they are gone, or those who stay would have no quorum
-//! for anything any more (attack F10).
+//! for anything any more.
 
 use crate::support::proxy::Proxy;
 use crate::support::{World, client, eventually, turn};

@@ -141,7 +141,7 @@ async fn everybody_tells_of_it(world: &World) -> Result<()> {
             let health = Command::new(build()).args(["health", &url]).output();
             let health = health.await?;
             let told = String::from_utf8_lossy(&health.stdout);
-            let tells = told.contains("once owners went on although something of the log was lost");
+            let tells = told.contains("a loss of log entries once");
             ensure!(health.status.success() && tells, "{health:?}");
             Ok(())
         })
@@ -324,7 +324,7 @@ const BETWEEN: u64 = 5;
 
 /// How often the others have said that it came back with an older disk.
 fn noticed(world: &World, back: u64) -> Result<usize> {
-    let told = format!("Node {back} restarted with an older disk");
+    let told = format!("Node {back} restarted with an older");
     let mut times = 0;
     for node in world.running().filter(|node| node.id != back) {
         let log = std::fs::read_to_string(&node.log)?;

@@ -174,7 +174,7 @@ async fn a_node_that_its_own_policy_refuses_says_all_that_failed_and_is_not_call
     names(
         &text,
         &[
-            "found REFUSED: ",
+            "REFUSED: ",
             "root certificate (expected ",
             &root,
             "\"quote root hash\"",
@@ -190,7 +190,7 @@ async fn a_node_that_its_own_policy_refuses_says_all_that_failed_and_is_not_call
     names(
         &text,
         &[
-            "found REFUSED: ",
+            "REFUSED: ",
             &format!("compose hash (expected one of [{compose}], found "),
             &format!("app id (expected one of [{app}], found "),
             "docs/policy.toml",
@@ -223,7 +223,7 @@ async fn a_taken_port_and_a_foreign_data_directory_are_named() -> Result<()> {
     world.kill(1)?;
     let other = "0x00000000000000000000000000000000000000aa";
     let text = refused(&world, 1, &[("--contract", other)], &[]).await?;
-    names(&text, &["belongs to", "this node is", "--data-dir"]);
+    names(&text, &["does not belong to this node", "--data-dir"]);
     let home = world.dir.path().join("node1").display().to_string();
     world.nodes[0].args[1] = "2".to_owned();
     let text = refused(&world, 1, &[("--data-dir", &home)], &[]).await?;

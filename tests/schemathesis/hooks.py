@@ -8,6 +8,36 @@ import schemathesis
 
 PLAIN_NOTE = re.compile(r"([A-Za-z0-9][A-Za-z0-9 .,#]*)?")
 
+BOOLEAN = r"true|false|yes|no|on|off|1|0"
+NUMBER = r"\+?(0x[0-9a-f_]+|[0-9_.]+)"
+# What synod_input accepts in each field and parameter, after it removes spaces, quotes and letter case.
+SPELLINGS = {
+    **dict.fromkeys(["wait", "refund", "forward", "verbose"], BOOLEAN),
+    **dict.fromkeys(["with", "count", "amount", "amount_wh", "price", "from", "limit", "min_index"], NUMBER),
+    "type": r"sell|buy",
+    "consistency": r"local|linearizable",
+    "nonce": r"(0x)?[0-9a-f]{64}",
+    "signature": r"(0x)?([0-9a-f]{2})+",
+}
+
+
+def is_spelling(name, value):
+    text = str(value).strip().strip("\"'“”‘’").strip().lower()
+    return name in SPELLINGS and re.fullmatch(SPELLINGS[name], text) is not None
+
+
+def has_other_spelling(fields):
+    """Whether a value is one that the schema may forbid, but the node reads like its canonical form."""
+
+    def is_canonical(name, value):
+        if SPELLINGS[name] == BOOLEAN:
+            return isinstance(value, bool) or value in ("true", "false")
+        if SPELLINGS[name] == NUMBER:
+            return not isinstance(value, str) or re.fullmatch(r"0|[1-9][0-9]*", value)
+        return re.fullmatch(SPELLINGS[name], str(value))
+
+    return any(is_spelling(name, value) and not is_canonical(name, value) for name, value in fields.items())
+
 
 def wishes(body):
     """The objects of a body, which may be a list of them."""
@@ -15,7 +45,7 @@ def wishes(body):
 
 
 def whole(value):
-    """JSON Schema takes 7.0 for an integer; the node wants it written as one."""
+    """JSON Schema treats 1e16 as an integer; the node does not read exponents."""
     if isinstance(value, dict):
         return {name: whole(part) for name, part in value.items()}
     if isinstance(value, list):
@@ -31,6 +61,9 @@ def filter_case(context, case):
             return False
     # the document promises plain notes; the node takes most others, too, so they are no mistake
     wrong = case.meta is not None and not case.meta.generation.mode.is_positive
+    # the document's description allows other spellings, so they are not invalid requests
+    if wrong and any(map(has_other_spelling, [case.query or {}, *wishes(case.body)])):
+        return False
     notes = [wish["note"] for wish in wishes(case.body) if isinstance(wish.get("note"), str)]
     return not wrong or all(PLAIN_NOTE.fullmatch(note) for note in notes)
 
@@ -49,7 +82,7 @@ def map_case(context, case):
 def is_no_farewell(body):
     """Beyond doubt: with anything else the node might end."""
     if isinstance(body, dict):
-        return any(name != "refund" or not isinstance(value, bool) for name, value in body.items())
+        return any(name != "refund" or not is_spelling(name, value) for name, value in body.items())
     return isinstance(body, (list, int, float))
 
 

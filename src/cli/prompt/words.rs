@@ -188,8 +188,11 @@ fn terms(usage: &'static str, words: &[&str]) -> Result<Terms, Misunderstood> {
             let quoted = value(&text) != text;
             // Without this check, `for January at 4.20 EUR` would settle without a price.
             let mut pairs = note.iter().zip(note.iter().skip(1));
-            let inside = pairs.find(|(at, number)| is(at, "at") && resembles_price(number));
-            if let Some((_, number)) = inside.filter(|_| price.is_none() && !quoted) {
+            let next = pairs.find(|(at, number)| is(at, "at") && resembles_price(number));
+            let mut later = note.iter().skip_while(|word| !is(word, "at"));
+            let inside = next.map(|(_, number)| number);
+            let inside = inside.or_else(|| later.find(|word| has_decimals(word)));
+            if let Some(number) = inside.filter(|_| price.is_none() && !quoted) {
                 return Err(Misunderstood::PriceInNote(shown(number)));
             }
             value(&text).parse()?
@@ -228,6 +231,11 @@ fn resembles_price(word: &str) -> bool {
     let number = number.unwrap_or(&word);
     let allowed = |c: char| c.is_ascii_digit() || ".,-$€£¥".contains(c);
     number.contains(|c: char| c.is_ascii_digit()) && number.chars().all(allowed)
+}
+
+fn has_decimals(word: &str) -> bool {
+    let mut triples = word.as_bytes().windows(3);
+    triples.any(|it| matches!(it, [b'0'..=b'9', b'.' | b',', b'0'..=b'9']))
 }
 
 /// Rewrites `2,5` and `.5` in the strict form that amounts and prices parse.
@@ -434,6 +442,8 @@ mod tests {
             ("sell 2 3 for May at 4.20€", NoPrice("4.20€".into())),
             ("sell 2 3 for May at 4.205", NoPrice("4.205".into())),
             ("sell 2 3 for May at 4.20 EUR", PriceInNote("4.20".into())),
+            ("sell 2 3 for May at EUR 4.20", PriceInNote("4.20".into())),
+            ("sell 2 3 for May at 4.2/kWh", PriceInNote("4.2/kWh".into())),
             ("sell 2 1,000", Comma("1,000".into())),
             ("sell two 30", NoNode("two".into())),
             ("sell +2 30", NoNode("+2".into())),

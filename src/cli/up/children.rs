@@ -92,7 +92,7 @@ impl Children {
         let again = child::arguments(&node.flags).join(" ");
         let log = node.log.path().display();
         Ok(Life::Died(format!(
-            "{status}. Restart it with:\n  {program} {again}\nLast lines of {log}:\n  {tail}"
+            "{status}. Restart it, with the same DS_* and SYNOD_* variables as synod up:\n  {program} {again}\nLast lines of {log}:\n  {tail}"
         )))
     }
 

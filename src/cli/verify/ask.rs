@@ -162,8 +162,8 @@ enum Trust {
 /// A request that returned no evidence.
 struct Failure {
     why: anyhow::Error,
-    /// The TCP connection or the TLS handshake failed.
-    is_connect: bool,
+    /// No public CA signed the server's certificate.
+    is_untrusted: bool,
     /// The node's Retry-After.
     again_in: Option<Duration>,
 }
@@ -172,7 +172,7 @@ impl From<anyhow::Error> for Failure {
     fn from(why: anyhow::Error) -> Self {
         Self {
             why,
-            is_connect: false,
+            is_untrusted: false,
             again_in: None,
         }
     }
@@ -180,7 +180,7 @@ impl From<anyhow::Error> for Failure {
 
 impl From<reqwest::Error> for Failure {
     fn from(why: reqwest::Error) -> Self {
-        let (is_timeout, is_connect) = (why.is_timeout(), why.is_connect());
+        let is_timeout = why.is_timeout();
         let why = anyhow::Error::new(why.without_url());
         let cause = printable(&why.root_cause().to_string());
         let why = match is_timeout {
@@ -191,7 +191,8 @@ impl From<reqwest::Error> for Failure {
             ),
         };
         Self {
-            is_connect: is_connect && !is_timeout,
+            // This crate cannot name the error type of rustls, so it matches the text.
+            is_untrusted: cause.contains("invalid peer certificate: UnknownIssuer"),
             ..why.into()
         }
     }
@@ -215,7 +216,7 @@ async fn fetch(
             Err(failure) => failure,
         };
         // An attacker gains nothing by forcing this: the evidence must then name the attacker's key.
-        if failure.is_connect && url.scheme() == "https" && trust == Trust::PublicCa {
+        if failure.is_untrusted && trust == Trust::PublicCa {
             (client, trust) = (tls::client()?, Trust::Evidence);
             continue;
         }

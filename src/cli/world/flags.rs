@@ -56,10 +56,13 @@ pub(crate) fn port_number(args: &ArgMatches, name: &str, faults: &mut Vec<String
     u16::try_from(number(args, name, u16::MAX.into(), faults)).unwrap_or(u16::MAX)
 }
 
-/// Reads a path flag, and expands `~`.
+/// Reads a path flag, and expands `~` unless the path exists exactly as written.
 pub(crate) fn path(args: &ArgMatches, name: &str) -> anyhow::Result<Option<PathBuf>> {
     let home = crate::variable("HOME");
     let text = args.get_one::<String>(name);
-    let path = text.map(|text| synod_input::path(text, home.as_deref()));
+    let path = text.map(|text| match std::path::Path::new(text).exists() {
+        true => Ok(text.into()),
+        false => synod_input::path(text, home.as_deref()),
+    });
     path.transpose().with_context(|| format!("--{name}"))
 }

@@ -167,7 +167,7 @@ async fn another_content_under_an_id_that_we_hold_stops_the_engine_and_is_report
         assert_eq!(view.role, Role::Stopped);
         assert!(
             view.fault
-                .is_some_and(|why| why.contains("another content"))
+                .is_some_and(|why| why.contains("different content"))
         );
         assert_eq!(
             say(&engine, &append(1, None, None, vec![], None)).await,
@@ -647,7 +647,7 @@ async fn random_cut_and_bent_bytes_get_an_answer_and_change_nothing() {
             assert!(!engine.answer(LEADER, &bytes).await.is_empty());
             // bent content from the leader itself is divergence: that stops us rightly, here we go on
             let fault = lock(&engine.0.out.fault).take();
-            assert!(fault.is_none_or(|why| why.contains("another content")));
+            assert!(fault.is_none_or(|why| why.contains("different content")));
         }
     }
     assert!(

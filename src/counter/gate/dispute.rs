@@ -1,5 +1,5 @@
 //! A leader whose endpoint shows another chain writes a roster that no honest member takes, and one whose clock is ahead writes entries that nobody takes
-//! yet: heartbeats pass, and the log stands still (attack F5). Here it notices.
+//! yet: heartbeats pass, and the log stands still. Here it notices.
 
 use super::{Gate, lock};
 use std::time::{Duration, Instant};

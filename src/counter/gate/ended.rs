@@ -1,5 +1,5 @@
 //! What a leader leaves behind whose registration has ended. Only members may be elected, and only who has everything can lead the log: if most voters are
-//! sold at once, an entry may stand with none of the others. So whoever is to lead takes what the last leader still has (attack F10).
+//! sold at once, an entry may stand with none of the others. So whoever is to lead takes what the last leader still has.
 //!
 //! It may not know that it was sold, if its RPC endpoint is silent, and write on for its clients. That must not keep it in office: no heartbeat of it passes, and
 //! half of the time nothing at all. Then its lease ends, and whoever is to lead asks the others for their votes.

@@ -1,4 +1,4 @@
-//! A ballot of ours is a promise (attack F9b): whoever was elected by it must not find our log ahead of its own.
+//! A ballot of ours is a promise: whoever was elected by it must not find our log ahead of its own.
 
 use super::{Head, Now, Refusal, Standing};
 use synod_wire::Term;

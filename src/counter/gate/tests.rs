@@ -388,7 +388,7 @@ fn a_roster_is_disputed_by_as_many_as_can_stop_it_and_not_by_one_of_three() {
     assert!(!disputed(), "one of them takes what we write");
 }
 
-/// All but us were sold: only what their leader wrote passes, in the term that it held, and nothing that would keep its lease alive (F10).
+/// All but us were sold: only what their leader wrote passes, in the term that it held, and nothing that would keep its lease alive.
 #[test]
 fn of_an_ended_leader_entries_pass_and_nothing_else() {
     fn ended(s: &mut Standing, h: &mut Head, p: &mut Peer) {

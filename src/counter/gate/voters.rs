@@ -1,4 +1,4 @@
-//! Changes of the engine's voter set, as the gate judges them (attack F5): a leader whose RPC endpoint lies, or a
+//! Changes of the engine's voter set, as the gate judges them: a leader whose RPC endpoint lies, or a
 //! broken one, can neither add strangers nor shrink a quorum, because a majority compares each set with what it
 //! sees itself. What is committed (`commits.rs`), or held already, was judged by whoever made it so.
 //!

@@ -43,7 +43,7 @@ pub async fn born() -> (World, BTreeMap<u64, Drive>) {
 /// The engine restores a leader unless it is told not to, whatever its disk lacks, and compares ids and no contents. The copy is of the same Raft term, so
 /// that what it would write has ids that the others hold.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_restarts_with_an_older_disk_does_not_lead_on_f1() {
+async fn leader_restarted_with_a_stale_disk_loses_leadership() {
     let (mut world, drives) = born().await;
     world.count(20).await;
     world.agree(20).await;
@@ -115,7 +115,7 @@ impl Votes {
     }
 }
 
-/// After every hundredth write, with copies of any age, also from before entries that are gone by now (attack F6): in turns the leader's, whom another one
+/// After every hundredth write, with copies of any age, also from before entries that are gone by now: in turns the leader's, whom another one
 /// has to follow then, and a follower's.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_disk_votes_for_nobody_reads_nothing_old_and_is_repaired() {

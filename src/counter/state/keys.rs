@@ -1,4 +1,4 @@
-//! Writes that clients may ask for again (attack F23). A key is remembered for a day of log time, and never less: when there is no room
+//! Writes that clients may ask for again. A key is remembered for a day of log time, and never less: when there is no room
 //! left, writes with new keys are refused instead.
 
 use super::records::Written;

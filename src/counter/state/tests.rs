@@ -513,7 +513,7 @@ fn credits_come_with_the_first_listing_and_stay_when_the_member_goes() {
     assert_eq!(balances(&state), [(1, u64::MAX)]);
     let alarm = state.alarms.back().unwrap();
     assert_eq!(alarm.kind, AlarmKind::CreditFull);
-    assert!(alarm.to_string().contains("got none"), "{alarm}");
+    assert!(alarm.to_string().contains("received none"), "{alarm}");
 }
 
 #[test]

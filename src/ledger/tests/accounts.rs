@@ -90,7 +90,7 @@ fn of_incarnation(incarnation: u64) -> Settlement {
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "a table of rows")]
-fn every_settlement_is_judged_by_its_row() {
+fn each_kind_of_settlement_gets_its_outcome_when_applied() {
     let decided = Judgement::Decided;
     let wrong = Judgement::Wrong;
     let short = Reply::Refused(TradeRefusal::InsufficientCredits);

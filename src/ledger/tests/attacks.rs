@@ -339,7 +339,7 @@ fn a_message_that_is_signed_anew_is_the_same_message() {
     assert_eq!(two.ledger.stats().duplicates, 1);
 }
 
-/// F15 a: by 2's clock its promise has expired, by the leader's it has not. What it gave free it would promise once more, and the log would settle the first one.
+/// By 2's clock its promise has expired, by the leader's it has not. What it gave free it would promise once more, and the log would settle the first one.
 #[test]
 fn what_was_promised_stays_reserved_though_our_clock_is_ahead_of_the_leaders() {
     let mut two = Node::new(2, 1);

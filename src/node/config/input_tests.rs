@@ -188,6 +188,21 @@ fn an_empty_list_fixes_nothing() {
 }
 
 #[test]
+fn an_empty_list_of_rpc_hosts_does_not_allow_every_host() {
+    for hosts in ["[]", ",", " "] {
+        assert_eq!(
+            only_fault(&[("rpc-hosts", hosts)], &[]).origin,
+            "--rpc-hosts"
+        );
+    }
+    for hosts in ["[]", "[\"\"]"] {
+        let file = format!("data-dir = \"d\"\nrpc-hosts = {hosts}");
+        let faults = from_file(file.as_bytes(), &[]).unwrap_err();
+        assert!(faults.to_string().contains("lists no host"), "{faults}");
+    }
+}
+
+#[test]
 fn rpc_hosts_limit_the_endpoints() {
     let args = |hosts, rpc| [("rpc-hosts", hosts), ("rpc", rpc)];
     let other = only_fault(&args("[a.example]", "http://a.example"), &[]);

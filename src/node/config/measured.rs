@@ -92,7 +92,7 @@ impl Measured {
             Value::Array(items) if [Form::Words, Form::Urls].contains(&Form::of(name)) => {
                 let items: Result<Vec<_>, _> =
                     items.iter().map(|item| scalar(name, item)).collect();
-                items?.join(",")
+                format!("[{}]", items?.join(","))
             }
             value => scalar(name, &value)?,
         };

@@ -4,6 +4,7 @@ use super::fault::shortened;
 use super::forms::{Form, redacted, unreadable};
 use super::resolver::{Resolver, Value};
 use super::{Fault, SOURCES};
+use std::path::Path;
 
 type Env<'a> = &'a dyn Fn(&str) -> Option<String>;
 
@@ -52,9 +53,20 @@ fn variable(option: &str, env: Env<'_>) -> Result<Option<Value>, Fault> {
 }
 
 fn read(option: &str, text: &str, origin: String, env: Env<'_>) -> Result<Value, Fault> {
+    // Release 0.1.0 did not expand `~`, so a node's data may be in a directory that is really named `~`.
+    if option == "data-dir" && !text.is_empty() && Path::new(text).is_dir() {
+        let text = text.to_owned();
+        return Ok(Value { text, origin });
+    }
     let form = Form::of(option);
     let home = form.uses_home(text).then(|| env("HOME")).flatten();
     match form.canonical(text, home.as_deref()) {
+        // Only the empty string lifts the limit. An empty allow list must not allow every host.
+        Ok(hosts) if option == "rpc-hosts" && hosts.is_empty() && !text.is_empty() => {
+            let problem = format!("{origin} lists no host");
+            let remedy = "list the hosts of the RPC endpoints, or remove the option to allow any";
+            Err(Fault::other(&origin, problem, remedy))
+        }
         Ok(text) => Ok(Value { text, origin }),
         Err(why) => Err(unreadable(option, &origin, text, &why)),
     }

@@ -53,10 +53,14 @@ fn is_path(text: &str) -> bool {
     let path = Path::new(text);
     let in_directory = |parent: &Path| parent != Path::new("/") && parent.is_dir();
     let has_upper_case = text.contains(|c: char| c.is_ascii_uppercase());
+    let extension = path.extension().and_then(|it| it.to_str());
+    let has_extension =
+        extension.is_some_and(|it| ["txt", "token", "key", "secret", "env"].contains(&it));
     path.exists()
         || ["./", "../", "~/"].iter().any(|it| text.starts_with(it))
         || text.contains('/') && path.parent().is_some_and(in_directory)
         || text.starts_with('/') && !has_upper_case
+        || text.contains('/') && has_extension
 }
 
 #[cfg(test)]

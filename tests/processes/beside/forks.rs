@@ -87,8 +87,7 @@ async fn one_leader_per_term(world: &World) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_endpoint_says_that_the_others_are_gone_changes_no_roster_f5() -> Result<()>
-{
+async fn leader_with_a_lying_rpc_endpoint_cannot_remove_the_other_members() -> Result<()> {
     let _turn = turn().await;
     let mut world = kept().await?;
     let leader = world.leader(SOON).await?;
@@ -210,7 +209,7 @@ async fn make_lead(world: &World, wanted: u64) -> Result<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_election_that_a_reorganisation_takes_back_is_repaired_by_the_next_f8() -> Result<()> {
+async fn election_undone_by_a_reorganisation_is_repaired_by_the_next() -> Result<()> {
     let _turn = turn().await;
     let mut world = kept().await?;
     count(&world, 3).await?;

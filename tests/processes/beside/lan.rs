@@ -259,7 +259,7 @@ async fn one_number_on_two_machines_the_newer_wins_and_both_say_so(
     class.led().await?;
     let told = node_log("node2b")?;
     ensure!(
-        told.contains("frames of another process as node 2 (incarnation 1) arrive from"),
+        told.contains("an older process of node 2 (incarnation 1) via"),
         "{told}"
     );
     let have = class.balances(1).await?;

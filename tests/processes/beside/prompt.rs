@@ -242,7 +242,7 @@ async fn an_offer_to_a_failed_node_says_that_it_waits_and_settles_when_the_node_
         &mut pty,
         "sell 2 30",
         &[
-            "(sell 30 to Node 2) waits: Node 2 does not answer; the offer lives until",
+            "(sell 30 to Node 2) is pending: Node 2 is not responding",
             "UTC (",
         ],
     )?;
@@ -254,7 +254,7 @@ async fn an_offer_to_a_failed_node_says_that_it_waits_and_settles_when_the_node_
     // whoever is heard gets no such word: the next line about this trade is its end
     pty.type_line("sell 3 5")?;
     let told = pty.expect("Node 1: SELL 5 credits to Node 3 [70 -> 65]", SOON)?;
-    ensure!(!told.contains("waits"), "{told}");
+    ensure!(!told.contains("is pending"), "{told}");
     pty.send_ctrl_c()?;
     leaves_nothing(&lan, &mut pty, chain)
 }

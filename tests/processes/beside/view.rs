@@ -78,7 +78,7 @@ async fn count(world: &World, leader: u64) -> Result<u64> {
 /// Blocks come, each when all have read the one before, until the log has taken a roster that it did not have before; the newest block that its leader had
 /// read by then.
 async fn taken(world: &World, leader: u64, roster: Hash) -> Result<u64> {
-    let words = format!("the log adopted roster {roster}");
+    let words = format!("committed membership {roster}");
     eventually(SOON, "the log takes the roster", async || {
         if std::fs::read_to_string(&world.node(leader).log)?.contains(&words) {
             let status = world.status(leader).await?;
@@ -219,7 +219,7 @@ async fn all_miss(world: &World, dead: u64) -> Result<()> {
 
 /// Nobody leads and nobody can be elected: it says so, also to whoever wants to write.
 async fn is_read_only(world: &World, id: u64) -> Result<()> {
-    const WHY: &str = "nobody can be elected";
+    const WHY: &str = "no leader can be elected";
     eventually(SOON, "it is read-only", async || {
         let status = world.status(id).await?;
         let summary = status["summary"].as_str().unwrap_or_default();
@@ -259,7 +259,7 @@ fn outage() -> Duration {
     Duration::from_secs(seconds)
 }
 
-const NO_ELECTION: &str = "the chain cannot be read, so none could end";
+const NO_ELECTION: &str = "an election cannot complete";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn while_the_chain_stands_still_or_is_away_the_leader_counts_and_nobody_is_elected_until_it_is_back()
@@ -277,7 +277,7 @@ async fn while_the_chain_stands_still_or_is_away_the_leader_counts_and_nobody_is
     let term = world.chain.view().await?.term;
 
     world.rpc.aim(standing_still(&world).await?);
-    all_complain(&world, "expected a newest block of the last 3 s").await?;
+    all_complain(&world, "the limit is 3 s").await?;
     refuses(&world, leader, "/election", NO_ELECTION).await?;
     ensure!(count(&world, leader).await? == 1);
     world.rpc.aim(chain);
@@ -288,7 +288,7 @@ async fn while_the_chain_stands_still_or_is_away_the_leader_counts_and_nobody_is
     world.rpc.switch(false);
     let away = Instant::now();
     all_complain(&world, "is unavailable").await?;
-    refuses(&world, follower, "/leave", "the registration was not ended").await?;
+    refuses(&world, follower, "/leave", "cannot deactivate").await?;
     let mut counted = 1;
     while away.elapsed() < outage() {
         counted += 1;
@@ -315,7 +315,7 @@ async fn while_the_chain_stands_still_or_is_away_the_leader_counts_and_nobody_is
     // the endpoint is back before its chain is: an election by yesterday's members would be none
     world.rpc.aim(yesterday.address());
     world.rpc.switch(true);
-    all_complain(&world, "until it has caught up").await?;
+    all_complain(&world, "until it catches up").await?;
     refuses(&world, follower, "/election", NO_ELECTION).await?;
     ensure!(world.chain.view().await?.term == term, "an election");
     world.rpc.aim(chain);

@@ -50,6 +50,31 @@ async fn variables_are_applied_and_an_unknown_one_gets_a_suggestion() -> Result<
 }
 
 #[tokio::test]
+async fn a_data_directory_that_is_really_named_tilde_is_not_abandoned() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    std::fs::create_dir_all(folder.path().join("~/synod"))?;
+    let mut command = Command::new(SYNOD);
+    command.args([
+        "node",
+        "1",
+        "--print-config",
+        "--contract",
+        CONTRACT,
+        "--data-dir",
+        "~/synod",
+    ]);
+    let output = command
+        .env("HOME", "/h")
+        .current_dir(&folder)
+        .output()
+        .await?;
+    let out = String::from_utf8(output.stdout)?;
+    let row = ["data-dir", "~/synod", "--data-dir"];
+    ensure!(out.lines().any(|it| it.split_whitespace().eq(row)), "{out}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn two_variables_that_disagree_stop_a_node_before_it_looks_for_a_cluster() -> Result<()> {
     let variables = [("SYNOD_LOG_LEVEL", "debug"), ("DS_LOG_LEVEL", "warn")];
     let (code, _, err) = with_variables(&["node", "1"], &variables).await?;

@@ -109,7 +109,7 @@ async fn in_a_cold_start_an_owners_word_helps_a_disk_that_is_merely_old() -> Res
         Ok(())
     })
     .await?;
-    says(&world, away, "it is taken upon the owner's word").await?;
+    says(&world, away, "the owner approved the recovery").await?;
     assert_eq!(count(&world, leader, 1).await?, value + 1);
     world.all_count(value + 1, SOON).await?;
     let status = world.status(away).await?;

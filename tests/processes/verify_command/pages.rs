@@ -80,7 +80,11 @@ async fn an_agents_answer_is_judged_as_the_page_says_and_its_advice_leads_there(
     let first = refused.first();
     assert!(first.contains("key chain is not as expected"), "{first}");
     let refused = refused.says(&["a policy without kms_root"]);
-    assert!(!refused.stdout.contains("With them"), "{}", refused.all());
+    assert!(
+        !refused.stdout.contains("With this policy"),
+        "{}",
+        refused.all()
+    );
 
     let lines = std::fs::read_to_string(&policy).unwrap();
     let lines = lines.lines().filter(|line| !line.starts_with("kms_root"));

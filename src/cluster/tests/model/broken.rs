@@ -24,7 +24,6 @@ fn finds_in(synod: Synod, broken: Broken, property: &'static str) {
     }
 }
 
-/// Attack F9b.
 #[test]
 fn without_the_promise_a_late_entry_of_the_old_leader_beats_the_elected_one() {
     finds(Broken::NoPromise, CALM, ELECTED_WINS);
@@ -35,7 +34,6 @@ fn without_a_quorum_the_contract_elects_whom_the_log_refuses() {
     finds(Broken::ElectionWithoutQuorum, CALM, ELECTED_WINS);
 }
 
-/// Attack F6.
 #[test]
 fn without_muting_an_older_disk_loses_what_it_acknowledged() {
     let (restarts, rollbacks) = (1, 1);
@@ -50,13 +48,12 @@ fn without_muting_an_older_disk_loses_what_it_acknowledged() {
     );
 }
 
-/// Attack F2b.
 #[test]
 fn without_the_comparison_of_terms_a_deposed_leader_keeps_the_elected_one_out() {
     finds(Broken::NoTermComparison, CALM, ELECTED_WINS);
 }
 
-/// Attack F8: the chain takes an election back, and elects somebody else for the same term.
+/// The chain takes an election back, and elects somebody else for the same term.
 #[test]
 fn without_the_first_term_start_a_reorganisation_makes_two_leaders_of_one_term() {
     let (elections, writes, reorganisations) = (2, 0, 1);

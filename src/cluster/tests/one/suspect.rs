@@ -53,7 +53,7 @@ fn a_suspect_that_is_heard_again_is_announced_as_alive_once() {
     assert_eq!(told(&mut cluster), [], "told already");
 }
 
-/// Somebody on the path has kept back what the leader said beside its heartbeats, and says it when the leader is dead (attack F16c).
+/// Somebody on the path has kept back what the leader said beside its heartbeats, and says it when the leader is dead.
 #[test]
 fn what_may_have_been_kept_back_keeps_no_dead_leader_alive() {
     let mut cluster = Cluster::new(Settings::lan(), identity(ME, 1, false), 0);

@@ -1,4 +1,4 @@
-//! A cold start in which the log counts somebody who has no seat. Its disk may be an older one (attack F6), and its host may keep others from being heard there: so it
+//! A cold start in which the log counts somebody who has no seat. Its disk may be an older one, and its host may keep others from being heard there: so it
 //! votes for nobody by its own view alone.
 
 use crate::{elected, identity, said};
@@ -140,7 +140,7 @@ fn a_winner_asks_who_has_no_seat_only_where_the_log_lacks_voices_and_nobody_has_
     assert_eq!(asks(beat(true, 6)), (false, vec![]), "it has more");
 }
 
-/// Most voters were sold at once (F10). Where those that are left are enough, or one of them leads, nothing of a sold leader is wanted.
+/// Most voters were sold at once. Where those that are left are enough, or one of them leads, nothing of a sold leader is wanted.
 #[test]
 fn who_is_to_lead_needs_what_the_ended_have_where_too_few_others_are_left() {
     let before = Term(TERM.0 - 1);

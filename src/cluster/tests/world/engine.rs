@@ -1,4 +1,4 @@
-//! A model of the log's engine: Raft with elections off, behind the one gate (design section 8). Requests are
+//! A model of the log's engine: Raft with elections off, behind the one gate. Requests are
 //! atomic, but a request or its answer may be lost. The gate asks the node's own cluster machine, as in production.
 
 use crate::world::{Node, World};

@@ -4,7 +4,7 @@
 use crate::story::{check_with, history};
 use crate::world::Bugs;
 
-/// A slow leader's late entry reaches a signer between its ballot and the contract's word (attack F9b).
+/// A slow leader's late entry reaches a signer between its ballot and the contract's word.
 #[test]
 fn a_gate_that_ignores_the_promise_lets_the_elected_node_lose_in_the_engine() {
     let lost = |gate_ignores_promise| {
@@ -40,7 +40,7 @@ fn a_leader_that_writes_on_after_handing_over_lets_the_elected_node_lose_in_the_
     assert!(!lost(true).is_empty(), "the bug is found");
 }
 
-/// An older disk that is believed loses what was acknowledged (attack F6).
+/// An older disk that is believed loses what was acknowledged.
 #[test]
 fn a_restarted_node_that_is_not_muted_loses_what_it_acknowledged() {
     let violations = |restarts_unmuted| {

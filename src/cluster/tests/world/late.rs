@@ -1,5 +1,5 @@
 //! Members that register after the log was born: the leader's engine sends them the log, takes them among its voters
-//! when they hold it and speak, one at a time, and then has the contract seat them (design section 11).
+//! when they hold it and speak, one at a time, and then has the contract seat them.
 
 use crate::engine::Body;
 use crate::said::list;

@@ -80,7 +80,7 @@ fn whoever_is_not_to_give_way_leads_on_however_long_a_higher_id_is_well() {
     }
 }
 
-/// ARCHITECTURE.md has the formula.
+/// docs/design/elections.md has the formula.
 #[test]
 fn fifty_nodes_elect_a_leader_and_say_no_more_than_three() {
     const SECONDS: u64 = 10;

@@ -199,7 +199,7 @@ impl World {
     }
 }
 
-/// What the dead leader said beside its heartbeats, somebody has kept back, and says it now (attack F16c).
+/// What the dead leader said beside its heartbeats, somebody has kept back, and says it now.
 #[test]
 fn a_leader_that_is_heard_without_heartbeats_is_followed_by_the_next() {
     let mut world = World::new(3, 1);

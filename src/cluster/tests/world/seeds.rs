@@ -17,7 +17,7 @@ const SETTLED_MS: u64 = 19_500;
 
 pub struct Run {
     pub world: World,
-    /// An older disk is a failure until it is repaired: no second one may overlap (P1).
+    /// An older disk is a failure until it is repaired: no second one may overlap.
     pub repairing: Option<Token>,
     joined: bool,
     office_after: Option<u64>,

@@ -140,7 +140,7 @@ impl Swarm {
     }
 
     /// Nobody hears the leader any more, and whoever will stand next does not get its entries either; the others do. They sign, and then
-    /// a client writes (attack F9b).
+    /// a client writes.
     fn late_entries(&mut self) -> Option<()> {
         let leader = self.at_rest()?;
         let next = *self.run.world.all_but(leader).last()?;
@@ -153,7 +153,7 @@ impl Swarm {
     }
 
     /// Of three, two hold what was acknowledged. One of them gets an older disk, the other one is away: not for so long that disks may vote, which would
-    /// lose it by the rules (`src/cluster/tests/model/limits.rs`). Attack F6.
+    /// lose it by the rules (`src/cluster/tests/model/limits.rs`).
     fn older_disk(&mut self) -> Option<()> {
         let leader = self.at_rest()?;
         let mut others = self.run.world.all_but(leader);

@@ -1,4 +1,4 @@
-//! Many clients at once: they share entries, each is told its own value, and whoever asks again is counted once (attack F23).
+//! Many clients at once: they share entries, each is told its own value, and whoever asks again is counted once.
 
 use crate::world::*;
 use futures_util::future::join_all;
@@ -118,7 +118,7 @@ async fn a_full_queue_refuses_at_once_and_counts_nothing_that_it_refused() {
     assert!(!refused.is_empty());
     for why in refused {
         let full =
-            matches!(&why, Err(ProposeError::Unavailable { why }) if why.contains("wait already"));
+            matches!(&why, Err(ProposeError::Unavailable { why }) if why.contains("queue is full"));
         assert!(full, "{why:?}");
     }
     let values: BTreeSet<u64> = counted.into_iter().map(|a| now(a).new_value).collect();

@@ -187,7 +187,7 @@ async fn whoever_the_roster_no_longer_lists_is_removed_and_no_quorum_counts_him(
     world.end().await;
 }
 
-/// Between the two steps the last one can do nothing without those who go: they have to know it, and so has it (attack F10).
+/// Between the two steps the last one can do nothing without those who go: they have to know it, and so has it.
 #[tokio::test(flavor = "multi_thread")]
 async fn whoever_is_half_removed_is_needed_until_he_hears_that_it_is_done() {
     let mut world = World::born().await;

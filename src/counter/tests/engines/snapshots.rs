@@ -193,7 +193,7 @@ async fn a_snapshot_that_is_damaged_or_gone_is_refused_by_its_name() {
     std::fs::remove_file(&file).unwrap();
     let why = open(3, dir.path()).await.err().unwrap().to_string();
     assert!(
-        why.contains("the log begins behind entry") && why.contains("join anew"),
+        why.contains("the log starts after entry") && why.contains("Keep that folder"),
         "{why}"
     );
     world.end().await;
@@ -207,7 +207,7 @@ async fn a_snapshot_whose_log_is_gone_is_refused_at_every_start() {
     std::fs::remove_file(dir.path().join("log.redb")).unwrap();
     for _ in 0..2 {
         let why = open(3, dir.path()).await.err().unwrap().to_string();
-        assert!(why.contains("log.redb: expected the vote"), "{why}");
+        assert!(why.contains("log.redb: the log file is missing"), "{why}");
     }
     world.end().await;
 }
@@ -227,5 +227,5 @@ async fn a_snapshot_beside_the_log_of_another_history_is_refused() {
     std::fs::copy(other.join("log.redb"), ours.join("log.redb")).unwrap();
     let opened = Files::open(ours.to_owned(), CLUSTER, Token(3)).await;
     let why = opened.err().expect("they were opened").to_string();
-    assert!(why.contains("of two disks"), "{why}");
+    assert!(why.contains("different disks"), "{why}");
 }

@@ -55,7 +55,7 @@ async fn the_leader_dies_another_is_elected_and_the_restarted_one_replays_and_do
     world.elect(3).await;
     world.count(50).await;
     world.agree(100).await;
-    // F1: back with its own committed vote on disk
+    // back with its own committed vote on disk
     world.restart(1, dir).await;
     assert_ne!(world.engine(1).view().role, Role::Leader);
     assert!(
@@ -322,10 +322,7 @@ async fn whose_log_is_another_one_than_that_of_most_members_takes_no_part_any_mo
     assert_eq!(wrong, Some(Difference::Ours(index)));
     let view = engine.view();
     assert_eq!(view.role, Role::Stopped);
-    assert!(
-        view.fault
-            .is_some_and(|why| why.contains("our log differs"))
-    );
+    assert!(view.fault.is_some_and(|why| why.contains("log differs")));
     let refused = world.propose(1, up(1)).await;
     assert!(
         matches!(refused, Err(ProposeError::NotLeader { .. })),

@@ -155,7 +155,7 @@ fn whoever_missed_more_than_anybody_hands_on_asks_how_far_the_others_are() {
     }
 }
 
-/// Nobody signs that he never said something (review F14 d wanted it as evidence): what two members claim may be true, so the log ends the session of whom they
+/// Nobody signs that he never said something: what two members claim may be true, so the log ends the session of whom they
 /// name. It costs that one a registration, and nobody a credit.
 #[test]
 fn two_that_lie_together_end_the_session_of_whom_they_name() {
@@ -185,10 +185,7 @@ fn the_trade_beyond_the_bound_is_declined_and_none_before() {
     }
     assert_eq!(world.nodes[&ONE].ledger.as_ref().unwrap().open().count(), 3);
     let last = world.trace.last().unwrap();
-    assert!(
-        last.contains("3 trades of this node are undecided"),
-        "{last}"
-    );
+    assert!(last.contains("3 pending trades"), "{last}");
     assert_eq!(world.nodes[&ONE].outbox.len(), 3);
     world.advance(2_000);
     assert_eq!(world.unrest(), Vec::<String>::new());

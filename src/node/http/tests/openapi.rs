@@ -48,7 +48,7 @@ fn document() -> Value {
 #[test]
 fn the_document_is_what_the_code_says() {
     let mut made = document();
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/openapi.json");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("http/openapi.json");
     if std::env::var_os("OPENAPI").is_some_and(|word| word == "write") {
         // features of other crates decide whether objects keep their order
         made.sort_all_objects();

@@ -443,7 +443,7 @@ async fn dropped_routes_are_gone_by_every_method_and_name_the_contracts_function
             let body = ask(&api, &format!("{method} {path}"), &[])
                 .await
                 .problem(410);
-            assert_eq!(body["error"], "Route removed");
+            assert_eq!(body["error"], "This route was dropped");
             assert!(
                 body["detail"].as_str().unwrap().contains(instead),
                 "{path}: {body}"

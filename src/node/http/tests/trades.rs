@@ -149,7 +149,7 @@ async fn a_wish_that_cannot_be_a_trade_is_refused_in_the_prototypes_words() {
                 retry_after_s: 4,
             },
             503,
-            "Temporarily unavailable",
+            "Not now",
         ),
         (
             TradeRefused::OutcomeUnknown {
