@@ -304,7 +304,7 @@ impl Verdict {
         self.platform.as_ref()
     }
 
-    /// When it has to be made anew, unix seconds: the earliest of collateral, TCB grace period, registration, the policy's
+    /// When it must be renewed, in Unix seconds: the earliest of collateral, TCB grace period, registration, the policy's
     /// `verdict_lifetime_s`, and the moment at which the quote is older than its `max_age_s`. 0 for a refusal, and for evidence
     /// of unknown age, of which nothing can be said.
     pub fn valid_until(&self) -> u64 {

@@ -57,7 +57,7 @@ pub(crate) fn command() -> Command {
 pub(crate) fn hash_command() -> Command {
     let file = Arg::new("file").required(true).value_name("FILE");
     Command::new("compose-hash")
-        .about("Print only the compose hash, without auditing an app-compose.json")
+        .about("Print only the compose hash; unlike compose, do not audit or validate the options")
         .arg(file.help("An app-compose.json, hashed byte for byte, or a Docker Compose file"))
 }
 

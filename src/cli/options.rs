@@ -109,6 +109,10 @@ pub(crate) fn print(said: &Said) -> anyhow::Result<()> {
     let (origins, faults) = Config::explain(said, &crate::variable);
     let mut out = std::io::stdout().lock();
     for (name, value, origin) in &origins {
+        // An empty default is derived from other options. The table says how.
+        let mut rows = table::GROUPS.iter().flat_map(|(_, rows)| *rows);
+        let row = rows.find(|row| row.0 == name && value.is_empty() && origin == "default");
+        let value = row.map_or(value.as_str(), |row| row.2);
         writeln!(out, "{name:<27} {value:<46} {origin}")?;
     }
     if faults.0.is_empty() {

@@ -81,7 +81,7 @@ pub fn of_cluster(leader: Option<Token>, notice: &Notice) -> (Loudness, String) 
         Notice::CallRefused(why) => (Warn, format!("No election: {}", refusal(*why))),
         Notice::HandsOver { term, to } if leader == Some(*to) => (
             Info,
-            format!("Node {to} is a candidate again - election for term {term}"),
+            format!("Node {to} stands for re-election in term {term}"),
         ),
         Notice::HandsOver { term, to } => (
             Info,
@@ -277,7 +277,7 @@ fn decided(me: Token, record: &TradeRecord) -> (Loudness, String) {
 pub fn expired(record: &TradeRecord) -> String {
     let (offer, most_s) = (&record.offer, OFFER_TTL_MAX_MS / 1_000);
     match offer.expires_ms.saturating_sub(record.time_ms) / 1_000 {
-        0 => "nobody confirmed it in time".to_owned(),
+        0 => "it was not confirmed in time".to_owned(),
         left_s => format!(
             "the offer would be valid for {left_s} s by the leader's clock, but the limit is {most_s} s. The clock \
              of Node {} is ahead of the leader's. Correct the wrong clock and offer again",
@@ -387,7 +387,7 @@ mod tests {
             payer_after: Wh(0),
             payee_after: Wh(0),
         };
-        assert_eq!(expired(&record), "nobody confirmed it in time");
+        assert_eq!(expired(&record), "it was not confirmed in time");
         // 20 minutes ahead
         record.time_ms = offer.expires_ms - 1_230_000;
         for me in [1, 2] {

@@ -202,16 +202,16 @@ impl Watcher {
         }
     }
 
-    /// One poll. `anew` asks for a view even if the newest block is still `seen`. `short_since` is the start of the
+    /// One poll. `force` asks for a view even if the newest block is still `seen`. `short_since` is the start of the
     /// period in which the endpoint could not show whether `seen` is on its chain.
     async fn look(
         &self,
         seen: Option<BlockRef>,
-        anew: bool,
+        force: bool,
         short_since: &mut Option<Instant>,
     ) -> Result<Vec<Sight>, ChainError> {
         let newest = self.chain.head().await?;
-        if !anew && seen.is_some_and(|seen| seen.hash == newest.hash) {
+        if !force && seen.is_some_and(|seen| seen.hash == newest.hash) {
             *short_since = None;
             return Ok(Vec::new());
         }

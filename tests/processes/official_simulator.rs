@@ -204,8 +204,7 @@ async fn without_being_asked_a_node_does_not_run_on_the_official_simulator() -> 
     let elsewhere = node(&["--insecure-unattested-peers", "--chain-id", "1"]).await?;
     let why = String::from_utf8_lossy(&elsewhere.stderr).into_owned();
     ensure!(
-        elsewhere.status.code() == Some(1)
-            && why.contains("--insecure-unattested-peers: expected no such option"),
+        elsewhere.status.code() == Some(1) && why.contains("only on chain 31337"),
         "{why}"
     );
     Ok(())

@@ -184,6 +184,11 @@ impl Service {
                 "{literal} uses a variable, which the host could set. Write a literal value"
             );
         }
+        ensure!(
+            ["", "host", "bridge", "default"].contains(&self.network_mode.as_str()),
+            "a node cannot run with network_mode {:?}. Write host or bridge",
+            self.network_mode
+        );
         for mount in &self.volumes {
             let named = mount
                 .split_once(':')

@@ -101,6 +101,7 @@ fn whatever_leaves_a_decision_outside_of_the_text_is_refused() {
         also("privileged: true"),
         also("pid: host"),
         also("network_mode: \"${SYNOD_PEERS}\""),
+        also("network_mode: hots"),
         also("configs: [node]"),
         also("<<: {restart: always}"),
         variable("SYNOD_CHAIN_ID: \"${SYNOD_CHAIN_ID}\""),

@@ -57,7 +57,7 @@ pub(super) const GROUPS: &[(&str, &[Row])] = &[
         ("collateral", "SOURCE", "from the evidence (simulator: agent)", "PCCS or PCS URL, file, unix:PATH or agent"),
     ]),
     ("Failure detection and elections", &[
-        ("profile", "NAME", "", "Timing defaults: lan, or seed for the prototype's slower ones"),
+        ("profile", "NAME", "", "Timing defaults: lan (sub-second failover), or seed (slow enough to watch)"),
         ("heartbeat-interval", "SECONDS", "0.1 (seed: 2)", "Time between heartbeats; allow three round trips"),
         ("heartbeat-timeout", "SECONDS", "0.4 (seed: 10)", "Silence until SUSPECTED; FAILED at twice this"),
         ("election-timeout", "SECONDS", "0.2 (seed: 5)", "Wait for a higher id to answer an election"),

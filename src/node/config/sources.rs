@@ -180,7 +180,14 @@ impl Resolver<'_> {
         let (flag, variables) = (flag(name), variables(name).join(" or "));
         let origin = format!("missing: pass {flag} or set {variables}");
         self.origins.push((name.to_owned(), String::new(), origin));
-        self.faults
-            .push(Fault::other(&flag, problem.to_owned(), remedy));
+        // A configuration file with errors may well set this option.
+        if !self
+            .faults
+            .iter()
+            .any(|it| it.origin.starts_with("--config "))
+        {
+            self.faults
+                .push(Fault::other(&flag, problem.to_owned(), remedy));
+        }
     }
 }

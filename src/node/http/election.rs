@@ -12,7 +12,10 @@ pub(super) async fn call(State(backend): State<Shared>) -> Result<Json<Value>, P
         Ok(message) => Ok(Json(json!({ "success": true, "message": message }))),
         Err(why) => Err(Problem::of(&NO_ELECTION)
             .error(&why)
-            .detail(format!("No election was called: {why}"))
+            .detail(format!(
+                "No election was called: {}",
+                why.trim_start_matches("No election: ")
+            ))
             .with("success", json!(false))),
     }
 }

@@ -96,8 +96,8 @@ async fn every_end_of_a_trade_has_its_status() {
         (
             TradeStatus::Expired,
             "expired",
-            Some("nobody confirmed it in time"),
-            "nobody confirmed it in time",
+            Some("it was not confirmed in time"),
+            "it was not confirmed in time",
         ),
         (TradeStatus::Expired, "expired", None, "expired"),
     ] {
