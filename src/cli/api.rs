@@ -90,11 +90,12 @@ pub(crate) struct Answer {
 
 impl Api {
     /// A client for the node at `address`, which is `HOST:PORT` or a URL.
+    #[cfg(any(test, feature = "demo"))]
     pub(crate) fn at(address: &str) -> anyhow::Result<Self> {
         Self::with_pins(address, &[])
     }
 
-    /// Like [`Self::at`], and applies the command's [`tls_pin_option`].
+    /// A client for the node at `address` that applies the command's [`tls_pin_option`].
     pub(crate) fn named(args: &ArgMatches, address: &str) -> anyhow::Result<Self> {
         let pins = args.get_many::<Hash>(TLS_PIN).into_iter().flatten();
         Self::with_pins(address, &pins.copied().collect::<Vec<_>>())
