@@ -472,5 +472,5 @@ async fn a_log_of_the_format_before_is_refused_by_its_number() {
         matches!(&why, OpenError::Format { found, .. } if *found == [1]),
         "{why}"
     );
-    assert!(why.to_string().contains("log format 4 expected"), "{why}");
+    assert!(why.to_string().contains("expected log format 4"), "{why}");
 }
