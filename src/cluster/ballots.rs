@@ -1,7 +1,6 @@
-//! Bully, the deciding half: when does a member sign? When it too considers the leader gone, the
-//! candidate's log is at least as far as its own, and the ballot's facts are those that it reads from the
-//! contract itself. A ballot is also a promise: until its deadline no append of an earlier term's leader passes,
-//! so whoever live signers elect also wins in the engine.
+//! Decides when a member signs a ballot. It must also consider the leader gone, the candidate's log must be at least as
+//! new as its own, and the ballot must match its own view of the contract. Until the ballot's deadline, the member
+//! rejects appends from earlier leaders, so a candidate elected by live signers also wins the Raft vote.
 
 use crate::{Cluster, Effect, Promise};
 use synod_wire::ballot::Ballot;

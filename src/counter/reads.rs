@@ -1,6 +1,6 @@
-//! Reads that miss nothing acknowledged: a majority confirms that its leader still leads, and what the leader had committed then is applied here
-//! before anybody looks. ReadIndex, never the lease: a host may stop our clock. Whoever comes while a confirmation is under
-//! way shares the next one.
+//! Linearizable reads. A quorum confirms the leader, and the node applies the leader's commit index before it reads.
+//! This uses ReadIndex and never a lease, because a host can stop the clock. Reads that arrive during a confirmation
+//! share the next one.
 
 use crate::engine::{Engine, Inner};
 use crate::gate::lock;

@@ -1,5 +1,5 @@
-//! What a leader leaves behind whose registration has ended. Only members may be elected, and only who has everything can lead the log: if most voters are
-//! sold at once, an entry may stand with none of the others. So whoever is to lead takes what the last leader still has.
+//! Handles the entries of a leader whose registration has ended. If most voters are sold at once, that leader may hold
+//! an entry that no remaining member has. The next leader therefore accepts the entries that it still holds.
 //!
 //! It may not know that it was sold, if its RPC endpoint is silent, and write on for its clients. That must not keep it in office: no heartbeat of it passes, and
 //! half of the time nothing at all. Then its lease ends, and whoever is to lead asks the others for their votes.

@@ -1,4 +1,4 @@
-//! A ballot of ours is a promise: whoever was elected by it must not find our log ahead of its own.
+//! Keeps this node's log from getting ahead of the log of a candidate that it signed a ballot for.
 
 use super::{Head, Now, Refusal, Standing};
 use synod_wire::Term;

@@ -269,7 +269,7 @@ fn the_insecure_option_lets_everybody_in_and_says_so() {
     assert!(admits(&a, 5));
 }
 
-/// Whoever begins anew has judged nobody, and needs the votes of those that were sold meanwhile.
+/// A restarted node has verified no peers yet, and needs the votes of members that were sold meanwhile.
 #[test]
 fn a_former_member_that_votes_in_the_log_is_judged_by_whoever_has_not_yet() {
     let a = Admissions::new(ME, false);

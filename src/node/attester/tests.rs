@@ -174,7 +174,7 @@ async fn the_registered_document_the_one_before_it_and_what_is_under_way_are_at_
     assert!(attester.adopt(Hash([1; 32])).is_none(), "somebody else's");
 }
 
-/// Strangers ask without end; each quote takes its time, and the agent takes one after the other.
+/// Unauthenticated clients request quotes continuously, and the guest agent serves one slow quote at a time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn strangers_do_not_keep_a_node_from_its_own_quote() {
     let quote_time = Duration::from_secs(1);

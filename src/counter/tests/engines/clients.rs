@@ -1,4 +1,4 @@
-//! Many clients at once: they share entries, each is told its own value, and whoever asks again is counted once.
+//! Concurrent clients share log entries, each gets its own value, and a retry counts once.
 
 use crate::world::*;
 use futures_util::future::join_all;
