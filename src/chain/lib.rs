@@ -15,6 +15,7 @@ mod error;
 mod ether;
 mod events;
 mod facts;
+pub mod follow;
 #[cfg(feature = "operator")]
 pub mod governance;
 #[cfg(feature = "operator")]
@@ -22,11 +23,13 @@ mod keystore;
 #[cfg(feature = "operator")]
 pub mod operator;
 mod price;
+mod priority;
 mod purse;
 mod read;
 mod receipt;
 mod rpc;
 mod tls;
+pub mod transaction;
 mod wallet;
 mod witness;
 
@@ -39,6 +42,7 @@ pub use ether::{ether, in_ether};
 pub use events::{Bookmark, Event, News};
 pub use facts::TokenState;
 pub use price::Cost;
+pub use priority::urgent;
 pub use purse::{Budget, Spent};
 pub use read::{Chain, ChainSettings};
 pub use rpc::shown;

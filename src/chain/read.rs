@@ -290,7 +290,7 @@ impl Chain {
         }
     }
 
-    async fn view_of(&self, block: BlockRef) -> Result<ChainView, ChainError> {
+    pub(crate) async fn view_of(&self, block: BlockRef) -> Result<ChainView, ChainError> {
         let at = At::Block(block.hash);
         let (office, members) =
             tokio::try_join!(self.call("office", &abi::officeCall {}, at), self.pages(at))?;

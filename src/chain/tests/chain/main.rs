@@ -10,6 +10,8 @@ mod life;
 mod reference;
 mod refusals;
 mod released;
+mod requests;
+mod transactions;
 mod witnesses;
 
 use common::client;

@@ -1,0 +1,1 @@
+//! Following the chain with few requests.

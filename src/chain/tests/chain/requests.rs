@@ -1,0 +1,1 @@
+//! Retries, pacing and failover of single requests.

@@ -1,0 +1,1 @@
+//! Transactions under endpoint errors, pending transactions and L2 fees.

@@ -1,0 +1,1 @@
+//! Sending a transaction and reporting its outcome.

@@ -1,0 +1,1 @@
+//! Slow links, distant members, clock steps and mismatched timing.

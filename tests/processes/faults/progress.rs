@@ -1,0 +1,1 @@
+//! Leaders that cannot make progress, and what the status reports about them.

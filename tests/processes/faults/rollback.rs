@@ -1,0 +1,1 @@
+//! Cold starts with a stale disk.

@@ -1,0 +1,1 @@
+//! Rate limits, unsupported methods, L2 block numbers and `synod doctor`.

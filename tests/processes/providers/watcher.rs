@@ -1,0 +1,1 @@
+//! Request volume of an idle node, and how soon it notices a change.
