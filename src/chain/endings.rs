@@ -5,7 +5,6 @@ use crate::convert;
 use crate::error::ChainError;
 use crate::events::{Placed, logs};
 use crate::read::Chain;
-use alloy::primitives::U64;
 use alloy::sol_types::SolEvent as _;
 use serde_json::json;
 use synod_wire::{Address, Hash, Token};
@@ -53,10 +52,7 @@ impl Chain {
             abi::Deactivated::SIGNATURE_HASH,
             abi::Transfer::SIGNATURE_HASH
         ]]);
-        let filter = json!({
-            "address": self.contract().to_string(), "fromBlock": U64::from(first), "toBlock": U64::from(upto), "topics": topics,
-        });
-        let logs = logs(self, &filter).await?;
+        let logs = logs(self, &topics, first..=upto).await?;
         let id = convert::to_id(token);
         let ends = |log: &&Placed| {
             let event = abi::Deactivated::decode_log_validate(&log.said());

@@ -9,11 +9,11 @@ use crate::abi;
 use crate::convert;
 use crate::error::ChainError;
 use crate::read::Chain;
+use crate::rpc::{GET_LOGS, Rpc};
 use alloy::primitives::{Address, B256, Bytes, Log, U64};
 use serde::Deserialize;
 use serde_json::{Value, json};
-
-const METHOD: &str = "eth_getLogs";
+use std::ops::RangeInclusive;
 
 /// A log with its place, as every kind of endpoint shows it (other fields differ, and would never be confirmed).
 #[derive(Clone, Deserialize, PartialEq)]
@@ -38,17 +38,55 @@ impl Placed {
     pub fn said(&self) -> Log {
         Log::new_unchecked(self.address, self.topics.clone(), self.data.clone())
     }
+
+    /// Whether the contract emitted it, in a block that is still canonical.
+    pub fn is_from(&self, chain: &Chain) -> bool {
+        self.address == convert::to_address(chain.contract()) && !self.removed
+    }
 }
 
-/// The contract's own, as enough endpoints show them.
-pub async fn logs(chain: &Chain, filter: &Value) -> Result<Vec<Placed>, ChainError> {
-    let (endpoints, params) = (chain.way().endpoints, json!([filter]));
-    let asked = endpoints.first();
-    let logs: Vec<Placed> = asked.ask(METHOD, params.clone()).await?;
-    endpoints.confirm(asked, METHOD, &params, &logs).await?;
-    let contract = convert::to_address(chain.contract());
-    let ours = |log: &Placed| log.address == contract && !log.removed;
-    Ok(logs.into_iter().filter(ours).collect())
+/// The contract's logs in `blocks` that match `topics`, oldest first, as a quorum of endpoints shows them.
+pub async fn logs(
+    chain: &Chain,
+    topics: &Value,
+    blocks: RangeInclusive<u64>,
+) -> Result<Vec<Placed>, ChainError> {
+    let endpoints = chain.endpoints();
+    let ask = |rpc| logs_on(chain, rpc, topics, blocks.clone());
+    endpoints.agreed(endpoints.quorum(), GET_LOGS, ask).await
+}
+
+/// Each endpoint splits the range by its own limit.
+async fn logs_on(
+    chain: &Chain,
+    rpc: &Rpc,
+    topics: &Value,
+    blocks: RangeInclusive<u64>,
+) -> Result<Vec<Placed>, ChainError> {
+    let (oldest, mut last) = blocks.into_inner();
+    let mut logs = Vec::new();
+    loop {
+        let (mut page, first) = newest_page(chain, rpc, topics, oldest..=last).await?;
+        page.append(&mut logs);
+        if first <= oldest {
+            return Ok(page);
+        }
+        (logs, last) = (page, first - 1);
+    }
+}
+
+/// The contract's logs in the newest part of `blocks` that one request covers, and the first block of that part.
+pub async fn newest_page(
+    chain: &Chain,
+    rpc: &Rpc,
+    topics: &Value,
+    blocks: RangeInclusive<u64>,
+) -> Result<(Vec<Placed>, u64), ChainError> {
+    let last = *blocks.end();
+    let filter = json!({ "address": chain.contract().to_string(), "topics": topics });
+    let (mut logs, first) = rpc.newest_logs::<Placed>(&filter, blocks).await?;
+    logs.retain(|log| log.is_from(chain) && (first..=last).contains(&log.block_number.to()));
+    Ok((logs, first))
 }
 
 #[cfg(feature = "operator")]
@@ -147,10 +185,7 @@ mod follow {
             }
             let last = newest.min(first + PAGE_LEN - 1);
             let end = self.block(last).await?;
-            let filter = json!({
-                "address": self.contract().to_string(), "fromBlock": U64::from(first), "toBlock": U64::from(last),
-            });
-            let logs = logs(self, &filter).await?;
+            let logs = logs(self, &json!([]), first..=last).await?;
             match (end, self.block(last).await?) {
                 (Some(before), Some(after)) if before == after => mark.push(after),
                 // it turned while it was read
@@ -159,7 +194,7 @@ mod follow {
             let events = logs.iter().map(event).collect::<Result<_, _>>();
             events
                 .map(News::Events)
-                .map_err(|why: String| self.nonsense(METHOD, why))
+                .map_err(|why: String| self.nonsense(GET_LOGS, why))
         }
 
         /// Blocks that the chain no longer has leave the bookmark. None: all that was read is there, and reading goes on.

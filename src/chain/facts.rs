@@ -125,18 +125,7 @@ impl Chain {
 
     /// What the contract recovers a ballot's signer from.
     pub async fn ballot_digest(&self, ballot: &Ballot) -> Result<Hash, ChainError> {
-        let anchor = abi::Anchor {
-            index: ballot.anchor.index,
-            root: ballot.anchor.root.0.into(),
-        };
-        let call = abi::ballotDigestCall {
-            term: ballot.term.0,
-            candidate: convert::to_id(ballot.candidate),
-            incarnation: ballot.incarnation.0,
-            anchor,
-            deadline: ballot.deadline,
-        };
-        self.call("ballotDigest", &call, At::Newest)
+        self.call("ballotDigest", &digest_call(ballot), At::Newest)
             .await
             .map(convert::hash)
     }
@@ -174,5 +163,18 @@ impl Chain {
             At::Newest,
         )
         .await
+    }
+}
+
+pub fn digest_call(ballot: &Ballot) -> abi::ballotDigestCall {
+    abi::ballotDigestCall {
+        term: ballot.term.0,
+        candidate: convert::to_id(ballot.candidate),
+        incarnation: ballot.incarnation.0,
+        anchor: abi::Anchor {
+            index: ballot.anchor.index,
+            root: ballot.anchor.root.0.into(),
+        },
+        deadline: ballot.deadline,
     }
 }

@@ -20,10 +20,12 @@ pub mod follow;
 pub mod governance;
 #[cfg(feature = "operator")]
 mod keystore;
+mod numbers;
 #[cfg(feature = "operator")]
 pub mod operator;
 mod price;
 mod priority;
+pub mod probe;
 mod purse;
 mod read;
 mod receipt;
@@ -45,6 +47,6 @@ pub use price::Cost;
 pub use priority::urgent;
 pub use purse::{Budget, Spent};
 pub use read::{Chain, ChainSettings};
-pub use rpc::shown;
+pub use rpc::{RequestCount, shown};
 pub use tls::{Roots, SCHEMES, pinned_client};
 pub use wallet::{Pace, Wallet};

@@ -1,10 +1,11 @@
-//! Reading: one endpoint, one contract. A view is pinned to a block hash, so its parts fit together
-//! even when the chain moves or turns while they are read.
+//! Reads the contract. A view is pinned to a block hash, so its parts fit together even if the chain grows or
+//! reorganises while they are read.
 
 use crate::abi;
 use crate::convert;
 use crate::error::ChainError;
-use crate::rpc::Rpc;
+use crate::facts::digest_call;
+use crate::rpc::{RequestCount, Rpc};
 use crate::tls::Roots;
 use crate::wallet::{Pace, Way, unix_s};
 use crate::witness::Endpoints;
@@ -13,6 +14,7 @@ use alloy::sol_types::SolCall;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use synod_wire::ballot::Domain;
 use synod_wire::{Address, Anchor, Ballot, BlockRef, ChainView, Hash, Incarnation, Term, Token};
@@ -55,9 +57,20 @@ struct Inner {
     contract: Address,
     chain_id: u64,
     pace: Pace,
+    /// The number of the head that was read last.
+    last_head: AtomicU64,
 }
 
-const BLOCK: &str = "eth_getBlockByNumber";
+impl ChainSettings {
+    pub(crate) fn endpoints(&self) -> Result<Endpoints, ChainError> {
+        let endpoint = |address: &str| Rpc::new(address, &self.roots, self.timeout);
+        let all = self.rpc.split(',').map(endpoint);
+        let all = all.collect::<Result<_, _>>()?;
+        Ok(Endpoints::new(all, self.agree).on_chain(self.chain_id))
+    }
+}
+
+pub const BLOCK: &str = "eth_getBlockByNumber";
 
 fn numbered(block: u64) -> Value {
     json!([U64::from(block), false])
@@ -86,52 +99,37 @@ pub enum At {
 impl Chain {
     /// Connect, and make sure that it is the right chain and the right contract.
     pub async fn connect(settings: &ChainSettings) -> Result<Self, ChainError> {
-        let endpoint = |address: &str| Rpc::new(address, &settings.roots, settings.timeout);
-        let endpoints = settings.rpc.split(',').map(endpoint);
-        let endpoints = endpoints.collect::<Result<_, _>>()?;
         let inner = Inner {
-            endpoints: Endpoints::new(endpoints, settings.agree),
+            endpoints: settings.endpoints()?,
             contract: settings.contract,
             chain_id: settings.chain_id,
             pace: settings.pace,
+            last_head: AtomicU64::new(0),
         };
         let chain = Self {
             inner: Arc::new(inner),
         };
-        let mut turn = 0;
-        loop {
-            let asked = chain.rpc();
-            let known = chain.check().await;
-            if !chain.again(&mut turn, asked, &known) {
-                return known.map(|()| chain.clone());
-            }
-        }
+        let check = |rpc| chain.check(rpc);
+        chain.endpoints().agreed(1, "eth_getCode", check).await?;
+        Ok(chain)
     }
 
-    /// The right chain, and the right contract on it.
-    async fn check(&self) -> Result<(), ChainError> {
-        let (rpc, expected, contract) = (self.rpc(), self.chain_id(), self.contract());
-        let found = chain_id(rpc).await?;
-        if found != expected {
-            return Err(ChainError::WrongChain {
-                expected,
-                found,
-                rpc: rpc.shown(),
-            });
-        }
+    /// Checks that the endpoint shows a Synod contract at the address.
+    async fn check(&self, rpc: &Rpc) -> Result<(), ChainError> {
+        let contract = self.contract();
         let code: Bytes = rpc
             .ask("eth_getCode", json!([contract.to_string(), "latest"]))
             .await?;
         if code.is_empty() {
             return Err(ChainError::NoCode {
                 contract,
-                chain_id: found,
+                chain_id: self.chain_id(),
                 rpc: rpc.shown(),
             });
         }
-        self.recognise().await.map_err(|error| match error {
+        self.recognise(rpc).await.map_err(|error| match error {
             ChainError::Reverted { .. } | ChainError::BadAnswer { .. } => {
-                self.not_ours(&error.to_string())
+                self.not_ours(rpc, &error.to_string())
             }
             other => other,
         })
@@ -153,8 +151,10 @@ impl Chain {
     }
 
     // It answers `office` and hashes a ballot as we do: else no signature of ours would ever count.
-    async fn recognise(&self) -> Result<(), ChainError> {
-        self.call("office", &abi::officeCall {}, At::Newest).await?;
+    async fn recognise(&self, rpc: &Rpc) -> Result<(), ChainError> {
+        let office = self.call_params(&abi::officeCall {}, json!("latest"));
+        let office = call_on::<abi::officeCall>(rpc, "office", &office).await?;
+        decoded::<abi::officeCall>(rpc, "office", office)?;
         let ballot = Ballot {
             term: Term(3),
             candidate: Token(2),
@@ -165,21 +165,24 @@ impl Chain {
             },
             deadline: 11,
         };
-        let found = self.ballot_digest(&ballot).await?;
+        let params = self.call_params(&digest_call(&ballot), json!("latest"));
+        let found = call_on::<abi::ballotDigestCall>(rpc, "ballotDigest", &params).await?;
+        let found = decoded::<abi::ballotDigestCall>(rpc, "ballotDigest", found)?;
+        let found = convert::hash(found);
         let expected = self.domain().ballot_digest(&ballot);
         if found.0 == expected {
             return Ok(());
         }
-        Err(self.not_ours(&format!(
-            "expected ballot digest {}, found {found}",
-            Hash(expected)
-        )))
+        Err(self.not_ours(
+            rpc,
+            &format!("expected ballot digest {}, found {found}", Hash(expected)),
+        ))
     }
 
-    fn not_ours(&self, why: &str) -> ChainError {
+    fn not_ours(&self, rpc: &Rpc, why: &str) -> ChainError {
         ChainError::NotOurContract {
             contract: self.inner.contract,
-            rpc: self.rpc().shown(),
+            rpc: rpc.shown(),
             why: why.to_owned(),
         }
     }
@@ -192,99 +195,49 @@ impl Chain {
         }
     }
 
-    /// The newest block that enough endpoints have.
-    pub async fn head(&self) -> Result<BlockRef, ChainError> {
-        let mut turn = 0;
-        loop {
-            let asked = self.rpc();
-            let answer = self.newest().await;
-            if !self.again(&mut turn, asked, &answer) {
-                return answer;
-            }
-        }
+    /// The requests that this client and its clones have made.
+    pub fn requests(&self) -> Vec<RequestCount> {
+        self.endpoints().requests()
     }
 
-    async fn newest(&self) -> Result<BlockRef, ChainError> {
-        let (rpc, endpoints) = (self.rpc(), &self.inner.endpoints);
-        let newest = head(rpc).await?;
-        let number = newest.block().number;
-        let reached = endpoints.reached(rpc, number).await?;
-        let block = if reached == number {
-            endpoints
-                .confirm(rpc, BLOCK, &numbered(reached), &newest)
-                .await?;
-            newest.block()
-        } else {
-            let block = self.block_at(reached).await?;
-            block.ok_or_else(|| {
-                self.nonsense(
-                    BLOCK,
-                    format!("block {reached} was reported earlier and is now missing"),
-                )
-            })?
+    /// The newest block that a quorum of endpoints has. It takes one request to each, or two if their heads differ.
+    pub async fn head(&self) -> Result<BlockRef, ChainError> {
+        let (endpoints, stale) = (self.endpoints(), self.inner.pace.stale);
+        let latest = |rpc| async move {
+            let head = head(rpc).await?;
+            head.fresh(rpc, stale, unix_s()).map(|()| head)
         };
-        fresh(&block, rpc, self.inner.pace.stale, unix_s())?;
+        let number = |head: &Head| head.number.to::<u64>();
+        let block = match endpoints.reached(BLOCK, latest, number).await? {
+            (_, Some(head)) => head.block(),
+            (number, None) => self.block(number).await?.ok_or_else(|| {
+                let why = format!("block {number} was reported earlier and is now missing");
+                self.rpc().unavailable(BLOCK, why)
+            })?,
+        };
+        fresh(&block, self.rpc(), stale, unix_s())?;
+        self.inner.last_head.store(block.number, Ordering::Relaxed);
         Ok(block)
     }
 
     /// The block of this number, as the chain has it now; none = enough endpoints say that it is not that long.
     pub async fn block(&self, number: u64) -> Result<Option<BlockRef>, ChainError> {
-        let mut turn = 0;
-        loop {
-            let asked = self.rpc();
-            let answer = self.block_at(number).await;
-            if !self.again(&mut turn, asked, &answer) {
-                return answer;
-            }
-        }
-    }
-
-    async fn block_at(&self, number: u64) -> Result<Option<BlockRef>, ChainError> {
-        let (rpc, endpoints) = (self.rpc(), &self.inner.endpoints);
-        let head: Option<Head> = rpc.ask(BLOCK, numbered(number)).await?;
-        let found = head.as_ref().map(Head::block);
-        if let Some(found) = found.filter(|found| found.number != number) {
-            let why = format!("expected block {number}, found block {}", found.number);
-            return Err(self.nonsense(BLOCK, why));
-        }
-        // "there is none" is an answer too: whoever lags, or lies, would take a block back
-        endpoints
-            .confirm(rpc, BLOCK, &numbered(number), &head)
-            .await?;
-        Ok(found)
+        let endpoints = self.endpoints();
+        // A missing block needs a quorum too, or one lagging endpoint could fake a reorganisation.
+        let ask = |rpc| block_on(rpc, number);
+        let head = endpoints.agreed(endpoints.quorum(), BLOCK, ask).await?;
+        Ok(head.as_ref().map(Head::block))
     }
 
     /// Office and all members at one block, the newest.
     pub async fn view(&self) -> Result<ChainView, ChainError> {
-        let mut turn = 0;
-        loop {
-            let asked = self.rpc();
-            let answer = self.newest_view().await;
-            if !self.again(&mut turn, asked, &answer) {
-                return answer;
-            }
-        }
+        let block = self.head().await?;
+        self.view_of(block).await
     }
 
     /// The same at an earlier block; none = the endpoint's chain is not that long. Endpoints keep some hundred blocks.
     pub async fn view_at(&self, number: u64) -> Result<Option<ChainView>, ChainError> {
-        let mut turn = 0;
-        loop {
-            let asked = self.rpc();
-            let answer = self.earlier_view(number).await;
-            if !self.again(&mut turn, asked, &answer) {
-                return answer;
-            }
-        }
-    }
-
-    async fn newest_view(&self) -> Result<ChainView, ChainError> {
-        let block = self.newest().await?;
-        self.view_of(block).await
-    }
-
-    async fn earlier_view(&self, number: u64) -> Result<Option<ChainView>, ChainError> {
-        match self.block_at(number).await? {
+        match self.block(number).await? {
             Some(block) => self.view_of(block).await.map(Some),
             None => Ok(None),
         }
@@ -340,18 +293,8 @@ impl Chain {
         function: &'static str,
         call: &C,
     ) -> Result<C::Return, ChainError> {
-        let mut turn = 0;
-        loop {
-            let asked = self.rpc();
-            let answer = async {
-                let at = At::Block(self.newest().await?.hash);
-                self.call(function, call, at).await
-            };
-            let answer = answer.await;
-            if !self.again(&mut turn, asked, &answer) {
-                return answer;
-            }
-        }
+        let at = At::Block(self.head().await?.hash);
+        self.call(function, call, at).await
     }
 
     /// Call a view.
@@ -361,31 +304,37 @@ impl Chain {
         call: &C,
         at: At,
     ) -> Result<C::Return, ChainError> {
-        let block = match at {
-            At::Newest => json!("latest"),
-            At::Block(hash) => json!({ "blockHash": hash.to_string() }),
+        let endpoints = self.endpoints();
+        // Honest endpoints differ about the latest state, so only a call at a block can be compared.
+        let (block, quorum) = match at {
+            At::Newest => (json!("latest"), 1),
+            At::Block(hash) => (json!({ "blockHash": hash.to_string() }), endpoints.quorum()),
         };
-        let request = json!({ "to": self.inner.contract.to_string(), "data": Bytes::from(call.abi_encode()) });
-        let (rpc, endpoints) = (self.rpc(), &self.inner.endpoints);
-        let params = json!([request, block]);
-        let returned: Bytes = match rpc.try_ask("eth_call", params.clone()).await? {
-            Ok(returned) => {
-                // what is true now may be over a moment later: only a block's answer is one for ever
-                if let At::Block(_) = at {
-                    endpoints
-                        .confirm(rpc, "eth_call", &params, &returned)
-                        .await?;
-                }
-                returned
+        let params = &self.call_params(call, block);
+        let ask = |rpc| async move {
+            match call_on::<C>(rpc, function, params).await? {
+                // Without a quorum to compare it with, a revert is a reason to ask the next endpoint.
+                Err(reason) if quorum == 1 => Err(ChainError::Reverted { function, reason }),
+                returned => Ok(returned),
             }
-            Err(fault) if fault.is_revert() => {
-                let reason = convert::reason(&fault.returned().unwrap_or_default());
-                return Err(ChainError::Reverted { function, reason });
-            }
-            Err(fault) => return Err(rpc.refused("eth_call", &fault)),
         };
-        C::abi_decode_returns_validate(&returned)
-            .map_err(|error| self.nonsense(function, error.to_string()))
+        let returned = endpoints.agreed(quorum, "eth_call", ask).await?;
+        decoded::<C>(self.rpc(), function, returned)
+    }
+
+    /// The parameters of an `eth_call` to the contract.
+    pub(crate) fn call_params<C: SolCall>(&self, call: &C, block: Value) -> Value {
+        let data = Bytes::from(call.abi_encode());
+        json!([{ "to": self.contract().to_string(), "data": data }, block])
+    }
+
+    pub(crate) fn endpoints(&self) -> &Endpoints {
+        &self.inner.endpoints
+    }
+
+    /// The number of the head that was read last, or 0.
+    pub(crate) fn last_head(&self) -> u64 {
+        self.inner.last_head.load(Ordering::Relaxed)
     }
 
     pub(crate) fn nonsense(&self, function: &'static str, why: String) -> ChainError {
@@ -414,13 +363,51 @@ impl Chain {
     }
 }
 
+/// What a call returned, or why it reverted.
+type Returned = Result<Bytes, String>;
+
+/// Calls a view on one endpoint, and rejects a result that does not decode.
+async fn call_on<C: SolCall>(
+    rpc: &Rpc,
+    function: &'static str,
+    params: &Value,
+) -> Result<Returned, ChainError> {
+    match rpc.try_ask::<Bytes>("eth_call", params.clone()).await? {
+        Ok(bytes) => decoded::<C>(rpc, function, Ok(bytes.clone())).map(|_| Ok(bytes)),
+        Err(fault) if fault.is_revert() => {
+            Ok(Err(convert::reason(&fault.returned().unwrap_or_default())))
+        }
+        Err(fault) => Err(rpc.refused("eth_call", &fault)),
+    }
+}
+
+fn decoded<C: SolCall>(
+    rpc: &Rpc,
+    function: &'static str,
+    returned: Returned,
+) -> Result<C::Return, ChainError> {
+    let bytes = returned.map_err(|reason| ChainError::Reverted { function, reason })?;
+    C::abi_decode_returns_validate(&bytes).map_err(|error| rpc.nonsense(function, error))
+}
+
+async fn block_on(rpc: &Rpc, number: u64) -> Result<Option<Head>, ChainError> {
+    let head: Option<Head> = rpc.ask(BLOCK, numbered(number)).await?;
+    match head.as_ref().map(|head| head.block().number) {
+        Some(found) if found != number => {
+            let why = format!("expected block {number}, found block {found}");
+            Err(rpc.nonsense(BLOCK, why))
+        }
+        Some(_) | None => Ok(head),
+    }
+}
+
 impl Head {
     /// See [`fresh`].
     pub fn fresh(&self, rpc: &Rpc, stale: Option<Duration>, now: u64) -> Result<(), ChainError> {
         fresh(&self.block(), rpc, stale, now)
     }
 
-    fn block(&self) -> BlockRef {
+    pub fn block(&self) -> BlockRef {
         BlockRef {
             number: self.number.to(),
             hash: convert::hash(self.hash),

@@ -1,67 +1,77 @@
-//! JSON-RPC over HTTP or HTTPS with limits: one time limit for a whole call, one length limit for an answer.
-//!
-//! Who is believed, and by which way it is reached: `tls`.
+//! The request layer for one endpoint. It paces requests, retries transient failures and remembers the endpoint's
+//! limits. `witness` adds failover and agreement across endpoints.
+
+mod fault;
+mod health;
+mod http;
+mod pacer;
+
+pub use fault::{Class, Fault};
+pub use health::LOG_RANGES;
 
 use crate::error::ChainError;
+use crate::priority::Priority;
 use crate::tls::{Roots, SCHEMES};
-use alloy::primitives::Bytes;
+use alloy::primitives::U64;
+use health::Health;
+use http::{Failure, Outcome};
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Client, Url};
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
-use std::error::Error;
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout_at};
 
-/// Longest answer: a page of 100 members takes about 0.2 MB.
-pub const ANSWER_LEN_MAX: usize = 4 << 20;
-/// A kept connection is given up before the other side (usually 30 s and more) gives it up.
+pub const GET_LOGS: &str = "eth_getLogs";
+pub const SEND: &str = "eth_sendRawTransaction";
+
+/// An idle connection is closed before the server closes it, which usually takes 30 s or more.
 const IDLE_MAX: Duration = Duration::from_secs(15);
-/// Longest text of theirs that we repeat.
+/// The longest text of an endpoint that is quoted.
 const WORDS_LEN_MAX: usize = 300;
+/// No attempt starts later than this many timeouts after the request was made.
+const RETRY_TIMEOUTS: u32 = 3;
+const BACKOFF_FIRST: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_millis(800);
+/// Attempts after a server error or on a lagging backend: about three seconds.
+const ATTEMPTS_MAX: u32 = 8;
+/// Attempts without a connection. They are few, so that an endpoint that is down is reported at once.
+const CONNECT_ATTEMPTS_MAX: u32 = 3;
 
-/// One endpoint.
+/// One endpoint. Clones share connections and limits.
 #[derive(Clone)]
 pub struct Rpc {
+    shared: Arc<Shared>,
+    /// How long a request may spend waiting and retrying.
+    retry_for: Duration,
+}
+
+struct Shared {
     client: Client,
     url: Url,
     shown: String,
+    timeout: Duration,
+    health: Mutex<Health>,
+    /// Requests of one priority take their slots in order of arrival.
+    routine_queue: tokio::sync::Mutex<()>,
+    urgent_queue: tokio::sync::Mutex<()>,
 }
 
-/// JSON-RPC's own error.
-#[derive(Deserialize)]
-pub struct Fault {
-    /// 3 = reverted.
-    #[serde(default)]
-    pub code: i64,
-    /// For people.
-    #[serde(default)]
-    pub message: String,
-    /// What the contract returned, usually as hex text.
-    #[serde(default)]
-    data: Option<Value>,
-}
-
-impl Fault {
-    /// The bytes that a reverted call returned, if the endpoint shows them.
-    pub fn returned(&self) -> Option<Bytes> {
-        let text = self.data.as_ref()?.as_str()?;
-        text.get(text.find("0x")?..)?.parse().ok()
-    }
-
-    /// Did the code run and say no?
-    pub fn is_revert(&self) -> bool {
-        self.code == 3 || self.message.contains("revert")
-    }
-}
-
-#[derive(Deserialize)]
-struct Answer<'a> {
-    #[serde(borrow, default)]
-    result: Option<&'a RawValue>,
-    #[serde(default)]
-    error: Option<Fault>,
+/// How many requests of one method to one endpoint had one outcome. Every retry counts as a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RequestCount {
+    /// The endpoint's position in the configured list, from 1. URLs may be secret, and two may share a host.
+    pub endpoint: usize,
+    /// The JSON-RPC method.
+    pub method: &'static str,
+    /// `ok`, or the class of the failure, such as `rate_limited`.
+    pub outcome: &'static str,
+    /// The number of requests.
+    pub count: u64,
 }
 
 /// Scheme, host and port of an address; of a text that is none, what stands in their place. Path and credentials are often secret.
@@ -83,7 +93,7 @@ pub fn shown(address: &str) -> String {
 }
 
 impl Rpc {
-    /// Check the address; nothing is sent yet.
+    /// Checks the address. Nothing is sent yet.
     pub fn new(address: &str, roots: &Roots, timeout: Duration) -> Result<Self, ChainError> {
         let refused = |found: String, why: String| ChainError::RpcAddress { found, why };
         let shown = shown(address);
@@ -98,15 +108,48 @@ impl Rpc {
             client.build().map_err(|error| error.to_string())
         });
         let client = client.map_err(|why| refused(shown.clone(), why))?;
-        Ok(Self { client, url, shown })
+        let shared = Shared {
+            client,
+            url,
+            shown,
+            timeout,
+            health: Mutex::new(Health::new(Instant::now())),
+            routine_queue: tokio::sync::Mutex::default(),
+            urgent_queue: tokio::sync::Mutex::default(),
+        };
+        Ok(Self {
+            shared: Arc::new(shared),
+            retry_for: timeout.saturating_mul(RETRY_TIMEOUTS),
+        })
     }
 
-    /// Scheme, host and port: what may be shown.
+    /// The same endpoint with another limit on waiting and retrying.
+    pub fn retrying_for(&self, retry_for: Duration) -> Self {
+        let shared = Arc::clone(&self.shared);
+        Self { shared, retry_for }
+    }
+
+    /// Whether both are the same entry of the endpoint list.
+    pub fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.shared, &other.shared)
+    }
+
+    /// Scheme, host and port, without the secret parts of the URL.
     pub fn shown(&self) -> String {
-        self.shown.clone()
+        self.shared.shown.clone()
     }
 
-    /// Ask; an error of the endpoint is an error.
+    pub fn health(&self) -> MutexGuard<'_, Health> {
+        let health = self.shared.health.lock();
+        health.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// False while the endpoint is failing or has told us to wait.
+    pub fn is_ready(&self) -> bool {
+        self.health().is_ready(Instant::now())
+    }
+
+    /// Makes a request. A JSON-RPC error is an error.
     pub async fn ask<T: DeserializeOwned>(
         &self,
         method: &'static str,
@@ -117,83 +160,173 @@ impl Rpc {
             .map_err(|fault| self.refused(method, &fault))
     }
 
-    /// Ask; an error of the endpoint is the inner result.
+    /// Makes a request. A JSON-RPC error that outlasts the retries is the inner result, unless it is a rate limit.
     pub async fn try_ask<T: DeserializeOwned>(
         &self,
         method: &'static str,
         params: Value,
     ) -> Result<Result<T, Fault>, ChainError> {
-        let body = self.post(method, params).await?;
-        let answer: Answer<'_> =
-            serde_json::from_slice(&body).map_err(|error| self.nonsense(method, error))?;
-        if let Some(fault) = answer.error {
+        let missing = self.health().missing(Instant::now(), method);
+        if let Some(fault) = missing {
             return Ok(Err(fault));
         }
-        let result = answer.result.map_or("null", RawValue::get);
-        serde_json::from_str(result)
-            .map(Ok)
-            .map_err(|error| self.nonsense(method, error))
-    }
-
-    async fn post(&self, method: &'static str, params: Value) -> Result<Vec<u8>, ChainError> {
         let call = json!({ "jsonrpc": "2.0", "id": 1, "method": method, "params": params });
-        let request = self
-            .client
-            .post(self.url.clone())
-            .header(CONTENT_TYPE, "application/json")
-            .body(call.to_string());
-        let mut response = request
-            .send()
-            .await
-            .map_err(|error| self.unavailable(method, &error))?;
-        let status = response.status();
-        if status.is_server_error() || status.as_u16() == 429 {
-            let why = format!("HTTP status {status}");
-            return Err(ChainError::Unavailable {
-                rpc: self.shown(),
-                method,
-                why,
-            });
+        // Boxed, because every caller's future would otherwise grow by the size of this one.
+        match Box::pin(self.retry(method, &call.to_string())).await {
+            Ok(result) => serde_json::from_str(result.as_deref().map_or("null", RawValue::get))
+                .map(Ok)
+                .map_err(|error| self.nonsense(method, error)),
+            Err(failure) => match failure.fault {
+                Some(fault) => Ok(Err(fault)),
+                None if failure.class == Class::Invalid => Err(self.nonsense(method, failure.why)),
+                None => Err(self.unavailable(method, failure.why)),
+            },
         }
-        // Other statuses may carry a JSON-RPC error: the body decides.
-        let mut body = Vec::new();
-        while let Some(chunk) = response
-            .chunk()
-            .await
-            .map_err(|error| self.unavailable(method, &error))?
-        {
-            if body.len() + chunk.len() > ANSWER_LEN_MAX {
-                return Err(
-                    self.nonsense(method, format!("it is larger than {ANSWER_LEN_MAX} bytes"))
-                );
+    }
+
+    /// The logs of the newest part of `blocks` that one request may cover, and the first block of that part.
+    pub async fn newest_logs<T: DeserializeOwned>(
+        &self,
+        filter: &Value,
+        blocks: RangeInclusive<u64>,
+    ) -> Result<(Vec<T>, u64), ChainError> {
+        let (oldest, last) = blocks.into_inner();
+        let mut range = u64::MAX;
+        // Ends because the range shrinks in every round.
+        loop {
+            range = range.min(self.health().log_range(Instant::now()));
+            let first = oldest.max(last.saturating_sub(range - 1));
+            let mut filter = filter.clone();
+            filter["fromBlock"] = json!(U64::from(first));
+            filter["toBlock"] = json!(U64::from(last));
+            let fault = match self.try_ask(GET_LOGS, json!([filter])).await? {
+                Ok(logs) => return Ok((logs, first)),
+                Err(fault) => fault,
+            };
+            let (now, mut health) = (Instant::now(), self.health());
+            if fault.class(GET_LOGS) == Class::RangeTooLarge
+                && health.missing(now, GET_LOGS).is_none()
+            {
+                range = last.saturating_sub(first);
+                if health.shrink_log_range(now, range + 1) {
+                    continue;
+                }
+                // An endpoint that rejects a single block has the method switched off.
+                health.mark_missing(now, GET_LOGS, fault.clone());
             }
-            body.extend_from_slice(&chunk);
+            return Err(self.refused(GET_LOGS, &fault));
         }
-        if !status.is_success() && serde_json::from_slice::<Answer<'_>>(&body).is_err() {
-            return Err(self.nonsense(
-                method,
-                format!("HTTP status {status} without a JSON-RPC error"),
-            ));
-        }
-        Ok(body)
     }
 
-    fn unavailable(&self, method: &'static str, error: &reqwest::Error) -> ChainError {
-        let why = if error.is_timeout() {
-            "timed out".to_owned()
-        } else if error.is_connect() {
-            format!("cannot connect: {}", innermost(error))
-        } else {
-            "connection lost".to_owned()
+    async fn retry(&self, method: &'static str, call: &str) -> Outcome {
+        let deadline = Instant::now() + self.retry_for;
+        let (mut failures, mut backoff, mut limited) = (0, BACKOFF_FIRST, false);
+        loop {
+            self.take_slot(deadline).await?;
+            let failure = match self.attempt(method, call, deadline).await {
+                Ok(result) => return Ok(result),
+                Err(failure) => failure,
+            };
+            if failure.class == Class::RateLimited {
+                // The pacer backs off, for all requests to this endpoint.
+                limited = true;
+                continue;
+            }
+            // A gateway may forward a transaction and still answer 429. The retry then finds the nonce used, which
+            // must not look like proof that the transaction was rejected.
+            if method == SEND && limited && failure.why.to_lowercase().contains("nonce too low") {
+                let why = format!("{}; an earlier attempt may have succeeded", failure.why);
+                return Err(Failure::new(Class::Deferred, why));
+            }
+            failures += 1;
+            let pause = pacer::jitter(backoff);
+            if failures >= attempts_max(method, failure.class) || Instant::now() + pause > deadline
+            {
+                return Err(failure);
+            }
+            sleep(pause).await;
+            backoff = (backoff * 2).min(BACKOFF_MAX);
+        }
+    }
+
+    /// Waits until the pacer allows a request. Fails at once if that would be after the deadline.
+    async fn take_slot(&self, deadline: Instant) -> Result<(), Failure> {
+        let priority = Priority::current();
+        let queue = match priority {
+            Priority::Routine => &self.shared.routine_queue,
+            Priority::Urgent => &self.shared.urgent_queue,
         };
-        ChainError::Unavailable {
-            rpc: self.shown(),
-            method,
-            why,
+        let limited = |why: String| Failure::new(Class::RateLimited, why);
+        let turn = timeout_at(deadline, queue.lock()).await;
+        let _turn = turn.map_err(|_| limited("rate limited, and too many requests wait".into()))?;
+        loop {
+            let now = Instant::now();
+            let slot = self.health().pacer.take(now, priority);
+            match slot {
+                Ok(()) => return Ok(()),
+                Err(wait) if now + wait <= deadline => sleep(wait).await,
+                Err(wait) => {
+                    let seconds = wait.as_secs() + 1;
+                    return Err(limited(format!("rate limited for another {seconds} s")));
+                }
+            }
         }
     }
 
-    /// An answer that cannot be.
+    /// Sends the request, and a second copy if half of the timeout passes in silence. One lost request then fails
+    /// nothing, and a silent endpoint is still reported after one timeout.
+    async fn attempt(&self, method: &'static str, call: &str, deadline: Instant) -> Outcome {
+        let copy = async {
+            sleep(self.shared.timeout / 2).await;
+            self.take_slot(deadline).await?;
+            self.send(method, call).await
+        };
+        tokio::select! {
+            outcome = self.send(method, call) => outcome,
+            Ok(result) = copy, if method != SEND => Ok(result),
+        }
+    }
+
+    /// Runs in a task of its own, because callers stop waiting once enough other endpoints have answered. The
+    /// response must still be counted and its `Retry-After` honoured, and the connection stays reusable.
+    async fn send(&self, method: &'static str, call: &str) -> Outcome {
+        let request = self.shared.client.post(self.shared.url.clone());
+        let request = request.header(CONTENT_TYPE, "application/json");
+        let (rpc, request) = (self.clone(), request.body(call.to_owned()));
+        let task = tokio::spawn(async move {
+            let sent = Instant::now();
+            let outcome = http::post(request, method).await;
+            rpc.record(method, sent, outcome.as_ref().err());
+            outcome
+        });
+        let cancelled = |_| {
+            Err(Failure::new(
+                Class::Unreachable,
+                "the request was cancelled",
+            ))
+        };
+        task.await.unwrap_or_else(cancelled)
+    }
+
+    fn record(&self, method: &'static str, sent: Instant, failure: Option<&Failure>) {
+        let (now, mut health) = (Instant::now(), self.health());
+        health.record(now, method, failure.map(|failure| failure.class));
+        let Some(failure) = failure else { return };
+        let asks_to_wait = failure.class.is_transient() && failure.retry_after.is_some();
+        if failure.class == Class::RateLimited || asks_to_wait {
+            health.pacer.limited(sent, now, failure.retry_after);
+        }
+        if let (Class::Unsupported, Some(fault)) = (failure.class, &failure.fault) {
+            health.mark_missing(now, method, fault.clone());
+        }
+    }
+
+    pub fn unavailable(&self, method: &'static str, why: String) -> ChainError {
+        let rpc = self.shown();
+        ChainError::Unavailable { rpc, method, why }
+    }
+
+    /// The error for a response that cannot be right.
     pub fn nonsense(&self, method: &'static str, why: impl ToString) -> ChainError {
         ChainError::BadAnswer {
             rpc: self.shown(),
@@ -202,24 +335,36 @@ impl Rpc {
         }
     }
 
-    /// The endpoint's error as ours.
+    /// The endpoint's error as a `ChainError`. A transient one becomes `Unavailable`, which callers wait out.
     pub fn refused(&self, method: &'static str, fault: &Fault) -> ChainError {
+        let message = words(&fault.message);
+        if fault.class(method).is_transient() {
+            return self.unavailable(method, message);
+        }
         ChainError::Refused {
             rpc: self.shown(),
             method,
             code: fault.code,
-            message: words(&fault.message),
+            message,
         }
     }
 }
 
-/// The last cause says what happened (a refused port, a certificate nobody vouches for); it never holds the address.
-fn innermost(error: &dyn Error) -> String {
-    let mut last = error;
-    while let Some(cause) = last.source() {
-        last = cause;
+/// How many failures of this class end a request. Rate limits are bounded by the deadline instead.
+fn attempts_max(method: &str, class: Class) -> u32 {
+    match class {
+        // The transaction may have been accepted, and only the wallet can find out.
+        _ if method == SEND => 1,
+        Class::Lagging | Class::Overloaded => ATTEMPTS_MAX,
+        Class::Unreachable => CONNECT_ATTEMPTS_MAX,
+        Class::RateLimited
+        | Class::Deferred
+        | Class::TimedOut
+        | Class::Unsupported
+        | Class::RangeTooLarge
+        | Class::Invalid
+        | Class::Permanent => 1,
     }
-    words(&last.to_string())
 }
 
 /// Somebody else's text, fit for a log: short, on one line, and without signs that nobody sees (they turn the direction of writing, for example).

@@ -1,119 +1,251 @@
-//! Several endpoints, of which a number has to say the same: one that lies, or is on another fork, then misleads nobody.
+//! Failover and agreement across endpoints.
 //!
-//! Rules: what is compared has one answer for ever (a block by its number, a call at a block's hash). A block counts when enough
-//! endpoints have reached it, so that one that lags holds nothing up. Too few that agree is like an endpoint that does not answer:
-//! nothing is decided; then the next one is asked first, so that whoever lies or is gone stops nobody for long.
+//! A result counts once a quorum of endpoints has returned it, so one that lies or is on another fork misleads nobody.
+//! Only queries with one permanent answer are compared, such as a block by number or a call at a block hash. Endpoints
+//! are asked concurrently, so one that is slow, rate limited or down delays nothing that the others can serve.
 
 use crate::error::ChainError;
-use crate::rpc::{Fault, Rpc, words};
+use crate::priority::Priority;
+use crate::rpc::{Fault, RequestCount, Rpc, SEND, words};
 use alloy::primitives::{B256, Bytes, U64};
 use futures_util::StreamExt as _;
-use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use std::cmp::Reverse;
+use std::mem::discriminant;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use synod_wire::Address;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// After enough have answered.
+/// How long the remaining endpoints are awaited after enough have answered.
 const LATE_MAX: Duration = Duration::from_millis(300);
+/// When one answer is enough, the next endpoint is asked too after this much silence.
+const HEDGE_AFTER: Duration = Duration::from_millis(500);
 
-/// One or more.
+/// One or more endpoints of one chain.
 pub struct Endpoints {
     all: Vec<Rpc>,
-    /// Place of the one that is asked first, and sends.
-    first: AtomicUsize,
-    /// How many others have to agree with it.
-    needed: usize,
+    /// The same endpoints with a short retry limit, for callers that move on to the next one.
+    brief: Vec<Rpc>,
+    /// Index of the endpoint that is asked first while it is ready.
+    preferred: AtomicUsize,
+    /// How many must return the same result.
+    quorum: usize,
+    chain_id: Option<u64>,
 }
 
 impl Endpoints {
-    /// `agree` of all have to; none = the majority.
+    /// `agree` is the quorum; the default is a majority.
     ///
     /// # Panics
-    /// Without any endpoint.
+    /// If there is no endpoint.
     pub fn new(all: Vec<Rpc>, agree: Option<usize>) -> Self {
         assert!(!all.is_empty(), "a chain has an endpoint");
-        let needed = agree.unwrap_or(all.len() / 2 + 1).saturating_sub(1);
-        let first = AtomicUsize::new(0);
-        Self { all, first, needed }
+        Self {
+            brief: all.iter().map(|rpc| rpc.retrying_for(LATE_MAX)).collect(),
+            preferred: AtomicUsize::new(0),
+            quorum: agree.unwrap_or(all.len() / 2 + 1).max(1),
+            chain_id: None,
+            all,
+        }
+    }
+
+    /// An endpoint must report this chain id before its answer alone is believed.
+    pub fn on_chain(self, chain_id: u64) -> Self {
+        let chain_id = Some(chain_id);
+        Self { chain_id, ..self }
     }
 
     pub fn count(&self) -> usize {
         self.all.len()
     }
 
-    /// The one that is asked first now.
-    pub fn first(&self) -> &Rpc {
-        &self.all[self.first.load(Ordering::Relaxed) % self.all.len()]
+    pub fn quorum(&self) -> usize {
+        self.quorum
     }
 
-    /// All of them.
+    /// Indices from the preferred endpoint on, with those that are not ready last.
+    fn order(&self) -> Vec<usize> {
+        let mut order: Vec<usize> = (0..self.count()).collect();
+        order.rotate_left(self.preferred.load(Ordering::Relaxed));
+        order.sort_by_cached_key(|index| !self.all[*index].is_ready());
+        order
+    }
+
+    /// The endpoint for a caller that moves on after a failure. Its requests give up early while a quorum of others
+    /// is free to take them.
+    fn handle(&self, index: usize) -> &Rpc {
+        let is_free = |rpc: &&Rpc| rpc.is_ready() && !rpc.health().pacer.is_pacing(Instant::now());
+        let spare = self.others(&self.all[index]).filter(is_free).count() >= self.quorum;
+        let handles = if spare { &self.brief } else { &self.all };
+        &handles[index]
+    }
+
+    /// The endpoint that is asked first now.
+    pub fn first(&self) -> &Rpc {
+        self.handle(self.order()[0])
+    }
+
+    /// All endpoints, in the configured order.
     pub fn all(&self) -> impl Iterator<Item = &Rpc> {
         self.all.iter()
     }
 
-    /// One after the other, for ever, beginning with the one that is asked first now.
+    /// The endpoints in an endless rotation. One that is not ready is skipped while a quorum is.
     pub fn in_turn(&self) -> impl Iterator<Item = &Rpc> {
-        let first = self.first.load(Ordering::Relaxed) % self.all.len();
-        self.all.iter().cycle().skip(first)
+        let mut turns = self.order().into_iter().cycle();
+        std::iter::from_fn(move || {
+            let ready: Vec<bool> = self.all.iter().map(Rpc::is_ready).collect();
+            let enough = ready.iter().filter(|ready| **ready).count() >= self.quorum;
+            let index = turns.find(|index| ready[*index] || !enough)?;
+            Some(self.handle(index))
+        })
     }
 
-    /// It did not answer, or nobody agrees with it: ask the next one first. Does nothing if that has been done.
+    /// Prefers the next endpoint, if `asked` is the one that is asked first.
     pub fn pass_over(&self, asked: &Rpc) {
-        if std::ptr::eq(asked, self.first()) {
-            self.first.fetch_add(1, Ordering::Relaxed);
+        let first = self.order()[0];
+        if asked.is(&self.all[first]) {
+            let next = (first + 1) % self.count();
+            self.preferred.store(next, Ordering::Relaxed);
         }
     }
 
     fn others(&self, asked: &Rpc) -> impl Iterator<Item = &Rpc> {
-        self.all
-            .iter()
-            .filter(move |one| !std::ptr::eq(*one, asked))
+        self.all.iter().filter(move |one| !one.is(asked))
     }
 
-    /// The newest block number that enough of them have reached, and at most `first`.
-    pub async fn reached(&self, asked: &Rpc, first: u64) -> Result<u64, ChainError> {
-        const METHOD: &str = "eth_blockNumber";
-        if self.needed == 0 {
-            return Ok(first);
+    /// The requests made so far.
+    pub fn requests(&self) -> Vec<RequestCount> {
+        let mut requests = Vec::new();
+        for (endpoint, rpc) in (1..).zip(&self.all) {
+            for (&(method, outcome), &count) in &rpc.health().counts {
+                requests.push(RequestCount {
+                    endpoint,
+                    method,
+                    outcome,
+                    count,
+                });
+            }
         }
-        let heads = self.others(asked);
-        let heads = heads.map(|other| other.ask::<U64>(METHOD, json!([])));
-        let mut heads: FuturesUnordered<_> = heads.collect();
-        let (mut numbers, mut faults) = (Vec::new(), Vec::new());
+        requests
+    }
+
+    /// The result of a request, once a quorum has returned it.
+    pub async fn ask<T: DeserializeOwned + PartialEq>(
+        &self,
+        method: &'static str,
+        params: Value,
+    ) -> Result<T, ChainError> {
+        let ask = |rpc| Rpc::ask(rpc, method, params.clone());
+        self.agreed(self.quorum, method, ask).await
+    }
+
+    /// The first result of `ask` that `quorum` endpoints share. Every read fails over here.
+    pub async fn agreed<'a, T: PartialEq, F: Future<Output = Result<T, ChainError>>>(
+        &'a self,
+        quorum: usize,
+        method: &'static str,
+        ask: impl Fn(&'a Rpc) -> F,
+    ) -> Result<T, ChainError> {
+        let ask = &ask;
+        let run = |index: usize| async move {
+            let rpc = &self.all[index];
+            let checked = match quorum {
+                1 => self.check_chain(rpc).await,
+                _ => Ok(()),
+            };
+            match checked {
+                Ok(()) => (index, ask(rpc).await),
+                Err(why) => (index, Err(why)),
+            }
+        };
+        let mut unasked = self.order().into_iter();
+        let mut running = FuturesUnordered::new();
+        let (mut answers, mut errors) = (Vec::<(usize, T)>::new(), Vec::new());
+        let at_once = if quorum == 1 { 1 } else { self.count() };
+        loop {
+            running.extend(unasked.by_ref().take(at_once).map(run));
+            let next = tokio::select! {
+                next = running.next() => next,
+                () = sleep(HEDGE_AFTER), if unasked.len() > 0 => continue,
+            };
+            match next {
+                Some((index, Ok(answer))) => {
+                    let same = answers.iter().filter(|(_, other)| *other == answer);
+                    if same.count() + 1 >= quorum {
+                        self.prefer_among(index, &answers, &answer);
+                        return Ok(answer);
+                    }
+                    answers.push((index, answer));
+                }
+                Some((_, Err(why))) => errors.push(why),
+                None => return Err(self.no_quorum(quorum, method, &answers, errors)),
+            }
+        }
+    }
+
+    /// Prefers the fastest of the endpoints that returned `agreed`, of which `last` completed the quorum.
+    fn prefer_among<T: PartialEq>(&self, last: usize, earlier: &[(usize, T)], agreed: &T) {
+        let fastest = earlier.iter().find(|(_, answer)| answer == agreed);
+        let index = fastest.map_or(last, |(index, _)| *index);
+        self.preferred.store(index, Ordering::Relaxed);
+    }
+
+    async fn check_chain(&self, rpc: &Rpc) -> Result<(), ChainError> {
+        let checked = rpc.health().on_chain;
+        match self.chain_id {
+            Some(expected) if !checked => expect_chain(rpc, expected).await,
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// The newest block that a quorum has reached. `ask` returns an endpoint's latest block and `number` reads its
+    /// number. The block is returned too if a quorum has reported exactly that one, which saves a second request.
+    pub async fn reached<'a, T: PartialEq, F: Future<Output = Result<T, ChainError>>>(
+        &'a self,
+        method: &'static str,
+        ask: impl Fn(&'a Rpc) -> F,
+        number: fn(&T) -> u64,
+    ) -> Result<(u64, Option<T>), ChainError> {
+        if self.quorum == 1 {
+            let latest = self.agreed(1, method, ask).await?;
+            return Ok((number(&latest), Some(latest)));
+        }
+        let mut running: FuturesUnordered<F> = self.all.iter().map(ask).collect();
+        let (mut latest, mut errors) = (Vec::<T>::new(), Vec::new());
         let mut late: Option<Instant> = None;
         loop {
-            let next = heads.next();
-            let head = match late {
-                Some(late) => timeout_at(late, next).await.unwrap_or(None),
-                None => next.await,
+            let next = match late {
+                Some(late) => timeout_at(late, running.next()).await.unwrap_or(None),
+                None => running.next().await,
             };
-            match head {
-                Some(Ok(number)) => numbers.push(number.to::<u64>()),
-                Some(Err(why)) => faults.push(why.to_string()),
+            match next {
+                Some(Ok(block)) => {
+                    let same = latest.iter().filter(|other| **other == block).count() + 1;
+                    // The rest are then too few to form a quorum for a newer block.
+                    if same >= self.quorum && self.count() - same < self.quorum {
+                        return Ok((number(&block), Some(block)));
+                    }
+                    latest.push(block);
+                }
+                Some(Err(why)) => errors.push(why),
                 None => break,
             }
-            if numbers.len() >= self.needed {
-                let alike = |number: &u64| (first..=first.saturating_add(1)).contains(number);
-                if numbers.iter().all(alike) {
-                    break;
-                }
-                // somebody lags: a moment for whoever knows more, and no longer for whoever is slow
+            if latest.len() >= self.quorum {
                 late.get_or_insert_with(|| Instant::now() + LATE_MAX);
             }
         }
-        let reached = common(first, &mut numbers, self.needed);
-        // it holds everybody's view back: the next one is asked first
-        if numbers
-            .get(self.needed)
-            .is_some_and(|number| *number > first.saturating_add(1))
-        {
-            self.pass_over(asked);
-        }
-        reached.ok_or_else(|| self.too_few(asked, METHOD, numbers.len(), &faults))
+        latest.sort_by_key(|block| Reverse(number(block)));
+        let Some(block) = latest.get(self.quorum - 1) else {
+            let answers = vec![(0, ()); latest.len()];
+            return Err(self.no_quorum(self.quorum, method, &answers, errors));
+        };
+        let agreed = latest.iter().filter(|other| *other == block).count() >= self.quorum;
+        let block = latest.swap_remove(self.quorum - 1);
+        Ok((number(&block), agreed.then_some(block)))
     }
 
     /// Enough of them give the very answer that the first one gave.
@@ -124,7 +256,7 @@ impl Endpoints {
         params: &Value,
         answer: &T,
     ) -> Result<(), ChainError> {
-        if self.needed == 0 {
+        if self.quorum == 1 {
             return Ok(());
         }
         let answers = self.others(asked).map(|other| async move {
@@ -140,18 +272,18 @@ impl Endpoints {
             }
         });
         let mut answers: FuturesUnordered<_> = answers.collect();
-        let (mut agree, mut others) = (0, Vec::new());
+        let (mut agree, mut others) = (1, Vec::new());
         while let Some(answer) = answers.next().await {
             match answer {
                 Ok(()) => agree += 1,
                 Err(why) => others.push(why),
             }
             // nobody waits for a slow one while enough others agree
-            if agree >= self.needed {
+            if agree >= self.quorum {
                 return Ok(());
             }
         }
-        Err(self.too_few(asked, method, agree, &others))
+        Err(asked.unavailable(method, too_few(self.quorum, agree, &others)))
     }
 
     /// What all say who say it soon: what has no one answer, such as a price. Ends a moment after a majority has answered, so that whoever is
@@ -181,37 +313,25 @@ impl Endpoints {
         }
     }
 
-    /// A signed transaction, to everybody: whoever drops it keeps it from nobody. The inner fault: the one that was asked
-    /// first refuses it, and so does everybody who answers.
+    /// Sends a signed transaction to every endpoint, so that none can withhold it, and returns once one accepts it. If
+    /// none does, the result is that of the endpoint that is asked first.
     pub async fn publish(&self, raw: &Bytes, hash: B256) -> Result<Result<(), Fault>, ChainError> {
-        const METHOD: &str = "eth_sendRawTransaction";
-        let tell = async |rpc: &Rpc| {
-            let told = rpc.try_ask::<B256>(METHOD, json!([raw])).await;
-            match told? {
-                Ok(found) if found == hash => Ok(Ok(())),
-                Ok(found) => {
-                    let why = format!("expected hash {hash}, found {found}");
-                    Err(rpc.nonsense(METHOD, why))
-                }
-                Err(fault) if fault.message.contains("already known") => Ok(Ok(())),
-                Err(fault) => Ok(Err(fault)),
-            }
-        };
-        let asked = self.first();
-        let first = tell(asked).await;
-        if matches!(first, Ok(Ok(()))) {
-            // nobody waits for the others
-            for other in self.others(asked) {
-                let (other, raw) = (other.clone(), raw.clone());
-                tokio::spawn(
-                    async move { other.try_ask::<B256>(METHOD, json!([raw])).await.is_ok() },
-                );
-            }
-            return first;
+        let first = self.first();
+        let mut sending = FuturesUnordered::new();
+        for rpc in &self.all {
+            let (is_first, rpc, raw) = (rpc.is(first), rpc.clone(), raw.clone());
+            let send = async move { (is_first, submit(&rpc, raw, hash).await) };
+            sending.push(tokio::spawn(Priority::current().scope(send)));
         }
-        let others = join_all(self.others(asked).map(tell)).await;
-        let taken = others.into_iter().find(|told| matches!(told, Ok(Ok(()))));
-        taken.unwrap_or(first)
+        let mut outcome = Err(first.unavailable(SEND, "the request was cancelled".to_owned()));
+        while let Some(sent) = sending.next().await {
+            match sent {
+                Ok((_, Ok(Ok(())))) => return Ok(Ok(())),
+                Ok((true, failed)) => outcome = failed,
+                Ok((false, _)) | Err(_) => {}
+            }
+        }
+        outcome
     }
 
     /// How many transactions of this account are in blocks.
@@ -221,81 +341,82 @@ impl Endpoints {
         Ok(count.to())
     }
 
-    /// What enough of them say of the newest block that enough of them have. The block is the last parameter. Whoever is not borne
-    /// out is passed over until all had their turn.
+    /// The agreed result at the newest block that a quorum has reached. The block is appended to `params`.
     pub async fn at_newest<T: DeserializeOwned + PartialEq>(
         &self,
         method: &'static str,
         params: &[Value],
     ) -> Result<T, ChainError> {
-        let mut turn = 1;
-        loop {
-            let asked = self.first();
-            let answer = self.newest_of(asked, method, params).await;
-            if answer.is_ok() || turn >= self.count() {
-                return answer;
-            }
-            self.pass_over(asked);
-            turn += 1;
-        }
+        const NUMBER: &str = "eth_blockNumber";
+        let block = if self.quorum == 1 {
+            json!("latest")
+        } else {
+            let ask = |rpc| Rpc::ask::<U64>(rpc, NUMBER, json!([]));
+            let (number, _) = self.reached(NUMBER, ask, U64::to::<u64>).await?;
+            json!(U64::from(number))
+        };
+        let params = Value::Array([params, &[block]].concat());
+        self.ask(method, params).await
     }
 
-    async fn newest_of<T: DeserializeOwned + PartialEq>(
+    /// An error that a quorum and a majority of the endpoints share is returned as it is. Anything else may be one
+    /// endpoint's lie, and counts as an outage.
+    fn no_quorum<T: PartialEq>(
         &self,
-        asked: &Rpc,
+        quorum: usize,
         method: &'static str,
-        params: &[Value],
-    ) -> Result<T, ChainError> {
-        if self.needed == 0 {
-            let params = [params, &[json!("latest")]].concat();
-            return asked.ask(method, Value::Array(params)).await;
-        }
-        let newest: U64 = asked.ask("eth_blockNumber", json!([])).await?;
-        let block = U64::from(self.reached(asked, newest.to()).await?);
-        let params = Value::Array([params, &[json!(block)]].concat());
-        let answer = asked.ask(method, params.clone()).await?;
-        self.confirm(asked, method, &params, &answer).await?;
-        Ok(answer)
-    }
-
-    fn too_few(
-        &self,
-        asked: &Rpc,
-        method: &'static str,
-        agree: usize,
-        others: &[String],
+        answers: &[(usize, T)],
+        mut errors: Vec<ChainError>,
     ) -> ChainError {
-        let why = format!(
-            "{} endpoints must agree, but only {} did; {}",
-            self.needed + 1,
-            agree + 1,
-            others.join("; ")
-        );
-        ChainError::Unavailable {
-            rpc: asked.shown(),
-            method,
-            why,
+        let is_shared = |why: &ChainError| {
+            let same = |other: &&ChainError| discriminant(*other) == discriminant(why);
+            let outage = matches!(why, ChainError::Unavailable { .. }) && self.count() > 1;
+            !outage && errors.iter().filter(same).count() >= quorum.max(self.count() / 2 + 1)
+        };
+        if let Some(index) = errors.iter().position(is_shared) {
+            return errors.swap_remove(index);
         }
+        let votes = |answer: &T| answers.iter().filter(|(_, other)| other == answer).count();
+        let most = answers.iter().map(|(_, answer)| votes(answer)).max();
+        let most = most.unwrap_or_default();
+        let mut reasons: Vec<String> = errors.iter().map(ChainError::to_string).collect();
+        if most < answers.len() {
+            let names = answers.iter().map(|(index, _)| self.all[*index].shown());
+            let names = names.collect::<Vec<_>>().join(", ");
+            reasons.insert(0, format!("{names} returned different results"));
+        }
+        let why = too_few(quorum, most, &reasons);
+        self.all[0].unavailable(method, why)
     }
 }
 
-/// The highest block that the first and `needed` of the others have. They are descending afterwards.
-fn common(first: u64, others: &mut [u64], needed: usize) -> Option<u64> {
-    others.sort_unstable_by(|a, b| b.cmp(a));
-    let reached = others.get(needed.checked_sub(1)?)?;
-    Some(first.min(*reached))
+fn too_few(quorum: usize, agree: usize, reasons: &[String]) -> String {
+    let reasons = reasons.join("; ");
+    match quorum {
+        1 => format!("every endpoint failed; {reasons}"),
+        _ => format!("{quorum} endpoints must agree, but only {agree} did; {reasons}"),
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::common;
+/// Fails unless the endpoint serves this chain.
+pub async fn expect_chain(rpc: &Rpc, expected: u64) -> Result<(), ChainError> {
+    let found = crate::read::chain_id(rpc).await?;
+    if found != expected {
+        return Err(ChainError::WrongChain {
+            expected,
+            found,
+            rpc: rpc.shown(),
+        });
+    }
+    rpc.health().on_chain = true;
+    Ok(())
+}
 
-    #[test]
-    fn whoever_lags_holds_nothing_up_while_enough_others_do_not() {
-        assert_eq!(common(10, &mut [7, 10], 1), Some(10));
-        assert_eq!(common(10, &mut [7, 9], 1), Some(9));
-        assert_eq!(common(10, &mut [7, 12], 2), Some(7));
-        assert_eq!(common(8, &mut [12, 12], 2), Some(8));
-        assert_eq!(common(10, &mut [12], 2), None);
+async fn submit(rpc: &Rpc, raw: Bytes, hash: B256) -> Result<Result<(), Fault>, ChainError> {
+    match rpc.try_ask::<B256>(SEND, json!([raw])).await? {
+        Ok(found) if found == hash => Ok(Ok(())),
+        Ok(found) => Err(rpc.nonsense(SEND, format!("expected hash {hash}, found {found}"))),
+        Err(fault) if fault.message.contains("already known") => Ok(Ok(())),
+        Err(fault) => Ok(Err(fault)),
     }
 }
