@@ -14,7 +14,7 @@ use crate::disk::{Disk, DiskError};
 use crate::facts::{Board, Phase, Trouble};
 use crate::fixture;
 use crate::tls::TlsIdentity;
-use ground::{away, may_pass};
+use ground::{Backoff, away, may_pass, read};
 use rand_core::{OsRng, RngCore};
 use readiness::{Ready, ready};
 use std::sync::Arc;
@@ -38,6 +38,7 @@ const REVERTED_MAX: u32 = 3;
 /// Blocks below the newest that a quote is taken over.
 const QUOTE_DEPTH: u64 = 2;
 
+pub(crate) use ground::view_from;
 pub use ground::{chain_settings, connect};
 pub use readiness::place;
 pub use surroundings::clock_off;
@@ -185,13 +186,13 @@ pub async fn identify(
     );
     let path = format!("synod/wallet/{instance}/{salt}");
     let derived = derive(config, board, &agent, &path, &purpose).await?;
-    let kms_root = chain.kms_root().await?;
+    let kms_root = read(config, board, || chain.kms_root()).await?;
     let links = key_links(&derived, &purpose, &info.app_id, kms_root).map_err(|found| {
         let remedy = "use a guest agent whose KMS root matches the contract's, and an app that the contract allows";
         let expected = "a key chain that ends at the contract's KMS root";
         unfit(expected, format!("a different chain ({found})"), remedy)
     })?;
-    if let Some((expected, remedy)) = not_allowed(config, chain, app_id).await? {
+    if let Some((expected, remedy)) = not_allowed(config, chain, board, app_id).await? {
         return Err(unfit(&expected, format!("app {app_id}"), remedy));
     }
     let wallet = Wallet::from_secret(derived.secret.expose())
@@ -265,11 +266,13 @@ fn budget(config: &Config, disk: &Arc<Disk>) -> Budget {
 async fn not_allowed(
     config: &Config,
     chain: &Chain,
+    board: &Board,
     app_id: Address,
 ) -> Result<Option<(String, &'static str)>, BootError> {
     let expected = format!("an app that contract {} allows", config.contract);
     let remedy = "run this node as an allowed app, or ask the contract's owner to run synod contract allow-app APP";
-    Ok((!chain.allowed(app_id).await?).then_some((expected, remedy)))
+    let allowed = read(config, board, || chain.allowed(app_id)).await?;
+    Ok((!allowed).then_some((expected, remedy)))
 }
 
 /// What every quote of this boot is bound to.
@@ -349,6 +352,7 @@ pub async fn register(
     adoption: &Adoption,
 ) -> Result<Membership, BootError> {
     let (mut former, mut reverted) = (None, 0);
+    let backoff = Backoff::start();
     loop {
         let looked = ready(config, identity, chain, board, adoption).await;
         if looked.is_ok() {
@@ -358,27 +362,28 @@ pub async fn register(
             Ok(Ready::Yes { owner_signature }) => owner_signature,
             Ok(Ready::No(phase, missing)) => {
                 board.wait(phase, missing);
-                tokio::time::sleep(LOOK_AGAIN).await;
+                backoff.pause().await;
                 continue;
             }
             Err(BootError::Chain(why)) if may_pass(&why) => {
                 away(config, board, &why);
-                tokio::time::sleep(LOOK_AGAIN).await;
+                backoff.pause().await;
                 continue;
             }
             Err(other) => return Err(other),
         };
+        let view = read(config, board, || chain.view()).await?;
         board.enter(Phase::Registering, "registering with a fresh quote");
-        if let Ok(view) = chain.view().await {
-            if view.elected_block == 0 {
-                disk.begin_founding()?;
-            }
-            let before = view.member(config.token);
-            let before = before.filter(|m| m.session != identity.session.public());
-            former = before.map(|m| (m.incarnation, m.session)).or(former);
+        if view.elected_block == 0 {
+            disk.begin_founding()?;
         }
+        let before = view.member(config.token);
+        let before = before.filter(|m| m.session != identity.session.public());
+        former = before.map(|m| (m.incarnation, m.session)).or(former);
         let sent = register_once(config, identity, chain, board, owner_signature).await;
-        if let Some(membership) = registered(config, identity, chain).await {
+        let block = sent.as_ref().map_or(0, |block| *block);
+        let view = read(config, board, || view_from(chain, block)).await?;
+        if let Some(membership) = registered(config, identity, view) {
             return Ok(Membership {
                 former,
                 founder: disk.is_founding(),
@@ -392,12 +397,12 @@ pub async fn register(
                 });
             }
             Err(other) => return Err(other),
-            Ok(()) => tracing::warn!(
+            Ok(_) => tracing::warn!(
                 "the RPC endpoint returned a receipt for the registration, but the contract does not list it yet; \
                  retrying"
             ),
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        backoff.pause().await;
     }
 }
 
@@ -410,8 +415,7 @@ fn is_doubtful(why: &ChainError, reverted: &mut u32) -> bool {
 
 /// The contract is asked, not the receipt: a transaction whose answer was lost may be mined all the same, and the
 /// contract takes a session key only once.
-async fn registered(config: &Config, identity: &Identity, chain: &Chain) -> Option<Membership> {
-    let view = chain.view().await.ok()?;
+fn registered(config: &Config, identity: &Identity, view: ChainView) -> Option<Membership> {
     let member = view
         .member(config.token)
         .filter(|m| m.session == identity.session.public())?;
@@ -448,13 +452,14 @@ fn endpoint(config: &Config, instance: Address) -> String {
     own.map_or_else(|| config.link.to_string(), |own| own.to_string())
 }
 
+/// Returns the block of the registration.
 async fn register_once(
     config: &Config,
     identity: &Identity,
     chain: &Chain,
     board: &Board,
     owner_signature: Vec<u8>,
-) -> Result<(), BootError> {
+) -> Result<u64, BootError> {
     let block = block_for_quote(chain).await?;
     let lifetime = chain.max_lifetime_s().await?;
     let attester = &identity.attester;
@@ -485,5 +490,5 @@ async fn register_once(
     tracing::debug!(evidence = %held.hash, until = held.expires_at, "registering");
     let registered = chain.register(&identity.wallet, &registration).await?;
     tracing::debug!(tx = %registered.tx, "the registration is mined");
-    Ok(())
+    Ok(registered.block)
 }

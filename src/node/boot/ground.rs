@@ -7,9 +7,28 @@ use crate::config::Config;
 use crate::facts::{Board, Missing, Phase, Trouble, waiting};
 use std::time::Duration;
 use synod_chain::{Chain, ChainError, ChainSettings, Pace};
+use synod_wire::ChainView;
+use tokio::time::{Instant, sleep};
 
 /// One call to the RPC endpoint.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest pause between two attempts at a start. It keeps a node that waits for days within a free RPC plan.
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// How long a view may lag behind a receipt: more than one Ethereum block.
+const VIEW_LAG_MAX: Duration = Duration::from_secs(20);
+
+/// Pauses that grow with the time spent waiting, so that a wait ends at most an eighth late.
+pub(super) struct Backoff(Instant);
+
+impl Backoff {
+    pub(super) fn start() -> Self {
+        Self(Instant::now())
+    }
+
+    pub(super) async fn pause(&self) {
+        sleep((self.0.elapsed() / 8).clamp(LOOK_AGAIN, PAUSE_MAX)).await;
+    }
+}
 
 /// How a node with this configuration reaches its contract.
 pub fn chain_settings(config: &Config) -> ChainSettings {
@@ -37,6 +56,7 @@ pub async fn connect(config: &Config, board: &Board) -> Result<Chain, BootError>
         whole: "no response yet".to_owned(),
     };
     board.update(|facts| facts.chain_trouble = Some(not_yet));
+    let backoff = Backoff::start();
     loop {
         let there = async {
             let chain = Chain::connect(&settings).await?;
@@ -51,10 +71,44 @@ pub async fn connect(config: &Config, board: &Board) -> Result<Chain, BootError>
             }
             Err(why) if is_away(&why) || several && may_pass(&why) => {
                 away(config, board, &why);
-                tokio::time::sleep(LOOK_AGAIN).await;
+                backoff.pause().await;
             }
             Err(other) => return Err(other.into()),
         }
+    }
+}
+
+/// Repeats a read until the endpoints serve it. The contract was recognised, so a revert is an endpoint's fault too.
+pub(super) async fn read<T, F: Future<Output = Result<T, ChainError>>>(
+    config: &Config,
+    board: &Board,
+    read: impl Fn() -> F,
+) -> Result<T, ChainError> {
+    let backoff = Backoff::start();
+    loop {
+        match read().await {
+            Err(why) if may_pass(&why) || matches!(why, ChainError::Reverted { .. }) => {
+                away(config, board, &why);
+            }
+            result => {
+                board.update(|facts| facts.chain_trouble = None);
+                return result;
+            }
+        }
+        backoff.pause().await;
+    }
+}
+
+/// A view that includes `block`, or the newest one after `VIEW_LAG_MAX`. A receipt can arrive before the endpoint
+/// serves its block, and an older view would make the node send the transaction again.
+pub(crate) async fn view_from(chain: &Chain, block: u64) -> Result<ChainView, ChainError> {
+    let backoff = Backoff::start();
+    loop {
+        let view = chain.view().await?;
+        if view.block.number >= block || backoff.0.elapsed() >= VIEW_LAG_MAX {
+            return Ok(view);
+        }
+        backoff.pause().await;
     }
 }
 

@@ -3,7 +3,7 @@
 
 use super::{Effect, Event, Renewal};
 use crate::attester::{AttestError, Attester};
-use crate::boot::block_for_quote;
+use crate::boot::{block_for_quote, view_from};
 use crate::clock::wall_seconds;
 use crate::desk::{Alert, Desk};
 use crate::facts::Board;
@@ -12,7 +12,7 @@ use futures_util::future::{BoxFuture, FutureExt, pending};
 use std::sync::Arc;
 use std::time::Duration;
 use synod_chain::{Chain, ChainError, Wallet};
-use synod_wire::{Incarnation, Member, Token};
+use synod_wire::{ChainView, Incarnation, Member, Token};
 
 /// Between two looks at the clock. The machine counts seconds.
 const TICK: Duration = Duration::from_millis(500);
@@ -149,7 +149,7 @@ impl Keeper {
 
     /// The new end.
     async fn renew(&self, until: u64) -> Result<u64, Failed> {
-        let member = self.look().await?;
+        let member = self.look(0).await?;
         // a transaction whose answer was lost may be mined all the same
         if member.expires_at > until && self.settle(&member) {
             return Ok(member.expires_at);
@@ -174,16 +174,22 @@ impl Keeper {
                 held.expires_at,
             )
             .await;
-        if let Err(why) = sent {
-            let why = Failed::from(why);
-            return match self.look().await {
-                Ok(member) if member.evidence_hash == held.hash && self.settle(&member) => {
-                    Ok(member.expires_at)
-                }
-                listed => Err(weighed(why, listed.ok().as_ref(), self.now())),
-            };
-        }
-        let member = self.look().await?;
+        let sent = match sent {
+            Ok(sent) => sent,
+            Err(why) => {
+                // Without a view, nothing confirms that the registration has ended.
+                let Ok(view) = self.chain.view().await else {
+                    return Err(Failed::Now(why.to_string()));
+                };
+                return match self.listed(&view) {
+                    Some(member) if member.evidence_hash == held.hash && self.settle(member) => {
+                        Ok(member.expires_at)
+                    }
+                    listed => Err(weighed(why.into(), listed, self.now())),
+                };
+            }
+        };
+        let member = self.look(sent.block).await?;
         if !self.settle(&member) {
             return Err(Failed::Now(format!(
                 "expected evidence {} on the contract, found {}",
@@ -193,12 +199,15 @@ impl Keeper {
         Ok(member.expires_at)
     }
 
-    /// The registration of this boot, as the contract has it.
-    async fn look(&self) -> Result<Member, Failed> {
-        let view = self.chain.view().await?;
-        let member = view.member(self.token).cloned();
-        let member = member.filter(|member| member.incarnation == self.incarnation);
-        match member {
+    fn listed<'a>(&self, view: &'a ChainView) -> Option<&'a Member> {
+        let member = view.member(self.token);
+        member.filter(|member| member.incarnation == self.incarnation)
+    }
+
+    /// The registration of this boot, as the contract has it at `block` or later.
+    async fn look(&self, block: u64) -> Result<Member, Failed> {
+        let view = view_from(&self.chain, block).await?;
+        match self.listed(&view).cloned() {
             Some(member) => Ok(member),
             // the driver sees the same and says who took over
             None => Err(Failed::Now(format!(
