@@ -5,6 +5,7 @@ mod families;
 #[cfg(test)]
 mod pages;
 mod queues;
+mod requests;
 mod tcb;
 
 pub use queues::Queues;
@@ -14,7 +15,7 @@ use crate::http::types::Tcb;
 use crate::links::{LinkStats, Links};
 use crate::udp::{Tally, Udp, UdpStats};
 use crate::ways::Way;
-use families::{by, by_way};
+use families::{by, by_way, raise};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
@@ -117,6 +118,7 @@ struct Numbers {
     tcb: Mutex<Option<Tcb>>,
     links: OnceLock<Links>,
     udp: OnceLock<Arc<Udp>>,
+    chain: OnceLock<synod_chain::Chain>,
 }
 
 /// One atomic per kind of frame, in the order of [`Kind::ALL`].
@@ -261,12 +263,6 @@ impl PerKind {
     }
 }
 
-fn raise(map: &Mutex<BTreeMap<&'static str, u64>>, reason: &'static str) {
-    let mut map = lock(map);
-    let n = map.entry(reason).or_default();
-    *n = n.saturating_add(1);
-}
-
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -284,6 +280,7 @@ impl Collector for Numbers {
             by(&mut encoder, name, help, label, &values)?;
         }
         by_way(&mut encoder, &now.by_way)?;
+        self.encode_requests(&mut encoder)?;
         for (name, help, value) in now.counters() {
             let metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
             ConstCounter::new(value).encode(metric)?;

@@ -1,10 +1,19 @@
 //! Counters that come in families: one number for each value of a label.
 
+use super::lock;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Mutex;
+
+/// Adds one to the counter with this label.
+pub(super) fn raise(map: &Mutex<BTreeMap<&'static str, u64>>, reason: &'static str) {
+    let mut map = lock(map);
+    let n = map.entry(reason).or_default();
+    *n = n.saturating_add(1);
+}
 
 /// One family of counters with one label.
 pub(super) fn by(

@@ -40,6 +40,7 @@ fn exported() -> BTreeSet<String> {
     metrics.show(|shown| shown.gas = Some(Gas::default()));
     let families = metrics.counted().families();
     let labels = |name: &str| match name {
+        "rpc_requests" => "`endpoint`, `method`, `outcome`".to_owned(),
         "frames_arrived" => "`kind`, `way`".to_owned(),
         _ => {
             let family = families.iter().find(|(known, ..)| *known == name);
