@@ -16,7 +16,7 @@ use tokio::process::Command;
 
 const SOON: Duration = Duration::from_secs(20);
 /// In the order of a start.
-const LOOKED_AT: [&str; 15] = [
+const LOOKED_AT: [&str; 16] = [
     "configuration",
     "node",
     "agent socket",
@@ -27,6 +27,7 @@ const LOOKED_AT: [&str; 15] = [
     "contract",
     "app",
     "gas",
+    "RPC limits",
     "ports",
     "multicast",
     "peers",

@@ -1,6 +1,7 @@
 //! The chain as a start would meet it: endpoint, clock, contract, app, and the gas in the node's wallet. Nothing is sent.
 
 use super::Running;
+use super::limits::{self, LIMITS};
 use crate::findings::Finding;
 use synod_chain::{Chain, ChainError, in_ether};
 use synod_node::Config;
@@ -25,22 +26,32 @@ pub(super) async fn look(
     running: Option<&Running>,
     app: Option<Address>,
 ) -> (Vec<Finding>, Option<ChainView>) {
-    let read = async {
-        let chain = Chain::connect(&chain_settings(config)).await?;
-        let view = chain.view().await?;
-        Ok::<_, ChainError>((chain, view))
+    let skipped = || {
+        vec![Finding::unseen(
+            LIMITS,
+            "skipped: the contract could not be read",
+        )]
     };
-    let (chain, view) = match read.await {
-        Ok(read) => read,
-        Err(why) => return (unread(&why), None),
+    let chain = match Chain::connect(&chain_settings(config)).await {
+        Ok(chain) => chain,
+        Err(why) => return ([unread(&why), skipped()].concat(), None),
     };
-    let found = vec![
+    let view = match chain.view().await {
+        Ok(view) => view,
+        // The clock is at fault, or every endpoint has stalled.
+        Err(why @ (ChainError::Stale { .. } | ChainError::Ahead { .. })) => {
+            return ([unread(&why), skipped()].concat(), None);
+        }
+        Err(why) => return ([unread(&why), limits::look(config).await].concat(), None),
+    };
+    let mut found = vec![
         Finding::good(ENDPOINT, config.rpc_shown()),
         clock(config, &view.block),
         token(config, &chain).await,
         allowed(config, &chain, app).await,
         gas(config, &chain, &view, running).await,
     ];
+    found.extend(limits::look(config).await);
     (found, Some(view))
 }
 

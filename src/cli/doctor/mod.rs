@@ -6,6 +6,7 @@
 
 mod agent;
 mod chain;
+mod limits;
 mod machine;
 mod peers;
 mod tcb;
@@ -26,7 +27,7 @@ const NODE: &str = "node";
 const PLACES: u64 = 7;
 
 const HELP: &str = "\
-Checks the configuration, guest agent, chain, clock, contract, gas, ports, multicast, peers, disk and TCB level.
+Checks the configuration, guest agent, RPC limits, clock, contract, gas, ports, multicast, peers, disk and TCB level.
 Give it the options and variables of `synod node`. It changes nothing and can run beside the node.
 Exits with code 1 if a check fails; a warning does not change the exit code.
 

@@ -1,1 +1,78 @@
 //! Rate limits, unsupported methods, L2 block numbers and `synod doctor`.
+
+#[path = "../../../src/chain/tests/chain/requests/provider.rs"]
+mod provider;
+
+use crate::doctor::examined;
+use crate::lying_rpc::{ask, body};
+use crate::support::{World, turn};
+use anyhow::{Context, Result, ensure};
+use provider::{Provider, Refusal};
+use std::time::Duration;
+
+const SOON: Duration = Duration::from_secs(60);
+
+fn use_endpoint(world: &mut World, id: u64, url: &str) -> Result<()> {
+    let args = &mut world.nodes[id as usize - 1].args;
+    let flag = args.iter().position(|arg| arg == "--rpc");
+    url.clone_into(&mut args[flag.context("--rpc")? + 1]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_starts_and_fails_over_at_six_requests_a_second() -> Result<()> {
+    let _turn = turn().await;
+    let mut world = World::new(3).await?;
+    for id in 1..=3 {
+        let provider = Provider::start(&world.rpc.url()).await;
+        provider.limit_rate(6.0);
+        use_endpoint(&mut world, id, &provider.url)?;
+        world.start(id)?;
+    }
+    for id in 1..=3 {
+        world.adopt(id).await?;
+    }
+    let leader = world.leader(SOON).await?;
+    world.all_speak(SOON).await?;
+    let value = world.add(leader).await?;
+    let term = world.chain.view().await?.term;
+    world.kill(leader)?;
+    let next = world.leader_after(term, SOON).await?;
+    ensure!(world.add(next).await? == value + 1);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_boots_through_errors_and_leads_on_an_l2_without_logs() -> Result<()> {
+    let _turn = turn().await;
+    let mut world = World::new(1).await?;
+    let provider = Provider::with_offset(&world.rpc.url(), 475_000_000).await;
+    // Each view function fails the first time that it is called at a block, with an error that is not retried.
+    let mut called = std::collections::BTreeSet::new();
+    provider.refuse(move |call| {
+        if call["method"] == "eth_getLogs" {
+            return Some(Refusal::Error(-32_005, "limit exceeded"));
+        }
+        call["params"][1].get("blockHash")?;
+        let first = called.insert(call["params"][0]["data"].to_string());
+        first.then_some(Refusal::Error(-32_000, "upstream failed"))
+    });
+    use_endpoint(&mut world, 1, &provider.url)?;
+    world.run().await?;
+    ensure!(world.leader(SOON).await? == 1 && world.add(1).await? == 1);
+
+    provider.refuse_method("eth_getLogs", usize::MAX, Refusal::Error(-32_601, "no"));
+    let limits = async || {
+        let found = examined(&world, 1, &[]).await?;
+        let mut lines = found.as_array().into_iter().flatten();
+        let line = lines.find(|line| line["name"] == "RPC limits").cloned();
+        line.context("no finding about RPC limits")
+    };
+    let line = limits().await?;
+    ensure!(line["ok"] == true && line["remedy"].is_string(), "{line}");
+    provider.refuse_method("eth_estimateGas", usize::MAX, Refusal::Error(-32_601, "no"));
+    let line = limits().await?;
+    let named = line["detail"].to_string().contains("eth_estimateGas");
+    ensure!(line["ok"] == false && named, "{line}");
+    Ok(())
+}
