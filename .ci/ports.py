@@ -4,7 +4,7 @@
 import contextlib, os, socket, sys
 
 
-def free_ports(count):
+def free_ports(count: int) -> int:
     """The first of `count` neighbouring ports of loopback that nobody holds, neither for TCP nor for UDP."""
     # two that look at the same time begin at different places
     begin = 20081 + os.getpid() % 100 * 97
