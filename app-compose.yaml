@@ -36,7 +36,7 @@ services:
         transport = "link"
         # In seconds. Long enough that a lost packet between data centres does not cause a failover.
         heartbeat-interval = 1
-        heartbeat-timeout = 5
+        heartbeat-timeout = 3
         election-timeout = 2
 
         # Admit only peers that run this same compose file and guest image on up-to-date hardware.

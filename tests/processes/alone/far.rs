@@ -1,4 +1,5 @@
 //! Members on different continents, with the timing that `app-compose.yaml` gives them: 200 ms there and back, from the first leader's office on.
+//! `SYNOD_ONE_WAY_MS` sets another delay.
 
 use crate::beside::weather::{count, led_with, led_without, one_story};
 use crate::support::class::Class;
@@ -20,18 +21,22 @@ const FAR: Weather = Weather {
 };
 
 /// As options of a node.
-fn as_deployed() -> Result<Vec<String>> {
+pub(super) fn as_deployed() -> Result<Vec<String>> {
     let compose = include_str!("../../../app-compose.yaml");
     let mut options = vec!["--no-preempt".to_owned()];
     for name in [
         "heartbeat-interval",
         "heartbeat-timeout",
         "election-timeout",
+        "transport",
     ] {
         let set = format!("{name} = ");
         let mut lines = compose.lines().map(str::trim);
         let value = lines.find_map(|line| line.strip_prefix(&set));
-        options.extend([format!("--{name}"), value.context(name)?.to_owned()]);
+        options.extend([
+            format!("--{name}"),
+            value.context(name)?.trim_matches('"').to_owned(),
+        ]);
     }
     Ok(options)
 }
@@ -72,7 +77,8 @@ async fn members_that_are_far_apart_count_read_and_replace_their_leader() -> Res
         return Ok(());
     };
     handed_over(&class).await?;
-    class.lan.weather(1, &FAR)?;
+    let delay_ms = std::env::var("SYNOD_ONE_WAY_MS").map_or(Ok(FAR.delay_ms), |ms| ms.parse())?;
+    class.lan.weather(1, &Weather { delay_ms, ..FAR })?;
     assert_eq!(count(&class, HIGHEST).await?, 1);
     all_read(&class, 1).await?;
     class.kill(HIGHEST).await?;
