@@ -5,13 +5,16 @@ use crate::convert;
 use crate::error::ChainError;
 use crate::read::Chain;
 use alloy::primitives::{B256, U64};
+use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;
 use serde_json::json;
 use synod_wire::{BlockRef, Hash};
 
 /// The longest walk; each block costs one call. Forks that differ in more blocks are assumed not to be served side
 /// by side.
-const WALK_BLOCKS_MAX: u64 = 16;
+pub(crate) const WALK_BLOCKS_MAX: u64 = 16;
+/// Blocks of a walk that are requested at the same time. An election may be waiting for the walk.
+const WALK_CONCURRENCY: usize = 4;
 
 #[derive(Deserialize, PartialEq)]
 #[serde(rename_all = "camelCase")]
@@ -31,8 +34,10 @@ impl Chain {
             return Ok(self.block(number).await?.map(|block| block.hash));
         }
         let mut hash = tip.hash;
-        for depth in 0..distance {
-            match self.link(tip.number - depth).await? {
+        let links = stream::iter(0..distance).map(|depth| self.link(tip.number - depth));
+        let mut links = links.buffered(WALK_CONCURRENCY);
+        while let Some(link) = links.next().await {
+            match link? {
                 Some(link) if convert::hash(link.hash) == hash => {
                     hash = convert::hash(link.parent_hash);
                 }

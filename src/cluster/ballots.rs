@@ -76,6 +76,7 @@ impl Cluster {
             !written && position >= self.engine.position,
             BallotRefusal::Behind,
         )?;
+        need(!self.view_outdated, BallotRefusal::Deadline)?;
         Ok(voice)
     }
 

@@ -181,6 +181,9 @@ impl Cluster {
             self.step = Step::Idle { until: self.now };
             return;
         }
+        if self.view_outdated {
+            return;
+        }
         let blocks_s = BALLOT_BLOCKS * self.block_ms().div_ceil(1_000);
         let ttl_s = self.settings.ballot_ttl_s.max(blocks_s);
         let deadline = view.block.time + ttl_s.min(DEADLINE_MAX_S);

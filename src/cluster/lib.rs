@@ -12,6 +12,7 @@ mod candidate;
 mod certificate;
 mod detector;
 mod events;
+mod freshness;
 mod handover;
 mod join;
 mod loss;
@@ -50,6 +51,7 @@ pub struct Cluster {
     now: u64,
     chain: Option<ChainView>,
     chain_silent: bool,
+    view_outdated: bool,
     /// Between two blocks, as seen last.
     block_ms: Option<u64>,
     /// When this term was first seen here.
@@ -123,6 +125,7 @@ impl Cluster {
             now,
             chain: None,
             chain_silent: false,
+            view_outdated: false,
             block_ms: None,
             term_since: now,
             engine: EngineFacts::default(),

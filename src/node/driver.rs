@@ -24,7 +24,7 @@ use crate::porter::Porter;
 use crate::post::Post;
 use crate::trading::Unkept;
 use crate::udp::{Datagram, Udp};
-use crate::watcher::Sight;
+use crate::watcher::{Attention, Sight};
 use crate::ways::{Way, Ways};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -106,7 +106,9 @@ pub struct Driver {
     /// Looks at datagrams before us.
     pub(crate) porter: Arc<Porter>,
     pub(crate) errands: Errands,
+    /// Asks for a poll of the chain on behalf of an unknown sender.
     pub(crate) look: Arc<Notify>,
+    pub(crate) attention: Arc<Attention>,
     pub(crate) view: ChainView,
     pub(crate) published_at: u64,
     /// Another process runs under our token: said once.
@@ -191,6 +193,7 @@ impl Driver {
             }
             // a trade's other side waits for this, and for nothing that we look at next
             self.perform_trades().await;
+            self.attend();
             self.tick();
             self.perform().await;
             if !self.cluster.is_calling() {
@@ -281,7 +284,7 @@ impl Driver {
         };
         self.say(loudness, &errand::line(change));
         // whoever was kept out may have had something to say
-        self.look.notify_one();
+        self.attention.ask();
     }
 
     /// Nothing new is written here: another one takes over, or will because we leave. What we alone had would keep him from the engine's lead.
@@ -346,7 +349,7 @@ impl Driver {
     fn report(&mut self, report: Report) {
         match report {
             Report::Elected { term, mined } => {
-                self.look.notify_one();
+                self.attention.ask();
                 let now = self.clock.now_ms();
                 self.cluster.handle(now, Event::Elected { term, mined });
             }
@@ -356,7 +359,7 @@ impl Driver {
                 let now = self.clock.now_ms();
                 self.cluster.handle(now, Event::CannotPay(term));
             }
-            Report::Seated => self.look.notify_one(),
+            Report::Seated => self.attention.ask(),
             Report::BootAnew(why) => self.ended = Some(Ended::Fenced(why)),
             Report::Synced { upto, done } => self.outbox_synced(upto, done),
             Report::Done => {}
@@ -382,7 +385,7 @@ impl Driver {
                     self.errands
                         .start_term(&self.view, term, voted_muted, recovery);
                 }
-                Effect::LookAtChain => self.look.notify_one(),
+                Effect::LookAtChain => self.attention.ask(),
                 Effect::Baseline { leader, clock } => self.hear_baseline(leader, clock),
                 Effect::Notice(notice) => self.notice(&notice),
             }
@@ -420,6 +423,8 @@ impl Driver {
         match notice {
             Notice::Suspected(token) => self.desk.alert(Alert::Suspected(*token), &text),
             Notice::OlderDisk { token, .. } => self.desk.alert(Alert::OlderDisk(*token), &text),
+            // A member falls silent when the contract ends its registration.
+            Notice::Failed(_) | Notice::Left(_) => self.attention.ask(),
             _ => {}
         }
         match notice {

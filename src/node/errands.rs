@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
-use synod_chain::{Chain, ChainError, Wallet};
+use std::time::{Duration, Instant};
+use synod_chain::{Chain, ChainError, Wallet, urgent};
 use synod_counter::{
     Body, Committed, Engine, MemberKey, MembersStep, ProposeError, Recovery, RosterAt,
 };
@@ -71,6 +71,8 @@ pub struct Errands {
     adopting: Arc<AtomicBool>,
     following: Arc<AtomicBool>,
     seating: Arc<AtomicBool>,
+    /// The block of the last `seat` transaction, and when its receipt came.
+    seated: Arc<Mutex<Option<(u64, Instant)>>>,
     syncing: Arc<AtomicBool>,
     entries: mpsc::Sender<Body>,
 }
@@ -83,6 +85,8 @@ const ENTRIES_MAX: usize = 1_024;
 const BATCH_MAX: usize = 128;
 /// After a seat that the contract refused.
 const SEAT_AGAIN: Duration = Duration::from_secs(1);
+/// How long a mined `seat` transaction may take to appear in the view. A false receipt delays seating no longer.
+const SEAT_VISIBLE_WITHIN: Duration = Duration::from_secs(15);
 /// Between two looks at the engine's members.
 const FOLLOW_EVERY: Duration = Duration::from_millis(50);
 
@@ -114,6 +118,7 @@ impl Errands {
             adopting: flag(),
             following: flag(),
             seating: flag(),
+            seated: Arc::default(),
             syncing: flag(),
             entries,
         }
@@ -130,7 +135,7 @@ impl Errands {
         }
         let reports = self.reports.clone();
         tokio::spawn(async move {
-            let report = match chain.elect(&wallet, &certificate, &expired).await {
+            let report = match urgent(chain.elect(&wallet, &certificate, &expired)).await {
                 Ok(sent) => {
                     tracing::info!(tx = %sent.tx, block = sent.block, "elect({term}) is mined");
                     Report::Elected { term, mined: true }
@@ -192,8 +197,7 @@ impl Errands {
         let (block, elected_block) = (view.block, view.elected_block);
         self.run(&self.starting, async move {
             let started = async {
-                let record = chain
-                    .election(term, elected_block)
+                let record = urgent(chain.election(term, elected_block))
                     .await
                     .map_err(|why| why.to_string())?;
                 let record = record.ok_or_else(|| {
@@ -334,14 +338,20 @@ impl Errands {
             .map(|m| m.token)
             .filter(|token| voters.contains(token) && !book.keeps_out(*token))
             .collect();
-        if due.is_empty() {
+        // A view from before the last transaction would make this node pay for the same seats again.
+        let unseen = lock(&self.seated).is_some_and(|(block, mined)| {
+            view.block.number < block && mined.elapsed() < SEAT_VISIBLE_WITHIN
+        });
+        if due.is_empty() || unseen {
             return;
         }
+        let seated = Arc::clone(&self.seated);
         let (chain, wallet) = (self.chain.clone(), Arc::clone(&self.wallet));
         self.run(&self.seating, async move {
             match chain.seat(&wallet, &due).await {
                 Ok(sent) => {
                     tracing::info!(tx = %sent.tx, block = sent.block, "nodes {due:?} are now voting members");
+                    *lock(&seated) = Some((sent.block, Instant::now()));
                     Report::Seated
                 }
                 Err(why) => {
@@ -402,9 +412,9 @@ impl Errands {
     }
 }
 
-/// A set of terms is whole whoever panicked.
-fn lock(terms: &Mutex<BTreeSet<Term>>) -> MutexGuard<'_, BTreeSet<Term>> {
-    terms.lock().unwrap_or_else(PoisonError::into_inner)
+/// These values stay valid if a holder of the lock panics.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// One writer: what was confirmed first stands first. Several share a sync.

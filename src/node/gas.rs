@@ -10,8 +10,10 @@ use synod_wire::Token;
 
 /// Elections that a wallet should be able to pay.
 pub const ELECTIONS_LOW: u64 = 10;
-/// Between two looks: the price changes, too.
+/// Between two checks on a development chain, and on any chain until the first one succeeds.
 const LOOK_EVERY: Duration = Duration::from_secs(15);
+/// Between two checks where requests are scarce. A check costs each endpoint up to four.
+const LOOK_FRUGALLY_EVERY: Duration = Duration::from_secs(300);
 
 /// The wallet and today's price.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -70,10 +72,24 @@ pub struct Keeper {
 
 /// Runs until it is aborted.
 pub async fn keep(keeper: Keeper) {
+    keep_every(keeper, LOOK_EVERY).await;
+}
+
+pub(crate) fn interval(frugal: bool) -> Duration {
+    if frugal {
+        LOOK_FRUGALLY_EVERY
+    } else {
+        LOOK_EVERY
+    }
+}
+
+pub(crate) async fn keep_every(keeper: Keeper, interval: Duration) {
     let mut gauge = Gauge::default();
+    let mut pause = LOOK_EVERY;
     loop {
         match keeper.look().await {
             Ok(gas) => {
+                pause = interval;
                 keeper.board.update(|facts| facts.gas = Some(gas));
                 if let Some(low) = gauge.read(&gas) {
                     keeper.say(&gas, low);
@@ -82,7 +98,7 @@ pub async fn keep(keeper: Keeper) {
             // the watcher says that the chain is silent
             Err(why) => tracing::debug!("cannot read the wallet's balance: {why}"),
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(pause).await;
     }
 }
 

@@ -27,7 +27,7 @@ use crate::renewal::{self, Keeper};
 use crate::run::{Inside, NodeError};
 use crate::tcb;
 use crate::udp::Udp;
-use crate::watcher::{Registration, Watcher, short_max};
+use crate::watcher::{Attention, Registration, Watcher, short_max};
 use crate::ways::Ways;
 use crate::webhook::{self, Webhook};
 use rand_core::{OsRng, RngCore};
@@ -42,7 +42,7 @@ use synod_wire::ballot::Domain;
 use synod_wire::message::Join;
 use synod_wire::seal::{Opener, Sealer, Windows};
 use synod_wire::{Address, LogPosition};
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 /// Closed ports of members that links have met, and that wait for the loop.
 const REFUSALS_MAX: usize = 256;
@@ -170,12 +170,14 @@ pub(crate) async fn live(
     let judging = tokio::spawn(errand::keep(admissions, appraiser, clock, change_sender));
     let (report_sender, reports) = mpsc::channel(REPORTS_MAX);
     let (sight_sender, sights) = mpsc::channel(SIGHTS_MAX);
-    let look = Arc::new(Notify::new());
+    let attention = Arc::new(Attention::new(&config));
+    let look = Arc::clone(&attention.strangers);
+    let hinting = tokio::spawn(Arc::clone(&attention).follow_handshakes(links.clone()));
     let watcher = Watcher {
         chain: chain.clone(),
         wallet: Arc::clone(&wallet),
         gate: Arc::clone(&gate),
-        driver: Arc::clone(&look),
+        driver: Arc::clone(&attention.members),
         confirmations: match config.confirmations {
             0 => 0,
             blocks => blocks + 4,
@@ -188,7 +190,8 @@ pub(crate) async fn live(
         incarnation,
         block: membership.view.block,
     };
-    let watching = tokio::spawn(watcher.follow_from(Some(registration), sight_sender));
+    let watching =
+        tokio::spawn(watcher.follow_from(Some(registration), Arc::clone(&attention), sight_sender));
     let keeper = Keeper {
         token: config.token,
         incarnation,
@@ -210,7 +213,7 @@ pub(crate) async fn live(
         board: Arc::clone(&board),
         desk: Arc::clone(&desk),
     };
-    let gauging = tokio::spawn(gas::keep(gauge));
+    let gauging = tokio::spawn(gas::keep_every(gauge, gas::interval(attention.is_frugal())));
     let telling = config.webhook.clone().map(|url| {
         let webhook = Webhook {
             url,
@@ -332,9 +335,11 @@ pub(crate) async fn live(
         udp,
         errands,
         look,
+        attention,
     };
     let ended = driver.run(sources).await;
     watching.abort();
+    hinting.abort();
     judging.abort();
     renewing.abort();
     gauging.abort();

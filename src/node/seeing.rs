@@ -3,7 +3,7 @@
 use crate::driver::Driver;
 use crate::facts::Trouble;
 use crate::lines;
-use crate::watcher::Sight;
+use crate::watcher::{Reason, Sight};
 use synod_cluster::Event;
 use synod_wire::{ChainView, Token};
 
@@ -11,6 +11,54 @@ use synod_wire::{ChainView, Token};
 const COMES_BACK_MS: u64 = 90_000;
 
 impl Driver {
+    /// Before each tick of the cluster: tells the watcher what this node is waiting for, and the cluster whether its
+    /// view is recent enough for an election.
+    pub(crate) fn attend(&mut self) {
+        if self.clock.now_ms() < self.cluster.deadline() {
+            return;
+        }
+        self.attention.set_concern(self.concern());
+        let outdated = self.attention.is_outdated(self.view.block.hash);
+        self.cluster.set_view_outdated(outdated);
+    }
+
+    fn concern(&self) -> Option<Reason> {
+        if self.cluster.expects_election() {
+            Some(Reason::Election)
+        } else if self.doubts_leader() {
+            Some(Reason::Suspicion)
+        } else {
+            self.awaits_membership().then_some(Reason::Membership)
+        }
+    }
+
+    /// True before the leader is suspected, so that the view is recent by the time an election starts.
+    fn doubts_leader(&self) -> bool {
+        let Some(leader) = self.cluster.leader() else {
+            return false;
+        };
+        if leader == self.config.token {
+            return !self.cluster.in_office();
+        }
+        let timing = &self.config.timing;
+        let late_ms = timing.heartbeat_ms.midpoint(timing.suspect_ms);
+        let mut peers = self.cluster.peers();
+        let late = peers.any(|(token, _, silent_ms, _)| token == leader && silent_ms >= late_ms);
+        late || !self.cluster.claims_its_quorum(leader)
+    }
+
+    /// Whether a registration, a seat or a removal is waiting for a transaction or for confirmations.
+    fn awaits_membership(&self) -> bool {
+        let own = self.view.member(self.config.token);
+        let registered = own.is_some_and(|m| m.incarnation == self.membership.incarnation);
+        let unseated = self.view.members.iter().any(|m| m.active && !m.seated);
+        let logged = self
+            .engine
+            .with_state(|state| state.members.as_ref().map(|m| m.roster_hash));
+        let unlogged = logged.is_some_and(|roster| roster != self.view.roster_hash());
+        !registered || unseated || unlogged || self.desk.is_leaving()
+    }
+
     pub(crate) fn sight(&mut self, sight: Sight) {
         match sight {
             Sight::View(view) => self.see(*view),

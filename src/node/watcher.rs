@@ -1,14 +1,22 @@
-//! Polls the contract: the newest block every 250 ms or on request, and the whole view when that block has changed.
-//! An endpoint that does not answer is reported.
+//! Polls the contract and reports an endpoint that does not answer. A development chain is polled every 250 ms. On any
+//! other chain, `schedule` decides when.
 //!
 //! Each view that moves the node forward descends from the one before it, starting with the view that showed its
 //! registration. Otherwise `Sight::Turned` is sent first.
 
+mod attention;
+mod schedule;
+
+pub(crate) use attention::Attention;
+pub(crate) use schedule::Reason;
+
 use crate::facts::Trouble;
 use crate::partings::gone;
+use schedule::{Poll, Schedule, needs_newest_block};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use synod_chain::{Chain, ChainError, Ending, Wallet};
+use synod_chain::follow::ancestry_requests;
+use synod_chain::{Chain, ChainError, Ending, Wallet, urgent};
 use synod_counter::Gate;
 use synod_wire::{BlockRef, ChainView, Incarnation, Token};
 use tokio::sync::{Notify, mpsc};
@@ -18,6 +26,13 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 const LOOK_AT_MOST_EVERY: Duration = Duration::from_millis(15);
 /// And at a block that we have passed by: a broken leader may name any.
 const LOOK_BACK_AT_MOST_EVERY: Duration = Duration::from_millis(100);
+
+/// Requests for the newest block, to an endpoint that confirms another's answer.
+const PROBE_REQUESTS: u64 = 2;
+/// Requests for a view of fewer than 100 tokens, including its block.
+const VIEW_REQUESTS: u64 = PROBE_REQUESTS + 2;
+/// The longest ancestry walk that a routine poll makes for a contract that has not changed.
+const ROUTINE_WALK_MAX: u64 = 3;
 
 /// Between two attempts to get an orphaned registration into a block again.
 const RESEND_EVERY: Duration = Duration::from_secs(3);
@@ -83,92 +98,251 @@ impl Registration {
     }
 }
 
-impl Watcher {
-    /// Runs until the receiver is gone.
-    pub async fn follow(self, sights: mpsc::Sender<Sight>) {
-        self.follow_from(None, sights).await;
+/// Whether a routine poll may drop an unchanged view that is `distance` blocks ahead of the last one. Checking its
+/// ancestry would take many requests now, and takes one when the last view is deep enough. The node never acts on a
+/// dropped view, so the check is only postponed.
+fn may_defer(distance: u64) -> bool {
+    ancestry_requests(distance) > ROUTINE_WALK_MAX
+}
+
+/// What the watcher remembers between polls.
+#[derive(Default)]
+struct Position {
+    /// The newest block that was delivered. A shorter chain is ignored until it is the longer one.
+    seen: Option<BlockRef>,
+    /// The newest view that was delivered.
+    listed: Option<Box<ChainView>>,
+    /// Start of the period in which the endpoint could not show whether `seen` is on its chain.
+    short_since: Option<Instant>,
+    /// The driver was told of a failure and has had no current view since.
+    troubled: bool,
+    /// When orphaned transactions were last sent, while the registration is among them.
+    resent: Option<Instant>,
+    looked_back: Option<Instant>,
+    /// Estimated requests of the current poll, to each endpoint.
+    requests: u64,
+}
+
+impl Position {
+    fn concern(&self) -> Option<Reason> {
+        if self.troubled || self.short_since.is_some() {
+            return Some(Reason::Endpoint);
+        }
+        self.resent.map(|_| Reason::Membership)
     }
 
-    /// As [`Watcher::follow`], for a node that has read the chain before.
-    pub(crate) async fn follow_from(self, own: Option<Registration>, sights: mpsc::Sender<Sight>) {
-        // the newest that was read; a shorter chain is no news until it is the longer one
-        let mut seen: Option<BlockRef> = own.map(|own| own.block);
-        let mut short_since: Option<Instant> = None;
-        let mut troubled = false;
-        let mut resent: Option<Instant> = None;
-        let mut looked_back: Option<Instant> = None;
-        let mut listed: Option<Box<ChainView>> = None;
+    /// Takes note of a sight. Returns its view if that moves the node forward.
+    fn advance(&mut self, sight: &Sight) -> Option<Box<ChainView>> {
+        match sight {
+            Sight::Turned(..) => {
+                (self.seen, self.short_since, self.resent) = (None, None, Some(Instant::now()));
+                None
+            }
+            Sight::View(view)
+                if self
+                    .seen
+                    .is_none_or(|seen| view.block.number >= seen.number) =>
+            {
+                self.seen = Some(view.block);
+                Some(view.clone())
+            }
+            Sight::View(_) | Sight::Past(_) | Sight::Trouble(_) | Sight::Ended(..) => None,
+        }
+    }
+
+    fn is_unchanged(&self, view: &ChainView) -> bool {
+        self.listed.as_deref().is_some_and(|listed| {
+            let moved = ChainView {
+                block: view.block,
+                ..listed.clone()
+            };
+            moved == *view
+        })
+    }
+}
+
+/// Mean time between the blocks of two views.
+fn block_ms(before: BlockRef, now: BlockRef) -> Option<u64> {
+    let elapsed_ms = now.time.saturating_sub(before.time).saturating_mul(1_000);
+    elapsed_ms.checked_div(now.number.saturating_sub(before.number))
+}
+
+fn ms_since(epoch: Instant) -> u64 {
+    u64::try_from(epoch.elapsed().as_millis()).unwrap_or(u64::MAX)
+}
+
+impl Watcher {
+    /// Polls every 250 ms until the receiver is gone.
+    pub async fn follow(self, sights: mpsc::Sender<Sight>) {
+        self.follow_from(None, Arc::default(), sights).await;
+    }
+
+    /// As [`Watcher::follow`], for a node that has read the chain before, and at the rate that `attention` sets.
+    pub(crate) async fn follow_from(
+        self,
+        own: Option<Registration>,
+        attention: Arc<Attention>,
+        sights: mpsc::Sender<Sight>,
+    ) {
+        let mut at = Position {
+            seen: own.map(|own| own.block),
+            ..Position::default()
+        };
         let (parted, partings) = mpsc::channel(PARTINGS_MAX);
         tokio::spawn(tell_endings(self.chain.clone(), partings, sights.clone()));
+        let epoch = Instant::now();
+        let mut schedule = attention.idle_ms.map(Schedule::new);
+        let mut reason = Some(Reason::Member);
         loop {
-            if let Some(number) = self.gate.passed_by()
-                && looked_back.is_none_or(|at| at.elapsed() >= LOOK_BACK_AT_MOST_EVERY)
-            {
-                looked_back = Some(Instant::now());
-                if let Some(past) = self.look_back(number).await
-                    && sights.send(past).await.is_err()
-                {
-                    return;
-                }
-            }
-            let first = listed.is_none();
-            let mut news = match self.look(seen, troubled || first, &mut short_since).await {
-                Ok(news) => {
-                    // who lags says nothing that counts
-                    troubled &= short_since.is_some();
-                    news
-                }
-                Err(why) => {
-                    // silence takes nothing back, and whoever comes back from it may lag
-                    (troubled, short_since) = (true, None);
-                    vec![Sight::Trouble(Trouble::from(&why))]
-                }
+            let started = ms_since(epoch);
+            let electing = *attention.concern.borrow() == Some(Reason::Election);
+            let polling = self.poll(&mut at, reason, &attention);
+            let news = if electing {
+                urgent(polling).await
+            } else {
+                polling.await
             };
-            if first {
-                self.add_history(&mut news).await;
-            }
             let mut newest = None;
             for sight in news {
-                match &sight {
-                    Sight::Turned(..) => {
-                        (seen, short_since, resent) = (None, None, Some(Instant::now()));
-                    }
-                    Sight::View(view)
-                        if seen.is_none_or(|seen| view.block.number >= seen.number) =>
-                    {
-                        seen = Some(view.block);
-                        newest = Some(view.clone());
-                    }
-                    Sight::View(_) | Sight::Past(_) | Sight::Trouble(_) | Sight::Ended(..) => {}
-                }
+                newest = at.advance(&sight).or(newest);
                 if sights.send(sight).await.is_err() {
                     return;
                 }
             }
+            let mut progress = false;
             if let Some(view) = newest {
-                resent = resent.filter(|_| own.is_some_and(|own| own.is_orphaned(&view)));
-                let before = listed.replace(view.clone());
-                if let Some(before) = before.filter(|before| gone(before, &view).next().is_some()) {
-                    // without a place people read that the transaction is not known
-                    let _ = parted.try_send((before, view));
+                attention.confirm(view.block);
+                at.resent = at
+                    .resent
+                    .filter(|_| own.is_some_and(|own| own.is_orphaned(&view)));
+                if let Some(before) = at.listed.replace(view.clone()) {
+                    progress =
+                        (before.term, before.roster_hash()) != (view.term, view.roster_hash());
+                    if let Some((schedule, ms)) =
+                        schedule.as_mut().zip(block_ms(before.block, view.block))
+                    {
+                        schedule.observe_block_time(ms);
+                    }
+                    if gone(&before, &view).next().is_some() {
+                        // If the queue is full, the log says that the transaction is not known.
+                        let _ = parted.try_send((before, view));
+                    }
                 }
             }
-            if resent.is_some_and(|at| at.elapsed() >= RESEND_EVERY) {
-                resent = Some(Instant::now());
+            if at.resent.is_some_and(|sent| sent.elapsed() >= RESEND_EVERY) {
+                at.resent = Some(Instant::now());
                 self.resend().await;
             }
-            self.wait_for_next_poll().await;
+            let requests = std::mem::take(&mut at.requests);
+            let Some(schedule) = &mut schedule else {
+                self.wait_briefly(&attention).await;
+                continue;
+            };
+            let ended = ms_since(epoch);
+            schedule.record(Poll {
+                reason,
+                started,
+                ended,
+                requests,
+                progress,
+            });
+            reason = self.wait(schedule, epoch, &attention, at.concern()).await;
         }
     }
 
-    async fn wait_for_next_poll(&self) {
+    async fn wait_briefly(&self, attention: &Attention) {
         let behind = self.gate.behind();
         tokio::time::sleep(LOOK_AT_MOST_EVERY).await;
         tokio::select! {
             () = tokio::time::sleep(LOOK_EVERY) => {}
             () = self.driver.notified() => {}
             () = behind.notified() => {}
+            () = attention.strangers.notified() => {}
         }
+    }
+
+    /// Waits until the next poll is due, and returns its reason. `own` is the watcher's own concern.
+    async fn wait(
+        &self,
+        schedule: &mut Schedule,
+        epoch: Instant,
+        attention: &Attention,
+        own: Option<Reason>,
+    ) -> Option<Reason> {
+        let (behind, mut concern) = (self.gate.behind(), attention.concern.subscribe());
+        tokio::time::sleep(LOOK_AT_MOST_EVERY).await;
+        loop {
+            let now = ms_since(epoch);
+            schedule.set_concern(now, own.max(*concern.borrow_and_update()));
+            let (due, reason) = schedule.next(now);
+            if due <= now {
+                return reason;
+            }
+            let hint = tokio::select! {
+                () = tokio::time::sleep(Duration::from_millis(due - now)) => continue,
+                _ = concern.changed() => continue,
+                () = self.driver.notified() => Reason::Member,
+                () = behind.notified() => Reason::Member,
+                () = attention.strangers.notified() => Reason::Stranger,
+            };
+            schedule.hint(ms_since(epoch), hint);
+        }
+    }
+
+    /// Everything that one poll has to tell the driver.
+    async fn poll(
+        &self,
+        at: &mut Position,
+        reason: Option<Reason>,
+        attention: &Attention,
+    ) -> Vec<Sight> {
+        let mut past = Vec::new();
+        if needs_newest_block(reason) {
+            past = self.look_at_refused_roster(at, attention).await;
+        }
+        let mut news = match self.look(at, reason, attention).await {
+            Ok(news) => {
+                // An endpoint that lags has not recovered.
+                at.troubled &= at.short_since.is_some();
+                news
+            }
+            Err(why) => {
+                // An outage is no reorganisation, and the endpoint may lag when it returns.
+                (at.troubled, at.short_since) = (true, None);
+                vec![Sight::Trouble(Trouble::from(&why))]
+            }
+        };
+        if at.listed.is_none() {
+            self.add_history(&mut news).await;
+        }
+        past.extend(news);
+        past
+    }
+
+    /// Reads the block of a membership that this node refused. A frugal node may have seen the change later than the
+    /// leader did, so it also reads the block from which the confirmations count.
+    async fn look_at_refused_roster(&self, at: &mut Position, attention: &Attention) -> Vec<Sight> {
+        let rested = at
+            .looked_back
+            .is_none_or(|last| last.elapsed() >= LOOK_BACK_AT_MOST_EVERY);
+        // For a later block, the newest view is usually enough. If it is not, the leader is refused again.
+        let passed = |number: &u64| at.seen.is_none_or(|seen| *number <= seen.number);
+        let Some(number) = self.gate.passed_by().filter(passed).filter(|_| rested) else {
+            return Vec::new();
+        };
+        at.looked_back = Some(Instant::now());
+        let depth =
+            Some(attention.confirmations).filter(|depth| *depth > 0 && attention.is_frugal());
+        let mut past = Vec::new();
+        for number in depth
+            .map(|depth| number.saturating_sub(depth))
+            .into_iter()
+            .chain([number])
+        {
+            at.requests += VIEW_REQUESTS;
+            past.extend(self.look_back(number).await);
+        }
+        past
     }
 
     async fn look_back(&self, number: u64) -> Option<Sight> {
@@ -202,32 +376,44 @@ impl Watcher {
         }
     }
 
-    /// One poll. `force` asks for a view even if the newest block is still `seen`. `short_since` is the start of the
-    /// period in which the endpoint could not show whether `seen` is on its chain.
+    /// Reads the contract at the newest block, and checks that this block descends from the last one.
     async fn look(
         &self,
-        seen: Option<BlockRef>,
-        force: bool,
-        short_since: &mut Option<Instant>,
+        at: &mut Position,
+        reason: Option<Reason>,
+        attention: &Attention,
     ) -> Result<Vec<Sight>, ChainError> {
-        let newest = self.chain.head().await?;
-        if !force && seen.is_some_and(|seen| seen.hash == newest.hash) {
-            *short_since = None;
-            return Ok(Vec::new());
+        let force = at.troubled || at.listed.is_none();
+        // A routine poll almost always finds a new block, so it does not ask first.
+        if reason.is_some() {
+            at.requests += PROBE_REQUESTS;
+            let newest = self.chain.head().await?;
+            if !force && at.seen.is_some_and(|seen| seen.hash == newest.hash) {
+                at.short_since = None;
+                attention.confirm(newest);
+                return Ok(Vec::new());
+            }
         }
-        // The chain may have changed since `newest`, so everything below is about the view's own block.
+        // The chain may have changed since the probe, so everything below is about the view's own block.
+        at.requests += VIEW_REQUESTS;
         let view = Box::new(self.chain.view().await?);
-        let Some(seen) = seen else {
+        let Some(seen) = at.seen else {
             return Ok(vec![Sight::View(view)]);
         };
+        let distance = view.block.number.saturating_sub(seen.number);
+        let routine = !needs_newest_block(reason) && !force && at.short_since.is_none();
+        if routine && may_defer(distance) && at.is_unchanged(&view) {
+            return Ok(Vec::new());
+        }
+        at.requests += ancestry_requests(distance);
         let ancestor = self.chain.ancestor(view.block, seen.number).await?;
         let turned = match ancestor {
             Some(hash) => {
-                *short_since = None;
+                at.short_since = None;
                 hash != seen.hash
             }
             // The endpoint may only lag.
-            None => short_since.get_or_insert_with(Instant::now).elapsed() > self.short_max,
+            None => at.short_since.get_or_insert_with(Instant::now).elapsed() > self.short_max,
         };
         if turned {
             let again = self.chain.send_again(&self.wallet).await?;
