@@ -6,7 +6,9 @@ use crate::Cluster;
 impl Cluster {
     /// While the view is outdated, this node neither stands nor signs.
     pub fn set_view_outdated(&mut self, outdated: bool) {
-        self.view_outdated = outdated;
+        if std::mem::replace(&mut self.view_outdated, outdated) {
+            self.extend_window();
+        }
     }
 
     /// Whether an election or a hand-over is due and enough voters are reachable to decide it.

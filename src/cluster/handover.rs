@@ -237,6 +237,14 @@ impl Cluster {
         self.act_due = self.now;
     }
 
+    /// Time spent waiting for a view does not count against an open window, up to the length of one more.
+    pub(crate) fn extend_window(&mut self) {
+        let (now, window_ms) = (self.now, self.window_ms());
+        if let Some(open) = self.hand_over.as_mut().filter(|h| now < h.until) {
+            open.until = now.min(open.since + window_ms) + window_ms;
+        }
+    }
+
     /// Whom the leader in office names for the term that follows, while the window is open.
     pub(crate) fn handed_to(&self) -> Option<Token> {
         let open = |h: &HandOver| self.now < h.until && self.next_term() == Some(h.term);

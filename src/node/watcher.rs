@@ -33,6 +33,8 @@ const PROBE_REQUESTS: u64 = 2;
 const VIEW_REQUESTS: u64 = PROBE_REQUESTS + 2;
 /// The longest ancestry walk that a routine poll makes for a contract that has not changed.
 const ROUTINE_WALK_MAX: u64 = 3;
+/// Polls in a row that may postpone a longer walk. A chain that pauses would otherwise postpone it for ever.
+const DEFERRALS_MAX: u32 = 5;
 
 /// Between two attempts to get an orphaned registration into a block again.
 const RESEND_EVERY: Duration = Duration::from_secs(3);
@@ -101,8 +103,8 @@ impl Registration {
 /// Whether a routine poll may drop an unchanged view that is `distance` blocks ahead of the last one. Checking its
 /// ancestry would take many requests now, and takes one when the last view is deep enough. The node never acts on a
 /// dropped view, so the check is only postponed.
-fn may_defer(distance: u64) -> bool {
-    ancestry_requests(distance) > ROUTINE_WALK_MAX
+fn may_defer(distance: u64, deferrals: u32) -> bool {
+    ancestry_requests(distance) > ROUTINE_WALK_MAX && deferrals < DEFERRALS_MAX
 }
 
 /// What the watcher remembers between polls.
@@ -119,6 +121,8 @@ struct Position {
     /// When orphaned transactions were last sent, while the registration is among them.
     resent: Option<Instant>,
     looked_back: Option<Instant>,
+    /// Views dropped since the last ancestry check.
+    deferrals: u32,
     /// Estimated requests of the current poll, to each endpoint.
     requests: u64,
 }
@@ -402,9 +406,11 @@ impl Watcher {
         };
         let distance = view.block.number.saturating_sub(seen.number);
         let routine = !needs_newest_block(reason) && !force && at.short_since.is_none();
-        if routine && may_defer(distance) && at.is_unchanged(&view) {
+        if routine && may_defer(distance, at.deferrals) && at.is_unchanged(&view) {
+            at.deferrals += 1;
             return Ok(Vec::new());
         }
+        at.deferrals = 0;
         at.requests += ancestry_requests(distance);
         let ancestor = self.chain.ancestor(view.block, seen.number).await?;
         let turned = match ancestor {

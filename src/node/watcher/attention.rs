@@ -37,7 +37,7 @@ impl Attention {
         let idle_ms = match config.chain_id {
             // A development chain costs nothing to poll, so a short `--stale-after` is enforced promptly.
             DEVELOPMENT_CHAIN => config.stale_after.map(|stale| {
-                u64::try_from(stale.as_millis()).map_or(IDLE_MS, |ms| ms.min(IDLE_MS))
+                u64::try_from(stale.as_millis() / 2).map_or(IDLE_MS, |ms| ms.min(IDLE_MS))
             }),
             _ => Some(IDLE_MS),
         };

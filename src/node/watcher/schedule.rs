@@ -11,6 +11,10 @@ pub(crate) const IDLE_MS: u64 = 25_000;
 const PACE_MIN_MS: u64 = 1_000;
 /// Longest interval at the start of an election, and between hints that keep coming.
 const PACE_MAX_MS: u64 = 2_000;
+/// A concern's interval is at least this many times the duration of the last poll, up to [`SLOW_PACE_MAX_MS`]. This
+/// leaves most of a rate-limited endpoint's capacity to the transaction that the node is waiting for.
+const SLOW_FACTOR: u64 = 3;
+const SLOW_PACE_MAX_MS: u64 = 3_000;
 /// A concern's interval is at least its age divided by this.
 const BACKOFF_DIVISOR: u64 = 8;
 /// Interval after a hint's poll. It doubles while hints keep coming and polls find no change.
@@ -79,6 +83,7 @@ pub(crate) struct Schedule {
     /// Shortest block time seen. A chain that mines on demand has long pauses that say nothing about its speed.
     block_ms: Option<u64>,
     last_started: u64,
+    last_duration_ms: u64,
     /// End of the last poll that had to deliver the newest block.
     last_full: u64,
     /// The concern and its start.
@@ -92,6 +97,7 @@ impl Schedule {
             idle_ms,
             block_ms: None,
             last_started: 0,
+            last_duration_ms: 0,
             last_full: 0,
             concern: None,
             lanes: BTreeMap::new(),
@@ -118,6 +124,7 @@ impl Schedule {
 
     pub fn record(&mut self, poll: Poll) {
         self.last_started = poll.started;
+        self.last_duration_ms = poll.ended - poll.started;
         let full = needs_newest_block(poll.reason);
         if full {
             self.last_full = poll.ended;
@@ -168,6 +175,7 @@ impl Schedule {
             | Reason::Suspicion
             | Reason::Election => (block_ms / 2).clamp(PACE_MIN_MS, PACE_MAX_MS),
         };
+        let pace_ms = pace_ms.max(SLOW_PACE_MAX_MS.min(SLOW_FACTOR * self.last_duration_ms));
         let gap_ms = pace_ms.max(self.last_full.saturating_sub(since) / BACKOFF_DIVISOR);
         (gap_ms < self.idle_ms).then_some((self.last_full + gap_ms, reason))
     }

@@ -15,6 +15,7 @@ struct Node {
     now: u64,
     block_ms: u64,
     seen: u64,
+    deferrals: u32,
     requests: u64,
     polls: Vec<u64>,
 }
@@ -28,6 +29,7 @@ impl Node {
             now: 0,
             block_ms,
             seen: 0,
+            deferrals: 0,
             requests: 0,
             polls: Vec::new(),
         }
@@ -56,9 +58,12 @@ impl Node {
         if reason.is_none() || distance > 0 {
             requests += VIEW_REQUESTS;
         }
-        if needs_newest_block(reason) || !may_defer(distance) {
+        if needs_newest_block(reason) || !may_defer(distance, self.deferrals) {
             requests += ancestry_requests(distance);
             self.seen += distance;
+            self.deferrals = 0;
+        } else {
+            self.deferrals += 1;
         }
         self.requests += requests;
         self.polls.push(self.now);
@@ -114,6 +119,22 @@ fn an_election_is_polled_at_once_and_then_at_a_pace_that_suits_the_block_time() 
         assert_eq!(node.gaps(), [pace_ms; 3]);
         node.schedule.set_concern(node.now, None);
         assert_eq!(node.schedule.next(node.now), (node.now + IDLE_MS, None));
+    }
+}
+
+#[test]
+fn slow_polls_leave_the_endpoint_time_for_other_requests() {
+    for (duration_ms, gap_ms) in [(100, 1_000), (600, 1_800), (4_000, 3_000)] {
+        let (mut schedule, reason) = (Schedule::new(IDLE_MS), Some(Reason::Election));
+        schedule.set_concern(0, reason);
+        schedule.record(Poll {
+            reason,
+            started: 0,
+            ended: duration_ms,
+            requests: VIEW_REQUESTS,
+            progress: false,
+        });
+        assert_eq!(schedule.next(duration_ms), (duration_ms + gap_ms, reason));
     }
 }
 
