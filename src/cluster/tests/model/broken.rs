@@ -111,6 +111,9 @@ fn with_a_voter_set_that_is_forgotten_until_it_is_committed_two_of_three_elect_n
 /// The leader restarts while it adds a voter, which is away: then three of four have to vote, and the muted one is among them.
 #[test]
 fn without_the_votes_of_disks_a_leader_that_restarts_while_it_adds_a_voter_leaves_nobody() {
-    let synod = three_and_a_joiner(growing(1, 2));
+    let synod = Synod {
+        tolerance: 0,
+        ..three_and_a_joiner(growing(1, 2))
+    };
     finds_in(synod, Broken::EmptyOfficesChangeNothing, RECOVERS);
 }

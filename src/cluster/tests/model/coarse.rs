@@ -3,29 +3,29 @@
 //! | what | left out |
 //! |---|---|
 //! | a certificate's ballots are signed in one step | whoever signs earlier takes less until then, and its log stays as it is; only a muted node could vote by its disk before the others sign |
-//! | no more certificates are under way than elections are left | one that elects nobody, and only makes its signers rest |
+//! | no more certificates are under way than elections are left | one that elects nobody; it can still be signed and expire earlier |
 //! | whoever signed hears at once that it counted, unless it leads or its promise is over | nothing: until then it takes nothing from anybody |
 //! | whoever followed a leader that restarts hears of it at once | nothing, for the same reason |
-//! | everybody hears of seats and new sessions at once | whoever does not has no link, or signs for nobody new: as if it were asked later |
+//! | everybody hears of seats and new sessions at once, unless a stale disk meets a lie or a reorganisation | whoever does not has no link, or signs for nobody new: as if it were asked later |
 //! | a leader commits what a quorum holds at once, and whoever has all of its log hears so | a leader or a follower that hears of it later, or never |
 //! | followers that differ by name only are one state | nothing: no rule here looks at names |
-//! | a lie names the first leader or the deceived | another stranger, to whom the node would be as deaf |
+//! | a lie names the first leader, the deceived node, or a candidate that it signed for while muted | another stranger, to whom the node would be as deaf |
 //!
 //! So the names in a printed history may change from step to step.
 
 use super::Synod;
 use super::rules::need;
 use super::search::{Step, smallest};
-use super::state::{Ballots, Id, N, Node, Set, State, View, bit, ids, is_majority};
+use super::state::{Ballots, Disk, Id, N, Node, Set, Signed, State, View, bit, ids, is_majority};
 
-/// Every way to call four nodes of which the first keeps its name.
+/// Every permutation of nodes 1 to 3.
 const NAMINGS: [[Id; N]; 6] = [
-    [0, 1, 2, 3],
-    [0, 1, 3, 2],
-    [0, 2, 1, 3],
-    [0, 2, 3, 1],
-    [0, 3, 1, 2],
-    [0, 3, 2, 1],
+    [0, 1, 2, 3, 4],
+    [0, 1, 3, 2, 4],
+    [0, 2, 1, 3, 4],
+    [0, 2, 3, 1, 4],
+    [0, 3, 1, 2, 4],
+    [0, 3, 2, 1, 4],
 ];
 
 impl Synod {
@@ -35,25 +35,28 @@ impl Synod {
     }
 
     /// Whom an endpoint may pretend to be in office.
-    pub fn liars_choice(&self, id: Id) -> Set {
+    pub fn liars_choice(&self, s: &State, id: Id) -> Set {
         if self.coarse {
-            bit(0) | bit(id)
+            bit(0) | bit(id) | s.nodes[id].signed.candidates
         } else {
             self.members
         }
     }
 
-    /// Only smallest majorities: a ballot more makes one more node rest.
+    /// Only smallest majorities, because a further ballot only binds one more node. A cold start may need them all.
     pub fn certificates(&self, s: &State, candidate: Id, steps: &mut Vec<Step>) {
-        // where muted nodes may sign, a ballot that elects nobody makes one of them vote
-        let counts = self.budget.cold_ballots > 0
-            || s.certificates_under_way() < usize::from(s.left.elections);
-        if !self.coarse || s.left.elections == 0 || !counts {
+        if !self.coarse || s.certificates_under_way() >= usize::from(s.left.elections) {
             return;
         }
         let enough = |signers: Set| is_majority(signers | bit(candidate), s.chain.seated);
-        let signers = smallest(self.members & !bit(candidate), enough);
-        steps.extend(signers.map(|signers| Step::Certify { candidate, signers }));
+        let others = self.members & !bit(candidate);
+        let certify = |signers| Step::Certify { candidate, signers };
+        if s.left.cold_ballots > 0 && s.nodes.iter().any(Node::is_muted) {
+            let subsets = (0..=others).filter(|set| set & !others == 0 && enough(*set));
+            steps.extend(subsets.map(certify));
+        } else {
+            steps.extend(smallest(others, enough).map(certify));
+        }
     }
 
     pub fn certify(&self, s: &mut State, candidate: Id, signers: Set) -> Option<()> {
@@ -66,17 +69,17 @@ impl Synod {
     }
 
     pub fn mine_and_tell(&self, s: &mut State, candidate: Id) -> Option<()> {
-        let signers = s.ballots[candidate].signers | bit(candidate);
+        let signers = s.ballots[candidate].all() | bit(candidate);
         self.mine(s, candidate)?;
         let term = s.chain.term;
         self.tell(s, signers, |node| node.promise == term);
         Some(())
     }
 
-    pub fn restart_and_tell(&self, s: &mut State, id: Id, kept: u8) -> Option<()> {
+    pub fn restart_and_tell(&self, s: &mut State, id: Id, disk: Disk) -> Option<()> {
         let followers = ids(self.members & !bit(id)).filter(|f| s.nodes[*f].leader() == bit(id));
         let followers = followers.fold(0, |set, f| set | bit(f));
-        self.restart(s, id, kept)?;
+        self.restart(s, id, disk)?;
         self.tell(s, followers, |_| true);
         Some(())
     }
@@ -147,6 +150,8 @@ impl State {
             before: self.before.map(|(term, leader)| (term, set(leader))),
             mandate: set(self.mandate),
             deceived: set(self.deceived),
+            restored: (self.restored.0, set(self.restored.1)),
+            erased: (self.erased.0, set(self.erased.1)),
             acked: self.acked.renamed(set),
             officers: self.officers.map(set),
             ..*self
@@ -156,11 +161,18 @@ impl State {
             new.nodes[*name] = Node {
                 view: view(node.view),
                 log: node.log.renamed(set),
+                signed: Signed {
+                    candidates: set(node.signed.candidates),
+                    ..node.signed
+                },
+                awaits: (node.awaits.0, set(node.awaits.1)),
                 acks: each(node.acks),
                 ..node
             };
             new.ballots[*name] = Ballots {
                 signers: set(ballots.signers),
+                unseated: set(ballots.unseated),
+                disks: set(ballots.disks),
                 ..ballots
             };
         }

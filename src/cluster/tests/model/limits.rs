@@ -2,7 +2,7 @@
 //! repairs one of them in the code repairs it in the model, and moves the test to `runs.rs`.
 
 use super::search::{ELECTED_WINS, NOTHING_LOST, Step};
-use super::state::{Body, Budget, State, bit};
+use super::state::{Body, Budget, Disk, State, bit};
 use super::{CALM, Synod, search, three, three_and_a_joiner};
 use stateright::Model;
 
@@ -33,37 +33,32 @@ fn a_promise_does_not_survive_a_reorganisation() {
     fails(Synod { strict, ..synod }, ELECTED_WINS);
 }
 
-/// Node 2 is elected and leads by the vote of node 1. The chain takes that election back, and node 1 comes back with an
-/// older disk. For the chain, node 0 is in office: node 1 takes its appends and knows no better. So node 0 acknowledges what
-/// node 2 does not have.
+/// Node 2 is elected and wins the Raft vote with node 1. The chain removes that election, and a rollback erases the
+/// vote from node 1's disk. The contract names node 0 again, so node 1 acknowledges its writes. Nodes 0 and 1 cannot
+/// tell this from a dead node 2 and an ordinary restart. `stale.rs` shows that a reorganisation loses nothing otherwise.
 #[test]
-fn a_reorganisation_and_one_older_disk_lose_what_was_acknowledged() {
-    let (restarts, rollbacks, reorganisations) = (1, 1, 1);
-    fails(
-        three(Budget {
-            restarts,
-            rollbacks,
-            reorganisations,
-            ..CALM
-        }),
-        NOTHING_LOST,
-    );
+fn a_leader_restored_by_a_reorganisation_loses_writes_with_a_disk_that_forgot_its_successor() {
+    let (restarts, rollbacks, reorganisations, strict) = (1, 1, 1, true);
+    let synod = three(Budget {
+        restarts,
+        rollbacks,
+        reorganisations,
+        ..CALM
+    });
+    fails(Synod { strict, ..synod }, NOTHING_LOST);
 }
 
-/// The leader is out of reach, one of the two others comes back with an older disk: too few are unmuted, so they start cold.
-/// No majority has restarted, and all but one disk are whole.
+/// The leader is unreachable and a follower restarts with a stale disk, so the two followers start cold.
 #[test]
-fn a_cold_start_of_two_loses_what_one_older_disk_had_acknowledged() {
-    let (restarts, rollbacks, cold_ballots) = (1, 1, 1);
-    fails(
-        three(Budget {
-            restarts,
-            rollbacks,
-            cold_ballots,
-            ..CALM
-        }),
-        NOTHING_LOST,
-    );
+fn at_tolerance_0_a_cold_start_of_two_loses_what_one_stale_disk_had_acknowledged() {
+    let (restarts, rollbacks, cold_ballots, tolerance) = (1, 1, 1, 0);
+    let synod = three(Budget {
+        restarts,
+        rollbacks,
+        cold_ballots,
+        ..CALM
+    });
+    fails(Synod { tolerance, ..synod }, NOTHING_LOST);
 }
 
 /// A fourth voter counts in the log before it has a seat. If only that one holds the leader's last entry when the leader dies, the contract takes no
@@ -91,6 +86,12 @@ fn a_leader_that_dies_while_a_voter_is_added_may_be_missed_until_it_is_back() {
         !synod.recovers_without(&s, bit(0)),
         "repaired? then say so in the code"
     );
-    let s = take(s, Step::Restart { id: 0, kept: 3 });
+    let s = take(
+        s,
+        Step::Restart {
+            id: 0,
+            disk: Disk::Current,
+        },
+    );
     assert!(synod.recovers_without(&s, 0), "by its disk");
 }

@@ -5,6 +5,7 @@
 //! | step | rule in the code |
 //! |---|---|
 //! | `Sign`, `Expire` | `ballots.rs`, `candidate.rs`: who may sign for whom; the promise and its end |
+//! | `Sign`, `Mine`, `Seek` in a cold start | the rollback tolerance, modelled in `tolerance.rs` and checked in `stale.rs` |
 //! | `Mine`, `Seat`, `Reorganise` | `elect`, `seat` in `contracts/src/DstackMembershipNFT.sol`; a chain that takes an election back |
 //! | `Look`, `Lie` | `lib.rs` (`look`): what a node believes of the contract |
 //! | `Seek`, `Start` | `office.rs` (`take_office`): the engine elects the winner, which writes its TermStart |
@@ -22,7 +23,7 @@
 //!
 //! Left out: time (anybody may think at any time that the leader is gone, so Bully's waits and ranks only make fewer
 //! elections), hand-over, lost answers (a leader may commit late or never instead), engine votes that elect nobody,
-//! leases, snapshots, the log's birth, leaving members, two changes of the voters, votes of muted nodes without a seat (`unseated.rs`), anchors, gas, and whoever
+//! leases, snapshots, the log's birth, leaving members, two changes of the voters, votes of muted nodes without a seat at tolerance 0, `synod recover`, the detection of stale disks, anchors, gas, and whoever
 //! forges messages.
 //! Assumed: a signer hears of an election before its promise for it ends. `limits.rs` says what does not hold.
 //!
@@ -39,8 +40,11 @@ mod recovery;
 mod rules;
 mod runs;
 mod search;
+mod stale;
 mod state;
+mod tolerance;
 
+use search::Step;
 use state::{Budget, Set};
 use stateright::{Checker, HasDiscoveries, Model};
 use std::io::Write;
@@ -60,6 +64,24 @@ enum Broken {
     VotersWaitForCommit,
     /// However many are elected in vain, muted nodes stay mute.
     EmptyOfficesChangeNothing,
+    /// The tolerance is checked against the seats instead of the log's voter sets.
+    OnlySeatsCount,
+    /// A cold start does not ask voters without a seat for ballots.
+    UnseatedNotAsked,
+    /// The last leader resumes although it has restarted.
+    ResumeAfterRestart,
+    /// A leader resumes although the contract has had a later term.
+    ResumeAfterLaterTerm,
+    /// A node resumes a term for which it has not applied its own TermStart.
+    ResumeWithoutTermStart,
+    /// A muted node grants Raft votes as soon as it has signed a ballot.
+    VoteAfterSigning,
+    /// A muted signer is unmuted by the term's TermStart, even if it lacks the rest of the winner's log.
+    UnmuteAtTermStart,
+    /// The winner of a cold start needs only a majority of Raft votes, not those of all its signers.
+    AnyRaftMajority,
+    /// A winner that still leads its old Raft term needs no new vote, even if another node has led since.
+    KeepsRaftLeadership,
 }
 
 /// The model: who there is, and what may happen to them.
@@ -68,6 +90,10 @@ struct Synod {
     members: Set,
     /// Seated, and voters of the log, from the beginning.
     founders: Set,
+    /// `--rollback-tolerance`.
+    tolerance: u32,
+    /// Steps before the search begins. They cost no budget.
+    prefix: Vec<Step>,
     budget: Budget,
     broken: Option<Broken>,
     /// Fewer and larger steps, and nodes without names (`coarse.rs`).
@@ -92,6 +118,8 @@ fn three(budget: Budget) -> Synod {
     Synod {
         members: 0b0111,
         founders: 0b0111,
+        tolerance: 1,
+        prefix: Vec::new(),
         budget,
         broken: None,
         coarse: false,

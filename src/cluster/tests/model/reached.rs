@@ -2,7 +2,7 @@
 //! in these states as in all others, a way to the next leader among it.
 
 use super::Synod;
-use super::state::{Body, Entry, Mute, Node, State};
+use super::state::{Body, Entry, Mute, Node, State, bit, ids};
 use stateright::Property;
 
 type Condition = fn(&Synod, &State) -> bool;
@@ -51,8 +51,8 @@ impl Synod {
                     s.left.lies < synod.budget.lies && s.nodes.iter().any(believes)
                 },
             ),
-            (may.cold_ballots > 0, "a disk votes", |_, s| {
-                let cold = |node: &Node| matches!(node.mute, Mute::Cold(_));
+            (may.cold_ballots > 0, "a disk votes", |synod, s| {
+                let cold = |node: &Node| node.is_muted() && synod.may_vote(node);
                 s.nodes.iter().any(cold)
             }),
             (
@@ -64,9 +64,40 @@ impl Synod {
                 s.chain.seated == synod.members
             }),
         ];
-        let met = sights.into_iter().filter(|(allowed, ..)| *allowed);
+        let all = sights.into_iter().chain(self.cold_start_sights());
+        let met = all.filter(|(allowed, ..)| *allowed);
         met.map(|(_, name, condition)| Property::sometimes(name, condition))
             .collect()
+    }
+
+    fn cold_start_sights(&self) -> [(bool, &'static str, Condition); 3] {
+        let may = &self.budget;
+        let tolerant = self.tolerance > 0 && may.cold_ballots > 0;
+        let founders = self.founders.count_ones();
+        [
+            (tolerant, "the last leader resumes", |_, s| {
+                // Node 0 is in its second term, by the ballot of a muted node, and has needed no Raft vote.
+                let signed =
+                    |node: &Node| (node.signed.term, node.signed.candidates) == (2, bit(0));
+                s.officers[2] == bit(0) && s.nodes[0].raft == 1 && s.nodes.iter().any(signed)
+            }),
+            (
+                tolerant && u32::from(may.restarts.min(may.cold_ballots)) >= founders,
+                "a leader takes office after every node has restarted",
+                |synod, s| {
+                    let all_back = ids(synod.founders).all(|id| s.nodes[id].is_back());
+                    all_back && ids(synod.founders).any(|id| s.in_office(id))
+                },
+            ),
+            (
+                tolerant && may.growth > 0,
+                "a muted voter without a seat votes",
+                |synod, s| {
+                    let mut unseated = ids(synod.members & !s.chain.seated).map(|id| &s.nodes[id]);
+                    unseated.any(|node| node.is_muted() && synod.may_vote(node))
+                },
+            ),
+        ]
     }
 }
 

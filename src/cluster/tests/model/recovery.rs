@@ -3,13 +3,25 @@
 //! without any fault, until one of them holds the office and a quorum has acknowledged all that it holds. A way that is
 //! found is a proof; one that is not found stops the search, and shows the state.
 
-use super::state::{Id, Set, State, bit, ids, is_majority};
+use super::state::{Body, Entry, Id, Set, State, bit, ids, is_majority};
 use super::{Broken, Synod};
 
 /// After a reorganisation the contract may need two elections to get past the log's term.
 const ELECTIONS_MAX: usize = 4;
 /// After so many that led to nobody disks vote. The code waits for more of them (`EMPTY_OFFICES` in `mute.rs`), which changes nothing but the time.
 const EMPTY_OFFICES: usize = 2;
+
+impl State {
+    /// The node must be able to resume. A lie or a reorganisation can leave the TermStart of a later term in its
+    /// log; once that is applied, it needs a cold start like any other node.
+    fn is_last_leader(&self, id: Id) -> bool {
+        let node = &self.nodes[id];
+        let later = |e: &Entry| matches!(e.body, Body::Start(term) if term > self.chain.term);
+        let started = node.log_term() == (self.chain.term, bit(id));
+        let leads = self.chain.leader == bit(id) && !node.is_muted();
+        leads && started && !node.log.entries().iter().any(later)
+    }
+}
 
 impl Synod {
     pub fn recovers(&self, s: &State) -> bool {
@@ -25,16 +37,30 @@ impl Synod {
                 .all(|away| self.recovers_without(s, away))
     }
 
-    /// While voters are added, a majority of each set has to be there, and among them somebody with a seat whom enough may follow. When disks vote, muted
-    /// ones do, too, but for one without a seat: here it waits for a leader, while the code has a winner ask for its vote (`unseated.rs`). `limits.rs` shows what happens else.
+    /// Whether these nodes must be enough. They need a majority of every voter set. While a voter is added, they
+    /// also need a seated candidate that a majority may follow; `limits.rs` shows what happens otherwise.
     fn counts(&self, s: &State, present: Set) -> bool {
         let decides = |id: Id, part: Set| self.decide(&s.nodes[id].log, part);
-        let voters = ids(self.members).all(|id| decides(id, present));
-        let votes = |id: &Id| s.chain.seated & bit(*id) != 0 || s.nodes[*id].mute.may_vote();
-        let willing = ids(present).filter(votes);
-        let willing = willing.fold(0, |set, id| set | bit(id));
-        let can_win = |id: Id| decides(id, s.as_far_as(id, willing));
-        voters && (!self.grows(s) || ids(present & s.chain.seated).any(can_win))
+        if !ids(self.members).all(|id| decides(id, present)) {
+            return false;
+        }
+        let muted = ids(present).filter(|id| s.nodes[*id].is_muted());
+        let muted = muted.fold(0, |set, id| set | bit(id));
+        // At tolerance 0 the winner asks unseated voters after the election, which the model omits.
+        let willing = match self.tolerance {
+            0 => present & (s.chain.seated | !muted),
+            _ => present,
+        };
+        let can_win = |id: Id| {
+            let (node, signers) = (&s.nodes[id], s.as_far_as(id, willing));
+            let trusted = self.tolerates(&node.log, signers, muted) || s.is_last_leader(id);
+            decides(id, signers) && is_majority(signers, s.chain.seated) && trusted
+        };
+        // Without a change of the voters, these cases hold whatever the logs contain.
+        let plain = self.tolerance == 0
+            || muted == 0
+            || present == self.members && self.members.count_ones() > 2;
+        plain && !self.grows(s) || ids(present & s.chain.seated).any(can_win)
     }
 
     pub fn recovers_without(&self, s: &State, away: Set) -> bool {
@@ -44,7 +70,7 @@ impl Synod {
             if self.takes_office(&mut s, present) {
                 return true;
             }
-            let disks_vote = in_vain >= EMPTY_OFFICES && disks_ever_vote;
+            let disks_vote = (self.tolerance > 0 || in_vain >= EMPTY_OFFICES) && disks_ever_vote;
             if !self.elects(&mut s, present, disks_vote) {
                 return false;
             }
@@ -64,7 +90,7 @@ impl Synod {
             return false;
         };
         let voters = s.as_far_as(leader, present) & !bit(leader);
-        let willing = ids(voters).filter(|v| s.nodes[*v].mute.may_vote());
+        let willing = ids(voters).filter(|v| self.may_vote(&s.nodes[*v]));
         let willing = willing.fold(0, |set, v| set | bit(v));
         if !s.in_office(leader) {
             self.attempt(s, |s| self.start(s, leader));
@@ -88,7 +114,7 @@ impl Synod {
         ranked.sort_by_key(|id| std::cmp::Reverse((s.nodes[*id].log.position(), *id)));
         // else muted nodes stand and sign only when the others are too few (`mute.rs`, `watch_cold_start`)
         [disks_vote, true].into_iter().any(|cold| {
-            let speaks = |id: &Id| cold || s.nodes[*id].mute.may_vote();
+            let speaks = |id: &Id| cold || !s.nodes[*id].is_muted();
             let voters: Vec<Id> = ranked.iter().copied().filter(speaks).collect();
             voters.iter().any(|candidate| {
                 let mut elected = *s;

@@ -1,7 +1,8 @@
 //! The steps, each with the rule in the code that it stands for. A step answers `None` when a rule refuses it; it knows
 //! no budget, so recovery (`recovery.rs`) takes the same steps as the search.
 
-use super::state::{Ballots, Body, Entry, Fault, Id, Log, Mute, Node, Set, State, View, bit, ids};
+use super::state::{Ballots, Body, Entry, Fault, Id, Log, Mute, Node, Set, Signed, State, View};
+use super::state::{Disk, bit, ids, is_majority};
 use super::{Broken, Synod};
 
 /// For the `?` after it.
@@ -11,7 +12,7 @@ pub fn need(holds: bool) -> Option<()> {
 
 impl State {
     /// `office.rs`, `won`: the contract names us for a term that the log has not given to somebody else.
-    fn won(&self, id: Id) -> Option<u8> {
+    pub fn won(&self, id: Id) -> Option<u8> {
         let (node, (term, leader)) = (&self.nodes[id], self.nodes[id].log_term());
         let view = &node.view;
         let mine = view.leader == bit(id) && view.boots[id] == node.boot;
@@ -35,8 +36,12 @@ impl State {
     }
 
     /// `lib.rs`, `look`: a node learns what the contract says, or what somebody pretends.
-    fn see(&mut self, id: Id, view: View) {
+    fn see(&mut self, synod: &Synod, id: Id, view: View) {
         let node = &mut self.nodes[id];
+        let is_news = (node.view.term, node.view.leader) != (view.term, view.leader);
+        if is_news && view.leader == bit(id) && !synod.keeps_raft_leadership(node, id, view.term) {
+            node.step_down(node.raft);
+        }
         node.view = view;
         if node.promise <= view.term {
             node.promise = 0;
@@ -44,7 +49,8 @@ impl State {
     }
 
     /// What follows by itself from every step.
-    fn settle(&mut self, members: Set) {
+    fn settle(&mut self, synod: &Synod) {
+        let members = synod.members;
         for id in ids(members) {
             let applied = self.nodes[id].log_term().0;
             let highest = self.nodes[id].highest_term();
@@ -57,9 +63,14 @@ impl State {
                 Mute::Target { index, term, .. } if node.committed >= index && applied >= term => {
                     Mute::Unmuted
                 }
-                Mute::Cold(term) if applied >= term => Mute::Unmuted,
                 same => same,
             };
+            if synod.ends_cold_start(node) {
+                node.mute = Mute::Unmuted;
+            }
+            if !node.is_muted() {
+                node.signed = Signed::default();
+            }
             if self.in_office(id) {
                 let officer = &mut self.officers[usize::from(highest)];
                 if *officer != 0 && *officer != bit(id) {
@@ -77,7 +88,7 @@ impl State {
     pub fn release_promises(&mut self, members: Set) {
         for id in ids(members) {
             let promise = self.nodes[id].promise;
-            let counts = |b: &Ballots| b.term == promise && b.signers & bit(id) != 0;
+            let counts = |b: &Ballots| b.term == promise && b.all() & bit(id) != 0;
             let elected = self.chain.term == promise && self.mandate & bit(id) != 0;
             if !self.ballots.iter().any(counts) && !elected {
                 self.nodes[id].promise = 0;
@@ -110,7 +121,8 @@ impl State {
 impl Synod {
     /// Do these voters decide, by the newest voter set in this log?
     pub fn decide(&self, log: &Log, part: Set) -> bool {
-        log.is_quorum(part, self.founders, self.members)
+        let sets = log.voter_sets(self.founders, self.members);
+        sets.into_iter().all(|set| is_majority(part, set))
     }
 
     /// Does this node's engine think so?
@@ -124,8 +136,8 @@ impl Synod {
 
     pub fn look(&self, s: &mut State, id: Id) -> Option<()> {
         need(s.nodes[id].view != s.chain)?;
-        s.see(id, s.chain);
-        s.settle(self.members);
+        s.see(self, id, s.chain);
+        s.settle(self);
         Some(())
     }
 
@@ -135,45 +147,59 @@ impl Synod {
         let term = stands.view.term + 1;
         need(s.linked(signer, candidate) && voter.view.term + 1 == term)?;
         let seated = voter.view.seated & stands.view.seated;
-        need(seated & bit(signer) != 0 && seated & bit(candidate) != 0)?;
+        let has_seat = seated & bit(signer) != 0;
+        need(seated & bit(candidate) != 0 && (has_seat || self.asks_unseated(stands, signer)))?;
         need(stands.log.position() >= voter.log.position())?;
+        let (index, may_resume) = (stands.log.len(), self.may_resume(s, candidate));
         let ballots = &mut s.ballots[candidate];
         if ballots.term != term {
             *ballots = Ballots {
                 term,
                 signers: bit(candidate),
+                ..Ballots::default()
             };
         }
-        need(ballots.signers & bit(signer) == 0)?;
-        ballots.signers |= bit(signer);
+        need(ballots.all() & bit(signer) == 0)?;
+        if has_seat {
+            ballots.signers |= bit(signer);
+        } else {
+            ballots.unseated |= bit(signer);
+        }
         // the candidate's own ballot binds when it hands the certificate in; here a little earlier
         for id in [signer, candidate] {
             let node = &mut s.nodes[id];
             node.promise = node.promise.max(term);
-            if !node.mute.may_vote() {
-                node.mute = Mute::Cold(term);
+            if node.is_muted() {
+                ballots.disks |= bit(id);
+                node.signed.add(term, candidate, index);
             }
         }
-        s.settle(self.members);
+        ballots.resumes = may_resume;
+        if ballots.disks != 0 {
+            s.nodes[candidate].asked_cold = term;
+        }
+        s.settle(self);
         Some(())
     }
 
     /// `elect` in `DstackMembershipNFT.sol`; anyone may send it.
     pub fn mine(&self, s: &mut State, candidate: Id) -> Option<()> {
-        let Ballots { term, mut signers } = s.ballots[candidate];
+        let ballots = s.ballots[candidate];
+        let (term, mut signers) = (ballots.term, ballots.signers);
         if self.broken == Some(Broken::ElectionWithoutQuorum) {
             signers |= bit(candidate);
         } else {
             need(term == s.chain.term + 1)?;
-            need(super::state::is_majority(signers, s.chain.seated))?;
+            need(is_majority(signers, s.chain.seated))?;
         }
         need(s.chain.seated & bit(candidate) != 0)?;
+        self.submit(&mut s.nodes[candidate], &ballots)?;
         s.before = (s.left.reorganisations > 0).then_some((s.chain.term, s.chain.leader));
         s.chain.term += 1;
         s.chain.leader = bit(candidate);
         let honest = self.strict || signers & s.deceived == 0;
         s.mandate = if honest { signers } else { 0 };
-        s.settle(self.members);
+        s.settle(self);
         Some(())
     }
 
@@ -181,16 +207,19 @@ impl Synod {
     pub fn expire(&self, s: &mut State, candidate: Id) -> Option<()> {
         need(s.ballots[candidate].term > 0)?;
         s.ballots[candidate] = Ballots::default();
-        s.settle(self.members);
+        s.settle(self);
         Some(())
     }
 
     /// The chain lacks its last election; its transaction may be mined again.
     pub fn reorganise(&self, s: &mut State) -> Option<()> {
         (s.chain.term, s.chain.leader) = s.before.take()?;
+        if self.budget.rollbacks > 0 {
+            s.restored = (s.chain.term, s.chain.leader);
+        }
         s.mandate = 0;
         s.deceived = self.members;
-        s.settle(self.members);
+        s.settle(self);
         Some(())
     }
 
@@ -202,16 +231,20 @@ impl Synod {
             ..s.chain
         };
         need(view != s.chain)?;
-        s.see(id, view);
+        s.see(self, id, view);
         s.spoil_mandate(id);
         s.deceived |= bit(id);
-        s.settle(self.members);
+        s.settle(self);
         Some(())
     }
 
     /// `register` in the contract ends the office of its sender and its ballots; `mute.rs` mutes who comes back. The disk
     /// may be as old as the host likes.
-    pub fn restart(&self, s: &mut State, id: Id, kept: u8) -> Option<()> {
+    pub fn restart(&self, s: &mut State, id: Id, disk: Disk) -> Option<()> {
+        let (kept, rolled_back) = match disk {
+            Disk::Current => (s.nodes[id].log.len(), false),
+            Disk::Stale { entries } => (entries, true),
+        };
         need(kept <= s.nodes[id].log.len())?;
         s.chain.boots[id] += 1;
         if s.chain.leader == bit(id) {
@@ -220,11 +253,17 @@ impl Synod {
             s.before = None;
         }
         s.ballots[id] = Ballots::default();
-        s.ballots.iter_mut().for_each(|b| b.signers &= !bit(id));
+        // The contract never sees the ballots of unseated voters, so those outlive a restart.
+        for ballots in &mut s.ballots {
+            ballots.signers &= !bit(id);
+            ballots.disks &= ballots.all();
+        }
         s.spoil_mandate(id);
         let old = &s.nodes[id];
-        let rolled_back = kept < old.log.len();
         let log = old.log.first(kept);
+        if rolled_back && old.raft > log.position().0 && self.budget.reorganisations > 0 {
+            s.erased = (old.raft, bit(id));
+        }
         let mute = if self.broken == Some(Broken::NoMuting) {
             Mute::Unmuted
         } else {
@@ -244,7 +283,7 @@ impl Synod {
             last_start_counts: old.last_start_counts,
             ..Node::default()
         };
-        s.settle(self.members);
+        s.settle(self);
         Some(())
     }
 
@@ -262,7 +301,7 @@ impl Synod {
             term,
             registered,
         };
-        s.settle(self.members);
+        s.settle(self);
         Some(())
     }
 
@@ -279,12 +318,13 @@ impl Synod {
     /// The engine elects the winner (`Effect::Seek`) by the votes of exactly these; its TermStart is its first entry.
     pub fn seek(&self, s: &mut State, id: Id, voters: Set) -> Option<()> {
         let term = s.won(id)?;
-        need(s.nodes[id].mute.may_vote() && !s.has_started(id, term))?;
+        need(self.may_vote(&s.nodes[id]) && !s.has_started(id, term))?;
+        need(s.nodes[id].awaited(term) & !(voters | bit(id)) == 0)?;
         need(self.is_free(s, id, term))?;
         need(self.counts_as_quorum(&s.nodes[id], voters | bit(id)))?;
         for voter in ids(voters) {
             let fresh = s.nodes[id].log.position() >= s.nodes[voter].log.position();
-            let votes = fresh && s.nodes[voter].mute.may_vote();
+            let votes = fresh && self.may_vote(&s.nodes[voter]);
             need(votes && self.passes(s, id, voter, term))?;
         }
         let all = voters | bit(id);
@@ -293,19 +333,20 @@ impl Synod {
             s.nodes[voter].step_down(raft);
         }
         s.nodes[id].leads = true;
+        s.nodes[id].awaits = (0, 0);
         self.start(s, id)
     }
 
     /// `office.rs`, `take_office`: an engine that leads already, from an earlier office, writes the TermStart only.
     pub fn start(&self, s: &mut State, id: Id) -> Option<()> {
         let term = s.won(id)?;
-        need(s.nodes[id].leads && s.nodes[id].mute.may_vote() && !s.has_started(id, term))?;
+        need(s.nodes[id].leads && self.may_vote(&s.nodes[id]) && !s.has_started(id, term))?;
         need(self.is_free(s, id, term))?;
         if s.chain.leader == bit(id) {
             s.mandate = 0;
         }
         Self::write(s, id, Body::Start(term));
-        s.settle(self.members);
+        s.settle(self);
         Some(())
     }
 
@@ -326,7 +367,7 @@ impl Synod {
     pub fn propose(&self, s: &mut State, id: Id, body: Body) -> Option<()> {
         need(s.in_office(id) && s.nodes[id].promise == 0)?;
         Self::write(s, id, body);
-        s.settle(self.members);
+        s.settle(self);
         Some(())
     }
 
@@ -334,11 +375,11 @@ impl Synod {
     pub fn append(&self, s: &mut State, from: Id, to: Id) -> Option<()> {
         let term = s.won(from)?;
         let leader = s.nodes[from];
-        need(leader.leads && leader.mute.may_vote() && self.passes(s, from, to, term))?;
+        need(leader.leads && self.may_vote(&leader) && self.passes(s, from, to, term))?;
         if leader.raft < s.nodes[to].raft {
             // the follower has voted since, and says so
             s.nodes[from].step_down(s.nodes[to].raft);
-            s.settle(self.members);
+            s.settle(self);
             return Some(());
         }
         let node = &mut s.nodes[to];
@@ -355,7 +396,7 @@ impl Synod {
         node.committed = node.committed.max(leader.committed);
         node.step_down(leader.raft);
         s.nodes[from].acks[to] = leader.log.len();
-        s.settle(self.members);
+        s.settle(self);
         Some(())
     }
 
@@ -379,7 +420,7 @@ impl Synod {
         } else if !s.acked.contains(&committed) {
             s.fault = Some(Fault::AcknowledgedEntryLost);
         }
-        s.settle(self.members);
+        s.settle(self);
         Some(())
     }
 
@@ -395,7 +436,7 @@ impl Synod {
             // fewer elected the leader than vote now
             s.mandate = 0;
         }
-        s.settle(self.members);
+        s.settle(self);
         Some(())
     }
 }

@@ -41,11 +41,16 @@ fn any_node_restarts_with_a_disk_of_any_age() {
 #[test]
 fn nodes_restart_and_start_cold_with_the_disks_they_had() {
     let (restarts, cold_ballots) = (2, 2);
-    holds(three(Budget {
+    let synod = three(Budget {
         restarts,
         cold_ballots,
         ..CALM
-    }));
+    });
+    holds(Synod {
+        tolerance: 0,
+        coarse: true,
+        ..synod
+    });
 }
 
 #[test]

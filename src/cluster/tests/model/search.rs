@@ -1,7 +1,7 @@
 //! The model as the checker sees it: which steps there may be, within the budget, and what must hold in every state.
 
 use super::rules::need;
-use super::state::{Body, Budget, Id, N, Node, Set, State, View, bit, ids};
+use super::state::{Body, Budget, Disk, Id, N, Node, Set, Signed, State, View, bit, ids};
 use super::{Broken, Synod};
 use stateright::{Model, Property};
 
@@ -27,7 +27,7 @@ pub enum Step {
     },
     Restart {
         id: Id,
-        kept: u8,
+        disk: Disk,
     },
     Join {
         leader: Id,
@@ -56,7 +56,7 @@ impl Model for Synod {
     type State = State;
     type Action = Step;
 
-    /// Node 0 leads term 1, and everybody knows.
+    /// Node 0 leads term 1, and every node knows it. The prefix follows.
     fn init_states(&self) -> Vec<State> {
         let chain = View {
             term: 1,
@@ -86,6 +86,10 @@ impl Model for Synod {
         ids(self.members).for_each(|id| s.nodes[0].acks[id] = 1);
         s.acked = node.log;
         s.officers[1] = bit(0);
+        for step in &self.prefix {
+            let taken = self.take_exactly(&mut s, *step);
+            assert!(taken.is_some(), "the prefix cannot take {step:?}");
+        }
         vec![s]
     }
 
@@ -125,6 +129,7 @@ impl Model for Synod {
     fn next_state(&self, last: &State, step: Step) -> Option<State> {
         let mut s = *last;
         self.pay(&mut s, step)?;
+        need(self.strict || !s.revives_replaced_leader(step))?;
         self.take(&mut s, step)?;
         self.forget_what_cannot_matter(&mut s);
         let s = if self.coarse {
@@ -155,21 +160,28 @@ impl Model for Synod {
 impl Synod {
     fn take(&self, s: &mut State, step: Step) -> Option<()> {
         match step {
+            Step::Mine(id) if self.coarse => self.mine_and_tell(s, id),
+            Step::Restart { id, disk } if self.coarse => self.restart_and_tell(s, id, disk),
+            Step::Append { from, to } if self.coarse => self.append_and_commit(s, from, to),
+            _ => self.take_exactly(s, step),
+        }
+    }
+
+    /// Takes this step without the ones that a coarse search adds to it.
+    fn take_exactly(&self, s: &mut State, step: Step) -> Option<()> {
+        match step {
             Step::Look(id) => self.look(s, id),
             Step::Sign { signer, candidate } => self.sign(s, signer, candidate),
             Step::Certify { candidate, signers } => self.certify(s, candidate, signers),
-            Step::Mine(id) if self.coarse => self.mine_and_tell(s, id),
             Step::Mine(id) => self.mine(s, id),
             Step::Expire(id) => self.expire(s, id),
             Step::Reorganise => self.reorganise(s),
             Step::Lie { to, term, leader } => self.lie(s, to, term, leader),
-            Step::Restart { id, kept } if self.coarse => self.restart_and_tell(s, id, kept),
-            Step::Restart { id, kept } => self.restart(s, id, kept),
+            Step::Restart { id, disk } => self.restart(s, id, disk),
             Step::Join { leader, id } => self.join(s, leader, id),
             Step::Seek { id, voters } => self.seek(s, id, voters),
             Step::Start(id) => self.start(s, id),
             Step::Propose(id, body) => self.propose(s, id, body),
-            Step::Append { from, to } if self.coarse => self.append_and_commit(s, from, to),
             Step::Append { from, to } => self.append(s, from, to),
             Step::Commit(id) => self.commit(s, id),
             Step::Seat(id) => self.seat(s, id),
@@ -178,13 +190,20 @@ impl Synod {
 
     /// Takes from the budget what the step costs; none = it is spent.
     fn pay(&self, s: &mut State, step: Step) -> Option<()> {
-        let cold = |id: Id| u8::from(!s.nodes[id].mute.may_vote());
+        // A muted node pays once for each term that it signs for.
+        let cold = |id: Id| {
+            let node = &s.nodes[id];
+            u8::from(node.is_muted() && node.signed.term != node.view.term + 1)
+        };
         let mut costs = Budget::default();
         match step {
             Step::Mine(_) => costs.elections = 1,
             // these are parts of other steps then
             Step::Sign { .. } | Step::Commit(_) if self.coarse => return None,
             Step::Sign { signer, candidate } if s.left.elections > 0 => {
+                // Unseated voters are asked only in a cold start.
+                let seated = s.nodes[signer].view.seated & s.nodes[candidate].view.seated;
+                need(seated & bit(signer) != 0 || self.budget.cold_ballots > 0)?;
                 costs.cold_ballots = cold(signer) + cold(candidate);
             }
             Step::Certify { candidate, signers } if s.left.elections > 0 => {
@@ -194,9 +213,9 @@ impl Synod {
             Step::Sign { .. } | Step::Certify { .. } => return None,
             Step::Reorganise => costs.reorganisations = 1,
             Step::Lie { .. } => costs.lies = 1,
-            Step::Restart { id, kept } => {
+            Step::Restart { disk, .. } => {
                 costs.restarts = 1;
-                costs.rollbacks = u8::from(kept < s.nodes[id].log.len());
+                costs.rollbacks = u8::from(disk != Disk::Current);
             }
             Step::Propose(_, Body::Write) => costs.writes = 1,
             Step::Propose(id, body) => {
@@ -231,19 +250,28 @@ impl Synod {
         if s.nodes[id].view.leader != bit(id) {
             return;
         }
-        let wins = |voters: Set| self.counts_as_quorum(&s.nodes[id], voters | bit(id));
+        let node = &s.nodes[id];
+        let awaited = node.awaited(node.view.term) & !bit(id);
+        let wins =
+            |voters: Set| awaited & !voters == 0 && self.counts_as_quorum(node, voters | bit(id));
         let voters = smallest(self.members & !bit(id), wins);
         steps.extend(voters.map(|voters| Step::Seek { id, voters }));
     }
 
     fn faults(&self, s: &State, id: Id, steps: &mut Vec<Step>) {
-        let len = s.nodes[id].log.len();
+        let node = &s.nodes[id];
+        let restart = |disk| Step::Restart { id, disk };
         if s.left.restarts > 0 {
-            let oldest = if s.left.rollbacks > 0 { 0 } else { len };
-            steps.extend((oldest..=len).map(|kept| Step::Restart { id, kept }));
+            steps.push(restart(Disk::Current));
+        }
+        if s.left.restarts > 0 && s.left.rollbacks > 0 {
+            // A disk with the whole log is stale if it lacks a later vote.
+            let voted_since = u8::from(node.raft > node.log.position().0);
+            let lengths = 0..node.log.len() + voted_since;
+            steps.extend(lengths.map(|entries| restart(Disk::Stale { entries })));
         }
         if s.left.lies > 0 {
-            let leaders = self.liars_choice(id);
+            let leaders = self.liars_choice(s, id);
             let offices = (s.chain.term - 1..=s.chain.term + 1)
                 .flat_map(|term| ids(leaders).map(move |leader| (term, bit(leader))));
             steps.extend(offices.map(|(term, leader)| Step::Lie {
@@ -272,9 +300,25 @@ impl Synod {
             // the next step would do it
             s.release_promises(self.members);
         }
+        // A leader learns of a new session and of the current term in one read. That keeps a deposed leader away
+        // from a stale disk whose node has the wrong term.
+        let may = &self.budget;
+        let sessions_matter = may.rollbacks > 0 && may.lies + may.reorganisations > 0;
+        let terms_only_grow =
+            may.lies + may.reorganisations == 0 && self.broken != Some(Broken::VoteAfterSigning);
         for node in &mut s.nodes {
-            if self.coarse {
+            if self.coarse && !sessions_matter {
                 (node.view.seated, node.view.boots) = (s.chain.seated, s.chain.boots);
+            }
+            if terms_only_grow && node.signed.term < node.view.term {
+                node.signed = Signed::default();
+            }
+            if terms_only_grow && node.asked_cold < node.view.term {
+                node.asked_cold = 0;
+            }
+            let knows_result = node.awaits.0 <= node.view.term;
+            if terms_only_grow && knows_result && node.awaited(node.view.term) == 0 {
+                node.awaits = (0, 0);
             }
             // only what is to be committed is counted
             let committed = node.committed;
@@ -309,7 +353,7 @@ impl Synod {
 
 /// Those parts of `whole` that are enough and have nobody too many.
 pub fn smallest(whole: Set, enough: impl Fn(Set) -> bool) -> impl Iterator<Item = Set> {
-    let parts = (0..bit(N)).filter(move |part| part & !whole == 0);
+    let parts = (0..=whole).filter(move |part| part & !whole == 0);
     parts.filter(move |part| enough(*part) && ids(*part).all(|id| !enough(part & !bit(id))))
 }
 

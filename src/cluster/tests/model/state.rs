@@ -2,7 +2,7 @@
 //! Small and without pointers, because millions of these are compared.
 
 /// Nodes that there is room for.
-pub const N: usize = 4;
+pub const N: usize = 5;
 /// Entries that fit; budgets keep logs shorter, and recovery needs a few more.
 const LOG_MAX: usize = 12;
 const TERM_MAX: usize = 16;
@@ -88,15 +88,14 @@ impl Log {
         self.entries().starts_with(other.entries())
     }
 
-    /// Do these voters decide, by the newest voter set written here? As in Raft it counts before it is committed.
-    pub fn is_quorum(&self, part: Set, founders: Set, all: Set) -> bool {
+    /// Both halves of the newest voter set. As in Raft, it counts before it is committed.
+    pub fn voter_sets(&self, founders: Set, all: Set) -> [Set; 2] {
         let sets = self.entries().iter().rev().find_map(|e| match e.body {
-            Body::Joint => Some((founders, all)),
-            Body::Grown => Some((all, all)),
+            Body::Joint => Some([founders, all]),
+            Body::Grown => Some([all, all]),
             Body::Write | Body::Start(_) => None,
         });
-        let (old, new) = sets.unwrap_or((founders, founders));
-        is_majority(part, old) && is_majority(part, new)
+        sets.unwrap_or([founders, founders])
     }
 }
 
@@ -134,14 +133,15 @@ pub enum Mute {
     Muted(u8),
     /// Index to reach, and the term of the leader that named it.
     Target { index: u8, term: u8, registered: u8 },
-    /// Votes by its disk, since it signed for this term.
-    Cold(u8),
 }
 
-impl Mute {
-    pub fn may_vote(self) -> bool {
-        matches!(self, Self::Unmuted | Self::Cold(_))
-    }
+/// What a muted node remembers of its ballots for one term.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Signed {
+    pub term: u8,
+    pub candidates: Set,
+    /// Length of the longest log among the candidates.
+    pub index: u8,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -149,6 +149,11 @@ pub struct Node {
     pub boot: u8,
     pub view: View,
     pub mute: Mute,
+    pub signed: Signed,
+    /// The last term for which it has asked for ballots as a cold start.
+    pub asked_cold: u8,
+    /// A term that it has won, and the signers. After a cold start it needs their Raft votes.
+    pub awaits: (u8, Set),
     /// The term that a ballot of ours binds us for; 0 = none.
     pub promise: u8,
     /// The engine's own term.
@@ -164,6 +169,10 @@ pub struct Node {
 }
 
 impl Node {
+    pub fn is_muted(&self) -> bool {
+        self.mute != Mute::Unmuted
+    }
+
     /// The first TermStart of a term counts, and terms only grow.
     pub fn log_term(&self) -> (u8, Set) {
         let committed = &self.log.entries()[..usize::from(self.committed)];
@@ -197,7 +206,29 @@ impl Node {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ballots {
     pub term: u8,
+    /// The seated signers, which the contract counts.
     pub signers: Set,
+    pub unseated: Set,
+    /// The signers of either kind that were muted.
+    pub disks: Set,
+    /// The candidate is the last leader, so any majority will do.
+    pub resumes: bool,
+}
+
+impl Ballots {
+    pub fn all(&self) -> Set {
+        self.signers | self.unseated
+    }
+}
+
+/// What a node finds on its disk when it restarts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Disk {
+    Current,
+    /// Only the first entries, and no vote after the last of them.
+    Stale {
+        entries: u8,
+    },
 }
 
 /// What went wrong.
@@ -220,6 +251,10 @@ pub struct State {
     pub mandate: Set,
     /// The judge's: who was shown an office that the chain does not have, or has no more.
     pub deceived: Set,
+    /// For the checker: the term and leader that a reorganisation has restored.
+    pub restored: (u8, Set),
+    /// For the checker: the Raft term that a rollback has erased, and from whose disk.
+    pub erased: (u8, Set),
     /// The judge's: everything that was ever acknowledged.
     pub acked: Log,
     /// The judge's: who ever held the office of a term.
