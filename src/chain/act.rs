@@ -3,10 +3,11 @@
 use crate::abi;
 use crate::convert;
 use crate::error::ChainError;
-use crate::price::market;
+use crate::price::{market, rollup_reserve_per_byte};
 use crate::read::Chain;
 use crate::receipt::Receipt;
-use crate::wallet::{Order, Wallet};
+use crate::transaction;
+use crate::wallet::{Order, Policy, Wallet};
 use alloy::primitives::{B256, Bytes, TxKind};
 use alloy::sol_types::{SolCall, SolEvent};
 use synod_wire::{Address, Certificate, Hash, Incarnation, Token};
@@ -16,8 +17,10 @@ const REGISTER_GAS_MAX: u128 = 900_000;
 /// Gas of an election without ballots, and of each ballot, rounded up.
 const ELECT_GAS: u128 = 130_000;
 const BALLOT_GAS: u128 = 14_000;
-/// A plain payment, with the margin that estimates get.
-const PAYMENT_GAS: u128 = 21_000 / 4 * 5;
+/// Bytes of the longest registration, of an election without ballots, and of each ballot, rounded up.
+const REGISTER_LEN_MAX: u128 = 1_500;
+const ELECT_LEN: u128 = 450;
+const BALLOT_LEN: u128 = 96;
 
 /// The values that the contract's `register` checks and binds together.
 #[derive(Clone)]
@@ -93,8 +96,9 @@ impl Chain {
         let receipt = self.act(wallet, "register", &call).await?;
         let event = self.event::<abi::Registered>("register", &receipt)?;
         if event.tokenId != convert::to_id(registration.token) {
-            return Err(self.nonsense(
+            return Err(self.bad_receipt(
                 "register",
+                &receipt,
                 format!(
                     "expected token {}, found {}",
                     registration.token, event.tokenId
@@ -132,11 +136,11 @@ impl Chain {
         let same_terms =
             (event.evidenceHash, event.expiresAt) == (call.evidenceHash, call.expiresAt);
         if !(same_boot && same_terms) {
-            return Err(self.nonsense(
-                "renew",
+            return Err(self.bad_receipt(
+                "renew", &receipt,
                 format!(
-                    "expected token {token}, incarnation {incarnation}, with evidence {evidence_hash} until {expires_at}, \
-                     found token {}, incarnation {}, with {} until {}",
+                    "expected token {token}, incarnation {incarnation}, with evidence {evidence_hash} \
+                     until {expires_at}, found token {}, incarnation {}, with {} until {}",
                     event.tokenId, event.incarnation, event.evidenceHash, event.expiresAt
                 ),
             ));
@@ -146,11 +150,21 @@ impl Chain {
 
     /// What a wallet must hold at today's price.
     pub async fn prices(&self, ballots: u64) -> Result<Prices, ChainError> {
-        let wei = market(self.way(), "register").await?.max;
-        let elect = ELECT_GAS.saturating_add(BALLOT_GAS.saturating_mul(ballots.into()));
+        let (fees, byte_wei) = tokio::join!(
+            market(self.way(), "register"),
+            rollup_reserve_per_byte(self.way())
+        );
+        let (gas_wei, ballots) = (fees?.max, u128::from(ballots));
+        let price = |gas: u128, len: u128| {
+            let execution = gas_wei.saturating_mul(gas);
+            execution.saturating_add(byte_wei.saturating_mul(len))
+        };
         Ok(Prices {
-            registration_wei: wei.saturating_mul(REGISTER_GAS_MAX),
-            election_wei: wei.saturating_mul(elect),
+            registration_wei: price(REGISTER_GAS_MAX, REGISTER_LEN_MAX),
+            election_wei: price(
+                ELECT_GAS + BALLOT_GAS * ballots,
+                ELECT_LEN + BALLOT_LEN * ballots,
+            ),
         })
     }
 
@@ -161,24 +175,7 @@ impl Chain {
         wallet: &Wallet,
         to: Address,
     ) -> Result<Option<(Sent, u128)>, ChainError> {
-        const FUNCTION: &str = "refund";
-        let balance = self.balance_wei(wallet.address()).await?;
-        let mut order = Order {
-            function: FUNCTION,
-            to: TxKind::Call(convert::to_address(to)),
-            value_wei: 0,
-            input: Bytes::new(),
-        };
-        let cost = wallet.cost(self.way(), &order).await?;
-        let gas = PAYMENT_GAS.max(cost.gas.into());
-        // a price that rises meanwhile must not make it fail
-        let kept = cost.fee_wei.saturating_mul(gas).saturating_mul(2);
-        order.value_wei = balance.saturating_sub(kept);
-        if order.value_wei == 0 {
-            return Ok(None);
-        }
-        let receipt = wallet.send(self.way(), &order).await?;
-        Ok(Some((sent(&receipt), order.value_wei)))
+        transaction::refund(self, wallet, to, &|_| {}).await
     }
 
     /// Upon a reorganisation: what this wallet had in blocks that are gone is sent again. Returns how many.
@@ -213,11 +210,15 @@ impl Chain {
             ballots: signatures.collect(),
             expired: expired.iter().copied().map(convert::to_id).collect(),
         };
-        let receipt = self.act(wallet, "elect", &call).await?;
+        let order = self.order("elect", &call);
+        let receipt = wallet
+            .send_with(self.way(), &order, Policy::Election, &|_| {})
+            .await?;
         let event = self.event::<abi::LeaderElected>("elect", &receipt)?;
         if event.term != ballot.term.0 || event.leader != convert::to_id(ballot.candidate) {
-            return Err(self.nonsense(
+            return Err(self.bad_receipt(
                 "elect",
+                &receipt,
                 format!(
                     "expected {} for term {}, found {} for {}",
                     ballot.candidate, ballot.term, event.leader, event.term
@@ -239,12 +240,7 @@ impl Chain {
 
     /// End a token's registration: by the node itself, the token's owner or the contract's.
     pub async fn deactivate(&self, wallet: &Wallet, token: Token) -> Result<Sent, ChainError> {
-        let call = abi::deactivateCall {
-            tokenId: convert::to_id(token),
-        };
-        self.act(wallet, "deactivate", &call)
-            .await
-            .map(|receipt| sent(&receipt))
+        transaction::deactivate(self, wallet, token, &|_| {}).await
     }
 
     async fn act(
@@ -253,13 +249,24 @@ impl Chain {
         function: &'static str,
         call: &impl SolCall,
     ) -> Result<Receipt, ChainError> {
-        let order = Order {
+        wallet.send(self.way(), &self.order(function, call)).await
+    }
+
+    pub(crate) fn order(&self, function: &'static str, call: &impl SolCall) -> Order {
+        Order {
             function,
             to: TxKind::Call(convert::to_address(self.contract())),
             value_wei: 0,
             input: Bytes::from(call.abi_encode()),
-        };
-        wallet.send(self.way(), &order).await
+        }
+    }
+
+    fn bad_receipt(&self, function: &'static str, receipt: &Receipt, why: String) -> ChainError {
+        ChainError::BadAnswer {
+            rpc: self.rpc().shown(),
+            method: function,
+            why: format!("{why} (transaction {})", receipt.transaction_hash),
+        }
     }
 
     /// The first event of this kind that *our* contract emitted in the transaction.
@@ -274,8 +281,9 @@ impl Chain {
             .filter_map(|log| E::decode_log_validate(log).ok())
             .next();
         found.map(|log| log.data).ok_or_else(|| {
-            self.nonsense(
+            self.bad_receipt(
                 function,
+                receipt,
                 format!("the receipt has no {} event", E::SIGNATURE),
             )
         })

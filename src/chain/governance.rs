@@ -211,7 +211,7 @@ impl Decision {
         }
     }
 
-    fn order(&self, chain: &Chain) -> Order {
+    pub(crate) fn order(&self, chain: &Chain) -> Order {
         let (function, input) = self.encoded();
         let to = match self {
             Self::Pay { to, .. } => *to,
@@ -238,7 +238,8 @@ pub async fn price(chain: &Chain, from: Address, decision: &Decision) -> Result<
     cost(chain.way(), from, &decision.order(chain)).await
 }
 
-/// Take a decision; returns when it is in a block.
+/// Sends a decision and waits until it is in a block. It raises fees as needed, and assumes that no other program uses
+/// the key. For a person's account, use [`crate::transaction::Prepared`].
 pub async fn decide(
     chain: &Chain,
     wallet: &Wallet,

@@ -81,7 +81,10 @@ impl Ground {
         made.map(convert::address).ok_or_else(|| {
             rpc.nonsense(
                 "eth_getTransactionReceipt",
-                "the receipt has no contract address",
+                format!(
+                    "the receipt of {} has no contract address",
+                    receipt.transaction_hash
+                ),
             )
         })
     }
@@ -93,7 +96,7 @@ impl Ground {
         Ok(convert::wei(balance))
     }
 
-    fn way(&self) -> Way<'_> {
+    pub(crate) fn way(&self) -> Way<'_> {
         Way {
             endpoints: &self.endpoints,
             chain_id: self.chain_id,
@@ -109,7 +112,7 @@ impl DeployParams {
     }
 }
 
-fn deployment(params: &DeployParams) -> Order {
+pub(crate) fn deployment(params: &DeployParams) -> Order {
     let apps = params.allowed_apps.iter().copied();
     let arguments = abi::constructorCall {
         initialOwner: convert::to_address(params.owner),

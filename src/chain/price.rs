@@ -1,20 +1,24 @@
 //! What a transaction would cost: gas as the endpoint estimates it, wei as the newest block has them, both within our limits. Whoever
 //! says no, for whatever reason, may be the one that lies: the others are asked too.
 
+mod rollup;
+
 use crate::convert;
 use crate::error::ChainError;
 use crate::purse::Fees;
-use crate::read::{Head, head};
+use crate::read::Head;
 use crate::rpc::{Fault, Rpc, words};
 use crate::wallet::{Order, Way, unix_s};
-use alloy::primitives::{TxKind, U256};
+use alloy::primitives::{TxKind, U64, U256};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use synod_wire::Address;
 
-/// Most gas that one transaction may take; an election by 100 members takes about 0.9 million.
-const GAS_MAX: u64 = 6_000_000;
-/// The contract's deployment takes 7 million, estimated with a margin. Nodes deploy nothing.
-const DEPLOY_GAS_MAX: u64 = 12_000_000;
+/// The most that one transaction may cost: 12 ether. The limit is in wei and not in gas, because gas is repriced
+/// (EIP-8037) and Arbitrum adds its L1 cost to it. The daily budget and the owner's approval are tighter limits.
+const COST_MAX: u128 = 12_000_000_000_000_000_000;
+/// A transaction cannot cap its rollup fee, so this multiple of the current fee is reserved.
+const ROLLUP_MARGIN: u128 = 2;
 /// Most wei per gas that we sign: 2,000 gwei.
 pub const FEE_MAX: u128 = 2_000_000_000_000;
 
@@ -36,6 +40,82 @@ impl Cost {
     }
 }
 
+/// The terms of a transaction, with the fees that a rollup charges on top of gas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Quote {
+    pub cost: Cost,
+    /// The gas estimate without a margin.
+    estimate: u64,
+    /// The current L1 data fee and operator fee.
+    rollup_fee_wei: u128,
+}
+
+impl Default for Quote {
+    fn default() -> Self {
+        Self {
+            cost: Cost {
+                gas: 0,
+                fee_wei: 0,
+                tip_wei: 0,
+            },
+            estimate: 0,
+            rollup_fee_wei: 0,
+        }
+    }
+}
+
+impl Quote {
+    pub fn fees(&self) -> Fees {
+        Fees {
+            max: self.cost.fee_wei,
+            tip: self.cost.tip_wei,
+        }
+    }
+
+    /// The same transaction with other fees.
+    pub fn at(mut self, fees: Fees) -> Self {
+        (self.cost.fee_wei, self.cost.tip_wei) = (fees.max, fees.tip);
+        self
+    }
+
+    pub fn rollup_reserve_wei(&self) -> u128 {
+        self.rollup_fee_wei.saturating_mul(ROLLUP_MARGIN)
+    }
+
+    /// All of the gas at the highest fee, plus the reserve for rollup fees.
+    pub fn most_wei(&self) -> u128 {
+        self.cost
+            .most_wei()
+            .saturating_add(self.rollup_reserve_wei())
+    }
+
+    /// Whether the margins of this quote still cover a newer one.
+    #[cfg(feature = "operator")]
+    pub fn covers(&self, newer: &Self) -> bool {
+        let base_fee_wei = newer.cost.fee_wei.saturating_sub(newer.cost.tip_wei) / 2;
+        newer.estimate <= self.cost.gas
+            && base_fee_wei <= self.cost.fee_wei
+            && newer.rollup_fee_wei <= self.rollup_reserve_wei()
+    }
+}
+
+/// Where a quote gets its rollup fee.
+#[derive(Clone, Copy)]
+pub enum RollupFee {
+    /// From the chain's fee oracle.
+    Ask,
+    /// So many wei, without a request.
+    Assume(u128),
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct LatestBlock {
+    #[serde(flatten)]
+    head: Head,
+    gas_limit: Option<U64>,
+}
+
 /// The endpoint's words as ours: what a purse lacks has an error of its own.
 pub fn refused(
     rpc: &Rpc,
@@ -45,7 +125,10 @@ pub fn refused(
     fault: &Fault,
 ) -> ChainError {
     let said = fault.message.to_lowercase();
-    if said.contains("insufficient funds") || said.contains("lack of funds") {
+    if ["insufficient funds", "insufficientfunds", "lack of funds"]
+        .iter()
+        .any(|phrase| said.contains(phrase))
+    {
         return ChainError::NoGas {
             wallet: from,
             function: order.function,
@@ -57,13 +140,15 @@ pub fn refused(
 
 /// What an order would cost whoever sends it from there. Of several endpoints the middle one is believed: one that lies can neither make it
 /// dear nor let it run out of gas. As many as say no have to be more than those that do not.
-pub async fn cost(way: Way<'_>, from: Address, order: &Order) -> Result<Cost, ChainError> {
-    let quote = async |asked| {
-        let newest = head(asked).await?;
-        newest.fresh(asked, way.pace.stale, unix_s())?;
-        tokio::try_join!(gas(asked, from, order), fees(asked, order.function))
-    };
-    let (quotes, refusals) = halves(way.endpoints.survey(quote).await);
+pub async fn quote(
+    way: Way<'_>,
+    from: Address,
+    order: &Order,
+    rollup: RollupFee,
+) -> Result<Quote, ChainError> {
+    let endpoints = way.endpoints;
+    let said = endpoints.survey(|asked| quote_of(asked, way, from, order, rollup));
+    let (quotes, refusals) = halves(said.await);
     if refusals.len() > quotes.len() {
         // what the contract says tells more than who is away
         let said = |why: &ChainError| {
@@ -72,13 +157,72 @@ pub async fn cost(way: Way<'_>, from: Address, order: &Order) -> Result<Cost, Ch
         let (mut said, mut other): (Vec<_>, Vec<_>) = refusals.into_iter().partition(said);
         return Err(said.pop().or(other.pop()).expect("more than none"));
     }
-    let fees = middle(quotes.iter().map(|(_, fees)| *fees));
-    let gas = quotes.iter().map(|(gas, _)| *gas);
-    Ok(Cost {
-        gas: middle_or_above(gas.collect()),
-        fee_wei: fees.max,
-        tip_wei: fees.tip,
+    let fees = middle(quotes.iter().map(Quote::fees));
+    Ok(Quote {
+        cost: Cost {
+            gas: middle_or_above(quotes.iter().map(|quote| quote.cost.gas).collect()),
+            fee_wei: fees.max,
+            tip_wei: fees.tip,
+        },
+        estimate: middle_or_above(quotes.iter().map(|quote| quote.estimate).collect()),
+        rollup_fee_wei: middle_or_above(quotes.iter().map(|quote| quote.rollup_fee_wei).collect()),
     })
+}
+
+/// The gas and the fees of an order, without rollup fees.
+#[cfg(feature = "operator")]
+pub async fn cost(way: Way<'_>, from: Address, order: &Order) -> Result<Cost, ChainError> {
+    Ok(quote(way, from, order, RollupFee::Assume(0)).await?.cost)
+}
+
+/// One endpoint's quote.
+async fn quote_of(
+    rpc: &Rpc,
+    way: Way<'_>,
+    from: Address,
+    order: &Order,
+    rollup: RollupFee,
+) -> Result<Quote, ChainError> {
+    let (market, estimate) = tokio::join!(block_and_fees(rpc), estimate(rpc, from, order));
+    let (block, fees) = market?;
+    block.head.fresh(rpc, way.pace.stale, unix_s())?;
+    let estimate = estimate?;
+    let gas = with_margin(estimate, block.gas_limit.map_or(u64::MAX, |gas| gas.to()));
+    within_limits(
+        rpc,
+        order.function,
+        fees,
+        fees.max.saturating_mul(gas.into()),
+    )?;
+    let rollup_fee_wei = match rollup {
+        RollupFee::Assume(wei) => wei,
+        RollupFee::Ask => {
+            // The nonce is not known yet, and only its length matters.
+            let tx = order.transaction(way.chain_id, u32::MAX.into(), gas, fees);
+            rollup::fee_wei(rpc, &tx).await?
+        }
+    };
+    Ok(Quote {
+        cost: Cost {
+            gas,
+            fee_wei: fees.max,
+            tip_wei: fees.tip,
+        },
+        estimate,
+        rollup_fee_wei,
+    })
+}
+
+/// A quarter more than the estimate, since the state may change. The margin alone never exceeds a block's gas limit.
+fn with_margin(estimate: u64, block_gas_limit: u64) -> u64 {
+    let gas = estimate.saturating_add(estimate / 4);
+    gas.min(block_gas_limit).max(estimate)
+}
+
+/// What to reserve for each byte of a transaction on a rollup; 0 on other chains, or if no endpoint answers.
+pub async fn rollup_reserve_per_byte(way: Way<'_>) -> u128 {
+    let (fees, _) = halves(way.endpoints.survey(rollup::fee_per_byte_wei).await);
+    middle_or_above(fees).saturating_mul(ROLLUP_MARGIN)
 }
 
 /// Today's price, as the middle one of the endpoints has it.
@@ -116,44 +260,22 @@ fn middle(fees: impl Iterator<Item = Fees>) -> Fees {
 }
 
 /// Of two the higher one: what is not used is not paid, and too little is lost.
-fn middle_or_above(mut gas: Vec<u64>) -> u64 {
-    gas.sort_unstable();
-    gas.get(gas.len() / 2).copied().unwrap_or_default()
+fn middle_or_above<T: Copy + Default + Ord>(mut values: Vec<T>) -> T {
+    values.sort_unstable();
+    values.get(values.len() / 2).copied().unwrap_or_default()
 }
 
-// The estimate and a quarter more: what the next block finds may differ a little.
-async fn gas(rpc: &Rpc, from: Address, order: &Order) -> Result<u64, ChainError> {
+async fn estimate(rpc: &Rpc, from: Address, order: &Order) -> Result<u64, ChainError> {
     const METHOD: &str = "eth_estimateGas";
-    let function = order.function;
-    let estimate = match rpc
-        .try_ask::<U256>(METHOD, json!([request(from, order)]))
-        .await?
-    {
-        Ok(estimate) => estimate.saturating_to::<u128>(),
-        Err(fault) if fault.is_revert() => {
-            return Err(ChainError::Reverted {
-                function,
-                reason: convert::reason(&fault.returned().unwrap_or_default()),
-            });
-        }
-        Err(fault) => return Err(refused(rpc, from, order, METHOD, &fault)),
-    };
-    let max = if order.to.is_create() {
-        DEPLOY_GAS_MAX
-    } else {
-        GAS_MAX
-    };
-    let found = estimate.saturating_add(estimate / 4);
-    u64::try_from(found)
-        .ok()
-        .filter(|gas| *gas <= max)
-        .ok_or_else(|| ChainError::TooExpensive {
-            function,
-            what: "gas",
-            max: max.into(),
-            found,
-            rpc: rpc.shown(),
-        })
+    let params = json!([request(from, order)]);
+    match rpc.try_ask::<U256>(METHOD, params).await? {
+        Ok(estimate) => Ok(estimate.saturating_to()),
+        Err(fault) if fault.is_revert() => Err(ChainError::Reverted {
+            function: order.function,
+            reason: convert::reason(&fault.returned().unwrap_or_default()),
+        }),
+        Err(fault) => Err(refused(rpc, from, order, METHOD, &fault)),
+    }
 }
 
 /// As `eth_call` and `eth_estimateGas` want it.
@@ -165,33 +287,48 @@ pub fn request(from: Address, order: &Order) -> Value {
     request
 }
 
-/// The price in this endpoint's words.
-pub async fn fees(rpc: &Rpc, function: &'static str) -> Result<Fees, ChainError> {
-    let tip = rpc.ask::<U256>("eth_maxPriorityFeePerGas", Value::Array(Vec::new()));
-    let (
-        Head {
-            base_fee_per_gas, ..
-        },
-        tip,
-    ) = tokio::try_join!(head(rpc), tip)?;
-    let tip = tip.saturating_to::<u128>();
-    let base = base_fee_per_gas.unwrap_or_default().saturating_to::<u128>();
-    // Twice the base fee lasts for six full blocks.
-    let max = base.saturating_mul(2).saturating_add(tip);
-    match max > FEE_MAX {
-        true => Err(too_dear(rpc, function, max)),
-        false => Ok(Fees { max, tip }),
-    }
+/// One endpoint's fees.
+async fn fees(rpc: &Rpc, function: &'static str) -> Result<Fees, ChainError> {
+    let (_, fees) = block_and_fees(rpc).await?;
+    within_limits(rpc, function, fees, 0)?;
+    Ok(fees)
 }
 
-/// Nothing is signed at this price.
-pub fn too_dear(rpc: &Rpc, function: &'static str, found: u128) -> ChainError {
-    ChainError::TooExpensive {
-        function,
-        what: "wei per gas",
-        max: FEE_MAX,
-        found,
-        rpc: rpc.shown(),
+async fn block_and_fees(rpc: &Rpc) -> Result<(LatestBlock, Fees), ChainError> {
+    let (block, tip) = tokio::try_join!(
+        rpc.ask::<LatestBlock>("eth_getBlockByNumber", json!(["latest", false])),
+        rpc.ask::<U256>("eth_maxPriorityFeePerGas", json!([]))
+    )?;
+    let tip = tip.saturating_to::<u128>();
+    let base = block.head.base_fee_per_gas.unwrap_or_default();
+    // Twice the base fee lasts for six full blocks.
+    let max = base
+        .saturating_to::<u128>()
+        .saturating_mul(2)
+        .saturating_add(tip);
+    Ok((block, Fees { max, tip }))
+}
+
+/// Rejects a fee per gas or a total cost that is too high to sign.
+pub fn within_limits(
+    rpc: &Rpc,
+    function: &'static str,
+    fees: Fees,
+    most_wei: u128,
+) -> Result<(), ChainError> {
+    let limits = [
+        ("wei per gas", FEE_MAX, fees.max),
+        ("wei", COST_MAX, most_wei),
+    ];
+    match limits.into_iter().find(|(_, max, found)| found > max) {
+        None => Ok(()),
+        Some((what, max, found)) => Err(ChainError::TooExpensive {
+            function,
+            what,
+            max,
+            found,
+            rpc: rpc.shown(),
+        }),
     }
 }
 

@@ -84,12 +84,25 @@ impl Nonces {
         self.0.get(&nonce).is_some_and(|slot| slot.held)
     }
 
-    /// Its sender could not pay for what was signed last. Nobody keeps such a transaction, so the next one has nothing to outbid: else each try
-    /// of an empty wallet would make the first one after it is filled dearer.
+    /// The latest signature was rejected for a reason other than its fee, so the next one has nothing to outbid.
+    /// Otherwise each attempt of an empty wallet would raise the fee.
     pub fn unpaid(&mut self, nonce: u64) {
         if let Some(slot) = self.0.get_mut(&nonce) {
             slot.signed = slot.before;
         }
+    }
+
+    /// A transaction with this nonce is mined, so there is nothing left to replace.
+    pub fn mined(&mut self, nonce: u64) {
+        if let Some(slot) = self.0.get_mut(&nonce) {
+            slot.signed = None;
+        }
+    }
+
+    /// The fee per gas that replaces any unconfirmed transaction; 0 if there is none.
+    pub fn replacement_fee_wei(&self) -> u128 {
+        let signed = self.0.values().filter_map(|slot| slot.signed);
+        signed.map(|fees| fees.raised().max).max().unwrap_or(0)
     }
 
     /// Nobody waits for it any more; what was signed under it may still be mined.

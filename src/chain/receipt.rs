@@ -6,12 +6,12 @@ use crate::witness::Endpoints;
 use alloy::primitives::{B256, Log, U64, U256};
 use serde::Deserialize;
 use serde_json::json;
+use synod_wire::Address;
 
-/// Asks for one.
-pub const RECEIPT: &str = "eth_getTransactionReceipt";
+const RECEIPT: &str = "eth_getTransactionReceipt";
 
 /// What came of it; `status` is already checked.
-#[derive(Deserialize, PartialEq)]
+#[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Receipt {
     /// Its hash.
@@ -30,20 +30,97 @@ pub struct Receipt {
     pub contract_address: Option<alloy::primitives::Address>,
     /// Said by it.
     pub logs: Vec<Log>,
+    /// Zero or null in a preconfirmation, such as Base's flashblocks give before the block is sealed.
+    block_hash: Option<B256>,
+    /// The remaining fields exist only on the OP Stack.
+    l1_fee: Option<U256>,
+    operator_fee_scalar: Option<U256>,
+    operator_fee_constant: Option<U256>,
+    /// Present since the Jovian upgrade, which changed the unit of `operator_fee_scalar`.
+    da_footprint_gas_scalar: Option<U256>,
 }
 
-/// The receipt of whichever version was mined, as enough endpoints show it.
+impl Receipt {
+    /// Everything that the sender paid, except the value.
+    pub fn paid_wei(&self) -> u128 {
+        let gas = self.gas_used.to::<u128>();
+        let execution = gas.saturating_mul(self.effective_gas_price.saturating_to());
+        execution.saturating_add(self.rollup_fee_wei())
+    }
+
+    /// The L1 data fee and the operator fee, which the OP Stack charges on top of gas.
+    pub fn rollup_fee_wei(&self) -> u128 {
+        let number = |field: Option<U256>| field.unwrap_or_default().saturating_to::<u128>();
+        let scaled = number(self.operator_fee_scalar).saturating_mul(self.gas_used.to());
+        let operator = match self.da_footprint_gas_scalar {
+            Some(_) => scaled.saturating_mul(100),
+            None => scaled / 1_000_000,
+        };
+        let operator = operator.saturating_add(number(self.operator_fee_constant));
+        operator.saturating_add(number(self.l1_fee))
+    }
+
+    fn is_sealed(&self) -> bool {
+        self.block_hash.is_some_and(|hash| !hash.is_zero())
+    }
+}
+
+/// Compares the fee and not its fields, because a client may omit a field that is zero.
+impl PartialEq for Receipt {
+    fn eq(&self, other: &Self) -> bool {
+        #[cfg(feature = "operator")]
+        if self.contract_address != other.contract_address {
+            return false;
+        }
+        self.transaction_hash == other.transaction_hash
+            && (self.block_number, self.status) == (other.block_number, other.status)
+            && (self.gas_used, self.paid_wei()) == (other.gas_used, other.paid_wei())
+            && self.is_sealed() == other.is_sealed()
+            && self.logs == other.logs
+    }
+}
+
+/// The number of mined transactions of an account, as enough endpoints report it.
+pub async fn mined_nonce(endpoints: &Endpoints, account: Address) -> Result<u64, ChainError> {
+    const METHOD: &str = "eth_getTransactionCount";
+    // Endpoints at different blocks usually agree on the nonce, which saves the requests that find a common block.
+    if endpoints.count() > 1 {
+        let (asked, params) = (endpoints.first(), json!([account.to_string(), "latest"]));
+        if let Ok(count) = asked.ask::<U64>(METHOD, params.clone()).await
+            && let Ok(()) = endpoints.confirm(asked, METHOD, &params, &count).await
+        {
+            return Ok(count.to());
+        }
+        endpoints.pass_over(asked);
+    }
+    endpoints.nonce(account).await
+}
+
+/// Like [`receipt`], from the first endpoint that answers.
+pub async fn find_receipt(
+    endpoints: &Endpoints,
+    hashes: &[B256],
+) -> Result<Option<Receipt>, ChainError> {
+    let mut answer = Ok(None);
+    for asked in endpoints.in_turn().take(endpoints.count()) {
+        answer = receipt(endpoints, asked, hashes).await;
+        if answer.is_ok() {
+            break;
+        }
+    }
+    answer
+}
+
+/// The receipt of whichever of these transactions is in a sealed block, as enough endpoints report it.
 pub async fn receipt(
     endpoints: &Endpoints,
     asked: &Rpc,
-    sent: impl Iterator<Item = B256>,
+    hashes: &[B256],
 ) -> Result<Option<Receipt>, ChainError> {
-    for hash in sent {
+    for &hash in hashes {
         let params = json!([hash]);
-        let Some(receipt) = asked
-            .ask::<Option<Receipt>>(RECEIPT, params.clone())
-            .await?
-        else {
+        let found: Option<Receipt> = asked.ask(RECEIPT, params.clone()).await?;
+        let Some(receipt) = found.filter(Receipt::is_sealed) else {
             continue;
         };
         if receipt.transaction_hash != hash {

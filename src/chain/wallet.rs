@@ -1,33 +1,32 @@
-//! The wallet and the one way a transaction goes out: estimated, priced, signed, sent, awaited.
-//!
-//! Rules: nothing is signed that costs more than our limits, nor on a chain that stands still; every endpoint gets the transaction, and as
-//! many as have to agree have to show its receipt; whatever stays out of blocks is offered again for more; a receipt that says
-//! "reverted" is an error with the contract's words. What a reorganisation takes back is sent again (`send_again`).
+//! A signing key and what it must remember between transactions: nonces in use, the daily budget, and mined
+//! transactions that a reorganisation may revert. `sender` signs and broadcasts; `confirmation` waits for the block.
+
+mod confirmation;
+mod refusal;
+mod sender;
+
+pub use sender::{OnSigned, Policy};
 
 use crate::convert;
 use crate::error::ChainError;
-use crate::price::{Cost, FEE_MAX, cost, market, refused, request, too_dear};
 use crate::purse::{Budget, Fees, Nonces};
-use crate::receipt::{RECEIPT, Receipt, receipt};
-use crate::rpc::{Fault, Rpc};
+use crate::receipt::{Receipt, find_receipt};
 use crate::witness::Endpoints;
 use alloy::consensus::{SignableTransaction as _, TxEip1559, TxEnvelope};
 use alloy::eips::Encodable2718 as _;
-use alloy::primitives::{B256, Bytes, TxKind, U64, U256};
+use alloy::primitives::{B256, Bytes, TxKind, U256};
 use alloy::signers::SignerSync as _;
 use alloy::signers::local::PrivateKeySigner;
-use serde_json::{Value, json};
+use sender::Sender;
 use std::collections::VecDeque;
 use std::sync::{Mutex as Lock, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 use synod_wire::Address;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-const POLL_FIRST: Duration = Duration::from_millis(10);
-const POLL_MAX: Duration = Duration::from_millis(500);
-/// How often a refusal that another nonce or a better price would mend is mended.
-const OFFERS_MAX: usize = 6;
+/// How long after a receipt a lagging backend may still report the old nonce.
+const LAG_MAX: Duration = Duration::from_secs(30);
 /// After a reorganisation a transaction is back in a block by then, or never.
 const RETURN_MAX: Duration = Duration::from_secs(60);
 /// Mined transactions that are sent again if their block goes: more than a wallet of ours sends in 64 blocks.
@@ -70,6 +69,10 @@ struct Purse {
     landed: VecDeque<Signed>,
     /// When what a reorganisation took back was sent again.
     resent: Option<Instant>,
+    /// When the latest receipt arrived.
+    landed_at: Option<Instant>,
+    /// The rollup fee in the latest receipt: 0 on a chain that has none, and `None` before the first receipt.
+    rollup_fee_wei: Option<u128>,
 }
 
 /// One version of a transaction, signed.
@@ -80,17 +83,14 @@ struct Signed {
     raw: Bytes,
 }
 
-/// Of every version, the dearest first: it is the likeliest.
-fn hashes(sent: &[Signed]) -> impl Iterator<Item = B256> {
-    sent.iter().rev().map(|signed| signed.hash)
-}
-
 impl Purse {
-    /// See [`Nonces::hold`]; what is on its way back into blocks is in nobody's way.
+    /// See [`Nonces::hold`]. Skips nonces that have a recent receipt or were sent again after a reorganisation, even
+    /// if `mined` does not include them yet.
     fn hold(&mut self, mined: u64) -> (u64, Option<Fees>) {
-        let returning = self.resent.is_some_and(|at| at.elapsed() < RETURN_MAX);
+        let within = |at: Option<Instant>, max| at.is_some_and(|at| at.elapsed() < max);
+        let recent = within(self.resent, RETURN_MAX) || within(self.landed_at, LAG_MAX);
         let landed = self.landed.iter().map(|landed| landed.nonce);
-        let from = landed.filter(|nonce| returning && *nonce >= mined).max();
+        let from = landed.filter(|nonce| recent && *nonce >= mined).max();
         self.nonces.hold(from.map_or(mined, |last| last + 1))
     }
 
@@ -101,10 +101,16 @@ impl Purse {
         given_up.collect()
     }
 
-    fn pay(&mut self, nonce: u64, receipt: &Receipt) {
-        let gas = receipt.gas_used.to::<u128>();
-        let wei = gas.saturating_mul(receipt.effective_gas_price.saturating_to());
-        self.budget.pay(unix_s(), nonce, wei);
+    /// Replaces the reserved cost with the real one, and keeps the transaction in case of a reorganisation.
+    fn book(&mut self, mined: Signed, receipt: &Receipt) {
+        self.budget.pay(unix_s(), mined.nonce, receipt.paid_wei());
+        self.nonces.mined(mined.nonce);
+        self.rollup_fee_wei = Some(receipt.rollup_fee_wei());
+        self.landed_at = Some(Instant::now());
+        self.landed.push_back(mined);
+        if self.landed.len() > LANDED_MAX {
+            self.landed.pop_front();
+        }
     }
 }
 
@@ -118,6 +124,23 @@ pub struct Order {
     pub value_wei: u128,
     /// Encoded call.
     pub input: Bytes,
+}
+
+impl Order {
+    /// The unsigned transaction.
+    pub fn transaction(&self, chain_id: u64, nonce: u64, gas: u64, fees: Fees) -> TxEip1559 {
+        TxEip1559 {
+            chain_id,
+            nonce,
+            gas_limit: gas,
+            max_fee_per_gas: fees.max,
+            max_priority_fee_per_gas: fees.tip.min(fees.max),
+            to: self.to,
+            value: U256::from(self.value_wei),
+            input: self.input.clone(),
+            ..TxEip1559::default()
+        }
+    }
 }
 
 /// The chain as a wallet needs it.
@@ -141,16 +164,6 @@ impl Drop for Held<'_> {
     fn drop(&mut self) {
         self.wallet.purse().nonces.release(self.nonce);
     }
-}
-
-/// Signed and told.
-struct Flight<'a> {
-    /// None: it is mined already.
-    held: Option<Held<'a>>,
-    gas: u64,
-    fees: Fees,
-    /// Every version that is out, the dearest last.
-    sent: Vec<Signed>,
 }
 
 impl Wallet {
@@ -196,38 +209,42 @@ impl Wallet {
         self.purse.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Send and wait until it is in a block that enough endpoints show.
+    fn sign(&self, tx: TxEip1559) -> Signed {
+        let nonce = tx.nonce;
+        let signature = self
+            .signer
+            .sign_hash_sync(&tx.signature_hash())
+            .expect("a local key signs every digest");
+        let tx = TxEnvelope::from(tx.into_signed(signature));
+        Signed {
+            nonce,
+            hash: *tx.tx_hash(),
+            raw: tx.encoded_2718().into(),
+        }
+    }
+
+    /// Sends a transaction from a key that no other program uses, and waits until it is in a block.
     pub(crate) async fn send(&self, way: Way<'_>, order: &Order) -> Result<Receipt, ChainError> {
-        let mut flight = {
-            // one at a time is prepared, so that a refused one leaves no gap before the next
-            let _turn = self.turn.lock().await;
-            self.launch(way, order).await?
-        };
-        let receipt = self.landed(way, order, &mut flight).await?;
-        self.book(&flight, &receipt);
-        if receipt.status.to::<u64>() == 1 {
-            return Ok(receipt);
-        }
-        Err(self
-            .why_reverted(way.endpoints.first(), order, &receipt)
-            .await)
+        self.send_with(way, order, Policy::Routine, &|_| {}).await
     }
 
-    /// It is in a block: what it cost less than feared is there again, and what it said is kept for a reorganisation.
-    fn book(&self, flight: &Flight<'_>, receipt: &Receipt) {
-        let is_it = |signed: &&Signed| signed.hash == receipt.transaction_hash;
-        let Some(mined) = flight.sent.iter().find(is_it) else {
-            return;
-        };
-        let mut purse = self.purse();
-        purse.pay(mined.nonce, receipt);
-        purse.landed.push_back(mined.clone());
-        if purse.landed.len() > LANDED_MAX {
-            purse.landed.pop_front();
-        }
+    /// Sends a transaction and waits until it is in a block. `on_signed` gets each hash before the broadcast.
+    pub(crate) async fn send_with(
+        &self,
+        way: Way<'_>,
+        order: &Order,
+        policy: Policy,
+        on_signed: OnSigned<'_>,
+    ) -> Result<Receipt, ChainError> {
+        Sender::new(self, way, order, policy, on_signed).run().await
     }
 
-    /// Upon a reorganisation: what was in blocks that are gone goes out once more, as it was, in its order. Returns how many.
+    /// The fee per gas that it takes to replace this wallet's unconfirmed transactions.
+    pub(crate) fn replacement_fee_wei(&self) -> u128 {
+        self.purse().nonces.replacement_fee_wei()
+    }
+
+    /// After a reorganisation, broadcasts the reverted transactions again, unchanged and in order. Returns how many.
     pub(crate) async fn send_again(&self, way: Way<'_>) -> Result<usize, ChainError> {
         let landed: Vec<Signed> = {
             let mut purse = self.purse();
@@ -236,10 +253,9 @@ impl Wallet {
         };
         let mut again = 0;
         for Signed { hash, raw, .. } in landed {
-            let asked = way.endpoints.first();
-            let found: Option<Value> = asked.ask(RECEIPT, json!([hash])).await?;
-            if found.is_none() {
-                // whoever refuses it has it, or the chain has gone another way: the contract is asked, not the receipt
+            // Endpoints disagree during a reorganisation, and a needless broadcast is harmless.
+            if !matches!(find_receipt(way.endpoints, &[hash]).await, Ok(Some(_))) {
+                // A refusal means that the endpoint has it already, or that it no longer applies.
                 let _ = way.endpoints.publish(&raw, hash).await?;
                 again += 1;
             }
@@ -247,238 +263,18 @@ impl Wallet {
         Ok(again)
     }
 
-    async fn launch<'a>(&'a self, way: Way<'_>, order: &Order) -> Result<Flight<'a>, ChainError> {
-        const METHOD: &str = "eth_sendRawTransaction";
-        let cost = self.cost(way, order).await?;
-        let mut market = Fees {
-            max: cost.fee_wei,
-            tip: cost.tip_wei,
-        };
-        // every version that ever went out: whoever says no may have handed it on all the same
-        let mut out: Vec<Signed> = Vec::new();
-        for turn in 0.. {
-            let mined = way.endpoints.nonce(self.address()).await?;
-            if let Some(sent) = self.among(way, &out).await {
-                return Ok(sent);
-            }
-            self.settle(way, mined).await;
-            let (nonce, least) = self.purse().hold(mined);
-            let feared = self.purse().budget.feared(nonce);
-            let held = Held {
-                wallet: self,
-                nonce,
-            };
-            // pools forget: what came close to our limit, and is gone, must not keep this wallet from ever sending again
-            let least = least.unwrap_or_default().at_most(FEE_MAX);
-            let mut flight = Flight {
-                fees: least.or(market),
-                held: Some(held),
-                gas: cost.gas,
-                sent: Vec::new(),
-            };
-            let asked = way.endpoints.first();
-            let fault = match self.offer(way, order, &mut flight).await? {
-                Ok(()) => return Ok(flight),
-                Err(fault) => fault,
-            };
-            out.append(&mut flight.sent);
-            self.purse().budget.calm(nonce, feared);
-            let said = fault.message.to_lowercase();
-            // another transaction of this wallet is in the way, or the endpoint counts otherwise than the chain
-            let under = said.contains("underpriced");
-            if under {
-                market = flight.fees.raised();
-            }
-            // ether that goes along is never sent under a second nonce: it would be paid twice
-            let again = under || said.contains("nonce too") && order.value_wei == 0;
-            if !again || turn >= OFFERS_MAX {
-                let broke = self.is_broke(way, order, cost).await;
-                let why =
-                    broke.unwrap_or_else(|| refused(asked, self.address(), order, METHOD, &fault));
-                if matches!(why, ChainError::NoGas { .. }) {
-                    self.purse().nonces.unpaid(nonce);
-                }
-                return Err(why);
-            }
-            way.endpoints.pass_over(asked);
-        }
-        unreachable!("the loop ends by itself")
-    }
-
-    /// Asks what they cost of which nobody has told it.
+    /// Books the real cost of transactions that were mined after the wallet stopped waiting for them.
     async fn settle(&self, way: Way<'_>, mined: u64) {
         let untold = self.purse().untold(mined);
         for (nonce, versions) in untold {
-            let asked = way.endpoints.first();
-            let found = receipt(way.endpoints, asked, versions.into_iter()).await;
-            match found {
-                Ok(Some(receipt)) => self.purse().pay(nonce, &receipt),
-                // another process has this key, or a crash took the hash along
+            match find_receipt(way.endpoints, &versions).await {
+                Ok(Some(receipt)) => self.purse().budget.pay(unix_s(), nonce, receipt.paid_wei()),
+                // Another process has this key, or the hash was lost in a crash.
                 Ok(None) => self.purse().budget.forget(nonce),
-                // it is asked again before the next transaction
+                // The next transaction asks again.
                 Err(_) => {}
             }
         }
-    }
-
-    /// One of these is in a block: it is what we wait for.
-    async fn among(&self, way: Way<'_>, out: &[Signed]) -> Option<Flight<'_>> {
-        if out.is_empty() {
-            return None;
-        }
-        for asked in way.endpoints.all() {
-            if let Ok(Some(_)) = receipt(way.endpoints, asked, hashes(out)).await {
-                return Some(Flight {
-                    held: None,
-                    gas: 0,
-                    fees: Fees::default(),
-                    sent: out.to_vec(),
-                });
-            }
-        }
-        None
-    }
-
-    /// Endpoints have many words for an empty purse; its balance has one.
-    async fn is_broke(&self, way: Way<'_>, order: &Order, cost: Cost) -> Option<ChainError> {
-        let account = [json!(self.address().to_string())];
-        let balance = way.endpoints.at_newest("eth_getBalance", &account).await;
-        let balance = balance.ok().map(|found: U256| convert::wei(found))?;
-        let needed = cost.most_wei().saturating_add(order.value_wei);
-        (balance < needed).then(|| ChainError::NoGas {
-            wallet: self.address(),
-            function: order.function,
-            why: format!("it needs {needed} wei and holds {balance}"),
-        })
-    }
-
-    /// Sign at these fees and tell everybody. The inner fault: nobody takes it.
-    async fn offer(
-        &self,
-        way: Way<'_>,
-        order: &Order,
-        flight: &mut Flight<'_>,
-    ) -> Result<Result<(), Fault>, ChainError> {
-        let fees = flight.fees;
-        if fees.max > FEE_MAX {
-            return Err(too_dear(way.endpoints.first(), order.function, fees.max));
-        }
-        let Some(nonce) = flight.held.as_ref().map(|held| held.nonce) else {
-            return Ok(Ok(()));
-        };
-        self.charge(order, nonce, flight)?;
-        let tx = TxEip1559 {
-            chain_id: way.chain_id,
-            nonce,
-            gas_limit: flight.gas,
-            max_fee_per_gas: fees.max,
-            max_priority_fee_per_gas: fees.tip.min(fees.max),
-            to: order.to,
-            value: U256::from(order.value_wei),
-            input: order.input.clone(),
-            ..TxEip1559::default()
-        };
-        let signature = self
-            .signer
-            .sign_hash_sync(&tx.signature_hash())
-            .expect("a local key signs every digest");
-        let tx = TxEnvelope::from(tx.into_signed(signature));
-        let (hash, raw) = (*tx.tx_hash(), Bytes::from(tx.encoded_2718()));
-        self.purse().nonces.signed(nonce, fees);
-        self.purse().budget.send(nonce, hash);
-        let signed = Signed {
-            nonce,
-            hash,
-            raw: raw.clone(),
-        };
-        flight.sent.push(signed);
-        way.endpoints.publish(&raw, hash).await
-    }
-
-    fn charge(&self, order: &Order, nonce: u64, flight: &Flight<'_>) -> Result<(), ChainError> {
-        let most = flight.fees.max.saturating_mul(flight.gas.into());
-        let mut purse = self.purse();
-        let budget = &mut purse.budget;
-        let charged = budget.fear(unix_s(), nonce, most);
-        charged.map_err(|(needed, left)| ChainError::OverBudget {
-            wallet: self.address(),
-            function: order.function,
-            needed,
-            left,
-            budget: budget.wei_a_day,
-        })
-    }
-
-    /// What this would cost now.
-    pub(crate) async fn cost(&self, way: Way<'_>, order: &Order) -> Result<Cost, ChainError> {
-        cost(way, self.address(), order).await
-    }
-
-    /// Look for any version of it until it is in a block; offer it again, for more, while it is not.
-    async fn landed(
-        &self,
-        way: Way<'_>,
-        order: &Order,
-        flight: &mut Flight<'_>,
-    ) -> Result<Receipt, ChainError> {
-        let deadline = Instant::now() + way.pace.give_up;
-        let mut again = Instant::now() + way.pace.again;
-        let (mut pause, mut failed) = (POLL_FIRST, 0);
-        // each in turn: one that says "nothing yet" for ever must not be the only one that is asked
-        for asked in way.endpoints.in_turn() {
-            match receipt(way.endpoints, asked, hashes(&flight.sent)).await {
-                Ok(Some(receipt)) => return Ok(receipt),
-                Ok(None) => failed = 0,
-                Err(why) => {
-                    failed += 1;
-                    // all had their turn: whoever sent it looks at the contract
-                    if failed >= way.endpoints.count() {
-                        return Err(why);
-                    }
-                }
-            }
-            let now = Instant::now();
-            if now + pause > deadline {
-                let tx = flight.sent.last().expect("it was sent").hash;
-                return Err(ChainError::Unmined {
-                    function: order.function,
-                    tx: convert::hash(tx),
-                    waited_s: way.pace.give_up.as_secs(),
-                    rpc: way.endpoints.first().shown(),
-                });
-            }
-            if now >= again {
-                again = now + way.pace.again;
-                let market = market(way, order.function).await;
-                let offered = flight.fees;
-                flight.fees = offered.raised().or(market.unwrap_or_default());
-                // too dear, over the budget, or mined this moment: the one before it stays out
-                if !matches!(self.offer(way, order, flight).await, Ok(Ok(()))) {
-                    flight.fees = offered;
-                }
-            }
-            sleep(pause).await;
-            pause = (pause * 2).min(POLL_MAX);
-        }
-        unreachable!("the loop ends by itself")
-    }
-
-    // Receipts carry no reason: run it again on top of the block before, and of its own, where somebody else may have been first.
-    async fn why_reverted(&self, rpc: &Rpc, order: &Order, receipt: &Receipt) -> ChainError {
-        let (function, block) = (order.function, receipt.block_number.to::<u64>());
-        for top in [block.saturating_sub(1), block] {
-            let again = json!([request(self.address(), order), U64::from(top)]);
-            if let Ok(Err(fault)) = rpc.try_ask::<Bytes>("eth_call", again).await
-                && fault.is_revert()
-            {
-                let reason = convert::reason(&fault.returned().unwrap_or_default());
-                return ChainError::Reverted { function, reason };
-            }
-        }
-        let tx = receipt.transaction_hash;
-        let reason =
-            format!("transaction {tx} was mined but reverted, and the reason is not available");
-        ChainError::Reverted { function, reason }
     }
 }
 

@@ -166,7 +166,7 @@ pub const LIES: [(&str, bool, Lie); 17] = [
         )))
     }),
     ("a byte now and then", true, |_, _| Some(Said::Drip)),
-    ("a nonce that is too low", true, |call, _| {
+    ("a nonce that is too low", false, |call, _| {
         is(call, "eth_getTransactionCount")
             .then(|| result(json!("0x0")))
             .flatten()
