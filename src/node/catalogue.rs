@@ -118,8 +118,8 @@ faults! {
         "No pending trade with this id allows this action at this node, or the action could not be written to disk.",
         "See `detail` for the cause. `open` in GET /trades lists the pending trades.";
     NOT_LEFT "not-left" 409 "Not left":
-        "The registration was not deactivated, and the node keeps running.",
-        "Fix the cause given in `detail`, then retry.";
+        "The deactivation or the refund has failed or is still pending, and the node keeps running.",
+        "Fix the cause given in `detail`, then repeat the request. That never pays twice.";
     NO_ELECTION "no-election" 409 "No election":
         "No election was held. This node cannot call one now, or one has just been held.",
         "See `error` for the reason. Retry in a few seconds, or use another member.";

@@ -1,6 +1,7 @@
 //! Between people and the driver: wishes go in by tickets, answers and the prototype's lines come out. The API and
 //! the prompt share it; it decides nothing.
 
+use crate::departure::Departure;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -158,6 +159,7 @@ pub struct Desk {
     released: watch::Sender<bool>,
     alerts: Mutex<Option<AlertQueue>>,
     leaving: AtomicBool,
+    pub(crate) departure: Departure,
     next: AtomicU64,
     waiting: Mutex<BTreeMap<u64, Waiting>>,
 }
@@ -181,6 +183,7 @@ impl Desk {
             released: watch::channel(false).0,
             alerts: Mutex::default(),
             leaving: AtomicBool::new(false),
+            departure: Departure::default(),
             next: AtomicU64::new(1),
             waiting: Mutex::default(),
         };

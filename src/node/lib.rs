@@ -15,6 +15,7 @@ pub mod clock;
 pub mod config;
 pub mod control;
 pub mod courier;
+pub mod departure;
 pub mod desk;
 pub mod disk;
 pub mod driver;

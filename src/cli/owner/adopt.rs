@@ -5,7 +5,7 @@
 
 use super::options::{address, text, value, wei};
 use super::send::Owner;
-use super::{cold, node, signer, typed, waiting};
+use super::{cold, node, send, signer, typed, waiting};
 use crate::api::tls_pin_option;
 use crate::output::plain;
 use anyhow::{Context, ensure};
@@ -83,22 +83,23 @@ pub(super) async fn run(chain: &Chain, args: &ArgMatches) -> anyhow::Result<()> 
         "adopt this node for token {token} and send it {} ether for gas",
         in_ether(gas_wei)
     );
-    if sender.take(&adopt, &what).await?.is_some() {
-        let (found, needed) = (
-            chain.balance_wei(wallet).await?,
-            gas::first_wei(chain).await?,
-        );
-        if found < needed {
-            say!(
-                "The node cannot register yet: its wallet holds {} ether and needs {} for registration and elections. \
-                 Run: synod contract fund {wallet} --value {}",
-                in_ether(found),
-                in_ether(needed),
-                in_ether(needed - found)
-            );
-        } else {
-            say!("The node will register as soon as it sees the adoption.");
-        }
+    // Read before sending: afterwards, a lagging endpoint could show the old balance and prompt a second payment.
+    let held_wei = chain.balance_wei(wallet).await?;
+    let needed = gas::first_wei(chain).await?;
+    if sender.take(&adopt, &what).await?.is_none() {
+        return Ok(());
+    }
+    let found = held_wei.saturating_add(gas_wei);
+    if found < needed {
+        send::report(&format!(
+            "The node cannot register yet: its wallet holds {} ether and needs {} for registration and elections. \
+             Run: synod contract fund {wallet} --value {}",
+            in_ether(found),
+            in_ether(needed),
+            in_ether(needed - found)
+        ));
+    } else {
+        send::report("The node will register as soon as it sees the adoption.");
     }
     Ok(())
 }

@@ -7,6 +7,7 @@ use clap::{ArgAction, ArgMatches, Command};
 use serde_json::json;
 use synod_chain::Wallet;
 use synod_chain::operator::{DeployParams, Ground};
+use synod_chain::transaction::Prepared;
 use synod_wire::Address;
 
 pub(super) fn command() -> Command {
@@ -91,13 +92,15 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
         return Ok(());
     };
     let from = wallet.address();
-    let (cost, balance) = (
-        ground.price(from, &params).await?,
-        ground.balance_wei(from).await?,
-    );
-    send::agree(&what, from, balance, cost, 0, args.get_flag("yes"))?;
-    let deploying = ground.deploy(&wallet, &params);
-    let contract = send::mined(args, deploying).await?;
-    say!("contract   {contract}");
+    let balance = ground.balance_wei(from).await?;
+    let prepared = Prepared::deployment(&ground, from, &params, send::nonce(args)).await?;
+    let mined = send::submit(args, &wallet, balance, prepared, &what).await?;
+    let contract = mined.contract.with_context(|| {
+        format!(
+            "the receipt has no contract address. Do not deploy again; look up transaction {}",
+            mined.sent.tx
+        )
+    })?;
+    send::report(&format!("contract   {contract}"));
     Ok(())
 }

@@ -223,20 +223,15 @@ async fn mint(owner: &Owner<'_>, to: Address, name: &str) -> anyhow::Result<()> 
         price_wei,
     };
     let what = format!("mint a token named {name:?} to {to}");
-    if owner.take(&mint, &what).await?.is_none() {
+    let Some(mined) = owner.take(&mint, &what).await? else {
         return Ok(());
-    }
-    let tokens = operator::tokens(owner.chain).await?;
-    let minted = tokens
-        .iter()
-        .rev()
-        .find(|access| access.owner == to && access.name == name);
-    let token = minted
-        .context("the token was minted but is not listed yet. Do not mint again; see `synod contract members`")?
-        .token;
-    say!(
-        "minted     token {token}\nnext       start its node, then run: synod contract adopt {token} --node URL"
-    );
+    };
+    send::report(&match mined.token {
+        Some(token) => format!(
+            "minted     token {token}\nnext       start its node, then run: synod contract adopt {token} --node URL"
+        ),
+        None => "minted     a token; `synod contract members` shows its id".to_owned(),
+    });
     Ok(())
 }
 
@@ -262,10 +257,13 @@ async fn vote(owner: &Owner<'_>, args: &ArgMatches) -> anyhow::Result<()> {
         view.term
     );
     if owner.take(&vote, &what).await?.is_some() {
-        let (against, seated) = operator::votes(owner.chain).await?;
-        say!(
-            "votes      {against} of {seated} owners have no confidence; more than half removes the leader"
-        );
+        // The vote is mined, so a failed read does not fail the command.
+        send::report(&match operator::votes(owner.chain).await {
+            Ok((against, seated)) => format!(
+                "votes      {against} of {seated} owners have no confidence; more than half removes the leader"
+            ),
+            Err(why) => format!("votes      your vote counts, but the total is unavailable: {why}"),
+        });
     }
     Ok(())
 }

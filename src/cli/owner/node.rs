@@ -12,8 +12,9 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::fmt;
 use std::time::Duration;
-use synod_chain::operator;
+use synod_chain::{Wallet, operator};
 use synod_node::clock::wall_seconds;
+use synod_node::departure::STILL_LEAVING;
 use synod_node::disk::CONTROL;
 use synod_node::http::types::Status;
 use synod_wire::ballot::Domain;
@@ -24,6 +25,8 @@ use synod_wire::{Incarnation, Request, Token};
 pub(super) const ANSWER: &str = "waiting for the node's response";
 /// Two transactions on a slow chain.
 const ANSWER_MAX: Duration = Duration::from_secs(180);
+/// A node responds to `/leave` within 25 s, and its two transactions may take a minute each.
+const LEAVE_POLLS_MAX: usize = 8;
 /// A signature's time, seconds.
 const DEADLINE_S: u64 = 120;
 /// The same for whoever has to fetch his wallet: a node takes 300 s at most, by its own clock.
@@ -118,7 +121,25 @@ pub(super) async fn leave(args: &ArgMatches) -> anyhow::Result<()> {
     let what = format!("The node leaves the cluster and stops until it is started again. {gas}");
     agreed(args, &what, "Continue?")?;
     let body = json!({ "refund": refund }).to_string();
-    tell(args, "/leave", body, "The node has left.").await
+    if args.get_flag("print") {
+        return tell(args, "/leave", body, "The node has left.").await;
+    }
+    let (mut key, mut polls) = (None, 1);
+    let answer: Value = loop {
+        let asking = ask_with(args, &mut key, Method::POST, "/leave", body.clone());
+        match waiting(args, ANSWER, asking).await {
+            Err(why) if polls < LEAVE_POLLS_MAX && why.to_string().contains(STILL_LEAVING) => {
+                let why = why.to_string();
+                let progress = why.find(STILL_LEAVING).map_or("", |at| &why[at..]);
+                send::report(&format!("waiting    {progress}"));
+            }
+            answer => break answer?,
+        }
+        polls += 1;
+    };
+    let message = answer["message"].as_str().unwrap_or("The node has left.");
+    send::report(&plain(message));
+    Ok(())
 }
 
 pub(super) async fn recover(args: &ArgMatches) -> anyhow::Result<()> {
@@ -155,6 +176,17 @@ pub(super) async fn ask<T: DeserializeOwned>(
     path: &str,
     body: String,
 ) -> anyhow::Result<T> {
+    ask_with(args, &mut None, method, path, body).await
+}
+
+/// Like [`ask`]. `key` keeps the opened key, so that several requests need the password only once.
+async fn ask_with<T: DeserializeOwned>(
+    args: &ArgMatches,
+    key: &mut Option<Wallet>,
+    method: Method,
+    path: &str,
+    body: String,
+) -> anyhow::Result<T> {
     if let Some(dir) = options::path(args, "data-dir")? {
         let node = Api::behind(&dir.join(CONTROL))?;
         return node.within(ANSWER_MAX).call(method, path, body).await;
@@ -167,7 +199,7 @@ pub(super) async fn ask<T: DeserializeOwned>(
     let node = client(args, url)?;
     match method == Method::GET && args.get_one::<u64>("token").is_none() {
         true => node.get(path).await,
-        false => signed(args, node, method, path, body).await,
+        false => signed(args, key, node, method, path, body).await,
     }
 }
 
@@ -178,7 +210,15 @@ pub(super) async fn request(args: &ArgMatches) -> anyhow::Result<()> {
         method.with_context(|| format!("{typed:?} is not an HTTP method. Write GET or POST"))?;
     let node = client(args, text(args, "url"))?;
     let path = target(node.url())?;
-    let asking = signed(args, node, method, &path, text(args, "body").to_owned());
+    let mut key = None;
+    let asking = signed(
+        args,
+        &mut key,
+        node,
+        method,
+        &path,
+        text(args, "body").to_owned(),
+    );
     let answer: Value = waiting(args, ANSWER, asking).await?;
     say!("{answer:#}");
     Ok(())
@@ -251,16 +291,20 @@ async fn meant(args: &ArgMatches, node: &Api) -> anyhow::Result<(Domain, (Token,
 /// With the key that is here.
 async fn signed<T: DeserializeOwned>(
     args: &ArgMatches,
+    key: &mut Option<Wallet>,
     node: Api,
     method: Method,
     path: &str,
     body: String,
 ) -> anyhow::Result<T> {
     let (domain, boot) = meant(args, &node).await?;
-    let wallet = signer::open(args, domain.chain_id)?;
+    let wallet = match key {
+        Some(wallet) => wallet,
+        None => key.insert(signer::open(args, domain.chain_id)?),
+    };
     let moment = Moment::now(DEADLINE_S)?;
     let request = moment.request(boot, &method, path, &body);
-    let signature = operator::sign(&wallet, domain.request_digest(&request));
+    let signature = operator::sign(wallet, domain.request_digest(&request));
     let authorization = moment.authorization(&signature);
     node.signed(authorization).call(method, path, body).await
 }

@@ -30,8 +30,14 @@ pub(super) fn arguments(command: Command) -> Command {
         "unsigned",
         "Print the unsigned transaction for a cold wallet instead of sending it",
     );
+    let nonce = value("nonce", "NUMBER")
+        .value_parser(synod_input::integer)
+        .conflicts_with("unsigned")
+        .help("Nonce of the transaction. Repeats a command safely, or replaces a stuck transaction [default: the next one]");
     let chain = [rpc, rpc_ca].into_iter().chain(contract_options());
-    let signing = key_options().into_iter().chain([unsigned, yes_flag()]);
+    let signing = key_options()
+        .into_iter()
+        .chain([unsigned, nonce, yes_flag()]);
     command
         .args(chain.map(|arg| arg.global(true).help_heading("Chain")))
         .args(signing.map(|arg| arg.global(true).help_heading("Signing")))

@@ -1,31 +1,15 @@
 //! Sends an owner's transaction: shows its effect and cost, asks for confirmation, and waits until it is mined.
 
 use super::{signer, waiting};
-use anyhow::{anyhow, bail, ensure};
+use crate::progress::above;
+use anyhow::{bail, ensure};
 use clap::ArgMatches;
 use serde_json::json;
 use std::io::{IsTerminal, Write, stdin, stdout};
-use synod_chain::governance::{Decision, decide, price, unsigned};
-use synod_chain::{Chain, ChainError, Cost, Sent, Wallet, in_ether};
+use synod_chain::governance::{Decision, unsigned};
+use synod_chain::transaction::{Mined, Prepared};
+use synod_chain::{Chain, Wallet, in_ether};
 use synod_wire::Address;
-
-/// Waits until a transaction is mined. If the outcome is unknown, the error warns against sending it twice.
-pub(super) async fn mined<T>(
-    args: &ArgMatches,
-    sending: impl Future<Output = Result<T, ChainError>>,
-) -> anyhow::Result<T> {
-    let result = waiting(args, "waiting for the transaction to be mined", sending).await;
-    result.map_err(|why| match why {
-        ChainError::Unavailable { .. }
-        | ChainError::Refused { .. }
-        | ChainError::BadAnswer { .. }
-        | ChainError::TooExpensive { .. } => anyhow!(
-            "{why}.\nThe transaction may have been sent and may still be mined. Check the account's transactions \
-             before you run this command again."
-        ),
-        other => other.into(),
-    })
-}
 
 /// An owner at work.
 pub(super) struct Owner<'a> {
@@ -57,7 +41,7 @@ impl<'a> Owner<'a> {
         &self,
         decision: &Decision,
         what: &str,
-    ) -> anyhow::Result<Option<Sent>> {
+    ) -> anyhow::Result<Option<Mined>> {
         let domain = self.chain.domain();
         say!(
             "contract   {} on chain id {}",
@@ -83,46 +67,90 @@ impl<'a> Owner<'a> {
             in_ether(balance),
             in_ether(decision.value_wei())
         );
-        let cost = price(self.chain, from, decision).await?;
-        let yes = self.args.get_flag("yes");
-        agree(what, from, balance, cost, decision.value_wei(), yes)?;
-        let deciding = decide(self.chain, wallet, decision);
-        let sent = mined(self.args, deciding).await?;
-        say!("done       transaction {} in block {}", sent.tx, sent.block);
-        Ok(Some(sent))
+        let prepared = Prepared::decision(self.chain, from, decision, nonce(self.args)).await?;
+        let mined = submit(self.args, wallet, balance, prepared, what).await?;
+        Ok(Some(mined))
     }
 }
 
-pub(super) fn agree(
+/// `--nonce`.
+pub(super) fn nonce(args: &ArgMatches) -> Option<u64> {
+    args.get_one::<u64>("nonce").copied()
+}
+
+/// Shows the cost, asks for confirmation, and sends. The hash is printed before the broadcast, so it survives Ctrl-C.
+pub(super) async fn submit(
+    args: &ArgMatches,
+    wallet: &Wallet,
+    balance_wei: u128,
+    prepared: Prepared<'_>,
+    what: &str,
+) -> anyhow::Result<Mined> {
+    show(what, wallet.address(), balance_wei, &prepared)?;
+    confirmed("Send the transaction?", args.get_flag("yes"))?;
+    let nonce = prepared.nonce();
+    let on_signed = |tx| {
+        above(|| {
+            report(&format!(
+                "signed     transaction {tx}\n\
+                 nonce      {nonce} (if this command is interrupted, repeat it only with --nonce {nonce})"
+            ));
+        });
+    };
+    let sending = prepared.send(wallet, &on_signed);
+    let mined = waiting(args, "waiting for the transaction to be mined", sending).await?;
+    let (tx, block) = (mined.sent.tx, mined.sent.block);
+    report(&format!("done       transaction {tx} in block {block}"));
+    Ok(mined)
+}
+
+/// Prints a line after signing. A closed output must not fail the command, because a script would then repeat it.
+pub(super) fn report(line: &str) {
+    if writeln!(stdout(), "{line}").is_err() {
+        let _ = writeln!(std::io::stderr(), "{line}");
+    }
+}
+
+fn show(
     what: &str,
     from: Address,
     balance_wei: u128,
-    cost: Cost,
-    value_wei: u128,
-    yes: bool,
+    prepared: &Prepared<'_>,
 ) -> anyhow::Result<()> {
     say!(
         "from       {from} (balance {} ether)",
         in_ether(balance_wei)
     );
     say!("action     {what}");
-    let along = match value_wei {
+    let along = match prepared.value_wei() {
         0 => String::new(),
         wei => format!(", plus {} ether transferred", in_ether(wei)),
     };
     say!(
         "cost       at most {} ether for {} gas{along}",
-        in_ether(cost.most_wei()),
-        cost.gas
+        in_ether(prepared.most_wei()),
+        prepared.gas()
     );
-    let needed = cost.most_wei().saturating_add(value_wei);
+    if prepared.rollup_reserve_wei() > 0 {
+        say!(
+            "L1 fee     the cost includes {} ether, twice the current fee; the chain sets it at inclusion",
+            in_ether(prepared.rollup_reserve_wei())
+        );
+    }
+    if prepared.replaces() {
+        say!(
+            "warning    This replaces the account's pending transaction with nonce {}.",
+            prepared.nonce()
+        );
+    }
+    let needed = prepared.most_wei().saturating_add(prepared.value_wei());
     ensure!(
         balance_wei >= needed,
         "account {from} holds {} ether and needs {} ether. Fund it first",
         in_ether(balance_wei),
         in_ether(needed)
     );
-    confirmed("Send the transaction?", yes)
+    Ok(())
 }
 
 /// Somebody at a terminal agrees, or has done so with `--yes`.

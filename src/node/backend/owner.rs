@@ -2,6 +2,7 @@
 
 use super::NodeBackend;
 use crate::adoption::signed;
+use crate::departure::Turn;
 use crate::desk::Desk;
 use crate::facts::{Facts, Phase};
 use crate::fence::outgoing_max;
@@ -9,21 +10,27 @@ use crate::http::{AdoptionRefused, Boot};
 use futures_util::future::{BoxFuture, FutureExt, ready};
 use std::sync::Arc;
 use std::time::Duration;
-use synod_chain::{Chain, ChainError, Sent, Wallet, in_ether};
+use synod_chain::{Chain, ChainError, Sent, Wallet, in_ether, transaction};
 use synod_counter::Engine;
-use synod_wire::{Address, Token};
-use tokio::sync::oneshot;
+use synod_wire::{Address, Hash, Token};
+use tokio::time::Instant;
 
 /// A wrong signature keeps the next one waiting so long.
 const WRONG_COSTS: Duration = Duration::from_millis(500);
+/// How long a request to leave waits for the outcome. The API ends every request after 30 s.
+const LEAVE_WAIT_MAX: Duration = Duration::from_secs(25);
+/// After a slow departure the node stays this long, so that a client between two requests gets the outcome.
+const LINGER: Duration = Duration::from_secs(5);
 
 impl NodeBackend {
     /// While it waits for its adoption the owner is known from there, later from the contract's list.
     pub(super) fn whose(&self) -> Boot {
-        let token = self.config.token;
+        let (token, leaving) = (self.config.token, self.desk.is_leaving());
         self.board.update(|facts| {
             let member = facts.view.as_ref().and_then(|view| view.member(token));
-            let owner = member.map(|member| member.owner);
+            // A deactivated token is not listed, and its owner must still be able to retry the refund.
+            let former = facts.registered_for.filter(|_| leaving);
+            let owner = member.map(|member| member.owner).or(former);
             Boot {
                 token,
                 incarnation: facts.incarnation,
@@ -94,9 +101,6 @@ impl NodeBackend {
         let Some((owner, tie)) = self.board.update(|facts| tie(facts, token)) else {
             return refused("this node is registering; retry in a few seconds");
         };
-        if self.desk.is_leaving() {
-            return refused("this node is already leaving");
-        }
         let farewell = Farewell {
             chain: chain.clone(),
             wallet: Arc::clone(wallet),
@@ -107,19 +111,19 @@ impl NodeBackend {
             engine: self.late.get().map(|late| late.engine.clone()),
             longest: outgoing_max(self.config.confirmations),
         };
-        self.desk.leave(true);
-        let (said, answer) = oneshot::channel();
-        // goes on whoever hangs up: half a farewell would leave a node that nothing ends
-        tokio::spawn(async move {
-            let outcome = farewell.say(refund).await;
-            let left = outcome.is_ok();
-            // he may have gone
-            let _ = said.send(outcome);
-            if left {
-                farewell.end().await;
+        match self.desk.departure.begin(refund) {
+            Turn::Conflict => {
+                return refused("this node is already leaving, with another choice of refund");
             }
-        });
-        async move { answer.await.unwrap_or_else(|why| Err(why.to_string())) }.boxed()
+            Turn::Join => {}
+            Turn::Start => {
+                self.desk.leave(true);
+                // It continues if the client disconnects, or nothing would stop the node.
+                tokio::spawn(farewell.run(refund));
+            }
+        }
+        let desk = Arc::clone(&self.desk);
+        async move { desk.departure.outcome(LEAVE_WAIT_MAX).await }.boxed()
     }
 }
 
@@ -176,47 +180,92 @@ struct Farewell {
 }
 
 impl Farewell {
-    async fn say(&self, refund: bool) -> Result<String, String> {
-        let (token, owner) = (self.token, self.owner);
-        let mut message = match self.tie {
+    async fn run(self, refund: bool) {
+        let start = Instant::now();
+        let outcome = self.leave(refund).await;
+        match &outcome {
+            Ok(message) => tracing::info!("{message}"),
+            Err(why) => tracing::warn!("{why}"),
+        }
+        let left = outcome.is_ok();
+        // A node without a registration stays in the leaving state, which keeps it running for a retry.
+        let unregistered = self.tie == Tie::Over || self.desk.departure.is_deactivated();
+        self.desk.leave(left || unregistered);
+        self.desk.departure.finish(outcome);
+        if left {
+            if start.elapsed() >= LEAVE_WAIT_MAX {
+                tokio::time::sleep(LINGER).await;
+            }
+            self.end().await;
+        }
+    }
+
+    async fn leave(&self, refund: bool) -> Result<String, String> {
+        let (token, departure) = (self.token, &self.desk.departure);
+        if let Some(engine) = &self.engine
+            && self.tie == Tie::Registered
+            && !departure.is_deactivated()
+        {
+            self.deactivate(engine).await?;
+            departure.set_deactivated();
+        }
+        let message = match self.tie {
+            _ if departure.is_deactivated() => format!(
+                "node {token} has left: its registration has ended. It registers again if restarted, unless the \
+                 owner revokes its adoption (synod contract deactivate {token})"
+            ),
             Tie::Waits | Tie::Registered => format!("node {token} is shutting down"),
             Tie::Over => format!(
                 "the registration of token {token} had already ended (sold, deactivated or expired). Node {token} \
                  shuts down once the other nodes have removed it from the Raft voters"
             ),
         };
-        if let Some(engine) = self.engine.as_ref().filter(|_| self.tie == Tie::Registered) {
-            // what only we have, the others could neither get nor go on without
-            let told = tokio::time::timeout(TAIL_WITHIN, all_is_committed(engine)).await;
-            if told.is_err() {
-                tracing::warn!(
-                    "the other nodes do not respond, so this node's latest uncommitted entries may be lost when it \
-                     leaves"
-                );
-            }
-            if let Err(why) = self.chain.deactivate(&self.wallet, token).await {
-                self.desk.leave(false);
-                return Err(format!("cannot deactivate the registration: {why}"));
-            }
-            message = format!(
-                "node {token} has left: its registration has ended. It registers again if restarted, unless the \
-                 owner revokes its adoption (synod contract deactivate {token})"
+        match refund {
+            true => Ok(format!("{message}. {}", self.refund().await?)),
+            false => Ok(message),
+        }
+    }
+
+    async fn deactivate(&self, engine: &Engine) -> Result<(), String> {
+        // The other nodes cannot continue without entries that only this node has.
+        let committed = tokio::time::timeout(TAIL_WITHIN, all_is_committed(engine)).await;
+        if committed.is_err() {
+            tracing::warn!(
+                "the other nodes do not respond, so this node's latest uncommitted entries may be lost when it leaves"
             );
         }
-        if refund {
-            let wallet = self.wallet.address();
-            let paid = self.chain.pay_out(&self.wallet, owner).await;
-            let left = self.chain.balance_wei(wallet).await.ok();
-            let whom = match self.tie {
-                Tie::Waits => format!("{owner}, who owns the token"),
-                Tie::Registered | Tie::Over => {
-                    format!("{owner}, who owned the token when this node registered")
-                }
-            };
-            message.push_str(&refunded(paid, &whom, wallet, left));
+        let on_signed = |tx| self.record("deactivation", tx);
+        let sent = transaction::deactivate(&self.chain, &self.wallet, self.token, &on_signed);
+        let Err(why) = sent.await else {
+            return Ok(());
+        };
+        // This transaction or an earlier one may be mined even though no receipt arrived.
+        match self.chain.view().await {
+            Ok(view) if view.member(self.token).is_none() => Ok(()),
+            Ok(_) | Err(_) => Err(format!(
+                "cannot deactivate the registration: {why}. If a signed deactivation is mined later, the node stops \
+                 and keeps its ether"
+            )),
         }
-        tracing::info!("{message}");
-        Ok(message)
+    }
+
+    async fn refund(&self) -> Result<String, String> {
+        let (owner, wallet) = (self.owner, self.wallet.address());
+        let on_signed = |tx| self.record("refund", tx);
+        let paid = transaction::refund(&self.chain, &self.wallet, owner, &on_signed).await;
+        let left = self.chain.balance_wei(wallet).await.ok();
+        let whom = match self.tie {
+            Tie::Waits => format!("{owner}, who owns the token"),
+            Tie::Registered | Tie::Over => {
+                format!("{owner}, who owned the token when this node registered")
+            }
+        };
+        refunded(paid, &whom, wallet, left)
+    }
+
+    fn record(&self, purpose: &'static str, tx: Hash) {
+        tracing::info!(%tx, "signed the {purpose}");
+        self.desk.departure.record(purpose, tx);
     }
 
     /// A member's vote in the log may be needed to take it out.
@@ -241,25 +290,26 @@ fn refunded(
     whom: &str,
     wallet: Address,
     left: Option<u128>,
-) -> String {
+) -> Result<String, String> {
     let left = left.map_or("the remainder".to_owned(), |wei| {
         format!("{} ether", in_ether(wei))
     });
     match paid {
-        Ok(Some((sent, wei))) => format!(
-            ". Refund: {} ether went to {whom} (transaction {}); {left} stayed in the node's wallet {wallet} as \
-             the unused part of the fee reserve",
+        Ok(Some((sent, wei))) => Ok(format!(
+            "Refund: {} ether went to {whom} (transaction {}); {left} stayed in the node's wallet {wallet} as the \
+             unused part of the fee reserve",
             in_ether(wei),
             sent.tx
-        ),
-        Ok(None) => format!(
-            ". Refund: nothing went to {whom}; {left} stayed in the node's wallet {wallet}, because the transfer \
-             fee could exceed it"
-        ),
-        Err(why) => format!(
-            ". Refund: the payment to {whom} is not confirmed ({why}); {left} stayed in the node's wallet \
-             {wallet}. To retry, start the node and run synod leave --refund"
-        ),
+        )),
+        Ok(None) => Ok(format!(
+            "Refund: nothing went to {whom}; {left} stayed in the node's wallet {wallet}, because the transfer fee \
+             could exceed it"
+        )),
+        Err(why) => Err(format!(
+            "the refund to {whom} is not confirmed ({why}); {left} stayed in the node's wallet {wallet}. The node is \
+             not registered, and keeps running so that `synod leave --refund` can finish the refund without paying \
+             twice. `synod leave` stops it without a refund"
+        )),
     }
 }
 
@@ -268,7 +318,6 @@ mod tests {
     use super::*;
     use crate::adoption::Asked;
     use crate::sample::{member, view};
-    use synod_wire::Hash;
 
     #[test]
     fn the_gas_is_whose_the_token_was_when_this_boot_registered() {
@@ -308,12 +357,12 @@ mod tests {
                 assert!(text.contains(part), "{part} is missing: {text}");
             }
         };
-        let paid = told(Ok(Some((sent, ETHER / 2))), Some(ETHER / 100));
+        let paid = told(Ok(Some((sent, ETHER / 2))), Some(ETHER / 100)).unwrap();
         named(
             &paid,
             &["0.5 ether went to", "0.01 ether stayed", "fee reserve"],
         );
-        let poor = told(Ok(None), Some(ETHER / 100));
+        let poor = told(Ok(None), Some(ETHER / 100)).unwrap();
         named(
             &poor,
             &["nothing went to", "0.01 ether stayed", "could exceed"],
@@ -323,7 +372,7 @@ mod tests {
             method: "eth_sendRawTransaction",
             why: "no answer in time".to_owned(),
         };
-        let failed = told(Err(silent), None);
+        let failed = told(Err(silent), None).unwrap_err();
         named(
             &failed,
             &["not confirmed", "no answer in time", "the remainder stayed"],
