@@ -137,7 +137,8 @@ impl Chain {
             (event.evidenceHash, event.expiresAt) == (call.evidenceHash, call.expiresAt);
         if !(same_boot && same_terms) {
             return Err(self.bad_receipt(
-                "renew", &receipt,
+                "renew",
+                &receipt,
                 format!(
                     "expected token {token}, incarnation {incarnation}, with evidence {evidence_hash} \
                      until {expires_at}, found token {}, incarnation {}, with {} until {}",

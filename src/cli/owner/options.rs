@@ -33,7 +33,7 @@ pub(super) fn arguments(command: Command) -> Command {
     let nonce = value("nonce", "NUMBER")
         .value_parser(synod_input::integer)
         .conflicts_with("unsigned")
-        .help("Nonce of the transaction. Repeats a command safely, or replaces a stuck transaction [default: the next one]");
+        .help("Nonce to use, to repeat a command safely or replace a stuck transaction [default: the next one]");
     let chain = [rpc, rpc_ca].into_iter().chain(contract_options());
     let signing = key_options()
         .into_iter()
