@@ -84,14 +84,11 @@ impl PartialEq for Receipt {
 pub async fn mined_nonce(endpoints: &Endpoints, account: Address) -> Result<u64, ChainError> {
     const METHOD: &str = "eth_getTransactionCount";
     // Endpoints at different blocks usually agree on the nonce, which saves the requests that find a common block.
-    if endpoints.count() > 1 {
-        let (asked, params) = (endpoints.first(), json!([account.to_string(), "latest"]));
-        if let Ok(count) = asked.ask::<U64>(METHOD, params.clone()).await
-            && let Ok(()) = endpoints.confirm(asked, METHOD, &params, &count).await
-        {
+    if endpoints.quorum() > 1 {
+        let params = json!([account.to_string(), "latest"]);
+        if let Ok(count) = endpoints.ask::<U64>(METHOD, params).await {
             return Ok(count.to());
         }
-        endpoints.pass_over(asked);
     }
     endpoints.nonce(account).await
 }
