@@ -150,7 +150,7 @@ impl State {
             before: self.before.map(|(term, leader)| (term, set(leader))),
             mandate: set(self.mandate),
             deceived: set(self.deceived),
-            restored: (self.restored.0, set(self.restored.1)),
+            restored: set(self.restored),
             erased: (self.erased.0, set(self.erased.1)),
             acked: self.acked.renamed(set),
             officers: self.officers.map(set),

@@ -215,7 +215,7 @@ impl Synod {
     pub fn reorganise(&self, s: &mut State) -> Option<()> {
         (s.chain.term, s.chain.leader) = s.before.take()?;
         if self.budget.rollbacks > 0 {
-            s.restored = (s.chain.term, s.chain.leader);
+            s.restored = s.chain.leader;
         }
         s.mandate = 0;
         s.deceived = self.members;

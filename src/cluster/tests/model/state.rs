@@ -251,8 +251,8 @@ pub struct State {
     pub mandate: Set,
     /// The judge's: who was shown an office that the chain does not have, or has no more.
     pub deceived: Set,
-    /// For the checker: the term and leader that a reorganisation has restored.
-    pub restored: (u8, Set),
+    /// For the checker: the leader that a reorganisation has restored.
+    pub restored: Set,
     /// For the checker: the Raft term that a rollback has erased, and from whose disk.
     pub erased: (u8, Set),
     /// The judge's: everything that was ever acknowledged.

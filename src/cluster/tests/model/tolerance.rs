@@ -120,7 +120,7 @@ impl State {
             _ => return false,
         };
         let node = &self.nodes[leader];
-        let restored = self.restored == (node.view.term, bit(leader));
+        let restored = self.restored == bit(leader);
         restored && helpers & stale != 0 && node.log.position().0 < erased_term
     }
 }
