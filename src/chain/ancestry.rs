@@ -50,19 +50,6 @@ impl Chain {
     async fn link(&self, number: u64) -> Result<Option<Link>, ChainError> {
         const METHOD: &str = "eth_getBlockByNumber";
         let params = json!([U64::from(number), false]);
-        let mut turn = 0;
-        loop {
-            let asked = self.rpc();
-            let answer = async {
-                let link: Option<Link> = asked.ask(METHOD, params.clone()).await?;
-                let endpoints = self.way().endpoints;
-                endpoints.confirm(asked, METHOD, &params, &link).await?;
-                Ok(link)
-            };
-            let answer = answer.await;
-            if !self.again(&mut turn, asked, &answer) {
-                return answer;
-            }
-        }
+        self.endpoints().ask(METHOD, params).await
     }
 }

@@ -12,7 +12,7 @@ use crate::rpc::Rpc;
 use crate::tls::Roots;
 use crate::wallet::{Order, Pace, Wallet, Way};
 use crate::witness::Endpoints;
-use alloy::primitives::{Bytes, TxKind, U64, U256};
+use alloy::primitives::{Bytes, TxKind, U256};
 use alloy::sol_types::SolConstructor as _;
 use serde_json::json;
 use std::time::Duration;
@@ -52,12 +52,8 @@ impl Ground {
     pub async fn find(rpc: &str, roots: &Roots) -> Result<Self, ChainError> {
         let all = rpc.split(',').map(|one| Rpc::new(one, roots, TIMEOUT));
         let endpoints = Endpoints::new(all.collect::<Result<_, _>>()?, None);
-        let asked = endpoints.first();
-        let chain_id = chain_id(asked).await?;
-        let found = U64::from(chain_id);
-        endpoints
-            .confirm(asked, "eth_chainId", &json!([]), &found)
-            .await?;
+        let chain_id = endpoints.agreed(endpoints.quorum(), "eth_chainId", chain_id);
+        let chain_id = chain_id.await?;
         Ok(Self {
             endpoints,
             chain_id,

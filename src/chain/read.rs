@@ -135,21 +135,6 @@ impl Chain {
         })
     }
 
-    /// Shall we ask again? Whoever did not answer, answered with a fault or nonsense, or whom nobody confirms, is passed over
-    /// until all had their turn.
-    pub(crate) fn again<T>(
-        &self,
-        turn: &mut usize,
-        asked: &Rpc,
-        answer: &Result<T, ChainError>,
-    ) -> bool {
-        *turn += 1;
-        if answer.is_err() {
-            self.inner.endpoints.pass_over(asked);
-        }
-        answer.is_err() && *turn < self.inner.endpoints.count()
-    }
-
     // It answers `office` and hashes a ballot as we do: else no signature of ours would ever count.
     async fn recognise(&self, rpc: &Rpc) -> Result<(), ChainError> {
         let office = self.call_params(&abi::officeCall {}, json!("latest"));

@@ -119,6 +119,7 @@ pub async fn run_around(
         let files = Files::open(disk.log_dir(), config.cluster(), config.token).await?;
         let chain = boot::connect(&config, &board).await?;
         backend.follow(&chain);
+        metrics.follow_chain(&chain);
         let identity = Arc::new(boot::identify(&config, &disk, &chain, &board, tls).await?);
         backend.attest(Arc::clone(&identity.attester));
         backend.identify(&identity.wallet);

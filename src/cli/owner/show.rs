@@ -193,8 +193,13 @@ pub(super) async fn history(chain: &Chain, args: &ArgMatches) -> anyhow::Result<
     let mut kept = match file.filter(|file| file.exists()) {
         Some(file) => Kept::read(file, &contract)?,
         None => {
-            let deployed = operator::rules(chain).await?.deploy_block;
-            let from = args.get_one::<u64>("from").copied().unwrap_or(deployed);
+            let from = match args.get_one::<u64>("from") {
+                Some(from) => *from,
+                None => {
+                    let recorded = operator::rules(chain).await?.deploy_block;
+                    chain.deployment_block(recorded).await?
+                }
+            };
             let mark = Bookmark::before(from);
             Kept { contract, mark }
         }

@@ -60,6 +60,10 @@ async fn a_node_boots_through_errors_and_leads_on_an_l2_without_logs() -> Result
     use_endpoint(&mut world, 1, &provider.url)?;
     world.run().await?;
     ensure!(world.leader(SOON).await? == 1 && world.add(1).await? == 1);
+    let url = format!("http://127.0.0.1:{}/metrics", world.node(1).http);
+    let metrics = crate::client().get(url).send().await?.text().await?;
+    let line = r#"synod_rpc_requests_total{endpoint="1",method="eth_call",outcome="ok"}"#;
+    ensure!(metrics.contains(line), "{metrics}");
 
     provider.refuse_method("eth_getLogs", usize::MAX, Refusal::Error(-32_601, "no"));
     let limits = async || {
