@@ -9,9 +9,10 @@ use crate::entry::Add;
 use crate::gate::{Before, CLOCK_AHEAD_MAX_MS, Peer, Refusal, lock};
 use crate::machine::read;
 use crate::propose::ProposeError;
-use crate::raft::{RaftEntry, Types, outside};
+use crate::raft::{LogId, RaftEntry, Types, outside};
 use crate::request::{Answer, Ask, Request, decode, encode, voter_sets};
 use openraft::raft::AppendEntriesRequest;
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use synod_wire::{Hash, Token, TraceContext};
 
@@ -42,13 +43,8 @@ async fn admit(engine: &Inner, from: Peer, bytes: &[u8]) -> Result<Answer, Refus
     let (gate, own_log_id) = (&engine.out.gate, engine.out.log_id.get().copied());
     // whoever may not ask at all costs no look at the disk
     gate.check(wall_ms(), from, &request.bare_head(), own_log_id)?;
-    let held = |entry: &RaftEntry| {
-        engine
-            .out
-            .store
-            .holds(entry)
-            .is_ok_and(|found| found == Some((true, true)))
-    };
+    let stored = stored(engine, &request.ask).await;
+    let held = |entry: &RaftEntry| stored.contains(&entry.log_id);
     let committed = believed(engine, from.token, &request.ask);
     let before = before(engine, &request).await?;
     let mut head = request.head(held, committed, before)?;
@@ -69,15 +65,16 @@ async fn admit(engine: &Inner, from: Peer, bytes: &[u8]) -> Result<Answer, Refus
     }
     match request.ask {
         Ask::PreVote(vote) => {
-            let answer = engine.raft.pre_vote(vote).await;
+            let answer = engine.pre_vote(vote).await;
             Ok(Answer::Vote(answer.map_err(|why| stopped(&why))?))
         }
         Ask::Vote(vote) => {
-            let answer = engine.raft.vote(vote).await;
+            let answer = engine.vote(vote).await;
             Ok(Answer::Vote(answer.map_err(|why| stopped(&why))?))
         }
         Ask::Append(append) => {
-            compare(engine, from.token, &append, request.prev_hash)?;
+            compare(engine, from.token, &append, request.prev_hash).await?;
+            engine.renew_lease(append.vote);
             // an ended leader's last entries say nothing about the one in office
             if request.term >= gate.read(|standing| standing.term) {
                 *lock(&engine.last_append) = Some(Instant::now());
@@ -92,9 +89,25 @@ async fn admit(engine: &Inner, from: Peer, bytes: &[u8]) -> Result<Answer, Refus
         Ask::AddTraced(add, of) => add_for(engine, from, add, Some(of)).await,
         Ask::Snapshot(piece) => engine.take_piece(from.token, piece).await,
         Ask::SnapshotAt(index) => Ok(Answer::SnapshotAt(engine.snapshots.said(index))),
-        Ask::Leaves(first) => engine.give_leaves(first).await,
+        Ask::Leaves(first) => engine.give_leaves(first, u64::MAX).await,
+        Ask::LeavesUpTo { first, count } => engine.give_leaves(first, count).await,
         Ask::Transfer => Err(Refusal::Unsupported(crate::gate::Kind::Transfer)),
     }
+}
+
+/// The entries of an append that the log already has, with the same content. [`Request::check`] rejects a request
+/// that repeats an id.
+async fn stored(engine: &Inner, ask: &Ask) -> BTreeSet<LogId> {
+    let mut stored = BTreeSet::new();
+    if let Ask::Append(append) = ask {
+        for entry in &append.entries {
+            let found = engine.out.store.holds(entry).await;
+            if found.is_ok_and(|found| found == Some((true, true))) {
+                stored.insert(entry.log_id);
+            }
+        }
+    }
+    stored
 }
 
 /// These calls know one error: the engine has ended.
@@ -184,7 +197,7 @@ async fn before(engine: &Inner, request: &Request) -> Result<Before, Refusal> {
 }
 
 /// The engine compares ids; we compare contents under equal ids, and let nothing cut what is committed.
-fn compare(
+async fn compare(
     engine: &Inner,
     from: Token,
     append: &AppendEntriesRequest<Types>,
@@ -207,7 +220,7 @@ fn compare(
         if cuts(prev.index) && Some(prev) > committed {
             return Err(below(prev.index));
         }
-        match store.at(prev.index).map_err(disk)? {
+        match store.id_at(prev.index).await.map_err(disk)? {
             Some((id, hash)) if id == prev && hash != named => {
                 return Err(diverged(engine, prev.index, from));
             }
@@ -223,7 +236,7 @@ fn compare(
         if purged.is_some_and(|purged| index <= purged.index) {
             continue; // committed and gone: the engine passes over it too
         }
-        match store.holds(entry).map_err(disk)? {
+        match store.holds(entry).await.map_err(disk)? {
             None => break, // the log ends here: nothing to compare behind it
             Some((true, false)) => return Err(diverged(engine, index, from)),
             Some((false, _)) if cuts(index) => return Err(below(index)),

@@ -6,11 +6,12 @@ use crate::gate::Refusal;
 use crate::leaves::{Leaves, PIECE_LEN};
 use crate::machine::read;
 use crate::network::Unanswered;
+use crate::pacing::Pacer;
 use crate::request::{Answer, Ask};
 use crate::tree::Tree;
 use std::io;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use synod_wire::{Hash, Token};
 use tokio::task::spawn_blocking;
 
@@ -54,10 +55,10 @@ async fn fill(engine: Weak<Inner>) {
 }
 
 impl Inner {
-    /// For another member: those from `first` on.
-    pub async fn give_leaves(&self, first: u64) -> Result<Answer, Refusal> {
+    /// For another member: at most `count` leaves from `first` on.
+    pub async fn give_leaves(&self, first: u64, count: u64) -> Result<Answer, Refusal> {
         let snapshots = Arc::clone(&self.snapshots);
-        let reading = spawn_blocking(move || snapshots.leaves.give(first));
+        let reading = spawn_blocking(move || snapshots.leaves.give(first, count));
         let given = reading.await.map_err(io::Error::other).flatten();
         given
             .map(Answer::Leaves)
@@ -93,13 +94,18 @@ impl Inner {
             let state = read(&self.out.state);
             (state.applied_index, state.tree.root())
         };
-        let (mut tree, mut asked) = (Tree::default(), 0);
+        let (mut tree, mut short, mut pacer) = (Tree::default(), 0, Pacer::default());
         while tree.size() < size {
-            if asked == size / PIECE_LEN + SHORT_PIECES_MAX {
-                return Err(format!("{asked} chunks did not cover all {size} leaves"));
+            if short == SHORT_PIECES_MAX {
+                return Err(format!(
+                    "{short} chunks had fewer leaves than were requested"
+                ));
             }
-            asked += 1;
-            let mut leaves = self.ask_piece(from, tree.size() + 1).await?;
+            let sent = Instant::now();
+            let count = PIECE_LEN.min((pacer.chunk_len(sent) / size_of::<Hash>()) as u64);
+            let mut leaves = self.ask_piece(from, tree.size() + 1, count).await?;
+            pacer.delivered(size_of_val(leaves.as_slice()), sent, Instant::now());
+            short += u64::from((leaves.len() as u64) < count);
             leaves.truncate(usize::try_from(size - tree.size()).unwrap_or(usize::MAX));
             tree = self
                 .on_disk(move |file| {
@@ -124,14 +130,19 @@ impl Inner {
     }
 
     /// At least one.
-    async fn ask_piece(&self, from: Token, first: u64) -> Result<Vec<Hash>, String> {
+    async fn ask_piece(&self, from: Token, first: u64, count: u64) -> Result<Vec<Hash>, String> {
         let office = self.out.gate.read(|s| (s.term, s.block));
-        let ask = Ask::Leaves(first);
-        let asked = self.out.call(from, office, None, ask, PIECE_WITHIN).await;
+        let ask = Ask::LeavesUpTo { first, count };
+        let mut asked = self.out.call(from, office, None, ask, PIECE_WITHIN).await;
+        if matches!(asked, Err(Unanswered::Refused(_))) {
+            // An older node knows only the request without a limit.
+            let ask = Ask::Leaves(first);
+            asked = self.out.call(from, office, None, ask, PIECE_WITHIN).await;
+        }
         match asked {
             Ok(Answer::Leaves(leaves)) if !leaves.is_empty() => Ok(leaves),
             Ok(_) => Err(format!("the peer has no leaves from entry {first} on")),
-            Err(Unanswered::Refused(why) | Unanswered::Lost(why)) => Err(why),
+            Err(why) => Err(why.into_reason()),
         }
     }
 
@@ -164,10 +175,9 @@ mod tests {
     use crate::request::{Request, decode, encode};
     use futures_util::future::{BoxFuture, ready};
     use std::sync::atomic::{AtomicU64, Ordering};
-    use std::time::Instant;
     use synod_wire::{Incarnation, Term};
 
-    /// Gives one leaf at a time.
+    /// An older node that gives one leaf at a time.
     #[derive(Default)]
     struct Crumbs {
         begun: AtomicU64,
@@ -187,6 +197,10 @@ mod tests {
                         .fetch_add(u64::from(first == 1), Ordering::SeqCst);
                     self.farthest.fetch_max(first, Ordering::SeqCst);
                     Ok(encode(&Answer::Leaves(vec![Hash::ZERO])))
+                }
+                Ask::LeavesUpTo { .. } => {
+                    let unknown = Refusal::Malformed("unknown request".to_owned());
+                    Ok(encode(&Answer::refused(&unknown)))
                 }
                 _ => Err(CourierError::new("nobody there")),
             };

@@ -14,9 +14,9 @@ use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use synod_wire::{ClusterId, Hash, Token};
 use tokio::sync::oneshot;
 use writer::{Noted, Thread, Writer};
@@ -29,6 +29,8 @@ const FORMAT: u8 = 4;
 pub const FILE: &str = "log.redb";
 /// Orders that wait; more than this and the engine's task waits for the disk.
 const QUEUE_LEN_MAX: usize = 1024;
+/// Pause before a full queue is tried again.
+const QUEUE_RETRY: Duration = Duration::from_millis(5);
 
 /// The log cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -190,11 +192,19 @@ impl Disk {
         ))
     }
 
-    /// Queue an order. A writer that is gone answers by dropping the order.
-    pub fn order(&self, order: Order) -> io::Result<()> {
-        self.orders
-            .send(order)
-            .map_err(|_| io::Error::other("the log writer has stopped"))
+    /// Queues an order. A full queue suspends the calling task, never its thread. A writer that is gone answers by
+    /// dropping the order.
+    pub async fn order(&self, mut order: Order) -> io::Result<()> {
+        loop {
+            order = match self.orders.try_send(order) {
+                Ok(()) => return Ok(()),
+                Err(TrySendError::Full(order)) => order,
+                Err(TrySendError::Disconnected(_)) => {
+                    return Err(io::Error::other("the log writer has stopped"));
+                }
+            };
+            tokio::time::sleep(QUEUE_RETRY).await;
+        }
     }
 
     /// So much is committed. Nobody waits for the disk to know it, so nobody is woken: the writer looks when it writes, or rests.
@@ -213,7 +223,7 @@ impl Disk {
     /// Flush, stop the writer, let go of the file.
     pub async fn close(&self) {
         let (done, closed) = oneshot::channel();
-        if self.order(Order::Close { done }).is_ok() {
+        if self.order(Order::Close { done }).await.is_ok() {
             let _ = closed.await;
         }
         // when nobody reads any more

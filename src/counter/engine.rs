@@ -8,15 +8,17 @@ use crate::disk::OpenError;
 use crate::files::Files;
 use crate::gate::{Gate, Mute, Peer, lock};
 use crate::install::Incoming;
+use crate::lease;
 use crate::machine::{Machine, Shown, read};
 use crate::network::{Courier, Outbound, Wires};
+use crate::peers::{Peers, TIMEOUT_MAX};
 use crate::propose::Stamp;
 use crate::raft::{LogId, Raft, RaftEntry, Types, Vote, Voters};
 use crate::reads::Confirmations;
 use crate::roots::{Difference, Roots};
 use crate::snapshot::Snapshots;
 use crate::state::State;
-use crate::view::{Sight, View};
+use crate::view::{Sight, View, millis};
 use openraft::entry::RaftEntry as _;
 use openraft::errors::{InitializeError, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
@@ -40,9 +42,10 @@ pub struct Settings {
     pub wallet: Address,
     /// The directory; made when missing.
     pub dir: PathBuf,
-    /// A leader's beat. Members whose answer takes more than three quarters of it count as silent.
+    /// Interval between a leader's heartbeats.
     pub heartbeat: Duration,
-    /// So long after a heartbeat its leader may write; a vote has three quarters of it for its way and the voter's disk.
+    /// A follower refuses votes for this long after an append. A leader accepts writes for this long, plus the measured
+    /// round trip, after a quorum has acknowledged it.
     pub lease: Duration,
 }
 
@@ -75,6 +78,8 @@ pub(crate) struct Inner {
     pub last_append: Mutex<Option<Instant>>,
     /// As [`View::asked_age_ms`].
     pub last_asked: Mutex<Option<Instant>>,
+    /// When the last append of the current Raft leader arrived.
+    pub lease_renewed: Mutex<Option<Instant>>,
     /// An election lasts at most this long.
     campaign: Duration,
     /// Who answered within this time is there.
@@ -112,7 +117,7 @@ impl Engine {
     ) -> Result<Self, OpenError> {
         let refused = |e: &dyn std::fmt::Display| OpenError::Engine(e.to_string());
         let config = Arc::new(config(&settings).validate().map_err(|e| refused(&e))?);
-        gate.update(|standing| standing.lease_ms = config.election_timeout_max);
+        gate.update(|standing| standing.lease_ms = millis(settings.lease));
         let Files {
             mut store,
             snapshots,
@@ -142,6 +147,9 @@ impl Engine {
             asked_until: Mutex::new(None),
             unasked: AtomicU64::new(0),
             round: Mutex::default(),
+            peers: Peers::default(),
+            heartbeat: settings.heartbeat.max(Duration::from_millis(1)),
+            lease: settings.lease,
             readmitting: Mutex::default(),
         });
         let raft = Raft::new(
@@ -166,7 +174,8 @@ impl Engine {
             out,
             last_append: Mutex::new(None),
             last_asked: Mutex::new(None),
-            campaign: settings.lease * 2,
+            lease_renewed: Mutex::new(None),
+            campaign: settings.lease * 2 + TIMEOUT_MAX,
             lease: settings.lease,
             stamp: tokio::sync::Mutex::default(),
             applied,
@@ -175,6 +184,8 @@ impl Engine {
         tokio::spawn(let_go(Arc::downgrade(&engine.0)));
         let clerk = clerk::serve(Arc::downgrade(&engine.0), settings.wallet, waiting);
         tokio::spawn(clerk);
+        let interval = engine.0.out.heartbeat;
+        tokio::spawn(lease::send_heartbeats(Arc::downgrade(&engine.0), interval));
         tokio::spawn(backfill::serve(Arc::downgrade(&engine.0)));
         Ok(engine)
     }
@@ -244,11 +255,8 @@ impl Engine {
     pub async fn seek(&self) -> Result<(), EngineError> {
         self.0.in_office()?;
         self.0.ask();
-        // never without pre-vote: a plain election of a stale node deposes a healthy leader
         self.0
-            .raft
-            .trigger()
-            .elect(true)
+            .campaign()
             .await
             .map_err(|e| EngineError::Stopped(e.to_string()))
     }
@@ -334,13 +342,15 @@ impl Engine {
 }
 
 fn config(settings: &Settings) -> Config {
-    let ms = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
+    // openraft also uses these three as hard limits on requests. They exceed the timeouts in `peers`, and `lease`
+    // applies the configured heartbeat and lease.
+    let request_max = millis(TIMEOUT_MAX + Duration::from_secs(1));
+    let lease = millis(settings.lease).saturating_add(2 * request_max);
     Config {
         cluster_name: settings.cluster.to_string(),
-        heartbeat_interval: ms(settings.heartbeat),
-        // nobody campaigns by a timer, so this is only how long a vote is waited for; the engine wants it below the lease
-        election_timeout_min: ms(settings.lease).saturating_sub(1),
-        election_timeout_max: ms(settings.lease),
+        heartbeat_interval: request_max,
+        election_timeout_min: lease - 1,
+        election_timeout_max: lease,
         snapshot_policy: SnapshotPolicy::Never,
         // the contract decides who campaigns
         enable_elect: false,
@@ -402,10 +412,9 @@ impl Inner {
             fault: lock(&self.out.fault).clone(),
             full: self.out.store.room().full(),
         };
-        View::of(
-            &openraft::async_runtime::watch::WatchReceiver::borrow_watched(&self.raft.metrics()),
-            sight,
-        )
+        let metrics = self.raft.metrics();
+        let metrics = openraft::async_runtime::watch::WatchReceiver::borrow_watched(&metrics);
+        View::of(&metrics, sight, &self.out.peers)
     }
 }
 

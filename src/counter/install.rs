@@ -15,14 +15,10 @@ use std::time::{Duration, Instant};
 use synod_wire::Token;
 use tokio::task::spawn_blocking;
 
-/// Bytes in a piece; a link carries four times as many.
-pub const PIECE_LEN: usize = 1 << 20;
 /// Bytes of the longest snapshot.
 const TEXT_LEN_MAX: u64 = 1 << 30;
 /// Pieces that are followed by none for so long are let go.
 const GIVEN_UP: Duration = Duration::from_secs(60);
-/// Members say within this what they have.
-const VOUCH_WITHIN: Duration = Duration::from_secs(2);
 
 /// Part of a snapshot; the first one is empty and only says what comes.
 #[derive(Serialize, Deserialize)]
@@ -97,6 +93,11 @@ impl Inner {
             incoming.ok_or_else(|| bad("received a chunk of a snapshot that was not announced"))?;
         let held = incoming.bytes.len() as u64;
         let end = held + piece.bytes.len() as u64;
+        // The sender repeats a chunk whose answer was lost.
+        let start = held.checked_sub(piece.bytes.len() as u64);
+        if start == Some(piece.offset) && incoming.bytes.ends_with(&piece.bytes) {
+            return Ok(None);
+        }
         if piece.offset != held || end > piece.about.len {
             return Err(bad(format!(
                 "expected a snapshot chunk from byte {held} up to byte {}, found bytes {} to {end}",
@@ -134,7 +135,10 @@ impl Inner {
                 from,
             });
         }
-        let held = last.and_then(|last| self.out.store.at(last.index).ok().flatten());
+        let held = match last {
+            Some(last) => self.out.store.id_at(last.index).await.ok().flatten(),
+            None => None,
+        };
         if held.is_some_and(|(id, hash)| Some(id) == last && hash != chain) {
             let index = last.map_or(0, |last| last.index);
             return Err(diverged(self, index, from));
@@ -161,7 +165,8 @@ impl Inner {
         let asked = others.iter().filter(|token| **token != from);
         let asked = asked.copied().map(|token| async move {
             let ask = Ask::SnapshotAt(about.index);
-            let answer = self.out.call(token, (term, block), None, ask, VOUCH_WITHIN);
+            let timeout = self.out.peers.timeout(token.0);
+            let answer = self.out.call(token, (term, block), None, ask, timeout);
             (token, answer.await)
         });
         let mut answers: FuturesUnordered<_> = asked.collect();

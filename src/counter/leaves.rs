@@ -156,12 +156,12 @@ impl Leaves {
         self.folder.sync()
     }
 
-    /// For another member: from `first` on as many as go into an answer; none if not all are here.
-    pub fn give(&self, first: u64) -> io::Result<Vec<Hash>> {
+    /// For another member: from `first` on up to `count`, as many as go into an answer; none if not all are here.
+    pub fn give(&self, first: u64, count: u64) -> io::Result<Vec<Hash>> {
         if *self.missing.borrow() > 0 {
             return Ok(Vec::new());
         }
-        self.read(first, PIECE_LEN)
+        self.read(first, count)
     }
 
     /// Up to this entry some are missing, or wrong. Said on disk before a snapshot takes their place.
@@ -357,7 +357,10 @@ mod tests {
             std::fs::write(&file, bytes).unwrap();
             let root = tree.root();
             assert_eq!(leaves.prove(1, SIZE, root), Err(NoProof::Missing));
-            assert!(leaves.give(1).unwrap().is_empty(), "nobody is misled");
+            assert!(
+                leaves.give(1, PIECE_LEN).unwrap().is_empty(),
+                "nobody is misled"
+            );
             std::fs::write(&file, &whole).unwrap();
             let again = open(dir.path());
             assert_eq!(again.prove(1, SIZE, root), Err(NoProof::Missing));

@@ -120,6 +120,9 @@ impl Engine {
         let (Some(change), Some(about)) = (change, step.about()) else {
             return Ok(step);
         };
+        if !engine.holds_lease() {
+            return Ok(MembersStep::Waiting(about));
+        }
         if matches!(step, MembersStep::Learning(_)) && !engine.make_way(deadline).await {
             return Ok(MembersStep::Waiting(about));
         }
@@ -176,7 +179,7 @@ impl Inner {
         (started?.term == office?).then(|| members.members.iter().map(|m| m.token.0).collect())
     }
 
-    /// Waits until these have the voter set that does without them and a heartbeat that calls it committed, or answer no more; a lease at the most, so that none of
+    /// Waits until these have the voter set that does without them and a heartbeat that calls it committed, or answer no more; a lease and two round trips at the most, so that none of
     /// them holds anything up.
     async fn see_off(&self, gone: &BTreeSet<u64>) {
         let committed_by = tokio::time::Instant::now();
@@ -187,7 +190,7 @@ impl Inner {
                 knows || !self.is_ready(metrics, *id)
             })
         };
-        let waiting = self.raft.wait(Some(self.lease));
+        let waiting = self.raft.wait(Some(self.out.two_rounds()));
         // whoever misses it sees by the leader's multicast that the log goes on, or ends by his own clock
         let _ = waiting
             .metrics(are_told, "notified the removed members")
@@ -230,11 +233,11 @@ impl Inner {
         }
     }
 
-    /// Holds (nearly) all of the log and has answered within a lease: a learner that died is not promoted.
+    /// Holds (nearly) all of the log and has answered recently: a learner that died is not promoted.
     fn is_ready(&self, metrics: &RaftMetrics<Types>, id: u64) -> bool {
         let last = metrics.last_log_index.unwrap_or(0);
         matched(metrics, id).is_some_and(|id| last.saturating_sub(id.index) <= LAG_MAX)
-            && has_answered(metrics, id, self.lease)
+            && has_answered(metrics, id, self.lease + 2 * self.out.peers.round_trip(id))
     }
 }
 

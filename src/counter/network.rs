@@ -1,12 +1,17 @@
 //! The engine's requests on their way out. They name the office that the node claims; without a claim none leaves.
 //! Counts votes that nobody asked for: the contract decides who is elected, so there must be none.
 
+mod append;
+mod snapshot;
+
+use crate::entry::ENTRY_LEN_MAX;
 use crate::gate::{Gate, is_about_entries, lock};
-use crate::install::{PIECE_LEN, Piece};
+use crate::pacing::Pacer;
+use crate::peers::Peers;
 use crate::propose::{ProposeError, unavailable, unknown};
-use crate::raft::{Types, Vote, outside};
+use crate::raft::{Types, Vote};
 use crate::request::{Answer, Ask, Request, decode, encode};
-use crate::snapshot::{About, Snapshots, Text};
+use crate::snapshot::{Snapshots, Text};
 use crate::state::State;
 use crate::store::Store;
 use futures_util::future::BoxFuture;
@@ -26,16 +31,8 @@ use synod_wire::{Hash, Term, Token};
 
 /// A peer that refused or did not answer is asked again after this.
 const BACKOFF: Duration = Duration::from_millis(50);
-/// Entries have so long for their way and the other's disk. The engine proposes a part of its heartbeat, whatever their size, and sends the same ones again
-/// when that is over: for ever, where a megabyte takes longer.
-const ENTRIES_WITHIN: Duration = Duration::from_secs(2);
-/// Whoever does not take a snapshot is offered it again: a newcomer, whom the others let in at this moment, soon; then each time after twice as long.
-const STATE_AGAIN_MIN: Duration = Duration::from_millis(25);
-const STATE_AGAIN_MAX: Duration = Duration::from_secs(1);
-/// So long one snapshot is announced before the engine is asked again what the member needs.
-const ANNOUNCED_MAX: Duration = Duration::from_secs(30);
-/// A piece of a snapshot is there within this; the last one is installed then, too.
-const PIECE_WITHIN: Duration = Duration::from_secs(30);
+/// The slowest link that chunk timeouts allow for: 128 kbit/s.
+const BYTES_PER_MS_MIN: usize = 16;
 
 /// Carries bytes to a member over its link.
 pub trait Courier: Send + Sync + 'static {
@@ -88,6 +85,10 @@ pub struct Outbound {
     pub asked_until: Mutex<Option<Instant>>,
     pub unasked: AtomicU64,
     pub round: Mutex<Round>,
+    pub peers: Peers,
+    /// As in [`crate::Settings`].
+    pub heartbeat: Duration,
+    pub lease: Duration,
     /// One for each [`crate::Engine::readmit`] that the engine has not heard of yet.
     pub readmitting: Mutex<Vec<Token>>,
 }
@@ -103,7 +104,9 @@ pub struct Round {
 impl Round {
     /// Votes for this Raft term are asked for, or are about to be.
     fn begin(&mut self, raft_term: u64) {
-        (self.raft_term, self.since) = (raft_term, Some(Instant::now()));
+        if raft_term >= self.raft_term {
+            (self.raft_term, self.since) = (raft_term, Some(Instant::now()));
+        }
     }
 
     /// Would a pre-vote for this Raft term end it before it has had so much time?
@@ -125,14 +128,26 @@ impl Outbound {
         asked
     }
 
-    async fn send(&self, to: Token, mut ask: Ask, ttl: Duration) -> Result<Answer, String> {
+    /// Time for the heartbeat in flight and the next one to be answered by every live peer.
+    pub fn two_rounds(&self) -> Duration {
+        self.lease + 2 * self.peers.longest_round_trip()
+    }
+
+    /// Deadline for a paced chunk. Only a single entry can be larger than the link has been seen to carry quickly.
+    pub fn chunk_timeout(&self, to: Token, len: usize) -> Duration {
+        let transfer_ms = len.min(ENTRY_LEN_MAX) / BYTES_PER_MS_MIN;
+        self.peers.timeout(to.0) + Duration::from_millis(transfer_ms as u64)
+    }
+
+    async fn send(&self, to: Token, mut ask: Ask, ttl: Duration) -> Result<Answer, Unanswered> {
         // without room nobody leads: the others elect when they hear nothing
         let stopped = lock(&self.fault).clone();
         if let Some(why) = stopped.or_else(|| self.store.room().full()) {
-            return Err(why);
+            return Err(Unanswered::Refused(why));
         }
         let Some(office) = *lock(&self.office) else {
-            return Err("this node is not the leader, so it sends no Raft requests".to_owned());
+            let why = "this node is not the leader, so it sends no Raft requests";
+            return Err(Unanswered::Refused(why.to_owned()));
         };
         // a heartbeat to a member that lacks what is gone here names nothing: the member has what it has
         if let Ask::Append(append) = &mut ask
@@ -146,19 +161,24 @@ impl Outbound {
                 prev_log_id: Some(prev),
                 ..
             }) => {
-                let at = self.store.at(prev.index).map_err(|e| e.to_string())?;
+                let at = tokio::time::timeout(ttl, self.store.id_at(prev.index)).await;
+                let at = at.map_err(std::io::Error::from).flatten();
+                let at = at.map_err(|why| Unanswered::Refused(why.to_string()))?;
                 at.filter(|(id, _)| id == prev).map(|(_, hash)| hash)
             }
             _ => None,
         };
         let writes = matches!(&ask, Ask::Append(append) if !append.entries.is_empty());
-        let answer = self.call(to, office, prev_hash, ask, ttl).await;
-        if writes && answer.is_ok() {
+        let is_small = !writes && !matches!(&ask, Ask::Snapshot(_));
+        let sent = Instant::now();
+        let answer = self.call(to, office, prev_hash, ask, ttl).await?;
+        if writes {
             self.gate.dispute(to, false);
         }
-        answer.map_err(|why| match why {
-            Unanswered::Refused(why) | Unanswered::Lost(why) => why,
-        })
+        if is_small {
+            self.peers.sample(to.0, sent.elapsed(), Instant::now());
+        }
+        Ok(answer)
     }
 
     /// As a member, of whoever leads by the highest term known here.
@@ -173,7 +193,7 @@ impl Outbound {
         let writes = matches!(ask, Ask::Add(_) | Ask::AddTraced(..));
         let answer = self.call(leader, (term, block), None, ask, ttl).await;
         answer.map_err(|why| match why {
-            Unanswered::Refused(why) => unavailable(&why),
+            Unanswered::Refused(why) | Unanswered::Unsent(why) => unavailable(&why),
             Unanswered::Lost(why) if writes => unknown(&why),
             Unanswered::Lost(why) => unavailable(&why),
         })
@@ -201,7 +221,7 @@ impl Outbound {
             .await
             .map_err(|e| match e.left {
                 true => Unanswered::Lost(e.why),
-                false => Unanswered::Refused(e.why),
+                false => Unanswered::Unsent(e.why),
             })?;
         let nonsense = |e| Unanswered::Lost(format!("token {to} sent a malformed response: {e}"));
         let answer = decode::<Answer>(&bytes).map_err(nonsense)?;
@@ -233,6 +253,16 @@ pub enum Unanswered {
     Refused(String),
     /// Nobody knows whether it was done.
     Lost(String),
+    /// There was no connection, so nothing was done.
+    Unsent(String),
+}
+
+impl Unanswered {
+    pub fn into_reason(self) -> String {
+        match self {
+            Self::Refused(why) | Self::Lost(why) | Self::Unsent(why) => why,
+        }
+    }
 }
 
 /// Makes links for the engine.
@@ -245,7 +275,8 @@ impl RaftNetworkFactory<Types> for Wires {
         Wire {
             out: Arc::clone(&self.0),
             to: Token(target),
-            state_again: STATE_AGAIN_MIN,
+            state_again: snapshot::STATE_AGAIN_MIN,
+            pacer: Pacer::default(),
         }
     }
 }
@@ -256,6 +287,7 @@ pub struct Wire {
     to: Token,
     /// After a snapshot that was not taken.
     state_again: Duration,
+    pacer: Pacer,
 }
 
 fn unreachable(why: String) -> RPCError<Types> {
@@ -263,102 +295,22 @@ fn unreachable(why: String) -> RPCError<Types> {
 }
 
 impl Wire {
-    async fn ask_vote(
-        &self,
-        ask: Ask,
-        option: &RPCOption,
-    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+    async fn ask_vote(&self, ask: Ask) -> Result<VoteResponse<Types>, RPCError<Types>> {
         if !self.out.asked() {
             return Err(unreachable("this election was not requested".to_owned()));
         }
-        match self.out.send(self.to, ask, option.soft_ttl()).await {
+        let timeout = self.out.peers.timeout(self.to.0);
+        match self.out.send(self.to, ask, timeout).await {
+            // A late pre-vote must not raise the Raft term of a node that has been replaced meanwhile.
+            Ok(_) if lock(&self.out.office).is_none() => Err(unreachable(
+                "this node is no longer the elected leader".to_owned(),
+            )),
             Ok(Answer::Vote(answer)) => Ok(answer),
             Ok(_) => Err(unreachable(format!(
                 "token {} sent an unexpected response to a vote request",
                 self.to
             ))),
-            Err(why) => Err(unreachable(why)),
-        }
-    }
-}
-
-impl Wire {
-    /// The receiver's vote once the snapshot is installed. First it is told what comes, without any of it; then piece by piece.
-    async fn send_state(
-        &mut self,
-        vote: Vote,
-        snapshot: SnapshotOf<Types, Text>,
-    ) -> Result<Vote, String> {
-        let (last, text) = (snapshot.meta.last_log_id, snapshot.snapshot);
-        let about = text.about(last);
-        if let Err(why) = self.announce(vote, about).await {
-            drop(text);
-            self.wait_until_wanted(vote, about).await;
-            return Err(why);
-        }
-        let sent = self.send_pieces(vote, about, text).await;
-        if let Err(why) = &sent {
-            self.rest(why).await;
-        }
-        sent
-    }
-
-    /// Upon an error the engine tries again at once. It reads the whole snapshot for that, and applies nothing meanwhile: a member that is dead would stop all
-    /// clients again and again. So the engine hears of it when the member is ready, when there is a newer snapshot, or after [`ANNOUNCED_MAX`].
-    async fn wait_until_wanted(&mut self, vote: Vote, about: About) {
-        let since = Instant::now();
-        loop {
-            let newest = self.out.snapshots.last().map(|(last, _)| last);
-            let is_over = outside(newest) != about.index || since.elapsed() >= ANNOUNCED_MAX;
-            if is_over || self.announce(vote, about).await.is_ok() {
-                return;
-            }
-        }
-    }
-
-    /// A refusal takes its time.
-    async fn announce(&mut self, vote: Vote, about: About) -> Result<(), String> {
-        let announced = self.send_piece(vote, about, 0, &[]).await;
-        if let Err(why) = &announced {
-            self.rest(why).await;
-        }
-        announced.map(drop)
-    }
-
-    async fn rest(&mut self, why: &str) {
-        tracing::info!(to = %self.to, %why, "a member that needs a snapshot has not accepted it yet");
-        tokio::time::sleep(self.state_again).await;
-        self.state_again = STATE_AGAIN_MAX.min(self.state_again * 2);
-    }
-
-    async fn send_pieces(&self, vote: Vote, about: About, text: Text) -> Result<Vote, String> {
-        let offsets = (0..).step_by(PIECE_LEN);
-        for (offset, bytes) in offsets.zip(text.bytes.chunks(PIECE_LEN)) {
-            if let Some(vote) = self.send_piece(vote, about, offset, bytes).await? {
-                return Ok(vote);
-            }
-        }
-        Err("the peer received every chunk but did not install the snapshot".to_owned())
-    }
-
-    /// The receiver's vote, if it has installed the snapshot.
-    async fn send_piece(
-        &self,
-        vote: Vote,
-        about: About,
-        offset: u64,
-        bytes: &[u8],
-    ) -> Result<Option<Vote>, String> {
-        let piece = Ask::Snapshot(Piece {
-            vote,
-            about,
-            offset,
-            bytes: bytes.to_vec(),
-        });
-        match self.out.send(self.to, piece, PIECE_WITHIN).await? {
-            Answer::Installed(vote) => Ok(Some(vote)),
-            Answer::Piece => Ok(None),
-            _ => Err("the peer sent an unexpected response to a snapshot chunk".to_owned()),
+            Err(why) => Err(unreachable(why.into_reason())),
         }
     }
 }
@@ -369,46 +321,36 @@ impl RaftNetworkV2<Types> for Wire {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Types>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        let ttl = match rpc.entries.is_empty() {
-            true => option.soft_ttl(),
-            false => ENTRIES_WITHIN,
+        let response = match rpc.entries.is_empty() {
+            true => self.send_heartbeat(rpc).await,
+            false => self.send_entries(rpc).await,
         };
-        match self.out.send(self.to, Ask::Append(rpc), ttl).await {
-            // the engine looks at a conflict once: one that comes before the readmission would never be repaired
-            Ok(Answer::Append(_)) if lock(&self.out.readmitting).contains(&self.to) => Err(
-                unreachable(format!("token {} is being readmitted", self.to)),
-            ),
-            Ok(Answer::Append(answer)) => Ok(answer),
-            Ok(_) => Err(unreachable(format!(
-                "token {} sent an unexpected response to an append request",
-                self.to
-            ))),
-            Err(why) => Err(unreachable(why)),
-        }
+        response.map_err(|why| unreachable(why.into_reason()))
     }
 
     async fn vote(
         &mut self,
         rpc: VoteRequest<Types>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         lock(&self.out.round).begin(rpc.vote.leader_id.term);
-        self.ask_vote(Ask::Vote(rpc), &option).await
+        self.ask_vote(Ask::Vote(rpc)).await
     }
 
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<Types>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        // a lease: from a granted pre-vote on for our own disk, and anew when the votes leave
-        let (raft_term, time) = (rpc.vote.leader_id.term, option.hard_ttl());
+        // The time runs from a granted pre-vote, for this node's fsync, and again when the vote requests leave.
+        let time = self.out.lease + self.out.peers.longest_round_trip();
+        let raft_term = rpc.vote.leader_id.term;
         if lock(&self.out.round).is_spoilt_by(raft_term, time) {
             return Err(unreachable("a vote is in progress".to_owned()));
         }
-        let answer = self.ask_vote(Ask::PreVote(rpc), &option).await?;
+        let answer = self.ask_vote(Ask::PreVote(rpc)).await?;
         if answer.vote_granted {
             lock(&self.out.round).begin(raft_term);
         }

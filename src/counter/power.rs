@@ -2,6 +2,7 @@
 //! flush may be the old one, whatever its file holds by then.
 
 mod copies;
+mod hung;
 mod log;
 mod newcomer;
 mod whole;

@@ -79,7 +79,7 @@ impl Stamp {
 
 /// Why an entry was not written.
 enum Unwritten {
-    /// Right after winning the first heartbeat is still on its way: try again.
+    /// No quorum has acknowledged this leader recently, or yet: try again.
     Lease,
     /// For good.
     Final(ProposeError),
@@ -122,9 +122,7 @@ impl Engine {
             }
             let told = |why| match why {
                 Unwritten::Final(why) => why,
-                Unwritten::Lease => unavailable(
-                    "no quorum has responded recently; if the nodes are far apart, raise --heartbeat-interval",
-                ),
+                Unwritten::Lease => unavailable("no quorum has responded recently"),
             };
             return results.into_iter().map(|r| r.map_err(told)).collect();
         }
@@ -146,7 +144,7 @@ impl Inner {
                     Ok(Err(_)) => Err(unknown("Raft stopped").into()),
                     Err(_) => Err(unknown("no quorum responded before the deadline").into()),
                 },
-                Err(why) => Err(why.into()),
+                Err(why) => Err(why),
             });
         }
         results
@@ -157,13 +155,10 @@ impl Inner {
         &self,
         bodies: &[Body],
         until: Instant,
-    ) -> Vec<Result<Pending, ProposeError>> {
+    ) -> Vec<Result<Pending, Unwritten>> {
         let Ok(mut stamp) = timeout_at(until, self.stamp.lock()).await else {
-            let late = || {
-                Err(unavailable(
-                    "the write waited behind others until the deadline",
-                ))
-            };
+            let late =
+                || Err(unavailable("the write waited behind others until the deadline").into());
             return bodies.iter().map(|_| late()).collect();
         };
         let mut handed_over = Vec::with_capacity(bodies.len());
@@ -174,7 +169,8 @@ impl Inner {
                 Err(unavailable(&format!(
                     "at most {PROPOSE_LEN_MAX} entries are proposed together, found {}",
                     bodies.len()
-                )))
+                ))
+                .into())
             });
         }
         handed_over
@@ -185,7 +181,7 @@ impl Inner {
         stamp: &mut Stamp,
         body: &Body,
         until: Instant,
-    ) -> Result<Pending, ProposeError> {
+    ) -> Result<Pending, Unwritten> {
         let not_leader = |leader| ProposeError::NotLeader { leader };
         self.in_office()
             .map_err(|_| not_leader(self.look().engine_leader))?;
@@ -204,11 +200,15 @@ impl Inner {
             return Err(unavailable(&format!(
                 "a {} entry of {found} bytes, at most {ENTRY_LEN_MAX} are written",
                 body.name()
-            )));
+            ))
+            .into());
+        }
+        if !self.holds_lease() && self.leads() {
+            return Err(Unwritten::Lease);
         }
         stamp.newest_ms = entry.time_ms;
         let office = leader.to_committed_leader_id();
-        self.write_in(office, entry, until).await
+        Ok(self.write_in(office, entry, until).await?)
     }
 
     /// Only in this office of the engine: one that was lost and won again meanwhile may have another log.

@@ -6,14 +6,14 @@ use crate::engine::{Engine, Inner};
 use crate::gate::lock;
 use crate::propose::{ProposeError, unavailable};
 use crate::request::{Answer, Ask};
-use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
+use openraft::{LinearizerOption, ReadPolicy};
 use std::time::Duration;
 use synod_wire::{Token, TraceContext};
 use tokio::sync::Mutex;
 
-/// A leader confirms within this, or is asked again.
-const LEADER_WITHIN: Duration = Duration::from_secs(1);
+/// A follower stops waiting for a leader that has sent no append for this long.
+const LEADER_SILENCE_MAX: Duration = Duration::from_secs(1);
 /// Readers whose names one confirmation brings to the leader; the others are answered without a line in its log.
 pub const TRACED_MAX: usize = 64;
 
@@ -118,20 +118,38 @@ impl Inner {
         if self.in_office().is_ok() {
             return self.read_index().await;
         }
-        // one that is silent may be dead: those who wait behind us ask the next one
-        let deadline = deadline.min(LEADER_WITHIN);
         let ask = match traced.is_empty() {
             true => Ask::Read,
             false => Ask::ReadTraced(traced),
         };
-        match self.out.ask_leader(ask, deadline).await? {
+        let answer = tokio::select! {
+            answer = self.out.ask_leader(ask, deadline) => answer?,
+            // The reads that wait behind this one can then ask the next leader.
+            () = self.leader_lost() => return Err(unavailable("the leader stopped responding")),
+        };
+        match answer {
             Answer::Read(index) => Ok(index),
             _ => Err(unavailable("the leader sent an unexpected response")),
         }
     }
 
+    /// Returns when the current leader has gone silent or has been replaced.
+    async fn leader_lost(&self) {
+        let term = || self.out.gate.read(|standing| standing.term);
+        let asked_in = term();
+        loop {
+            tokio::time::sleep(LEADER_SILENCE_MAX).await;
+            let heard = *lock(&self.last_append);
+            if term() != asked_in || heard.is_none_or(|at| at.elapsed() >= LEADER_SILENCE_MAX) {
+                return;
+            }
+        }
+    }
+
     async fn read_index(&self) -> Result<u64, ProposeError> {
-        match self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
+        let option = LinearizerOption::from(ReadPolicy::ReadIndex);
+        let option = option.with_wait_timeout(self.out.two_rounds());
+        match self.raft.ensure_linearizable(option).await {
             Ok(id) => Ok(id.index().saturating_add(1)),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => {
                 Err(ProposeError::NotLeader {

@@ -62,6 +62,11 @@ pub enum Ask {
     AddTraced(Add, TraceContext),
     /// As `Read`, for clients whose requests have such names.
     ReadTraced(Vec<TraceContext>),
+    /// As `Leaves`, with a limit that suits a slow link. Older nodes reject it as malformed.
+    LeavesUpTo {
+        first: u64,
+        count: u64,
+    },
 }
 
 impl Ask {
@@ -75,7 +80,8 @@ impl Ask {
             | Self::Add(_)
             | Self::AddTraced(..)
             | Self::SnapshotAt(_)
-            | Self::Leaves(_) => false,
+            | Self::Leaves(_)
+            | Self::LeavesUpTo { .. } => false,
         }
     }
 }
@@ -176,7 +182,8 @@ impl Request {
             | Ask::Add(_)
             | Ask::AddTraced(..)
             | Ask::SnapshotAt(_)
-            | Ask::Leaves(_) => false,
+            | Ask::Leaves(_)
+            | Ask::LeavesUpTo { .. } => false,
         }
     }
 
@@ -193,7 +200,8 @@ impl Request {
             | Ask::Add(_)
             | Ask::AddTraced(..)
             | Ask::SnapshotAt(_)
-            | Ask::Leaves(_) => Kind::Client,
+            | Ask::Leaves(_)
+            | Ask::LeavesUpTo { .. } => Kind::Client,
         };
         let brings_entries = matches!(&self.ask, Ask::Append(append) if !append.entries.is_empty());
         Head {
@@ -267,7 +275,9 @@ impl Request {
             ),
             Ask::Snapshot(piece) => check_author(from, &piece.vote)
                 .and_then(|()| ensure(piece.vote.committed, "a snapshot needs a committed vote")),
-            Ask::Leaves(first) => ensure(*first > 0, "the first leaf is number 1"),
+            Ask::Leaves(first) | Ask::LeavesUpTo { first, .. } => {
+                ensure(*first > 0, "the first leaf is number 1")
+            }
             Ask::Transfer | Ask::Read | Ask::SnapshotAt(_) => Ok(()),
         };
         done.map_err(|why| Refusal::Malformed(why.to_owned()))

@@ -19,11 +19,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use synod_wire::{ClusterId, Hash, Token};
 use tail::{TAIL_LEN, Tail};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::spawn_blocking;
 
 /// Bytes of entries in one answer to the replication task.
 const CHUNK_BYTES_MAX: usize = 1024 * 1024;
+
+/// Disk reads in progress. A hung disk must not use up tokio's blocking threads.
+const READS_MAX: usize = 4;
 
 /// Called with the last id that is on disk.
 pub type Durable = Box<dyn Fn(Option<LogId>) + Send>;
@@ -47,6 +50,7 @@ struct Inner {
     durable: watch::Receiver<Option<LogId>>,
     flushes: Arc<AtomicU64>,
     cut: AtomicU64,
+    reads: Arc<Semaphore>,
 }
 
 /// Cheap to clone; all clones are one log.
@@ -91,6 +95,7 @@ impl Store {
             durable,
             flushes,
             cut: AtomicU64::new(0),
+            reads: Arc::new(Semaphore::new(READS_MAX)),
         })))
     }
 
@@ -146,29 +151,49 @@ impl Store {
     /// their terms were.
     pub async fn go_on_from(&mut self, last: LogId, hash: Hash) -> io::Result<()> {
         self.continue_at(last, hash);
-        match self.at(last.index)? {
+        match self.id_at(last.index).await? {
             // `Files` has seen that it is the same one
             Some(_) => Ok(()),
             None => self.purge(last).await,
         }
     }
 
-    /// Id and chain hash of the entry at an engine index.
+    /// Id and chain hash of the entry at an engine index. It may block on the disk; tasks use [`Self::id_at`].
     pub fn at(&self, index: u64) -> io::Result<Option<(LogId, Hash)>> {
-        let purged = lock(&self.0.shared).purged;
-        if let Some((id, hash)) = purged.filter(|(id, _)| id.index == index) {
-            return Ok(Some((id, hash)));
+        if let Some(found) = self.edge_at(index) {
+            return Ok(Some(found));
         }
-        Ok(self
-            .records(index, index.saturating_add(1), usize::MAX)?
-            .pop()
-            .map(|r| (r.id, r.hash)))
+        let mut found = self.records(index, index.saturating_add(1), usize::MAX)?;
+        Ok(found.pop().map(|r| (r.id, r.hash)))
+    }
+
+    /// As [`Self::at`], without blocking the thread.
+    pub async fn id_at(&self, index: u64) -> io::Result<Option<(LogId, Hash)>> {
+        if let Some(found) = self.edge_at(index) {
+            return Ok(Some(found));
+        }
+        let mut found = self
+            .fetch(index, index.saturating_add(1), usize::MAX)
+            .await?;
+        Ok(found.pop().map(|r| (r.id, r.hash)))
+    }
+
+    /// The last purged entry and the last entry are known without a read.
+    fn edge_at(&self, index: u64) -> Option<(LogId, Hash)> {
+        let s = lock(&self.0.shared);
+        let mut edges = s
+            .purged
+            .into_iter()
+            .chain(s.last.map(|id| (id, s.last_hash)));
+        edges.find(|(id, _)| id.index == index)
     }
 
     /// What stands where this entry would stand: (same id, same bytes); `None` = nothing.
-    pub fn holds(&self, entry: &RaftEntry) -> io::Result<Option<(bool, bool)>> {
+    pub async fn holds(&self, entry: &RaftEntry) -> io::Result<Option<(bool, bool)>> {
         let index = entry.index();
-        let found = self.records(index, index.saturating_add(1), usize::MAX)?;
+        let found = self
+            .fetch(index, index.saturating_add(1), usize::MAX)
+            .await?;
         let Some(own) = found.last() else {
             return Ok(None);
         };
@@ -183,13 +208,8 @@ impl Store {
 
     /// Without a gap; ends once the disk has given more than so many bytes.
     fn records(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Record>> {
-        let (end, split, newer) = {
-            let s = lock(&self.0.shared);
-            let end = end.min(s.last.map_or(0, |id| id.index.saturating_add(1)));
-            let split = s.tail.first().unwrap_or(end).clamp(start.min(end), end);
-            (end, split, s.tail.range(split..end))
-        };
-        let mut records = if start < split.min(end) {
+        let (split, newer) = self.in_memory(start, end);
+        let mut records = if start < split {
             self.0.disk.read(start, split, bytes_max)?
         } else {
             Vec::new()
@@ -201,14 +221,26 @@ impl Store {
         Ok(records)
     }
 
-    /// From the disk beside the engine's tasks: it may be slow, and while it is full whoever reads may have to wait for whoever writes.
+    /// The index below which the range must be read from the disk, and the records from there on.
+    fn in_memory(&self, start: u64, end: u64) -> (u64, Vec<Record>) {
+        let s = lock(&self.0.shared);
+        let end = end.min(outside(s.last));
+        let split = s.tail.first().unwrap_or(end).clamp(start.min(end), end);
+        (split, s.tail.range(split..end))
+    }
+
+    /// Reads on a blocking thread, because a read may wait for the writer and the writer for a hung or full disk.
     async fn fetch(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Record>> {
-        let in_memory = lock(&self.0.shared).tail.first();
-        if in_memory.is_some_and(|first| first <= start) {
-            return self.records(start, end, bytes_max);
+        let (split, newer) = self.in_memory(start, end);
+        if split <= start {
+            return Ok(newer);
         }
+        let permit = Arc::clone(&self.0.reads).acquire_owned().await;
         let store = self.clone();
-        let reading = spawn_blocking(move || store.records(start, end, bytes_max));
+        let reading = spawn_blocking(move || {
+            let _permit = permit;
+            store.records(start, end, bytes_max)
+        });
         reading.await.map_err(io::Error::other)?
     }
 
@@ -306,7 +338,7 @@ impl RaftLogStorage<Types> for Store {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let (done, answer) = oneshot::channel();
-        self.0.disk.order(Order::Vote { vote: *vote, done })?;
+        self.0.disk.order(Order::Vote { vote: *vote, done }).await?;
         answered(answer).await?;
         lock(&self.0.shared).vote = Some(*vote);
         Ok(())
@@ -331,10 +363,13 @@ impl RaftLogStorage<Types> for Store {
         I::IntoIter: OptionalSend,
     {
         let records = self.append_records(entries)?;
-        self.0.disk.order(Order::Append {
-            records,
-            done: callback,
-        })
+        self.0
+            .disk
+            .order(Order::Append {
+                records,
+                done: callback,
+            })
+            .await
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
@@ -342,7 +377,7 @@ impl RaftLogStorage<Types> for Store {
             return Ok(());
         }
         let hash = match last {
-            Some(id) => self.at(id.index)?.map(|(_, hash)| hash),
+            Some(id) => self.id_at(id.index).await?.map(|(_, hash)| hash),
             None => None,
         };
         {
@@ -366,12 +401,15 @@ impl RaftLogStorage<Types> for Store {
             (s.last, s.last_hash) = (last, hash.unwrap_or(Hash::ZERO));
         }
         let (done, answer) = oneshot::channel();
-        self.0.disk.order(Order::Truncate { after: last, done })?;
+        self.0
+            .disk
+            .order(Order::Truncate { after: last, done })
+            .await?;
         answered(answer).await
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
-        let held = self.at(upto.index)?.filter(|(id, _)| *id == upto);
+        let held = self.id_at(upto.index).await?.filter(|(id, _)| *id == upto);
         let hash = {
             let mut s = lock(&self.0.shared);
             let installed = s.installed.filter(|(id, _)| *id == upto);
@@ -386,7 +424,7 @@ impl RaftLogStorage<Types> for Store {
             hash
         };
         let (done, answer) = oneshot::channel();
-        self.0.disk.order(Order::Purge { upto, hash, done })?;
+        self.0.disk.order(Order::Purge { upto, hash, done }).await?;
         answered(answer).await
     }
 }

@@ -216,8 +216,8 @@ async fn equal_ids_with_other_content_have_another_chain_hash_from_there_on() {
         .unwrap();
     let same = |i| a.at(i).unwrap() == b.at(i).unwrap();
     assert_eq!([same(0), same(1), same(2)], [true, false, false]);
-    assert_eq!(a.holds(&up(1, 1, 2)).unwrap(), Some((true, false)));
-    assert_eq!(a.holds(&up(1, 3, 2)).unwrap(), None);
+    assert_eq!(a.holds(&up(1, 1, 2)).await.unwrap(), Some((true, false)));
+    assert_eq!(a.holds(&up(1, 3, 2)).await.unwrap(), None);
 }
 
 /// Group commit: the disk is busy with the first entry until the others are there.

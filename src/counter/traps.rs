@@ -99,13 +99,13 @@ async fn asking_again_and_again_leaves_votes_their_time() {
     world.end().await;
 }
 
-/// A vote waits for the voter's disk, and one that comes late is lost: the next round has another Raft term, and needs that disk again.
+/// A late vote is lost, and the next round needs the voter's disk again. openraft alone allows a vote one lease.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_vote_may_take_most_of_a_lease() {
+async fn a_vote_may_take_longer_than_a_lease() {
     let mut world = World::born().await;
     world.agree(0).await;
     world.stop(1).await;
-    *world.links.far.lock().unwrap() = world.engine(2).0.lease * 3 / 5;
+    *world.links.far.lock().unwrap() = world.engine(2).0.lease * 3 / 2;
     world.name(2);
     world.win().await;
     *world.links.far.lock().unwrap() = Duration::ZERO;

@@ -1,5 +1,6 @@
 //! What the node may know about its engine at a glance.
 
+use crate::peers::Peers;
 use crate::raft::{LogId, Types, outside, position};
 use crate::request::voter_sets;
 use openraft::{Instant as _, RaftMetrics, ServerState};
@@ -86,7 +87,7 @@ impl View {
         all.into_iter().collect()
     }
 
-    pub(crate) fn of(metrics: &RaftMetrics<Types>, sight: Sight) -> Self {
+    pub(crate) fn of(metrics: &RaftMetrics<Types>, sight: Sight, peers: &Peers) -> Self {
         let stopped = metrics
             .running_state
             .as_ref()
@@ -115,7 +116,13 @@ impl View {
         let needed = committed.voter_ids().chain(newest.voter_ids());
         // who leads alone is its own quorum, and nobody acknowledges it
         let alone = metrics.membership_config.voter_ids().count() == 1;
-        let acknowledged = metrics.last_quorum_acked.map(|at| millis(at.elapsed()));
+        // openraft dates an acknowledgement by its request, which makes a distant quorum look silent.
+        let acknowledged = metrics.last_quorum_acked.map(|sent| {
+            let sets = newest.get_joint_config();
+            let arrived = peers.quorum_acknowledged(metrics.id, sets, Instant::now());
+            let age = arrived.map_or(Duration::MAX, |at| at.elapsed());
+            millis(age.min(sent.elapsed()))
+        });
         Self {
             position: position(sight.durable),
             appended: metrics
@@ -146,6 +153,6 @@ impl View {
     }
 }
 
-fn millis(age: Duration) -> u64 {
+pub fn millis(age: Duration) -> u64 {
     u64::try_from(age.as_millis()).unwrap_or(u64::MAX)
 }

@@ -119,7 +119,7 @@ async fn a_log_that_is_dropped_while_it_waits_for_room_lets_go_of_its_file() {
     moods.full.store(true, Ordering::Release);
     let (done, answer) = oneshot::channel();
     let vote = vote();
-    disk.order(Order::Vote { vote, done }).unwrap();
+    disk.order(Order::Vote { vote, done }).await.unwrap();
     let waits = timeout(SOON, room.ends()).await;
     waits.expect("it does not wait");
     drop(disk);

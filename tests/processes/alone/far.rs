@@ -3,6 +3,7 @@
 
 use crate::beside::weather::{count, led_with, led_without, one_story};
 use crate::support::class::Class;
+use crate::support::lan::Lan;
 use crate::support::switch::Weather;
 use crate::support::{eventually, turn_alone};
 use anyhow::{Context, Result, bail, ensure};
@@ -90,4 +91,45 @@ async fn members_that_are_far_apart_count_read_and_replace_their_leader() -> Res
     handed_over(&class).await?;
     assert_eq!(count(&class, HIGHEST).await?, 3);
     all_read(&class, 3).await
+}
+
+/// The contract's term, which counts every paid election.
+async fn term(class: &Class, node: u64) -> Result<u64> {
+    let status = class.get(node, "/status").await?;
+    status["log_term"]["term"].as_u64().context("log_term")
+}
+
+/// The default options, and 200 ms each way between all hosts, the chain's included.
+#[tokio::test(flavor = "multi_thread")]
+async fn distant_members_bootstrap_write_read_and_fail_over_in_one_election() -> Result<()> {
+    let _turn = turn_alone().await;
+    let Some(lan) = Lan::on_switch(4)? else {
+        return Ok(());
+    };
+    lan.weather(
+        1,
+        &Weather {
+            delay_ms: 200,
+            ..FAR
+        },
+    )?;
+    let mut class = Class::start(lan)?;
+    // Host 1 has the chain. Preemption would add an election on purpose.
+    for node in 2..=4 {
+        class.join(node, &["--no-preempt".to_owned()])?;
+    }
+    let leader = eventually(2 * LONG, "a first leader", async || class.led().await).await?;
+    let first = term(&class, leader).await?;
+    for value in 1..=3 {
+        assert_eq!(count(&class, leader).await?, value);
+    }
+    all_read(&class, 3).await?;
+    ensure!(one_story(&class, 3).await? == leader, "{}", class.logs());
+    class.kill(leader).await?;
+    let next = led_without(&class, leader).await?;
+    assert_eq!(count(&class, next).await?, 4);
+    all_read(&class, 4).await?;
+    let terms = [first, term(&class, next).await?];
+    ensure!(terms == [1, 2], "terms {terms:?}\n{}", class.logs());
+    Ok(())
 }

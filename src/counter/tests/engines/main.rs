@@ -5,6 +5,7 @@ mod clients;
 mod founding;
 mod membership;
 mod proofs;
+mod slow_links;
 mod snapshots;
 mod three_engines;
 mod trades;

@@ -117,6 +117,8 @@ pub struct World {
     pub seated: BTreeSet<Token>,
     /// Grows with each roster.
     pub block: u64,
+    /// The snapshot interval that Genesis sets, in bytes.
+    pub snapshot_after: u64,
 }
 
 pub fn settings(token: u64, dir: &Path) -> Settings {
@@ -164,6 +166,7 @@ impl World {
             leader: 0,
             seated: (1..=3).map(Token).collect(),
             block: 1,
+            snapshot_after: SNAPSHOT_AFTER,
         }
     }
 
@@ -202,7 +205,7 @@ impl World {
             block,
             members: members.to_vec(),
             initial_credit: Wh(100_000),
-            snapshot_after_bytes: SNAPSHOT_AFTER,
+            snapshot_after_bytes: self.snapshot_after,
         };
         assert_eq!(
             self.propose(self.leader, genesis).await.unwrap().outcome,

@@ -1,0 +1,104 @@
+//! Heartbeats and the leader lease. openraft fixes both at start-up, and uses them as limits on the round trip. Its
+//! own timers are therefore set too long to matter, and this module applies the configured ones.
+//!
+//! The lease affects only liveness: a leader without one refuses writes early, and a node with one refuses votes.
+//! Reads never rely on it.
+
+use crate::engine::Inner;
+use crate::gate::lock;
+use crate::raft::{Types, Vote};
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::errors::Fatal;
+use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
+use std::sync::Weak;
+use std::time::{Duration, Instant};
+
+/// A node id that no token has.
+const NOBODY: u64 = u64::MAX;
+
+/// Sends heartbeats while this node leads, until the engine is closed or dropped.
+pub async fn send_heartbeats(engine: Weak<Inner>, interval: Duration) {
+    loop {
+        tokio::time::sleep(interval).await;
+        let Some(engine) = engine.upgrade().filter(|engine| !*engine.closed.borrow()) else {
+            return;
+        };
+        if engine.leads() && engine.raft.trigger().heartbeat().await.is_err() {
+            return;
+        }
+    }
+}
+
+impl Inner {
+    /// Whether openraft leads, with or without a lease.
+    pub fn leads(&self) -> bool {
+        self.raft.metrics().borrow_watched().state == ServerState::Leader
+    }
+
+    /// Whether this node leads and a quorum has acknowledged it recently.
+    pub fn holds_lease(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let sets = metrics.membership_config.membership().get_joint_config();
+        let peers = &self.out.peers;
+        metrics.state == ServerState::Leader
+            && peers.has_lease(self.token.0, sets, self.lease, Instant::now())
+    }
+
+    /// An append with this vote arrived.
+    pub fn renew_lease(&self, vote: Vote) {
+        if vote.leader_id.term >= self.raft.metrics().borrow_watched().current_term {
+            *lock(&self.lease_renewed) = Some(Instant::now());
+        }
+    }
+
+    /// Whether this node's own lease or its leader's is still running.
+    fn is_leased(&self) -> bool {
+        let renewed = *lock(&self.lease_renewed);
+        renewed.is_some_and(|at| at.elapsed() < self.lease) || self.holds_lease()
+    }
+
+    /// Starts a pre-vote unless a lease is running. A plain election by a stale node would depose a healthy leader.
+    pub async fn campaign(&self) -> Result<(), Fatal<Types>> {
+        if self.is_leased() {
+            return Ok(());
+        }
+        let vote = self.raft.metrics().borrow_watched().vote;
+        if vote.committed {
+            // A transfer to another node ends openraft's own lease here, and does nothing else.
+            let release = TransferLeaderRequest::new(vote, NOBODY, None);
+            self.raft.handle_transfer_leader(release).await?.ok();
+        }
+        self.raft.trigger().elect(true).await
+    }
+
+    /// Answers by Raft's rules for logs and terms, with this module's lease in place of openraft's.
+    pub async fn pre_vote(
+        &self,
+        request: VoteRequest<Types>,
+    ) -> Result<VoteResponse<Types>, String> {
+        let (vote, last_log_id) = (request.vote, request.last_log_id);
+        let answer = self.raft.pre_vote(request).await;
+        let mut answer = answer.map_err(|why| why.to_string())?;
+        answer.vote_granted =
+            !self.is_leased() && last_log_id >= answer.last_log_id && vote >= answer.vote;
+        Ok(answer)
+    }
+
+    /// Lets openraft decide, unless a lease is running.
+    pub async fn vote(
+        &self,
+        mut request: VoteRequest<Types>,
+    ) -> Result<VoteResponse<Types>, String> {
+        if self.is_leased() {
+            // A pre-vote reports this node's vote and log without changing them.
+            let mut answer = self.pre_vote(request).await?;
+            answer.vote_granted = false;
+            return Ok(answer);
+        }
+        // The flag makes openraft skip its lease checks, and no others.
+        request.leadership_transfer = true;
+        self.raft.vote(request).await.map_err(|why| why.to_string())
+    }
+}

@@ -1,0 +1,90 @@
+//! Sizes bulk transfers by the delay that they cause. One chunk is in flight at a time, and heartbeats queue behind
+//! it, so a chunk should occupy the link only briefly.
+
+use std::time::{Duration, Instant};
+
+/// 66 ms at 1 Mbit/s.
+const CHUNK_LEN_MIN: usize = 8 << 10;
+/// A quarter of what a link message can hold.
+const CHUNK_LEN_MAX: usize = 1 << 20;
+/// How much longer than the fastest recent chunk a chunk should take.
+const DELAY_TARGET: Duration = Duration::from_millis(100);
+/// A size that no transfer has confirmed for this long is discarded.
+const STALE_AFTER: Duration = Duration::from_secs(10);
+
+/// The state of one transfer, or of one replication stream.
+#[derive(Default)]
+pub struct Pacer {
+    /// The chunk size, and when it was measured.
+    measured: Option<(usize, Instant)>,
+    /// The part of a transfer's time that does not depend on its size: distance and fsync.
+    latency: Option<Duration>,
+}
+
+impl Pacer {
+    /// The size of the next chunk in bytes.
+    pub fn chunk_len(&self, now: Instant) -> usize {
+        let fresh = |(_, at): &(usize, Instant)| now.duration_since(*at) < STALE_AFTER;
+        let measured = self.measured.filter(fresh);
+        measured.map_or(CHUNK_LEN_MIN, |(len, _)| len)
+    }
+
+    /// A chunk of `len` bytes, sent at `sent`, was acknowledged at `now`.
+    pub fn delivered(&mut self, len: usize, sent: Instant, now: Instant) {
+        let (took, allowed) = (now.duration_since(sent), self.chunk_len(sent));
+        // The smallest chunks measure the latency anew, because the route may have changed.
+        let latency = match len <= CHUNK_LEN_MIN {
+            true => took,
+            false => self.latency.unwrap_or_default().min(took),
+        };
+        self.latency = Some(latency);
+        let delay = took.saturating_sub(latency);
+        if len < allowed / 2 && delay <= DELAY_TARGET {
+            return;
+        }
+        let fits = len as u128 * DELAY_TARGET.as_micros() / delay.as_micros().max(1);
+        let fits = usize::try_from(fits).unwrap_or(usize::MAX).min(2 * allowed);
+        self.measured = Some((fits.clamp(CHUNK_LEN_MIN, CHUNK_LEN_MAX), now));
+    }
+
+    /// A chunk got no answer.
+    pub fn lost(&mut self) {
+        self.measured = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Sends 20 chunks, and returns their sizes.
+    fn run(pacer: &mut Pacer, now: &mut Instant, latency_ms: u64, mbit_s: u64) -> Vec<usize> {
+        let send = |_| {
+            let (len, sent) = (pacer.chunk_len(*now), *now);
+            *now += Duration::from_micros(1_000 * latency_ms + 8 * len as u64 / mbit_s);
+            pacer.delivered(len, sent, *now);
+            len
+        };
+        (0..20).map(send).collect()
+    }
+
+    #[test]
+    fn a_chunk_occupies_one_megabit_for_at_most_200_ms_at_any_distance() {
+        for latency_ms in [0, 400] {
+            let lens = run(&mut Pacer::default(), &mut Instant::now(), latency_ms, 1);
+            assert!(lens.iter().all(|len| *len <= 25_000), "{lens:?}");
+        }
+    }
+
+    #[test]
+    fn chunks_grow_on_a_fast_link_and_follow_a_change_of_route() {
+        let (mut pacer, mut now) = (Pacer::default(), Instant::now());
+        assert_eq!(run(&mut pacer, &mut now, 1, 1_000)[19], CHUNK_LEN_MAX);
+        assert!(run(&mut pacer, &mut now, 1, 1)[1] <= 25_000);
+        run(&mut pacer, &mut now, 400, 1_000);
+        assert_eq!(run(&mut pacer, &mut now, 400, 1_000)[19], CHUNK_LEN_MAX);
+        assert_eq!(pacer.chunk_len(now + STALE_AFTER), CHUNK_LEN_MIN);
+        pacer.lost();
+        assert_eq!(pacer.chunk_len(now), CHUNK_LEN_MIN);
+    }
+}
