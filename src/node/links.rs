@@ -46,7 +46,7 @@ use synod_wire::hello::HelloRefused;
 use synod_wire::{ClusterId, Hash, Incarnation, SessionKey, Token};
 use tokio::sync::watch;
 
-/// TCP, TLS and both hellos take no longer.
+/// Deadline for a TCP connection, and again for TLS and both hellos. The dialler adds the round trips that it measured.
 pub const HANDSHAKE_MAX: Duration = Duration::from_secs(2);
 /// An evidence document takes no longer, hellos included, which have [`HANDSHAKE_MAX`] of it; a quote that is taken for it is slow on some hardware.
 pub const EVIDENCE_WITHIN: Duration = Duration::from_secs(15);

@@ -15,11 +15,12 @@ use std::time::{Duration, Instant};
 use synod_wire::Token;
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, OwnedMutexGuard};
-use tokio_rustls::TlsStream;
 
 /// Pause after the first failure; doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(25);
 const PAUSE_MAX: Duration = Duration::from_millis(800);
+/// One for TLS and one for the hellos.
+const HANDSHAKE_ROUND_TRIPS: u32 = 2;
 
 /// The place of one peer's outgoing link.
 #[derive(Clone, Default)]
@@ -110,13 +111,9 @@ pub(super) async fn notify_rejected(
     notice: &Notice,
 ) -> Result<(), LinkError> {
     let (to, endpoint) = locate(shared, token)?;
-    let sent = async {
-        let tcp = tcp(&endpoint).await?;
-        handshake::notify(shared, to, tcp, &endpoint, notice).await
-    };
-    let sent = tokio::time::timeout(HANDSHAKE_MAX, sent).await;
-    sent.unwrap_or(Err(Refusal::Slow))
-        .map_err(|why| dial_error(token, endpoint, why))
+    let notify = |tcp| handshake::notify(shared, to, tcp, &endpoint, notice);
+    let sent = connect(&endpoint, notify).await;
+    sent.map_err(|why| dial_error(token, endpoint, why))
 }
 
 /// A member's evidence document, over a connection of its own. Whoever calls decides how often.
@@ -127,15 +124,11 @@ pub(super) async fn evidence(
 ) -> Result<Fetched, LinkError> {
     let (to, endpoint) = locate(shared, token)?;
     let begun = Instant::now();
-    let asked = async {
-        let tcp = tcp(&endpoint).await?;
-        handshake::ask_for(shared, to, tcp, &endpoint, wanted).await
-    };
+    let ask = |tcp| handshake::ask_for(shared, to, tcp, &endpoint, wanted);
     // whoever cannot be reached is known soon; only the document is waited for patiently
-    let owing = match tokio::time::timeout(HANDSHAKE_MAX, asked).await {
-        Ok(Ok(owing)) => owing,
-        Ok(Err(why)) => return Err(dial_error(token, endpoint, why)),
-        Err(_) => return Err(dial_error(token, endpoint, Refusal::Slow)),
+    let owing = match connect(&endpoint, ask).await {
+        Ok(owing) => owing,
+        Err(why) => return Err(dial_error(token, endpoint, why)),
     };
     let left = EVIDENCE_WITHIN.saturating_sub(begun.elapsed());
     match tokio::time::timeout(left, owing.document()).await {
@@ -186,10 +179,8 @@ async fn dial(
     endpoint: Endpoint,
 ) -> Result<Arc<Pipe>, LinkError> {
     let token = to.token;
-    let outcome = match tokio::time::timeout(HANDSHAKE_MAX, connect(&shared, to, &endpoint)).await {
-        Ok(outcome) => outcome,
-        Err(_) => Err(Refusal::Slow),
-    };
+    let greet = |tcp| handshake::dial(&shared, to, tcp, &endpoint);
+    let outcome = connect(&endpoint, greet).await;
     match outcome {
         Ok((stream, peer)) => {
             shared.counts.dialled.fetch_add(1, Ordering::Relaxed);
@@ -224,13 +215,20 @@ async fn dial(
     }
 }
 
-async fn connect(
-    shared: &Shared,
-    to: LinkPeer,
+/// Connects and runs a handshake. Connecting takes one round trip, and the handshake's deadline grows with it.
+async fn connect<T, F>(
     endpoint: &Endpoint,
-) -> Result<(TlsStream<TcpStream>, LinkPeer), Refusal> {
-    let tcp = tcp(endpoint).await?;
-    handshake::dial(shared, to, tcp, endpoint).await
+    handshake: impl FnOnce(TcpStream) -> F,
+) -> Result<T, Refusal>
+where
+    F: Future<Output = Result<T, Refusal>>,
+{
+    let begun = Instant::now();
+    let tcp = tokio::time::timeout(HANDSHAKE_MAX, tcp(endpoint)).await;
+    let tcp = tcp.unwrap_or(Err(Refusal::Slow))?;
+    let deadline = HANDSHAKE_MAX + HANDSHAKE_ROUND_TRIPS * begun.elapsed();
+    let done = tokio::time::timeout(deadline, handshake(tcp)).await;
+    done.unwrap_or(Err(Refusal::Slow))
 }
 
 async fn tcp(endpoint: &Endpoint) -> Result<TcpStream, Refusal> {

@@ -26,6 +26,8 @@ pub(super) const ANSWERING_MAX: usize = 64;
 const OUT_LEN_MAX: usize = 64;
 /// A peer that says nothing for so long while it owes answers is taken for gone.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
+/// A peer cannot answer while a large request is in transit, so that time is added, at 128 kbit/s.
+const BYTES_PER_MS_MIN: usize = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -54,12 +56,18 @@ struct Message {
     body: Vec<u8>,
 }
 
+/// A request that waits for its answer.
+struct Caller {
+    request_len: usize,
+    answered: oneshot::Sender<Vec<u8>>,
+}
+
 /// One open link.
 pub(super) struct Pipe {
     peer: LinkPeer,
     side: Side,
     out: mpsc::Sender<Message>,
-    waiting: Mutex<BTreeMap<u64, oneshot::Sender<Vec<u8>>>>,
+    waiting: Mutex<BTreeMap<u64, Caller>>,
     /// Since when the peer owes us something without having said anything.
     silent_since: Mutex<Option<Instant>>,
     next_id: AtomicU64,
@@ -145,7 +153,14 @@ impl Pipe {
             if waiting.len() >= IN_FLIGHT_MAX {
                 return Err(LinkError::Busy { token });
             }
-            waiting.insert(id, answered);
+            let request_len = body.len();
+            waiting.insert(
+                id,
+                Caller {
+                    request_len,
+                    answered,
+                },
+            );
         }
         let _forget = Forget(self, id);
         // `close` first says so and then clears: whoever comes in between sees it here
@@ -184,7 +199,10 @@ impl Pipe {
 
     /// A call ran into its deadline: is the peer gone, or only slow?
     pub(super) fn missed(&self) {
-        if lock(&self.silent_since).is_some_and(|since| since.elapsed() >= SILENCE_MAX) {
+        let largest = lock(&self.waiting).values().map(|c| c.request_len).max();
+        let transit = Duration::from_millis((largest.unwrap_or(0) / BYTES_PER_MS_MIN) as u64);
+        let allowed = SILENCE_MAX + transit.min(MESSAGE_MAX);
+        if lock(&self.silent_since).is_some_and(|since| since.elapsed() >= allowed) {
             self.close("the peer stopped responding to requests");
         }
     }
@@ -245,7 +263,7 @@ impl Pipe {
     fn answered(&self, message: Message) {
         let mut waiting = lock(&self.waiting);
         if let Some(caller) = waiting.remove(&message.id) {
-            caller.send(message.body).ok();
+            caller.answered.send(message.body).ok();
         }
         if !waiting.is_empty() {
             lock(&self.silent_since).get_or_insert_with(Instant::now);
