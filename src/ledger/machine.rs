@@ -102,6 +102,13 @@ impl Ledger {
             || self.causal.buffered() > 0;
     }
 
+    /// Reports the wall clock, in Unix milliseconds, before an event. An idle ledger gets no ticks and extrapolates
+    /// from the last one, which misses a step of the clock.
+    pub fn set_wall_clock(&mut self, now: u64, wall_ms: u64) {
+        let since = now.saturating_sub(self.told_at.unwrap_or(now));
+        self.facts.wall_ms = wall_ms.saturating_sub(since);
+    }
+
     /// Upon settlements that nobody took, because too many wait for the log. They come again, in their order and before all later ones: so whoever takes no
     /// [`Effect::Settle`] takes none that he polls after it either, and names them all here before he tells us anything else.
     pub fn not_taken(&mut self, now: u64, ids: &[TradeId]) {

@@ -137,6 +137,7 @@ impl Driver {
 
     pub(crate) fn tell_ledger(&mut self, now: u64, event: Event) {
         let ledger = &mut self.ledger;
+        ledger.set_wall_clock(now, (wall_seconds() * 1_000.0) as u64);
         self.engine
             .with_state(|state| ledger.handle(now, &state.accounts, event));
     }

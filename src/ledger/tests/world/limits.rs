@@ -237,9 +237,6 @@ fn an_offer_by_a_clock_that_is_far_ahead_ends_at_once_and_both_sides_are_told() 
         // what is refused is delivered, but is no news
         world.forged = true;
         world.node(ONE).skew_ms = ahead_ms;
-        // an idle ledger looks at its clock when the log moves
-        world.write_members();
-        world.advance(100);
         world.wish(ONE, Side::Sell, TWO, Wh(30_000));
         world.advance(within_ms);
         let history = world.trace.join("\n");
@@ -251,6 +248,26 @@ fn an_offer_by_a_clock_that_is_far_ahead_ends_at_once_and_both_sides_are_told() 
             assert_eq!(world.decided[&side].len(), 1, "{side} is told\n{history}");
         }
     }
+}
+
+#[test]
+fn trades_settle_after_all_wall_clocks_step_forwards_or_backwards() {
+    const HOUR_MS: u64 = 3_600_000;
+    let mut world = World::new(3, 1);
+    // Each step follows an idle time that is longer than any offer's lifetime.
+    for skew_ms in [0, HOUR_MS, 0, 3 * HOUR_MS] {
+        world.advance(2_000);
+        world.now += 2 * OFFER_TTL_MAX_MS;
+        for token in world.tokens() {
+            world.node(token).skew_ms = skew_ms;
+        }
+        world.wish(ONE, Side::Sell, TWO, Wh(1));
+        world.advance(500);
+    }
+    let trades = world.nodes[&THREE].accounts.trades().iter();
+    let decisions: Vec<Decision> = trades.map(|trade| trade.decision).collect();
+    assert_eq!(decisions, [Decision::Settled; 4]);
+    assert_eq!(world.unrest(), Vec::<String>::new());
 }
 
 /// Answers come faster than the log takes settlements, and the one that finds no place is overtaken by nobody.

@@ -425,11 +425,12 @@ impl World {
     }
 
     pub fn tell(&mut self, token: Token, event: Event) {
-        let now = self.now;
+        let (now, wall_ms) = (self.now, self.wall(token));
         let node = self.nodes.get_mut(&token).unwrap();
         let Some(ledger) = &mut node.ledger else {
             return;
         };
+        ledger.set_wall_clock(now, wall_ms);
         ledger.handle(now, &node.accounts, event);
         let effects: Vec<Effect> = std::iter::from_fn(|| ledger.poll()).collect();
         let (clock, skipped) = (ledger.clock().clone(), ledger.stats().skipped);
