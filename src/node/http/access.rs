@@ -30,6 +30,8 @@ const PUBLIC: [&str; 10] = [
     "/evidence",
     "/attestation",
 ];
+/// What health checks read. `synod health` uses `/status`.
+pub(super) const HEALTH_PATHS: [&str; 4] = ["/health", "/livez", "/readyz", "/status"];
 /// What each refusal means: whoever is refused may know.
 const REFUSALS: &str = "/errors/";
 /// Each member's verdict, opened.
@@ -196,6 +198,10 @@ impl Keeper {
         }
         let (method, path) = (request.method(), request.uri().path());
         let reads = [Method::GET, Method::HEAD].contains(method);
+        let is_local = asker.address.is_some_and(|address| address.is_loopback());
+        if reads && is_local && HEALTH_PATHS.contains(&path) {
+            return self.in_turn(Subject::HealthCheck, None);
+        }
         let here = matches!(from, Callers::Here(_));
         let public = PUBLIC.contains(&path)
             || [REFUSALS, VERDICTS]

@@ -25,6 +25,8 @@ pub(super) enum Subject {
     Key(Address),
     /// An IP address, or the network that one IPv6 customer has.
     Place(IpAddr),
+    /// Health checks from this machine, which other local clients must not crowd out.
+    HealthCheck,
     /// Everybody for whom there is no place.
     Others,
 }

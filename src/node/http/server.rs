@@ -1,6 +1,8 @@
 //! Connections, over TCP and over the control socket: a bounded number, slow ones ended, and a stop that lets
 //! answers finish. Where there is a certificate, strangers speak TLS; whoever is on this machine need not.
 
+mod overflow;
+
 use super::access::Callers;
 use super::bare::Bare;
 use super::certificate::Certificates;
@@ -18,6 +20,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use overflow::Overflow;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
@@ -28,7 +31,7 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::{Semaphore, watch};
 use tokio_io_timeout::TimeoutStream;
 
-/// Connections at one time, at the usual rate of requests; more wait in the kernel.
+/// Connections at one time, at the usual rate of requests; more go to [`Overflow`].
 const CONNECTIONS_MAX: u32 = 128;
 /// The same at the highest rate.
 const CONNECTIONS_MOST: u32 = 8_192;
@@ -125,6 +128,8 @@ impl Asker {
 
 /// Where connections come from.
 pub(crate) trait Door: Send + Sync + 'static {
+    /// Whether excess connections go to [`Overflow`]. Otherwise they wait in the kernel.
+    const OVERFLOWS: bool;
     /// One connection.
     type Stream: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static;
     /// The next one, and whose it is.
@@ -134,6 +139,7 @@ pub(crate) trait Door: Send + Sync + 'static {
 }
 
 impl Door for TcpListener {
+    const OVERFLOWS: bool = true;
     type Stream = TcpStream;
     async fn next(&self) -> io::Result<(TcpStream, Caller)> {
         let (stream, from) = self.accept().await?;
@@ -148,6 +154,7 @@ impl Door for TcpListener {
 }
 
 impl Door for UnixListener {
+    const OVERFLOWS: bool = false;
     type Stream = UnixStream;
     async fn next(&self) -> io::Result<(UnixStream, Caller)> {
         let (stream, _) = self.accept().await?;
@@ -243,23 +250,31 @@ async fn accept_loop<D: Door>(
 ) {
     // half of all places
     let guests = Arc::new(Guests(Mutex::default(), places.available_permits() / 2));
-    while let Ok(place) = Arc::clone(places).acquire_owned().await {
-        match door.next().await {
-            // his other connections answer him, or there are too many strangers
-            Ok((_, caller)) if !guests.has_room_for(caller) => {}
-            Ok((stream, caller)) => {
-                let guest = guests.enter(caller);
-                let (served, stop) = (served.clone(), stop.subscribe());
-                tokio::spawn(async move {
-                    greet::<D>(stream, caller, served, stop).await;
-                    drop((guest, place));
-                });
-            }
+    let mut overflow = Overflow::new(served, places.available_permits());
+    loop {
+        if !D::OVERFLOWS {
+            // Only this loop takes places, so the place is still free after the next `accept`.
+            drop(places.acquire().await);
+        }
+        let (stream, caller) = match door.next().await {
+            Ok(accepted) => accepted,
             Err(why) => {
                 tracing::warn!(%why, "cannot accept API connections now");
                 tokio::time::sleep(RETRY).await;
+                continue;
             }
-        }
+        };
+        let place = Arc::clone(places).try_acquire_owned().ok();
+        let Some(place) = place.filter(|_| guests.has_room_for(caller)) else {
+            overflow.serve::<D>(stream, caller, stop.subscribe()).await;
+            continue;
+        };
+        let guest = guests.enter(caller);
+        let (served, stop) = (served.clone(), stop.subscribe());
+        tokio::spawn(async move {
+            greet::<D>(stream, caller, served, stop).await;
+            drop((guest, place));
+        });
     }
 }
 

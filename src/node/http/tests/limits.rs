@@ -42,3 +42,36 @@ async fn a_stop_ends_the_server_although_a_connection_is_open() {
         .unwrap();
     assert!(TcpStream::connect(api.address).await.is_err());
 }
+
+#[tokio::test]
+async fn health_checks_get_through_any_number_of_open_connections() {
+    let api = api().await;
+    let get = |path: &str| format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n").into_bytes();
+    let mut open = Vec::new();
+    for keeps_alive in (0..300).map(|number| number < 70) {
+        let mut stream = TcpStream::connect(api.address).await.unwrap();
+        if keeps_alive {
+            stream.write_all(&get("/counter")).await.unwrap();
+            assert!(stream.read_u8().await.is_ok());
+        }
+        open.push(stream);
+    }
+    raw(api.address, &get("/counter")).await.problem(503);
+    for path in ["/health", "/livez", "/readyz", "/status"] {
+        assert_eq!(raw(api.address, &get(path)).await.status, 200, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn local_clients_do_not_use_up_the_rate_limit_of_health_checks() {
+    let access = Access {
+        rate: 5,
+        ..with_token(&"s3cret".repeat(6))
+    };
+    let api = api_for(access).await;
+    let exhaust = async { while ask(&api, "GET /errors", &[]).await.status != 429 {} };
+    tokio::time::timeout(SOON, exhaust).await.expect("a limit");
+    for line in ["GET /livez", "GET /readyz", "GET /status"] {
+        assert_eq!(ask(&api, line, &[]).await.status, 200, "{line}");
+    }
+}
