@@ -5,7 +5,10 @@
 //! and saves up the rest. So a member's datagrams show life only near what it has said over a link of its own, where nobody else can speak. Our
 //! heartbeats name those whose word we want, as they name those who are not heard (`speak`), and then theirs come over the link too.
 
+mod interval;
+
 use crate::links::LinkPeer;
+use interval::Interval;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use synod_cluster::Event;
@@ -57,6 +60,7 @@ impl Firsthand {
 struct Heard {
     newest: (Incarnation, u64),
     since: u64,
+    interval: Interval,
 }
 
 /// What we know of each member's heartbeats.
@@ -84,15 +88,30 @@ impl Beats {
         let first = Heard {
             newest: (boot, number),
             since: now,
+            interval: Interval::default(),
         };
         let heard = self.heard.entry(author).or_insert(first);
         if boot > heard.newest.0 {
             heard.since = now;
+            heard.interval = Interval::default();
         }
         let newer = (boot, number) >= heard.newest;
         heard.newest = heard.newest.max((boot, number));
         let word = self.firsthand.of(author, boot);
         newer && word.is_none_or(|word| number.saturating_add(BEHIND_MAX) >= word.number)
+    }
+
+    /// Records the arrival of a member's newest heartbeat. Returns its heartbeat interval, once per incarnation, if
+    /// that is too long for `timeout_ms`.
+    pub(crate) fn too_slow(
+        &mut self,
+        now: u64,
+        author: Token,
+        number: u64,
+        timeout_ms: u64,
+    ) -> Option<u64> {
+        let heard = self.heard.get_mut(&author)?;
+        heard.interval.arrived(now, number, timeout_ms)
     }
 
     /// What the cluster's machine is told of a frame that was news. Only heartbeats come in a row in which a late one shows: whoever keeps back anything else is

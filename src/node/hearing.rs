@@ -48,6 +48,7 @@ impl Driver {
                         let misses_us = beat.unheard.contains(&self.config.token);
                         self.ways.told(author, misses_us);
                         self.compare(author, beat.applied);
+                        self.check_interval(now, author, number);
                     }
                     Message::CausalAsk(_) | Message::CausalBase { .. } => {
                         return self.hear_trade(frame, bytes);
@@ -63,6 +64,21 @@ impl Driver {
         }
     }
 
+    /// Warns once per incarnation about a peer whose heartbeat interval is too long for this node's timeout.
+    fn check_interval(&mut self, now: u64, author: Token, number: u64) {
+        let timeout_ms = self.config.timing.suspect_ms;
+        if let Some(interval_ms) = self.beats.too_slow(now, author, number, timeout_ms) {
+            let (interval, timeout) = (interval_ms as f64 / 1e3, timeout_ms as f64 / 1e3);
+            let text = format!(
+                "timing mismatch: node {author} sends a heartbeat every {interval:.2} s, but this node suspects a \
+                 peer after {timeout:.2} s of silence, so node {author} may be reported as failed while it runs. \
+                 Lower --heartbeat-interval on node {author}, or raise --heartbeat-timeout here to at least twice \
+                 that interval. All nodes should use the same values"
+            );
+            self.say(lines::Loudness::Warn, &text);
+        }
+    }
+
     /// Equal logs have equal roots.
     fn compare(&mut self, author: Token, applied: Anchor) {
         let difference = self.engine.compare(author, applied.index, applied.root);
@@ -74,7 +90,8 @@ impl Driver {
                     "the log of node {token} differs from this node's log at entry {index}. If other nodes also \
                      report node {token}, its disk or software is faulty; otherwise this node's may be. First \
                      check that a quorum of the other nodes is healthy and has the log. Then stop the faulty \
-                     node, delete the `log` directory in its data directory, and restart it"
+                     node, move the `log` directory out of its data directory, and restart it. Keep that \
+                     directory: it may hold writes that the other nodes lack"
                 ),
             ),
             Some(Difference::Ours(index)) => (
@@ -82,7 +99,8 @@ impl Driver {
                 format!(
                     "this node's log differs from the majority's at entry {index}, so it has stopped \
                      participating. First check that a quorum of the other nodes is healthy and has the log. Then \
-                     stop this node, delete the `log` directory in its data directory, and restart it"
+                     stop this node, move the `log` directory out of its data directory, and restart it. Keep \
+                     that directory: it may hold writes that the other nodes lack"
                 ),
             ),
         };
