@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::Duration;
 use synod_node::disk::CONTROL;
-use synod_node::{Config, NodeError};
+use synod_node::{NodeError, Options};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tracing_subscriber::layer::SubscriberExt;
@@ -96,7 +96,8 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     if args.get_flag("print-config") {
         return print(&said);
     }
-    let config = Config::resolve(&said, &crate::variable)?;
+    let options = Options::resolve(&said, &crate::variable)?;
+    let config = &options.config;
     keep_memory_inside()?;
     let level = if args.get_flag("debug") {
         "debug"
@@ -121,7 +122,7 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
         if !supervised {
             tokio::spawn(typed(token, socket));
         }
-        synod_node::run(config, stopped).await
+        synod_node::run_with(options, stopped).await
     });
     runtime.shutdown_timeout(Duration::from_millis(500));
     match ended {

@@ -20,7 +20,7 @@ impl Cluster {
         position: LogPosition,
         cold: Cold,
     ) {
-        if cold == Cold::Yes && !self.is_seated() {
+        if cold == Cold::Yes && !self.is_seated() && self.next_term() != Some(ballot.term) {
             return self.heard_winner(from, ballot.term);
         }
         let answer = match self.may_sign(from, &ballot, position, cold) {
@@ -63,13 +63,17 @@ impl Cluster {
         let named = ballot.candidate == from && boot == Some(ballot.incarnation);
         let fits = named && self.may_lead(from) && self.is_anchor(ballot.anchor);
         need(fits, BallotRefusal::NotACandidate)?;
-        // our own ballot would spoil the certificate when we have expired
-        need(self.is_voter(), BallotRefusal::NotACandidate)?;
+        // The ballot of an expired member would spoil the certificate. That of an unseated one is left out of it.
+        let may_be_needed = cold != Cold::No || self.all_voters().contains(&self.me.token);
+        let is_unseated = may_be_needed && !self.is_seated() && self.is_member(self.me.token);
+        need(self.is_voter() || is_unseated, BallotRefusal::NotACandidate)?;
         let handed = self.handed_to() == Some(from);
         need(handed || self.leader_gone(), BallotRefusal::LeaderLives)?;
         // whoever is elected needs this vote in the engine, too
         need(!self.engine.stopped, BallotRefusal::Muted)?;
-        let voice = self.voice(position, cold).ok_or(BallotRefusal::Muted)?;
+        let voice = self
+            .voice(from, position, cold)
+            .ok_or(BallotRefusal::Muted)?;
         // a leader that has written since it looked is ahead of whomever it names
         let written = handed && !self.knows_its_last_stroke();
         need(
@@ -81,7 +85,7 @@ impl Cluster {
     }
 
     fn sign(&mut self, ballot: &Ballot, voice: Voice) -> Message {
-        self.vote_by_disk(ballot.term);
+        self.vote_by_disk(ballot.term, ballot.candidate);
         self.promise_for(ballot);
         let signed = self.me.domain.sign(&self.me.session, self.me.token, ballot);
         Message::Ballot {

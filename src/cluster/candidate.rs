@@ -3,9 +3,10 @@
 //! rule picks nodes that the engine must refuse for ever. Every wait ends by itself.
 
 use crate::ballots::DEADLINE_MAX_S;
+use crate::gather::Gathering;
 use crate::{Cluster, Effect, Health, Notice};
 use std::collections::BTreeSet;
-use synod_wire::ballot::{Ballot, Certificate, SignedBallot};
+use synod_wire::ballot::Ballot;
 use synod_wire::message::{BallotRefusal, Cold, Voice};
 use synod_wire::{ChainView, LogPosition, Message, Term, Token};
 
@@ -19,30 +20,20 @@ pub(crate) enum Step {
     /// This one lives and ranks higher: it has this long to lead.
     AwaitCoordinator { whom: Token, until: u64 },
     /// Ballots come in.
-    Gathering {
-        ballot: Ballot,
-        signed: Vec<SignedBallot>,
-        /// What everybody who is muted votes as.
-        muted: Vec<(Token, Voice)>,
-        cold: Cold,
-        until: u64,
-        ask: u64,
-    },
+    Gathering(Gathering),
     /// The certificate is with the contract.
     Submitted { term: Term, until: u64 },
 }
 
 impl Step {
     pub(crate) fn is_candidate(&self) -> bool {
-        matches!(self, Self::Gathering { .. } | Self::Submitted { .. })
+        matches!(self, Self::Gathering(_) | Self::Submitted { .. })
     }
 }
 
 /// Ballots last for at least so many blocks: a proposer may miss its slot.
 const BALLOT_BLOCKS: u64 = 3;
-/// How often ballots are asked for again while they are missing.
-const ASK_AGAIN_MS: u64 = 150;
-/// The same of a member that has not noticed yet that the leader is gone, when its machine says that it is.
+/// Ballots are requested again this soon if the leader's port is closed and a signer has not noticed yet.
 const NOTICED_SOON_MS: u64 = 40;
 
 impl Cluster {
@@ -76,16 +67,16 @@ impl Cluster {
             {
                 self.step = Step::Idle { until: self.now };
             }
-            Step::Gathering { until, .. } if self.now >= *until => {
+            Step::Gathering(Gathering { until, .. }) if self.now >= *until => {
                 self.step = Step::Idle {
                     until: self.now + self.settings.heartbeat_ms,
                 };
             }
-            Step::Gathering { ask, .. } if self.now >= *ask => self.ask_for_ballots(),
+            Step::Gathering(Gathering { ask, .. }) if self.now >= *ask => self.ask_for_ballots(),
             Step::Idle { .. }
             | Step::AwaitOk { .. }
             | Step::AwaitCoordinator { .. }
-            | Step::Gathering { .. }
+            | Step::Gathering(_)
             | Step::Submitted { .. } => {}
         }
     }
@@ -199,22 +190,22 @@ impl Cluster {
             .domain
             .sign(&self.me.session, self.me.token, &ballot);
         let Some(cold) = self.stands() else { return };
-        let muted = match cold {
-            _ if self.mute.may_speak() => Vec::new(),
-            Cold::ByOwner => vec![(self.me.token, Voice::Owner)],
-            Cold::Yes | Cold::No => vec![(self.me.token, Voice::Disk)],
+        let voice = match cold {
+            _ if self.mute.may_speak() => Voice::Full,
+            Cold::ByOwner => Voice::Owner,
+            Cold::Yes if self.owner_approves(self.engine.position) => Voice::Owner,
+            Cold::Yes | Cold::No => Voice::Disk,
         };
-        self.step = Step::Gathering {
+        self.step = Step::Gathering(Gathering {
             ballot,
             signed: vec![own],
-            muted,
+            votes: [(self.me.token, voice)].into(),
             cold,
             until: self.now + self.settings.gather_ms,
             ask: self.now,
-        };
+        });
         self.say_candidacy(term);
         self.ask_for_ballots();
-        self.finish_if_enough();
     }
 
     /// Without a majority we stand again and again: people hear of it once, and again when somebody came or went.
@@ -226,113 +217,6 @@ impl Cluster {
             self.candidacy_said = candidacy;
             self.notice(Notice::Candidate(term));
         }
-    }
-
-    /// To every seated member that has not answered: frames get lost.
-    fn ask_for_ballots(&mut self) {
-        let position = self.engine.position;
-        let voters = self.voters();
-        let Step::Gathering {
-            ballot,
-            signed,
-            cold,
-            ask,
-            ..
-        } = &mut self.step
-        else {
-            return;
-        };
-        *ask = self.now + ASK_AGAIN_MS;
-        let (ballot, cold_start) = (*ballot, *cold);
-        let missing: Vec<Token> = voters
-            .into_iter()
-            .filter(|t| !signed.iter().any(|s| s.token == *t))
-            .collect();
-        for token in missing {
-            self.send(
-                Some(token),
-                Message::BallotRequest {
-                    ballot,
-                    position,
-                    cold_start,
-                },
-            );
-        }
-    }
-
-    pub(crate) fn heard_ballot(
-        &mut self,
-        from: Token,
-        ballot: Ballot,
-        signature: [u8; 64],
-        voice: Voice,
-    ) {
-        // the contract refuses a certificate with the ballot of an expired member whole
-        if !self.may_elect(from) {
-            return;
-        }
-        let Some(key) = self.seated().find(|m| m.token == from).map(|m| m.session) else {
-            return;
-        };
-        let said = SignedBallot {
-            token: from,
-            signature,
-        };
-        let domain = self.me.domain;
-        let Step::Gathering {
-            ballot: mine,
-            signed,
-            muted: mutes,
-            ..
-        } = &mut self.step
-        else {
-            return;
-        };
-        let known = signed.iter().any(|s| s.token == from);
-        if ballot != *mine || known || !domain.verify(&key, mine, &said) {
-            return;
-        }
-        signed.push(said);
-        if voice != Voice::Full {
-            mutes.push((from, voice));
-        }
-        self.finish_if_enough();
-    }
-
-    fn finish_if_enough(&mut self) {
-        let Some(quorum) = self.chain.as_ref().map(|view| view.quorum()) else {
-            return;
-        };
-        let Step::Gathering {
-            ballot,
-            signed,
-            muted,
-            ..
-        } = &mut self.step
-        else {
-            return;
-        };
-        if (signed.len() as u64) < quorum {
-            return;
-        }
-        let mut signatures = std::mem::take(signed);
-        signatures.sort_by_key(|s| s.token);
-        let ballot = *ballot;
-        let mut muted = std::mem::take(muted);
-        muted.sort_by_key(|(token, _)| *token);
-        let owners = muted.iter().filter(|(_, voice)| *voice == Voice::Owner);
-        self.recovered = owners.map(|(token, _)| *token).collect();
-        self.voted_muted = muted.into_iter().map(|(token, _)| token).collect();
-        self.step = Step::Submitted {
-            term: ballot.term,
-            until: self.now + self.settings.submit_ms,
-        };
-        // our own ballot leaves us here, and binds from here: before, nobody else could count it
-        self.promise_for(&ballot);
-        self.vote_by_disk(ballot.term);
-        let certificate = Certificate { ballot, signatures };
-        self.certificate = Some(certificate.clone());
-        self.effects.push_back(Effect::Elect(certificate));
     }
 
     /// Our transaction is mined (the contract's view follows), or it failed: again after a breath.
@@ -390,10 +274,10 @@ impl Cluster {
     }
 
     pub(crate) fn heard_ballot_refused(&mut self, _from: Token, term: Term, reason: BallotRefusal) {
-        let asked = matches!(&self.step, Step::Gathering { ballot, .. } if ballot.term == term);
+        let asked = matches!(&self.step, Step::Gathering(it) if it.ballot.term == term);
         let leader = self.chain.as_ref().and_then(|view| view.leader);
         let leaders_port_is_closed = leader.is_some_and(|leader| self.detector.is_refused(leader));
-        if let Step::Gathering { ask, .. } = &mut self.step
+        if let Step::Gathering(Gathering { ask, .. }) = &mut self.step
             && asked
             && reason == BallotRefusal::LeaderLives
             && leaders_port_is_closed

@@ -4,7 +4,7 @@
 
 use crate::{Cluster, Effect, Mute, Notice};
 use synod_wire::message::{Join, JoinResponse};
-use synod_wire::{Incarnation, LogPosition, Message, Token};
+use synod_wire::{LogPosition, Message, Token};
 
 /// How far our joining is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,63 +17,7 @@ pub(crate) enum Joined {
     Done,
 }
 
-/// How far somebody's disk was.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct DiskSeen {
-    boot: Incarnation,
-    position: LogPosition,
-    /// What the boot before it had; none once it was compared.
-    before: Option<LogPosition>,
-}
-
 impl Cluster {
-    /// Upon a heartbeat.
-    pub(crate) fn see_disk(&mut self, from: Token, position: LogPosition) {
-        let Some(boot) = self.boot_of(from) else {
-            return;
-        };
-        let before = match self.disks.get(&from) {
-            Some(seen) if seen.boot == boot => seen.before,
-            Some(seen) => Some(seen.position),
-            None => None,
-        };
-        let seen = DiskSeen {
-            boot,
-            position,
-            before,
-        };
-        self.disks.insert(from, seen);
-    }
-
-    /// Upon JOIN: a boot that began behind the one before it has an older disk, or an empty one. It is muted and repaired anyway; its
-    /// operator should know.
-    fn compare_disk(&mut self, from: Token, found: LogPosition) {
-        let Some(boot) = self.boot_of(from) else {
-            return;
-        };
-        let seen = self.disks.get_mut(&from);
-        let expected = seen.and_then(|seen| match seen.boot == boot {
-            true => seen.before.take(),
-            false => {
-                let before = seen.position;
-                (seen.boot, seen.position) = (boot, found);
-                Some(before)
-            }
-        });
-        if let Some(expected) = expected.filter(|expected| found < *expected) {
-            self.notice(Notice::OlderDisk {
-                token: from,
-                expected,
-                found,
-            });
-        }
-    }
-
-    fn boot_of(&self, token: Token) -> Option<Incarnation> {
-        let member = self.chain.as_ref()?.member(token)?;
-        Some(member.incarnation)
-    }
-
     pub(crate) fn join(&mut self) {
         if self.in_office() {
             self.joined = Joined::Done;

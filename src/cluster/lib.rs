@@ -11,35 +11,39 @@ mod ballots;
 mod candidate;
 mod certificate;
 mod detector;
+mod disks;
 mod events;
 mod freshness;
+mod gather;
 mod handover;
 mod join;
+mod log_quorum;
 mod loss;
 mod mute;
 mod office;
+mod progress;
+mod rollback;
 mod settings;
+mod stall;
 mod unseated;
 
 pub use detector::{Detector, Health};
 pub use events::{CallRefusal, Effect, EngineFacts, Event, Identity, Notice, Promise};
+pub use log_quorum::Link;
 pub use loss::Loss;
 pub use mute::Mute;
+pub use rollback::RollbackTolerance;
 pub use settings::{Settings, SettingsFault};
+pub use stall::Stall;
 
+use disks::DiskSeen;
 use handover::{Call, HandOver};
-use join::{DiskSeen, Joined};
+use join::Joined;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use synod_wire::message::{Heartbeat, Role};
 use synod_wire::{
     Anchor, Authentic, Certificate, ChainView, Hash, Incarnation, Member, Message, Term, Token,
 };
-
-/// A leader whose links are stalled keeps its office for so long in all, while a majority beats and follows it. Over a network that loses a fifth of its frames
-/// TCP is silent for seconds now and then, and an election would only add to that.
-const STALLED_MAX_MS: u64 = 4_000;
-/// After so long without a stall all of that is forgiven.
-const WELL_MS: u64 = 10_000;
 
 /// A node that wins on the contract and not in the log rests at most 2^5 submissions before it pays again.
 const REST_DOUBLINGS_MAX: u32 = 5;
@@ -84,6 +88,15 @@ pub struct Cluster {
     /// The candidacy that people were told of.
     candidacy_said: Option<(Term, BTreeSet<Token>)>,
     cold_since: Option<u64>,
+    /// Since when a majority is present without a leader.
+    unled_since: Option<u64>,
+    tolerance: RollbackTolerance,
+    /// The last term for which this node requested ballots as a cold start.
+    asked_cold: Option<Term>,
+    /// The candidates that this node signed for while muted, and their term.
+    disk_votes: (Term, BTreeSet<Token>),
+    links: BTreeMap<Token, Link>,
+    progress: progress::Progress,
     joined: Joined,
     call: Option<Call>,
     hand_over: Option<HandOver>,
@@ -148,6 +161,12 @@ impl Cluster {
             no_log_said: None,
             candidacy_said: None,
             cold_since: None,
+            unled_since: None,
+            tolerance: RollbackTolerance::Default,
+            asked_cold: None,
+            disk_votes: (Term(0), BTreeSet::new()),
+            links: BTreeMap::new(),
+            progress: progress::Progress::default(),
             joined: Joined::Asking,
             call: None,
             hand_over: None,
@@ -172,8 +191,7 @@ impl Cluster {
         self.now = self.now.max(now);
         match event {
             Event::Tick(facts) => {
-                self.engine = facts;
-                self.count_stalls();
+                self.watch_progress(facts);
                 self.tick();
             }
             Event::Frame(frame) => {
@@ -247,12 +265,14 @@ impl Cluster {
             self.beat();
         }
         self.join();
+        self.forget_old_probes();
         self.watch_cold_start();
         if beats {
             self.ask_the_unseated();
         }
         self.watch_loss();
         self.unmute_when_caught_up();
+        self.follow_disk_vote();
         if self.now >= self.act_due {
             self.act_due = self.now + self.settings.act_ms;
             self.repeat_call();
@@ -260,20 +280,6 @@ impl Cluster {
             self.say_certificate();
             self.pay_if_it_is_our_turn();
             self.lead_or_elect();
-        }
-    }
-
-    fn count_stalls(&mut self) {
-        if self.engine.leading {
-            let since = *self.acknowledged_since.get_or_insert(self.now);
-            if self.now - since >= WELL_MS {
-                self.stalled_ms = 0;
-            }
-            return;
-        }
-        self.acknowledged_since = None;
-        if self.engine.stalled {
-            self.stalled_ms += self.now - self.ticked;
         }
     }
 
@@ -298,7 +304,9 @@ impl Cluster {
         self.committed_at_beat = self.engine.committed;
         // whoever has signed for a later term follows nobody in this one
         let promised = |p: Promise| self.now < p.until_ms && p.term > self.highest_term();
+        let has_stepped_down = || self.won().is_some() && self.leader_gone();
         let role = match self.role() {
+            Role::Follower if has_stepped_down() => Role::Candidate,
             Role::Follower if self.promise.is_some_and(promised) => Role::Candidate,
             role => role,
         };
@@ -366,7 +374,7 @@ impl Cluster {
         self.peers
             .retain(|token, _| self.detector.health(*token) != Health::Failed);
         self.chain = Some(view);
-        self.end_vote_without_seat();
+        self.follow_disk_vote();
     }
 
     fn see_alive(&mut self, frame: &Authentic<Message>) {
@@ -426,7 +434,7 @@ impl Cluster {
         if beat.term > self.highest_term() {
             self.effects.push_back(Effect::LookAtChain);
         }
-        self.see_disk(from, beat.position);
+        self.see_disk(from, &beat);
         self.peers.insert(from, beat);
     }
 

@@ -43,7 +43,7 @@ impl Cluster {
 
     /// The owner's word: until it is unmuted, this boot votes in a cold start whatever is lost, and takes a snapshot that only unmuted members vouch for. False: it is no cold start, and nothing changes.
     pub fn accept_loss(&mut self) -> bool {
-        let cold = !self.mute.may_speak() && self.starts_cold();
+        let cold = !self.mute.may_speak() && (self.starts_cold() || self.is_long_unled());
         self.accepts_loss |= cold;
         cold
     }
@@ -79,25 +79,42 @@ impl Cluster {
             return None;
         }
         if !self.me.lost && self.has_anchor() {
-            return Some(Cold::Yes);
+            let position = self.engine.position;
+            let could_win =
+                self.owner_approves(position) || self.cold_start_could_succeed(position);
+            return could_win.then_some(Cold::Yes);
         }
         self.accepts_loss.then_some(Cold::ByOwner)
     }
 
-    /// As what we sign for this candidate; none = not at all.
-    pub(crate) fn voice(&self, position: LogPosition, cold: Cold) -> Option<Voice> {
+    /// The capacity in which this node signs for a candidate. `None` if it does not sign.
+    pub(crate) fn voice(
+        &self,
+        candidate: Token,
+        position: LogPosition,
+        cold: Cold,
+    ) -> Option<Voice> {
+        let could_win = || self.cold_start_could_succeed(position);
+        let stands_by_disk = cold == Cold::Yes && !self.speaks(candidate);
+        if stands_by_disk && (self.has_stale_disk(candidate) || !could_win()) {
+            return None;
+        }
         if self.mute.may_speak() {
             return Some(Voice::Full);
         }
         if cold == Cold::No || !self.starts_cold() {
             return None;
         }
-        if cold == Cold::Yes && !self.me.lost {
-            return Some(Voice::Disk);
+        if self.owner_approves(position) {
+            return Some(Voice::Owner);
         }
-        // what is left is not to be lost, too
-        let longest = self.present().iter().all(|(_, held, _)| *held <= position);
-        (self.accepts_loss && longest).then_some(Voice::Owner)
+        let may_resume = self.holds_office(candidate) && self.speaks(candidate);
+        (cold == Cold::Yes && !self.me.lost && (may_resume || could_win())).then_some(Voice::Disk)
+    }
+
+    /// The owner's decision covers only the longest log present, so that what is left is not lost too.
+    pub(crate) fn owner_approves(&self, position: LogPosition) -> bool {
+        self.accepts_loss && self.present().iter().all(|(_, held, _)| *held <= position)
     }
 
     /// Every voter is here, and none has a log: whoever might still hold it has to come back, or lose its seat, before another one begins.

@@ -1,14 +1,12 @@
-//! Muting. What I acknowledged before a restart is contained in every
-//! leader that was elected without my new vote; so I may take its appends, but until I have caught up with
-//! it I do not vote, sign, or answer reads: my disk may be an older one.
+//! Recovery after a restart. The disk may be stale, so a restarted node is muted: it accepts appends, but does not
+//! vote, sign or serve reads until it has caught up with a leader.
 //!
 //! ```text
-//! restarted ──► Muted ──JOIN_RESPONSE of the leader in office──► Muted{target} ──applied──► Unmuted
-//!                 └──no unmuted majority for cold_start_wait, majority present; or nobody
-//!                    can take the office that he was elected to──────────────────► ColdStart ──TermStart──► Unmuted
+//! restarted ──► Muted ──JOIN_RESPONSE of the leader──► Muted{target} ──applied──► Unmuted
+//!                 └──signed in a cold start, and that candidate won──► ColdStart ──TermStart──► Unmuted
 //! ```
 //!
-//! Who votes in the log and has no seat votes by its disk when a winner asks (`unseated.rs`).
+//! `rollback.rs` decides how many such ballots a candidate needs.
 
 use crate::{Cluster, Health, Notice};
 use std::collections::BTreeSet;
@@ -24,9 +22,9 @@ pub enum Mute {
         /// Applied index to reach, and the term of the leader that named it.
         target: Option<(u64, Term)>,
     },
-    /// No unmuted majority is left: votes by its disk, as in plain Raft, in this term or later.
+    /// Muted, but grants its Raft vote to the winner of this term, for which it signed in a cold start.
     ColdStart {
-        /// The first term it signed for while muted.
+        /// The term it signed for.
         term: Term,
     },
 }
@@ -48,13 +46,9 @@ const EMPTY_OFFICES: u32 = 4;
 
 impl Cluster {
     pub(crate) fn unmute_when_caught_up(&mut self) {
+        self.forget_old_target();
         match self.mute {
             Mute::Unmuted | Mute::Muted { target: None } => {}
-            Mute::Muted {
-                target: Some((_, term)),
-            } if term < self.highest_term() => {
-                self.mute = Mute::Muted { target: None };
-            }
             // the target's leader must be the log's too: its TermStart is applied here
             Mute::Muted {
                 target: Some((index, term)),
@@ -72,11 +66,29 @@ impl Cluster {
         }
     }
 
-    /// Upon the chain's word, before a request of the next winner comes: without a seat a disk votes for one winner, and the next one has to ask.
-    pub(crate) fn end_vote_without_seat(&mut self) {
-        if let Mute::ColdStart { term } = self.mute
-            && self.highest_term() > term
-            && !self.is_seated()
+    /// A muted node grants its Raft vote only to a winner that it signed for, and only in that term. Any other winner
+    /// may not have checked the rollback tolerance.
+    pub(crate) fn follow_disk_vote(&mut self) {
+        self.forget_old_target();
+        let (term, candidates) = &self.disk_votes;
+        let is_winner = self.highest_term() == *term
+            && self.leader().is_some_and(|it| candidates.contains(&it));
+        match (self.mute, is_winner) {
+            (Mute::Muted { target: None }, true) => {
+                let term = *term;
+                self.mute = Mute::ColdStart { term };
+                self.notice(Notice::ColdStart(term));
+            }
+            (Mute::ColdStart { .. }, false) => self.mute = Mute::Muted { target: None },
+            (Mute::Unmuted | Mute::Muted { .. } | Mute::ColdStart { .. }, _) => {}
+        }
+    }
+
+    fn forget_old_target(&mut self) {
+        if let Mute::Muted {
+            target: Some((_, term)),
+        } = self.mute
+            && term < self.highest_term()
         {
             self.mute = Mute::Muted { target: None };
         }
@@ -91,22 +103,20 @@ impl Cluster {
 
     /// A cluster that starts cold: enough voters are here, too few of them may speak, and nobody leads. An office that its winner cannot take changes nothing.
     pub(crate) fn watch_cold_start(&mut self) {
+        let (now, gone) = (self.now, self.leader_gone());
         // a wait that we slept through proves nothing
-        let since = self
-            .cold_since
-            .filter(|_| !self.detector.was_starved(self.now));
-        let gone = self.leader_gone();
-        let lasts = self.lacks_voices() && (gone || self.elected_in_vain().is_some());
-        self.cold_since = since.or(gone.then_some(self.now)).filter(|_| lasts);
+        let awake = !self.detector.was_starved(now);
+        let start = |since: Option<u64>| since.filter(|_| awake).or(gone.then_some(now));
+        let unled = (gone || self.elected_in_vain().is_some())
+            && most(&self.voters(), |token| self.is_present(token));
+        self.unled_since = start(self.unled_since).filter(|_| unled);
+        self.cold_since = start(self.cold_since).filter(|_| unled && self.lacks_voices());
     }
 
     /// Of the seats, or of the log's voters: those may count somebody who has no seat.
     fn lacks_voices(&self) -> bool {
-        let (seats, log) = (self.voters(), &self.engine.voters);
-        let here = |token| self.is_present(token);
-        let log_is_here = || log.iter().all(|set| most(set, here));
-        let seats_speak = most(&seats, |token| self.has_voice(token));
-        most(&seats, here) && (!seats_speak || log_is_here() && self.log_lacks_voices())
+        let seats_speak = most(&self.voters(), |token| self.has_voice(token));
+        !seats_speak || self.anyone_could_win() && !self.unmuted_could_win()
     }
 
     /// Too few of the log's voters are here and may speak: without a muted one nobody can lead.
@@ -135,20 +145,35 @@ impl Cluster {
     pub(crate) fn starts_cold(&self) -> bool {
         let fresh = self.now - self.ticked <= 2 * self.settings.heartbeat_ms;
         let long = |since| self.now - since >= self.settings.cold_start_wait_ms;
-        fresh && (self.cold_since.is_some_and(long) || self.offices_stay_empty())
+        let is_cold = self.cold_since.is_some_and(long) || self.offices_stay_empty();
+        fresh && is_cold || self.accepts_loss && self.is_long_unled()
+    }
+
+    /// A majority is present and has had no leader for the cold-start wait. A node with a stale or empty log may not
+    /// know that the log's voters need its vote, so this is enough for its owner to step in.
+    pub(crate) fn is_long_unled(&self) -> bool {
+        let long = |since| self.now - since >= self.settings.cold_start_wait_ms;
+        self.unled_since.is_some_and(long)
     }
 
     /// Somebody is elected again and again, and the log knows none of them: whoever the engine could follow is muted, or has no seat yet.
     fn offices_stay_empty(&self) -> bool {
-        self.empty_offices >= EMPTY_OFFICES && self.leader_gone()
+        let is_muted = |token| self.is_present(token) && !self.speaks(token);
+        self.empty_offices >= EMPTY_OFFICES
+            && self.leader_gone()
+            && self.all_voters().into_iter().any(is_muted)
     }
 
-    /// Signing while muted: from here on our engine votes too, by its disk.
-    pub(crate) fn vote_by_disk(&mut self, term: Term) {
-        if matches!(self.mute, Mute::Muted { .. }) {
-            self.mute = Mute::ColdStart { term };
-            self.notice(Notice::ColdStart(term));
+    /// Records a ballot that this node signed while muted.
+    pub(crate) fn vote_by_disk(&mut self, term: Term, candidate: Token) {
+        if self.mute.may_speak() {
+            return;
         }
+        if self.disk_votes.0 != term {
+            self.disk_votes = (term, BTreeSet::new());
+        }
+        self.disk_votes.1.insert(candidate);
+        self.follow_disk_vote();
     }
 
     pub(crate) fn is_present(&self, token: Token) -> bool {
@@ -168,6 +193,6 @@ impl Cluster {
     }
 }
 
-fn most(set: &BTreeSet<Token>, counts: impl Fn(Token) -> bool) -> bool {
+pub(crate) fn most(set: &BTreeSet<Token>, counts: impl Fn(Token) -> bool) -> bool {
     2 * set.iter().filter(|token| counts(**token)).count() > set.len()
 }

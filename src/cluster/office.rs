@@ -2,7 +2,8 @@
 //! known counts, whether the contract or the log told it; of equal terms the log's first TermStart is right
 //! for ever.
 
-use crate::{Cluster, Effect, Health, Notice, STALLED_MAX_MS};
+use crate::progress::STALLED_MAX_MS;
+use crate::{Cluster, Effect, Health, Notice};
 use synod_wire::message::Role;
 use synod_wire::{Message, Term, Token};
 
@@ -92,7 +93,7 @@ impl Cluster {
             .is_none_or(|age| age >= self.settings.fail_ms)
             && !self.claims_its_quorum(leader);
         self.detector.health(leader) == Health::Failed && (settled || self.ever_heard(leader))
-            || settled && silent
+            || settled && (silent || self.leader_has_stepped_down())
     }
 
     /// It beats, and says that a majority follows it, which it says only while that is so or its links are stalled. Then it is our link that is slow, or our own promise that

@@ -1,11 +1,12 @@
-//! Voters of the log that have no seat: newcomers until the leader has seated them, and members whose registration has ended. They sign no ballot, and yet
-//! nobody may be able to lead without their vote in the log. So in a cold start the winner asks for it, by a BALLOT_REQUEST for the term that has begun, and
-//! nothing is signed.
+//! At rollback tolerance 0, the winner of a cold start asks the log's unseated voters for their Raft vote. It sends a
+//! BALLOT_REQUEST for the term that has begun, and nothing is signed. Unseated voters are newcomers that the leader has
+//! not seated yet, and members that registered again after their registration ended.
 //!
-//! Their disks may be older ones, and no ballot of theirs keeps a winner out that lacks what they held. Therefore both sides have to see the cold start;
-//! nobody asks who is behind another voter that is here; the term has begun after their registration; and the vote is for that term alone (`mute.rs`).
+//! Their disks may be stale. So both sides must see the cold start, a winner that is behind another voter does not
+//! ask, and the term must have begun after the voter's registration. At any other tolerance they vote only by a ballot
+//! before the election (`gather.rs`), which nodes of the first release do not give.
 
-use crate::{Cluster, Effect};
+use crate::{Cluster, Effect, RollbackTolerance};
 use std::collections::BTreeSet;
 use synod_wire::ballot::Ballot;
 use synod_wire::message::Cold;
@@ -14,7 +15,7 @@ use synod_wire::{Message, Term, Token};
 impl Cluster {
     /// With each heartbeat of a winner whom the log does not follow yet.
     pub(crate) fn ask_the_unseated(&mut self) {
-        let waits = self.mute.may_vote() && !self.leads() && self.starts_cold();
+        let waits = self.mute.may_vote() && !self.leads() && self.trusts_any_disk();
         let Some(term) = self.won().filter(|_| waits && self.log_lacks_voices()) else {
             return;
         };
@@ -34,7 +35,9 @@ impl Cluster {
             return;
         }
         let seats = self.voters();
-        voters.retain(|token| !seats.contains(token) && !self.speaks(*token));
+        voters.retain(|token| {
+            !seats.contains(token) && !self.speaks(*token) && !self.has_stale_disk(*token)
+        });
         for token in voters {
             // the TermStart lists whoever may have voted muted
             if !self.voted_muted.contains(&token) {
@@ -60,9 +63,13 @@ impl Cluster {
         let elected = self.leader() == Some(from) && self.elected_in_vain() == Some(term);
         // a TermStart from before our registration may stand in front of what our disk has forgotten, and would unmute us
         let is_new = term > self.me.registered_term;
-        if elected && is_new && !self.me.lost && self.starts_cold() {
-            self.vote_by_disk(term);
+        if elected && is_new && !self.me.lost && self.trusts_any_disk() {
+            self.vote_by_disk(term, from);
         }
+    }
+
+    fn trusts_any_disk(&self) -> bool {
+        self.starts_cold() && self.rollback_tolerance() == RollbackTolerance::NONE
     }
 
     /// The office is empty, or ours while the log does not know it yet, and too few of the log's voters are members that are here and may speak: what the others of them

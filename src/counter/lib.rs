@@ -25,6 +25,7 @@ mod members;
 mod network;
 mod pacing;
 mod peers;
+mod probe;
 mod proof;
 mod propose;
 mod raft;

@@ -175,7 +175,7 @@ impl Backend for NodeBackend {
                 .map(|wallet| wallet.to_string())
                 .unwrap_or_default(),
             is_leader: facts.in_office,
-            takes_writes: facts.in_office && !facts.pen_down,
+            takes_writes: facts.takes_writes(),
             current_leader: Address::ZERO.to_string(),
             leader_token: leader.map(|token| token.0),
             last_leader_heartbeat: facts.leader_heard_at,

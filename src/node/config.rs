@@ -11,12 +11,14 @@ mod forms;
 mod input_tests;
 mod measured;
 mod network;
+mod options;
 mod resolver;
 mod sources;
 mod token;
 mod tuning;
 
 pub use fault::{Fault, Faults};
+pub use options::Options;
 pub use sources::{from_environment, variables};
 
 use crate::advertised;
@@ -147,15 +149,9 @@ impl Config {
         shown(&self.rpc)
     }
 
-    /// `args` win over `env`, and neither may contradict the `config` file. `env` is asked only for each option's
-    /// [`variables`], and for `HOME` if a path starts with `~`.
+    /// As [`Options::resolve`], but fails if an option that this type cannot hold differs from its default.
     pub fn resolve(args: &Said, env: &dyn Fn(&str) -> Option<String>) -> Result<Self, Faults> {
-        let mut r = Resolver::new(args, env);
-        let config = r.config();
-        match config {
-            Some(config) if r.faults.is_empty() => Ok(config),
-            _ => Err(Faults(r.faults)),
-        }
+        Options::resolve(args, env)?.into_config()
     }
 
     /// For `--print-config`: each value with its origin, also when some are missing or wrong; the second says which.
@@ -261,6 +257,7 @@ pub const SOURCES: &[(&str, &str, Option<&str>)] = &[
     ("election-timeout", "DS_ELECTION_TIMEOUT", Some("")),
     ("preempt-after", "SYNOD_PREEMPT_AFTER", Some("30")),
     ("no-preempt", "SYNOD_NO_PREEMPT", Some("false")),
+    ("rollback-tolerance", "SYNOD_ROLLBACK_TOLERANCE", Some("")),
     ("multicast-retries", "DS_MULTICAST_RETRIES", Some("")),
     ("trades", "SYNOD_TRADES", Some("auto")),
     ("offer-ttl", "SYNOD_OFFER_TTL", Some("")),

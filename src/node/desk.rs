@@ -107,6 +107,9 @@ pub(crate) enum Topic {
     Alert(Alert),
     /// Intel's current or coming TCB level demotes this platform.
     TcbUpdate,
+    /// This node does not see the cluster commit writes.
+    WritesStalled,
+    WritesResumed,
 }
 
 impl From<Alert> for Topic {
@@ -120,13 +123,15 @@ impl Topic {
         match self {
             Self::Alert(alert) => alert.name(),
             Self::TcbUpdate => "tcb_update",
+            Self::WritesStalled => "writes_stalled",
+            Self::WritesResumed => "writes_resumed",
         }
     }
 
     pub(crate) fn about(self) -> Option<Token> {
         match self {
             Self::Alert(alert) => alert.about(),
-            Self::TcbUpdate => None,
+            Self::TcbUpdate | Self::WritesStalled | Self::WritesResumed => None,
         }
     }
 }
@@ -331,7 +336,7 @@ impl Desk {
             (Some(AlertQueue::Alerts(queue)), Topic::Alert(alert)) => {
                 queue.try_send((alert, text)).is_err()
             }
-            (Some(AlertQueue::Alerts(_)), Topic::TcbUpdate) | (None, _) => false,
+            (Some(AlertQueue::Alerts(_)) | None, _) => false,
         };
         if dropped {
             tracing::warn!(

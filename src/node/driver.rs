@@ -22,6 +22,8 @@ use crate::metrics::Metrics;
 use crate::partings::Partings;
 use crate::porter::Porter;
 use crate::post::Post;
+use crate::probes::Probes;
+use crate::stalls::Stalls;
 use crate::trading::Unkept;
 use crate::udp::{Datagram, Udp};
 use crate::watcher::{Attention, Sight};
@@ -123,6 +125,8 @@ pub struct Driver {
     pub(crate) resting_until: u64,
     /// For people: whether enough members are there.
     pub(crate) majority: Majority,
+    pub(crate) stalls: Stalls,
+    pub(crate) probes: Probes,
     /// Entries that did not fit, until people know of them.
     pub(crate) alarms: Alarms,
     /// Members that are gone, for whoever trades with them.
@@ -209,6 +213,7 @@ impl Driver {
         let now = self.clock.now_ms();
         if now >= self.cluster.deadline() {
             let facts = self.engine_facts();
+            self.probes.poll(now, &mut self.cluster, &self.engine);
             self.cluster.handle(now, Event::Tick(facts));
         }
         self.stand();

@@ -6,9 +6,10 @@ use crate::gas::Gas;
 use crate::lines;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use synod_chain::ChainError;
-use synod_cluster::Health;
+use synod_cluster::{Health, RollbackTolerance};
 use synod_ledger::{CausalStats, Contradiction, OpenTrade};
 use synod_wire::message::Heartbeat;
 use synod_wire::{Address, ChainView, Clock, Incarnation, Token, TradeId, Wh};
@@ -33,7 +34,7 @@ pub enum Phase {
     Joining,
     /// Everything a member may do.
     Serving,
-    /// Reads are answered, nothing is written: the disk is full, or nobody leads while the chain cannot be read. It ends with that.
+    /// Local reads are answered, but writes do not commit: the disk is full or stuck, or there is no working leader.
     ReadOnly,
     /// The same, but too few others are there: nobody can be elected, and nothing written.
     WaitingForMajority,
@@ -76,6 +77,11 @@ pub struct Missing {
 impl Missing {
     /// `what` of a lost quorum.
     pub(crate) const QUORUM: &'static str = "a majority of members";
+    pub(crate) const LOG_QUORUM: &'static str = "a Raft quorum";
+    pub(crate) const COLD_START: &'static str = "votes in a cold start";
+    pub(crate) const LEADER: &'static str = "a leader";
+    pub(crate) const REPLICATION: &'static str = "replication";
+    pub(crate) const DISK: &'static str = "the disk";
 }
 
 /// Leaves out the remedy and the final period.
@@ -205,6 +211,26 @@ impl Facts {
         }
     }
 
+    /// Whether this node sees writes fail to commit, for a reason that it reports.
+    pub(crate) fn is_stalled(&self) -> bool {
+        match self.phase {
+            Phase::ReadOnly | Phase::WaitingForMajority => true,
+            Phase::Joining => self.missing.is_some(),
+            Phase::WaitingForAgent
+            | Phase::WaitingForCollateral
+            | Phase::WaitingForChain
+            | Phase::WaitingForAdoption
+            | Phase::WaitingForGas
+            | Phase::Registering
+            | Phase::Serving
+            | Phase::Fenced => false,
+        }
+    }
+
+    pub(crate) fn takes_writes(&self) -> bool {
+        self.in_office && !self.pen_down && !self.is_stalled()
+    }
+
     /// What strangers are told: nothing that somebody outside has written.
     pub fn for_strangers(mut self) -> Self {
         if let Some(told) = self.aloud.take() {
@@ -225,7 +251,12 @@ impl Facts {
 
 /// Shared facts.
 #[derive(Default)]
-pub struct Board(Mutex<Facts>);
+pub struct Board {
+    facts: Mutex<Facts>,
+    rollback_tolerance: Mutex<RollbackTolerance>,
+    /// How often the driver has updated the facts.
+    publications: AtomicU64,
+}
 
 impl Board {
     /// Change them.
@@ -258,6 +289,24 @@ impl Board {
         self.show(phase, told(&trouble.whole), Some(told(trouble.aloud)));
     }
 
+    pub(crate) fn show_rollback_tolerance(&self, tolerance: RollbackTolerance) {
+        let shown = self.rollback_tolerance.lock();
+        *shown.unwrap_or_else(PoisonError::into_inner) = tolerance;
+    }
+
+    pub(crate) fn rollback_tolerance(&self) -> RollbackTolerance {
+        let shown = self.rollback_tolerance.lock();
+        *shown.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn count_publication(&self) {
+        self.publications.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn publications(&self) -> u64 {
+        self.publications.load(Ordering::Relaxed)
+    }
+
     /// In one step: whoever reads finds the phase with its reason.
     fn show(&self, phase: Phase, (summary, missing): Told, aloud: Option<Told>) {
         self.update(|facts| {
@@ -273,7 +322,7 @@ impl Board {
 
     fn lock(&self) -> MutexGuard<'_, Facts> {
         // facts are for show: a panic elsewhere must not take the API with it
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.facts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -36,6 +36,7 @@ pub mod metrics;
 mod partings;
 mod porter;
 pub mod post;
+mod probes;
 pub mod renewal;
 pub mod run;
 #[cfg(test)]
@@ -43,14 +44,16 @@ mod sample;
 mod seeing;
 mod shown;
 mod speak;
+mod stalls;
 pub mod tcb;
 pub mod tls;
 mod trading;
 pub mod udp;
+mod watchdog;
 pub mod watcher;
 pub mod ways;
 pub mod webhook;
 mod witness;
 
-pub use config::{Config, Fault, Faults, Origin, SOURCES, Said, check_measured};
-pub use run::{Inside, NodeError, run, run_around};
+pub use config::{Config, Fault, Faults, Options, Origin, SOURCES, Said, check_measured};
+pub use run::{Inside, NodeError, run, run_around, run_with};

@@ -90,7 +90,7 @@ pub fn of_cluster(leader: Option<Token>, notice: &Notice) -> (Loudness, String) 
         Notice::ColdStart(term) => (
             Warn,
             format!(
-                "cold start: a majority has restarted, so nodes vote in term {term} using the log on their disk"
+                "cold start: too few voters are up to date, so this node votes in term {term} using the log on its disk"
             ),
         ),
         Notice::Lost(loss) => (Warn, lost(*loss)),

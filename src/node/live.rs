@@ -23,11 +23,14 @@ use crate::metrics::Metrics;
 use crate::partings::Partings;
 use crate::porter::{Door, Porter};
 use crate::post::Post;
+use crate::probes::Probes;
 use crate::renewal::{self, Keeper};
 use crate::run::{Inside, NodeError};
+use crate::stalls::Stalls;
 use crate::tcb;
 use crate::udp::Udp;
 use crate::watcher::{Attention, Registration, Watcher, short_max};
+use crate::watchdog;
 use crate::ways::Ways;
 use crate::webhook::{self, Webhook};
 use rand_core::{OsRng, RngCore};
@@ -35,7 +38,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use synod_chain::Chain;
-use synod_cluster::Cluster;
+use synod_cluster::{Cluster, RollbackTolerance};
 use synod_counter::{Engine, Files, Gate};
 use synod_ledger::{Hearsay, Ledger};
 use synod_wire::ballot::Domain;
@@ -53,6 +56,7 @@ const CHANGES_MAX: usize = 64;
 /// What was ready before the registration.
 pub(crate) struct Parts {
     pub config: Arc<Config>,
+    pub rollback_tolerance: RollbackTolerance,
     pub disk: Arc<Disk>,
     pub links: LinkListener,
     pub udp: Arc<Udp>,
@@ -80,6 +84,7 @@ pub(crate) async fn live(
 ) -> Result<Ended, NodeError> {
     let Parts {
         config,
+        rollback_tolerance,
         disk,
         links: listener,
         udp,
@@ -282,7 +287,8 @@ pub(crate) async fn live(
         cluster: config.cluster(),
         session: Arc::clone(&identity.session),
     };
-    let driver = Driver {
+    let guarding = tokio::spawn(watchdog::run(Arc::clone(&board), Arc::clone(&desk)));
+    let mut driver = Driver {
         post: Post::new(links.clone()),
         // before anybody is suspected
         ways: Ways::new(config.transport, config.timing.heartbeat_ms * 3),
@@ -310,6 +316,8 @@ pub(crate) async fn live(
         resting_until: 0,
         // once more as long as it takes to call a member failed
         majority: Majority::new(config.timing.fail_ms),
+        stalls: Stalls::new(2 * config.timing.fail_ms),
+        probes: Probes::default(),
         alarms: Alarms::default(),
         partings: Partings::default(),
         led: false,
@@ -337,7 +345,9 @@ pub(crate) async fn live(
         look,
         attention,
     };
+    driver.cluster.set_rollback_tolerance(rollback_tolerance);
     let ended = driver.run(sources).await;
+    guarding.abort();
     watching.abort();
     hinting.abort();
     judging.abort();

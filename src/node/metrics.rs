@@ -4,6 +4,7 @@
 mod families;
 #[cfg(test)]
 mod pages;
+mod progress;
 mod queues;
 mod requests;
 mod tcb;
@@ -116,6 +117,7 @@ struct Numbers {
     evidence_until: AtomicU64,
     shown: Mutex<Shown>,
     tcb: Mutex<Option<Tcb>>,
+    progress: progress::Progress,
     links: OnceLock<Links>,
     udp: OnceLock<Arc<Udp>>,
     chain: OnceLock<synod_chain::Chain>,
@@ -287,6 +289,7 @@ impl Collector for Numbers {
         }
         let gauges = now.gauges().into_iter().chain(now.shown.queues.gauges());
         let gauges = gauges.chain(now.evidence()).chain(now.gas());
+        let gauges = gauges.chain(self.progress_gauges());
         for (name, help, value) in gauges.chain(self.tcb_gauges()) {
             let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)).encode(metric)?;

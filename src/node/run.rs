@@ -4,7 +4,7 @@ use crate::adoption::Adoption;
 use crate::backend::NodeBackend;
 use crate::boot::{self, BootError, Identity};
 use crate::clock::Clock;
-use crate::config::{Config, Fault, Faults};
+use crate::config::{Config, Fault, Faults, Options};
 use crate::control;
 use crate::desk::Desk;
 use crate::disk::Disk;
@@ -74,15 +74,29 @@ pub struct Inside {
 
 /// Run one node until `stop` turns true.
 pub async fn run(config: Config, stop: watch::Receiver<bool>) -> Result<(), NodeError> {
-    run_around(config, stop, |_| {}).await
+    run_with(config.into(), stop).await
+}
+
+/// The same with all options.
+pub async fn run_with(options: Options, stop: watch::Receiver<bool>) -> Result<(), NodeError> {
+    serve(options, stop, |_| {}).await
 }
 
 /// The same; `inside` is called once, as soon as the log is open.
 pub async fn run_around(
-    mut config: Config,
+    config: Config,
     stop: watch::Receiver<bool>,
     inside: impl FnOnce(Inside) + Send + 'static,
 ) -> Result<(), NodeError> {
+    serve(config.into(), stop, inside).await
+}
+
+async fn serve(
+    options: Options,
+    stop: watch::Receiver<bool>,
+    inside: impl FnOnce(Inside) + Send + 'static,
+) -> Result<(), NodeError> {
+    let (mut config, rollback_tolerance) = (options.config, options.rollback_tolerance);
     let (desk, asks) = Desk::new();
     let desk = Arc::new(desk);
     let stop = either(stop, desk.quitting());
@@ -95,6 +109,7 @@ pub async fn run_around(
     let config = Arc::new(config);
     let (tls, certificates) = this_boots_tls(&config)?;
     let board = Arc::new(Board::default());
+    board.show_rollback_tolerance(rollback_tolerance);
     let metrics = Arc::new(Metrics::default());
     let backend = Arc::new(NodeBackend::new(
         Arc::clone(&config),
@@ -135,6 +150,7 @@ pub async fn run_around(
         Some((files, chain, identity, membership)) => {
             let parts = Parts {
                 config,
+                rollback_tolerance,
                 disk,
                 links: doors.links,
                 udp: doors.udp,

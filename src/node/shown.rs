@@ -4,9 +4,9 @@ use crate::clock::wall_seconds;
 use crate::desk::Alert;
 use crate::driver::Driver;
 use crate::facts::{LedgerFact, Missing, PeerFact, Phase};
-use crate::lines;
+use crate::{lines, stalls};
 use std::collections::BTreeMap;
-use synod_cluster::Health;
+use synod_cluster::{Health, Stall};
 use synod_wire::Token;
 
 /// How often the facts for people are renewed.
@@ -71,16 +71,16 @@ impl Driver {
         if closed && phase == Phase::Serving {
             summary.push_str(lines::CLOSED);
         }
-        match self.lacking(muted) {
-            Some(missing) if phase == Phase::Serving => {
-                self.board.wait(Phase::WaitingForMajority, missing);
+        match self.waits_for(phase, muted) {
+            Some((stalled, missing)) if phase == Phase::Serving => {
+                self.board.wait(stalled, missing)
             }
-            Some(missing) => self.board.wait(phase, missing),
-            None => match self.unled().filter(|_| phase == Phase::Serving) {
-                Some(missing) => self.board.wait(Phase::ReadOnly, missing),
-                None => self.board.enter(phase, summary),
-            },
+            Some((_, missing)) => self.board.wait(phase, missing),
+            None => self.board.enter(phase, summary),
         }
+        self.board.count_publication();
+        let tolerance = self.cluster.rollback_tolerance();
+        self.board.show_rollback_tolerance(tolerance);
         let leader = self.cluster.leader();
         let heard = if self.cluster.in_office() {
             Some(wall_seconds())
@@ -151,6 +151,30 @@ impl Driver {
             (token, fact)
         });
         peers.collect()
+    }
+
+    /// What keeps writes from committing, and the phase that this means for a node that would be serving.
+    fn waits_for(&mut self, phase: Phase, muted: bool) -> Option<(Phase, Missing)> {
+        // Before the first election, the summary names the founders that are missing.
+        let stall = self.cluster.stall();
+        let stall = stall.filter(|_| self.view.elected_block != 0 && !self.view.lacks_founders());
+        let stall = self.stalls.lasting(self.clock.now_ms(), stall);
+        if let Some(missing) = self.lacking(muted) {
+            return Some((Phase::WaitingForMajority, missing));
+        }
+        if let Some(missing) = self.unled().filter(|_| phase == Phase::Serving) {
+            return Some((Phase::ReadOnly, missing));
+        }
+        let asks_owner = self.cluster.accepts_loss() || self.cluster.loss().is_some();
+        // In the other cases the summary says more.
+        let is_worth_telling = |stall: &Stall| match phase {
+            Phase::Serving => true,
+            Phase::Joining => {
+                !asks_owner && !matches!(stall, Stall::NoLeader | Stall::LeaderUnreachable)
+            }
+            _ => false,
+        };
+        stall.filter(is_worth_telling).as_ref().map(stalls::explain)
     }
 
     /// Too few members are there, for people. Whoever is in office is followed by a majority, heard or not; whoever has no seat waits for

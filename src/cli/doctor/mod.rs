@@ -44,9 +44,9 @@ pub(crate) fn command() -> Command {
 }
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
-    let found = match Config::resolve(&options::said(args), &crate::variable) {
+    let found = match synod_node::Options::resolve(&options::said(args), &crate::variable) {
         Err(Faults(faults)) => faults.iter().map(misconfigured).collect(),
-        Ok(config) => {
+        Ok(synod_node::Options { config, .. }) => {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()?;

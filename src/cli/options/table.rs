@@ -63,6 +63,7 @@ pub(super) const GROUPS: &[(&str, &[Row])] = &[
         ("election-timeout", "SECONDS", "0.2 (seed: 5)", "Wait for a higher id to answer an election"),
         ("preempt-after", "SECONDS", "", "Healthy time before a higher id takes over as leader"),
         ("no-preempt", "BOOL", "", "Keep a healthy leader unless an election is requested"),
+        ("rollback-tolerance", "N|all", "1 (single voter, chain 31337: 0)", "Stale disks that a cold start survives"),
         ("multicast-retries", "COUNT", "3", "Copies of each JOIN and COORDINATOR message"),
     ]),
     ("Trades and the log", &[

@@ -12,6 +12,7 @@ impl NodeBackend {
         AdmissionStatus {
             rejected_by: self.rejected_by(),
             tcb: self.metrics.tcb(),
+            rollback_tolerance: self.board.rollback_tolerance().to_string(),
         }
     }
 

@@ -80,6 +80,7 @@ impl NodeBackend {
             self.metrics.show_gate(late.gate.refusals());
         }
         let value = engine.map_or(0, |engine| engine.with_state(|state| state.value));
+        self.metrics.show_progress(facts);
         self.metrics.show(|shown| {
             shown.counter_value = value;
             shown.term = facts.view.as_ref().map_or(0, |view| view.term.0);

@@ -41,6 +41,9 @@ impl NodeBackend {
             if leads && let Err(why) = facts.writable() {
                 return Err(unavailable(&why));
             }
+            if leads && unwritable {
+                return Err(unavailable(&facts.summary));
+            }
             if leads && !facts.in_office {
                 return Err(unavailable(
                     "this node was elected, but the first entry of its term is not committed yet",

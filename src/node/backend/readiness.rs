@@ -3,7 +3,7 @@
 
 use super::NodeBackend;
 use super::increment::heard_leader;
-use crate::facts::{Facts, Phase};
+use crate::facts::{Facts, Missing, Phase};
 use crate::gas::ELECTIONS_LOW;
 use crate::http::Reader;
 use crate::http::types::Part;
@@ -11,9 +11,9 @@ use crate::lines;
 use synod_chain::in_ether;
 
 const ROOM: &str = "Free some disk space. The node resumes automatically.";
-const LOG: &str = "If the disk has failed, restart the node on a working disk. If its log has diverged, first \
-    check that a quorum of the other nodes is healthy and has the log. Then stop this node, delete the `log` \
-    directory in its data directory, and restart it (docs/operate.md).";
+const LOG: &str = "If the disk has failed, restart the node on a working disk. If its log has diverged, stop this \
+    node, move the `log` directory out of its data directory, and restart it (docs/operate.md). Keep that directory: \
+    it may hold writes that the other nodes lack.";
 
 impl NodeBackend {
     pub(super) fn parts(&self, reader: Reader) -> Vec<Part> {
@@ -64,8 +64,14 @@ fn waits_for(facts: &Facts) -> (&'static str, bool) {
         Phase::Registering => ("registration", true),
         Phase::Fenced => ("registration", false),
         Phase::ReadOnly if facts.full.is_some() => ("disk", false),
-        // nobody leads, and without the chain nobody can be elected
-        Phase::ReadOnly => ("chain", false),
+        Phase::ReadOnly => match facts.missing.as_ref().map(|missing| missing.what) {
+            Some(Missing::DISK) => ("disk", false),
+            Some(Missing::REPLICATION) => ("log", false),
+            Some(Missing::LOG_QUORUM) => ("majority", false),
+            Some(Missing::LEADER) => ("leader", false),
+            // There is no leader, and none can be elected without the chain.
+            _ => ("chain", false),
+        },
         Phase::Joining => ("log", false),
         Phase::WaitingForMajority => ("majority", false),
         Phase::Serving => ("", false),
@@ -144,7 +150,7 @@ fn well(facts: &Facts) -> [Part; 10] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::facts::{Missing, Trouble};
+    use crate::facts::Trouble;
 
     fn names(parts: &[Part]) -> Vec<&str> {
         let failed = parts.iter().filter(|part| !part.ok);

@@ -148,7 +148,7 @@ fn state(facts: &Facts) -> types::StateEvent {
         phase: facts.phase.name().to_owned(),
         term: facts.view.as_ref().map_or(0, |view| view.term.0),
         leader: leader(facts).map(|token| token.0),
-        takes_writes: facts.in_office && !facts.pen_down,
+        takes_writes: facts.takes_writes(),
     }
 }
 

@@ -54,7 +54,7 @@ impl Form {
             | "gossip-interval" => Self::Duration,
             "insecure-unattested-peers" | "no-preempt" => Self::Boolean,
             "node-name" | "http-tls" | "transport" | "profile" | "trades" | "log-level"
-            | "log-format" => Self::Word,
+            | "log-format" | "rollback-tolerance" => Self::Word,
             "contract" | "insecure-simulator-root" => Self::Hex,
             "host" | "http-host" | "interface" | "multicast-group" => Self::Ip,
             "rpc-hosts" | "gateway" | "http-keys" | "http-names" | "peers" | "nodes" => Self::Words,

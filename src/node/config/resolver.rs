@@ -24,6 +24,8 @@ pub(super) struct Resolver<'a> {
     pub(super) passed_on: Option<&'a BTreeSet<String>>,
     pub(super) measured: Measured,
     pub(super) notices: Vec<String>,
+    /// Set by [`Self::config`], if it is given.
+    pub(super) rollback_tolerance: Option<synod_cluster::RollbackTolerance>,
     pub faults: Vec<Fault>,
     pub origins: Vec<Origin>,
 }
@@ -42,6 +44,7 @@ impl<'a> Resolver<'a> {
             passed_on: None,
             measured: Measured::default(),
             notices: Vec::new(),
+            rollback_tolerance: None,
             faults: Vec::new(),
             origins: Vec::new(),
         }
@@ -90,6 +93,7 @@ impl<'a> Resolver<'a> {
         let udp_port = self.port("udp-port", base.and_then(by_id));
         let link_port = self.port("link-port", udp_port.map(u64::from));
         let timing = self.timing();
+        self.read_rollback_tolerance();
         let socket = self
             .optional("dstack-socket")
             .map(|v| PathBuf::from(v.text));

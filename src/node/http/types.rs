@@ -34,7 +34,7 @@ pub struct Status {
     pub host_key_address: String,
     /// True if this node is the leader.
     pub is_leader: bool,
-    /// True if this node is the leader and is not transferring leadership, so it accepts increments.
+    /// True if this node is the leader, commits writes and is not transferring leadership.
     #[serde(default)]
     pub takes_writes: bool,
     /// Counter value applied on this node. It may be stale while `muted` is true.

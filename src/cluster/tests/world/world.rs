@@ -249,6 +249,7 @@ impl World {
         };
         let clock = self.monotonic_ms(token);
         let mut cluster = Cluster::new(self.settings.clone(), me, clock);
+        cluster.set_rollback_tolerance(synod_cluster::RollbackTolerance::Disks(0));
         cluster.handle(clock, Event::Chain(view.clone()));
         let node = self.node(token);
         node.boots_at = None;

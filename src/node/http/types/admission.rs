@@ -16,7 +16,7 @@ pub struct FullStatus {
     pub admission: AdmissionStatus,
 }
 
-/// This node's admission.
+/// This node's admission, and what it trusts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -27,6 +27,9 @@ pub struct AdmissionStatus {
     /// This platform under Intel's current and coming TCB levels. Null until the first check.
     #[serde(default)]
     pub tcb: Option<Tcb>,
+    /// Stale disks that a cold start survives without losing an acknowledged write: a number, or `all`.
+    #[serde(default)]
+    pub rollback_tolerance: String,
 }
 
 /// Why a member rejects this node's evidence, as that member reported it.

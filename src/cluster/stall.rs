@@ -1,0 +1,118 @@
+//! The one measure of whether writes can commit, and the cause if they cannot. Status reports derive from it.
+
+use crate::Cluster;
+use crate::mute::most;
+use synod_wire::message::Voice;
+use synod_wire::{LogPosition, Token};
+
+/// Why this node does not see the cluster commit writes. All lists are ascending.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Stall {
+    /// This node's disk does not finish writing.
+    Disk,
+    /// This node does not apply committed entries.
+    Apply,
+    /// There is a leader, but too few voters store its entries.
+    #[non_exhaustive]
+    NoCommit {
+        /// Voters that lack committed entries.
+        behind: Vec<Token>,
+        /// Voters that are unreachable.
+        absent: Vec<Token>,
+    },
+    /// There is a leader, but its appends do not reach this node.
+    LeaderUnreachable,
+    /// No candidate could win the Raft vote, so no election is paid for.
+    #[non_exhaustive]
+    NoLogQuorum {
+        /// Voters that are unreachable.
+        absent: Vec<Token>,
+    },
+    /// A cold start lacks the votes that rule out a lost write.
+    #[non_exhaustive]
+    ColdStart {
+        /// Voters that are unreachable.
+        absent: Vec<Token>,
+        /// Voters whose disks are known to be stale or empty.
+        stale: Vec<Token>,
+        /// Voters that have restarted. Their owners can run `synod recover`.
+        restarted: Vec<Token>,
+    },
+    /// This node has won elections without becoming leader, and waits before it pays for another.
+    Backoff,
+    /// An election is due or in progress.
+    NoLeader,
+}
+
+impl Cluster {
+    /// `None` while this node sees the cluster commit.
+    pub fn stall(&self) -> Option<Stall> {
+        if self.disk_is_stuck() {
+            return Some(Stall::Disk);
+        }
+        if self.apply_is_stuck() {
+            return Some(Stall::Apply);
+        }
+        if self.commit_is_stuck() {
+            let (behind, absent) = (self.lagging_voters(), self.absent_voters());
+            return Some(Stall::NoCommit { behind, absent });
+        }
+        if self.in_office() {
+            return None;
+        }
+        if self.leader_gone() {
+            return Some(self.why_no_leader());
+        }
+        if self.leader() == Some(self.me.token) || self.elected_in_vain().is_some() {
+            return Some(Stall::NoLeader);
+        }
+        let silence_ms = self.engine.append_age_ms.unwrap_or(u64::MAX);
+        let is_silent = silence_ms.min(self.now - self.term_since) >= self.stuck_after_ms();
+        (is_silent && !self.detector.was_starved(self.now)).then_some(Stall::LeaderUnreachable)
+    }
+
+    fn why_no_leader(&self) -> Stall {
+        if !self.anyone_could_win() {
+            let absent = self.absent_voters();
+            return Stall::NoLogQuorum { absent };
+        }
+        match self.blocked_cold_start() {
+            Some(stall) => stall,
+            None if self.now < self.rest_until => Stall::Backoff,
+            None => Stall::NoLeader,
+        }
+    }
+
+    /// `None` for a cold start that can finish by itself, because the report invites owners to accept a loss.
+    fn blocked_cold_start(&self) -> Option<Stall> {
+        let leader_is_unmuted = |leader| self.is_present(leader) && self.speaks(leader);
+        if !self.starts_cold() || self.leader().is_some_and(leader_is_unmuted) {
+            return None;
+        }
+        let mut votes = self.possible_votes();
+        let restarted = votes.iter().filter(|(_, voice)| **voice == Voice::Disk);
+        let restarted: Vec<Token> = restarted.map(|(token, _)| *token).collect();
+        let is_empty = |token| self.position_of(token) == LogPosition::default();
+        let has_log = !votes.keys().copied().all(is_empty);
+        let is_stale = |token: &Token| match *token == self.me.token {
+            true => self.me.lost,
+            false => self.has_stale_disk(*token) || has_log && is_empty(*token),
+        };
+        let stale: Vec<Token> = restarted.iter().copied().filter(is_stale).collect();
+        votes.retain(|token, _| !stale.contains(token));
+        let counts = |token| votes.contains_key(&token);
+        let has_majority = most(&self.voters(), counts)
+            && (stale.is_empty() || self.engine.voters.iter().all(|set| most(set, counts)));
+        (!has_majority || !self.could_suffice(&votes)).then(|| Stall::ColdStart {
+            absent: self.absent_voters(),
+            stale,
+            restarted,
+        })
+    }
+
+    fn absent_voters(&self) -> Vec<Token> {
+        let voters = self.all_voters().into_iter();
+        voters.filter(|token| !self.is_reachable(*token)).collect()
+    }
+}

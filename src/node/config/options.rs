@@ -1,0 +1,121 @@
+//! All of a node's options. [`Config`] has public fields, so further options go here.
+
+use super::resolver::Resolver;
+use super::{Config, Fault, Faults, Said};
+use crate::fixture::DEVELOPMENT_CHAIN;
+use synod_cluster::RollbackTolerance;
+
+const ROLLBACK_TOLERANCE: &str = "rollback-tolerance";
+/// More than the voters of any cluster.
+const STALE_DISKS_MAX: u32 = 1_000;
+
+/// A checked configuration, for [`crate::run_with`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// Most options.
+    pub config: Config,
+    /// How many restarted voters may have stale disks without any acknowledged write being lost.
+    pub rollback_tolerance: RollbackTolerance,
+}
+
+impl Options {
+    /// `args` win over `env`, and neither may contradict the `config` file. `env` is asked only for each option's
+    /// [`super::variables`], and for `HOME` if a path starts with `~`.
+    pub fn resolve(args: &Said, env: &dyn Fn(&str) -> Option<String>) -> Result<Self, Faults> {
+        let mut resolver = Resolver::new(args, env);
+        let config = resolver.config();
+        let Some(config) = config.filter(|_| resolver.faults.is_empty()) else {
+            return Err(Faults(resolver.faults));
+        };
+        let mut options = Self::from(config);
+        if let Some(tolerance) = resolver.rollback_tolerance {
+            options.rollback_tolerance = tolerance;
+        }
+        Ok(options)
+    }
+
+    pub(super) fn into_config(self) -> Result<Config, Faults> {
+        let defaults = Self::from(self.config);
+        match (self.rollback_tolerance, defaults.rollback_tolerance) {
+            (RollbackTolerance::Disks(1), RollbackTolerance::Default) => Ok(defaults.config),
+            (wanted, default) if wanted == default => Ok(defaults.config),
+            _ => {
+                let problem = "This program cannot apply rollback-tolerance".to_owned();
+                let remedy =
+                    "call Options::resolve and run_with instead of Config::resolve and run";
+                let fault = Fault::other(ROLLBACK_TOLERANCE, problem, remedy);
+                Err(Faults(vec![fault]))
+            }
+        }
+    }
+}
+
+/// The other options get their defaults.
+impl From<Config> for Options {
+    fn from(config: Config) -> Self {
+        let rollback_tolerance = match config.chain_id {
+            DEVELOPMENT_CHAIN => RollbackTolerance::Disks(0),
+            _ => RollbackTolerance::Default,
+        };
+        Self {
+            config,
+            rollback_tolerance,
+        }
+    }
+}
+
+impl Resolver<'_> {
+    pub(super) fn read_rollback_tolerance(&mut self) {
+        let expected = format!("a number of disks from 0 to {STALE_DISKS_MAX}, or all");
+        let remedy = "write 1 to survive one stale disk";
+        self.rollback_tolerance = self.convert(ROLLBACK_TOLERANCE, (&expected, remedy), |text| {
+            if text == "all" {
+                return Some(RollbackTolerance::All);
+            }
+            let disks = u32::try_from(synod_input::integer(text).ok()?).ok()?;
+            (disks <= STALE_DISKS_MAX).then_some(RollbackTolerance::Disks(disks))
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::tests::{none, said};
+
+    fn tolerance(pairs: &[(&'static str, &str)]) -> Result<RollbackTolerance, Faults> {
+        Options::resolve(&said(pairs), &none).map(|options| options.rollback_tolerance)
+    }
+
+    #[test]
+    fn the_rollback_tolerance_is_a_number_or_all() {
+        for (text, expected) in [
+            ("0", RollbackTolerance::Disks(0)),
+            (" 2\r", RollbackTolerance::Disks(2)),
+            ("ALL", RollbackTolerance::All),
+            ("", RollbackTolerance::Disks(0)),
+        ] {
+            assert_eq!(tolerance(&[(ROLLBACK_TOLERANCE, text)]).unwrap(), expected);
+        }
+        for text in ["-1", "1.5", "none", "1001", "4294967297"] {
+            let Faults(faults) = tolerance(&[(ROLLBACK_TOLERANCE, text)]).unwrap_err();
+            assert_eq!(faults[0].origin, "--rollback-tolerance", "{text}");
+        }
+    }
+
+    #[test]
+    fn only_the_development_chain_trusts_every_disk_by_default() {
+        let mut config = Config::resolve(&said(&[]), &none).unwrap();
+        config.chain_id = 1;
+        let options = Options::from(config);
+        assert_eq!(options.rollback_tolerance, RollbackTolerance::Default);
+    }
+
+    #[test]
+    fn a_tolerance_that_config_cannot_hold_is_not_dropped_silently() {
+        let resolve = |text| Config::resolve(&said(&[(ROLLBACK_TOLERANCE, text)]), &none);
+        assert!(resolve("all").is_err() && resolve("1").is_err());
+        assert!(resolve("0").is_ok());
+    }
+}
