@@ -82,6 +82,7 @@ fn asked(registered: Term, cold_start: Cold) -> Cluster {
     let mut me = identity(UNSEATED, 1, true);
     me.registered_term = registered;
     let mut cluster = Cluster::new(Settings::lan(), me, 0);
+    cluster.set_rollback_tolerance(synod_cluster::RollbackTolerance::Disks(0));
     let others = [(WINNER, beat(false, 5)), (SEATED, beat(false, 5))];
     wait(&mut cluster, &others);
     assert_eq!(cluster.mute(), MUTED, "nobody has asked");
@@ -119,6 +120,7 @@ fn who_has_no_seat_votes_by_its_disk_when_both_see_a_cold_start_and_for_one_term
 /// What a winner does about the one without a seat: does it ask, and whom does its TermStart list?
 fn asks(unseated: Message) -> (bool, Vec<Token>) {
     let mut cluster = Cluster::new(Settings::lan(), identity(WINNER, 1, false), 0);
+    cluster.set_rollback_tolerance(synod_cluster::RollbackTolerance::Disks(0));
     let others = [(SEATED, beat(false, 5)), (UNSEATED, unseated)];
     let asked = wait(&mut cluster, &others) > 0;
     let leading = EngineFacts {
