@@ -21,10 +21,10 @@ impl Cluster {
         cold: Cold,
     ) {
         if cold == Cold::Yes && !self.is_seated() && self.next_term() != Some(ballot.term) {
-            return self.heard_winner(from, ballot.term);
+            return self.heard_winner(from, &ballot, position);
         }
         let answer = match self.may_sign(from, &ballot, position, cold) {
-            Ok(voice) => self.sign(&ballot, voice),
+            Ok(voice) => self.sign(&ballot, position, voice),
             Err(reason) => {
                 if matches!(reason, BallotRefusal::Term | BallotRefusal::Deadline) {
                     self.effects.push_back(Effect::LookAtChain);
@@ -84,8 +84,8 @@ impl Cluster {
         Ok(voice)
     }
 
-    fn sign(&mut self, ballot: &Ballot, voice: Voice) -> Message {
-        self.vote_by_disk(ballot.term, ballot.candidate);
+    fn sign(&mut self, ballot: &Ballot, position: LogPosition, voice: Voice) -> Message {
+        self.vote_by_disk(ballot, position);
         self.promise_for(ballot);
         let signed = self.me.domain.sign(&self.me.session, self.me.token, ballot);
         Message::Ballot {

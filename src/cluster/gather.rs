@@ -3,6 +3,7 @@
 use crate::candidate::Step;
 use crate::rollback::Votes;
 use crate::{Cluster, Effect};
+use std::collections::BTreeSet;
 use synod_wire::ballot::{Ballot, Certificate, SignedBallot};
 use synod_wire::message::{Cold, Voice};
 use synod_wire::{Message, Token};
@@ -105,6 +106,12 @@ impl Cluster {
             let found = votes.iter().filter(|(_, voice)| as_one_of.contains(voice));
             found.map(|(token, _)| *token).collect()
         };
+        if self.must_rule_out_loss(ballot.term) {
+            let mut voters: BTreeSet<Token> = votes.keys().copied().collect();
+            let sets = &self.engine.voters;
+            voters.retain(|token| sets.iter().any(|set| set.contains(token)));
+            self.cold_signers = (ballot.term, voters);
+        }
         self.recovered = signers(&[Voice::Owner]);
         self.voted_muted = signers(&[Voice::Disk, Voice::Owner]);
         self.step = Step::Submitted {
@@ -113,7 +120,7 @@ impl Cluster {
         };
         // The candidate's own ballot binds it only from here, because nobody else could count it before.
         self.promise_for(&ballot);
-        self.vote_by_disk(ballot.term, ballot.candidate);
+        self.vote_by_disk(&ballot, self.engine.position);
         let certificate = Certificate { ballot, signatures };
         self.certificate = Some(certificate.clone());
         self.effects.push_back(Effect::Elect(certificate));

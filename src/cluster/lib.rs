@@ -93,8 +93,10 @@ pub struct Cluster {
     tolerance: RollbackTolerance,
     /// The last term for which this node requested ballots as a cold start.
     asked_cold: Option<Term>,
-    /// The candidates that this node signed for while muted, and their term.
-    disk_votes: (Term, BTreeSet<Token>),
+    /// The signers of this node's last certificate for a cold start, and its term.
+    cold_signers: (Term, BTreeSet<Token>),
+    /// The candidates that this node signed for while muted, with the lengths of their logs, and their term.
+    disk_votes: (Term, BTreeMap<(Token, Incarnation), u64>),
     links: BTreeMap<Token, Link>,
     progress: progress::Progress,
     joined: Joined,
@@ -164,7 +166,8 @@ impl Cluster {
             unled_since: None,
             tolerance: RollbackTolerance::Default,
             asked_cold: None,
-            disk_votes: (Term(0), BTreeSet::new()),
+            cold_signers: (Term(0), BTreeSet::new()),
+            disk_votes: (Term(0), BTreeMap::new()),
             links: BTreeMap::new(),
             progress: progress::Progress::default(),
             joined: Joined::Asking,

@@ -9,8 +9,8 @@
 //! `rollback.rs` decides how many such ballots a candidate needs.
 
 use crate::{Cluster, Health, Notice};
-use std::collections::BTreeSet;
-use synod_wire::{Term, Token};
+use std::collections::{BTreeMap, BTreeSet};
+use synod_wire::{Ballot, LogPosition, Term, Token};
 
 /// May this node vote, sign and answer reads?
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,10 +59,15 @@ impl Cluster {
                     self.unmute(term);
                 }
             }
-            Mute::ColdStart { term } => match self.engine.log_term {
-                Some((log_term, _)) if log_term >= term => self.unmute(log_term),
-                _ => {}
-            },
+            // After a reorganisation a stale disk may already have a TermStart of this term, but not what followed it.
+            Mute::ColdStart { term } => {
+                let applied = self.engine.applied;
+                if self.signed_log_len().is_some_and(|len| applied >= len)
+                    && self.engine.log_term.is_some_and(|(t, _)| t >= term)
+                {
+                    self.unmute(term);
+                }
+            }
         }
     }
 
@@ -70,18 +75,24 @@ impl Cluster {
     /// may not have checked the rollback tolerance.
     pub(crate) fn follow_disk_vote(&mut self) {
         self.forget_old_target();
-        let (term, candidates) = &self.disk_votes;
-        let is_winner = self.highest_term() == *term
-            && self.leader().is_some_and(|it| candidates.contains(&it));
+        let is_winner = self.signed_log_len().is_some();
         match (self.mute, is_winner) {
             (Mute::Muted { target: None }, true) => {
-                let term = *term;
+                let term = self.highest_term();
                 self.mute = Mute::ColdStart { term };
                 self.notice(Notice::ColdStart(term));
             }
             (Mute::ColdStart { .. }, false) => self.mute = Mute::Muted { target: None },
             (Mute::Unmuted | Mute::Muted { .. } | Mute::ColdStart { .. }, _) => {}
         }
+    }
+
+    /// The length of the leader's log when this node signed for it while muted, if it did so for this term.
+    fn signed_log_len(&self) -> Option<u64> {
+        let (term, candidates) = &self.disk_votes;
+        let leader = self.chain.as_ref()?.member(self.leader()?)?;
+        let len = candidates.get(&(leader.token, leader.incarnation))?;
+        (self.highest_term() == *term).then_some(*len)
     }
 
     fn forget_old_target(&mut self) {
@@ -164,15 +175,16 @@ impl Cluster {
             && self.all_voters().into_iter().any(is_muted)
     }
 
-    /// Records a ballot that this node signed while muted.
-    pub(crate) fn vote_by_disk(&mut self, term: Term, candidate: Token) {
+    /// Records a ballot that this node signed while muted, for a candidate whose log ends at `position`.
+    pub(crate) fn vote_by_disk(&mut self, ballot: &Ballot, position: LogPosition) {
         if self.mute.may_speak() {
             return;
         }
-        if self.disk_votes.0 != term {
-            self.disk_votes = (term, BTreeSet::new());
+        if self.disk_votes.0 != ballot.term {
+            self.disk_votes = (ballot.term, BTreeMap::new());
         }
-        self.disk_votes.1.insert(candidate);
+        let candidate = (ballot.candidate, ballot.incarnation);
+        self.disk_votes.1.insert(candidate, position.index);
         self.follow_disk_vote();
     }
 

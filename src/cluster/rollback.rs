@@ -4,6 +4,9 @@
 //! the signer's own. So the winner has every acknowledged write if each majority contains a signer whose log can be
 //! trusted. The rule is checked for the voter sets in the candidate's log: a later set would have been committed by a
 //! majority of these, and the trusted signer among them would have refused.
+//!
+//! The winner then needs the Raft vote of every signer, because a signer's promise can end and a stale disk can have
+//! forgotten a Raft term.
 
 use crate::Cluster;
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,17 +79,29 @@ impl Cluster {
         voice != Voice::Disk || trusts_disks && !self.has_stale_disk(from)
     }
 
+    /// The voters whose Raft votes this node needs to start the term that it has won, even if a majority has voted for
+    /// it. Empty unless it won a cold start.
+    pub fn required_votes(&self) -> BTreeSet<Token> {
+        let (term, voters) = &self.cold_signers;
+        match self.won() == Some(*term) && self.elected_in_vain().is_some() {
+            true => voters.clone(),
+            false => BTreeSet::new(),
+        }
+    }
+
     /// Whether these votes are enough to rule out a lost write.
-    ///
-    /// The check applies to every candidate that has asked as a cold start in this term, even if all ballots that
-    /// arrived are from unmuted voters. A muted voter whose ballot got lost still grants its Raft vote.
     pub(crate) fn rules_out_loss(&self, term: Term, votes: &Votes) -> bool {
-        let tolerance = self.rollback_tolerance();
-        self.asked_cold != Some(term)
-            || tolerance == RollbackTolerance::NONE
-            || self.resumes()
+        !self.must_rule_out_loss(term)
             || self.owners_decide(votes)
-            || self.covers_log_voters(tolerance, votes)
+            || self.covers_log_voters(self.rollback_tolerance(), votes)
+    }
+
+    /// This applies to every candidate that has asked as a cold start in this term, even if all ballots that arrived
+    /// are from unmuted voters. A muted voter whose ballot got lost still grants its Raft vote.
+    pub(crate) fn must_rule_out_loss(&self, term: Term) -> bool {
+        self.asked_cold == Some(term)
+            && self.rollback_tolerance() != RollbackTolerance::NONE
+            && !self.resumes()
     }
 
     /// Predicts from heartbeats whether a candidate with this log could collect enough votes. A ballot for a hopeless

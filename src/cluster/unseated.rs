@@ -10,7 +10,7 @@ use crate::{Cluster, Effect, RollbackTolerance};
 use std::collections::BTreeSet;
 use synod_wire::ballot::Ballot;
 use synod_wire::message::Cold;
-use synod_wire::{Message, Term, Token};
+use synod_wire::{LogPosition, Message, Token};
 
 impl Cluster {
     /// With each heartbeat of a winner whom the log does not follow yet.
@@ -55,16 +55,19 @@ impl Cluster {
     }
 
     /// Upon such a request, at somebody without a seat.
-    pub(crate) fn heard_winner(&mut self, from: Token, term: Term) {
+    pub(crate) fn heard_winner(&mut self, from: Token, ballot: &Ballot, position: LogPosition) {
+        let term = ballot.term;
         if term > self.highest_term() {
             self.effects.push_back(Effect::LookAtChain);
             return;
         }
-        let elected = self.leader() == Some(from) && self.elected_in_vain() == Some(term);
+        let elected = ballot.candidate == from
+            && self.leader() == Some(from)
+            && self.elected_in_vain() == Some(term);
         // a TermStart from before our registration may stand in front of what our disk has forgotten, and would unmute us
         let is_new = term > self.me.registered_term;
         if elected && is_new && !self.me.lost && self.trusts_any_disk() {
-            self.vote_by_disk(term, from);
+            self.vote_by_disk(ballot, position);
         }
     }
 

@@ -7,6 +7,7 @@
 
 mod answer;
 mod backfill;
+mod barrier;
 mod blocks;
 mod clerk;
 mod compaction;

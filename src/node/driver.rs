@@ -344,6 +344,9 @@ impl Driver {
             });
         });
         let may_vote = self.cluster.mute().may_vote() && !self.rests();
+        let required = self.cluster.required_votes();
+        self.engine
+            .require_votes(self.cluster.highest_term(), required);
         self.engine.claim(
             self.claimed()
                 .filter(|_| may_vote)
