@@ -10,6 +10,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has no leader and accepts no writes"
           description: "Read /status on any node. The usual causes are a lost quorum and an unreachable RPC endpoint."
+      - alert: SynodWritesStalled
+        expr: synod_writes_stalled == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} does not see the cluster commit writes"
+          description: "The field missing in its /status gives the cause and the remedy."
       - alert: SynodTwoLeaders
         expr: sum by (job) (synod_is_leader) > 1
         for: 1m
