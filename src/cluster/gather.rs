@@ -3,7 +3,6 @@
 use crate::candidate::Step;
 use crate::rollback::Votes;
 use crate::{Cluster, Effect};
-use std::collections::BTreeSet;
 use synod_wire::ballot::{Ballot, Certificate, SignedBallot};
 use synod_wire::message::{Cold, Voice};
 use synod_wire::{Message, Token};
@@ -106,12 +105,7 @@ impl Cluster {
             let found = votes.iter().filter(|(_, voice)| as_one_of.contains(voice));
             found.map(|(token, _)| *token).collect()
         };
-        if self.must_rule_out_loss(ballot.term) {
-            let mut voters: BTreeSet<Token> = votes.keys().copied().collect();
-            let sets = &self.engine.voters;
-            voters.retain(|token| sets.iter().any(|set| set.contains(token)));
-            self.cold_signers = (ballot.term, voters);
-        }
+        self.cold_signers = (ballot.term, self.votes_to_require(votes));
         self.recovered = signers(&[Voice::Owner]);
         self.voted_muted = signers(&[Voice::Disk, Voice::Owner]);
         self.step = Step::Submitted {

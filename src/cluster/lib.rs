@@ -93,10 +93,14 @@ pub struct Cluster {
     tolerance: RollbackTolerance,
     /// The last term for which this node requested ballots as a cold start.
     asked_cold: Option<Term>,
-    /// The signers of this node's last certificate for a cold start, and its term.
+    /// The term of this node's last certificate, and the Raft votes that it needs if that was a cold start.
     cold_signers: (Term, BTreeSet<Token>),
     /// The candidates that this node signed for while muted, with the lengths of their logs, and their term.
     disk_votes: (Term, BTreeMap<(Token, Incarnation), u64>),
+    /// The last tick did not rule out that this node is Raft's leader.
+    may_lead_raft: bool,
+    /// See [`Cluster::has_outdated_raft_leadership`].
+    outdated_in: Option<Term>,
     links: BTreeMap<Token, Link>,
     progress: progress::Progress,
     joined: Joined,
@@ -168,6 +172,8 @@ impl Cluster {
             asked_cold: None,
             cold_signers: (Term(0), BTreeSet::new()),
             disk_votes: (Term(0), BTreeMap::new()),
+            may_lead_raft: false,
+            outdated_in: None,
             links: BTreeMap::new(),
             progress: progress::Progress::default(),
             joined: Joined::Asking,
@@ -376,7 +382,11 @@ impl Cluster {
         self.detector.follow(self.now, &others);
         self.peers
             .retain(|token, _| self.detector.health(*token) != Health::Failed);
+        let won_before = self.won();
         self.chain = Some(view);
+        if let Some(term) = self.won().filter(|term| won_before != Some(*term)) {
+            self.check_raft_leadership(term);
+        }
         self.follow_disk_vote();
     }
 

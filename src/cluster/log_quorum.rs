@@ -108,7 +108,7 @@ impl Cluster {
         view.is_some_and(|view| view.member(token).is_some())
     }
 
-    fn log_voters(&self) -> BTreeSet<Token> {
+    pub(crate) fn log_voters(&self) -> BTreeSet<Token> {
         self.engine.voters.iter().flatten().copied().collect()
     }
 

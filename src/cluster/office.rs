@@ -38,6 +38,22 @@ impl Cluster {
         (mine && log_agrees).then_some(view.term)
     }
 
+    /// This node has won a term while it is still Raft's leader from an earlier one, and another node may have won a
+    /// Raft vote in between. A voter with a stale disk would have forgotten that vote. So the node must give up the Raft
+    /// leadership on [`Effect::Seek`], and send no appends until then.
+    pub fn has_outdated_raft_leadership(&self) -> bool {
+        self.outdated_in.is_some() && self.outdated_in == self.won()
+    }
+
+    /// Call when this node has just won `term`.
+    pub(crate) fn check_raft_leadership(&mut self, term: Term) {
+        let continues = |(led, leader): (Term, Token)| {
+            leader == self.me.token && term.0.saturating_sub(led.0) <= 1
+        };
+        let is_outdated = self.may_lead_raft && !self.engine.log_term.is_some_and(continues);
+        self.outdated_in = is_outdated.then_some(term);
+    }
+
     /// In office: named by the contract, TermStart committed, and the engine leads and is followed.
     pub fn in_office(&self) -> bool {
         self.won()
@@ -56,7 +72,8 @@ impl Cluster {
         let voters = self.voters();
         let may_stall = self.stalled_ms < STALLED_MAX_MS && !self.detector.was_starved(self.now);
         let followed = || 2 * voters.iter().filter(|t| follows(t)).count() > voters.len();
-        self.engine.leading || self.engine.stalled && may_stall && followed()
+        let leads = self.engine.leading || self.engine.stalled && may_stall && followed();
+        leads && !self.has_outdated_raft_leadership()
     }
 
     /// The leader is gone if it is FAILED; or vacant, or held by an older incarnation; or for the fail time no append of the

@@ -48,6 +48,8 @@ pub(crate) struct Progress {
 impl Cluster {
     /// Takes the facts of a tick. A node whose disk or apply loop is stuck counts as stopped.
     pub(crate) fn watch_progress(&mut self, facts: EngineFacts) {
+        self.may_lead_raft = facts.leading || facts.stalled || facts.stopped;
+        self.outdated_in = self.outdated_in.filter(|_| self.may_lead_raft);
         self.engine = facts;
         // Time in which this process did not run is no fault of its disk or its peers.
         let elapsed_ms = (self.now - self.ticked).min(2 * self.settings.heartbeat_ms);

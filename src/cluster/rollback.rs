@@ -83,25 +83,38 @@ impl Cluster {
     /// it. Empty unless it won a cold start.
     pub fn required_votes(&self) -> BTreeSet<Token> {
         let (term, voters) = &self.cold_signers;
-        match self.won() == Some(*term) && self.elected_in_vain().is_some() {
+        let is_starting = self.won() == Some(*term) && self.elected_in_vain().is_some();
+        match is_starting && self.must_rule_out_loss(*term) {
             true => voters.clone(),
             false => BTreeSet::new(),
         }
     }
 
+    /// The future [`Self::required_votes`] for a certificate with these votes. An ordinary certificate needs them too,
+    /// because it can be mined after its candidate has asked again as a cold start.
+    pub(crate) fn votes_to_require(&self, votes: &Votes) -> BTreeSet<Token> {
+        let mut voters = self.log_voters();
+        if self.resumes() {
+            voters.clear();
+        } else if self.suffice(votes) {
+            voters.retain(|token| votes.contains_key(token));
+        }
+        voters
+    }
+
     /// Whether these votes are enough to rule out a lost write.
     pub(crate) fn rules_out_loss(&self, term: Term, votes: &Votes) -> bool {
-        !self.must_rule_out_loss(term)
-            || self.owners_decide(votes)
-            || self.covers_log_voters(self.rollback_tolerance(), votes)
+        !self.must_rule_out_loss(term) || self.resumes() || self.suffice(votes)
     }
 
     /// This applies to every candidate that has asked as a cold start in this term, even if all ballots that arrived
     /// are from unmuted voters. A muted voter whose ballot got lost still grants its Raft vote.
-    pub(crate) fn must_rule_out_loss(&self, term: Term) -> bool {
-        self.asked_cold == Some(term)
-            && self.rollback_tolerance() != RollbackTolerance::NONE
-            && !self.resumes()
+    fn must_rule_out_loss(&self, term: Term) -> bool {
+        self.asked_cold == Some(term) && self.rollback_tolerance() != RollbackTolerance::NONE
+    }
+
+    fn suffice(&self, votes: &Votes) -> bool {
+        self.owners_decide(votes) || self.covers_log_voters(self.rollback_tolerance(), votes)
     }
 
     /// Predicts from heartbeats whether a candidate with this log could collect enough votes. A ballot for a hopeless

@@ -33,6 +33,7 @@ mod raft;
 mod reads;
 mod record;
 mod request;
+mod resign;
 mod room;
 mod roots;
 mod snapshot;

@@ -343,7 +343,9 @@ impl Driver {
                 until_ms: p.until_ms,
             });
         });
-        let may_vote = self.cluster.mute().may_vote() && !self.rests();
+        let may_vote = self.cluster.mute().may_vote()
+            && !self.rests()
+            && !self.cluster.has_outdated_raft_leadership();
         let required = self.cluster.required_votes();
         self.engine
             .require_votes(self.cluster.highest_term(), required);
@@ -380,6 +382,9 @@ impl Driver {
                 Effect::Send { to, message } => self.send(to, message).await,
                 Effect::Elect(certificate) => self.errands.elect(&self.view, certificate),
                 Effect::Birth(members) => self.errands.birth(members),
+                Effect::Seek if self.cluster.has_outdated_raft_leadership() => {
+                    self.errands.resign()
+                }
                 Effect::Seek => self.errands.seek(),
                 Effect::StartTerm {
                     term,

@@ -179,6 +179,16 @@ impl Errands {
         });
     }
 
+    pub(crate) fn resign(&self) {
+        let engine = self.engine.clone();
+        self.run(&self.seeking, async move {
+            if let Err(why) = engine.resign().await {
+                tracing::debug!("cannot give up the Raft leadership: {why}");
+            }
+            Report::Done
+        });
+    }
+
     /// Write Genesis if there is none, then TermStart with the transaction that elected us.
     pub fn start_term(
         &self,
