@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)] // helpers of tests
 
 mod clients;
+mod cold_start;
 mod founding;
 mod membership;
 mod proofs;
