@@ -29,7 +29,7 @@ fn log_of(world: &World, id: u64) -> PathBuf {
 }
 
 /// Files and folders; sockets are nothing that a disk keeps.
-fn copy(from: &Path, to: &Path) -> Result<()> {
+pub fn copy(from: &Path, to: &Path) -> Result<()> {
     std::fs::create_dir_all(to)?;
     for file in std::fs::read_dir(from)? {
         let file = file?;

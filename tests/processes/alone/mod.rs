@@ -8,7 +8,7 @@ mod disk;
 mod failover;
 mod far;
 mod flood;
-mod load;
+pub mod load;
 mod long;
 mod loss;
 mod many;

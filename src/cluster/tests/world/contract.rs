@@ -134,6 +134,22 @@ impl Contract {
         self.view.term.0 += 1;
     }
 
+    /// The member loses its seat, and its leadership if it leads.
+    pub fn deactivate(&mut self, now: u64, token: Token) {
+        self.mine(now);
+        let view = &mut self.view;
+        let at = view.members.iter().position(|m| m.token == token);
+        let mut member = view.members.remove(at.expect("a member"));
+        view.seated_count -= u64::from(member.seated);
+        (member.active, member.seated) = (false, false);
+        view.former.push(member);
+        view.former.sort_by_key(|m| m.token);
+        if view.leader == Some(token) {
+            view.leader = None;
+            view.term.0 += 1;
+        }
+    }
+
     /// Only the leader seats; answers whether this was one.
     pub fn seat(&mut self, now: u64, from: Token, incarnation: Incarnation, token: Token) -> bool {
         let view = &mut self.view;

@@ -1,6 +1,7 @@
 //! A model of the log's engine: Raft with elections off, behind the one gate. Requests are
 //! atomic, but a request or its answer may be lost. The gate asks the node's own cluster machine, as in production.
 
+use crate::storage::Hang;
 use crate::world::{Node, World};
 use std::collections::BTreeMap;
 use synod_cluster::{EngineFacts, Mute};
@@ -37,6 +38,8 @@ pub struct Disk {
     pub voted_for: Option<Token>,
     pub log: Vec<Entry>,
     pub committed: usize,
+    /// A follower that lacks any of the first `compacted` entries needs a snapshot.
+    pub compacted: usize,
     /// Its node was here before the first election.
     pub founding: bool,
     /// It lost a log, and has not caught up since.
@@ -52,6 +55,7 @@ pub struct Engine {
     pub acks: BTreeMap<Token, (usize, u64)>,
     /// When the gate admitted the last append.
     pub admitted: Option<u64>,
+    pub hang: Option<Hang>,
 }
 
 impl Disk {
@@ -60,11 +64,15 @@ impl Disk {
     }
 
     pub fn position(&self) -> LogPosition {
-        self.log
+        self.position_at(self.log.len())
+    }
+
+    fn position_at(&self, len: usize) -> LogPosition {
+        self.log[..len]
             .last()
             .map_or(LogPosition::default(), |e| LogPosition {
                 raft_term: e.raft_term,
-                index: self.log.len() as u64,
+                index: len as u64,
             })
     }
 
@@ -84,13 +92,11 @@ impl Disk {
     }
 
     /// The first TermStart of a term counts, and terms only grow.
-    pub fn log_term(&self) -> Option<(Term, Token)> {
-        let starts = self.log[..self.committed]
-            .iter()
-            .filter_map(|e| match &e.body {
-                Body::TermStart(term, leader, ..) => Some((*term, *leader)),
-                Body::Genesis(..) | Body::Voters(_) | Body::Blank(_) | Body::Write(_) => None,
-            });
+    fn log_term(&self, applied: usize) -> Option<(Term, Token)> {
+        let starts = self.log[..applied].iter().filter_map(|e| match &e.body {
+            Body::TermStart(term, leader, ..) => Some((*term, *leader)),
+            Body::Genesis(..) | Body::Voters(_) | Body::Blank(_) | Body::Write(_) => None,
+        });
         starts.fold(None, |now, start| match now {
             Some((term, _)) if start.0 <= term => now,
             _ => Some(start),
@@ -100,9 +106,9 @@ impl Disk {
 
 impl Disk {
     /// Where each term began, and something that only this log has there. After a recovery numbers go on from what was given up.
-    pub fn anchors(&self) -> Vec<(u64, Anchor)> {
+    fn anchors(&self, applied: usize) -> Vec<(u64, Anchor)> {
         let (mut newest, mut base, mut anchors) = (Term(0), 0, Vec::new());
-        for (at, entry) in self.log[..self.committed].iter().enumerate() {
+        for (at, entry) in self.log[..applied].iter().enumerate() {
             if let Body::TermStart(term, _, _, let_go) = &entry.body
                 && *term > newest
             {
@@ -126,22 +132,24 @@ impl Disk {
         committed.map(|entry| entry.time_ms).max().unwrap_or(0)
     }
 
-    fn held_anchor(&self, anchor: Anchor) -> Option<Anchor> {
-        let committed = self.log[..self.committed].iter();
+    fn held_anchor(&self, anchor: Anchor, applied: usize) -> Option<Anchor> {
+        let committed = self.log[..applied].iter();
         let gone =
             |e: &Entry| matches!(&e.body, Body::TermStart(.., Some(gone)) if *gone == anchor);
-        let has = self.anchors().iter().any(|(_, a)| *a == anchor) || { committed }.any(gone);
+        let has =
+            self.anchors(applied).iter().any(|(_, a)| *a == anchor) || { committed }.any(gone);
         has.then_some(anchor)
     }
 }
 
 impl Engine {
     pub fn facts(&self, now: u64, me: Token, fail_ms: u64, anchor: Anchor) -> EngineFacts {
+        let applied = self.applied();
         EngineFacts {
-            position: self.disk.position(),
+            position: self.disk.position_at(self.durable()),
             appended: self.disk.position().index,
             committed: self.disk.committed as u64,
-            applied: self.disk.committed as u64,
+            applied: applied as u64,
             born: !self.disk.log.is_empty(),
             leading: self.has_quorum(now, me, fail_ms),
             stalled: self.leads && !self.has_quorum(now, me, fail_ms),
@@ -151,9 +159,9 @@ impl Engine {
                 [] => Vec::new(),
                 voters => vec![voters.iter().copied().collect()],
             },
-            log_term: self.disk.log_term(),
-            begun: self.disk.anchors().last().copied(),
-            held_anchor: self.disk.held_anchor(anchor),
+            log_term: self.disk.log_term(applied),
+            begun: self.disk.anchors(applied).last().copied(),
+            held_anchor: self.disk.held_anchor(anchor, applied),
         }
     }
 
@@ -235,14 +243,16 @@ impl World {
     /// `Effect::Seek`: pre-vote, then vote. It never interrupts a leader that is heard.
     pub fn seek(&mut self, from: Token) {
         let Some(term) = self.claim(from) else { return };
-        if self.nodes[&from].engine.leads {
+        let engine = &self.nodes[&from].engine;
+        // A vote needs an fsync.
+        if engine.leads || !engine.can_sync() {
             return;
         }
         let willing = |w: &Self, to: Token| {
             let (mine, theirs) = (&w.nodes[&from].engine, &w.nodes[&to].engine);
             let leased = theirs.has_quorum(w.now, to, LEASE_MS)
                 || theirs.admitted.is_some_and(|at| w.now - at < LEASE_MS);
-            !leased && mine.disk.position() >= theirs.disk.position()
+            !leased && theirs.can_sync() && mine.disk.position() >= theirs.disk.position()
         };
         let voters = self.nodes[&from].engine.disk.voters().0.to_vec();
         if !voters.contains(&from) {
@@ -314,7 +324,7 @@ impl World {
         if self.is_ahead(to, &log, committed) {
             return;
         }
-        let now = self.now;
+        let (now, refuses_snapshot) = (self.now, self.refuses_snapshot(from, to));
         let peer = &mut self.node(to).engine;
         peer.admitted = Some(now);
         if raft_term < peer.disk.raft_term {
@@ -324,11 +334,21 @@ impl World {
             }
             return;
         }
+        if raft_term > peer.disk.raft_term && !peer.can_sync() {
+            peer.leads = false;
+            return;
+        }
         peer.saw(raft_term);
         if peer.leads {
             self.violation(format!("{from} and {to} both lead raft term {raft_term}"));
             return;
         }
+        if refuses_snapshot {
+            // It still answers heartbeats.
+            self.node(from).engine.acks.insert(to, (0, now));
+            return;
+        }
+        let can_sync = peer.can_sync();
         let disk = &mut peer.disk;
         let same = disk
             .log
@@ -347,12 +367,15 @@ impl World {
                 ));
                 return;
             }
+            if !can_sync {
+                return;
+            }
             disk.log.truncate(same);
         }
         disk.log
             .extend_from_slice(&log[disk.log.len().min(log.len())..]);
         disk.committed = disk.committed.max(committed.min(disk.log.len()));
-        if self.answer() {
+        if peer.durable() >= log.len() && self.answer() {
             self.node(from).engine.acks.insert(to, (log.len(), now));
         }
     }
@@ -362,7 +385,7 @@ impl World {
         if !engine.leads {
             return;
         }
-        let own = engine.disk.log.len();
+        let own = engine.durable();
         let held = |t: &Token| match engine.acks.get(t) {
             _ if *t == from => own,
             Some((len, _)) => *len,

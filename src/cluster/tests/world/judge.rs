@@ -4,7 +4,7 @@
 
 use crate::contract::UNIX;
 use crate::engine::{Body, Entry};
-use crate::world::{World, pair};
+use crate::world::World;
 use std::collections::{BTreeMap, BTreeSet};
 use synod_cluster::{Effect, Mute};
 use synod_wire::message::{Cold, Voice};
@@ -207,10 +207,15 @@ impl World {
     }
 
     fn watch_majority(&mut self, token: Token) {
+        let is_muted = |c: &synod_cluster::Cluster| !c.mute().may_speak();
+        if !self.nodes[&token].cluster.as_ref().is_some_and(is_muted) {
+            return;
+        }
         let unmuted = |other: &Token| {
             let node = &self.nodes[other];
-            let near = *other == token || !self.network.udp_cut.contains(&pair(token, *other));
-            near && !node.paused && node.cluster.as_ref().is_some_and(|c| c.mute().may_speak())
+            let near = *other == token || self.network.passes_datagrams(*other, token);
+            let healthy = !node.paused && !node.engine.has_backlog();
+            near && healthy && node.cluster.as_ref().is_some_and(|c| c.mute().may_speak())
         };
         let seated: Vec<Token> = self
             .tokens()
@@ -218,7 +223,7 @@ impl World {
             .filter(|t| self.contract.is_seated(*t))
             .collect();
         let few = seated.iter().filter(|t| unmuted(t)).count() * 2 <= seated.len();
-        if few || self.offices_in_vain() >= 4 {
+        if few || !self.can_elect_without_cold_start() || self.offices_in_vain() >= 4 {
             self.judge.lacked.insert(token, self.now);
         }
     }

@@ -18,8 +18,17 @@ impl World {
         token
     }
 
-    /// At the leader in office, each tick.
-    pub fn seat_who_caught_up(&mut self, leader: Token) {
+    /// The owner of a dead node deactivates it.
+    pub fn deactivate(&mut self, token: Token) {
+        let node = self.node(token);
+        assert!(node.cluster.is_none(), "only dead nodes are deactivated");
+        (node.deactivated, node.boots_at) = (true, None);
+        self.contract.deactivate(self.now, token);
+        self.note(format!("contract: {token} is deactivated"));
+    }
+
+    /// At the leader, each tick: removes deactivated voters from the log, and adds members that have caught up.
+    pub fn change_voters(&mut self, leader: Token) {
         let node = &self.nodes[&leader];
         let Some(cluster) = node
             .cluster
@@ -35,6 +44,11 @@ impl World {
         // one change at a time, and only upon an entry of our own Raft term
         if self.is_blind(leader) || written > disk.committed || !own_term || self.pen_down(leader) {
             return;
+        }
+        let is_member = |token: &Token| node.view.iter().any(|v| v.member(*token).is_some());
+        if let Some(former) = voters.iter().find(|token| !is_member(token)) {
+            let rest = voters.iter().copied().filter(|t| t != former).collect();
+            return self.write_voters(leader, rest);
         }
         let Some(token) = node
             .view
@@ -66,12 +80,16 @@ impl World {
             let mut voters = voters.to_vec();
             voters.push(token);
             voters.sort();
-            self.note(format!(
-                "{leader}: the log's voters shall be {}",
-                list(&voters)
-            ));
-            self.node(leader).engine.append_own(Body::Voters(voters));
+            self.write_voters(leader, voters);
         }
+    }
+
+    fn write_voters(&mut self, leader: Token, voters: Vec<Token>) {
+        self.note(format!(
+            "{leader}: the log's voters shall be {}",
+            list(&voters)
+        ));
+        self.node(leader).engine.append_own(Body::Voters(voters));
     }
 
     pub fn seat(&mut self, from: Token, incarnation: Incarnation, token: Token) {
@@ -91,14 +109,14 @@ impl World {
             .is_some_and(Cluster::pen_down)
     }
 
-    /// Whoever is not seated neither stands nor signs, and says no OK that would keep others waiting.
+    /// A node without a seat neither stands nor sends OK. It may sign as a voter of the log, but the
+    /// contract would refuse a certificate with that ballot.
     pub fn check_unseated(&mut self, token: Token, effect: &Effect) {
         let takes_part = match effect {
             Effect::Elect(_) => true,
             Effect::Send { message, .. } => matches!(
                 message,
-                Message::Ballot { .. }
-                    | Message::BallotRequest { .. }
+                Message::BallotRequest { .. }
                     | Message::Election { .. }
                     | Message::Ok { .. }
                     | Message::CallElection { .. }

@@ -3,8 +3,8 @@
 use crate::contract::DOMAIN;
 use crate::said::list;
 use crate::story::history;
-use crate::world::{Due, STEP_MS, World, pair};
-use synod_cluster::Event;
+use crate::world::{Due, Network, STEP_MS, World, pair};
+use synod_cluster::{Event, Link};
 use synod_wire::message::Kind;
 use synod_wire::seal::{Opener, Sealer, Sessions, Windows};
 use synod_wire::{Authentic, Certificate, ClusterId, Incarnation, Message, SessionPublic, Token};
@@ -18,6 +18,10 @@ pub fn event(frame: Authentic<Message>) -> Event {
     }
 }
 
+/// As in `src/node/probes.rs`.
+const PROBE_EVERY_MS: u64 = 250;
+const PROBE_DEADLINE_MS: u64 = 3_000;
+
 struct Only(Token, Incarnation, SessionPublic);
 
 impl Sessions for Only {
@@ -26,7 +30,65 @@ impl Sessions for Only {
     }
 }
 
+impl Network {
+    pub fn passes_datagrams(&self, from: Token, to: Token) -> bool {
+        !self.udp_cut.contains(&pair(from, to)) && !self.one_way.contains(&(from, to))
+    }
+
+    pub fn has_link(&self, a: Token, b: Token) -> bool {
+        !self.links_cut.contains(&pair(a, b))
+            && !self.one_way.contains(&(a, b))
+            && !self.one_way.contains(&(b, a))
+    }
+
+    /// Cuts datagrams and links between the two nodes.
+    pub fn cut(&mut self, a: Token, b: Token) {
+        self.udp_cut.insert(pair(a, b));
+        self.links_cut.insert(pair(a, b));
+    }
+
+    pub fn heal(&mut self) {
+        self.udp_cut.clear();
+        self.links_cut.clear();
+        self.one_way.clear();
+    }
+}
+
 impl World {
+    /// Probes the links that the node asks about, one probe at a time for each. TCP retransmits, so packet loss fails no
+    /// probe. A cut link is noticed only at the deadline.
+    pub fn probe_links(&mut self, from: Token) {
+        let (now, node) = (self.now, &self.nodes[&from]);
+        let Some(cluster) = node.cluster.as_ref().filter(|_| now >= node.probe_due) else {
+            return;
+        };
+        let incarnation = node.incarnation;
+        for to in cluster.links_to_probe() {
+            self.node(from).probe_due = now + PROBE_EVERY_MS;
+            if !self.node(from).probing.insert(to) {
+                continue;
+            }
+            let up = self.is_up(to) && self.network.has_link(from, to);
+            let (delay, link) = match up || self.bugs.probes_always_succeed {
+                true => (2 * self.network.delay_max_ms, Link::Up),
+                false => (PROBE_DEADLINE_MS, Link::Down),
+            };
+            self.later(delay, Due::Probe(from, incarnation, to, link));
+        }
+    }
+
+    fn end_probe(&mut self, from: Token, incarnation: Incarnation, to: Token, link: Link) {
+        // TCP connects soon after a link has returned.
+        let returned = self.is_up(to) && self.network.has_link(from, to);
+        let node = self.node(from);
+        if let Some(cluster) = &mut node.cluster
+            && node.incarnation == incarnation
+        {
+            node.probing.remove(&to);
+            cluster.link_probed(to, if returned { Link::Up } else { link });
+        }
+    }
+
     pub fn later(&mut self, delay: u64, what: Due) {
         self.sequence += 1;
         self.due.insert((self.now + delay, self.sequence), what);
@@ -39,17 +101,14 @@ impl World {
         }
     }
 
-    fn is_up(&self, token: Token) -> bool {
+    pub fn is_up(&self, token: Token) -> bool {
         let node = &self.nodes[&token];
         node.cluster.is_some() && !node.paused
     }
 
     /// Does a request over the link reach its peer?
     pub fn request(&mut self, from: Token, to: Token) -> bool {
-        self.is_up(to)
-            && !self.nodes[&to].hung
-            && !self.network.links_cut.contains(&pair(from, to))
-            && self.answer()
+        self.is_up(to) && !self.nodes[&to].hung && self.network.has_link(from, to) && self.answer()
     }
 
     /// Does the answer come back?
@@ -67,7 +126,7 @@ impl World {
             self.last_join_response.insert(to, frame.clone());
         }
         for receiver in to.map_or_else(|| self.all_but(from), |to| vec![to]) {
-            let cut = self.network.udp_cut.contains(&pair(from, receiver));
+            let cut = !self.network.passes_datagrams(from, receiver);
             if cut || !self.nodes.contains_key(&receiver) || !self.answer() {
                 continue;
             }
@@ -125,6 +184,7 @@ impl World {
                     self.tell(to, Event::CannotPay(term));
                 }
             }
+            Due::Probe(from, incarnation, to, link) => self.end_probe(from, incarnation, to, link),
             Due::Seat(from, incarnation, token) => self.seat(from, incarnation, token),
             Due::Mined(to, incarnation, term, mined) => {
                 if self.is_current(to, incarnation) {

@@ -4,7 +4,7 @@
 use crate::story::history;
 use crate::world::{Bugs, World, pair};
 use std::collections::BTreeSet;
-use synod_cluster::Event;
+use synod_cluster::{Event, RollbackTolerance};
 use synod_wire::Token;
 
 pub const TROUBLE_MS: u64 = 42_000;
@@ -40,7 +40,11 @@ impl Run {
     }
 
     fn new(seed: u64) -> Self {
-        Self::of([3, 3, 3, 5, 1][usize::try_from(seed % 5).unwrap()], seed)
+        let mut run = Self::of([3, 3, 3, 5, 1][usize::try_from(seed % 5).unwrap()], seed);
+        if seed % 2 == 1 {
+            run.world.tolerance = RollbackTolerance::Default;
+        }
+        run
     }
 
     /// `n` nodes on a network as this seed makes it.
@@ -198,8 +202,7 @@ impl Run {
     }
 
     pub fn clear(&mut self) {
-        self.world.network.udp_cut.clear();
-        self.world.network.links_cut.clear();
+        self.world.network.heal();
         for node in self.world.nodes.values_mut() {
             node.rpc_down = false;
             node.paused = false;
@@ -367,4 +370,5 @@ fn further_seeds_keep_every_promise() {
     let seeds = |from: u64, count: u64| 200 + from..200 + from + count;
     survive(seeds(from, count));
     crate::swarm::survive(seeds(from / 4, count / 4));
+    crate::gray::survive(seeds(from / 2, count / 2));
 }

@@ -77,6 +77,20 @@ stories! {
     owners_of_shorter_logs_cannot_give_up_a_longer_one_that_is_there => "longest_log.txt",
     another_log_begins_only_where_nobody_can_have_the_old_one => "all_disks_lost.txt",
     leader_continues_when_registrations_expire_during_a_chain_outage => "expired_without_chain.txt",
+    stale_disk_and_lagging_node_wait_for_the_node_with_the_writes => "stale_disk_tolerated.txt",
+    known_stale_disk_votes_only_after_recover => "known_stale_voter.txt",
+    known_stale_disk_is_elected_only_after_recover => "known_stale_candidate.txt",
+    tolerance_all_needs_the_owners_for_every_cold_start => "tolerance_all.txt",
+    five_restarted_nodes_need_four_ballots_at_tolerance_one => "five_nodes_tolerance_one.txt",
+    five_nodes_survive_two_stale_disks_at_tolerance_two => "five_nodes_tolerance_two.txt",
+    full_restart_waits_for_the_missing_node_or_the_owners => "full_restart_one_missing.txt",
+    leader_that_has_not_restarted_resumes_with_any_majority => "leader_resumes.txt",
+    unseated_voter_protects_its_writes_in_a_cold_start => "unseated_voter_tolerance_one.txt",
+    leader_with_a_hung_disk_steps_down => "hung_disk.txt",
+    leader_with_a_stalled_apply_loop_steps_down => "stalled_apply.txt",
+    leader_without_a_quorum_releases_the_follower_that_it_reaches => "partial_partition.txt",
+    removing_a_dead_voter_causes_no_futile_election => "dead_voter_removed.txt",
+    leader_reports_a_follower_that_needs_a_snapshot => "snapshot_needed.txt",
 }
 
 /// A transcript leaves repetitions out; the whole trace does not.

@@ -6,10 +6,25 @@ use crate::contract::DOMAIN;
 use crate::said::list;
 use crate::world::{Bugs, World, pair};
 use std::path::PathBuf;
-use synod_cluster::Event;
+use synod_cluster::{Event, RollbackTolerance, Stall};
 use synod_wire::ballot::Ballot;
 use synod_wire::message::Cold;
 use synod_wire::{Certificate, LogPosition, Message, Token};
+
+/// Notices that a transcript omits after the `cluster` command.
+const ROUTINE: [&str; 11] = [
+    ": hears ",
+    ": suspects ",
+    " failed",
+    ": killed",
+    ": registers",
+    ": refuses ",
+    ": the leader is gone",
+    ": candidate for",
+    ": synchronized",
+    ": coordinator",
+    ": cold start: ",
+];
 
 pub fn check(name: &str) -> World {
     check_with(name, Bugs::default())
@@ -61,7 +76,8 @@ fn run(world: &mut World, commands: &str) -> String {
     }
     for line in &world.trace[from..] {
         let text = line[7..].to_owned();
-        if !shown.contains(&text) {
+        let routine = world.brief && ROUTINE.iter().any(|words| text.contains(words));
+        if !routine && !shown.contains(&text) {
             shown.push(text);
         }
     }
@@ -126,17 +142,88 @@ fn obey(world: &mut World, command: &str) -> Option<String> {
         "expire-in" => world.contract.expire_in(world.now, numbers[0]),
         "vote-out" => world.contract.vote_out(world.now),
         "cut" | "cut-udp" | "cut-links" => cut(world, verb, &tokens),
-        "heal" => {
-            world.network.udp_cut.clear();
-            world.network.links_cut.clear();
-        }
+        "heal" => world.network.heal(),
         "loss" => world.network.loss_percent = numbers[0],
         "ask-ballot" => ask_ballot(world, tokens[0], tokens[1], numbers[2], numbers[3]),
         "replay-join-response" => replay(world, tokens[0]),
         "show" => return Some(show(world)),
+        other => return obey_gray(world, other, rest, &tokens),
+    }
+    None
+}
+
+/// Commands for gray failures, and for what clients and operators see of them.
+fn obey_gray(world: &mut World, verb: &str, words: &[&str], tokens: &[Token]) -> Option<String> {
+    match verb {
+        "cluster" => start_cluster(world, tokens[0].0, words[2]),
+        "hang-fsync" => world.node(tokens[0]).engine.hang_fsync(),
+        "hang-apply" => world.node(tokens[0]).engine.hang_apply(),
+        "thaw" => world.node(tokens[0]).engine.hang = None,
+        "compact" => tokens.iter().for_each(|t| world.node(*t).engine.compact()),
+        "deactivate" => world.deactivate(tokens[0]),
+        "one-way" => world.network.one_way.extend([(tokens[0], tokens[1])]),
+        "bump-raft-term" => world.node(tokens[0]).engine.disk.raft_term += 1,
+        "until-voter" => until_voter(world, tokens[0]),
+        "load" => return Some(load(world, tokens[0].0)),
+        "stalls" => note_stalls(world),
         other => panic!("unknown command {other}"),
     }
     None
+}
+
+/// `cluster N tolerance T`: a running cluster that node N leads. The transcript omits its bootstrap.
+fn start_cluster(world: &mut World, size: u64, tolerance: &str) {
+    *world = World::new(size, 1);
+    world.tolerance = match tolerance {
+        "all" => RollbackTolerance::All,
+        disks => RollbackTolerance::Disks(disks.parse().unwrap()),
+    };
+    world.tokens().into_iter().for_each(|t| world.start(t));
+    world.advance(4_000);
+    assert!(world.is_settled() && world.in_office() == Some(Token(size)));
+    world.trace.clear();
+    world.brief = true;
+}
+
+/// Stops as soon as the leader has added the node to the log's voters, before it gets a seat.
+fn until_voter(world: &mut World, token: Token) {
+    let (leader, end) = (world.in_office().expect("a leader"), world.now + 5_000);
+    while !world.nodes[&leader].engine.disk.voters().0.contains(&token) {
+        assert!(world.now < end, "{}", history(world));
+        world.advance(10);
+    }
+}
+
+/// A client writes twice a second for this long. Reports whether the last write was acknowledged.
+fn load(world: &mut World, ms: u64) -> String {
+    let before = world.clients.acknowledged;
+    for _ in 0..ms / 500 {
+        world.write();
+        world.advance(500);
+    }
+    let outcome = if world.now - world.clients.acknowledged_at < 500 {
+        "writes are acknowledged"
+    } else if world.clients.acknowledged > before {
+        "writes have stopped"
+    } else {
+        "no write is acknowledged"
+    };
+    format!("= {outcome}")
+}
+
+/// The `Debug` form, with bare node numbers.
+fn describe(stall: &Stall) -> String {
+    format!("{stall:?}").replace("Token(", "").replace(')', "")
+}
+
+fn note_stalls(world: &mut World) {
+    for token in world.tokens() {
+        if let Some(cluster) = &world.nodes[&token].cluster {
+            let stall = cluster.stall().map(|stall| describe(&stall));
+            let stall = stall.unwrap_or_else(|| "no stall".to_owned());
+            world.note(format!("= {token}: {stall}"));
+        }
+    }
 }
 
 fn settle(world: &mut World, within: u64) -> String {

@@ -6,10 +6,11 @@ use crate::contract::{Contract, DOMAIN};
 use crate::dice::Dice;
 use crate::engine::{Body, Disk, Engine, Entry};
 use crate::judge::Judge;
+use crate::progress::Clients;
 use crate::said::{list, said};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use synod_cluster::{Cluster, Effect, Event, Identity, Mute, Notice, Settings};
+use synod_cluster::{Cluster, Effect, Event, Identity, Link, Mute, Notice, RollbackTolerance, Settings};
 use synod_wire::{
     Authentic, Certificate, ChainView, Incarnation, LogPosition, Message, SessionKey, Term, Token,
 };
@@ -32,6 +33,12 @@ pub struct Bugs {
     pub one_ballot_elects: bool,
     /// A follower compares entries with its own clock, and not with what the log says already.
     pub only_the_clock_counts: bool,
+    /// The engine reports every entry as synced and applied, even while its disk hangs.
+    pub disk_faults_are_hidden: bool,
+    /// Every link probe succeeds.
+    pub probes_always_succeed: bool,
+    /// Nodes run with rollback tolerance 0, whatever is configured.
+    pub tolerance_is_ignored: bool,
 }
 
 pub struct Node {
@@ -47,12 +54,16 @@ pub struct Node {
     pub look_due: u64,
     /// As leader: when the next seat is asked for.
     pub seat_due: u64,
+    pub probe_due: u64,
+    pub probing: BTreeSet<Token>,
     pub paused: bool,
     pub rpc_down: bool,
     /// Its wallet is empty.
     pub broke: bool,
     /// The cluster machine hangs up its engine: it beats, but it does not lead.
     pub hung: bool,
+    /// Its owner deactivated it. It never starts again.
+    pub deactivated: bool,
     pub boots_at: Option<u64>,
     pub clocks: Clocks,
 }
@@ -64,6 +75,8 @@ pub enum Due {
     Submit(Token, Incarnation, Certificate),
     Mined(Token, Incarnation, Term, bool),
     CannotPay(Token, Incarnation, Term),
+    /// The result of a probe: from whom, and to whom.
+    Probe(Token, Incarnation, Token, Link),
     /// The leader asks the contract to seat a member.
     Seat(Token, Incarnation, Token),
 }
@@ -74,6 +87,8 @@ pub struct Network {
     /// Pairs, lower token first.
     pub udp_cut: BTreeSet<(Token, Token)>,
     pub links_cut: BTreeSet<(Token, Token)>,
+    /// (from, to): no packet passes in this direction. Datagrams still pass the other way, but TCP needs both.
+    pub one_way: BTreeSet<(Token, Token)>,
 }
 
 pub struct World {
@@ -85,6 +100,10 @@ pub struct World {
     pub dice: Dice,
     pub judge: Judge,
     pub settings: Settings,
+    pub tolerance: RollbackTolerance,
+    pub clients: Clients,
+    /// Transcripts omit routine notices.
+    pub brief: bool,
     /// Readable history.
     pub trace: Vec<String>,
     pub diverged: u64,
@@ -112,10 +131,13 @@ impl Node {
             beats: BTreeMap::new(),
             look_due: 0,
             seat_due: 0,
+            probe_due: 0,
+            probing: BTreeSet::new(),
             paused: false,
             rpc_down: false,
             broke: false,
             hung: false,
+            deactivated: false,
             boots_at: None,
             clocks: Clocks::default(),
         }
@@ -138,11 +160,15 @@ impl World {
                 delay_max_ms: 5,
                 udp_cut: BTreeSet::new(),
                 links_cut: BTreeSet::new(),
+                one_way: BTreeSet::new(),
             },
             bugs: Bugs::default(),
             dice: Dice::new(seed),
             judge: Judge::default(),
             settings: Settings::lan(),
+            tolerance: RollbackTolerance::Disks(0),
+            clients: Clients::default(),
+            brief: false,
             trace: Vec::new(),
             diverged: 0,
             last_join_response: BTreeMap::new(),
@@ -190,13 +216,15 @@ impl World {
             self.tick(token);
         }
         self.judge_now();
+        self.acknowledge_writes();
     }
 
     // ---- what happens to nodes
 
     pub fn start(&mut self, token: Token) {
         let now = self.now;
-        self.node(token).boots_at = Some(now);
+        let node = self.node(token);
+        node.boots_at = (!node.deactivated).then_some(now);
     }
 
     pub fn kill(&mut self, token: Token) {
@@ -206,7 +234,7 @@ impl World {
         node.paused = false;
         node.hung = false;
         node.boots_at = None;
-        let disk = std::mem::take(&mut node.engine).disk;
+        let disk = std::mem::take(&mut node.engine).crash();
         node.engine.disk = disk;
         self.note(format!("{token}: killed"));
     }
@@ -249,7 +277,11 @@ impl World {
         };
         let clock = self.monotonic_ms(token);
         let mut cluster = Cluster::new(self.settings.clone(), me, clock);
-        cluster.set_rollback_tolerance(synod_cluster::RollbackTolerance::Disks(0));
+        if self.bugs.tolerance_is_ignored {
+            cluster.set_rollback_tolerance(RollbackTolerance::Disks(0));
+        } else {
+            cluster.set_rollback_tolerance(self.tolerance);
+        }
         cluster.handle(clock, Event::Chain(view.clone()));
         let node = self.node(token);
         node.boots_at = None;
@@ -257,6 +289,7 @@ impl World {
         node.session = session;
         node.view = Some(view);
         node.beats.clear();
+        node.probing.clear();
         node.cluster = Some(cluster);
         let end = if vacated { ", its office ends" } else { "" };
         self.note(format!(
@@ -294,7 +327,7 @@ impl World {
     fn tick(&mut self, token: Token) {
         let (now, clock) = (self.now, self.monotonic_ms(token));
         let fail_ms = self.settings.fail_ms;
-        let rank_is_the_id = self.bugs.rank_is_the_id;
+        let bugs = self.bugs;
         let node = self.node(token);
         let Some(cluster) = &mut node.cluster else {
             return;
@@ -308,18 +341,22 @@ impl World {
             let mut facts = node.engine.facts(now, token, fail_ms, anchor);
             facts.stalled |= facts.leading && node.hung;
             facts.leading &= !node.hung;
-            if rank_is_the_id {
+            if bugs.disk_faults_are_hidden {
+                (facts.position, facts.applied) = (node.engine.disk.position(), facts.committed);
+            }
+            if bugs.rank_is_the_id {
                 facts.position = LogPosition::default();
             }
             cluster.handle(clock, Event::Tick(facts));
         }
         self.perform(token, was);
+        self.probe_links(token);
         let node = self.node(token);
         if node.engine.leads && !node.hung && now >= node.engine.beat_due {
             node.engine.beat_due = now + ENGINE_BEAT_MS;
             self.append_to_all(token);
         }
-        self.seat_who_caught_up(token);
+        self.change_voters(token);
     }
 
     // ---- effects
@@ -436,6 +473,7 @@ impl World {
         self.writes += 1;
         let (id, clock) = (self.writes, self.wall_ms(leader));
         self.node(leader).engine.append_at(clock, Body::Write(id));
+        self.await_write(leader, id);
         true
     }
 
@@ -454,13 +492,12 @@ impl World {
         let Some(leader) = self.in_office() else {
             return false;
         };
-        let seated = self.nodes.keys().all(|t| self.contract.is_seated(*t));
-        seated
-            && self.nodes.values().all(|node| {
-                node.cluster.as_ref().is_some_and(|c| {
-                    c.leader() == Some(leader) && c.mute().may_speak() && !c.leader_gone()
-                })
-            })
+        let follows =
+            |c: &Cluster| c.leader() == Some(leader) && c.mute().may_speak() && !c.leader_gone();
+        let mut members = self.nodes.iter().filter(|(_, node)| !node.deactivated);
+        members.all(|(token, node)| {
+            self.contract.is_seated(*token) && node.cluster.as_ref().is_some_and(follows)
+        })
     }
 
     pub fn note(&mut self, line: String) {
