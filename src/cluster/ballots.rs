@@ -23,6 +23,9 @@ impl Cluster {
         if cold == Cold::Yes && !self.is_seated() && self.next_term() != Some(ballot.term) {
             return self.heard_winner(from, &ballot, position);
         }
+        if cold == Cold::Yes && self.next_term() == Some(ballot.term) {
+            self.see_cold_request(from, position);
+        }
         let answer = match self.may_sign(from, &ballot, position, cold) {
             Ok(voice) => self.sign(&ballot, position, voice),
             Err(reason) => {

@@ -32,7 +32,7 @@ impl Step {
 }
 
 /// Ballots last for at least so many blocks: a proposer may miss its slot.
-const BALLOT_BLOCKS: u64 = 3;
+pub(crate) const BALLOT_BLOCKS: u64 = 3;
 /// Ballots are requested again this soon if the leader's port is closed and a signer has not noticed yet.
 const NOTICED_SOON_MS: u64 = 40;
 
@@ -88,7 +88,7 @@ impl Cluster {
 
     /// The leader in office named us: nobody has to be asked who ranks higher.
     fn stand_as_named(&mut self) {
-        if let Some(term) = self.next_term() {
+        if let Some(term) = self.next_term().filter(|_| !self.awaits_probes()) {
             self.stand(term);
         }
     }
@@ -118,7 +118,7 @@ impl Cluster {
                 return;
             }
         }
-        if self.chain_silent || self.now < self.rest_until {
+        if self.chain_silent || self.now < self.rest_until || self.awaits_probes() {
             return;
         }
         let higher = self.higher();

@@ -27,10 +27,14 @@ impl Cluster {
     pub(crate) fn ask_for_ballots(&mut self) {
         let (position, me) = (self.engine.position, self.me.token);
         let (seats, everyone) = (self.voters(), self.all_voters());
+        let could_win = self.reaches_a_majority();
         let Step::Gathering(gathering) = &mut self.step else {
             return;
         };
         gathering.ask = self.now + ASK_AGAIN_MS;
+        if !could_win {
+            return;
+        }
         let (ballot, cold) = (gathering.ballot, gathering.cold);
         if cold != Cold::No {
             self.asked_cold = Some(ballot.term);
@@ -68,6 +72,10 @@ impl Cluster {
             return;
         };
         if !self.all_voters().contains(&from) || !self.counts_ballot(from, voice) {
+            return;
+        }
+        // The winner of a cold start needs the Raft vote of every signer that it counts.
+        if self.must_rule_out_loss(ballot.term) && !self.link_counts(from) {
             return;
         }
         // The contract rejects a whole certificate for one ballot of an unseated or expired member.

@@ -170,7 +170,7 @@ impl Cluster {
     /// Alive, unmuted, in our term, and within one heartbeat of us: its last heartbeat shows a position of our Raft
     /// term with at least what we had committed one heartbeat before our newest one. (Its word is up to one heartbeat
     /// older than ours, so what we have committed since proves nothing against it.)
-    fn keeps_up(&self, token: Token) -> bool {
+    pub(crate) fn keeps_up(&self, token: Token) -> bool {
         let ours = self.engine.position.raft_term;
         let near = self.peers.get(&token).is_some_and(|beat| {
             !beat.muted

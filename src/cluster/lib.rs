@@ -102,6 +102,9 @@ pub struct Cluster {
     /// See [`Cluster::has_outdated_raft_leadership`].
     outdated_in: Option<Term>,
     links: BTreeMap<Token, Link>,
+    probing_since: Option<u64>,
+    /// When an unmuted candidate last requested this node's ballot for a cold start.
+    cold_requested_at: Option<u64>,
     progress: progress::Progress,
     joined: Joined,
     call: Option<Call>,
@@ -175,6 +178,8 @@ impl Cluster {
             may_lead_raft: false,
             outdated_in: None,
             links: BTreeMap::new(),
+            probing_since: None,
+            cold_requested_at: None,
             progress: progress::Progress::default(),
             joined: Joined::Asking,
             call: None,

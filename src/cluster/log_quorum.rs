@@ -9,6 +9,9 @@ use crate::rollback::{RollbackTolerance, Votes};
 use std::collections::BTreeSet;
 use synod_wire::{LogPosition, Token};
 
+/// A candidate waits this long for the results of its probes. The node gives up on a probe sooner.
+const PROBE_WAIT_MS: u64 = 3_500;
+
 /// The result of a link probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -20,18 +23,22 @@ pub enum Link {
 }
 
 impl Cluster {
-    /// The Raft voters whose links the node should probe, again and again. Empty while there is a leader.
+    /// The Raft voters whose links the node should probe, again and again. Empty in a healthy cluster whose leader has
+    /// the highest id.
     ///
-    /// Members that send heartbeats are probed only after a winner has failed to become leader, so an ordinary failover
-    /// waits for no probe.
+    /// Members that send heartbeats are not probed just after the leader has crashed, so an ordinary failover waits for
+    /// no probe.
     pub fn links_to_probe(&self) -> Vec<Token> {
-        let is_late = self.elected_in_vain().is_some()
-            && self.now - self.term_since >= self.settings.gather_ms;
-        if !is_late && !self.leader_gone() {
+        let is_long = |since| self.now - since >= self.settings.gather_ms;
+        let is_late = self.elected_in_vain().is_some() && is_long(self.term_since)
+            || self.unled_since.is_some_and(is_long);
+        let doubts_members = is_late || self.leader_is_gone_but_heard() || self.is_next_leader();
+        if !doubts_members && !self.leader_gone() {
             return Vec::new();
         }
         let mut voters = self.log_voters();
-        voters.retain(|token| *token != self.me.token && (is_late || !self.is_member(*token)));
+        voters.remove(&self.me.token);
+        voters.retain(|token| !self.is_member(*token) || doubts_members && self.is_present(*token));
         voters.into_iter().collect()
     }
 
@@ -42,10 +49,54 @@ impl Cluster {
     }
 
     pub(crate) fn forget_old_probes(&mut self) {
-        if !self.links.is_empty() {
-            let wanted = self.links_to_probe();
-            self.links.retain(|token, _| wanted.contains(token));
+        let wanted = self.links_to_probe();
+        self.links.retain(|token, _| wanted.contains(token));
+        let since = self.probing_since.unwrap_or(self.now);
+        self.probing_since = (!wanted.is_empty()).then_some(since);
+    }
+
+    /// Whether too few links are confirmed yet for this node to stand.
+    pub(crate) fn awaits_probes(&self) -> bool {
+        let could_vote = |token| self.is_unmuted(token) || self.starts_cold();
+        self.needs_confirmed_links()
+            && !self.log_majority(|token| self.link_counts(token) && could_vote(token))
+    }
+
+    /// Links can fail while heartbeats pass. So a candidate checks its own before it replaces a leader that it hears.
+    fn needs_confirmed_links(&self) -> bool {
+        let is_recent = |since| self.now - since < PROBE_WAIT_MS;
+        self.probing_since.is_some_and(is_recent)
+            && (self.leader_is_gone_but_heard() || self.is_named())
+    }
+
+    /// Whether a candidate may rely on its link to this voter.
+    pub(crate) fn link_counts(&self, token: Token) -> bool {
+        match self.links.get(&token) {
+            Some(link) => *link == Link::Up,
+            None => token == self.me.token || !self.needs_confirmed_links(),
         }
+    }
+
+    /// Whether a majority of the seats and of the log's voters can be reached. Otherwise a ballot for this node would
+    /// only make its signer reject the leader's appends.
+    pub(crate) fn reaches_a_majority(&self) -> bool {
+        most(&self.voters(), |token| self.is_present(token))
+            && self.log_majority(|token| self.is_reachable(token))
+    }
+
+    fn leader_is_gone_but_heard(&self) -> bool {
+        let is_heard = |leader| self.holds_office(leader) && self.is_present(leader);
+        self.leader().is_some_and(is_heard) && self.leader_gone()
+    }
+
+    /// Whether the leader will hand over to this node without being asked.
+    fn is_next_leader(&self) -> bool {
+        let me = self.me.token;
+        let is_ready = |token: &Token| *token == me || self.keeps_up(*token);
+        self.settings.preempt_after_ms.is_some()
+            && self.mute.may_speak()
+            && self.leader().is_some_and(|leader| leader < me)
+            && self.voters().into_iter().rfind(is_ready) == Some(me)
     }
 
     /// Whether a majority of each voter set could grant this node its Raft vote.
@@ -59,9 +110,10 @@ impl Cluster {
             asks_unseated && !seats.contains(&token) && has_log && !self.has_stale_disk(token)
         };
         self.log_majority(|token| match votes.contains_key(&token) {
-            true => self.links.get(&token) != Some(&Link::Down),
+            true => self.link_counts(token),
             false => {
                 (self.is_unmuted(token) || is_asked_later(token))
+                    && self.link_counts(token)
                     && self.could_vote_for(token, self.engine.position)
             }
         })
@@ -112,7 +164,7 @@ impl Cluster {
         self.engine.voters.iter().flatten().copied().collect()
     }
 
-    fn log_majority(&self, counts: impl Fn(Token) -> bool) -> bool {
+    pub(crate) fn log_majority(&self, counts: impl Fn(Token) -> bool) -> bool {
         self.engine.voters.iter().all(|set| most(set, &counts))
     }
 

@@ -108,13 +108,21 @@ impl Cluster {
         if self.owner_approves(position) {
             return Some(Voice::Owner);
         }
+        // This node sees no need for a cold start itself, so it supports only the longest log.
+        if self.cold_since.is_some() && !self.lacks_voices() && !self.is_longest(position) {
+            return None;
+        }
         let may_resume = self.holds_office(candidate) && self.speaks(candidate);
         (cold == Cold::Yes && !self.me.lost && (may_resume || could_win())).then_some(Voice::Disk)
     }
 
     /// The owner's decision covers only the longest log present, so that what is left is not lost too.
     pub(crate) fn owner_approves(&self, position: LogPosition) -> bool {
-        self.accepts_loss && self.present().iter().all(|(_, held, _)| *held <= position)
+        self.accepts_loss && self.is_longest(position)
+    }
+
+    pub(crate) fn is_longest(&self, position: LogPosition) -> bool {
+        self.present().iter().all(|(_, held, _)| *held <= position)
     }
 
     /// Every voter is here, and none has a log: whoever might still hold it has to come back, or lose its seat, before another one begins.
@@ -137,7 +145,12 @@ impl Cluster {
         let holders = others
             .iter()
             .filter(|(token, _, committed)| *committed >= at && signs(*token));
-        if (holders.count() + 1) * 2 > self.voters().len() {
+        let holds = |token| {
+            token == self.me.token || self.peers.get(&token).is_some_and(|it| it.committed >= at)
+        };
+        // A cold start may need more ballots than the contract does.
+        let suffice = !cold || self.cold_start_could_finish_with(holds);
+        if (holders.count() + 1) * 2 > self.voters().len() && suffice {
             newest
         } else {
             known

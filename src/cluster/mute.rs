@@ -121,11 +121,24 @@ impl Cluster {
         let unled = (gone || self.elected_in_vain().is_some())
             && most(&self.voters(), |token| self.is_present(token));
         self.unled_since = start(self.unled_since).filter(|_| unled);
-        self.cold_since = start(self.cold_since).filter(|_| unled && self.lacks_voices());
+        let is_recent = |at| now - at < self.settings.cold_start_wait_ms + self.settings.gather_ms;
+        let is_needed = || self.lacks_voices() || self.cold_requested_at.is_some_and(is_recent);
+        self.cold_since = start(self.cold_since).filter(|_| unled && is_needed());
+    }
+
+    /// Logs name different voters while a change of voters is uncommitted. So an unmuted candidate may need a muted
+    /// node that sees no need for a cold start. That node joins in if it or the candidate has the longest log.
+    pub(crate) fn see_cold_request(&mut self, candidate: Token, position: LogPosition) {
+        let is_credible = self.speaks(candidate)
+            && self.may_elect(candidate)
+            && self.is_longest(position.max(self.engine.position));
+        if is_credible && !self.mute.may_speak() {
+            self.cold_requested_at = Some(self.now);
+        }
     }
 
     /// Of the seats, or of the log's voters: those may count somebody who has no seat.
-    fn lacks_voices(&self) -> bool {
+    pub(crate) fn lacks_voices(&self) -> bool {
         let seats_speak = most(&self.voters(), |token| self.has_voice(token));
         !seats_speak || self.anyone_could_win() && !self.unmuted_could_win()
     }

@@ -3,6 +3,7 @@
 //! A leader that has stepped down accepts no writes, and its heartbeats say that it is a candidate. It keeps sending
 //! appends, so it resumes without an election if the fault ends first.
 
+use crate::candidate::BALLOT_BLOCKS;
 use crate::mute::most;
 use crate::{Cluster, EngineFacts};
 use synod_wire::Token;
@@ -41,6 +42,8 @@ pub(crate) struct Progress {
     disk: Timer,
     apply: Timer,
     commit: Timer,
+    /// How long this leader has paused writes for a successor.
+    paused: Timer,
     /// How long the leader's heartbeats have said that it has stepped down.
     stepped_down: Timer,
 }
@@ -61,12 +64,14 @@ impl Cluster {
         self.progress.apply.observe(unapplied, elapsed_ms);
         self.progress.commit.observe(uncommitted, elapsed_ms);
         self.progress.stepped_down.observe(resigned, elapsed_ms);
+        let paused = self.pen_down().then(|| self.highest_term().0);
+        self.progress.paused.observe(paused, elapsed_ms);
 
         let is_stuck = self.disk_is_stuck() || self.apply_is_stuck();
         self.engine.stopped |= is_stuck;
         let is_in_the_way =
             self.engine.leading && self.commit_is_stuck() && self.others_could_lead();
-        if is_stuck || is_in_the_way || self.cannot_start_term() {
+        if is_stuck || is_in_the_way || self.cannot_start_term() || self.successor_is_overdue() {
             (self.engine.leading, self.engine.stalled) = (false, false);
         }
         self.count_stalls();
@@ -141,6 +146,12 @@ impl Cluster {
                 && self.position_of(token).index >= self.engine.committed
         };
         self.engine.voters.iter().all(|set| most(set, is_ready))
+    }
+
+    /// The leader's ballot for another candidate keeps it from writing until the ballot expires, even if that election
+    /// has failed. A new election ends the promise sooner.
+    fn successor_is_overdue(&self) -> bool {
+        self.progress.paused.waited_ms >= self.stuck_after_ms() + BALLOT_BLOCKS * self.block_ms()
     }
 
     /// `TermStart` names the election's transaction, so a winner that has lost the chain cannot write it.

@@ -147,6 +147,14 @@ impl Cluster {
         present.map(|token| (token, voice(token))).collect()
     }
 
+    /// Whether a cold start could finish with the ballots of these voters alone.
+    pub(crate) fn cold_start_could_finish_with(&self, signs: impl Fn(Token) -> bool) -> bool {
+        let (tolerance, mut votes) = (self.rollback_tolerance(), self.possible_votes());
+        votes.retain(|token, _| signs(*token));
+        self.log_majority(|token| signs(token) || self.speaks(token))
+            && (tolerance == RollbackTolerance::NONE || self.covers_log_voters(tolerance, &votes))
+    }
+
     fn covers_log_voters(&self, tolerance: RollbackTolerance, votes: &Votes) -> bool {
         match self.engine.voters.as_slice() {
             [] => tolerance.covers(&self.voters(), votes),

@@ -3,8 +3,8 @@
 
 use crate::storage::Hang;
 use crate::world::{Node, World};
-use std::collections::BTreeMap;
-use synod_cluster::{EngineFacts, Mute};
+use std::collections::{BTreeMap, BTreeSet};
+use synod_cluster::{Cluster, EngineFacts, Mute};
 use synod_wire::{Anchor, Hash, Incarnation, LogPosition, Term, Token};
 
 /// A follower that hears its leader votes for nobody else.
@@ -273,7 +273,7 @@ impl World {
         engine.disk.raft_term += 1;
         engine.disk.voted_for = Some(from);
         let raft_term = engine.disk.raft_term;
-        let mut votes = 1;
+        let mut votes = BTreeSet::from([from]);
         for to in others {
             if !self.request(from, to)
                 || !self.gate(from, to, term, Ask::Vote)
@@ -287,14 +287,15 @@ impl World {
             let theirs = peer.disk.raft_term;
             if theirs == raft_term && free {
                 peer.disk.voted_for = Some(from);
-                votes += usize::from(self.answer());
+                votes.extend(self.answer().then_some(to));
             } else if self.answer() {
                 self.node(from).engine.saw(theirs);
             }
         }
-        let now = self.now;
+        let (now, required) = (self.now, self.required_votes(from));
         let engine = &mut self.node(from).engine;
-        if votes >= quorum && engine.disk.raft_term == raft_term {
+        if votes.len() >= quorum && required.is_subset(&votes) && engine.disk.raft_term == raft_term
+        {
             engine.leads = true;
             engine.acks.clear();
             engine.beat_due = now;
@@ -380,9 +381,20 @@ impl World {
         }
     }
 
+    /// The winner of a cold start needs each of these voters, as in `src/counter/barrier.rs`.
+    fn required_votes(&self, token: Token) -> BTreeSet<Token> {
+        let cluster = self.nodes[&token].cluster.iter();
+        cluster.flat_map(Cluster::required_votes).collect()
+    }
+
     fn commit(&mut self, from: Token) {
+        let (now, required) = (self.now, self.required_votes(from));
         let engine = &mut self.node(from).engine;
-        if !engine.leads {
+        let accepts = |token: &Token| {
+            let ack = engine.acks.get(token);
+            *token == from || ack.is_some_and(|(_, at)| now - at < LEASE_MS)
+        };
+        if !engine.leads || !required.iter().all(accepts) {
             return;
         }
         let own = engine.durable();

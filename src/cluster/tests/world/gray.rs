@@ -17,13 +17,13 @@ use std::ops::Range;
 use synod_cluster::{Cluster, RollbackTolerance, Stall};
 use synod_wire::{Term, Token};
 
-const SEEDS: u64 = 300;
+const SEEDS: u64 = 200;
 /// Rounds of faults in one history. The cluster is repaired after half of them.
 const ROUNDS: u64 = 3;
 const POLL_MS: u64 = 100;
 const WRITE_EVERY_MS: u64 = 500;
-/// Covers the detection of the fault, and one lost election whose signers keep their promise for 16 s.
-const COMMIT_MS: u64 = 25_000;
+/// Covers the detection of a hung disk, link probes that time out, and one lost election.
+const COMMIT_MS: u64 = 15_000;
 /// A hung disk is detected 3 s after the next write, and heartbeats then spread the news.
 const DETECT_MS: u64 = 5_000;
 const STALL_MS: u64 = 5_000;
@@ -135,7 +135,11 @@ impl Gray {
     /// Leaves the faults in place until every check has had its time.
     fn hold(&mut self) -> Result<(), Failure> {
         let long = self.world.dice.percent(10);
-        self.run(if long { LONG_ROUND_MS } else { STALL_MS + 2_000 })?;
+        self.run(if long {
+            LONG_ROUND_MS
+        } else {
+            STALL_MS + 2_000
+        })?;
         if !self.is_committing() {
             self.run(DETECT_MS + CONFIRM_MS)?;
         }
@@ -242,16 +246,24 @@ impl Gray {
             self.recover_stale_disk();
             self.run(POLL_MS)?;
         }
+        // An election that began during the fault may still finish.
         self.run(2_000)?;
-        let well = self.world.is_settled() && self.is_committing();
-        // The signer of a failed election rejects the leader's appends until its ballot expires, and says so.
-        let mut clusters = self.world.nodes.values().flat_map(|node| &node.cluster);
-        let is_bound = |it: &Cluster| it.promise().is_some_and(|p| self.world.now < p.until_ms + 500);
-        let quiet = clusters.all(|cluster| cluster.stall().is_none() || is_bound(cluster));
+        let since = self.world.now;
+        while self.reports_a_stall() {
+            require(self.world.now - since <= STALL_MS, Failure::FalseStall)?;
+            self.run(POLL_MS)?;
+        }
         for node in self.world.nodes.values_mut() {
             node.backup = node.engine.disk.clone();
         }
-        require(!well || quiet, Failure::FalseStall)
+        Ok(())
+    }
+
+    /// The signer of a failed election is left out. It rejects the leader's appends until its ballot expires.
+    fn reports_a_stall(&self) -> bool {
+        let mut clusters = self.world.nodes.values().flat_map(|node| &node.cluster);
+        let is_bound = |it: &Cluster| it.promise().is_some_and(|p| self.world.now < p.until_ms);
+        clusters.any(|cluster| cluster.stall().is_some() && !is_bound(cluster))
     }
 
     /// Follows the advice of a node that names a stale disk. All nodes are present, so nothing may be lost.

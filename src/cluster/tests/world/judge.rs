@@ -4,6 +4,7 @@
 
 use crate::contract::UNIX;
 use crate::engine::{Body, Entry};
+use crate::network::PROBE_DEADLINE_MS;
 use crate::world::World;
 use std::collections::{BTreeMap, BTreeSet};
 use synod_cluster::{Effect, Mute};
@@ -224,7 +225,11 @@ impl World {
             .collect();
         let few = seated.iter().filter(|t| unmuted(t)).count() * 2 <= seated.len();
         if few || !self.can_elect_without_cold_start() || self.offices_in_vain() >= 4 {
-            self.judge.lacked.insert(token, self.now);
+            // A failed probe counts until the next one has ended.
+            let has_cuts = !self.network.links_cut.is_empty() || !self.network.one_way.is_empty();
+            let until = self.now + u64::from(has_cuts) * PROBE_DEADLINE_MS;
+            let lacked = self.judge.lacked.entry(token).or_default();
+            *lacked = until.max(*lacked);
         }
     }
 
@@ -264,7 +269,7 @@ impl World {
             return;
         }
         let lacked = self.judge.lacked.get(&token).copied().unwrap_or(0);
-        if !says_so || self.now - lacked > PICTURE_MS {
+        if !says_so || self.now > lacked + PICTURE_MS {
             self.violation(format!("{token} signs although it is muted"));
         }
     }

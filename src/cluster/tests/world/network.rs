@@ -20,7 +20,7 @@ pub fn event(frame: Authentic<Message>) -> Event {
 
 /// As in `src/node/probes.rs`.
 const PROBE_EVERY_MS: u64 = 250;
-const PROBE_DEADLINE_MS: u64 = 3_000;
+pub const PROBE_DEADLINE_MS: u64 = 3_000;
 
 struct Only(Token, Incarnation, SessionPublic);
 

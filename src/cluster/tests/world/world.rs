@@ -10,7 +10,9 @@ use crate::progress::Clients;
 use crate::said::{list, said};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use synod_cluster::{Cluster, Effect, Event, Identity, Link, Mute, Notice, RollbackTolerance, Settings};
+use synod_cluster::{
+    Cluster, Effect, Event, Identity, Link, Mute, Notice, RollbackTolerance, Settings,
+};
 use synod_wire::{
     Authentic, Certificate, ChainView, Incarnation, LogPosition, Message, SessionKey, Term, Token,
 };
