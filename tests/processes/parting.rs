@@ -106,7 +106,8 @@ async fn the_last_one_that_is_not_sold_may_just_have_begun_anew() -> Result<()> 
     Ok(())
 }
 
-/// Elected, and dead before it could lead: its boot may take longer than a sold node waits for a leader that does without it.
+/// The last member dies before it can lead. Sold nodes wait for its boot, even if that takes longer than they would wait
+/// for a leader that does without them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_one_finds_those_that_were_sold_after_a_long_boot() -> Result<()> {
     const BOOT: Duration = Duration::from_secs(10);
@@ -118,17 +119,15 @@ async fn the_last_one_finds_those_that_were_sold_after_a_long_boot() -> Result<(
     let sold: Vec<u64> = (1..=3).filter(|id| *id != stays).collect();
     sold.iter().try_for_each(|id| world.freeze(*id))?;
     sell(&world, &sold).await?;
-    let before = world.chain.view().await?.term;
-    eventually(
-        SOON,
-        "it is elected, and again because nobody follows it",
-        async || {
-            let view = world.chain.view().await?;
-            let again = view.term.0 > before.0 + 1 && view.leader == Some(Token(stays));
-            ensure!(again, "{:?} leads term {}", view.leader, view.term);
-            Ok(())
-        },
-    )
+    eventually(SOON, "it waits for the sold voters", async || {
+        let status = world.status(stays).await?;
+        let missing = status["missing"].to_string();
+        let named = sold
+            .iter()
+            .all(|id| missing.contains(&format!("node {id}")));
+        ensure!(named && status["total_active_nodes"] == 1, "{status}");
+        Ok(())
+    })
     .await
     .with_context(|| world.logs())?;
     world.kill(stays)?;
