@@ -32,12 +32,12 @@ impl Cluster {
             return;
         };
         gathering.ask = self.now + ASK_AGAIN_MS;
-        if !could_win {
-            return;
-        }
         let (ballot, cold) = (gathering.ballot, gathering.cold);
         if cold != Cold::No {
             self.asked_cold = Some(ballot.term);
+        }
+        if !could_win {
+            return;
         }
         let asked_before = self.asked_cold == Some(ballot.term);
         let mut missing = if asked_before { everyone } else { seats };

@@ -109,7 +109,7 @@ impl Cluster {
 
     /// This applies to every candidate that has asked as a cold start in this term, even if all ballots that arrived
     /// are from unmuted voters. A muted voter whose ballot got lost still grants its Raft vote.
-    fn must_rule_out_loss(&self, term: Term) -> bool {
+    pub(crate) fn must_rule_out_loss(&self, term: Term) -> bool {
         self.asked_cold == Some(term) && self.rollback_tolerance() != RollbackTolerance::NONE
     }
 

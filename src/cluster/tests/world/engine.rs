@@ -242,6 +242,10 @@ impl World {
 
     /// `Effect::Seek`: pre-vote, then vote. It never interrupts a leader that is heard.
     pub fn seek(&mut self, from: Token) {
+        if self.has_outdated_leadership(from) {
+            self.node(from).engine.leads = false;
+            return;
+        }
         let Some(term) = self.claim(from) else { return };
         let engine = &self.nodes[&from].engine;
         // A vote needs an fsync.
@@ -413,10 +417,18 @@ impl World {
         }
     }
 
+    fn has_outdated_leadership(&self, token: Token) -> bool {
+        let cluster = self.nodes[&token].cluster.as_ref();
+        cluster.is_some_and(Cluster::has_outdated_raft_leadership)
+    }
+
     /// The term in whose name this node's engine may ask at all.
     fn claim(&self, token: Token) -> Option<Term> {
         let node = &self.nodes[&token];
         let cluster = node.cluster.as_ref()?;
+        if self.has_outdated_leadership(token) {
+            return None;
+        }
         let leads_on = self.bugs.terms_are_not_compared && node.engine.leads;
         cluster.won().or(leads_on.then(|| cluster.highest_term()))
     }
