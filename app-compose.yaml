@@ -38,6 +38,8 @@ services:
         heartbeat-interval = 1
         heartbeat-timeout = 3
         election-timeout = 2
+        # One stale disk loses no acknowledged write. Set 0 for a cluster of one, or each restart needs its owner.
+        rollback-tolerance = 1
 
         # Admit only peers that run this same compose file and guest image on up-to-date hardware.
         [policy]

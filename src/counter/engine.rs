@@ -2,6 +2,7 @@
 //! after a restart and writes only while the gate says that this node holds the office.
 
 use crate::backfill;
+use crate::barrier::Barrier;
 use crate::clerk::{self, WAITING_LEN_MAX, Waiting};
 use crate::compaction::Compaction;
 use crate::disk::OpenError;
@@ -147,6 +148,7 @@ impl Engine {
             asked_until: Mutex::new(None),
             unasked: AtomicU64::new(0),
             round: Mutex::default(),
+            barrier: Barrier::default(),
             peers: Peers::default(),
             heartbeat: settings.heartbeat.max(Duration::from_millis(1)),
             lease: settings.lease,

@@ -4,6 +4,7 @@
 mod append;
 mod snapshot;
 
+use crate::barrier::Barrier;
 use crate::entry::ENTRY_LEN_MAX;
 use crate::gate::{Gate, is_about_entries, lock};
 use crate::pacing::Pacer;
@@ -85,6 +86,7 @@ pub struct Outbound {
     pub asked_until: Mutex<Option<Instant>>,
     pub unasked: AtomicU64,
     pub round: Mutex<Round>,
+    pub barrier: Barrier,
     pub peers: Peers,
     /// As in [`crate::Settings`].
     pub heartbeat: Duration,
@@ -170,13 +172,19 @@ impl Outbound {
         };
         let writes = matches!(&ask, Ask::Append(append) if !append.entries.is_empty());
         let is_small = !writes && !matches!(&ask, Ask::Snapshot(_));
-        let sent = Instant::now();
+        let (raft_term, sent) = (Barrier::raft_term_of(&ask), Instant::now());
         let answer = self.call(to, office, prev_hash, ask, ttl).await?;
         if writes {
             self.gate.dispute(to, false);
         }
         if is_small {
             self.peers.sample(to.0, sent.elapsed(), Instant::now());
+        }
+        if let Some(raft_term) = raft_term.filter(|_| Barrier::is_acceptance(&answer))
+            && !self.barrier.pass(to, office.0, raft_term, ttl).await
+        {
+            let why = "a voter that this cold start needs has not answered";
+            return Err(Unanswered::Refused(why.to_owned()));
         }
         Ok(answer)
     }
