@@ -109,11 +109,17 @@ impl Cluster {
             let has_log = self.position_of(token) != LogPosition::default();
             asks_unseated && !seats.contains(&token) && has_log && !self.has_stale_disk(token)
         };
+        // A voter that cannot read the chain never learns who won.
+        let reads_chain = |token| {
+            let beat = self.peers.get(&token);
+            beat.is_none_or(|beat| beat.term >= self.highest_term())
+        };
         self.log_majority(|token| match votes.contains_key(&token) {
             true => self.link_counts(token),
             false => {
                 (self.is_unmuted(token) || is_asked_later(token))
                     && self.link_counts(token)
+                    && reads_chain(token)
                     && self.could_vote_for(token, self.engine.position)
             }
         })

@@ -87,7 +87,11 @@ impl Cluster {
     /// `None` for a cold start that can finish by itself, because the report invites owners to accept a loss.
     fn blocked_cold_start(&self) -> Option<Stall> {
         let leader_is_unmuted = |leader| self.is_present(leader) && self.speaks(leader);
-        if !self.starts_cold() || self.leader().is_some_and(leader_is_unmuted) {
+        let is_stale = |token| self.is_present(token) && self.has_stale_disk(token);
+        // A leader resumes with any majority, but not with the ballot of a disk that is known to be stale.
+        let could_resume = self.leader().is_some_and(leader_is_unmuted)
+            && !self.all_voters().into_iter().any(is_stale);
+        if !self.starts_cold() || could_resume {
             return None;
         }
         let mut votes = self.possible_votes();
@@ -104,7 +108,11 @@ impl Cluster {
         let counts = |token| votes.contains_key(&token);
         let has_majority = most(&self.voters(), counts)
             && (stale.is_empty() || self.engine.voters.iter().all(|set| most(set, counts)));
-        (!has_majority || !self.could_suffice(&votes)).then(|| Stall::ColdStart {
+        // The node with the longest log knows which voter sets count.
+        let knows_voters = self.mute.may_speak() && self.is_longest(self.engine.position);
+        let suffice = self.could_suffice(&votes)
+            && (!knows_voters || self.cold_start_could_finish_with(counts));
+        (!has_majority || !suffice).then(|| Stall::ColdStart {
             absent: self.absent_voters(),
             stale,
             restarted,

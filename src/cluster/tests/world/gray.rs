@@ -82,6 +82,8 @@ struct Gray {
     able_since: u64,
     /// When the nodes last reported a stall or had none to report.
     truthful_at: u64,
+    /// The index of the last committed TermStart, and when it was committed.
+    confirmed: (usize, u64),
     /// The newest term that was checked for an election.
     term: Term,
     /// Elections that the log must confirm, and when they were mined.
@@ -107,6 +109,7 @@ impl Gray {
             able_since: world.now,
             truthful_at: world.now,
             world,
+            confirmed: (0, 0),
             term: Term(0),
             unconfirmed: Vec::new(),
             stale: None,
@@ -207,7 +210,15 @@ impl Gray {
 
     fn check_stall_is_reported(&mut self) -> Result<(), Failure> {
         let world = &self.world;
+        // A new leader may have a stalled apply loop, which takes another detection.
+        let newest = world.judge.truth.last();
+        if newest.is_some_and(|it| matches!(it.body, Body::TermStart(..)))
+            && self.confirmed.0 != world.judge.truth.len()
+        {
+            self.confirmed = (world.judge.truth.len(), world.now);
+        }
         let since = world.clients.acknowledged_at.max(self.changed_at);
+        let since = since.max(self.confirmed.1);
         if world.now - since <= STALL_MS || self.stalls().all(|stall| stall.is_some()) {
             self.truthful_at = world.now;
         }
@@ -457,6 +468,14 @@ fn gray_failures_first_half() {
 #[test]
 fn gray_failures_second_half() {
     survive(SEEDS / 2..SEEDS);
+}
+
+/// Rare combinations of faults that the seeds above do not reach.
+#[test]
+fn gray_failures_regressions() {
+    for seed in [1_457, 1_842, 1_897, 2_037] {
+        survive(seed..seed + 1);
+    }
 }
 
 fn finds(what: &str, bugs: Bugs, failure: Failure) {
