@@ -2,7 +2,7 @@
 //! of such a node would stand for a vote that it cannot give.
 
 use crate::{elected, identity};
-use synod_cluster::{Cluster, Effect, EngineFacts, Event, Settings};
+use synod_cluster::{Cluster, Effect, EngineFacts, Event, Notice, Settings};
 use synod_wire::message::Role;
 use synod_wire::{LogPosition, Message, Token};
 
@@ -29,14 +29,14 @@ fn does(stopped: bool) -> [bool; 3] {
         while let Some(effect) = cluster.poll() {
             match effect {
                 Effect::Seek | Effect::StartTerm { .. } => asks = true,
-                Effect::Send { message, .. } => match message {
-                    Message::BallotRequest { .. } => stands = true,
-                    Message::Heartbeat(beat) => {
-                        assert_ne!(beat.role, Role::Leader);
-                        votes |= !beat.muted;
-                    }
-                    _ => {}
-                },
+                Effect::Notice(Notice::Candidate(_)) => stands = true,
+                Effect::Send {
+                    message: Message::Heartbeat(beat),
+                    ..
+                } => {
+                    assert_ne!(beat.role, Role::Leader);
+                    votes |= !beat.muted;
+                }
                 _ => {}
             }
         }
