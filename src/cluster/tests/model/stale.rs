@@ -146,8 +146,6 @@ fn two_elections_without_a_cold_start() {
     })));
 }
 
-#[test]
-#[ignore = "slow; run with --ignored"]
 fn two_elections_with_cold_starts() {
     holds(coarse(three(Budget {
         elections: 2,
@@ -169,8 +167,6 @@ fn a_reorganisation_loses_nothing_unless_the_stale_disk_revives_the_replaced_lea
     })));
 }
 
-#[test]
-#[ignore = "slow; run with --ignored"]
 fn a_reorganisation_and_two_elections() {
     let budget = Budget {
         elections: 2,
@@ -182,8 +178,6 @@ fn a_reorganisation_and_two_elections() {
     assert_eq!(searched.failure, None);
 }
 
-#[test]
-#[ignore = "slow; run with --ignored"]
 fn two_of_four_nodes_restart() {
     holds(coarse(four(Budget {
         restarts: 2,
@@ -200,8 +194,6 @@ fn a_fourth_voter_is_in_a_joint_voter_set() {
     })));
 }
 
-#[test]
-#[ignore = "slow; run with --ignored"]
 fn a_fourth_voter_has_no_seat_yet() {
     holds(coarse(three_and_a_joiner(Budget {
         writes: 0,
@@ -210,8 +202,6 @@ fn a_fourth_voter_has_no_seat_yet() {
     })));
 }
 
-#[test]
-#[ignore = "slow; run with --ignored"]
 fn a_third_voter_has_no_seat_yet() {
     holds(coarse(two_and_a_joiner(Budget { growth: 3, ..STALE })));
 }
@@ -411,4 +401,17 @@ fn without_the_ballots_of_unseated_voters_three_of_four_elect_nobody() {
         ..CALM
     });
     fails(coarse(synod), Broken::UnseatedNotAsked, RECOVERS);
+}
+
+/// These take minutes, so only `.ci/campaign model` runs them.
+#[test]
+fn deep_searches() {
+    if std::env::var_os("SYNOD_MODEL_DEEP").is_none() {
+        return println!("The deep searches need SYNOD_MODEL_DEEP=1.");
+    }
+    two_elections_with_cold_starts();
+    a_reorganisation_and_two_elections();
+    two_of_four_nodes_restart();
+    a_fourth_voter_has_no_seat_yet();
+    a_third_voter_has_no_seat_yet();
 }

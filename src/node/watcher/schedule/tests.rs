@@ -1,3 +1,5 @@
+//! The polling schedule in virtual time.
+
 use super::*;
 use crate::watcher::{PROBE_REQUESTS, VIEW_REQUESTS, may_defer};
 use synod_chain::follow::ancestry_requests;
