@@ -3,7 +3,7 @@
 
 use crate::convert;
 use crate::error::ChainError;
-use crate::read::Chain;
+use crate::read::{BLOCK, Chain};
 use alloy::primitives::{B256, U64};
 use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;
@@ -48,8 +48,7 @@ impl Chain {
     }
 
     async fn link(&self, number: u64) -> Result<Option<Link>, ChainError> {
-        const METHOD: &str = "eth_getBlockByNumber";
         let params = json!([U64::from(number), false]);
-        self.endpoints().ask(METHOD, params).await
+        self.endpoints().ask(BLOCK, params).await
     }
 }

@@ -8,7 +8,7 @@ use crate::convert;
 use crate::error::ChainError;
 use crate::events::{Placed, logs, newest_page};
 use crate::numbers::first_block;
-use crate::read::{At, BLOCK, Chain};
+use crate::read::{BLOCK, Chain};
 use crate::rpc::{GET_LOGS, Rpc};
 use alloy::primitives::{Address, B256, Bytes, U64, U256};
 use alloy::sol_types::{SolCall as _, SolEvent as _};
@@ -78,7 +78,7 @@ impl Chain {
 
     async fn search_election(&self, term: Term, recorded: u64, tried: bool) -> Found {
         let head = self.head().await?;
-        let at = At::Block(head.hash);
+        let at = head.hash;
         let office = self.call("office", &abi::officeCall {}, at).await?;
         if office.term < term.0 || office.term == term.0 && office.electedBlock != recorded {
             return Ok(None);

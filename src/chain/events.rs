@@ -97,11 +97,16 @@ mod follow {
     use super::*;
     use alloy::primitives::U256;
     use alloy::sol_types::SolEventInterface as _;
+    use futures_util::{StreamExt as _, stream};
     use serde::{Serialize, Serializer};
     use synod_wire::{BlockRef, Hash};
 
     /// Blocks of one page: what public endpoints allow.
     const PAGE_LEN: u64 = 1_000;
+    /// The newest blocks are read by hash. A backend that lags cuts a range short without an error, but it rejects a
+    /// hash that it does not know (EIP-234).
+    const TIP_BLOCKS: u64 = 16;
+    const TIP_CONCURRENCY: usize = 4;
     /// Blocks that a bookmark holds: the ends of the last 64 pages (one block each, once everything old was read), and then each twice as far away, beyond any reorganisation that we know of.
     const RECENT: usize = 64;
     const OLDER: usize = 16;
@@ -179,28 +184,51 @@ mod follow {
                 return Ok(news);
             }
             let first = mark.read_up_to() + u64::from(!mark.blocks.is_empty());
-            let newest = self.head().await?.number.saturating_sub(depth);
+            let head = self.head().await?.number;
+            let newest = head.saturating_sub(depth);
             if first > newest {
                 return Ok(News::Nothing);
             }
             let last = newest.min(first + PAGE_LEN - 1);
             let end = self.block(last).await?;
-            let logs = logs(self, &json!([]), first..=last).await?;
+            let tip = (head + 1).saturating_sub(TIP_BLOCKS).clamp(first, last + 1);
+            let mut found = Vec::new();
+            if first < tip {
+                found = logs(self, &json!([]), first..=tip - 1).await?;
+            }
+            let blocks = stream::iter(tip..=last).map(|number| self.logs_by_hash(number));
+            let mut blocks = blocks.buffered(TIP_CONCURRENCY);
+            while let Some(logs) = blocks.next().await {
+                found.extend(logs?);
+            }
             match (end, self.block(last).await?) {
                 (Some(before), Some(after)) if before == after => mark.push(after),
                 // it turned while it was read
                 _ => return Ok(News::Events(Vec::new())),
             }
-            let events = logs.iter().map(event).collect::<Result<_, _>>();
+            let events = found.iter().map(event).collect::<Result<_, _>>();
             events
                 .map(News::Events)
                 .map_err(|why: String| self.nonsense(GET_LOGS, why))
         }
 
+        async fn logs_by_hash(&self, number: u64) -> Result<Vec<Placed>, ChainError> {
+            let block = self.block(number).await?.ok_or_else(|| {
+                let why = format!("block {number} was reported earlier and is now missing");
+                self.rpc().unavailable(GET_LOGS, why)
+            })?;
+            let filter = json!({ "address": self.contract().to_string(), "blockHash": block.hash.to_string() });
+            let mut logs: Vec<Placed> = self.endpoints().ask(GET_LOGS, json!([filter])).await?;
+            logs.retain(|log| log.is_from(self) && convert::hash(log.block_hash) == block.hash);
+            Ok(logs)
+        }
+
         /// Blocks that the chain no longer has leave the bookmark. None: all that was read is there, and reading goes on.
         async fn taken_back(&self, mark: &mut Bookmark) -> Result<Option<News>, ChainError> {
             let mut turned = false;
-            while let Some(last) = mark.blocks.last() {
+            // The bookmark changes only at the end, so that a caller that retries after an error still gets the news.
+            let mut kept = mark.blocks.as_slice();
+            while let Some((last, earlier)) = kept.split_last() {
                 // where reading began has no hash
                 if last.hash == Hash([0; 32]) {
                     break;
@@ -211,8 +239,10 @@ mod follow {
                     None if !turned => return Ok(Some(News::Nothing)),
                     Some(_) | None => turned = true,
                 }
-                mark.blocks.pop();
+                kept = earlier;
             }
+            let len = kept.len();
+            mark.blocks.truncate(len);
             Ok(turned.then(|| News::TakenBack(mark.read_up_to())))
         }
     }

@@ -3,7 +3,7 @@
 use crate::abi;
 use crate::convert;
 use crate::error::ChainError;
-use crate::read::{At, Chain};
+use crate::read::Chain;
 use alloy::primitives::{Bytes, U256};
 use alloy::sol_types::SolCall as _;
 use serde_json::json;
@@ -41,7 +41,7 @@ impl Chain {
             incarnation: Incarnation(0),
             balance_wei: balance,
         };
-        let at = At::Block(self.head().await?.hash);
+        let at = self.head().await?.hash;
         let id = convert::to_id(token);
         let member = match self
             .call("memberOf", &abi::memberOfCall { tokenId: id }, at)
@@ -125,7 +125,7 @@ impl Chain {
 
     /// What the contract recovers a ballot's signer from.
     pub async fn ballot_digest(&self, ballot: &Ballot) -> Result<Hash, ChainError> {
-        self.call("ballotDigest", &digest_call(ballot), At::Newest)
+        self.settled("ballotDigest", &digest_call(ballot))
             .await
             .map(convert::hash)
     }
@@ -148,19 +148,18 @@ impl Chain {
             instanceId: instance,
             adoptionNumber: number,
         };
-        self.call("adoptionDigest", &call, At::Newest)
+        self.settled("adoptionDigest", &call)
             .await
             .map(convert::hash)
     }
 
     /// The purpose that this instance must ask its wallet key with.
     pub async fn purpose(&self, instance_id: Address) -> Result<String, ChainError> {
-        self.call(
+        self.settled(
             "purposeOf",
             &abi::purposeOfCall {
                 instanceId: convert::to_address(instance_id),
             },
-            At::Newest,
         )
         .await
     }

@@ -23,6 +23,7 @@ mod keystore;
 mod numbers;
 #[cfg(feature = "operator")]
 pub mod operator;
+mod outage;
 mod price;
 mod priority;
 pub mod probe;
@@ -43,6 +44,7 @@ pub use ether::{ether, in_ether};
 #[cfg(feature = "operator")]
 pub use events::{Bookmark, Event, News};
 pub use facts::TokenState;
+pub use outage::waiting_out_outages;
 pub use price::Cost;
 pub use priority::urgent;
 pub use purse::{Budget, Spent};

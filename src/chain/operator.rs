@@ -7,7 +7,7 @@ use crate::convert;
 use crate::error::ChainError;
 use crate::governance::{Decision, decide, done};
 use crate::price::{Cost, cost};
-use crate::read::{At, Chain, chain_id};
+use crate::read::{Chain, chain_id};
 use crate::rpc::Rpc;
 use crate::tls::Roots;
 use crate::wallet::{Order, Pace, Wallet, Way};
@@ -237,7 +237,7 @@ pub struct Access {
 
 /// Every token that was minted and not revoked, at one block.
 pub async fn tokens(chain: &Chain) -> Result<Vec<Access>, ChainError> {
-    let at = At::Block(chain.head().await?.hash);
+    let at = chain.head().await?.hash;
     let members = chain.pages(at).await?;
     let access = |member: abi::Member| {
         Ok(Access {
@@ -258,9 +258,7 @@ pub async fn tokens(chain: &Chain) -> Result<Vec<Access>, ChainError> {
 
 /// Owners without confidence in the leader, and members that are seated.
 pub async fn votes(chain: &Chain) -> Result<(u64, u64), ChainError> {
-    let office = chain
-        .call("office", &abi::officeCall {}, At::Newest)
-        .await?;
+    let office = chain.settled("office", &abi::officeCall {}).await?;
     Ok((office.against, office.seatedCount))
 }
 
@@ -303,10 +301,8 @@ pub struct Rules {
 
 /// See [`Rules`].
 pub async fn rules(chain: &Chain) -> Result<Rules, ChainError> {
-    let settings = chain
-        .call("settings", &abi::settingsCall {}, At::Newest)
-        .await?;
-    let owner = chain.call("owner", &abi::ownerCall {}, At::Newest).await?;
+    let settings = chain.settled("settings", &abi::settingsCall {}).await?;
+    let owner = chain.settled("owner", &abi::ownerCall {}).await?;
     Ok(Rules {
         owner: convert::address(owner),
         founders: settings.founders,

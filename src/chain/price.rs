@@ -9,6 +9,7 @@ use crate::purse::Fees;
 use crate::read::Head;
 use crate::rpc::{Fault, Rpc, words};
 use crate::wallet::{Order, Way, unix_s};
+use crate::witness::both_ok;
 use alloy::primitives::{TxKind, U64, U256};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -19,6 +20,8 @@ use synod_wire::Address;
 const COST_MAX: u128 = 12_000_000_000_000_000_000;
 /// A transaction cannot cap its rollup fee, so this multiple of the current fee is reserved.
 const ROLLUP_MARGIN: u128 = 2;
+/// Quotes of honest endpoints differ by less than this factor.
+const SPREAD_MAX: u128 = 2;
 /// Most wei per gas that we sign: 2,000 gwei.
 pub const FEE_MAX: u128 = 2_000_000_000_000;
 
@@ -147,14 +150,11 @@ pub async fn quote(
     rollup: RollupFee,
 ) -> Result<Quote, ChainError> {
     let endpoints = way.endpoints;
-    let said = endpoints.survey(|asked| quote_of(asked, way, from, order, rollup));
+    let said = endpoints.survey(|asked| quote_of(asked, way, from, order, rollup), alike);
     let (quotes, refusals) = halves(said.await);
     if refusals.len() > quotes.len() {
         // what the contract says tells more than who is away
-        let said = |why: &ChainError| {
-            matches!(why, ChainError::Reverted { .. } | ChainError::NoGas { .. })
-        };
-        let (mut said, mut other): (Vec<_>, Vec<_>) = refusals.into_iter().partition(said);
+        let (mut said, mut other): (Vec<_>, Vec<_>) = refusals.into_iter().partition(is_rejection);
         return Err(said.pop().or(other.pop()).expect("more than none"));
     }
     let fees = middle(quotes.iter().map(Quote::fees));
@@ -167,6 +167,25 @@ pub async fn quote(
         estimate: middle_or_above(quotes.iter().map(|quote| quote.estimate).collect()),
         rollup_fee_wei: middle_or_above(quotes.iter().map(|quote| quote.rollup_fee_wei).collect()),
     })
+}
+
+fn is_rejection(why: &ChainError) -> bool {
+    matches!(why, ChainError::Reverted { .. } | ChainError::NoGas { .. })
+}
+
+/// Whether two endpoints agree closely enough that no third is awaited. Of two quotes the higher gas counts, so an
+/// inflated one would otherwise exceed the budget or the block whenever an honest endpoint is slow.
+fn alike(one: &Result<Quote, ChainError>, other: &Result<Quote, ChainError>) -> bool {
+    let near = |a: u128, b: u128| a.max(b) <= a.min(b).saturating_mul(SPREAD_MAX);
+    match (one, other) {
+        (Ok(a), Ok(b)) => {
+            near(a.cost.gas.into(), b.cost.gas.into())
+                && near(a.cost.fee_wei, b.cost.fee_wei)
+                && near(a.rollup_fee_wei, b.rollup_fee_wei)
+        }
+        (Err(a), Err(b)) => is_rejection(a) && is_rejection(b),
+        (Ok(_), Err(_)) | (Err(_), Ok(_)) => false,
+    }
 }
 
 /// The gas and the fees of an order, without rollup fees.
@@ -221,13 +240,20 @@ fn with_margin(estimate: u64, block_gas_limit: u64) -> u64 {
 
 /// What to reserve for each byte of a transaction on a rollup; 0 on other chains, or if no endpoint answers.
 pub async fn rollup_reserve_per_byte(way: Way<'_>) -> u128 {
-    let (fees, _) = halves(way.endpoints.survey(rollup::fee_per_byte_wei).await);
+    let (fees, _) = halves(
+        way.endpoints
+            .survey(rollup::fee_per_byte_wei, both_ok)
+            .await,
+    );
     middle_or_above(fees).saturating_mul(ROLLUP_MARGIN)
 }
 
 /// Today's price, as the middle one of the endpoints has it.
 pub async fn market(way: Way<'_>, function: &'static str) -> Result<Fees, ChainError> {
-    let said = way.endpoints.survey(|asked| fees(asked, function)).await;
+    let said = way
+        .endpoints
+        .survey(|asked| fees(asked, function), both_ok)
+        .await;
     let (prices, mut refusals) = halves(said);
     match refusals.pop().filter(|_| prices.is_empty()) {
         Some(why) => Err(why),

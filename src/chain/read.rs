@@ -87,15 +87,6 @@ pub struct Head {
     pub base_fee_per_gas: Option<U256>,
 }
 
-/// At which block a function is called.
-#[derive(Clone, Copy)]
-pub enum At {
-    /// Whatever the endpoint has.
-    Newest,
-    /// Exactly this block.
-    Block(Hash),
-}
-
 impl Chain {
     /// Connect, and make sure that it is the right chain and the right contract.
     pub async fn connect(settings: &ChainSettings) -> Result<Self, ChainError> {
@@ -229,14 +220,14 @@ impl Chain {
     }
 
     pub(crate) async fn view_of(&self, block: BlockRef) -> Result<ChainView, ChainError> {
-        let at = At::Block(block.hash);
+        let at = block.hash;
         let (office, members) =
             tokio::try_join!(self.call("office", &abi::officeCall {}, at), self.pages(at))?;
         convert::view(block, &office, members).map_err(|why| self.nonsense("members", why))
     }
 
     /// Every token that was minted and not revoked.
-    pub(crate) async fn pages(&self, at: At) -> Result<Vec<abi::Member>, ChainError> {
+    pub(crate) async fn pages(&self, at: Hash) -> Result<Vec<abi::Member>, ChainError> {
         let mut members = self.page(U256::from(1), at).await?;
         while !members.is_empty() && (members.len() as u64).is_multiple_of(PAGE_LEN) {
             // tokens that were revoked leave gaps
@@ -257,7 +248,7 @@ impl Chain {
         Ok(members)
     }
 
-    async fn page(&self, from: U256, at: At) -> Result<Vec<abi::Member>, ChainError> {
+    async fn page(&self, from: U256, at: Hash) -> Result<Vec<abi::Member>, ChainError> {
         let call = abi::membersCall {
             from,
             limit: U256::from(PAGE_LEN),
@@ -278,24 +269,20 @@ impl Chain {
         function: &'static str,
         call: &C,
     ) -> Result<C::Return, ChainError> {
-        let at = At::Block(self.head().await?.hash);
+        let at = self.head().await?.hash;
         self.call(function, call, at).await
     }
 
-    /// Call a view.
+    /// Calls a view at the block with this hash.
     pub(crate) async fn call<C: SolCall>(
         &self,
         function: &'static str,
         call: &C,
-        at: At,
+        at: Hash,
     ) -> Result<C::Return, ChainError> {
         let endpoints = self.endpoints();
-        // Honest endpoints differ about the latest state, so only a call at a block can be compared.
-        let (block, quorum) = match at {
-            At::Newest => (json!("latest"), 1),
-            At::Block(hash) => (json!({ "blockHash": hash.to_string() }), endpoints.quorum()),
-        };
-        let params = &self.call_params(call, block);
+        let params = &self.call_params(call, json!({ "blockHash": at.to_string() }));
+        let quorum = endpoints.quorum();
         let ask = |rpc| async move {
             match call_on::<C>(rpc, function, params).await? {
                 // Without a quorum to compare it with, a revert is a reason to ask the next endpoint.

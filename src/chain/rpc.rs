@@ -10,6 +10,7 @@ pub use fault::{Class, Fault};
 pub use health::LOG_RANGES;
 
 use crate::error::ChainError;
+use crate::outage;
 use crate::priority::Priority;
 use crate::tls::{Roots, SCHEMES};
 use alloy::primitives::U64;
@@ -21,9 +22,10 @@ use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use std::ops::RangeInclusive;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 pub const GET_LOGS: &str = "eth_getLogs";
 pub const SEND: &str = "eth_sendRawTransaction";
@@ -36,6 +38,10 @@ const WORDS_LEN_MAX: usize = 300;
 const RETRY_TIMEOUTS: u32 = 3;
 const BACKOFF_FIRST: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_millis(800);
+/// The same for a command that waits out an outage.
+const OUTAGE_BACKOFF_MAX: Duration = Duration::from_secs(4);
+/// A command tells the user about a request that takes this long.
+const NOTICE_AFTER: Duration = Duration::from_secs(3);
 /// Attempts after a server error or on a lagging backend: about three seconds.
 const ATTEMPTS_MAX: u32 = 8;
 /// Attempts without a connection. They are few, so that an endpoint that is down is reported at once.
@@ -45,8 +51,15 @@ const CONNECT_ATTEMPTS_MAX: u32 = 3;
 #[derive(Clone)]
 pub struct Rpc {
     shared: Arc<Shared>,
-    /// How long a request may spend waiting and retrying.
-    retry_for: Duration,
+    /// Overrides how long a request may spend waiting and retrying.
+    retry_for: Option<Duration>,
+}
+
+/// What a request does when the endpoint is down.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outage {
+    Report,
+    WaitOut,
 }
 
 struct Shared {
@@ -119,13 +132,14 @@ impl Rpc {
         };
         Ok(Self {
             shared: Arc::new(shared),
-            retry_for: timeout.saturating_mul(RETRY_TIMEOUTS),
+            retry_for: None,
         })
     }
 
     /// The same endpoint with another limit on waiting and retrying.
     pub fn retrying_for(&self, retry_for: Duration) -> Self {
         let shared = Arc::clone(&self.shared);
+        let retry_for = Some(retry_for);
         Self { shared, retry_for }
     }
 
@@ -172,7 +186,7 @@ impl Rpc {
         }
         let call = json!({ "jsonrpc": "2.0", "id": 1, "method": method, "params": params });
         // Boxed, because every caller's future would otherwise grow by the size of this one.
-        match Box::pin(self.retry(method, &call.to_string())).await {
+        match Box::pin(self.request(method, &call.to_string())).await {
             Ok(result) => serde_json::from_str(result.as_deref().map_or("null", RawValue::get))
                 .map(Ok)
                 .map_err(|error| self.nonsense(method, error)),
@@ -218,8 +232,35 @@ impl Rpc {
         }
     }
 
-    async fn retry(&self, method: &'static str, call: &str) -> Outcome {
-        let deadline = Instant::now() + self.retry_for;
+    async fn request(&self, method: &'static str, call: &str) -> Outcome {
+        let Some(on_wait) = outage::listener().filter(|_| self.retry_for.is_none()) else {
+            let usual = self.shared.timeout.saturating_mul(RETRY_TIMEOUTS);
+            let retry_for = self.retry_for.unwrap_or(usual);
+            return self.retry(method, call, retry_for, Outage::Report).await;
+        };
+        let mut retrying = pin!(self.retry(method, call, outage::WAIT_MAX, Outage::WaitOut));
+        loop {
+            if let Ok(outcome) = timeout(NOTICE_AFTER, &mut retrying).await {
+                return outcome;
+            }
+            let why = self.health().notice(Instant::now());
+            if let Some(why) = why {
+                let (rpc, max_s) = (self.shown(), outage::WAIT_MAX.as_secs());
+                on_wait(&format!(
+                    "Waiting for RPC endpoint {rpc} ({why}), for at most {max_s} s in all."
+                ));
+            }
+        }
+    }
+
+    async fn retry(
+        &self,
+        method: &'static str,
+        call: &str,
+        retry_for: Duration,
+        outage: Outage,
+    ) -> Outcome {
+        let deadline = Instant::now() + retry_for;
         let (mut failures, mut backoff, mut limited) = (0, BACKOFF_FIRST, false);
         loop {
             self.take_slot(deadline).await?;
@@ -240,13 +281,27 @@ impl Rpc {
             }
             failures += 1;
             let pause = pacer::jitter(backoff);
-            if failures >= attempts_max(method, failure.class) || Instant::now() + pause > deadline
-            {
+            let waits =
+                outage == Outage::WaitOut && method != SEND && self.is_outage(failure.class);
+            let exhausted = !waits && failures >= attempts_max(method, failure.class);
+            if exhausted || Instant::now() + pause > deadline {
                 return Err(failure);
             }
             sleep(pause).await;
-            backoff = (backoff * 2).min(BACKOFF_MAX);
+            backoff = (backoff * 2).min(if waits {
+                OUTAGE_BACKOFF_MAX
+            } else {
+                BACKOFF_MAX
+            });
         }
+    }
+
+    /// An endpoint that has never accepted a connection is more likely mistyped than down.
+    fn is_outage(&self, class: Class) -> bool {
+        matches!(
+            class,
+            Class::Overloaded | Class::Disconnected | Class::TimedOut
+        ) || class == Class::Unreachable && self.health().has_connected
     }
 
     /// Waits until the pacer allows a request. Fails at once if that would be after the deadline.
@@ -310,7 +365,7 @@ impl Rpc {
 
     fn record(&self, method: &'static str, sent: Instant, failure: Option<&Failure>) {
         let (now, mut health) = (Instant::now(), self.health());
-        health.record(now, method, failure.map(|failure| failure.class));
+        health.record(now, method, failure);
         let Some(failure) = failure else { return };
         let asks_to_wait = failure.class.is_transient() && failure.retry_after.is_some();
         if failure.class == Class::RateLimited || asks_to_wait {
@@ -356,7 +411,7 @@ fn attempts_max(method: &str, class: Class) -> u32 {
         // The transaction may have been accepted, and only the wallet can find out.
         _ if method == SEND => 1,
         Class::Lagging | Class::Overloaded => ATTEMPTS_MAX,
-        Class::Unreachable => CONNECT_ATTEMPTS_MAX,
+        Class::Unreachable | Class::Disconnected => CONNECT_ATTEMPTS_MAX,
         Class::RateLimited
         | Class::Deferred
         | Class::TimedOut

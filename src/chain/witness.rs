@@ -286,15 +286,20 @@ impl Endpoints {
         Err(asked.unavailable(method, too_few(self.quorum, agree, &others)))
     }
 
-    /// What all say who say it soon: what has no one answer, such as a price. Ends a moment after a majority has answered, so that whoever is
-    /// gone holds nothing up.
+    /// Collects answers that differ between honest endpoints, such as prices. It ends shortly after a quorum of them is
+    /// `alike`, so a silent endpoint delays nothing unless its answer is needed to outvote another.
     pub async fn survey<'a, T, F: Future<Output = T>>(
         &'a self,
         ask: impl Fn(&'a Rpc) -> F,
+        alike: fn(&T, &T) -> bool,
     ) -> Vec<T> {
         let mut asked: FuturesUnordered<F> = self.all.iter().map(ask).collect();
         let mut said = Vec::new();
-        while said.len() < self.all.len() / 2 + 1 {
+        let has_quorum = |said: &[T]| {
+            let votes = |one| said.iter().filter(|other| alike(one, other)).count();
+            said.iter().any(|one| votes(one) >= self.quorum)
+        };
+        while !has_quorum(&said) {
             match asked.next().await {
                 Some(answer) => said.push(answer),
                 None => return said,
@@ -388,6 +393,11 @@ impl Endpoints {
         let why = too_few(quorum, most, &reasons);
         self.all[0].unavailable(method, why)
     }
+}
+
+/// For a survey in which any answer counts, but no error.
+pub fn both_ok<T>(one: &Result<T, ChainError>, other: &Result<T, ChainError>) -> bool {
+    one.is_ok() && other.is_ok()
 }
 
 fn too_few(quorum: usize, agree: usize, reasons: &[String]) -> String {

@@ -78,8 +78,10 @@ pub enum Class {
     Overloaded,
     /// It will pass, but not within the seconds that retries cover: a daily quota, an unfinished index.
     Deferred,
-    /// The connection was refused or lost.
+    /// No connection could be made.
     Unreachable,
+    /// The connection was lost before the response.
+    Disconnected,
     TimedOut,
     /// The endpoint does not serve the method.
     Unsupported,
@@ -98,7 +100,7 @@ impl Class {
             Self::RateLimited => "rate_limited",
             Self::Lagging => "lagging",
             Self::Overloaded | Self::Deferred => "server_error",
-            Self::Unreachable => "unreachable",
+            Self::Unreachable | Self::Disconnected => "unreachable",
             Self::TimedOut => "timeout",
             Self::Unsupported => "unsupported",
             Self::RangeTooLarge => "range_too_large",
@@ -115,6 +117,7 @@ impl Class {
             | Self::Overloaded
             | Self::Deferred
             | Self::Unreachable
+            | Self::Disconnected
             | Self::TimedOut => true,
             Self::Unsupported | Self::RangeTooLarge | Self::Invalid | Self::Permanent => false,
         }

@@ -2,6 +2,7 @@
 
 use super::GET_LOGS;
 use super::fault::{Class, Fault};
+use super::http::Failure;
 use super::pacer::Pacer;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,6 +14,8 @@ const LIMIT_KEPT: Duration = Duration::from_secs(600);
 const MISSING_KEPT: Duration = Duration::from_secs(15);
 /// How long other endpoints are preferred after a failure, unless a request succeeds first.
 const FAILURE_KEPT: Duration = Duration::from_secs(30);
+/// The shortest interval between two messages that a command waits for this endpoint.
+const NOTICE_EVERY: Duration = Duration::from_secs(20);
 /// Log ranges in blocks, in the order in which they are tried.
 pub const LOG_RANGES: [u64; 7] = [1_000, 500, 100, 50, 10, 5, 1];
 
@@ -22,7 +25,12 @@ pub struct Health {
     pub on_chain: bool,
     /// Requests by method and outcome.
     pub counts: BTreeMap<(&'static str, &'static str), u64>,
+    /// The endpoint has accepted a connection, so its address is not a typo.
+    pub has_connected: bool,
     failing_until: Instant,
+    /// Why the latest request failed, unless it succeeded.
+    last_error: Option<String>,
+    next_notice: Instant,
     missing: BTreeMap<&'static str, (Instant, Fault)>,
     log_range: Option<(Instant, u64)>,
 }
@@ -33,14 +41,20 @@ impl Health {
             pacer: Pacer::new(now),
             on_chain: false,
             counts: BTreeMap::new(),
+            has_connected: false,
             failing_until: now,
+            last_error: None,
+            next_notice: now,
             missing: BTreeMap::new(),
             log_range: None,
         }
     }
 
     /// Records the outcome of one request; `None` is a success.
-    pub fn record(&mut self, now: Instant, method: &'static str, failure: Option<Class>) {
+    pub fn record(&mut self, now: Instant, method: &'static str, failure: Option<&Failure>) {
+        self.last_error = failure.map(|failure| failure.why.clone());
+        let failure = failure.map(|failure| failure.class);
+        self.has_connected |= failure != Some(Class::Unreachable);
         let outcome = failure.map_or("ok", Class::label);
         *self.counts.entry((method, outcome)).or_default() += 1;
         match failure {
@@ -48,7 +62,13 @@ impl Health {
                 self.failing_until = now;
                 self.pacer.served();
             }
-            Some(Class::Unreachable | Class::TimedOut | Class::Overloaded | Class::Invalid) => {
+            Some(
+                Class::Unreachable
+                | Class::Disconnected
+                | Class::TimedOut
+                | Class::Overloaded
+                | Class::Invalid,
+            ) => {
                 self.failing_until = now + FAILURE_KEPT;
             }
             Some(
@@ -60,6 +80,20 @@ impl Health {
                 | Class::Permanent,
             ) => {}
         }
+    }
+
+    /// Why requests are delayed. `None` if the user was told recently.
+    pub fn notice(&mut self, now: Instant) -> Option<String> {
+        if now < self.next_notice {
+            return None;
+        }
+        self.next_notice = now + NOTICE_EVERY;
+        Some(
+            self.last_error
+                .as_deref()
+                .unwrap_or("no response")
+                .to_owned(),
+        )
     }
 
     /// Whether a request would be sent now and is likely to be answered.

@@ -107,7 +107,7 @@ fn broken(error: reqwest::Error) -> Failure {
         let why = format!("cannot connect: {}", innermost(&error));
         Failure::new(Class::Unreachable, why)
     } else {
-        Failure::new(Class::Unreachable, "connection lost")
+        Failure::new(Class::Disconnected, "connection lost")
     }
 }
 

@@ -12,6 +12,7 @@ use crate::read::Chain;
 use crate::receipt::{Receipt, mined_nonce};
 use crate::rpc::Rpc;
 use crate::wallet::{Order, Policy, Wallet, Way};
+use crate::witness::both_ok;
 use alloy::primitives::U64;
 use alloy::sol_types::SolEvent as _;
 use serde_json::json;
@@ -246,7 +247,7 @@ async fn slot(way: Way<'_>, account: Address, requested: Option<u64>) -> Result<
     let mined = mined_nonce(way.endpoints, account).await?;
     let answers = way
         .endpoints
-        .survey(|rpc| pending_nonce(rpc, account))
+        .survey(|rpc| pending_nonce(rpc, account), both_ok)
         .await;
     let highest = answers
         .into_iter()

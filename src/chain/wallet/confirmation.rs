@@ -129,7 +129,8 @@ impl Sender<'_> {
     /// block, where another transaction may have come first.
     async fn revert_reason(&self, block: u64) -> Option<String> {
         let call = request(self.wallet.address(), self.order);
-        for rpc in self.way.endpoints.all() {
+        let endpoints = self.way.endpoints;
+        for rpc in endpoints.in_turn().take(endpoints.count()) {
             for top in [block.saturating_sub(1), block] {
                 let params = json!([call, U64::from(top)]);
                 if let Ok(Err(fault)) = rpc.try_ask::<Bytes>("eth_call", params).await

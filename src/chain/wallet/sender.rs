@@ -10,12 +10,12 @@ use crate::error::ChainError;
 use crate::price::{FEE_MAX, Quote, RollupFee, quote, refused, within_limits};
 use crate::purse::Fees;
 use crate::receipt::{Receipt, find_receipt, mined_nonce};
+use crate::rpc::SEND;
 use alloy::primitives::{B256, U256};
 use serde_json::json;
 use std::time::Duration;
 use synod_wire::Hash;
 
-const SEND: &str = "eth_sendRawTransaction";
 /// How often a transaction is signed again because of its nonce or its fee.
 const ATTEMPTS_MAX: usize = 7;
 /// How long to look for a receipt after "nonce too low", before a call without ether moves to another nonce.

@@ -20,13 +20,14 @@ mod signer;
 mod statement;
 mod typed;
 
-use crate::progress::Progress;
+use crate::progress::{Progress, above};
 use anyhow::{Context, bail, ensure};
 use clap::{Arg, ArgMatches, Command};
 use options::{address, flag, text, value, wei};
 use send::Owner;
+use std::io::Write as _;
 use synod_chain::governance::Decision;
-use synod_chain::{in_ether, operator};
+use synod_chain::{in_ether, operator, waiting_out_outages};
 use synod_wire::{Address, Token};
 
 pub(crate) fn commands() -> [Command; 5] {
@@ -135,7 +136,7 @@ pub(crate) fn run(name: &str, args: &ArgMatches) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    runtime.block_on(async {
+    runtime.block_on(waiting_out_outages(warn, async {
         match name {
             "leave" => node::leave(args).await,
             "recover" => node::recover(args).await,
@@ -143,7 +144,12 @@ pub(crate) fn run(name: &str, args: &ArgMatches) -> anyhow::Result<()> {
             "statement" => statement::run(args).await,
             _ => on_the_contract(args).await,
         }
-    })
+    }))
+}
+
+/// Prints a line on stderr. A closed stderr does not fail the command.
+fn warn(line: &str) {
+    let _ = above(|| writeln!(std::io::stderr(), "{line}"));
 }
 
 async fn on_the_contract(args: &ArgMatches) -> anyhow::Result<()> {

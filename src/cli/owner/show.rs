@@ -10,11 +10,13 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
 use synod_chain::operator::{self, Access};
-use synod_chain::{Bookmark, Chain, Event, News, in_ether};
+use synod_chain::{Bookmark, Chain, ChainError, Event, News, in_ether};
 use synod_node::clock::wall_seconds;
 
 /// Between two looks of `history --follow`.
 const FOLLOW_EVERY: Duration = Duration::from_secs(1);
+/// The pause of `history --follow` after the endpoints failed.
+const FOLLOW_RETRY: Duration = Duration::from_secs(10);
 const BOOKMARK_LEN_MAX: u64 = 64 * 1024;
 
 pub(super) fn members_command() -> Command {
@@ -216,7 +218,15 @@ pub(super) async fn history(chain: &Chain, args: &ArgMatches) -> anyhow::Result<
         if let Some(progress) = &progress {
             progress.count(told, "events read");
         }
-        let text = match chain.news(&mut kept.mark, depth).await? {
+        let news = match chain.news(&mut kept.mark, depth).await {
+            Err(why @ ChainError::Unavailable { .. }) if follows => {
+                super::warn(&format!("{why}. Retrying."));
+                tokio::time::sleep(FOLLOW_RETRY).await;
+                continue;
+            }
+            news => news?,
+        };
+        let text = match news {
             News::Nothing if follows => {
                 tokio::time::sleep(FOLLOW_EVERY).await;
                 continue;

@@ -80,3 +80,24 @@ async fn a_node_boots_through_errors_and_leads_on_an_l2_without_logs() -> Result
     ensure!(line["ok"] == false && named, "{line}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_waits_out_server_errors_and_says_so_on_stderr() -> Result<()> {
+    let world = World::new(1).await?;
+    let provider = Provider::start(&world.rpc.url()).await;
+    provider.refuse_method("eth_getCode", 8, Refusal::Status(503));
+    let mut command = tokio::process::Command::new(crate::support::SYNOD);
+    command.env_clear().env("SYNOD_RPC", &provider.url);
+    command.env("SYNOD_CONTRACT", world.contract.to_string());
+    let output = command
+        .args(["contract", "members", "--json"])
+        .output()
+        .await?;
+    let stderr = String::from_utf8(output.stderr)?;
+    ensure!(
+        output.status.success() && stderr.contains("503"),
+        "{stderr}"
+    );
+    serde_json::from_slice::<serde_json::Value>(&output.stdout)?;
+    Ok(())
+}

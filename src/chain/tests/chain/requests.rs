@@ -9,9 +9,13 @@ use crate::liar::{ask, body};
 use futures_util::future::join_all;
 use provider::{Provider, Refusal, quantity};
 use serde_json::json;
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
+use synod_chain::governance::Decision;
+use synod_chain::transaction::Prepared;
 use synod_chain::{
     Bookmark, Chain, ChainError, ChainSettings, News, Sent, operator, probe, urgent,
+    waiting_out_outages,
 };
 use synod_devchain::Running;
 use synod_wire::{Address, Term, Token};
@@ -97,6 +101,108 @@ async fn a_request_that_is_never_answered_is_sent_again() {
     provider.refuse_method(BLOCK, 1, Refusal::Silence);
     chain.head().await.unwrap();
     assert_eq!(provider.count(BLOCK), 2);
+}
+
+#[tokio::test]
+async fn a_command_waits_out_an_outage_that_a_node_reports() {
+    static NOTICES: Mutex<Vec<String>> = Mutex::new(Vec::new());
+    let fixture = Fixture::new().await;
+    let outages = [
+        (Refusal::Status(502), 8),
+        (Refusal::HangUp, 3),
+        (Refusal::Silence, 2),
+        (Refusal::RetryAfter(7), 1),
+    ];
+    let outages = outages.map(async |(refusal, times)| {
+        let provider = Provider::start(&fixture.url).await;
+        let settings = ChainSettings {
+            timeout: Duration::from_secs(2),
+            ..fixture.settings(&[&format!("{}/secret", provider.url)])
+        };
+        let connect = || Chain::connect(&settings);
+        let (node, command) = (connect().await.unwrap(), connect().await.unwrap());
+        provider.refuse_method(BLOCK, times, refusal);
+        node.head().await.unwrap_err();
+        provider.refuse_method(BLOCK, times, refusal);
+        let on_wait = |line: &str| NOTICES.lock().unwrap().push(line.to_owned());
+        waiting_out_outages(on_wait, command.head()).await.unwrap();
+    });
+    join_all(outages).await;
+    let notices = NOTICES.lock().unwrap().concat();
+    assert!(
+        notices.contains("502") && notices.contains("429"),
+        "{notices}"
+    );
+    assert!(!notices.contains("secret"), "{notices}");
+}
+
+#[tokio::test]
+async fn a_command_does_not_wait_for_an_endpoint_that_never_accepted_a_connection() {
+    // Bound but not listening, so connections are refused.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let url = format!("http://{}", socket.local_addr().unwrap());
+    let settings = settings(&url, Address::ZERO);
+    let connected = waiting_out_outages(|line| panic!("{line}"), Chain::connect(&settings));
+    assert!(matches!(
+        connected.await,
+        Err(ChainError::Unavailable { .. })
+    ));
+}
+
+#[tokio::test]
+async fn a_fast_liar_decides_nothing_while_an_honest_endpoint_is_slow() {
+    let fixture = Fixture::new().await;
+    let (liar, slow) = (
+        Provider::start(&fixture.url).await,
+        Provider::start(&fixture.url).await,
+    );
+    let chain = fixture.through(&[&liar.url, &slow.url, &fixture.url]).await;
+    liar.refuse_method(
+        "eth_estimateGas",
+        usize::MAX,
+        Refusal::Quantity(500_000_000),
+    );
+    slow.refuse_method("eth_estimateGas", usize::MAX, Refusal::Delay(1_000));
+    let pay = Decision::Pay {
+        to: dev(1).address(),
+        wei: 1,
+    };
+    let prepared = Prepared::decision(&chain, dev(0).address(), &pay, None).await;
+    let gas = prepared.unwrap().gas();
+    assert!(gas < 50_000, "{gas}");
+
+    // One endpoint's answer does not decide who owns the contract or what a token costs.
+    for provider in [&liar, &slow] {
+        provider.refuse_method("eth_call", usize::MAX, Refusal::Error(-32_000, "no"));
+    }
+    assert!(operator::rules(&chain).await.is_err());
+}
+
+#[tokio::test]
+async fn no_event_is_skipped_when_a_lagging_backend_cuts_a_range_short() {
+    let fixture = Fixture::new().await;
+    let (provider, before) = (
+        Provider::start(&fixture.url).await,
+        fixture.direct.head().await,
+    );
+    let chain = fixture.through(&[&provider.url]).await;
+    let mut mark = Bookmark::before(before.unwrap().number + 1);
+    operator::mint(&fixture.direct, &dev(0), dev(1).address(), "node")
+        .await
+        .unwrap();
+    let expected = fixture.direct.news(&mut mark.clone(), 0).await.unwrap();
+    assert!(matches!(&expected, News::Events(events) if !events.is_empty()));
+    let mut lagging = true;
+    provider.refuse(move |call| {
+        (call["method"] == LOGS && std::mem::take(&mut lagging)).then(|| {
+            match call["params"][0].get("blockHash") {
+                Some(_) => Refusal::Error(-32_000, "unknown block"),
+                None => Refusal::Empty,
+            }
+        })
+    });
+    assert_eq!(chain.news(&mut mark, 0).await.unwrap(), expected);
 }
 
 #[tokio::test]
@@ -232,7 +338,7 @@ async fn an_election_is_found_when_one_endpoint_or_all_lack_logs() {
 async fn log_ranges_shrink_and_no_event_is_lost() {
     let fixture = Fixture::new().await;
     fixture.elect().await;
-    fixture.mine(10).await;
+    fixture.mine(20).await;
     let provider = Provider::start(&fixture.url).await;
     provider.limit_log_range(5);
     let chain = fixture.through(&[&provider.url]).await;

@@ -19,6 +19,14 @@ pub enum Refusal {
     Error(i64, &'static str),
     /// Forwards the call, and answers with this HTTP status.
     Forwarded(u16),
+    /// An empty list as the result.
+    Empty,
+    /// Closes the connection.
+    HangUp,
+    /// Serves the call after this many milliseconds.
+    Delay(u64),
+    /// This quantity as the result.
+    Quantity(u64),
     /// Never answers.
     Silence,
 }
@@ -122,6 +130,15 @@ impl Provider {
             Some(Refusal::Forwarded(code)) => {
                 self.forward(call).await;
                 status = code;
+            }
+            Some(Refusal::Empty) => text = json!({ "result": [] }).to_string(),
+            Some(Refusal::HangUp) => return,
+            Some(Refusal::Delay(ms)) => {
+                tokio::time::sleep(std::time::Duration::from_millis(ms)).await;
+                text = self.forward(call).await;
+            }
+            Some(Refusal::Quantity(number)) => {
+                text = json!({ "result": format!("{number:#x}") }).to_string();
             }
             Some(Refusal::Silence) => std::future::pending().await,
         }
