@@ -14,7 +14,7 @@ use crate::disk::{Disk, DiskError};
 use crate::facts::{Board, Phase, Trouble};
 use crate::fixture;
 use crate::tls::TlsIdentity;
-use ground::{Backoff, away, may_pass, read};
+use ground::{away, backoff, may_pass, read, register_backoff};
 use rand_core::{OsRng, RngCore};
 use readiness::{Ready, ready};
 use std::sync::Arc;
@@ -352,7 +352,7 @@ pub async fn register(
     adoption: &Adoption,
 ) -> Result<Membership, BootError> {
     let (mut former, mut reverted) = (None, 0);
-    let backoff = Backoff::start();
+    let (backoff, register_backoff) = (backoff(), register_backoff());
     loop {
         let looked = ready(config, identity, chain, board, adoption).await;
         if looked.is_ok() {
@@ -402,7 +402,7 @@ pub async fn register(
                  retrying"
             ),
         }
-        backoff.pause().await;
+        register_backoff.pause().await;
     }
 }
 

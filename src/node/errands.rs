@@ -1,6 +1,7 @@
 //! Effects that take time: transactions, votes, log entries. Each kind runs at most once at a time, so a
 //! machine that asks every 20 ms asks for nothing twice; each ends by itself.
 
+use crate::backoff::Backoff;
 use crate::book::Book;
 use crate::clock::wall_seconds;
 use crate::config::Config;
@@ -73,6 +74,8 @@ pub struct Errands {
     seating: Arc<AtomicBool>,
     /// The block of the last `seat` transaction, and when its receipt came.
     seated: Arc<Mutex<Option<(u64, Instant)>>>,
+    seat_backoff: Arc<Backoff>,
+    lookup_backoff: Arc<Backoff>,
     syncing: Arc<AtomicBool>,
     entries: mpsc::Sender<Body>,
 }
@@ -85,6 +88,9 @@ const ENTRIES_MAX: usize = 1_024;
 const BATCH_MAX: usize = 128;
 /// After a seat that the contract refused.
 const SEAT_AGAIN: Duration = Duration::from_secs(1);
+const SEAT_AGAIN_MAX: Duration = Duration::from_secs(120);
+/// The longest pause after a leader failed to find its election.
+const LOOKUP_AGAIN_MAX: Duration = Duration::from_secs(10);
 /// How long a mined `seat` transaction may take to appear in the view. A false receipt delays seating no longer.
 const SEAT_VISIBLE_WITHIN: Duration = Duration::from_secs(15);
 /// Between two looks at the engine's members.
@@ -119,6 +125,8 @@ impl Errands {
             following: flag(),
             seating: flag(),
             seated: Arc::default(),
+            seat_backoff: Arc::new(Backoff::new(SEAT_AGAIN, SEAT_AGAIN_MAX)),
+            lookup_backoff: Arc::new(Backoff::new(Duration::ZERO, LOOKUP_AGAIN_MAX)),
             syncing: flag(),
             entries,
         }
@@ -205,12 +213,14 @@ impl Errands {
         let (cluster, token, incarnation) =
             (self.config.cluster(), self.config.token, self.incarnation);
         let (block, elected_block) = (view.block, view.elected_block);
+        let backoff = Arc::clone(&self.lookup_backoff);
         self.run(&self.starting, async move {
             let started = async {
-                let record = urgent(chain.election(term, elected_block))
-                    .await
-                    .map_err(|why| why.to_string())?;
-                let record = record.ok_or_else(|| {
+                let record = urgent(chain.election(term, elected_block)).await;
+                if !matches!(record, Ok(Some(_))) {
+                    backoff.pause().await;
+                }
+                let record = record.map_err(|why| why.to_string())?.ok_or_else(|| {
                     format!("block {elected_block} has no LeaderElected({term}) event")
                 })?;
                 if engine.with_state(|state| state.log_id.is_none()) {
@@ -355,7 +365,7 @@ impl Errands {
         if due.is_empty() || unseen {
             return;
         }
-        let seated = Arc::clone(&self.seated);
+        let (seated, backoff) = (Arc::clone(&self.seated), Arc::clone(&self.seat_backoff));
         let (chain, wallet) = (self.chain.clone(), Arc::clone(&self.wallet));
         self.run(&self.seating, async move {
             match chain.seat(&wallet, &due).await {
@@ -366,7 +376,7 @@ impl Errands {
                 }
                 Err(why) => {
                     tracing::warn!("seat({due:?}) failed: {why}");
-                    tokio::time::sleep(SEAT_AGAIN).await;
+                    backoff.pause().await;
                     Report::Done
                 }
             }

@@ -7,6 +7,7 @@ mod advertised;
 mod alarms;
 pub mod attester;
 pub mod backend;
+mod backoff;
 mod beats;
 pub mod book;
 pub mod boot;

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 /// First pause after a failure, in seconds; doubles.
 const PAUSE_MIN_S: u64 = 1;
 /// Longest pause, in seconds; never more than a twentieth of the lifetime.
-const PAUSE_MAX_S: u64 = 60;
+const PAUSE_MAX_S: u64 = 180;
 /// Warnings: when a half, a quarter, an eighth, a sixteenth of the lifetime is left.
 const WARNINGS: u32 = 4;
 

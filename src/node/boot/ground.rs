@@ -2,32 +2,30 @@
 
 use super::surroundings::clock_off;
 use super::{BootError, LOOK_AGAIN};
+use crate::backoff::Backoff;
 use crate::clock::wall_seconds;
 use crate::config::Config;
 use crate::facts::{Board, Missing, Phase, Trouble, waiting};
 use std::time::Duration;
 use synod_chain::{Chain, ChainError, ChainSettings, Pace};
 use synod_wire::ChainView;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 /// One call to the RPC endpoint.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest pause between two attempts at a start. It keeps a node that waits for days within a free RPC plan.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// How long a view may lag behind a receipt: more than one Ethereum block.
 const VIEW_LAG_MAX: Duration = Duration::from_secs(20);
+/// The longest pause between two attempts at a start. It keeps a node that waits for days within a free RPC plan.
+const PAUSE_MAX: Duration = Duration::from_secs(45);
+/// The same after a failed registration, which takes a quote and about 30 requests.
+const REGISTER_PAUSE_MAX: Duration = Duration::from_secs(240);
 
-/// Pauses that grow with the time spent waiting, so that a wait ends at most an eighth late.
-pub(super) struct Backoff(Instant);
+pub(super) fn backoff() -> Backoff {
+    Backoff::new(LOOK_AGAIN, PAUSE_MAX)
+}
 
-impl Backoff {
-    pub(super) fn start() -> Self {
-        Self(Instant::now())
-    }
-
-    pub(super) async fn pause(&self) {
-        sleep((self.0.elapsed() / 8).clamp(LOOK_AGAIN, PAUSE_MAX)).await;
-    }
+pub(super) fn register_backoff() -> Backoff {
+    Backoff::new(LOOK_AGAIN, REGISTER_PAUSE_MAX)
 }
 
 /// How a node with this configuration reaches its contract.
@@ -56,7 +54,7 @@ pub async fn connect(config: &Config, board: &Board) -> Result<Chain, BootError>
         whole: "no response yet".to_owned(),
     };
     board.update(|facts| facts.chain_trouble = Some(not_yet));
-    let backoff = Backoff::start();
+    let backoff = backoff();
     loop {
         let there = async {
             let chain = Chain::connect(&settings).await?;
@@ -84,7 +82,7 @@ pub(super) async fn read<T, F: Future<Output = Result<T, ChainError>>>(
     board: &Board,
     read: impl Fn() -> F,
 ) -> Result<T, ChainError> {
-    let backoff = Backoff::start();
+    let backoff = backoff();
     loop {
         match read().await {
             Err(why) if may_pass(&why) || matches!(why, ChainError::Reverted { .. }) => {
@@ -102,10 +100,10 @@ pub(super) async fn read<T, F: Future<Output = Result<T, ChainError>>>(
 /// A view that includes `block`, or the newest one after `VIEW_LAG_MAX`. A receipt can arrive before the endpoint
 /// serves its block, and an older view would make the node send the transaction again.
 pub(crate) async fn view_from(chain: &Chain, block: u64) -> Result<ChainView, ChainError> {
-    let backoff = Backoff::start();
+    let (start, backoff) = (Instant::now(), backoff());
     loop {
         let view = chain.view().await?;
-        if view.block.number >= block || backoff.0.elapsed() >= VIEW_LAG_MAX {
+        if view.block.number >= block || start.elapsed() >= VIEW_LAG_MAX {
             return Ok(view);
         }
         backoff.pause().await;

@@ -106,8 +106,8 @@ fn pauses_grow_and_are_bounded() {
     life.pass(1_800);
     let tries = life.tries();
     let pauses: Vec<u64> = tries.windows(2).map(|pair| pair[1] - pair[0]).collect();
-    assert_eq!(pauses[..7], [1, 2, 4, 8, 16, 32, 60]);
-    assert!(pauses[7..].iter().all(|pause| *pause == PAUSE_MAX_S));
+    assert_eq!(pauses[..9], [1, 2, 4, 8, 16, 32, 64, 128, 180]);
+    assert!(pauses[9..].iter().all(|pause| *pause == PAUSE_MAX_S));
 
     // a short registration is tried often enough to be saved
     let mut life = Life::of(30);
@@ -123,10 +123,10 @@ fn a_chain_that_comes_back_in_time_saves_the_vote_and_the_news_is_told() {
     life.chain_up = false;
     life.pass(3_000);
     life.chain_up = true;
-    life.pass(3_060);
+    life.pass(3_180);
     let recovered = life.at(|effect| matches!(effect, Effect::Recovered(_)));
     assert!(
-        recovered.len() == 1 && recovered[0] <= 3_060,
+        recovered.len() == 1 && recovered[0] <= 3_180,
         "{recovered:?}"
     );
     let until = life.renewal.until();

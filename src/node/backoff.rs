@@ -1,0 +1,55 @@
+//! Pauses between attempts that cost RPC requests.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+/// A pause is the time since the first failure divided by this, so a wait ends at most an eighth late.
+const DIVISOR: u32 = 8;
+/// Failures that are further apart than this many of the longest pauses are unrelated.
+const QUIET_PAUSES: u32 = 3;
+
+pub(crate) struct Backoff {
+    min: Duration,
+    max: Duration,
+    /// The first and the latest of the current run of failures.
+    failures: Mutex<Option<(Instant, Instant)>>,
+}
+
+impl Backoff {
+    pub fn new(min: Duration, max: Duration) -> Self {
+        let failures = Mutex::new(None);
+        Self { min, max, failures }
+    }
+
+    /// Waits after a failed attempt.
+    pub async fn pause(&self) {
+        tokio::time::sleep(self.after_failure(Instant::now())).await;
+    }
+
+    fn after_failure(&self, now: Instant) -> Duration {
+        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let run = failures.filter(|(_, latest)| now - *latest <= self.max * QUIET_PAUSES);
+        let first = run.map_or(now, |(first, _)| first);
+        *failures = Some((first, now));
+        ((now - first) / DIVISOR).clamp(self.min, self.max)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_day_of_failures_takes_few_attempts_and_a_later_failure_starts_again() {
+        let (min, max) = (Duration::from_secs(1), Duration::from_secs(120));
+        let (backoff, start) = (Backoff::new(min, max), Instant::now());
+        let (mut now, mut attempts) = (start, 0);
+        while now - start < Duration::from_secs(86_400) {
+            let pause = backoff.after_failure(now);
+            assert!(pause <= min.max((now - start) / 8));
+            (now, attempts) = (now + pause, attempts + 1);
+        }
+        assert!((720..800).contains(&attempts), "{attempts}");
+        assert_eq!(backoff.after_failure(now + 10 * max), min);
+    }
+}
