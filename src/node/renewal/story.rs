@@ -205,6 +205,12 @@ async fn it_is_renewed_in_time_and_without_a_chain_it_ends_with_warnings_at_the_
         "the cause is named: {lines:?}"
     );
 
+    // The contract still accepts a renewal during the last second, and a request may be retrying.
+    eventually("the last second is over", async || {
+        (wall() > end).then_some(())
+    })
+    .await;
+
     // it comes back, too late: only a new boot helps, and that is said
     let _running = synod_devchain::serve(settings).await.unwrap();
     let why = tokio::time::timeout(LONG, keeping).await.unwrap().unwrap();
