@@ -26,9 +26,17 @@ impl Backoff {
         tokio::time::sleep(self.after_failure(Instant::now())).await;
     }
 
-    fn after_failure(&self, now: Instant) -> Duration {
+    /// Whether a failure now would continue a run of failures.
+    pub fn is_recent(&self, now: Instant) -> bool {
+        let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        failures.is_some_and(|(_, latest)| now - latest <= self.max * QUIET_PAUSES)
+    }
+
+    /// Records a failure, and returns the pause before the next attempt.
+    pub fn after_failure(&self, now: Instant) -> Duration {
+        let recent = self.is_recent(now);
         let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
-        let run = failures.filter(|(_, latest)| now - *latest <= self.max * QUIET_PAUSES);
+        let run = failures.filter(|_| recent);
         let first = run.map_or(now, |(first, _)| first);
         *failures = Some((first, now));
         ((now - first) / DIVISOR).clamp(self.min, self.max)

@@ -1,6 +1,8 @@
 //! Effects that take time: transactions, votes, log entries. Each kind runs at most once at a time, so a
 //! machine that asks every 20 ms asks for nothing twice; each ends by itself.
 
+mod election;
+
 use crate::backoff::Backoff;
 use crate::book::Book;
 use crate::clock::wall_seconds;
@@ -12,12 +14,12 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use synod_chain::{Chain, ChainError, Wallet, urgent};
+use synod_chain::{Chain, Wallet, urgent};
 use synod_counter::{
     Body, Committed, Engine, MemberKey, MembersStep, ProposeError, Recovery, RosterAt,
 };
 use synod_ledger::{Accounts, Settlement, TradeRecord};
-use synod_wire::{Certificate, ChainView, Incarnation, Term, Token, TradeId, Wh};
+use synod_wire::{ChainView, Incarnation, Term, Token, TradeId, Wh};
 use tokio::sync::mpsc;
 
 /// What each member is credited once, unless the birth's winner was told otherwise: 100 credits, as in the prototype.
@@ -74,6 +76,7 @@ pub struct Errands {
     seating: Arc<AtomicBool>,
     /// The block of the last `seat` transaction, and when its receipt came.
     seated: Arc<Mutex<Option<(u64, Instant)>>>,
+    shortfall: Arc<Mutex<election::Shortfall>>,
     seat_backoff: Arc<Backoff>,
     lookup_backoff: Arc<Backoff>,
     syncing: Arc<AtomicBool>,
@@ -125,44 +128,12 @@ impl Errands {
             following: flag(),
             seating: flag(),
             seated: Arc::default(),
+            shortfall: Arc::default(),
             seat_backoff: Arc::new(Backoff::new(SEAT_AGAIN, SEAT_AGAIN_MAX)),
             lookup_backoff: Arc::new(Backoff::new(Duration::ZERO, LOOKUP_AGAIN_MAX)),
             syncing: flag(),
             entries,
         }
-    }
-
-    /// Send the certificate; reports whether it was mined. Who has expired by this view loses its seat with it.
-    pub fn elect(&self, view: &ChainView, certificate: Certificate) {
-        let expired: Vec<Token> = view.expired().collect();
-        let (chain, wallet) = (self.chain.clone(), Arc::clone(&self.wallet));
-        let term = certificate.ballot.term;
-        let electing = Arc::clone(&self.electing);
-        if !lock(&electing).insert(term) {
-            return;
-        }
-        let reports = self.reports.clone();
-        tokio::spawn(async move {
-            let report = match urgent(chain.elect(&wallet, &certificate, &expired)).await {
-                Ok(sent) => {
-                    tracing::info!(tx = %sent.tx, block = sent.block, "elect({term}) is mined");
-                    Report::Elected { term, mined: true }
-                }
-                Err(why) => {
-                    tracing::warn!("elect({term}) failed: {why}");
-                    match why {
-                        ChainError::NoGas { .. } | ChainError::OverBudget { .. } => {
-                            let why = why.to_string();
-                            Report::CannotPay { term, why }
-                        }
-                        _ => Report::Elected { term, mined: false },
-                    }
-                }
-            };
-            lock(&electing).remove(&term);
-            // a driver that has stopped needs no report
-            let _ = reports.send(report).await;
-        });
     }
 
     /// Initialise the log.
