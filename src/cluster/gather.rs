@@ -34,12 +34,12 @@ impl Cluster {
         gathering.ask = self.now + ASK_AGAIN_MS;
         let (ballot, cold) = (gathering.ballot, gathering.cold);
         if cold != Cold::No {
-            self.asked_cold = Some(ballot.term);
+            self.candidacies.entry(ballot.term).is_cold = true;
         }
         if !could_win {
             return;
         }
-        let asked_before = self.asked_cold == Some(ballot.term);
+        let asked_before = self.candidacies.cold(ballot.term).is_some();
         let mut missing = if asked_before { everyone } else { seats };
         missing.retain(|token| !gathering.votes.contains_key(token));
         // A voter that knows this disk to be stale signs only on the owner's decision. A muted voter whose own owner
@@ -113,7 +113,7 @@ impl Cluster {
             let found = votes.iter().filter(|(_, voice)| as_one_of.contains(voice));
             found.map(|(token, _)| *token).collect()
         };
-        self.cold_signers = (ballot.term, self.votes_to_require(votes));
+        self.candidacies.entry(ballot.term).signers = self.votes_to_require(votes);
         self.recovered = signers(&[Voice::Owner]);
         self.voted_muted = signers(&[Voice::Disk, Voice::Owner]);
         self.step = Step::Submitted {

@@ -91,10 +91,7 @@ pub struct Cluster {
     /// Since when a majority is present without a leader.
     unled_since: Option<u64>,
     tolerance: RollbackTolerance,
-    /// The last term for which this node requested ballots as a cold start.
-    asked_cold: Option<Term>,
-    /// The term of this node's last certificate, and the Raft votes that it needs if that was a cold start.
-    cold_signers: (Term, BTreeSet<Token>),
+    candidacies: rollback::Candidacies,
     /// The candidates that this node signed for while muted, with the lengths of their logs, and their term.
     disk_votes: (Term, BTreeMap<(Token, Incarnation), u64>),
     /// The last tick did not rule out that this node is Raft's leader.
@@ -172,8 +169,7 @@ impl Cluster {
             cold_since: None,
             unled_since: None,
             tolerance: RollbackTolerance::Default,
-            asked_cold: None,
-            cold_signers: (Term(0), BTreeSet::new()),
+            candidacies: rollback::Candidacies::default(),
             disk_votes: (Term(0), BTreeMap::new()),
             may_lead_raft: false,
             outdated_in: None,
@@ -345,7 +341,10 @@ impl Cluster {
         if leader == self.me.token && !taken {
             self.untaken += 1;
             let rest = self.settings.submit_ms << self.untaken.min(REST_DOUBLINGS_MAX);
-            self.rest_until = if self.untaken > 1 { self.now + rest } else { 0 };
+            // Backing off would only delay the cold start that further failures lead to.
+            let left = self.empty_offices_until_cold_start().unwrap_or(0);
+            let backs_off = self.untaken > 1 && left == 0;
+            self.rest_until = if backs_off { self.now + rest } else { 0 };
         }
     }
 

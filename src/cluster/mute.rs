@@ -41,7 +41,7 @@ impl Mute {
     }
 }
 
-/// An election is lost in the engine at times; so many in a row are no accident.
+/// A cold start begins after this many winners in a row have failed to lead.
 const EMPTY_OFFICES: u32 = 4;
 
 impl Cluster {
@@ -92,7 +92,7 @@ impl Cluster {
         let (term, candidates) = &self.disk_votes;
         let leader = self.chain.as_ref()?.member(self.leader()?)?;
         let len = candidates.get(&(leader.token, leader.incarnation))?;
-        (self.highest_term() == *term).then_some(*len)
+        (self.highest_term() == *term && self.holds_office(leader.token)).then_some(*len)
     }
 
     fn forget_old_target(&mut self) {
@@ -182,10 +182,15 @@ impl Cluster {
 
     /// Somebody is elected again and again, and the log knows none of them: whoever the engine could follow is muted, or has no seat yet.
     fn offices_stay_empty(&self) -> bool {
+        let has_begun = self.engine.log_term.map(|(term, _)| term) == Some(self.highest_term());
+        !has_begun && self.empty_offices_until_cold_start() == Some(0) && self.leader_gone()
+    }
+
+    /// How many more winners must fail to lead before muted voters vote. `None` if no muted voter is present.
+    pub(crate) fn empty_offices_until_cold_start(&self) -> Option<u32> {
         let is_muted = |token| self.is_present(token) && !self.speaks(token);
-        self.empty_offices >= EMPTY_OFFICES
-            && self.leader_gone()
-            && self.all_voters().into_iter().any(is_muted)
+        let any_muted = self.all_voters().into_iter().any(is_muted);
+        any_muted.then(|| EMPTY_OFFICES.saturating_sub(self.empty_offices))
     }
 
     /// Records a ballot that this node signed while muted, for a candidate whose log ends at `position`.
@@ -197,7 +202,8 @@ impl Cluster {
             self.disk_votes = (ballot.term, BTreeMap::new());
         }
         let candidate = (ballot.candidate, ballot.incarnation);
-        self.disk_votes.1.insert(candidate, position.index);
+        let len = self.disk_votes.1.entry(candidate).or_default();
+        *len = position.index.max(*len);
         self.follow_disk_vote();
     }
 

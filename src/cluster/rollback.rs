@@ -40,6 +40,35 @@ impl fmt::Display for RollbackTolerance {
 /// Who has signed a ballot, and in which capacity.
 pub(crate) type Votes = BTreeMap<Token, Voice>;
 
+/// A winner stands for the next term while it still tries to start its own, and a reorganisation can bring back an
+/// earlier one.
+const CANDIDACIES_MAX: usize = 16;
+
+/// This node's latest candidacies.
+#[derive(Debug, Default)]
+pub(crate) struct Candidacies(BTreeMap<Term, Candidacy>);
+
+#[derive(Debug, Default)]
+pub(crate) struct Candidacy {
+    /// Ballots were requested as a cold start at least once.
+    pub is_cold: bool,
+    /// The Raft votes that the last certificate needs in that case.
+    pub signers: BTreeSet<Token>,
+}
+
+impl Candidacies {
+    pub fn entry(&mut self, term: Term) -> &mut Candidacy {
+        if self.0.len() >= CANDIDACIES_MAX && !self.0.contains_key(&term) {
+            self.0.pop_first();
+        }
+        self.0.entry(term).or_default()
+    }
+
+    pub fn cold(&self, term: Term) -> Option<&Candidacy> {
+        self.0.get(&term).filter(|candidacy| candidacy.is_cold)
+    }
+}
+
 impl RollbackTolerance {
     pub(crate) const NONE: Self = Self::Disks(0);
 
@@ -82,12 +111,12 @@ impl Cluster {
     /// The voters whose Raft votes this node needs to start the term that it has won, even if a majority has voted for
     /// it. Empty unless it won a cold start.
     pub fn required_votes(&self) -> BTreeSet<Token> {
-        let (term, voters) = &self.cold_signers;
-        let is_starting = self.won() == Some(*term) && self.elected_in_vain().is_some();
-        match is_starting && self.must_rule_out_loss(*term) {
-            true => voters.clone(),
-            false => BTreeSet::new(),
-        }
+        // The log alone does not show that the term has begun, because its TermStart may predate a reorganisation.
+        let is_starting = |term: &Term| self.announced != Some(*term);
+        let term = self.won().filter(is_starting);
+        let term = term.filter(|term| self.must_rule_out_loss(*term));
+        let candidacy = term.and_then(|term| self.candidacies.cold(term));
+        candidacy.map(|it| it.signers.clone()).unwrap_or_default()
     }
 
     /// The future [`Self::required_votes`] for a certificate with these votes. An ordinary certificate needs them too,
@@ -110,7 +139,8 @@ impl Cluster {
     /// This applies to every candidate that has asked as a cold start in this term, even if all ballots that arrived
     /// are from unmuted voters. A muted voter whose ballot got lost still grants its Raft vote.
     pub(crate) fn must_rule_out_loss(&self, term: Term) -> bool {
-        self.asked_cold == Some(term) && self.rollback_tolerance() != RollbackTolerance::NONE
+        self.candidacies.cold(term).is_some()
+            && self.rollback_tolerance() != RollbackTolerance::NONE
     }
 
     fn suffice(&self, votes: &Votes) -> bool {

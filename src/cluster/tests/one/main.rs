@@ -1,5 +1,6 @@
 //! One machine, told by hand what the contract and its engine say.
 
+mod cold_winner;
 mod full_disk;
 mod last_seat;
 mod lost_disk;

@@ -6,7 +6,7 @@ use crate::engine::{Body, Entry};
 use crate::seeds::{Run, TROUBLE_MS, TROUBLES_MAX, tell_bug};
 use crate::story::history;
 use crate::world::{Bugs, STEP_MS, pair};
-use synod_cluster::Event;
+use synod_cluster::{Event, RollbackTolerance};
 use synod_wire::Token;
 
 /// The number within which each bug is found.
@@ -272,6 +272,17 @@ fn the_first_half_of_the_swarm_keeps_every_promise() {
 #[test]
 fn the_second_half_of_the_swarm_keeps_every_promise() {
     survive(SEEDS / 2..SEEDS);
+}
+
+/// Of four nodes one is muted, and one has entries dated two hours ahead. The other two need one of them.
+#[test]
+fn a_cold_start_replaces_a_winner_whose_entries_are_rejected() {
+    for tolerance in [0, 1] {
+        let mut swarm = Swarm::new(542, Bugs::default());
+        swarm.run.world.tolerance = RollbackTolerance::Disks(tolerance);
+        let swarm = swarm.play();
+        assert!(!swarm.is_bad(), "{}", history(&swarm.run.world));
+    }
 }
 
 #[test]
