@@ -77,8 +77,7 @@ impl Settings {
         }
     }
 
-    /// Between two heartbeats of the Raft engine: half of our own interval, from 50 to 500 ms. A member has three quarters of that for its answer,
-    /// so this decides how far apart members may be.
+    /// Time between two Raft heartbeats: half of the node's interval, from 50 to 500 ms.
     pub fn engine_heartbeat_ms(&self) -> u64 {
         (self.heartbeat_ms / 2).clamp(50, 500)
     }

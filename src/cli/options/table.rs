@@ -58,7 +58,7 @@ pub(super) const GROUPS: &[(&str, &[Row])] = &[
     ]),
     ("Failure detection and elections", &[
         ("profile", "NAME", "", "Timing defaults: lan (sub-second failover), or seed (slow enough to watch)"),
-        ("heartbeat-interval", "SECONDS", "0.1 (seed: 2)", "Time between heartbeats; allow three round trips"),
+        ("heartbeat-interval", "SECONDS", "0.1 (seed: 2)", "Time between heartbeats; the same on all nodes"),
         ("heartbeat-timeout", "SECONDS", "0.4 (seed: 10)", "Silence until SUSPECTED; FAILED at twice this"),
         ("election-timeout", "SECONDS", "0.2 (seed: 5)", "Wait for a higher id to answer an election"),
         ("preempt-after", "SECONDS", "", "Healthy time before a higher id takes over as leader"),
