@@ -87,12 +87,16 @@ impl Cluster {
             token: from,
             signature,
         };
-        let is_new = ballot == gathering.ballot && !gathering.votes.contains_key(&from);
-        if !is_new || !self.me.domain.verify(&key, &ballot, &signed) {
+        // A node of the first release answers an ordinary request by its disk, even after its owner has decided.
+        let known = gathering.votes.get(&from).copied();
+        let is_new = known.is_none() || (known, voice) == (Some(Voice::Disk), Voice::Owner);
+        if ballot != gathering.ballot || !is_new || !self.me.domain.verify(&key, &ballot, &signed) {
             return;
         }
         gathering.votes.insert(from, voice);
-        gathering.signed.extend(is_elector.then_some(signed));
+        gathering
+            .signed
+            .extend((is_elector && known.is_none()).then_some(signed));
         self.finish_if_enough();
     }
 

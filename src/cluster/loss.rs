@@ -96,7 +96,9 @@ impl Cluster {
     ) -> Option<Voice> {
         let could_win = || self.cold_start_could_succeed(position);
         let stands_by_disk = cold == Cold::Yes && !self.speaks(candidate);
-        if stands_by_disk && (self.has_stale_disk(candidate) || !could_win()) {
+        if stands_by_disk
+            && (self.has_stale_disk(candidate) || !could_win() && !self.owner_approves(position))
+        {
             return None;
         }
         if self.mute.may_speak() {

@@ -150,6 +150,13 @@ pub fn lost(loss: Loss) -> String {
     )
 }
 
+/// A clause as a sentence.
+pub(crate) fn sentence(clause: &str) -> String {
+    let mut rest = clause.chars();
+    let first = rest.next().into_iter().flat_map(char::to_uppercase);
+    first.chain(rest).chain(['.']).collect()
+}
+
 fn refusal(why: CallRefusal) -> &'static str {
     match why {
         CallRefusal::Muted => "this node is recovering from a restart and cannot vote yet",

@@ -158,23 +158,29 @@ impl Driver {
         // Before the first election, the summary names the founders that are missing.
         let stall = self.cluster.stall();
         let stall = stall.filter(|_| self.view.elected_block != 0 && !self.view.lacks_founders());
-        let stall = self.stalls.lasting(self.clock.now_ms(), stall);
+        let lasting = self.stalls.lasting(self.clock.now_ms(), stall.clone());
+        let has_stepped_down =
+            self.cluster.won().is_some() && self.cluster.leader_gone() && !self.pen_down();
+        let stall = if has_stepped_down { stall } else { lasting };
         if let Some(missing) = self.lacking(muted) {
             return Some((Phase::WaitingForMajority, missing));
         }
         if let Some(missing) = self.unled().filter(|_| phase == Phase::Serving) {
             return Some((Phase::ReadOnly, missing));
         }
-        let asks_owner = self.cluster.accepts_loss() || self.cluster.loss().is_some();
-        // In the other cases the summary says more.
-        let is_worth_telling = |stall: &Stall| match phase {
+        // A node that is catching up receives a snapshot, or waits to be added to the log.
+        let is_worth_reporting = |stall: &Stall| match phase {
             Phase::Serving => true,
-            Phase::Joining => {
-                !asks_owner && !matches!(stall, Stall::NoLeader | Stall::LeaderUnreachable)
-            }
+            Phase::Joining => *stall != Stall::LeaderUnreachable,
             _ => false,
         };
-        stall.filter(is_worth_telling).as_ref().map(stalls::explain)
+        let (phase, mut missing) = stalls::explain(&stall.filter(is_worth_reporting)?);
+        if self.cluster.accepts_loss() {
+            missing.remedy = lines::sentence(lines::LOSS_WAITS);
+        } else if let Some(loss) = self.cluster.loss() {
+            missing.remedy = lines::sentence(&lines::lost(loss));
+        }
+        Some((phase, missing))
     }
 
     /// Too few members are there, for people. Whoever is in office is followed by a majority, heard or not; whoever has no seat waits for

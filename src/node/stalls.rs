@@ -119,21 +119,26 @@ fn no_log_quorum(absent: &[Token]) -> Missing {
 }
 
 fn cold_start(absent: &[Token], stale: &[Token], restarted: &[Token]) -> Missing {
-    // With every voter present, only the distrusted disks are in the way.
-    let owners = match (absent, stale) {
-        ([], [_, ..]) => nodes(stale, "and"),
-        _ => nodes(restarted, "and"),
-    };
-    let remedy = match absent {
-        [] => format!("Run synod recover on {owners} to continue from the longest log."),
-        _ => format!(
-            "Start {}, or restore the network. Only if that data is lost for good, run synod recover on {owners}: \
-             this discards any write that only the missing nodes have.",
-            nodes(absent, "or")
+    let remedy = match (absent, stale) {
+        ([], []) => {
+            "Run synod recover on a majority of the nodes to continue from the longest log."
+                .to_owned()
+        }
+        ([], _) => format!(
+            "Run synod recover on {} to continue from the longest log.",
+            nodes(stale, "and")
+        ),
+        (_, _) => format!(
+            "Start {}, or restore the network. If that is impossible for good, run synod recover on {}. This \
+             discards any write that only the unreachable nodes have.",
+            nodes(absent, "or"),
+            nodes(restarted, "and")
         ),
     };
+    let mut unproven = restarted.to_vec();
+    unproven.retain(|token| !stale.contains(token));
     let found = [
-        (restarted, "restarted"),
+        (unproven.as_slice(), "restarted"),
         (stale, "stale or empty disk"),
         (absent, "unreachable"),
     ];
@@ -179,7 +184,8 @@ mod tests {
 
     #[test]
     fn a_blocked_cold_start_names_the_missing_node_before_the_recovery() {
-        let remedy = cold_start(&[Token(3)], &[Token(2)], &[Token(2)]).remedy;
+        let Missing { found, remedy, .. } = cold_start(&[Token(3)], &[Token(2)], &[Token(2)]);
+        assert_eq!(found.matches("node 2").count(), 1, "{found}");
         let at = |words| remedy.find(words).unwrap_or_else(|| panic!("{remedy}"));
         assert!(at("node 3") < at("synod recover on node 2"));
     }

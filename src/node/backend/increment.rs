@@ -3,7 +3,7 @@
 use super::{NodeBackend, RETRY_AFTER_S};
 use crate::advertised;
 use crate::endpoint::Gateways;
-use crate::facts::{Facts, PeerFact, Phase};
+use crate::facts::{Facts, PeerFact};
 use crate::http::{Increment, IncrementRefused, LeaderHint, types};
 use synod_cluster::Health;
 use synod_counter::{Added, Engine, ProposeError, Written};
@@ -21,7 +21,7 @@ impl NodeBackend {
             };
             let leads = facts.leader == Some(self.config.token);
             let leader = heard_leader(facts);
-            let unwritable = [Phase::WaitingForMajority, Phase::ReadOnly].contains(&facts.phase);
+            let unwritable = facts.is_stalled();
             if leader.is_none() && unwritable {
                 return Err(unavailable(&facts.summary));
             }

@@ -5,6 +5,7 @@ mod full_disk;
 mod last_seat;
 mod lost_disk;
 mod muted_winner;
+mod old_signer;
 mod slow_disk;
 mod suspect;
 mod unseated;
