@@ -183,13 +183,17 @@ impl Engine {
             applied,
             closed: watch::channel(false).0,
         }));
-        tokio::spawn(let_go(Arc::downgrade(&engine.0)));
-        let clerk = clerk::serve(Arc::downgrade(&engine.0), settings.wallet, waiting);
-        tokio::spawn(clerk);
-        let interval = engine.0.out.heartbeat;
-        tokio::spawn(lease::send_heartbeats(Arc::downgrade(&engine.0), interval));
-        tokio::spawn(backfill::serve(Arc::downgrade(&engine.0)));
+        engine.spawn_tasks(settings.wallet, waiting);
         Ok(engine)
+    }
+
+    /// Each task ends when the engine is closed or dropped.
+    fn spawn_tasks(&self, wallet: Address, waiting: mpsc::Receiver<Waiting>) {
+        let engine = || Arc::downgrade(&self.0);
+        tokio::spawn(let_go(engine()));
+        tokio::spawn(clerk::serve(engine(), wallet, waiting));
+        tokio::spawn(lease::send_heartbeats(engine(), self.0.out.heartbeat));
+        tokio::spawn(backfill::serve(engine()));
     }
 
     /// With ages as of now.

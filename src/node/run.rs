@@ -91,6 +91,10 @@ pub async fn run_around(
     serve(config.into(), stop, inside).await
 }
 
+#[expect(
+    clippy::too_many_lines,
+    reason = "the order of a start is best read in one piece"
+)]
 async fn serve(
     options: Options,
     stop: watch::Receiver<bool>,

@@ -29,20 +29,16 @@ pub(crate) async fn run(board: Arc<Board>, desk: Arc<Desk>) {
             board.update(|facts| facts.in_office = false);
             board.wait(Phase::ReadOnly, stuck_disk("a blocked event loop"));
         }
-        match board.look(|facts| facts.is_stalled().then(|| facts.summary.clone())) {
-            Some(summary) => {
-                stalled_rounds += 1;
-                if stalled_rounds % REPEAT_EVERY_ROUNDS == ALERT_AFTER_ROUNDS {
-                    desk.raise(Topic::WritesStalled, &summary);
-                }
+        if let Some(summary) = board.look(|facts| facts.is_stalled().then(|| facts.summary.clone()))
+        {
+            stalled_rounds += 1;
+            if stalled_rounds % REPEAT_EVERY_ROUNDS == ALERT_AFTER_ROUNDS {
+                desk.raise(Topic::WritesStalled, &summary);
             }
-            None if board.look(|facts| facts.phase == Phase::Serving) => {
-                if std::mem::take(&mut stalled_rounds) >= ALERT_AFTER_ROUNDS {
-                    desk.raise(Topic::WritesResumed, "writes are committed again");
-                }
-            }
-            // Catching up, or leaving.
-            None => {}
+        } else if board.look(|facts| facts.phase == Phase::Serving)
+            && std::mem::take(&mut stalled_rounds) >= ALERT_AFTER_ROUNDS
+        {
+            desk.raise(Topic::WritesResumed, "writes are committed again");
         }
     }
 }

@@ -64,7 +64,7 @@ pub struct Fault {
     pub message: String,
     /// What the contract returned, usually as hex text.
     #[serde(default)]
-    data: Option<Value>,
+    data: Option<Box<Value>>,
 }
 
 /// Why a request failed, which decides whether it is repeated.

@@ -405,6 +405,10 @@ fn without_the_ballots_of_unseated_voters_three_of_four_elect_nobody() {
 
 /// These take minutes, so only `.ci/campaign model` runs them.
 #[test]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a campaign may search deeper than a test"
+)]
 fn deep_searches() {
     if std::env::var_os("SYNOD_MODEL_DEEP").is_none() {
         return println!("The deep searches need SYNOD_MODEL_DEEP=1.");
