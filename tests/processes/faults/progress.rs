@@ -6,7 +6,7 @@ use crate::support::volume::{Volume, may_mount};
 use crate::support::web::Receiver;
 use crate::support::{World, client, eventually, turn, turn_alone};
 use anyhow::{Context, Result, ensure};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use synod_chain::Wallet;
 use synod_devchain::DEV_KEYS;
 use synod_wire::Token;
@@ -95,7 +95,13 @@ async fn a_leader_with_a_hung_disk_is_replaced() -> Result<()> {
         let acknowledged = eventually(SOON, "a write is acknowledged", write).await;
         acknowledged.with_context(|| world.logs())
     };
-    acknowledges_after(Instant::now()).await?;
+    // The followers' disks keep committing until entry 8,192, where the leader's apply loop has to write too.
+    eventually(Duration::from_secs(240), "the log grows", async || {
+        let committed = world.status(1).await?["log"]["committed"].as_u64();
+        ensure!(committed >= Some(7_800), "{committed:?}");
+        Ok(())
+    })
+    .await?;
 
     let leader = world.leader(SOON).await?;
     let frozen = volumes[leader as usize - 1].freeze()?;
