@@ -176,7 +176,7 @@ pub(crate) async fn live(
     let (report_sender, reports) = mpsc::channel(REPORTS_MAX);
     let (sight_sender, sights) = mpsc::channel(SIGHTS_MAX);
     let attention = Arc::new(Attention::new(&config));
-    let look = Arc::clone(&attention.strangers);
+    let look = Arc::clone(&attention.unknown_peers);
     let hinting = tokio::spawn(Arc::clone(&attention).follow_handshakes(links.clone()));
     let watcher = Watcher {
         chain: chain.clone(),

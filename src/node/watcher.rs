@@ -261,7 +261,7 @@ impl Watcher {
             () = tokio::time::sleep(LOOK_EVERY) => {}
             () = self.driver.notified() => {}
             () = behind.notified() => {}
-            () = attention.strangers.notified() => {}
+            () = attention.unknown_peers.notified() => {}
         }
     }
 
@@ -287,7 +287,7 @@ impl Watcher {
                 _ = concern.changed() => continue,
                 () = self.driver.notified() => Reason::Member,
                 () = behind.notified() => Reason::Member,
-                () = attention.strangers.notified() => Reason::Stranger,
+                () = attention.unknown_peers.notified() => Reason::UnknownPeer,
             };
             schedule.hint(ms_since(epoch), hint);
         }

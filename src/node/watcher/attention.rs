@@ -25,8 +25,8 @@ pub(crate) struct Attention {
     pub(super) confirmations: u64,
     /// See [`Reason::Member`].
     pub members: Arc<Notify>,
-    /// See [`Reason::Stranger`].
-    pub strangers: Arc<Notify>,
+    /// See [`Reason::UnknownPeer`].
+    pub unknown_peers: Arc<Notify>,
     pub(super) concern: watch::Sender<Option<Reason>>,
     /// The block that a poll last found to be the newest, and when.
     newest: watch::Sender<Option<(Hash, Instant)>>,
@@ -83,7 +83,7 @@ impl Attention {
             let unknown = refused.iter().filter(|(why, _)| UNKNOWN_PEER.contains(why));
             let count: u64 = unknown.map(|(_, count)| *count).sum();
             if std::mem::replace(&mut known, count) != count {
-                self.strangers.notify_one();
+                self.unknown_peers.notify_one();
             }
         }
     }

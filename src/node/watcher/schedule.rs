@@ -30,7 +30,7 @@ const REFILL_MS: u64 = 20_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reason {
     /// An unauthenticated frame or handshake named a registration that this node does not know.
-    Stranger,
+    UnknownPeer,
     /// An admitted member, or a transaction of this node, suggests that the view is out of date.
     Member,
     /// A membership change is under way.
@@ -46,7 +46,7 @@ pub(crate) enum Reason {
 /// Whether a poll for this reason must deliver the newest block even if the contract has not changed. `None` is a
 /// routine poll.
 pub(crate) fn needs_newest_block(reason: Option<Reason>) -> bool {
-    reason > Some(Reason::Stranger)
+    reason > Some(Reason::UnknownPeer)
 }
 
 /// A finished poll.
@@ -169,7 +169,7 @@ impl Schedule {
         let pace_ms = match reason {
             // Confirmations come one block at a time.
             Reason::Membership => block_ms.min(self.idle_ms / 2).max(PACE_MIN_MS),
-            Reason::Stranger
+            Reason::UnknownPeer
             | Reason::Member
             | Reason::Endpoint
             | Reason::Suspicion

@@ -83,7 +83,7 @@ impl Synod {
             }),
             (
                 tolerant && u32::from(may.restarts.min(may.cold_ballots)) >= founders,
-                "a leader takes office after every node has restarted",
+                "a node becomes leader after every node has restarted",
                 |synod, s| {
                     let all_back = ids(synod.founders).all(|id| s.nodes[id].is_back());
                     all_back && ids(synod.founders).any(|id| s.in_office(id))

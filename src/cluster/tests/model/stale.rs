@@ -403,19 +403,19 @@ fn without_the_ballots_of_unseated_voters_three_of_four_elect_nobody() {
     fails(coarse(synod), Broken::UnseatedNotAsked, RECOVERS);
 }
 
-/// These take minutes, so only `.ci/campaign model` runs them.
+/// All but the first take minutes, so only `.ci/campaign model` runs them.
 #[test]
 #[expect(
     clippy::disallowed_methods,
     reason = "a campaign may search deeper than a test"
 )]
 fn deep_searches() {
+    a_third_voter_has_no_seat_yet();
     if std::env::var_os("SYNOD_MODEL_DEEP").is_none() {
-        return println!("The deep searches need SYNOD_MODEL_DEEP=1.");
+        return;
     }
     two_elections_with_cold_starts();
     a_reorganisation_and_two_elections();
     two_of_four_nodes_restart();
     a_fourth_voter_has_no_seat_yet();
-    a_third_voter_has_no_seat_yet();
 }

@@ -153,7 +153,7 @@ fn repeated_hints_back_off_and_a_later_one_is_served_at_once() {
 #[test]
 fn a_flood_of_hints_is_rate_limited_and_delays_neither_routine_polls_nor_an_election() {
     for block_ms in BLOCK_TIMES_MS {
-        for hint in [Reason::Stranger, Reason::Member] {
+        for hint in [Reason::UnknownPeer, Reason::Member] {
             let mut node = Node::new(block_ms);
             node.run(DAY_MS, &[hint]);
             let requests = node.requests;
@@ -171,9 +171,9 @@ fn a_flood_of_hints_is_rate_limited_and_delays_neither_routine_polls_nor_an_elec
 }
 
 #[test]
-fn strangers_cannot_use_up_the_budget_of_members() {
+fn unknown_peers_cannot_use_up_the_budget_of_members() {
     let mut node = Node::new(2_000);
-    node.run(DAY_MS, &[Reason::Stranger]);
+    node.run(DAY_MS, &[Reason::UnknownPeer]);
     node.schedule.hint(node.now, Reason::Member);
     assert!(node.polls_at_once_for(Reason::Member));
 }
@@ -206,7 +206,7 @@ fn progress_restores_the_budget_and_the_pace() {
 fn a_routine_poll_does_not_answer_the_hint_of_a_member() {
     let mut node = Node::new(2_000);
     node.schedule.hint(0, Reason::Member);
-    node.schedule.hint(0, Reason::Stranger);
+    node.schedule.hint(0, Reason::UnknownPeer);
     node.poll(None, false);
     assert!(node.polls_at_once_for(Reason::Member));
     node.poll(Some(Reason::Member), false);
