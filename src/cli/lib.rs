@@ -1,27 +1,13 @@
 //! The command line. The measured image needs only `synod node`. The simulator and the development chain, and with
 //! them `synod up`, `synod devnet` and `--join`, exist only with the feature `demo`.
 
-mod agent;
 mod api;
-#[cfg(feature = "demo")]
-mod bench;
-mod check;
-#[cfg(feature = "demo")]
-mod class;
 #[cfg(feature = "operator")]
 mod completions;
-mod compose;
 #[cfg(feature = "demo")]
-mod devnet;
-mod doctor;
-mod explain;
-mod findings;
-mod health;
-#[cfg(feature = "demo")]
-mod join;
+mod demo;
 mod kms;
-mod look;
-mod node;
+mod operate;
 mod options;
 mod output;
 #[cfg(feature = "operator")]
@@ -30,14 +16,13 @@ mod progress;
 #[cfg(feature = "demo")]
 mod prompt;
 mod status;
-#[cfg(feature = "demo")]
-mod up;
 mod verify;
 mod web;
-#[cfg(feature = "demo")]
-mod world;
 
 use clap::{ArgMatches, Command};
+#[cfg(feature = "demo")]
+use demo::{bench, devnet, up};
+use operate::{agent, check, compose, doctor, explain, health, inspect, node};
 use std::io::{ErrorKind, Write};
 use std::process::ExitCode;
 
@@ -161,7 +146,7 @@ fn command() -> Command {
         .subcommand(node::command())
         .subcommand(compose::command())
         .subcommand(health::command())
-        .subcommands(look::commands())
+        .subcommands(inspect::commands())
         .subcommand(check::command())
         .subcommand(doctor::command())
         .subcommand(explain::command())
@@ -222,7 +207,7 @@ fn run(matches: &ArgMatches) -> anyhow::Result<()> {
         Some(("node", args)) => node::run(args),
         Some(("compose", args)) => compose::run(args),
         Some(("health", args)) => health::run(args),
-        Some((name @ ("status" | "members"), args)) => look::run(name, args),
+        Some((name @ ("status" | "members"), args)) => inspect::run(name, args),
         Some(("check", args)) => check::run(args),
         Some(("doctor", args)) => doctor::run(args),
         Some(("explain", args)) => explain::run(args),

@@ -21,7 +21,7 @@ pub(crate) fn json_flag() -> Arg {
 /// One JSON value and a line's end, in ASCII: outside of it a terminal knows control characters too.
 pub(crate) fn json(value: &impl Serialize) -> anyhow::Result<String> {
     let text = serde_json::to_string_pretty(value)?;
-    Ok(crate::agent::ascii(&text) + "\n")
+    Ok(crate::operate::agent::ascii(&text) + "\n")
 }
 
 /// All of it; whoever closes our output ends the command.
@@ -129,7 +129,7 @@ mod tests {
         let answer = serde_json::json!({
             "value": 1, "instance_id": "", "is_leader": true, "applied_index": 1, "consistency": "\u{1b}]0;evil\u{7}\u{9b}2J",
         });
-        let why = serde_json::from_value::<synod_node::http::types::Counter>(answer);
+        let why = serde_json::from_value::<synod_api::types::Counter>(answer);
         let why = anyhow::Error::new(why.expect_err("no such consistency"));
         let text = told(&why.context("first\nsecond"));
         assert!(text.starts_with("first\nsecond: "), "{text:?}");

@@ -1,6 +1,7 @@
 //! The node's configuration, from a configuration file, flags, environment variables and defaults. Every value keeps
 //! its origin, and all errors are reported at once.
 
+pub(crate) mod advertised;
 mod appraisal;
 mod certificate;
 mod chain;
@@ -13,19 +14,18 @@ mod measured;
 mod network;
 mod options;
 mod resolver;
+pub(crate) mod simulator;
 mod sources;
 mod token;
 mod tuning;
+
+pub use token::TokenHash;
 
 pub use fault::{Fault, Faults};
 pub use options::Options;
 pub use sources::{from_environment, variables};
 
-use crate::advertised;
-use crate::endpoint::Gateways;
-use crate::fixture::NodeName;
-use crate::http::{Certificate, TokenHash};
-use crate::ways::Transport;
+use crate::config::simulator::NodeName;
 use forms::shown;
 use measured::Measured;
 use resolver::Resolver;
@@ -37,6 +37,9 @@ use synod_attest::Policy;
 use synod_chain::Roots;
 use synod_cluster::Settings as Timing;
 use synod_ledger::Settings as TradeSettings;
+use synod_net::certificate::Certificate;
+use synod_net::endpoint::Gateways;
+use synod_net::paths::Transport;
 use synod_wire::{Address, ClusterId, Token, Wh};
 
 /// What was said, by option name (`token`, `rpc`, …); nothing is believed yet.

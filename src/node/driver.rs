@@ -2,38 +2,55 @@
 //! `cluster` and `ledger`, and leaves as effects that are performed in one place. The driver decides nothing.
 //! Its other halves: `hearing` (what comes), `seeing` (what the contract says), `speak` (what leaves), `trading` (the ledger's part), `shown` (what people see).
 
-use crate::admission::{Change, Standing, errand};
-use crate::alarms::Alarms;
-use crate::beats::Beats;
-use crate::book::Book;
-use crate::boot::{Identity, Membership};
+pub(crate) mod alarms;
+mod baseline;
+pub mod commands;
+mod contract_view;
+pub mod departure;
+pub(crate) mod fencing;
+mod inbound;
+mod outbound;
+pub(crate) mod probes;
+mod publish;
+pub(crate) mod quorum;
+pub(crate) mod stalls;
+pub mod tasks;
+mod trading;
+pub(crate) mod watchdog;
+
 use crate::clock::Clock;
 use crate::config::Config;
-use crate::courier::Waiting;
-use crate::desk::{Alert, Ask, Desk};
-use crate::disk::{Disk, Outbox};
-use crate::errands::{Errands, Report};
-use crate::facts::Board;
-use crate::fence::Outgoing;
-use crate::lines;
-use crate::links::LinkPeer;
-use crate::majority::Majority;
-use crate::metrics::Metrics;
-use crate::partings::Partings;
-use crate::porter::Porter;
-use crate::post::Post;
-use crate::probes::Probes;
-use crate::stalls::Stalls;
-use crate::trading::Unkept;
-use crate::udp::{Datagram, Udp};
-use crate::watcher::{Attention, Sight};
-use crate::ways::{Way, Ways};
+use crate::contract::removals::Removals;
+use crate::contract::watcher::{Attention, Sight};
+use crate::datadir::{DataDir, Outbox};
+use crate::driver::alarms::Alarms;
+use crate::driver::commands::{Ask, CommandQueue};
+use crate::driver::fencing::Outgoing;
+use crate::driver::probes::Probes;
+use crate::driver::quorum::Majority;
+use crate::driver::stalls::Stalls;
+use crate::driver::tasks::{BackgroundTasks, Report};
+use crate::driver::trading::Unkept;
+use crate::identity::boot::{Identity, Membership};
+use crate::observe::alerts::Alert;
+use crate::observe::messages;
+use crate::observe::metrics::Metrics;
+use crate::observe::status::SharedStatus;
+use crate::peers::admission::{Change, Standing, errand};
+use crate::peers::directory::PeerDirectory;
+use crate::peers::heartbeats::Heartbeats;
+use crate::peers::packet_filter::PacketFilter;
+use crate::peers::raft_transport::Waiting;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use synod_cluster::{Cluster, Effect, EngineFacts, Event, Health, Mute, Notice};
 use synod_counter::{Engine, Gate, Recovery, Role as EngineRole, RosterAt};
 use synod_ledger::{Hearsay, Ledger};
+use synod_net::links::LinkPeer;
+use synod_net::paths::{PathSelector, PeerPath};
+use synod_net::send_queue::SendQueues;
+use synod_net::udp::{Datagram, Udp};
 use synod_wire::group::FrameKey;
 use synod_wire::message::Join;
 use synod_wire::seal::{Opener, Sealer, Windows};
@@ -68,17 +85,17 @@ pub struct Driver {
     pub(crate) config: Arc<Config>,
     pub(crate) identity: Arc<Identity>,
     pub(crate) membership: Membership,
-    pub(crate) board: Arc<Board>,
+    pub(crate) board: Arc<SharedStatus>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) clock: Clock,
-    pub(crate) book: Arc<Book>,
+    pub(crate) book: Arc<PeerDirectory>,
     pub(crate) engine: Engine,
     pub(crate) gate: Arc<Gate>,
     pub(crate) udp: Arc<Udp>,
-    pub(crate) post: Post,
-    pub(crate) ways: Ways,
-    pub(crate) disk: Arc<Disk>,
-    pub(crate) desk: Arc<Desk>,
+    pub(crate) post: SendQueues,
+    pub(crate) ways: PathSelector,
+    pub(crate) disk: Arc<DataDir>,
+    pub(crate) desk: Arc<CommandQueue>,
     pub(crate) cluster: Cluster,
     pub(crate) ledger: Ledger,
     /// What we say when we join.
@@ -97,7 +114,7 @@ pub struct Driver {
     /// When somebody will have waited for the outbox for long enough.
     pub(crate) sync_at: Option<u64>,
     /// Which heartbeats are news.
-    pub(crate) beats: Beats,
+    pub(crate) beats: Heartbeats,
     /// When a fault of a member is said again.
     pub(crate) refusals_said: BTreeMap<(Token, &'static str), u64>,
     pub(crate) sealer: Sealer,
@@ -106,8 +123,8 @@ pub struct Driver {
     pub(crate) opener: Opener,
     pub(crate) windows: Windows,
     /// Looks at datagrams before us.
-    pub(crate) porter: Arc<Porter>,
-    pub(crate) errands: Errands,
+    pub(crate) porter: Arc<PacketFilter>,
+    pub(crate) errands: BackgroundTasks,
     /// Asks for a poll of the chain on behalf of an unknown sender.
     pub(crate) look: Arc<Notify>,
     pub(crate) attention: Arc<Attention>,
@@ -130,7 +147,7 @@ pub struct Driver {
     /// Entries that did not fit, until people know of them.
     pub(crate) alarms: Alarms,
     /// Members that are gone, for whoever trades with them.
-    pub(crate) partings: Partings,
+    pub(crate) partings: Removals,
     /// We were in office when we looked last.
     pub(crate) led: bool,
     /// Who waits for word about the election that he called.
@@ -179,7 +196,7 @@ impl Driver {
                 1.. = from.datagrams.recv_many(&mut datagrams, DATAGRAMS_AT_ONCE) => {
                     datagrams.drain(..).for_each(|datagram| self.hear_datagram(&datagram));
                 }
-                Some(waiting) = from.frames.recv() => self.hear(&waiting.frame, Way::Link, None),
+                Some(waiting) = from.frames.recv() => self.hear(&waiting.frame, PeerPath::Link, None),
                 Some(peer) = from.refused.recv() => {
                     let gone = Event::Refused(peer.token, peer.incarnation);
                     self.cluster.handle(self.clock.now_ms(), gone);
@@ -248,7 +265,7 @@ impl Driver {
                 format!("node {now} is the leader")
             });
             let text = format!("no longer the leader: in term {term}, {now}");
-            self.desk.alert(Alert::Deposed, &text);
+            self.desk.notifier.alert(Alert::Deposed, &text);
         }
     }
 
@@ -284,8 +301,10 @@ impl Driver {
     /// Somebody's evidence was judged.
     fn standing_changed(&mut self, change: &Change) {
         let loudness = match change.standing {
-            Standing::Admitted => lines::Loudness::Debug,
-            Standing::Pending | Standing::Refused | Standing::Unattested => lines::Loudness::Warn,
+            Standing::Admitted => messages::Severity::Debug,
+            Standing::Pending | Standing::Refused | Standing::Unattested => {
+                messages::Severity::Warn
+            }
         };
         self.say(loudness, &errand::line(change));
         // whoever was kept out may have had something to say
@@ -365,7 +384,7 @@ impl Driver {
             }
             Report::CannotPay { term, why } => {
                 // a day's limit shows in no balance: nobody else would tell
-                self.desk.alert(Alert::GasLow, &why);
+                self.desk.notifier.alert(Alert::GasLow, &why);
                 let now = self.clock.now_ms();
                 self.cluster.handle(now, Event::CannotPay(term));
             }
@@ -432,10 +451,12 @@ impl Driver {
             }
             self.publish_now();
         }
-        let (loudness, text) = lines::of_cluster(self.cluster.leader(), notice);
+        let (loudness, text) = messages::of_cluster(self.cluster.leader(), notice);
         match notice {
-            Notice::Suspected(token) => self.desk.alert(Alert::Suspected(*token), &text),
-            Notice::OlderDisk { token, .. } => self.desk.alert(Alert::OlderDisk(*token), &text),
+            Notice::Suspected(token) => self.desk.notifier.alert(Alert::Suspected(*token), &text),
+            Notice::OlderDisk { token, .. } => {
+                self.desk.notifier.alert(Alert::OlderDisk(*token), &text)
+            }
             // A member falls silent when the contract ends its registration.
             Notice::Failed(_) | Notice::Left(_) => self.attention.ask(),
             _ => {}
@@ -457,14 +478,14 @@ impl Driver {
     }
 
     /// A line for people: in the log, and above every prompt.
-    pub(crate) fn say(&self, loudness: lines::Loudness, text: &str) {
+    pub(crate) fn say(&self, loudness: messages::Severity, text: &str) {
         let line = format!("Node {}: {text}", self.config.token);
         match loudness {
-            lines::Loudness::Warn => tracing::warn!("{line}"),
-            lines::Loudness::Info => tracing::info!("{line}"),
-            lines::Loudness::Debug => return tracing::debug!("{line}"),
+            messages::Severity::Warn => tracing::warn!("{line}"),
+            messages::Severity::Info => tracing::info!("{line}"),
+            messages::Severity::Debug => return tracing::debug!("{line}"),
         }
-        self.desk.say(line);
+        self.desk.notifier.say(line);
     }
 
     async fn leave(&mut self) {

@@ -1,60 +1,24 @@
-//! One node: configuration, driver loop, sockets, files, clock. The only crate with tasks; it decides
-//! nothing that `cluster`, `ledger` and `counter` could decide without it.
+//! A Synod node. It connects the pure protocol cores (`synod-cluster`, `synod-ledger`) and the replicated log to
+//! sockets, files, the guest agent and the membership contract. [`run`] starts one.
+//!
+//! Each module depends only on those that come before it: `clock`, `config`, `datadir`, `observe`, `contract`,
+//! `identity`, `peers`, `driver`, `http`, `run`.
 
-pub mod admission;
-pub mod adoption;
-mod advertised;
-mod alarms;
-pub mod attester;
-pub mod backend;
-mod backoff;
-mod beats;
-pub mod book;
-pub mod boot;
-pub mod catalogue;
 pub mod clock;
+mod compat;
 pub mod config;
-pub mod control;
-pub mod courier;
-pub mod departure;
-pub mod desk;
-pub mod disk;
+pub mod contract;
+pub mod datadir;
 pub mod driver;
-pub mod endpoint;
-pub mod errands;
-pub mod events;
-pub mod facts;
-mod fence;
-mod fixture;
-pub mod gas;
-mod hearing;
 pub mod http;
-pub mod lines;
-pub mod links;
-mod live;
-mod majority;
-pub mod metrics;
-mod partings;
-mod porter;
-pub mod post;
-mod probes;
-pub mod renewal;
+pub mod identity;
+pub mod observe;
+pub mod peers;
 pub mod run;
 #[cfg(test)]
 mod sample;
-mod seeing;
-mod shown;
-mod speak;
-mod stalls;
-pub mod tcb;
-pub mod tls;
-mod trading;
-pub mod udp;
-mod watchdog;
-pub mod watcher;
-pub mod ways;
-pub mod webhook;
-mod witness;
 
+#[doc(hidden)]
+pub use compat::*;
 pub use config::{Config, Fault, Faults, Options, Origin, SOURCES, Said, check_measured};
 pub use run::{Inside, NodeError, run, run_around, run_with};

@@ -1,26 +1,30 @@
 //! One node from start to stop, in order. What can fail at the start fails before anybody is told of us.
 
-use crate::adoption::Adoption;
-use crate::backend::NodeBackend;
-use crate::boot::{self, BootError, Identity};
+mod member;
+
 use crate::clock::Clock;
+use crate::config::simulator::DEVELOPMENT_CHAIN;
 use crate::config::{Config, Fault, Faults, Options};
-use crate::control;
-use crate::desk::Desk;
-use crate::disk::Disk;
+use crate::datadir::DataDir;
 use crate::driver::Ended;
-use crate::facts::Board;
-use crate::fixture::DEVELOPMENT_CHAIN;
+use crate::driver::commands::CommandQueue;
 use crate::http;
-use crate::http::{Access, Callers, Certificates};
-use crate::links::{LinkError, LinkListener, Links};
-use crate::live::{Parts, live};
-use crate::metrics::Metrics;
-use crate::tls::{TlsFault, TlsIdentity};
-use crate::udp::{Udp, UdpSettings};
-use crate::ways::Transport;
+use crate::http::backend::NodeBackend;
+use crate::http::control;
+use crate::http::{Access, Callers};
+use crate::identity::adoption::Adoption;
+use crate::identity::boot;
+use crate::identity::boot::{BootError, Identity};
+use crate::observe::metrics::Metrics;
+use crate::observe::status::SharedStatus;
+use crate::run::member::{Parts, live};
 use std::sync::Arc;
 use synod_counter::{Engine, Files, OpenError};
+use synod_net::certificate::Certificates;
+use synod_net::links::{LinkError, LinkListener, Links};
+use synod_net::paths::Transport;
+use synod_net::tls::{TlsFault, TlsIdentity};
+use synod_net::udp::{Udp, UdpSettings};
 use synod_wire::ballot::Domain;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -54,7 +58,7 @@ pub enum NodeError {
     Broken(String),
     /// The control socket.
     #[error(transparent)]
-    Control(#[from] crate::control::ControlError),
+    Control(#[from] crate::http::control::ControlError),
 }
 
 /// Sockets, bound before anything else: a taken port is a fault of the configuration.
@@ -101,18 +105,18 @@ async fn serve(
     inside: impl FnOnce(Inside) + Send + 'static,
 ) -> Result<(), NodeError> {
     let (mut config, rollback_tolerance) = (options.config, options.rollback_tolerance);
-    let (desk, asks) = Desk::new();
+    let (desk, asks) = CommandQueue::new();
     let desk = Arc::new(desk);
     let stop = either(stop, desk.quitting());
     let clock = Clock::start();
     let disk =
-        Disk::open(&config.data_dir, config.cluster(), config.token).map_err(BootError::from)?;
+        DataDir::open(&config.data_dir, config.cluster(), config.token).map_err(BootError::from)?;
     let disk = Arc::new(disk);
     let adoption = Arc::new(Adoption::open(Arc::clone(&disk)).map_err(BootError::from)?);
     let doors = open_doors(&mut config).await?;
     let config = Arc::new(config);
     let (tls, certificates) = this_boots_tls(&config)?;
-    let board = Arc::new(Board::default());
+    let board = Arc::new(SharedStatus::default());
     board.show_rollback_tolerance(rollback_tolerance);
     let metrics = Arc::new(Metrics::default());
     let backend = Arc::new(NodeBackend::new(

@@ -10,6 +10,8 @@ const ARROWS: &[(&str, &[&str])] = &[
         "cli",
         &[
             "node",
+            "api",
+            "net",
             "chain",
             "agent",
             "collateral",
@@ -23,6 +25,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "node",
         &[
+            "api",
+            "net",
             "counter",
             "cluster",
             "ledger",
@@ -36,6 +40,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("counter", &["ledger", "wire"]),
     ("cluster", &["wire"]),
+    ("net", &["attest", "input", "wire"]),
+    ("api", &["wire"]),
     ("ledger", &["wire"]),
     ("chain", &["wire", "input"]),
     ("agent", &["attest"]),

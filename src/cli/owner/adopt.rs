@@ -12,8 +12,8 @@ use anyhow::{Context, ensure};
 use clap::{Arg, ArgMatches, Command};
 use synod_chain::governance::Decision;
 use synod_chain::{Chain, in_ether};
-use synod_node::adoption::Asked;
-use synod_node::gas;
+use synod_node::contract::gas;
+use synod_node::identity::adoption::Asked;
 use synod_wire::{Address, Token};
 
 pub(super) fn command(token: Arg) -> Command {
@@ -156,7 +156,7 @@ async fn by_signature(chain: &Chain, args: &ArgMatches, asked: &Asked) -> anyhow
     let Some(signature) = signature else {
         return Ok(());
     };
-    let signed = synod_node::adoption::signed(chain, asked, &signature).await?;
+    let signed = synod_node::identity::adoption::signed(chain, asked, &signature).await?;
     ensure!(
         signed,
         "this is not the signature of {} for the message above ({} bytes given). Sign exactly that message",
@@ -170,7 +170,7 @@ async fn by_signature(chain: &Chain, args: &ArgMatches, asked: &Asked) -> anyhow
     );
     let told = waiting(args, node::ANSWER, node::adopt(args, url, &signature)).await?;
     say!("response   {told}");
-    let gas_wei = synod_node::gas::first_wei(chain).await?;
+    let gas_wei = synod_node::contract::gas::first_wei(chain).await?;
     say!(
         "next       synod contract fund {} --value {}",
         asked.wallet,

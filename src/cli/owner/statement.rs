@@ -7,8 +7,8 @@ use anyhow::{Context, ensure};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use reqwest::Method;
 use serde::Serialize;
+use synod_api::types::{Balances, Trade, TradeStatus, TradesPage};
 use synod_attest::date::utc;
-use synod_node::http::types::{Balances, Trade, TradeStatus, TradesPage};
 use synod_wire::Wh;
 
 /// Of a thousand trades each.
@@ -93,7 +93,7 @@ fn csv_line(row: &[String]) -> String {
 }
 
 fn json_line(row: &Row<'_>) -> serde_json::Result<String> {
-    Ok(crate::agent::ascii(&serde_json::to_string(row)?) + "\n")
+    Ok(crate::operate::agent::ascii(&serde_json::to_string(row)?) + "\n")
 }
 
 /// Credits that moved, as one side sees it.

@@ -1,7 +1,7 @@
 //! Messages of EIP-712 as wallets want them (`eth_signTypedData_v4`): the digest that a wallet makes of this JSON is the one that contract and node check.
 
 use serde_json::{Value, json};
-use synod_node::adoption::Asked;
+use synod_node::identity::adoption::Asked;
 use synod_wire::Request;
 use synod_wire::ballot::Domain;
 

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use synod_node::http::types::{Balances, ClockView, Members, Status, TradeEnd, TradesPage};
+use synod_api::types::{Balances, ClockView, Members, Status, TradeEnd, TradesPage};
 use synod_wire::trade::Side;
 use synod_wire::{Terms, TradeId, Wh};
 use tokio::net::UnixStream;

@@ -360,7 +360,7 @@ mod tests {
     use std::path::Path;
     use std::sync::mpsc::channel;
     use std::sync::{Arc, Mutex};
-    use synod_node::http::types::{Balances, Status, Trade, TradeEnd, TradesPage};
+    use synod_api::types::{Balances, Status, Trade, TradeEnd, TradesPage};
     use tokio::net::UnixListener;
 
     const APPLIED: u64 = 7;

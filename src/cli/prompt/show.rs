@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 use std::fmt::Write;
-use synod_node::http::types::{
+use synod_api::types::{
     Balances, ClockView, Member, Members, Status, Trade, TradeStatus, TradesPage,
 };
 use synod_wire::Wh;

@@ -1,7 +1,7 @@
 //! The options of `synod verify`. They are validated, and their files are read, before anything is contacted.
 
 use super::ask::Target;
-use crate::agent::{fixed, report_data, typed_path};
+use crate::operate::agent::{fixed, report_data, typed_path};
 use anyhow::{Context, anyhow, ensure};
 use clap::{Arg, ArgAction, ArgMatches, Command, builder::ValueParser};
 use std::io::Read;

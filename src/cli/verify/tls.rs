@@ -8,7 +8,7 @@ use reqwest::{Client, Response};
 /// A client that accepts any certificate whose key signs the handshake.
 #[cfg(feature = "tls")]
 pub(super) fn client() -> anyhow::Result<Client> {
-    let config = synod_node::tls::TlsIdentity::generate()?.dialling(None, true)?;
+    let config = synod_net::tls::TlsIdentity::generate()?.dialling(None, true)?;
     let mut config = std::sync::Arc::unwrap_or_clone(config);
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     let builder = crate::web::client()?.tls_backend_preconfigured(config);
@@ -22,7 +22,7 @@ pub(super) fn key_hash(response: &Response) -> anyhow::Result<[u8; 32]> {
     let info = response.extensions().get::<reqwest::tls::TlsInfo>();
     let certificate = info.and_then(reqwest::tls::TlsInfo::peer_certificate);
     let certificate = certificate.context("the server presented no TLS certificate")?;
-    Ok(synod_node::tls::spki_hash(&certificate.into())?.0)
+    Ok(synod_net::tls::spki_hash(&certificate.into())?.0)
 }
 
 pub(super) const UNSUPPORTED: &str =

@@ -1,7 +1,7 @@
 //! The verdict for programs: one JSON object, every value at full length, ASCII.
 
 use super::{Report, options::Options, subject::Format, tree};
-use crate::agent::ascii;
+use crate::operate::agent::ascii;
 use serde_json::{Value, json};
 use synod_attest::{Age, Class};
 

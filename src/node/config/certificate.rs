@@ -1,8 +1,8 @@
 //! TLS on the API's port: this boot's own certificate, or the operator's from files.
 
 use super::resolver::Resolver;
-use crate::http::{Certificate, CertificateFiles};
 use std::path::PathBuf;
+use synod_net::certificate::{Certificate, CertificateFiles};
 
 impl Resolver<'_> {
     /// None: requests are not encrypted here, though a gateway before this node may do so.
@@ -46,7 +46,7 @@ impl Resolver<'_> {
 mod tests {
     use crate::config::tests::{none, said};
     use crate::config::{Config, Faults};
-    use crate::http::Certificate;
+    use synod_net::certificate::Certificate;
 
     #[test]
     fn a_certificate_is_this_boots_own_or_a_pair_of_files_that_fit() {

@@ -2,7 +2,7 @@
 
 use super::forms::shown;
 use super::resolver::{Resolver, Value};
-use crate::fixture::DEVELOPMENT_CHAIN;
+use crate::config::simulator::DEVELOPMENT_CHAIN;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use synod_wire::Address;

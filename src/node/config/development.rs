@@ -1,7 +1,7 @@
 //! Options that exist for development on simulators, and are refused where something is at stake.
 
 use super::resolver::{Resolver, Value};
-use crate::fixture::{DEVELOPMENT_CHAIN, NodeName};
+use crate::config::simulator::{DEVELOPMENT_CHAIN, NodeName};
 
 impl Resolver<'_> {
     pub(super) fn node_name(&mut self, chain_id: Option<u64>) -> Option<NodeName> {

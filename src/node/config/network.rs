@@ -3,12 +3,12 @@
 use super::forms::{ip, shown};
 use super::measured;
 use super::resolver::{Resolver, Value};
-use crate::advertised::ApiUrl;
-use crate::endpoint::Gateways;
-use crate::fixture::DEVELOPMENT_CHAIN;
+use crate::config::simulator::DEVELOPMENT_CHAIN;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use synod_chain::{Roots, SCHEMES};
+use synod_net::endpoint::ApiUrl;
+use synod_net::endpoint::Gateways;
 use synod_wire::Token;
 
 /// Endpoints of the chain that are asked, at most.

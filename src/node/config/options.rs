@@ -2,7 +2,7 @@
 
 use super::resolver::Resolver;
 use super::{Config, Fault, Faults, Said};
-use crate::fixture::DEVELOPMENT_CHAIN;
+use crate::config::simulator::DEVELOPMENT_CHAIN;
 use synod_cluster::RollbackTolerance;
 
 const ROLLBACK_TOLERANCE: &str = "rollback-tolerance";

@@ -4,13 +4,13 @@
 use super::measured::Measured;
 use super::network::loopback_notice;
 use super::{Config, Fault, Origin, SOURCES, Said};
-use crate::advertised::ApiUrl;
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
+use synod_net::endpoint::ApiUrl;
 use synod_wire::{Address, Token};
 
 /// The largest integer that JavaScript reads exactly.

@@ -2,8 +2,34 @@
 
 use super::measured;
 use super::resolver::Resolver;
-use crate::http::TokenHash;
+use sha2::{Digest, Sha256};
 use std::path::Path;
+
+/// A shorter token could be guessed.
+const TOKEN_LEN: std::ops::RangeInclusive<usize> = 32..=512;
+
+/// What an operator's token is compared with; the token itself is not kept.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TokenHash([u8; 32]);
+
+impl TokenHash {
+    /// Of 32 to 512 characters without spaces.
+    pub fn of(token: &str) -> Option<Self> {
+        let fits = TOKEN_LEN.contains(&token.len()) && token.bytes().all(|c| c.is_ascii_graphic());
+        fits.then(|| Self::digest(token))
+    }
+
+    fn digest(token: &str) -> Self {
+        Self(Sha256::digest(token).into())
+    }
+
+    /// Is it this one? The hashes are compared, so the time that it takes says nothing about the token.
+    pub(crate) fn shown(&self, said: Option<(&str, &str)>) -> bool {
+        said.is_some_and(|(scheme, token)| {
+            scheme.eq_ignore_ascii_case("bearer") && Self::digest(token) == *self
+        })
+    }
+}
 
 impl Resolver<'_> {
     /// The hash of the token, and whether a token is configured at all, even one that is invalid or not known yet.
@@ -65,9 +91,9 @@ fn is_path(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use crate::config::TokenHash;
     use crate::config::tests::{none, said};
     use crate::config::{Config, Faults};
-    use crate::http::TokenHash;
 
     const TOKEN: &str = "0123456789ABCDEF0123456789abcdef";
 

@@ -3,17 +3,17 @@
 //! signature (`signed`).
 
 use super::guard::Guard;
-use super::problem::Problem;
 use super::rates::{Rates, Subject, Turn};
 use super::server::Asker;
 use super::signed::{Claim, SCHEME, Signers};
 use super::{Shared, idempotency};
-use crate::catalogue::TOKEN_MISSING;
+use crate::config::TokenHash;
 use axum::extract::Request;
 use axum::http::{HeaderMap, Method, header};
-use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use synod_api::errors::TOKEN_MISSING;
+use synod_api::problem::Problem;
 use synod_wire::Address;
 use synod_wire::ballot::Domain;
 
@@ -41,32 +41,6 @@ const SELF_SIGNED: &str = "/adoption";
 /// What only the token's owner may write, or whoever is the node's own user on its machine: an operator, or whoever took his token, must not give up
 /// what others lost.
 const OWNERS: &str = "/recovery";
-/// Shorter ones could be tried out.
-const TOKEN_LEN: std::ops::RangeInclusive<usize> = 32..=512;
-
-/// What an operator's token is compared with; the token itself is not kept.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TokenHash([u8; 32]);
-
-impl TokenHash {
-    /// Of 32 to 512 characters without spaces.
-    pub fn of(token: &str) -> Option<Self> {
-        let fits = TOKEN_LEN.contains(&token.len()) && token.bytes().all(|c| c.is_ascii_graphic());
-        fits.then(|| Self::digest(token))
-    }
-
-    fn digest(token: &str) -> Self {
-        Self(Sha256::digest(token).into())
-    }
-
-    /// Is it this one? The hashes are compared, so the time that it takes says nothing about the token.
-    fn shown(&self, said: Option<(&str, &str)>) -> bool {
-        said.is_some_and(|(scheme, token)| {
-            scheme.eq_ignore_ascii_case("bearer") && Self::digest(token) == *self
-        })
-    }
-}
-
 /// The one `Authorization`: its scheme and the rest.
 fn authorization(headers: &HeaderMap) -> Option<(&str, &str)> {
     let mut all = headers.get_all(header::AUTHORIZATION).iter();

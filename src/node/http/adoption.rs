@@ -3,12 +3,12 @@
 
 use super::Shared;
 use super::object::{self, Object};
-use super::problem::Problem;
-use crate::catalogue::{BAD_ADOPTION, NO_ADOPTION_AWAITED, NOT_NOW, NOT_THE_OWNER};
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
 use serde_json::{Value, json};
+use synod_api::errors::{BAD_ADOPTION, NO_ADOPTION_AWAITED, NOT_NOW, NOT_THE_OWNER};
+use synod_api::problem::Problem;
 
 /// Longest signature of a wallet that is a contract (EIP-1271), in bytes.
 const SIGNATURE_LEN_MAX: usize = 4_096;

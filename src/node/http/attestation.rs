@@ -2,15 +2,15 @@
 //! the other, the node's own first; who asks too often is told when to come again.
 
 use super::Shared;
-use super::problem::Problem;
 use super::query::Parameters;
 use super::server::Caller;
-use crate::attester::ChallengeRefused;
-use crate::catalogue::{BAD_QUERY, NO_QUOTE, TOO_MANY_QUOTES};
+use crate::identity::attester::ChallengeRefused;
 use axum::Extension;
 use axum::extract::State;
 use axum::http::{Uri, header};
 use axum::response::{IntoResponse, Response};
+use synod_api::errors::{BAD_QUERY, NO_QUOTE, TOO_MANY_QUOTES};
+use synod_api::problem::Problem;
 
 pub(super) const USAGE: &str =
     "Send nonce= with 64 hex digits (32 random bytes that you generate).";

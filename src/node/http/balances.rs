@@ -1,9 +1,10 @@
 //! `GET /balances`: everybody's credits, as fresh as `fresh` says; 503 while muted.
 
 use super::fresh::Answerable;
-use super::{Shared, tag, types};
+use super::{Shared, tag};
 use axum::extract::State;
 use axum::response::Response;
+use synod_api::types;
 
 pub(super) async fn show(
     State(backend): State<Shared>,

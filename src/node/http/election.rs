@@ -1,11 +1,11 @@
 //! `POST /election`: the leader in office hands over to the highest id that keeps up, or is confirmed; answered when it is decided.
 
 use super::Shared;
-use super::problem::Problem;
-use crate::catalogue::NO_ELECTION;
 use axum::Json;
 use axum::extract::State;
 use serde_json::{Value, json};
+use synod_api::errors::NO_ELECTION;
+use synod_api::problem::Problem;
 
 pub(super) async fn call(State(backend): State<Shared>) -> Result<Json<Value>, Problem> {
     match backend.call_election().await {

@@ -1,16 +1,16 @@
-//! `GET /events`: what happens here, as it happens, without an end (`crate::events`). It begins behind the event that `Last-Event-ID` names.
+//! `GET /events`: what happens here, as it happens, without an end (`crate::observe::events`). It begins behind the event that `Last-Event-ID` names.
 
-use super::problem::Problem;
 use super::server::{Caller, Connection};
 use super::{Reader, Shared};
-use crate::catalogue::TOO_MANY_READERS;
-use crate::events::{LISTENERS_HERE_MAX, LISTENERS_MAX, Listener};
+use crate::observe::events::{LISTENERS_HERE_MAX, LISTENERS_MAX, Listener};
 use axum::Extension;
 use axum::body::{Body, Bytes};
 use axum::extract::State;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use std::convert::Infallible;
+use synod_api::errors::TOO_MANY_READERS;
+use synod_api::problem::Problem;
 use tokio::sync::watch;
 
 /// A browser comes back by itself; others may want to know when.

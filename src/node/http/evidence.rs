@@ -2,11 +2,11 @@
 //! (`synod verify`); the `ETag` is that hash.
 
 use super::Shared;
-use super::problem::Problem;
-use crate::catalogue::NOT_REGISTERED;
 use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
+use synod_api::errors::NOT_REGISTERED;
+use synod_api::problem::Problem;
 
 pub(super) async fn show(State(backend): State<Shared>) -> Result<Response, Problem> {
     let document = backend.evidence().ok_or_else(|| {

@@ -1,26 +1,14 @@
 //! Read consistency: `consistency=` and `min_index=`. By default the leader serves linearizable reads, and other nodes
 //! serve local reads. Every read of replicated state passes through here.
 
-use super::problem::Problem;
 use super::query::Parameters;
 use super::{Shared, readable};
-use crate::catalogue::NOT_FRESH;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
-use serde::{Deserialize, Serialize};
+use synod_api::errors::NOT_FRESH;
+use synod_api::problem::Problem;
+use synod_api::types::Consistency;
 use synod_wire::TraceContext;
-
-/// The consistency of a read.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(rename_all = "lowercase")]
-pub enum Consistency {
-    /// This node's state at `applied_index`, which may be stale.
-    #[default]
-    Local,
-    /// Includes every write that was acknowledged before the request.
-    Linearizable,
-}
 
 /// What has to be applied before the answer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

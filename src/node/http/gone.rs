@@ -1,8 +1,8 @@
 //! Routes of the prototype that are not coming back: whoever reached the port spent the operator's money with
 //! them. 410, whatever the method, with what does the same now.
 
-use super::problem::Problem;
-use crate::catalogue::DROPPED;
+use synod_api::errors::DROPPED;
+use synod_api::problem::Problem;
 
 const WHY: &str = "This route was removed because it let any client spend the operator's funds";
 

@@ -4,13 +4,9 @@
 //! none of the latter two.
 
 use super::access::Keeper;
-use super::problem::Problem;
 use super::rates::Turn;
 use super::server::Asker;
 use super::signed::Claim;
-use crate::catalogue::{
-    BODY_REFUSED, BODY_TOO_SLOW, CROSS_SITE, FOREIGN_ORIGIN, NO_ANSWER, UNKNOWN_HOST,
-};
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, header};
@@ -19,6 +15,10 @@ use axum::response::{IntoResponse, Response};
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
+use synod_api::errors::{
+    BODY_REFUSED, BODY_TOO_SLOW, CROSS_SITE, FOREIGN_ORIGIN, NO_ANSWER, UNKNOWN_HOST,
+};
+use synod_api::problem::Problem;
 
 /// Longest request body.
 pub(super) const BODY_LEN_MAX: usize = 64 << 10;

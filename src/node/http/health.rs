@@ -1,8 +1,9 @@
 //! `GET /health`: the process answers, as in the prototype. Whether the node can do its work says `/status`.
 
-use super::{Shared, types};
+use super::Shared;
 use axum::Json;
 use axum::extract::State;
+use synod_api::types;
 
 pub(super) async fn show(State(backend): State<Shared>) -> Json<types::Health> {
     let instance_id = backend.counter().instance_id;

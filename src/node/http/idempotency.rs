@@ -1,10 +1,10 @@
 //! Requests that may be sent again: by a name that the client gives them, in the header `Idempotency-Key`
 //! (draft-ietf-httpapi-idempotency-key-header) or as `"key"` in the body, which a signature covers.
 
-use super::problem::Problem;
-use crate::catalogue::BAD_KEY;
 use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;
+use synod_api::errors::BAD_KEY;
+use synod_api::problem::Problem;
 
 /// The header that brings one.
 pub(super) const HEADER: &str = "idempotency-key";

@@ -2,16 +2,17 @@
 //! added", except for 504, which means "nobody knows yet": asked again with the same `Idempotency-Key` it is added once.
 
 use super::object::{self, Field, Object};
-use super::problem::Problem;
 use super::query::Parameters;
-use super::{Shared, idempotency, traced, types};
-use crate::catalogue::{BAD_INCREMENT, KEY_USED, NOT_LEADER, NOT_NOW, OUTCOME_UNKNOWN};
+use super::{Shared, idempotency, traced};
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
+use synod_api::errors::{BAD_INCREMENT, KEY_USED, NOT_LEADER, NOT_NOW, OUTCOME_UNKNOWN};
+use synod_api::problem::Problem;
+use synod_api::types;
 use synod_wire::TraceContext;
 
 /// One request adds at most this.

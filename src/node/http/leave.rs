@@ -2,12 +2,12 @@
 
 use super::Shared;
 use super::object::{self, Field, Object};
-use super::problem::Problem;
-use crate::catalogue::{BAD_FAREWELL, NOT_LEFT};
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
 use serde_json::{Value, json};
+use synod_api::errors::{BAD_FAREWELL, NOT_LEFT};
+use synod_api::problem::Problem;
 
 pub(super) async fn leave(
     State(backend): State<Shared>,

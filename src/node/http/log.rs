@@ -3,11 +3,12 @@
 
 use super::fresh::Answerable;
 use super::paging::page;
-use super::problem::Problem;
-use super::{Shared, tag, types};
+use super::{Shared, tag};
 use axum::extract::State;
 use axum::http::Uri;
 use axum::response::Response;
+use synod_api::problem::Problem;
+use synod_api::types;
 
 pub(super) async fn show(
     State(backend): State<Shared>,

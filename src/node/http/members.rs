@@ -1,13 +1,14 @@
 //! `GET /members`: the contract's members, with what the detector says of each, and what its evidence is worth here. Its tag is a weak one: ages run while
 //! nothing happens. `GET /members/<token>/verdict` opens the evidence to each comparison.
 
-use super::problem::Problem;
-use super::{Shared, tag, types};
-use crate::catalogue::NO_MEMBER;
+use super::{Shared, tag};
 use axum::Json;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::response::Response;
+use synod_api::errors::NO_MEMBER;
+use synod_api::problem::Problem;
+use synod_api::types;
 use synod_wire::Token;
 
 pub(super) async fn show(State(backend): State<Shared>) -> Response {

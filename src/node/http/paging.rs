@@ -3,9 +3,9 @@
 //! `next` is a position in the replicated log's order, and null on the last page. It is the same on every member and
 //! across restarts, so a client can continue at any node.
 
-use super::problem::Problem;
 use super::query::Parameters;
 use axum::http::Uri;
+use synod_api::problem::Problem;
 
 /// Items of one page.
 pub(super) const LIMIT_MAX: u32 = 1_000;

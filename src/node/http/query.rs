@@ -1,14 +1,14 @@
 //! Reads query parameters through `synod_input`, and rejects those that a route does not use before the route runs.
 
 use super::object::{canonical, did_you_mean};
-use super::problem::Problem;
 use super::{attestation, tag};
-use crate::catalogue::BAD_QUERY;
 use axum::extract::{Query, Request};
 use axum::http::{Method, Uri};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use std::fmt::Display;
+use synod_api::errors::BAD_QUERY;
+use synod_api::problem::Problem;
 
 /// Characters of the client's input that an error repeats.
 const SHOWN_MAX: usize = 80;

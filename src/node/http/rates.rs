@@ -1,12 +1,12 @@
 //! How often one key or address may ask: so many requests a second, twice as many at once after a rest, and a bounded number at one time.
 //! `Buckets` is told the time; [`Rates`] asks for it.
 
-use super::problem::Problem;
-use crate::catalogue::TOO_MANY_REQUESTS;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
+use synod_api::errors::TOO_MANY_REQUESTS;
+use synod_api::problem::Problem;
 use synod_wire::Address;
 
 /// At least so many answers may be under way for one subject; a high rate allows more ([`AT_ONCE_SHARE`]).

@@ -1,14 +1,14 @@
 //! `GET /livez`: the process answers. `GET /readyz`: the node does its work; if not, the first part that is missing is named with its remedy.
 //! `GET /readyz?verbose` lists all parts.
 
-use super::problem::Problem;
 use super::query::Parameters;
 use super::{Reader, Shared};
-use crate::catalogue::NOT_READY;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
+use synod_api::errors::NOT_READY;
+use synod_api::problem::Problem;
 
 pub(super) async fn live() -> &'static str {
     "ok"

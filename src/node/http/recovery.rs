@@ -1,11 +1,11 @@
 //! `POST /recovery`: a cold start lacks something, and the token's owner accepts that (`access` lets nobody else in). It serves this boot, once.
 
 use super::Shared;
-use super::problem::Problem;
-use crate::catalogue::NOTHING_TO_ACCEPT;
 use axum::Json;
 use axum::extract::State;
 use serde_json::{Value, json};
+use synod_api::errors::NOTHING_TO_ACCEPT;
+use synod_api::problem::Problem;
 
 pub(super) async fn accept(State(backend): State<Shared>) -> Result<Json<Value>, Problem> {
     match backend.recover().await {

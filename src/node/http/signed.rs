@@ -4,12 +4,12 @@
 //! used is remembered until its deadline, and a boot that has registered takes none of the one before; before that there is nothing to write.
 
 use super::Shared;
-use super::problem::Problem;
-use crate::catalogue::{SIGNATURE_REFUSED, TOO_MANY_SIGNED};
 use crate::clock::wall_seconds;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
+use synod_api::errors::{SIGNATURE_REFUSED, TOO_MANY_SIGNED};
+use synod_api::problem::Problem;
 use synod_wire::ballot::Domain;
 use synod_wire::key::signer;
 use synod_wire::{Address, Request};

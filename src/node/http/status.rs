@@ -1,10 +1,11 @@
 //! `GET /status`: everything this node knows about itself, for the owner and for scripts. Its tag is a weak one: what counts datagrams, blocks and
 //! heartbeats is left out, since it changes while nothing happens.
 
-use super::{Reader, Shared, tag, types};
+use super::{Reader, Shared, tag};
 use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
+use synod_api::types;
 
 pub(super) async fn show(
     State(backend): State<Shared>,

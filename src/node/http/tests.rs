@@ -17,13 +17,13 @@ mod trades;
 mod ways;
 
 use super::guard::BODY_LEN_MAX;
-use super::types::*;
 use super::*;
-use crate::catalogue;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Mutex;
+use synod_api::errors;
+use synod_api::types::*;
 use synod_wire::ballot::Domain;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -530,7 +530,7 @@ impl Answer {
         let body = self.json();
         assert_eq!(body["status"], json!(status));
         let code = body["code"].as_str().unwrap_or_default();
-        let fault = catalogue::find(code).unwrap_or_else(|| panic!("no such code: {body}"));
+        let fault = errors::find(code).unwrap_or_else(|| panic!("no such code: {body}"));
         assert_eq!(
             (fault.status, &body["title"]),
             (status, &json!(fault.title))

@@ -4,14 +4,8 @@
 use super::fresh::Answerable;
 use super::idempotency::again;
 use super::paging::page;
-use super::problem::Problem;
-use super::types::{Trade, TradeEnd, TradeStatus, TradesPage};
 use super::wish::{self, Wished};
 use super::{Shared, tag};
-use crate::catalogue::{
-    CANNOT_TRADE, Fault, INSUFFICIENT, KEY_USED, NO_ROUTE, NOT_NOW, NOTHING_SAID, OUTCOME_UNKNOWN,
-    SELF_TRADE, TRADE_EXPIRED, TRADE_REFUSED, UNKNOWN_NODE,
-};
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::rejection::PathRejection;
@@ -20,6 +14,12 @@ use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
+use synod_api::errors::{
+    CANNOT_TRADE, Fault, INSUFFICIENT, KEY_USED, NO_ROUTE, NOT_NOW, NOTHING_SAID, OUTCOME_UNKNOWN,
+    SELF_TRADE, TRADE_EXPIRED, TRADE_REFUSED, UNKNOWN_NODE,
+};
+use synod_api::problem::Problem;
+use synod_api::types::{Trade, TradeEnd, TradeStatus, TradesPage};
 use synod_ledger::Word;
 use synod_wire::trade::BadTradeId;
 use synod_wire::{TradeId, Wh};

@@ -1,12 +1,13 @@
 //! `GET /peers`, `/info`, `/wallet-info`: what `/status` and `/members` say, in the prototype's shapes; and `/proofs?from=&limit=`.
 
 use super::paging::page;
-use super::problem::Problem;
-use super::{Shared, tag, types};
+use super::{Shared, tag};
 use axum::Json;
 use axum::extract::State;
 use axum::http::Uri;
 use axum::response::Response;
+use synod_api::problem::Problem;
+use synod_api::types;
 
 pub(super) async fn peers(State(backend): State<Shared>) -> Json<types::Peers> {
     Json(backend.peers())

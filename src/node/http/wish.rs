@@ -2,13 +2,13 @@
 
 use super::idempotency;
 use super::object::{self, Field, Object};
-use super::problem::Problem;
-use super::types::TradeWish;
-use crate::catalogue::{BAD_AMOUNT, BAD_TRADE, BODY_REFUSED};
 use axum::http::HeaderMap;
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::fmt::Display;
+use synod_api::errors::{BAD_AMOUNT, BAD_TRADE, BODY_REFUSED};
+use synod_api::problem::Problem;
+use synod_api::types::TradeWish;
 use synod_wire::terms::{Note, Price, WishName};
 use synod_wire::trade::Side;
 use synod_wire::{Terms, Wh};

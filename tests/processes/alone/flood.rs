@@ -222,7 +222,7 @@ fn flood(
     Ok(bytes)
 }
 
-/// Without a rest: one port causes so many verifications and no more (`src/node/porter/budgets.rs`). What is here has no signature at all, so
+/// Without a rest: one port causes so many verifications and no more (`src/node/peers/packet_filter/budgets.rs`). What is here has no signature at all, so
 /// that even a slow machine finds enough of them soon.
 async fn hurry(
     world: &World,

@@ -9,7 +9,7 @@ use synod_wire::message::Kind;
 use synod_wire::seal::{Opener, Sealer, Sessions, Windows};
 use synod_wire::{Authentic, Certificate, ClusterId, Incarnation, Message, SessionPublic, Token};
 
-/// As `src/node/beats.rs` tells it: nothing but a heartbeat shows that its author lives.
+/// As `src/node/peers/heartbeats.rs` tells it: nothing but a heartbeat shows that its author lives.
 pub fn event(frame: Authentic<Message>) -> Event {
     if frame.value().kind() == Kind::Heartbeat {
         Event::Frame(frame)
@@ -18,7 +18,7 @@ pub fn event(frame: Authentic<Message>) -> Event {
     }
 }
 
-/// As in `src/node/probes.rs`.
+/// As in `src/node/driver/probes.rs`.
 const PROBE_EVERY_MS: u64 = 250;
 pub const PROBE_DEADLINE_MS: u64 = 3_000;
 

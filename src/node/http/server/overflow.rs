@@ -2,16 +2,16 @@
 //! A new connection replaces the oldest, so clients that stay connected cannot keep a health check out.
 
 use super::{Caller, Door, Served, greet};
-use crate::catalogue::NOT_NOW;
 use crate::http::access::HEALTH_PATHS;
 use crate::http::guard::labelled;
-use crate::http::problem::Problem;
 use axum::extract::Request;
 use axum::http::{HeaderValue, Method, header};
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use std::collections::VecDeque;
 use std::time::Duration;
+use synod_api::errors::NOT_NOW;
+use synod_api::problem::Problem;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;

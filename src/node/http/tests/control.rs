@@ -1,7 +1,8 @@
 //! The control socket, as a prompt and as somebody else meets it.
 
 use super::*;
-use crate::control::{self, ControlError};
+use crate::http::control;
+use crate::http::control::ControlError;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::PathBuf;
 use tokio::io::{AsyncBufReadExt, BufReader};

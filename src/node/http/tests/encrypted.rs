@@ -1,9 +1,9 @@
 //! The API behind a certificate: the client checks the key that the evidence names, and whoever is on this machine need not.
 
 use super::*;
-use crate::tls::TlsIdentity;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
+use synod_net::tls::TlsIdentity;
 use synod_wire::Hash;
 use tokio_rustls::TlsConnector;
 
@@ -42,7 +42,7 @@ async fn with_its_own_certificate_a_node_is_known_by_the_key_in_its_evidence() {
     // another node's key, and a link that somebody led here
     assert!(dial(knows(Hash([1; 32]), OWN)).await.is_err());
     assert!(
-        dial(knows(tls.spki_hash(), crate::tls::ALPN))
+        dial(knows(tls.spki_hash(), synod_net::tls::ALPN))
             .await
             .is_err()
     );

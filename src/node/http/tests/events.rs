@@ -1,7 +1,7 @@
 //! `GET /events` as a browser reads it: it lasts, it goes on where it was cut, and it ends when it has to.
 
 use super::*;
-use crate::events::{LISTENERS_MAX, Subject};
+use crate::observe::events::{LISTENERS_MAX, Subject};
 
 /// A stream whose head has been read.
 struct Heard {

@@ -5,10 +5,10 @@ mod operations;
 mod parts;
 
 use super::*;
-use crate::catalogue::ALL;
 use crate::http::openapi::DOCUMENT;
 use operations::{EVERYWHERE, NOWHERE};
 use std::path::Path;
+use synod_api::errors::ALL;
 
 /// `components/schemas/Status/properties`, and what is in it has a line.
 const DEPTH: usize = 5;

@@ -110,7 +110,7 @@ async fn whoever_is_refused_may_read_what_that_means() {
         (&refused["code"], &refused["title"])
     );
     let all = ask(&api, "GET /errors", &[]).await.json();
-    assert_eq!(all.as_array().unwrap().len(), catalogue::ALL.len());
+    assert_eq!(all.as_array().unwrap().len(), synod_api::errors::ALL.len());
     for unknown in ["/errors/nonsense", "/errors/%ff", "/errors/"] {
         ask(&api, &format!("GET {unknown}"), &[]).await.problem(404);
     }

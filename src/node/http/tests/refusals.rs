@@ -35,7 +35,9 @@ async fn each_refusal_of_the_catalogue_happens() {
     codes.heard(&read(never).await);
     codes.heard(&read(too_many_signatures().into_response()).await);
     codes.heard(&slow.await.unwrap());
-    let known = catalogue::ALL.iter().map(|fault| fault.code.to_owned());
+    let known = synod_api::errors::ALL
+        .iter()
+        .map(|fault| fault.code.to_owned());
     let known: BTreeSet<String> = known.collect();
     assert_eq!(codes.0, known, "heard (left), catalogue (right)");
 }

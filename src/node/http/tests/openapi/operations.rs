@@ -2,8 +2,8 @@
 
 use super::parts::{self, of};
 use super::*;
-use crate::catalogue::*;
 use schemars::SchemaGenerator;
+use synod_api::errors::*;
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain";

@@ -1,0 +1,8 @@
+//! Local clusters on the simulator: `synod up`, `devnet`, `bench` and `--join`. The production image has none of this.
+
+pub(crate) mod bench;
+pub(crate) mod class;
+pub(crate) mod devnet;
+pub(crate) mod join;
+pub(crate) mod up;
+pub(crate) mod world;

@@ -1,0 +1,482 @@
+//! `synod bench`: how many increments, reads or trades a cluster answers in a second, and how long each of them takes. Every client has one
+//! connection and one request on its way. By itself a client asks again as soon as it has its answer (closed loop); with `--rate` requests have
+//! appointed times, and latency counts from there, so that a cluster that stalls cannot hide it (open loop).
+//!
+//! Rule: it ends, whatever the node does: an answer has a length and a time, and what had its time and was not begun soon enough is counted as left out.
+
+use crate::demo::world::flags::{flag, up_to};
+use crate::progress::Progress;
+use anyhow::{Context, bail, ensure};
+use clap::{Arg, ArgMatches, Command};
+use hdrhistogram::Histogram;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::{Bytes, Incoming};
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper::header::{AUTHORIZATION, HOST};
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+/// Of ten requests of `mixed` so many are reads.
+const READS_OF_TEN: u64 = 9;
+/// Longer latencies than this are counted as this.
+const LATENCY_MAX_US: u64 = 60_000_000;
+/// A node answers within 30 s, or says that it does not know.
+const ANSWER_MAX: Duration = Duration::from_secs(35);
+const ANSWER_LEN_MAX: usize = 4 << 20;
+/// With `--rate`: what is late is still begun until so many times the whole duration have gone.
+const OVERTIME: u32 = 2;
+/// Before a client that was refused asks again.
+const AFTER_REFUSAL: Duration = Duration::from_millis(10);
+const CLIENTS_MAX: u64 = 4_096;
+const SECOND: Duration = Duration::from_secs(1);
+const SECONDS_MAX: u64 = 3_600;
+const RATE_MAX: u64 = 10_000_000;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum What {
+    Counter,
+    Read,
+    Mixed,
+    /// With this member.
+    Trades(u64),
+}
+
+struct Plan {
+    what: What,
+    host: String,
+    token: Option<String>,
+    clients: u64,
+    lasts: Duration,
+    /// Requests a second; none = closed loop.
+    rate: Option<u64>,
+}
+
+const WORKLOADS: &str = "\
+Workloads:
+  counter  Increment the counter
+  read     Read the counter linearizably
+  mixed    Nine reads for each increment
+  trades   Sell one watt-hour to another node, and buy it back
+
+Examples:
+  synod bench counter                          Measure the cluster of `synod up` for 10 seconds
+  synod bench read --clients 128 --seconds 1m  Use more clients, for longer
+  synod bench mixed --rate 2000 --json         Measure latency at a fixed request rate";
+
+pub(crate) fn command() -> Command {
+    let workload = Arg::new("what")
+        .value_name("WORKLOAD")
+        .required(true)
+        .ignore_case(true)
+        .value_parser(["counter", "read", "mixed", "trades"])
+        .help("Requests to send. They change the counter or the ledger");
+    let url =
+        "API of any node; the load goes to its leader. With --http-token, this must be the leader";
+    let rate = "Send this many requests per second, at most 10000000 [default: as fast as the cluster responds]";
+    Command::new("bench")
+        .about("Measure a cluster's throughput and latency")
+        .after_help(WORKLOADS)
+        .arg(workload)
+        .arg(flag("url", "URL", url).default_value("http://127.0.0.1:8081"))
+        .arg(flag("http-token", "TOKEN", "API token, or file:PATH"))
+        .arg(crate::output::json_flag())
+        .next_help_heading("Load")
+        .arg(
+            flag("clients", "COUNT", "Concurrent requests, at most 4096")
+                .default_value("32")
+                .value_parser(|text: &str| up_to(CLIENTS_MAX, text)),
+        )
+        .arg(
+            flag(
+                "seconds",
+                "DURATION",
+                "Length of the run in whole seconds, such as 30 or 5m, at most 1h",
+            )
+            .default_value("10")
+            .value_parser(seconds),
+        )
+        .arg(flag("rate", "COUNT", rate).value_parser(|text: &str| up_to(RATE_MAX, text)))
+}
+
+fn seconds(text: &str) -> Result<u64, String> {
+    let duration = synod_input::duration(text).ok();
+    let whole = duration
+        .filter(|it| it.subsec_nanos() == 0)
+        .map(|it| it.as_secs());
+    whole
+        .filter(|seconds| (1..=SECONDS_MAX).contains(seconds))
+        .ok_or_else(|| {
+            format!("must be a whole number from 1 to {SECONDS_MAX} seconds, such as 30 or 5m")
+        })
+}
+
+pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
+    let number = |name: &str| args.get_one::<u64>(name).copied();
+    let text = |name: &str| args.get_one::<String>(name).cloned();
+    let url = text("url").unwrap_or_default();
+    let token = text("http-token").map(|text| crate::operate::check::secret(&text));
+    let token = token.transpose()?;
+    let runtime = tokio::runtime::Runtime::new()?;
+    let told = runtime.block_on(async {
+        let progress = Progress::start(args);
+        progress.say("looking for the leader");
+        let host = leader(&url, token.as_deref()).await?;
+        let plan = Plan {
+            what: match text("what").map(|what| synod_input::word(&what)).as_deref() {
+                Some("counter") => What::Counter,
+                Some("read") => What::Read,
+                Some("trades") => What::Trades(partner(&host).await?),
+                _ => What::Mixed,
+            },
+            host,
+            token,
+            clients: number("clients").unwrap_or(1),
+            lasts: Duration::from_secs(number("seconds").unwrap_or(1)),
+            rate: number("rate"),
+        };
+        drive(plan, &progress).await
+    })?;
+    match args.get_flag("json") {
+        true => writeln!(std::io::stdout(), "{told}")?,
+        false => show(&told)?,
+    }
+    Ok(())
+}
+
+/// What a node does to one address that asks for too much.
+const LIMITED: &str = "Nodes limit the connections and requests per client address. \
+                       If that is the cause, raise their --http-rate.";
+
+fn show(told: &Value) -> anyhow::Result<()> {
+    let mut out = std::io::stdout();
+    writeln!(
+        out,
+        "{} responses in {} s: {} per second",
+        told["answers"], told["seconds"], told["per_s"]
+    )?;
+    for name in ["p50_ms", "p90_ms", "p99_ms", "p999_ms", "max_ms"] {
+        writeln!(
+            out,
+            "  {:<6} {} ms",
+            name.trim_end_matches("_ms"),
+            told[name]
+        )?;
+    }
+    if told["left_out"] != 0 {
+        writeln!(
+            out,
+            "  {} requests were not sent, because the cluster cannot keep up with --rate",
+            told["left_out"]
+        )?;
+    }
+    for (reason, times) in told["refused"].as_object().into_iter().flatten() {
+        writeln!(out, "  {times} requests failed: {reason}")?;
+    }
+    if told["refused"]
+        .as_object()
+        .is_some_and(|refused| !refused.is_empty())
+    {
+        writeln!(out, "{LIMITED}")?;
+    }
+    Ok(())
+}
+
+/// The `HOST:PORT` of a URL. The scheme may be left out.
+fn host(url: &str) -> anyhow::Result<String> {
+    let text = synod_input::word(url);
+    let host = text
+        .strip_prefix("http://")
+        .unwrap_or(&text)
+        .trim_end_matches('/');
+    ensure!(
+        !host.is_empty() && !host.contains('/'),
+        "Cannot benchmark {url:?}. synod bench supports plain HTTP only: pass --url http://HOST:PORT."
+    );
+    Ok(host.to_owned())
+}
+
+/// `host:port` of whoever leads, as this node knows it.
+async fn leader(url: &str, token: Option<&str>) -> anyhow::Result<String> {
+    let bearer = token.map(|token| format!("Bearer {token}"));
+    let mut asked = host(url)?;
+    for _ in 0..3 {
+        let mut connection = connect(&asked).await?;
+        let request = Request::builder().uri("/status").header(HOST, &asked);
+        let status = json_of(&mut connection, request.body(Full::default())?).await?;
+        if status["is_leader"] == true {
+            return Ok(asked);
+        }
+        // a follower's refusal has the leader's address
+        let request = Request::builder()
+            .method(Method::POST)
+            .uri("/increment")
+            .header(HOST, &asked);
+        let request = match &bearer {
+            Some(bearer) => request.header(AUTHORIZATION, bearer),
+            None => request,
+        };
+        let mut connection = connect(&asked).await?;
+        let refusal = json_of(&mut connection, request.body(Full::default())?).await?;
+        let Some(url) = refusal["leader"]["url"].as_str() else {
+            bail!(
+                "The node at {asked} did not name a leader. Try again after an election. It responded: {refusal}"
+            );
+        };
+        // a member says itself where it is, and may name anybody
+        ensure!(
+            token.is_none(),
+            "The node at {asked} is not the leader, and points to {url:?}. --http-token is sent only to --url, so pass \
+             the leader's URL."
+        );
+        asked = host(url)?;
+    }
+    bail!("The leader keeps changing. Wait until the cluster is stable, then try again.")
+}
+
+/// Another member that is heard.
+async fn partner(host: &str) -> anyhow::Result<u64> {
+    let request = Request::builder().uri("/members").header(HOST, host);
+    let mut connection = connect(host).await?;
+    let members = json_of(&mut connection, request.body(Full::default())?).await?;
+    let mut all = members["members"].as_array().into_iter().flatten();
+    let other = all.find(|member| member["state"] == "ALIVE");
+    let token = other.and_then(|member| member["token_id"].as_u64());
+    token.with_context(|| {
+        format!("The node at {host} has no live peer to trade with. Start a second node.")
+    })
+}
+
+/// One request at a time. Who asks also moves the bytes: two tasks would wake each other for each answer, on the processors that are to be measured.
+struct Connection {
+    requests: SendRequest<Full<Bytes>>,
+    /// None = it has ended.
+    bytes: Option<http1::Connection<TokioIo<TcpStream>, Full<Bytes>>>,
+}
+
+/// The whole answer, if it is neither too long nor too late.
+async fn answer(
+    connection: &mut Connection,
+    request: Request<Full<Bytes>>,
+) -> anyhow::Result<(StatusCode, Bytes)> {
+    let Connection { requests, bytes } = connection;
+    let answered = async {
+        requests.ready().await?;
+        let answer: Response<Incoming> = requests.send_request(request).await?;
+        let status = answer.status();
+        let body = Limited::new(answer.into_body(), ANSWER_LEN_MAX).collect();
+        let body = body.await.map_err(|why| anyhow::anyhow!(why))?;
+        anyhow::Ok((status, body.to_bytes()))
+    };
+    let answered = async {
+        let mut answered = pin!(answered);
+        if let Some(moving) = bytes {
+            tokio::select! {
+                biased;
+                answered = &mut answered => return answered,
+                ended = moving => {
+                    *bytes = None;
+                    ended?;
+                }
+            }
+        }
+        // what came before the end is still there
+        answered.await
+    };
+    let answered = timeout(ANSWER_MAX, answered).await;
+    answered.unwrap_or_else(|_| {
+        Err(anyhow::anyhow!(
+            "no response within {} s",
+            ANSWER_MAX.as_secs()
+        ))
+    })
+}
+
+async fn json_of(
+    connection: &mut Connection,
+    request: Request<Full<Bytes>>,
+) -> anyhow::Result<Value> {
+    let (_, body) = answer(connection, request).await?;
+    serde_json::from_slice(&body)
+        .context("the response is not JSON (check that --url is a Synod node)")
+}
+
+async fn connect(host: &str) -> anyhow::Result<Connection> {
+    let connected = timeout(ANSWER_MAX, TcpStream::connect(host)).await;
+    let nobody = || format!("cannot connect to {host} (start a node, or pass --url)");
+    let stream = connected.with_context(nobody)?.with_context(nobody)?;
+    stream.set_nodelay(true)?;
+    let (requests, bytes) = http1::handshake(TokioIo::new(stream)).await?;
+    Ok(Connection {
+        requests,
+        bytes: Some(bytes),
+    })
+}
+
+/// What all clients share.
+struct Load {
+    plan: Plan,
+    started: Instant,
+    begun: AtomicU64,
+    /// One for all: four thousand histograms would take half a gigabyte.
+    tally: Mutex<Tally>,
+}
+
+struct Tally {
+    latencies: Histogram<u64>,
+    refused: BTreeMap<String, u64>,
+}
+
+impl Load {
+    fn new(plan: Plan) -> anyhow::Result<Self> {
+        Ok(Self {
+            plan,
+            started: Instant::now(),
+            begun: AtomicU64::new(0),
+            tally: Mutex::new(Tally {
+                latencies: Histogram::new_with_max(LATENCY_MAX_US, 3)?,
+                refused: BTreeMap::new(),
+            }),
+        })
+    }
+
+    /// Number and time of the next request; none = enough.
+    fn next(&self, now: Instant) -> Option<(u64, Instant)> {
+        let lasts = self.plan.lasts;
+        if now >= self.started + lasts * OVERTIME {
+            return None;
+        }
+        let number = self.begun.fetch_add(1, Ordering::Relaxed);
+        let due = match self.plan.rate {
+            None => now,
+            Some(rate) => self.started + Duration::from_secs_f64(number as f64 / rate as f64),
+        };
+        (due < self.started + lasts).then_some((number, due))
+    }
+
+    /// Requests that had their time and were never begun.
+    fn left_out(&self) -> u64 {
+        let appointed = self.plan.rate.unwrap_or(0) * self.plan.lasts.as_secs();
+        appointed.saturating_sub(self.begun.load(Ordering::Relaxed))
+    }
+
+    /// Whole whoever panicked.
+    fn tally(&self) -> MutexGuard<'_, Tally> {
+        self.tally.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn request(&self, number: u64) -> anyhow::Result<Request<Full<Bytes>>> {
+        let post = |path| Request::builder().method(Method::POST).uri(path);
+        let read = || Request::builder().uri("/counter?consistency=linearizable");
+        let mut body = Full::default();
+        let request = match self.plan.what {
+            What::Mixed if number % 10 < READS_OF_TEN => read(),
+            What::Read => read(),
+            What::Counter | What::Mixed => post("/increment"),
+            What::Trades(with) => {
+                let side = if number.is_multiple_of(2) {
+                    "sell"
+                } else {
+                    "buy"
+                };
+                let wish = json!({ "type": side, "with": with, "amount_wh": 1 });
+                body = Full::from(wish.to_string());
+                post("/trades")
+            }
+        };
+        let request = match &self.plan.token {
+            Some(token) => request.header(AUTHORIZATION, format!("Bearer {token}")),
+            None => request,
+        };
+        Ok(request.header(HOST, &self.plan.host).body(body)?)
+    }
+}
+
+async fn client(load: Arc<Load>) -> anyhow::Result<()> {
+    let mut connection = connect(&load.plan.host).await?;
+    while let Some((number, due)) = load.next(Instant::now()) {
+        // a timer rounds up to its next millisecond
+        if due > Instant::now() {
+            sleep_until(due).await;
+        }
+        let refusal = match answer(&mut connection, load.request(number)?).await {
+            Ok((StatusCode::OK, _)) => {
+                let took = u64::try_from(due.elapsed().as_micros()).unwrap_or(u64::MAX);
+                let took = took.clamp(1, LATENCY_MAX_US);
+                load.tally().latencies.record(took)?;
+                continue;
+            }
+            Ok((status, _)) => status.to_string(),
+            Err(why) => {
+                connection = connect(&load.plan.host).await?;
+                why.to_string()
+            }
+        };
+        *load.tally().refused.entry(refusal).or_default() += 1;
+        sleep(AFTER_REFUSAL).await;
+    }
+    Ok(())
+}
+
+/// Returns when the last client has ended.
+async fn ended(clients: Vec<JoinHandle<anyhow::Result<()>>>) -> anyhow::Result<()> {
+    for client in clients {
+        client.await??;
+    }
+    Ok(())
+}
+
+/// The seconds of the run, for whoever watches. It has no end of its own.
+async fn watched(load: &Load, progress: &Progress) {
+    let Plan {
+        host,
+        clients,
+        lasts,
+        ..
+    } = &load.plan;
+    loop {
+        let second = load.started.elapsed().min(*lasts).as_secs();
+        let what = format!("seconds; {clients} clients on {host}");
+        progress.step(second, lasts.as_secs(), &what);
+        sleep(SECOND).await;
+    }
+}
+
+async fn drive(plan: Plan, progress: &Progress) -> anyhow::Result<Value> {
+    let clients = plan.clients;
+    let load = Arc::new(Load::new(plan)?);
+    let running: Vec<_> = (0..clients)
+        .map(|_| tokio::spawn(client(Arc::clone(&load))))
+        .collect();
+    tokio::select! {
+        ended = ended(running) => ended?,
+        () = watched(&load, progress) => unreachable!("it goes on until the clients have ended"),
+    }
+    let seconds = load.started.elapsed().as_secs_f64();
+    let left_out = load.left_out();
+    let tally = load.tally();
+    let Tally { latencies, refused } = &*tally;
+    ensure!(
+        !latencies.is_empty(),
+        "No request succeeded. Failures by cause: {refused:?}"
+    );
+    let ms = |quantile| latencies.value_at_quantile(quantile) as f64 / 1_000.0;
+    Ok(json!({
+        "clients": clients, "seconds": (seconds * 10.0).round() / 10.0, "answers": latencies.len(),
+        "per_s": (latencies.len() as f64 / seconds).round(),
+        "p50_ms": ms(0.5), "p90_ms": ms(0.9), "p99_ms": ms(0.99), "p999_ms": ms(0.999), "max_ms": ms(1.0),
+        "refused": refused, "left_out": left_out,
+    }))
+}
+
+#[cfg(test)]
+mod tests;

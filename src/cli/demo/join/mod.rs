@@ -1,0 +1,291 @@
+//! Runs one node of a `synod devnet`, which `--join` names or `world::discovery` finds. Like `up`, this process
+//! simulates the guest agent and supervises the node as a child process.
+//!
+//! The class code seeds the simulator, so its KMS is the one that the contract names. The instance is this machine's
+//! own: its seed depends on a salt in the data directory, so two machines that both say node 2 are two instances;
+//! the one that registers later has the newer incarnation, and the other stops by fencing.
+//!
+//! The child's command line holds the key of the class door, in the path of `--rpc`: whoever may list processes here
+//! may read it, as he may read `--class` of this one. It opens a development chain and nothing else.
+
+mod child;
+mod entrance;
+mod plan;
+
+pub(crate) use plan::is_wanted;
+
+use crate::api::{Api, STATUS_MAX};
+use crate::demo::up::say;
+use crate::demo::world;
+use crate::demo::world::{Adoption, OWNERS, Simulated, kept};
+use crate::prompt::{Ended, at_terminal};
+use crate::status::line;
+use anyhow::Context;
+use child::Child;
+use clap::ArgMatches;
+use dstack_simulator::InstanceConfig;
+use entrance::{ClassWorld, Entrance};
+use plan::{Plan, default_data_dir, instance_seed};
+use serde_json::Value;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use synod_chain::{Chain, ChainError};
+use synod_devchain::DEV_CHAIN_ID;
+use synod_node::Config;
+use synod_wire::{Address, Token};
+
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
+    let plan = Plan::from(args, &crate::variable)?;
+    plan.variables.warn();
+    // the child is told to die with the thread that made it: this one, which lives as long as the process
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .worker_threads(2)
+        .build()?;
+    let ended = runtime.block_on(join(plan));
+    runtime.shutdown_timeout(Duration::from_millis(500));
+    ended
+}
+
+async fn join(plan: Plan) -> anyhow::Result<()> {
+    let mut stop = world::stop_asked()?;
+    let mut joined = tokio::select! {
+        joined = Joined::start(plan) => joined?,
+        _ = stop.recv() => return Ok(()),
+    };
+    let (node, socket) = (joined.node, joined.control.clone());
+    let typed = async {
+        if at_terminal(node, socket).await == Ended::NobodyTypes {
+            std::future::pending::<()>().await;
+        }
+    };
+    let ended = tokio::select! {
+        ended = joined.attend() => ended,
+        () = typed => Ok(()),
+        _ = stop.recv() => Ok(()),
+    };
+    // a node that ended is told by the error, which stands alone
+    if ended.is_ok() {
+        say("stopping");
+    }
+    joined.stop().await;
+    ended
+}
+
+/// The node, its guest agent, and the chain as its owner sees it.
+struct Joined {
+    node: u64,
+    chain: Chain,
+    api: Api,
+    child: Child,
+    agent: dstack_simulator::Running,
+    /// Wallet and instance were adopted by this process: once, or two machines of one number would take turns.
+    adopted: bool,
+    /// Gas was sent by this process, once for the same reason.
+    funded: bool,
+    said: String,
+    /// Where the prompt meets the node.
+    control: PathBuf,
+    _sockets: tempfile::TempDir,
+    _lock: std::fs::File,
+}
+
+impl Joined {
+    async fn start(plan: Plan) -> anyhow::Result<Self> {
+        let Plan {
+            node,
+            entrance,
+            class,
+            mut flags,
+            variables,
+            data_dir,
+        } = plan;
+        let world = entrance.world(&class.door_key()).await?;
+        let seed = class.world_seed();
+        let simulated = Simulated::new(&seed, world.host)?;
+        anyhow::ensure!(
+            world.kms_root == simulated.authority.kms_root,
+            "This class code gives KMS root {}, but the devnet uses {}. Use the devnet's class code and the same \
+             version of synod.",
+            simulated.authority.kms_root,
+            world.kms_root
+        );
+        let rpc = entrance.rpc(&class.door_key());
+        let chain = world::connect(&rpc, world.contract).await?;
+        minted(&chain, node, world.contract).await?;
+        let dir = data_dir.map_or_else(
+            || default_data_dir(node, world.contract, world.kms_root),
+            Ok,
+        )?;
+        kept::private_dir(&dir)?;
+        let lock = kept::lock(&dir, "join.lock")?;
+        // a data directory's path may be too long for a socket
+        let sockets = tempfile::Builder::new().prefix("synod-").tempdir()?;
+        let socket = sockets.path().join("agent.sock");
+        let agent = InstanceConfig::new(
+            socket.clone(),
+            instance_seed(&seed, node, &kept::secret(&dir.join("instance.salt"))?),
+        );
+        let agent = simulated.serve(vec![agent]).await?;
+        flags.0.extend([
+            ("data-dir", dir.display().to_string()),
+            ("rpc", rpc),
+            ("contract", world.contract.to_string()),
+            ("chain-id", DEV_CHAIN_ID.to_string()),
+            ("dstack-socket", socket.display().to_string()),
+            ("insecure-simulator-root", simulated.root()),
+        ]);
+        let config = variables.resolve(&flags)?;
+        let api = Api::at(&format!("http://{}", config.http))?.within(STATUS_MAX);
+        tell(&entrance, &world, &simulated, &dir, &config);
+        variables.announce();
+        Ok(Self {
+            node,
+            chain,
+            api,
+            child: Child::start(&flags, &variables, &dir)?,
+            agent,
+            adopted: false,
+            funded: false,
+            said: String::new(),
+            control: dir.join(synod_node::datadir::CONTROL),
+            _sockets: sockets,
+            _lock: lock,
+        })
+    }
+
+    /// Adopt the node when it asks for it, then tell what happens, until it ends.
+    async fn attend(&mut self) -> anyhow::Result<()> {
+        let node = self.node;
+        loop {
+            if let Some(death) = self.child.died()? {
+                anyhow::bail!("Node {node} exited: {death}");
+            }
+            // nobody answers while it begins
+            if let Ok(status) = self.api.get::<Value>("/status").await {
+                let line = line(node, &status);
+                if line != self.said {
+                    say(&line);
+                    self.said = line;
+                }
+                self.supply(&status).await?;
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// What only the token's owner can give.
+    async fn supply(&mut self, status: &Value) -> anyhow::Result<()> {
+        let phase = status["phase"].as_str().unwrap_or_default();
+        if !["waiting_for_adoption", "waiting_for_gas"].contains(&phase) {
+            return Ok(());
+        }
+        let address = |name: &str| -> anyhow::Result<Address> {
+            let text = status[name].as_str().unwrap_or_default();
+            text.parse()
+                .ok()
+                .with_context(|| format!("The node's /status has an invalid {name}: {text:?}"))
+        };
+        let (wallet, instance) = (address("wallet_address")?, address("instance_id")?);
+        let given = match phase {
+            "waiting_for_adoption" if !self.adopted => self.adopt(wallet, instance).await,
+            "waiting_for_adoption" => self.still_ours(wallet, instance).await,
+            _ if !self.funded => self.fund(wallet, instance).await,
+            _ => Ok(()),
+        };
+        match given {
+            // the node rides out an endpoint that is away, and so do we
+            Err(why) if is_away(&why) => {
+                tracing::debug!("{why:#}");
+                Ok(())
+            }
+            other => other,
+        }
+    }
+
+    async fn adopt(&mut self, wallet: Address, instance: Address) -> anyhow::Result<()> {
+        let adoption = world::adopt(&self.chain, self.node, wallet, instance).await?;
+        self.adopted = true;
+        if adoption == Adoption::Made {
+            say(&format!(
+                "adopted     wallet {wallet} of instance {instance} for token {}",
+                self.node
+            ));
+        }
+        Ok(())
+    }
+
+    async fn fund(&mut self, wallet: Address, instance: Address) -> anyhow::Result<()> {
+        world::fund(&self.chain, self.node, wallet, instance).await?;
+        self.funded = true;
+        Ok(())
+    }
+
+    /// The node's page may lag behind our adoption; another adoption is another machine.
+    async fn still_ours(&self, wallet: Address, instance: Address) -> anyhow::Result<()> {
+        let node = self.node;
+        let state = self.chain.token(Token(node), wallet, instance).await?;
+        anyhow::ensure!(
+            state.adopted,
+            "Token {node} no longer has wallet {wallet} adopted. Another machine also runs node {node}, or the owner \
+             revoked the adoption. Use another node number."
+        );
+        Ok(())
+    }
+
+    async fn stop(mut self) {
+        self.child.stop().await;
+        self.agent.stop().await;
+    }
+}
+
+fn is_away(why: &anyhow::Error) -> bool {
+    matches!(
+        why.downcast_ref(),
+        Some(ChainError::Unavailable { .. } | ChainError::Unmined { .. })
+    )
+}
+
+/// The token is there and its owner is the development account that we can sign for.
+async fn minted(chain: &Chain, node: u64, contract: Address) -> anyhow::Result<()> {
+    let expected = world::owner_address(node)?;
+    let state = chain.token(Token(node), expected, Address::ZERO).await?;
+    match state.owner {
+        Some(found) if found == expected => Ok(()),
+        Some(found) => anyhow::bail!(
+            "Token {node} of contract {contract} belongs to {found}, not to the development account {expected}. Use \
+             another node number."
+        ),
+        None => anyhow::bail!(
+            "Contract {contract} has no token {node}, although synod devnet mints 1 to {OWNERS}. Restart the devnet, \
+             or use another node number."
+        ),
+    }
+}
+
+fn tell(
+    entrance: &Entrance,
+    world: &ClassWorld,
+    simulated: &Simulated,
+    dir: &Path,
+    config: &Config,
+) {
+    say(&format!(
+        "devnet      joined the synod devnet at {} (development chain, id {DEV_CHAIN_ID}, no consensus)",
+        entrance.address
+    ));
+    say(&format!(
+        "contract    {} (the first election needs {} node(s))",
+        world.contract, world.founders
+    ));
+    say(&simulated.shown());
+    say(&format!("data        {}", dir.display()));
+    say(&format!(
+        "node {}      {} (peers connect to {}); stop with Ctrl-C",
+        config.token,
+        config.api_url(),
+        config.link
+    ));
+}

@@ -1,0 +1,288 @@
+//! Chooses the devnet to join, and checks the node's options before anything starts. The devnet supplies the chain,
+//! the contract and the guest agent. All other options pass through to the node.
+
+use super::entrance::Entrance;
+use crate::demo::class::ClassCode;
+use crate::demo::devnet::route_to;
+use crate::demo::world::variables::{Environment, NO_GOSSIP, Variables};
+use crate::demo::world::{OWNERS, discovery, flags, kept};
+use anyhow::{Context, anyhow, bail, ensure};
+use clap::ArgMatches;
+use dstack_simulator::SharedSecret;
+use std::path::PathBuf;
+use synod_devchain::DEV_CHAIN_ID;
+use synod_node::Said;
+use synod_wire::{Address, ClusterId};
+
+/// Options that point a node at a deployment. If a variable sets one, the node does not look for a devnet.
+const DEPLOYMENT: [&str; 4] = ["contract", "config", "rpc", "chain-id"];
+/// What `--join` finds out or makes itself.
+const OWN: &[&str] = &[
+    "config",
+    "rpc",
+    "rpc-ca",
+    "rpc-hosts",
+    "rpc-agree",
+    "contract",
+    "chain-id",
+    "dstack-socket",
+    "insecure-simulator-root",
+];
+/// Digits of the cluster id that name its folder: a whole id makes paths too long for sockets, and the node checks
+/// the whole id in its directory.
+const CLUSTER_DIGITS: usize = 16;
+
+/// What was asked for.
+pub(crate) struct Plan {
+    pub node: u64,
+    pub entrance: Entrance,
+    pub class: ClassCode,
+    /// The node's flags, without those that depend on the devnet's response.
+    pub flags: Said,
+    pub variables: Variables,
+    /// `None` selects [`default_data_dir`].
+    pub data_dir: Option<PathBuf>,
+}
+
+/// Whether this `synod node` runs on a devnet: it has `--join`, or nothing points it at another deployment.
+pub(crate) fn is_wanted(args: &ArgMatches, env: Environment<'_>) -> bool {
+    let variables = Variables::read(env, &Said::default(), |_| None);
+    let flags = crate::options::said(args);
+    let configured = OWN.iter().any(|name| flags.0.contains_key(name))
+        || DEPLOYMENT.iter().any(|name| variables.get(name).is_some());
+    let plain = !configured && !args.contains_id("supervised-by") && !args.get_flag("print-config");
+    plain || args.contains_id("join")
+}
+
+impl Plan {
+    pub(crate) fn from(args: &ArgMatches, env: Environment<'_>) -> anyhow::Result<Self> {
+        let (entrance, class) = match args.get_one::<String>("join") {
+            Some(target) => named(target, args.get_one("class"))?,
+            None => discovered()?,
+        };
+        let mut flags = crate::options::said(args);
+        let own = OWN.iter().filter(|name| flags.0.contains_key(**name));
+        let own: Vec<String> = own.map(|name| format!("--{name}")).collect();
+        ensure!(
+            own.is_empty(),
+            "--join gets the chain, contract and guest agent from the devnet. Leave out {}.",
+            own.join(", ")
+        );
+        // The node always logs to a file here, and `--quiet` puts debug lines in that file.
+        if args.get_flag("debug") || args.get_flag("quiet") {
+            flags.0.insert("log-level", "debug".to_owned());
+        }
+        let variables = Variables::read(env, &flags, |option| match option {
+            "gossip-interval" => Some(NO_GOSSIP),
+            _ => OWN
+                .contains(&option)
+                .then_some("the devnet supplies the chain, contract and guest agent"),
+        });
+        let given = |option: &str| {
+            let flag = flags.0.get(option).map(String::as_str);
+            flag.or_else(|| Some(variables.get(option)?.1))
+        };
+        let token = given("token").context("No node number. Pass one, such as `synod node 1`.")?;
+        let node = flags::up_to(OWNERS, token).map_err(|_| {
+            anyhow!("A devnet has no node {token:?}. Use a number from 1 to {OWNERS}.")
+        })?;
+        let config = variables.validate(&flags)?;
+        ensure!(
+            config.http.port() != 0,
+            "--http-port 0 does not work on a devnet, because synod must poll the node's API. Choose a port."
+        );
+        let host = match given("host") {
+            Some(_) => *config.link.ip(),
+            None => route_to(entrance.address).map_err(|why| {
+                anyhow!(
+                    "No route to the devnet at {}: {why}. Check the network, or pass --host.",
+                    entrance.address
+                )
+            })?,
+        };
+        let data_dir = given("data-dir").map(|_| config.data_dir);
+        let unset = ["host", "interface"].map(|option| given(option).is_none().then_some(option));
+        let unset = unset.into_iter().flatten();
+        flags
+            .0
+            .extend(unset.map(|option| (option, host.to_string())));
+        Ok(Self {
+            node,
+            entrance,
+            class,
+            flags,
+            variables,
+            data_dir,
+        })
+    }
+}
+
+fn named(target: &str, class: Option<&String>) -> anyhow::Result<(Entrance, ClassCode)> {
+    let class = class.with_context(|| {
+        format!("No class code for {target}. Pass --class with the five words that synod devnet printed.")
+    })?;
+    let class = class.parse().context("--class")?;
+    Ok((Entrance::find(target)?, class))
+}
+
+fn discovered() -> anyhow::Result<(Entrance, ClassCode)> {
+    let found = discovery::directory().map(|dir| discovery::find(&dir));
+    let found = found.transpose();
+    let found = found.context("no contract address, and the search for a local devnet failed")?;
+    let mut found = found.unwrap_or_default();
+    if found.len() > 1 {
+        let addresses: Vec<String> = found.iter().map(|it| it.address.to_string()).collect();
+        bail!(
+            "Several devnets are running on this machine ({}). Choose one with the --join and --class options that \
+             it printed.",
+            addresses.join(", ")
+        );
+    }
+    let devnet = found.pop().context(
+        "No contract address, and no devnet is running on this machine. Start `synod devnet` in another terminal, run \
+         `synod up` for a complete local cluster, or pass --contract (SYNOD_CONTRACT).",
+    )?;
+    Ok((Entrance::at(devnet.address), devnet.class))
+}
+
+/// This machine's own: the plain seed of the number, and a salt that only this directory has.
+pub(crate) fn instance_seed(world_seed: &[u8; 32], node: u64, salt: &[u8; 32]) -> [u8; 32] {
+    let number = u32::try_from(node).unwrap_or(u32::MAX);
+    let plain = dstack_simulator::instance_seed(world_seed, number);
+    let mut both = [0; 64];
+    let (left, right) = both.split_at_mut(32);
+    left.copy_from_slice(&plain);
+    right.copy_from_slice(salt);
+    *SharedSecret::new(both).derive("synod/join/v1/instance")
+}
+
+/// One directory per class, cluster and node, so that a restart finds its data. The contract has the same address on
+/// every new development chain, so the KMS root, which depends on the class code, tells devnets apart.
+pub(crate) fn default_data_dir(
+    node: u64,
+    contract: Address,
+    kms_root: Address,
+) -> anyhow::Result<PathBuf> {
+    let digits = |id: String| -> String {
+        let digits = id.trim_start_matches("0x").chars();
+        digits.take(CLUSTER_DIGITS).collect()
+    };
+    let cluster = digits(ClusterId::of(DEV_CHAIN_ID, contract).to_string());
+    let class = digits(kms_root.to_string());
+    Ok(kept::data_home()?
+        .join(format!("{cluster}-{class}"))
+        .join(format!("node{node}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn plan(words: &[&str], env: &[(&str, &str)]) -> Result<Plan, String> {
+        let args = crate::operate::node::command()
+            .try_get_matches_from(["node"].iter().chain(words))
+            .map_err(|why| why.to_string())?;
+        let env = |name: &str| {
+            let found = env.iter().find(|(n, _)| *n == name);
+            found.map(|(_, value)| (*value).to_owned())
+        };
+        Plan::from(&args, &env).map_err(|why| format!("{why:#}"))
+    }
+
+    const CLASS: &str = "lusab-babad-gutih-tugad-bisog";
+
+    #[test]
+    fn what_join_finds_itself_is_not_said_beside_it() {
+        let words = ["2", "--join", "127.0.0.1:8545", "--class", CLASS];
+        let plan_ok = plan(
+            &words,
+            &[
+                ("SYNOD_RPC", "http://10.0.0.1"),
+                ("DS_HEARTBEAT_INTERVAL", "0.05"),
+            ],
+        );
+        let variables = plan_ok.expect("complete").variables;
+        let passed: Vec<_> = variables.environment().collect();
+        assert_eq!(passed, [("DS_HEARTBEAT_INTERVAL", "0.05")]);
+        for own in super::OWN {
+            let option = format!("--{own}");
+            let words: Vec<&str> = words
+                .iter()
+                .copied()
+                .chain([option.as_str(), "x"])
+                .collect();
+            let text = plan(&words, &[]).map(drop).expect_err("said twice");
+            assert!(text.contains(&option), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_devnet_is_searched_only_when_no_deployment_is_configured() {
+        let wanted = |words: &[&str], variable: &str| {
+            let args =
+                crate::operate::node::command().get_matches_from(["node", "1"].iter().chain(words));
+            is_wanted(&args, &|name| (name == variable).then(|| "x".to_owned()))
+        };
+        assert!(wanted(&[], ""));
+        assert!(wanted(&["--http-port", "9000"], "DS_HEARTBEAT_INTERVAL"));
+        assert!(wanted(&["--join", "127.0.0.1:8545"], "SYNOD_CONTRACT"));
+        for flag in ["--contract=x", "--config=x", "--rpc=x", "--print-config"] {
+            assert!(!wanted(&[flag], ""), "{flag}");
+        }
+        for variable in [
+            "SYNOD_CONTRACT",
+            "SYNOD_CONFIG",
+            "SYNOD_RPC",
+            "SYNOD_CHAIN_ID",
+        ] {
+            assert!(!wanted(&[], variable), "{variable}");
+        }
+    }
+
+    #[test]
+    fn an_invalid_variable_is_reported_by_name() {
+        let words = ["2", "--join", "127.0.0.1:8545", "--class", CLASS];
+        let planned = plan(&words, &[("DS_ELECTION_TIMEOUT", "soon")]);
+        let text = planned.map(drop).expect_err("invalid");
+        assert!(text.contains("DS_ELECTION_TIMEOUT"), "{text}");
+    }
+
+    #[test]
+    fn a_fuller_log_is_asked_for_by_either_word() {
+        for word in ["--debug", "--quiet"] {
+            let words = ["2", "--join", "127.0.0.1:8545", "--class", CLASS, word];
+            let said = plan(&words, &[]).expect("complete").flags;
+            assert_eq!(
+                said.0.get("log-level").map(String::as_str),
+                Some("debug"),
+                "{word}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_missing_class_and_a_number_without_owner_are_named() {
+        let text = plan(&["2", "--join", "127.0.0.1:8545"], &[])
+            .map(drop)
+            .expect_err("no class");
+        assert!(text.contains("--class"), "{text}");
+        for number in ["0", "10", "two"] {
+            let words = [number, "--join", "127.0.0.1:8545", "--class", CLASS];
+            let text = plan(&words, &[]).map(drop).expect_err("no owner");
+            assert!(text.contains("1 to 9") && text.contains(number), "{text}");
+        }
+        assert!(
+            plan(&["2", "--class", CLASS], &[]).is_err(),
+            "--class belongs to --join"
+        );
+    }
+
+    #[test]
+    fn two_machines_of_one_number_are_two_instances() {
+        let seed = |node, salt| instance_seed(&[1; 32], node, &[salt; 32]);
+        assert_eq!(seed(2, 1), seed(2, 1));
+        assert_ne!(seed(2, 1), seed(2, 2));
+        assert_ne!(seed(2, 1), seed(3, 1));
+        assert_ne!(seed(2, 1), dstack_simulator::instance_seed(&[1; 32], 2));
+    }
+}

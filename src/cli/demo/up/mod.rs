@@ -1,0 +1,149 @@
+//! `synod up`: runs the simulator and the development chain in this process, and each node as a child process. Keys are
+//! never passed on: each node asks the simulator for its own, over its own socket.
+
+mod agents;
+mod attend;
+mod children;
+mod doorway;
+mod plan;
+mod world;
+
+pub(crate) use crate::prompt::say;
+pub(crate) use plan::arguments;
+
+use crate::demo::world::flags;
+use crate::demo::world::flags::NEXT_FAULT;
+use crate::progress::Progress;
+use crate::prompt::{self, Ended, Seat};
+use anyhow::Context;
+use attend::attend;
+use children::{Children, Held};
+use clap::ArgMatches;
+use plan::Plan;
+use std::io::ErrorKind;
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::time::{Duration, Instant};
+use tokio::sync::{Mutex, Notify};
+use world::World;
+
+pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
+    let plan = Plan::from(args, &crate::variable)?;
+    plan.variables.warn();
+    let kept = flags::path(args, "data-dir")?;
+    let temporary = if kept.is_none() {
+        Some(tempfile::Builder::new().prefix("synod-").tempdir()?)
+    } else {
+        None
+    };
+    let dir = kept
+        .or_else(|| temporary.as_ref().map(|dir| dir.path().to_owned()))
+        .context("no data directory")?;
+    crate::demo::world::kept::private_dir(&dir)?;
+    // the children are told to die with the thread that made them: this one, which lives as long as the process
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .worker_threads(2)
+        .build()?;
+    let until = match temporary {
+        Some(_) => " (deleted on exit; pass --data-dir DIR to keep it)",
+        None => "",
+    };
+    let ended = runtime.block_on(up(&plan, &dir, until, Progress::start(args)));
+    runtime.shutdown_timeout(Duration::from_millis(500));
+    if ended.is_err()
+        && let Some(temporary) = temporary
+        && children::home(&dir, 1).exists()
+    {
+        // the message names log files in it
+        say(&format!(
+            "kept        {} (for its log files)",
+            temporary.keep().display()
+        ));
+    }
+    ended
+}
+
+/// `until` says how long the directory stays.
+async fn up(plan: &Plan, dir: &Path, until: &str, progress: Progress) -> anyhow::Result<()> {
+    let mut stop = crate::demo::world::stop_asked()?;
+    let started = Instant::now();
+    ports_free(plan)?;
+    let world = World::start(plan, dir, &progress).await?;
+    let rpc = format!("http://127.0.0.1:{}", plan.rpc_port);
+    say(&crate::demo::world::chain_shown(&rpc, plan.other_chain));
+    say(&format!("contract    {}", world.contract));
+    say(&format!(
+        "owners      export SYNOD_RPC={rpc} SYNOD_CONTRACT={}",
+        world.contract
+    ));
+    say(&world.agents.shown());
+    say(&format!("data        {}{until}", dir.display()));
+    plan.variables.announce();
+    if plan.elsewhere {
+        let told = world.tell_nodes(dir)?;
+        say(&format!(
+            "nodes       start them with --config {}",
+            told.display()
+        ));
+    }
+    let children = Mutex::new(Children::start(plan, dir, &world)?);
+    let ready = Notify::new();
+    // none of these is a task of its own: children that the prompt starts must be made by this thread, see `run`
+    let ended = tokio::select! {
+        ended = attend(plan, &world, &children, started, &ready, progress) => ended,
+        () = converse(plan, dir, &children, &ready) => Ok(()),
+        _ = stop.recv() => Ok(()),
+    };
+    // a node that ended is told by the error, which stands alone
+    if ended.is_ok() {
+        say("stopping");
+    }
+    children.into_inner().stop().await;
+    world.stop().await;
+    ended
+}
+
+/// The prompt, from the first leader on; done when somebody leaves. Without anybody who types there is none, and the
+/// cluster goes on until a signal.
+async fn converse(plan: &Plan, dir: &Path, children: &Mutex<Children>, ready: &Notify) {
+    ready.notified().await;
+    if plan.prompt {
+        let seat = |node| Seat {
+            node,
+            socket: children::home(dir, node).join("control.sock"),
+        };
+        let seats = (1..=plan.nodes).map(seat).collect();
+        match prompt::run(seats, Some(Held(children))).await {
+            Ended::Leave => return,
+            Ended::NobodyTypes => {}
+        }
+    }
+    std::future::pending().await
+}
+
+/// Every port that will be needed, before anything starts: all faults at once.
+fn ports_free(plan: &Plan) -> anyhow::Result<()> {
+    let mut taken = Vec::new();
+    let mut try_port = |option: &str, host: Ipv4Addr, port: u16| {
+        let tcp = std::net::TcpListener::bind((host, port)).map(drop);
+        let udp = std::net::UdpSocket::bind((host, port)).map(drop);
+        if let Err(why) = tcp.and(udp) {
+            let remedy = match why.kind() {
+                ErrorKind::AddrNotAvailable => {
+                    "Set DS_HOST to an address of this machine".to_owned()
+                }
+                _ => format!("Free the port, or change it with --{option}"),
+            };
+            taken.push(format!("Cannot listen on {host}:{port}: {why}. {remedy}."));
+        }
+    };
+    try_port("rpc-port", Ipv4Addr::LOCALHOST, plan.rpc_port);
+    let ours = if plan.elsewhere { 0 } else { plan.nodes };
+    for node in 1..=ours {
+        try_port("base-http-port", Ipv4Addr::LOCALHOST, plan.http_port(node));
+        try_port("udp-port-base", plan.host, plan.udp_port(node));
+    }
+    anyhow::ensure!(taken.is_empty(), "{}", taken.join(NEXT_FAULT));
+    Ok(())
+}

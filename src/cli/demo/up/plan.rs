@@ -1,0 +1,324 @@
+//! The command line of `synod up`, checked together with the node variables before anything starts.
+
+use crate::demo::world::OWNERS;
+use crate::demo::world::flags;
+use crate::demo::world::flags::{NEXT_FAULT, flag};
+use crate::demo::world::variables::{Environment, NO_GOSSIP, Variables};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgAction, ArgMatches, Command};
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::time::Duration;
+use synod_node::Said;
+
+/// Flags of `up` that every node gets unchanged. Their defaults are the node's own.
+const NODE_FLAGS: [&str; 6] = [
+    "udp-port-base",
+    "multicast-port",
+    "profile",
+    "log-level",
+    "http-rate",
+    "initial-credits",
+];
+const HTTP_RATE_MAX: u64 = 1_000_000;
+/// Time until the first leader, on top of what the configured timeouts need.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
+
+const EXAMPLES: &str = "\
+The DS_* and SYNOD_* variables of `synod node` apply to every node. A flag overrides its variable. Variables that
+`synod up` must set itself, such as SYNOD_CONTRACT, get a warning.
+
+Examples:
+  synod up                                   Start three nodes and a prompt
+  synod up --nodes 5 --data-dir ~/cluster    Start five nodes, and keep their data between runs
+  DS_HEARTBEAT_TIMEOUT=5s synod up           Detect failures more slowly
+  echo 'sell 2 30' | synod up                Run prompt commands, then stop";
+
+pub(crate) fn arguments(command: Command) -> Command {
+    let switch = |name: &'static str, help: &'static str| {
+        Arg::new(name)
+            .long(name)
+            .action(ArgAction::SetTrue)
+            .help(help)
+    };
+    let data_dir =
+        "Keep the chain and the nodes' data here [default: a temporary directory, deleted on exit]";
+    let no_nodes = "Start only the chain and the simulator. Start the nodes yourself, with --config DIR/node.toml";
+    let socket = "Share this guest agent, such as dstack's official simulator, among all nodes. They run UNATTESTED";
+    let command = command
+        .after_help(EXAMPLES)
+        .arg(flag("nodes", "COUNT", "Number of nodes, 1 to 9").default_value("3"))
+        .arg(flag("data-dir", "DIR", data_dir))
+        .arg(switch(
+            "no-prompt",
+            "Do not read commands from standard input",
+        ))
+        .arg(
+            switch("no-nodes", no_nodes)
+                .requires("data-dir")
+                .conflicts_with_all(["dstack-socket", "initial-credits"]),
+        );
+    node_options(port_options(command))
+        .next_help_heading("Simulation")
+        .arg(flags::other_chain())
+        .arg(flags::dstack_version().conflicts_with("dstack-socket"))
+        .arg(flag("dstack-socket", "PATH", socket))
+}
+
+fn port_options(command: Command) -> Command {
+    let port = |name, default: &'static str, help| flag(name, "PORT", help).default_value(default);
+    command.next_help_heading("Ports").args([
+        port("rpc-port", "8545", "JSON-RPC port of the development chain"),
+        port(
+            "base-http-port",
+            "8081",
+            "API port of node 1. The other nodes use the next ports",
+        ),
+        port(
+            "udp-port-base",
+            "6000",
+            "Node N listens for peers on UDP and TCP port PORT + N [env: DS_UNICAST_PORT_BASE]",
+        ),
+        port(
+            "multicast-port",
+            "5007",
+            "Port of the multicast group [env: DS_MULTICAST_PORT]",
+        ),
+    ])
+}
+
+fn node_options(command: Command) -> Command {
+    let profile = "Timing profile: lan fails over in about a second, seed in tens of seconds [env: SYNOD_PROFILE]";
+    let level =
+        "Level of the nodes' log files: error, warn, info, debug or trace [env: DS_LOG_LEVEL]";
+    let rate = "Rate limit per client address, in requests per second. A higher limit also allows more connections \
+                [env: SYNOD_HTTP_RATE]";
+    let credits = "Starting balance of each node, fixed at the first start [default: 100] [env: DS_INITIAL_CREDITS]";
+    command.next_help_heading("Nodes").args([
+        flag("profile", "lan|seed", profile).default_value("lan"),
+        flag("log-level", "LEVEL", level).default_value("info"),
+        flag("http-rate", "COUNT", rate)
+            .default_value("500")
+            .value_parser(|text: &str| {
+                flags::up_to(HTTP_RATE_MAX, text).map(|rate| rate.to_string())
+            }),
+        flag("initial-credits", "CREDITS", credits),
+    ])
+}
+
+/// The reason why `up` cannot apply the variable of a node option.
+fn unusable(option: &str) -> Option<&'static str> {
+    Some(match option {
+        "config" | "rpc" | "rpc-ca" | "rpc-hosts" | "rpc-agree" | "contract" | "chain-id" => {
+            "synod up runs its own chain and deploys its own contract"
+        }
+        "token" | "nodes" => "synod up numbers its nodes from 1. Pass --nodes to set how many",
+        "data-dir" => "it names the directory of one node. Pass --data-dir for the whole cluster",
+        "dstack-socket" | "node-name" | "insecure-unattested-peers" | "insecure-simulator-root" => {
+            "synod up sets up the guest agents itself. Pass --dstack-socket to use another agent"
+        }
+        "http-port" | "udp-port" | "link-port" => {
+            "each node needs its own ports. Pass --base-http-port or --udp-port-base"
+        }
+        "http-host" | "advertise-url" | "gateway" => "synod up serves the API on 127.0.0.1 only",
+        "gossip-interval" => NO_GOSSIP,
+        _ => return None,
+    })
+}
+
+/// The checked options of `synod up`.
+pub(crate) struct Plan {
+    pub nodes: u64,
+    pub rpc_port: u16,
+    pub other_chain: Option<u16>,
+    http_base: u16,
+    udp_base: u16,
+    /// The address on which the nodes listen for each other.
+    pub host: Ipv4Addr,
+    /// The flags that all nodes have in common.
+    pub node_flags: Said,
+    pub variables: Variables,
+    /// `up` gives up if no leader accepts writes within this time.
+    pub leader_timeout: Duration,
+    /// A running guest agent that all nodes share. `None` simulates one for each node.
+    pub dstack_socket: Option<PathBuf>,
+    /// The host to simulate. `None` keeps that of the data directory.
+    pub dstack_version: Option<dstack_simulator::HostVersion>,
+    /// The user starts the nodes (`--no-nodes`).
+    pub elsewhere: bool,
+    /// Read commands when the cluster is ready.
+    pub prompt: bool,
+}
+
+impl Plan {
+    pub(crate) fn from(args: &ArgMatches, env: Environment<'_>) -> anyhow::Result<Self> {
+        let mut faults = Vec::new();
+        let nodes = flags::number(args, "nodes", OWNERS, &mut faults);
+        let rpc_port = flags::port_number(args, "rpc-port", &mut faults);
+        let http_base = flags::port_number(args, "base-http-port", &mut faults);
+        let elsewhere = args.get_flag("no-nodes");
+        let typed = NODE_FLAGS
+            .into_iter()
+            .filter(|name| args.value_source(name) == Some(ValueSource::CommandLine))
+            .filter_map(|name| Some((name, args.get_one::<String>(name)?.clone())));
+        let mut node_flags = Said(typed.collect());
+        let variables = Variables::read(env, &node_flags, |option| match elsewhere {
+            true => Some("--no-nodes starts no node. Set node variables for synod node"),
+            false => unusable(option),
+        });
+        let config = match variables.validate(&node_flags) {
+            Ok(config) => config,
+            Err(invalid) => {
+                faults.push(invalid.to_string());
+                anyhow::bail!("{}", faults.join(NEXT_FAULT));
+            }
+        };
+        // The validated configuration is that of node 1.
+        let (host, udp_base) = (*config.udp.ip(), config.udp.port() - 1);
+        faults.extend(port_conflict(http_base, udp_base, rpc_port, nodes));
+        anyhow::ensure!(faults.is_empty(), "{}", faults.join(NEXT_FAULT));
+        // Gas is free here, so the highest node takes the leadership back after one second.
+        for (option, default) in [
+            ("preempt-after", "1".to_owned()),
+            ("interface", host.to_string()),
+        ] {
+            if variables.get(option).is_none() {
+                node_flags.0.insert(option, default);
+            }
+        }
+        let election_ms = 2 * (config.timing.fail_ms + config.timing.ok_wait_ms);
+        Ok(Self {
+            nodes,
+            rpc_port,
+            other_chain: args.get_one("dev-chain").copied(),
+            http_base,
+            udp_base,
+            host,
+            node_flags,
+            variables,
+            leader_timeout: LEADER_TIMEOUT + Duration::from_millis(election_ms),
+            dstack_socket: flags::path(args, "dstack-socket")?,
+            dstack_version: args.get_one("dstack-version").copied(),
+            elsewhere,
+            // The prompt needs the control sockets in the nodes' data directories.
+            prompt: !args.get_flag("no-prompt") && !elsewhere,
+        })
+    }
+
+    pub(crate) fn http_port(&self, node: u64) -> u16 {
+        u16::try_from(u64::from(self.http_base) + node - 1).unwrap_or(u16::MAX)
+    }
+
+    pub(crate) fn udp_port(&self, node: u64) -> u16 {
+        u16::try_from(u64::from(self.udp_base) + node).unwrap_or(u16::MAX)
+    }
+}
+
+/// An error message if the port ranges of this many nodes overlap or exceed 65535.
+fn port_conflict(http_base: u16, udp_base: u16, rpc_port: u16, nodes: u64) -> Option<String> {
+    let http = u64::from(http_base)..u64::from(http_base) + nodes;
+    let udp = u64::from(udp_base) + 1..u64::from(udp_base) + 1 + nodes;
+    let rpc = u64::from(rpc_port);
+    let problem = if http.end.max(udp.end) > 65_536 {
+        "Ports exceed 65535"
+    } else if http.contains(&rpc)
+        || udp.contains(&rpc)
+        || http.start < udp.end && udp.start < http.end
+    {
+        "Ports overlap"
+    } else {
+        return None;
+    };
+    Some(format!(
+        "{problem}: API {}-{}, peers {}-{}, chain {rpc}. Change --base-http-port, --udp-port-base \
+         (DS_UNICAST_PORT_BASE) or --rpc-port.",
+        http.start,
+        http.end - 1,
+        udp.start,
+        udp.end - 1
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use synod_node::{Config, SOURCES};
+    use synod_wire::Wh;
+
+    fn plan(words: &[&str], set: &[(&str, &str)]) -> Result<Plan, String> {
+        let args = arguments(Command::new("up")).get_matches_from(["up"].iter().chain(words));
+        let env = |wanted: &str| {
+            let found = set.iter().find(|(name, _)| *name == wanted);
+            found.map(|(_, value)| (*value).to_owned())
+        };
+        Plan::from(&args, &env).map_err(|why| format!("{why:#}"))
+    }
+
+    fn node_config(words: &[&str], set: &[(&str, &str)]) -> Config {
+        let plan = plan(words, set).unwrap();
+        plan.variables.validate(&plan.node_flags).unwrap()
+    }
+
+    #[test]
+    fn variables_reach_the_nodes_and_flags_override_them() {
+        let set = [
+            ("DS_HEARTBEAT_INTERVAL", "2.0"),
+            ("DS_HEARTBEAT_TIMEOUT", "10.0"),
+            ("DS_UNICAST_PORT_BASE", "7000"),
+            ("DS_INITIAL_CREDITS", "50"),
+            ("DS_HOST", "127.0.0.2"),
+            ("SYNOD_PREEMPT_AFTER", "7"),
+            ("SYNOD_UDP_PORT", "9"),
+        ];
+        let config = node_config(&[], &set);
+        assert_eq!(
+            (config.timing.heartbeat_ms, config.timing.suspect_ms),
+            (2_000, 10_000)
+        );
+        assert_eq!(config.timing.preempt_after_ms, Some(7_000));
+        assert_eq!(config.udp.to_string(), "127.0.0.2:7001");
+        assert_eq!(config.interface, *config.udp.ip());
+        assert_eq!(config.initial_credit, Some(Wh(50_000)));
+        assert_eq!(plan(&[], &set).unwrap().udp_port(3), 7_003);
+
+        let config = node_config(
+            &["--initial-credits", "2.5", "--udp-port-base", "7100"],
+            &set,
+        );
+        assert_eq!(
+            (config.initial_credit, config.udp.port()),
+            (Some(Wh(2_500)), 7_101)
+        );
+        assert_eq!(node_config(&[], &[]).timing.preempt_after_ms, Some(1_000));
+    }
+
+    #[test]
+    fn the_defaults_in_the_help_are_those_of_the_node() {
+        let args = arguments(Command::new("up")).get_matches_from(["up"]);
+        for (name, _, default) in SOURCES
+            .iter()
+            .filter(|(name, ..)| NODE_FLAGS.contains(name))
+        {
+            let shown = args.get_one::<String>(name).map_or("", String::as_str);
+            assert_eq!(Some(shown), *default, "--{name}");
+        }
+    }
+
+    #[test]
+    fn invalid_flags_and_variables_are_reported_together() {
+        let planned = plan(&["--nodes", "10"], &[("DS_INITIAL_CREDITS", "lots")]);
+        let text = planned.map(drop).expect_err("two faults");
+        for part in ["--nodes", "DS_INITIAL_CREDITS", "lots"] {
+            assert!(text.contains(part), "{part} is missing in: {text}");
+        }
+    }
+
+    #[test]
+    fn a_port_base_from_a_variable_is_checked_for_conflicts() {
+        for (base, problem) in [("8080", "overlap"), ("65533", "exceed")] {
+            let planned = plan(&[], &[("DS_UNICAST_PORT_BASE", base)]);
+            let text = planned.map(drop).expect_err(base);
+            assert!(text.contains(problem), "{text}");
+        }
+    }
+}

@@ -1,0 +1,11 @@
+//! Commands that run, prepare and inspect a node.
+
+pub(crate) mod agent;
+pub(crate) mod check;
+pub(crate) mod compose;
+pub(crate) mod doctor;
+pub(crate) mod explain;
+pub(crate) mod findings;
+pub(crate) mod health;
+pub(crate) mod inspect;
+pub(crate) mod node;

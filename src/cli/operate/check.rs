@@ -1,0 +1,437 @@
+//! `synod check`: tests a cluster through its HTTP API. All nodes must respond and agree on one leader, followers must
+//! reject an increment, and an increment at the leader must become visible on every node.
+//!
+//! It contacts only the given addresses and increments the counter once, or not at all with `--read-only`. A check that
+//! depends on a failed one is reported as skipped, never as passed.
+
+use crate::api::{self, Answer, Api};
+use crate::operate::findings;
+use crate::operate::findings::Finding;
+use crate::output;
+use crate::progress::Progress;
+use anyhow::{Context, ensure};
+use clap::{Arg, ArgAction, ArgMatches, Command};
+use reqwest::{Method, StatusCode};
+use serde_json::Value;
+use std::io::Read;
+use std::time::Instant;
+use synod_api::types::{Counter, Status};
+
+/// More nodes than a cluster has that trades.
+const NODES_MAX: usize = 100;
+const TOKEN_LEN_MAX: u64 = 1_024;
+
+const NODES: &str = "nodes";
+const LEADER: &str = "leader";
+const FOLLOWERS: &str = "followers";
+const INCREMENT: &str = "increment";
+const EVERYWHERE: &str = "everywhere";
+
+const HELP: &str = "\
+Checks that every node responds, that all agree on one leader, that followers reject an increment, and that an
+increment at the leader reaches every node. This adds 1 to the counter. Exits with code 1 if a check fails.
+
+Examples:
+  synod check localhost:8081 localhost:8082 localhost:8083
+  synod check --read-only https://node1.example https://node2.example
+  synod check --http-token file:token.txt https://node1.example https://node2.example";
+
+pub(crate) fn command() -> Command {
+    let token = Arg::new("http-token")
+        .long("http-token")
+        .value_name("SECRET|file:PATH")
+        .env("SYNOD_HTTP_TOKEN")
+        .hide_env_values(true)
+        .help("API token, if the nodes require one. Prefer file:PATH, since other users can see a command line");
+    Command::new("check")
+        .about("Test a running cluster through its HTTP API")
+        .after_help(HELP)
+        .arg(
+            Arg::new("url")
+                .value_name("URL")
+                .required(true)
+                .num_args(1..=NODES_MAX)
+                .help("Each node, as HOST:PORT or a URL"),
+        )
+        .arg(
+            Arg::new("read-only")
+                .long("read-only")
+                .action(ArgAction::SetTrue)
+                .help("Skip the checks that increment the counter"),
+        )
+        .arg(token)
+        .arg(api::tls_pin_option())
+        .arg(output::json_flag())
+}
+
+pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
+    let token = args.get_one::<String>("http-token");
+    let token = token.filter(|text| !text.is_empty());
+    let token = token.map(|text| secret(text)).transpose()?;
+    let named = args.get_many::<String>("url").into_iter().flatten();
+    // a single argument may be a comma-separated list
+    let named: Vec<&str> = named.flat_map(|text| synod_input::list(text)).collect();
+    ensure!(
+        (1..=NODES_MAX).contains(&named.len()),
+        "give between 1 and {NODES_MAX} node addresses, such as localhost:8081"
+    );
+    let nodes = named
+        .iter()
+        .map(|url| Api::named(args, url)?.with_token(token.clone()));
+    let nodes: Vec<Api> = nodes.collect::<anyhow::Result<_>>()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let found = runtime.block_on(look(
+        &nodes,
+        !args.get_flag("read-only"),
+        Progress::start(args),
+    ));
+    findings::tell(&found, args.get_flag("json"))
+}
+
+/// Reads `--http-token`: the token itself, or `file:PATH`.
+pub(crate) fn secret(text: &str) -> anyhow::Result<String> {
+    let expand = |path| synod_input::path(path, crate::variable("HOME").as_deref());
+    let Some(path) = text.strip_prefix("file:") else {
+        ensure!(
+            !expand(text).is_ok_and(|path| path.is_file()),
+            "the value of --http-token is the path of a file. Write file:PATH to read the token from it"
+        );
+        return Ok(text.to_owned());
+    };
+    let read = || {
+        let mut bytes = Vec::new();
+        let file = std::fs::File::open(expand(path)?)?;
+        file.take(TOKEN_LEN_MAX + 1).read_to_end(&mut bytes)?;
+        ensure!(
+            bytes.len() as u64 <= TOKEN_LEN_MAX,
+            "the file is larger than {TOKEN_LEN_MAX} bytes"
+        );
+        // a token contains no spaces
+        Ok(synod_input::secret(&bytes)?.trim_end().to_owned())
+    };
+    read().with_context(|| format!("cannot read --http-token file:{path}"))
+}
+
+/// A node that answers.
+struct Seen<'a> {
+    api: &'a Api,
+    status: Status,
+}
+
+impl Seen<'_> {
+    fn token(&self) -> u64 {
+        self.status.token_id
+    }
+}
+
+async fn look(nodes: &[Api], writes: bool, progress: Progress) -> Vec<Finding> {
+    let asked = nodes.len() as u64;
+    let all = if writes { asked + 2 } else { asked };
+    let (mut seen, mut silent) = (Vec::new(), Vec::new());
+    for (done, api) in (0..).zip(nodes) {
+        progress.step(done, all, &format!("asking {}", api.place()));
+        match api.get::<Status>("/status").await {
+            Ok(status) => seen.push(Seen { api, status }),
+            Err(why) => silent.push(format!("{why:#}")),
+        }
+    }
+    let (leader, led) = one_leader(&seen);
+    let mut found = vec![all_answer(&seen, &silent), led];
+    let leader = match leader {
+        Ok(leader) if writes => leader,
+        hidden => {
+            let why = hidden.err().unwrap_or("skipped because of --read-only");
+            found.extend([FOLLOWERS, INCREMENT, EVERYWHERE].map(|name| Finding::unseen(name, why)));
+            return found;
+        }
+    };
+    progress.step(asked, all, "checking that followers reject writes");
+    found.push(followers_refuse(&seen, leader.token()).await);
+    progress.step(
+        asked + 1,
+        all,
+        "incrementing the counter and reading it back",
+    );
+    found.extend(counted_everywhere(&seen, leader).await);
+    found
+}
+
+fn tokens(seen: &[&Seen<'_>]) -> String {
+    let tokens = seen.iter().map(|node| node.token().to_string());
+    tokens.collect::<Vec<_>>().join(", ")
+}
+
+fn all_answer(seen: &[Seen<'_>], silent: &[String]) -> Finding {
+    if !silent.is_empty() {
+        let remedy = "Start the node, or correct its address. `synod doctor` on its machine shows what it is missing.";
+        return Finding::bad(NODES, silent.join("; "), remedy);
+    }
+    for (place, node) in seen.iter().enumerate() {
+        let chain = |of: &Seen<'_>| {
+            let chain = &of.status.chain;
+            format!("{} on chain id {}", chain.contract, chain.chain_id)
+        };
+        let before = seen.iter().take(place);
+        if let Some(twin) = before.clone().find(|other| other.token() == node.token()) {
+            let (one, two, token) = (twin.api.place(), node.api.place(), node.token());
+            let detail = format!("{one} and {two} are both node {token}");
+            return Finding::bad(NODES, detail, "List each node once.");
+        }
+        if let Some(other) = before.clone().find(|other| chain(other) != chain(node)) {
+            let detail = format!(
+                "the nodes use different contracts: {} at {}, and {} at {}",
+                chain(other),
+                other.api.place(),
+                chain(node),
+                node.api.place()
+            );
+            return Finding::bad(NODES, detail, "List the nodes of one cluster only.");
+        }
+    }
+    let all: Vec<&Seen<'_>> = seen.iter().collect();
+    Finding::good(NODES, format!("{} reachable: {}", all.len(), tokens(&all)))
+}
+
+/// Whom everybody names, if it is one of those that were asked; else what to say of all that it would have shown.
+fn one_leader<'s, 'a>(seen: &'s [Seen<'a>]) -> (Result<&'s Seen<'a>, &'static str>, Finding) {
+    const REMEDY: &str = "An election may be running, so repeat the check in a few seconds. If it still fails, \
+                          `synod status URL` shows what each node is waiting for.";
+    if seen.is_empty() {
+        let why = "skipped: no node is reachable";
+        return (Err(why), Finding::unseen(LEADER, why));
+    }
+    let named: Vec<String> = seen
+        .iter()
+        .map(|node| {
+            let leader = node.status.leader_token;
+            let leader = leader.map_or("no leader".to_owned(), |leader| format!("leader {leader}"));
+            format!(
+                "node {} reports {leader} in term {}",
+                node.token(),
+                node.status.term
+            )
+        })
+        .collect();
+    let said = |node: &Seen<'_>| (node.status.leader_token, node.status.term);
+    let agreed = seen.windows(2).all(|two| said(&two[0]) == said(&two[1]));
+    let in_office: Vec<&Seen<'a>> = seen
+        .iter()
+        .filter(|node| node.status.takes_writes)
+        .collect();
+    let first = seen.first().map(said);
+    let (Some((Some(token), term)), true) = (first, agreed && in_office.len() <= 1) else {
+        let detail = format!(
+            "the nodes do not agree on one leader: {}. Nodes that accept writes: {}",
+            named.join("; "),
+            in_office.len()
+        );
+        return (
+            Err("skipped: there is no agreed leader"),
+            Finding::bad(LEADER, detail, REMEDY),
+        );
+    };
+    let here = seen.iter().any(|node| node.token() == token);
+    match in_office
+        .first()
+        .copied()
+        .filter(|node| node.token() == token)
+    {
+        Some(leader) => {
+            let detail = format!("all agree on node {token} in term {term}");
+            (Ok(leader), Finding::good(LEADER, detail))
+        }
+        None if here => {
+            let detail =
+                format!("node {token} is the leader of term {term} but does not accept writes");
+            (
+                Err("skipped: the leader does not accept writes"),
+                Finding::bad(LEADER, detail, REMEDY),
+            )
+        }
+        None => {
+            let detail =
+                format!("all agree on node {token} in term {term}, whose address was not given");
+            (
+                Err("skipped: the leader's address was not given"),
+                Finding::good(LEADER, detail),
+            )
+        }
+    }
+}
+
+async fn count(node: &Seen<'_>) -> anyhow::Result<Answer> {
+    let nothing = String::new();
+    node.api.ask(Method::POST, "/increment", nothing).await
+}
+
+async fn followers_refuse(seen: &[Seen<'_>], leader: u64) -> Finding {
+    let followers: Vec<&Seen<'_>> = seen.iter().filter(|node| node.token() != leader).collect();
+    if followers.is_empty() {
+        return Finding::unseen(FOLLOWERS, "skipped: only the leader's address was given");
+    }
+    let mut wrong = Vec::new();
+    for node in &followers {
+        let found = match count(node).await {
+            Ok(answer) if answer.status == StatusCode::FORBIDDEN => continue,
+            Ok(answer) => answer.words(),
+            Err(why) => format!("{why:#}"),
+        };
+        wrong.push(format!("node {}: {found}", node.token()));
+    }
+    if wrong.is_empty() {
+        return Finding::good(
+            FOLLOWERS,
+            format!("increment rejected with 403 by {}", tokens(&followers)),
+        );
+    }
+    let detail = format!(
+        "a follower did not reject the increment with 403: {}",
+        wrong.join("; ")
+    );
+    Finding::bad(FOLLOWERS, detail, remedy_of_writes(&wrong))
+}
+
+fn remedy_of_writes(wrong: &[String]) -> &'static str {
+    match wrong.iter().any(|found| found.contains("401 Unauthorized")) {
+        true => "These nodes require an API token. Pass --http-token file:PATH.",
+        false => {
+            "The leader may have changed during the check. Repeat it; each run may add 1 to the counter."
+        }
+    }
+}
+
+/// One more, and everybody has it.
+async fn counted_everywhere(seen: &[Seen<'_>], leader: &Seen<'_>) -> [Finding; 2] {
+    let counted = count(leader).await;
+    let began = Instant::now();
+    let (value, index) = match added(counted) {
+        Ok(added) => added,
+        Err(found) => {
+            let detail = format!("the increment at node {} failed: {found}", leader.token());
+            let wrong = Finding::bad(INCREMENT, detail, remedy_of_writes(&[found]));
+            return [
+                wrong,
+                Finding::unseen(EVERYWHERE, "skipped: the increment failed"),
+            ];
+        }
+    };
+    let counted = format!(
+        "node {} incremented the counter to {value} at log index {index}",
+        leader.token()
+    );
+    let counted = Finding::good(INCREMENT, counted);
+    let mut wrong = Vec::new();
+    for node in seen {
+        // it answers when that entry is applied there, or says that it is not
+        let page = format!("/counter?min_index={index}");
+        let found = match node.api.get::<Counter>(&page).await {
+            Ok(counter) if counter.value >= value => continue,
+            Ok(counter) => format!("the counter is {}", counter.value),
+            Err(why) => format!("{why:#}"),
+        };
+        wrong.push(format!("node {}: {found}", node.token()));
+    }
+    let all: Vec<&Seen<'_>> = seen.iter().collect();
+    let everywhere = match wrong.is_empty() {
+        true => {
+            let took = began.elapsed().as_millis();
+            Finding::good(
+                EVERYWHERE,
+                format!("{value} read from {} within {took} ms", tokens(&all)),
+            )
+        }
+        false => {
+            let detail = format!(
+                "the value {value} did not reach every node: {}",
+                wrong.join("; ")
+            );
+            let remedy = "Run `synod status URL` on that node. It may be recovering, cut off or out of disk space.";
+            Finding::bad(EVERYWHERE, detail, remedy)
+        }
+    };
+    [counted, everywhere]
+}
+
+/// The counter after it, and its entry.
+fn added(answer: anyhow::Result<Answer>) -> Result<(u64, u64), String> {
+    let answer = answer.map_err(|why| format!("{why:#}"))?;
+    let number = |name: &str| answer.body.get(name).and_then(Value::as_u64);
+    match (answer.status, number("new_value"), number("index")) {
+        (StatusCode::OK, Some(value), Some(index)) => Ok((value, index)),
+        _ => Err(answer.words()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(api: &Api, token: u64, leader: Option<u64>, term: u64) -> Seen<'_> {
+        let status = Status {
+            token_id: token,
+            leader_token: leader,
+            term,
+            takes_writes: leader == Some(token),
+            ..Status::default()
+        };
+        Seen { api, status }
+    }
+
+    /// The line, and whether the rest can be looked at.
+    fn led(seen: &[Seen<'_>]) -> (Option<bool>, String, Option<u64>) {
+        let (leader, finding) = one_leader(seen);
+        (finding.ok, finding.detail, leader.ok().map(Seen::token))
+    }
+
+    #[test]
+    fn a_token_file_needs_the_file_prefix() {
+        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
+        let why = secret(file).unwrap_err().to_string();
+        assert!(why.contains("file:PATH"), "{why}");
+        assert_eq!(secret("\"Token\"").unwrap(), "\"Token\"");
+    }
+
+    #[test]
+    fn one_leader_is_one_whom_everybody_names_for_one_term() {
+        let api = Api::at("http://127.0.0.1:1").expect("an address");
+        let at = |token, leader, term| node(&api, token, leader, term);
+        let all = [at(1, Some(3), 4), at(2, Some(3), 4), at(3, Some(3), 4)];
+        assert_eq!(led(&all).0, Some(true));
+        assert_eq!(led(&all).2, Some(3));
+        // it leads, and nobody asked it
+        let (ok, detail, leader) = led(&all[..2]);
+        assert_eq!((ok, leader), (Some(true), None), "{detail}");
+        for split in [
+            [at(1, Some(1), 4), at(2, Some(3), 5), at(3, Some(3), 5)],
+            [at(1, Some(3), 4), at(2, Some(3), 5), at(3, Some(3), 5)],
+            [at(1, None, 4), at(2, None, 4), at(3, None, 4)],
+        ] {
+            let (ok, detail, leader) = led(&split);
+            assert_eq!((ok, leader), (Some(false), None), "{detail}");
+        }
+        // two that take writes are wrong, whomever they name
+        let mut two = all;
+        two[0].status.takes_writes = true;
+        assert_eq!(led(&two).0, Some(false));
+        assert_eq!(led(&[]).0, None, "there is nobody to ask");
+    }
+
+    #[test]
+    fn a_node_that_is_named_twice_is_no_cluster_and_neither_are_nodes_of_two() {
+        let api = Api::at("http://127.0.0.1:1").expect("an address");
+        let [one, two] = [1, 2].map(|token| node(&api, token, Some(1), 4));
+        let good = all_answer(&[one, two], &[]);
+        assert_eq!(
+            (good.ok, good.detail.as_str()),
+            (Some(true), "2 reachable: 1, 2")
+        );
+        let twice = [1, 1].map(|token| node(&api, token, Some(1), 4));
+        assert!(all_answer(&twice, &[]).detail.contains("both node 1"));
+        let mut two = [1, 2].map(|token| node(&api, token, Some(1), 4));
+        two[1].status.chain.chain_id = 1;
+        assert!(all_answer(&two, &[]).detail.contains("different contracts"));
+        assert_eq!(all_answer(&[], &["nobody".to_owned()]).ok, Some(false));
+    }
+}

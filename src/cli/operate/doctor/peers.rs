@@ -1,0 +1,142 @@
+//! The other members: heard by the node while it runs, else by a knock at the ports that the contract names.
+
+use super::Running;
+use crate::operate::findings::Finding;
+use std::time::Duration;
+use synod_api::types::{Member, Members};
+use synod_net::endpoint::Endpoint;
+use synod_node::Config;
+use synod_wire::ChainView;
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+
+const PEERS: &str = "peers";
+/// As many as trade with each other.
+const PEERS_MAX: usize = 32;
+const KNOCK_MAX: Duration = Duration::from_secs(2);
+
+pub(super) async fn look(
+    config: &Config,
+    running: Option<&Running>,
+    view: Option<&ChainView>,
+) -> Finding {
+    let (many, wrong) = match (running, view) {
+        (Some(running), _) => heard(&running.members),
+        (None, Some(view)) => knocked(config, view).await,
+        (None, None) => {
+            return Finding::unseen(
+                PEERS,
+                "skipped: the member list could not be read from the contract",
+            );
+        }
+    };
+    if many == 0 {
+        return Finding::unseen(PEERS, "skipped: no other member is registered");
+    }
+    if wrong.is_empty() {
+        return Finding::good(PEERS, format!("{many} of {many} reachable"));
+    }
+    let detail = format!(
+        "{} of {many} unavailable: {}",
+        wrong.len(),
+        wrong.join("; ")
+    );
+    let remedy = "Start the missing nodes, or run `synod doctor` on their machines. Each node needs open ports and a \
+                  --host that the others can reach.";
+    Finding::bad(PEERS, detail, remedy)
+}
+
+/// How many others there are, and what is wrong with whom.
+fn heard(members: &Members) -> (usize, Vec<String>) {
+    let others = members
+        .members
+        .iter()
+        .filter(|member| member.state != "SELF");
+    let wrong = |member: &Member| {
+        let (token, evidence) = (member.token_id, &member.evidence);
+        match member.state.as_str() {
+            "ALIVE" if evidence.standing != "refused" => None,
+            "ALIVE" => Some(format!(
+                "node {token} is not admitted: {}",
+                evidence.verdict
+            )),
+            state => Some(format!("node {token} is {state}")),
+        }
+    };
+    (others.clone().count(), others.filter_map(wrong).collect())
+}
+
+async fn knocked(config: &Config, view: &ChainView) -> (usize, Vec<String>) {
+    let others = view
+        .members
+        .iter()
+        .filter(|member| member.token != config.token);
+    let mut knocks = JoinSet::new();
+    for member in others.take(PEERS_MAX) {
+        let (token, said) = (member.token, member.endpoint.clone());
+        let endpoint = config.gateways.allow(&said);
+        knocks.spawn(async move {
+            let why = knock(endpoint).await.err()?;
+            Some((token, format!("node {token} at {said}: {why}")))
+        });
+    }
+    let many = knocks.len();
+    let mut wrong: Vec<_> = knocks.join_all().await.into_iter().flatten().collect();
+    wrong.sort();
+    (many, wrong.into_iter().map(|(_, told)| told).collect())
+}
+
+/// A connection, and not a word on it.
+async fn knock(endpoint: Option<Endpoint>) -> Result<(), String> {
+    let endpoint =
+        endpoint.ok_or("this node is not allowed to dial the address; check --gateway")?;
+    let dialled = async {
+        match endpoint {
+            Endpoint::At(address) => TcpStream::connect(address).await,
+            Endpoint::Named { host, port } => TcpStream::connect((host, port)).await,
+        }
+    };
+    match tokio::time::timeout(KNOCK_MAX, dialled).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(why)) => Err(why.to_string()),
+        Err(_) => Err(format!("timed out after {KNOCK_MAX:?}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use synod_api::types::MemberEvidence;
+
+    #[test]
+    fn whoever_is_silent_or_kept_out_is_named_and_oneself_is_no_peer() {
+        let member = |token_id, state: &str, standing: &str| Member {
+            token_id,
+            state: state.to_owned(),
+            evidence: MemberEvidence {
+                standing: standing.to_owned(),
+                verdict: "REFUSED: compose text".to_owned(),
+                ..MemberEvidence::default()
+            },
+            ..Member::default()
+        };
+        let members = Members {
+            members: vec![
+                member(1, "SELF", "self"),
+                member(2, "ALIVE", "admitted"),
+                member(3, "ALIVE", "refused"),
+                member(4, "FAILED", "admitted"),
+            ],
+            ..Members::default()
+        };
+        let (many, wrong) = heard(&members);
+        assert_eq!(many, 3);
+        assert_eq!(
+            wrong,
+            [
+                "node 3 is not admitted: REFUSED: compose text",
+                "node 4 is FAILED"
+            ]
+        );
+    }
+}

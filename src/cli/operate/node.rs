@@ -1,0 +1,230 @@
+//! `synod node N`: runs one node in this process, until a signal arrives or the user quits the prompt. A node on a
+//! devnet runs as a child process instead; see `join`.
+
+use crate::options::{print, said, settings};
+use anyhow::Context;
+use clap::{Arg, ArgAction, ArgMatches, Command};
+use rustix::process::{
+    DumpableBehavior, Pid, Resource, Rlimit, Signal, getppid, set_dumpable_behavior,
+    set_parent_process_death_signal, setrlimit,
+};
+use std::fs::File;
+use std::io::IsTerminal;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::sync::Mutex;
+use std::time::Duration;
+use synod_node::datadir::CONTROL;
+use synod_node::{NodeError, Options};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, Layer};
+
+/// After the second signal, or this long after the first, the process ends whatever is still running.
+const STOP_WITHIN: Duration = Duration::from_secs(3);
+
+const EXAMPLES: &str = "\
+Examples:
+  synod node 1                                         Join the `synod devnet` that runs on this machine
+  synod node 2 --join 192.168.1.10:8545 --class WORDS  Join a devnet on another machine
+  synod node 1 --config node.toml --data-dir /data     Run a node of a deployed cluster
+  synod node 1 --config node.toml --print-config       Check a configuration without starting";
+
+pub(crate) fn command() -> Command {
+    let command = Command::new("node")
+        .about("Run one node")
+        .after_help(EXAMPLES)
+        .arg(
+            Arg::new("print-config")
+                .long("print-config")
+                .action(ArgAction::SetTrue)
+                .help("Print each option's value and its source, then exit"),
+        )
+        .arg(
+            Arg::new("supervised-by")
+                .long("supervised-by")
+                .value_name("PID")
+                .hide(true),
+        )
+        .arg(
+            Arg::new("debug")
+                .long("debug")
+                .action(ArgAction::SetTrue)
+                .conflicts_with("quiet")
+                .help("Same as --log-level debug"),
+        )
+        .arg(
+            Arg::new("quiet")
+                .long("quiet")
+                .action(ArgAction::SetTrue)
+                .help("Print only errors, and write a debug log to node.log in the data directory"),
+        )
+        .arg(
+            Arg::new("join")
+                .long("join")
+                .value_name("HOST:PORT")
+                .conflicts_with_all(["print-config", "supervised-by"])
+                .help(
+                    "Join the `synod devnet` at this address. Without --join and --contract, the node joins a devnet \
+                     that runs on this machine"),
+        )
+        .arg(
+            Arg::new("class")
+                .long("class")
+                .value_name("WORDS")
+                .requires("join")
+                .help("Class code for --join: the five words that `synod devnet` printed"),
+        );
+    settings(command)
+}
+
+pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
+    #[cfg(feature = "demo")]
+    if crate::demo::join::is_wanted(args, &crate::variable) {
+        return crate::demo::join::run(args);
+    }
+    #[cfg(not(feature = "demo"))]
+    anyhow::ensure!(!args.contains_id("join"), "--join: {}", crate::NO_DEMO);
+    let supervisor = args.get_one::<String>("supervised-by");
+    let supervised = supervisor.is_some();
+    if let Some(pid) = supervisor {
+        die_with(pid)?;
+    }
+    let said = said(args);
+    if args.get_flag("print-config") {
+        return print(&said);
+    }
+    let options = Options::resolve(&said, &crate::variable)?;
+    let config = &options.config;
+    keep_memory_inside()?;
+    let level = if args.get_flag("debug") {
+        "debug"
+    } else {
+        &config.log_level
+    };
+    // somebody who types should not have the log between his words
+    let prompt = cfg!(feature = "demo") && !supervised && std::io::stdin().is_terminal();
+    let quiet = args.get_flag("quiet") || prompt && !args.get_flag("debug");
+    let json = config.log_json;
+    let json = json.unwrap_or(!supervised && !std::io::stderr().is_terminal());
+    log(level, json, quiet.then_some(&config.data_dir))?;
+    let (token, socket) = (config.token.0, config.data_dir.join(CONTROL));
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .worker_threads(2)
+        .build()?;
+    let (stop, stopped) = watch::channel(false);
+    let asked = stopped.clone();
+    let ended = runtime.block_on(async {
+        tokio::spawn(signals(stop));
+        if !supervised {
+            tokio::spawn(typed(token, socket));
+        }
+        synod_node::run_with(options, stopped).await
+    });
+    runtime.shutdown_timeout(Duration::from_millis(500));
+    match ended {
+        Err(NodeError::Anew(_)) if *asked.borrow() => Ok(()),
+        Err(NodeError::Anew(_)) => start_again(),
+        ended => Ok(ended?),
+    }
+}
+
+/// The same command line, in the same process: whoever waits for it notices nothing.
+fn start_again() -> anyhow::Result<()> {
+    // what runs, also when another version has taken its place on the disk
+    let mut program = std::process::Command::new("/proc/self/exe");
+    let mut arguments = std::env::args_os();
+    if let Some(name) = arguments.next() {
+        program.arg0(name);
+    }
+    Err(program.args(arguments).exec()).context("cannot restart the node")
+}
+
+/// Keys are in this process's memory: no core dump of it is ever written, and nobody without root reads it.
+fn keep_memory_inside() -> anyhow::Result<()> {
+    let none = Rlimit {
+        current: Some(0),
+        maximum: Some(0),
+    };
+    setrlimit(Resource::Core, none).context("cannot disable core dumps")?;
+    set_dumpable_behavior(DumpableBehavior::NotDumpable)
+        .context("cannot protect the process's memory from debuggers")
+}
+
+/// The prompt beside the node: whoever leaves it asks the node to leave, by its control socket.
+#[cfg(feature = "demo")]
+async fn typed(node: u64, socket: PathBuf) {
+    // a node that nobody types at goes on; one that was left ends by itself
+    let _ = crate::prompt::at_terminal(node, socket).await;
+}
+
+/// The measured image has no prompt.
+#[cfg(not(feature = "demo"))]
+async fn typed(_: u64, _: PathBuf) {}
+
+/// To stderr; with a directory everything goes to `node.log` in it, and only errors to stderr.
+fn log(level: &str, json: bool, quiet: Option<&PathBuf>) -> anyhow::Result<()> {
+    // the engine talks to its own authors below "error"
+    let filter = |level: &str| EnvFilter::try_new(format!("openraft=error,{level}"));
+    let console = tracing_subscriber::fmt::layer()
+        .with_writer(std::io::stderr)
+        .with_ansi(crate::output::is_coloured(&std::io::stderr()))
+        .with_target(false);
+    let console = if json {
+        console.json().flatten_event(true).boxed()
+    } else {
+        console.boxed()
+    };
+    let Some(dir) = quiet else {
+        tracing_subscriber::registry()
+            .with(console.with_filter(filter(level)?))
+            .init();
+        return Ok(());
+    };
+    std::fs::create_dir_all(dir)
+        .with_context(|| format!("cannot create data directory {}", dir.display()))?;
+    let path = dir.join("node.log");
+    let file = File::options().create(true).append(true).open(&path);
+    let file = file.with_context(|| format!("cannot open log file {}", path.display()))?;
+    let kept = tracing_subscriber::fmt::layer()
+        .with_writer(Mutex::new(file))
+        .with_ansi(false)
+        .with_target(false);
+    tracing_subscriber::registry()
+        .with(console.with_filter(filter("error")?))
+        .with(kept.with_filter(filter("debug")?))
+        .init();
+    Ok(())
+}
+
+async fn signals(stop: watch::Sender<bool>) {
+    let (Ok(mut int), Ok(mut term)) = (
+        signal(SignalKind::interrupt()),
+        signal(SignalKind::terminate()),
+    ) else {
+        tracing::error!("Cannot install signal handlers, so this node cannot shut down cleanly.");
+        return;
+    };
+    let mut next = async || tokio::select! { _ = int.recv() => {}, _ = term.recv() => {} };
+    next().await;
+    tracing::info!("stopping");
+    stop.send_replace(true);
+    tokio::select! { () = next() => {}, () = tokio::time::sleep(STOP_WITHIN) => {} }
+    tracing::warn!("Shutdown did not finish. Exiting now.");
+    std::process::exit(crate::EXIT_REFUSED.into());
+}
+
+/// A child of `synod up` does not outlive it, not even after kill -9.
+fn die_with(pid: &str) -> anyhow::Result<()> {
+    let parent = pid.parse().ok().and_then(Pid::from_raw);
+    set_parent_process_death_signal(Some(Signal::TERM))?;
+    // it may have died between the fork and the line above
+    anyhow::ensure!(
+        parent.is_some() && getppid() == parent,
+        "The supervisor process {pid} has exited, so this node does not start."
+    );
+    Ok(())
+}

@@ -1,0 +1,233 @@
+//! TLS on the API's port. The certificate is the operator's, from files that somebody renews, or this boot's own, whose key every quote of this node is
+//! bound to: whoever has verified the evidence pins that key (`tls_spki`) and needs no authority. Links have a TLS of their own (`crate::tls`).
+
+use crate::tls::{TlsFault, TlsIdentity};
+use rustls::ServerConfig;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use sha2::{Digest, Sha256};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio_rustls::TlsAcceptor;
+
+/// What is spoken inside; a link's client names another protocol and is refused.
+const ALPN: &[u8] = b"http/1.1";
+/// Longest file that is read.
+const FILE_LEN_MAX: u64 = 64 * 1024;
+/// A renewed certificate is shown within this time, without a restart, which would cost a registration.
+const LOOK_EVERY: Duration = Duration::from_secs(60);
+
+/// Whose certificate the API shows.
+#[derive(Clone, Debug)]
+pub enum Certificate {
+    /// This boot's, which the evidence names.
+    Own,
+    /// The operator's.
+    Files(CertificateFiles),
+}
+
+/// A certificate with its chain, the leaf first, and its key; both PEM.
+#[derive(Clone, Debug)]
+pub struct CertificateFiles {
+    chain: PathBuf,
+    key: PathBuf,
+    pair: Pair,
+}
+
+/// What stood in them.
+#[derive(Clone, Debug)]
+struct Pair {
+    /// SHA-256 over both texts: the key is kept nowhere but in `tls`.
+    digest: [u8; 32],
+    tls: Arc<ServerConfig>,
+}
+
+/// The newest certificate, for each connection that begins.
+#[derive(Clone)]
+pub struct Certificates(watch::Receiver<Arc<ServerConfig>>);
+
+impl Certificates {
+    /// Accepts connections with the current certificate.
+    pub fn acceptor(&self) -> TlsAcceptor {
+        TlsAcceptor::from(Arc::clone(&self.0.borrow()))
+    }
+}
+
+impl Certificate {
+    /// Begins to look after files, if there are any, and ends with the last copy of what it returns.
+    pub fn show(&self, own: &TlsIdentity) -> Result<Certificates, TlsFault> {
+        let files = match self {
+            Self::Own => return Ok(Certificates(watch::channel(own.serving(ALPN)?).1)),
+            Self::Files(files) => files.clone(),
+        };
+        let (sender, shown) = watch::channel(Arc::clone(&files.pair.tls));
+        tokio::spawn(files.follow(sender, LOOK_EVERY));
+        Ok(Certificates(shown))
+    }
+}
+
+impl CertificateFiles {
+    /// Both, if they fit together; else what is wrong, in words.
+    pub fn open(chain: PathBuf, key: PathBuf) -> Result<Self, String> {
+        let pair = Pair::of(&chain, &key)?;
+        Ok(Self { chain, key, pair })
+    }
+
+    async fn follow(self, shown: watch::Sender<Arc<ServerConfig>>, every: Duration) {
+        let Self { chain, key, pair } = self;
+        let (mut digest, mut said) = (pair.digest, String::new());
+        loop {
+            tokio::select! {
+                () = tokio::time::sleep(every) => {}
+                () = shown.closed() => return,
+            }
+            match Pair::of(&chain, &key) {
+                Ok(pair) if pair.digest == digest => {}
+                Ok(pair) => {
+                    digest = pair.digest;
+                    shown.send_replace(pair.tls);
+                    tracing::info!(
+                        "loaded the renewed API certificate from {}",
+                        chain.display()
+                    );
+                }
+                // perhaps one of two files is new, and the other one will be
+                Err(why) if why != said => {
+                    tracing::warn!(
+                        "cannot reload the API certificate, keeping the current one: {why}"
+                    );
+                    said = why;
+                }
+                Err(_) => {}
+            }
+        }
+    }
+}
+
+impl Pair {
+    fn of(chain: &Path, key: &Path) -> Result<Self, String> {
+        let (chain_pem, key_pem) = (bytes(chain)?, bytes(key)?);
+        let digest = Sha256::new()
+            .chain_update(Sha256::digest(chain_pem.as_slice()))
+            .chain_update(Sha256::digest(key_pem.as_slice()));
+        let certificates = CertificateDer::pem_slice_iter(&chain_pem)
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(|why| format!("{}: {why}", chain.display()))?;
+        if certificates.is_empty() {
+            return Err(format!("{}: no certificate in PEM format", chain.display()));
+        }
+        let secret = PrivateKeyDer::from_pem_slice(&key_pem)
+            .map_err(|why| format!("{}: no private key in PEM format ({why})", key.display()))?;
+        let fits = |why: rustls::Error| format!("{}: {why}", key.display());
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let mut tls = ServerConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .map_err(fits)?
+            .with_no_client_auth()
+            .with_single_cert(certificates, secret)
+            .map_err(fits)?;
+        tls.alpn_protocols = vec![ALPN.to_vec()];
+        Ok(Self {
+            digest: digest.finalize().into(),
+            tls: Arc::new(tls),
+        })
+    }
+}
+
+fn bytes(path: &Path) -> Result<zeroize::Zeroizing<Vec<u8>>, String> {
+    let words = |why: std::io::Error| format!("{}: {why}", path.display());
+    let len = std::fs::metadata(path).map_err(words)?.len();
+    if len > FILE_LEN_MAX {
+        let path = path.display();
+        return Err(format!(
+            "{path}: {len} bytes exceed the limit of {FILE_LEN_MAX} bytes for a PEM file"
+        ));
+    }
+    let raw = zeroize::Zeroizing::new(std::fs::read(path).map_err(words)?);
+    // The PEM parser handles CRLF itself, and skips comments in any encoding. It needs help with a BOM and UTF-16.
+    Ok(synod_input::secret(&raw).map_or(raw, |text| text.into_bytes().into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A certificate for this name, and its key.
+    fn made(name: &str) -> (String, String) {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let params = rcgen::CertificateParams::new(vec![name.to_owned()]).unwrap();
+        (params.self_signed(&key).unwrap().pem(), key.serialize_pem())
+    }
+
+    #[tokio::test]
+    async fn a_renewed_certificate_is_shown_when_its_key_has_come_too() {
+        let dir = tempfile::tempdir().unwrap();
+        let (chain, key) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
+        let (first, second) = (made("one.example"), made("two.example"));
+        std::fs::write(&chain, &first.0).unwrap();
+        std::fs::write(&key, &first.1).unwrap();
+        let files = CertificateFiles::open(chain.clone(), key.clone()).unwrap();
+        let (sender, mut shown) = watch::channel(Arc::clone(&files.pair.tls));
+        let following = tokio::spawn(files.follow(sender, Duration::from_millis(1)));
+        std::fs::write(&chain, &second.0).unwrap();
+        let why = CertificateFiles::open(chain.clone(), key.clone()).unwrap_err();
+        assert!(why.contains("key.pem"), "{why}");
+        assert!(
+            !shown.has_changed().unwrap(),
+            "half of it is no certificate"
+        );
+        std::fs::write(&key, &second.1).unwrap();
+        let renewed = tokio::time::timeout(Duration::from_secs(10), shown.changed());
+        renewed.await.expect("a renewal").unwrap();
+        drop(shown);
+        following.await.unwrap();
+    }
+
+    #[test]
+    fn pem_files_may_have_a_bom_crlf_utf16_or_latin1_comments() {
+        let dir = tempfile::tempdir().unwrap();
+        let (chain, key) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
+        let pems = made("one.example");
+        let encodings: [fn(&str) -> Vec<u8>; 3] = [
+            |pem| format!("\u{feff}{}", pem.replace('\n', "\r\n")).into_bytes(),
+            |pem| {
+                let text = format!("\u{feff}{pem}");
+                text.encode_utf16().flat_map(u16::to_le_bytes).collect()
+            },
+            |pem| [b"M\xfcller\n".as_slice(), pem.as_bytes()].concat(),
+        ];
+        for encode in encodings {
+            std::fs::write(&chain, encode(&pems.0)).unwrap();
+            std::fs::write(&key, encode(&pems.1)).unwrap();
+            CertificateFiles::open(chain.clone(), key.clone()).unwrap();
+        }
+    }
+
+    #[test]
+    fn what_is_no_pair_of_files_is_refused_with_its_path() {
+        let dir = tempfile::tempdir().unwrap();
+        let (certificate, key) = made("one.example");
+        let file = |name: &str, text: &str| {
+            let path = dir.path().join(name);
+            std::fs::write(&path, text).unwrap();
+            path
+        };
+        let (good, secret) = (file("good", &certificate), file("secret", &key));
+        let large = "x".repeat(FILE_LEN_MAX as usize + 1);
+        let (empty, large) = (file("empty", ""), file("large", &large));
+        let absent = dir.path().join("absent");
+        for (chain, key, expected) in [
+            (&good, &good, "good: no private key"),
+            (&secret, &secret, "secret: no certificate"),
+            (&empty, &secret, "empty: no certificate"),
+            (&good, &large, "large: 65537 bytes"),
+            (&absent, &secret, "absent: "),
+        ] {
+            let why = CertificateFiles::open(chain.clone(), key.clone()).unwrap_err();
+            assert!(why.contains(expected), "{why}");
+        }
+        CertificateFiles::open(good, secret).expect("a pair");
+    }
+}

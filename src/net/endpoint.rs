@@ -1,0 +1,257 @@
+//! Where a member's link is reached: an address, or a name at a gateway that forwards TLS by its server name.
+//!
+//! dstack's gateway has one address for all its guests. It reads the name in the first bytes of a TLS connection and passes
+//! everything on, unopened, to `<instance id>-<port>s.<domain>` (dstack's usage guide; the `s` says "do not terminate").
+//!
+//! An endpoint on chain is written by whoever holds an NFT. Addresses are dialled if they are one host's, private ones
+//! too, since clusters live on LANs; all that leaves is a TLS hello. Names are dialled only if they are a guest's at a gateway that our own
+//! configuration lists.
+
+mod api_url;
+
+pub use api_url::{ApiUrl, BadUrl, socket_address};
+
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::str::FromStr;
+use synod_wire::Address;
+
+/// Where gateways listen that name no port.
+const HTTPS: u16 = 443;
+/// Longest domain that leaves room for an instance id and a port (RFC 1035 section 2.3.4).
+const DOMAIN_LEN_MAX: usize = 200;
+/// Longest part of a name between two dots.
+const LABEL_LEN_MAX: usize = 63;
+/// Gateways that a node knows, at most.
+const GATEWAYS_MAX: usize = 16;
+
+/// A place that may be dialled.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Endpoint {
+    /// Dialled as it is.
+    At(SocketAddr),
+    /// Resolved at each dial, and said in the handshake: the gateway goes by it.
+    Named {
+        /// Below a gateway's domain.
+        host: String,
+        /// The gateway's.
+        port: u16,
+    },
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::At(address) => write!(f, "{address}"),
+            Self::Named { host, port } => write!(f, "{host}:{port}"),
+        }
+    }
+}
+
+impl From<SocketAddr> for Endpoint {
+    fn from(address: SocketAddr) -> Self {
+        Self::At(address)
+    }
+}
+
+/// One gateway: `DOMAIN[:PORT]`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Gateway {
+    domain: String,
+    port: u16,
+}
+
+impl FromStr for Gateway {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let (domain, port) = match text.split_once(':') {
+            Some((domain, port)) => (domain, port.parse().map_err(drop)?),
+            None => (text, HTTPS),
+        };
+        let fits = domain.contains('.')
+            && domain.len() <= DOMAIN_LEN_MAX
+            && domain.split('.').all(is_label)
+            && domain.parse::<IpAddr>().is_err()
+            && port != 0;
+        let domain = domain.to_ascii_lowercase();
+        fits.then_some(Self { domain, port }).ok_or(())
+    }
+}
+
+/// Letters, digits and inner hyphens (RFC 1123 section 2.1).
+fn is_label(text: &str) -> bool {
+    let inner = |c: u8| c.is_ascii_alphanumeric() || c == b'-';
+    (1..=LABEL_LEN_MAX).contains(&text.len())
+        && text.bytes().all(inner)
+        && !text.starts_with('-')
+        && !text.ends_with('-')
+}
+
+/// An instance, a port, and `s`: without it the gateway would end TLS itself.
+fn is_guest(label: &str) -> bool {
+    let parts = label.split_once('-');
+    let Some((instance, port)) = parts.and_then(|(id, port)| Some((id, port.strip_suffix('s')?)))
+    else {
+        return false;
+    };
+    instance.len() == 40
+        && hex::decode(instance).is_ok()
+        && port.parse().is_ok_and(|port: u16| port != 0)
+}
+
+/// What stands between a node and the outside: dstack gateways, and a proxy or NAT with an address of its own.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Gateways {
+    /// The first one is in front of this node.
+    listed: Vec<Gateway>,
+    /// `--advertise-url`. Callers can build a `Config` field by field, so a new field there would break them.
+    advertised: Option<ApiUrl>,
+}
+
+impl FromStr for Gateways {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let listed: Result<Vec<Gateway>, ()> =
+            text.split(',').map(|one| one.trim().parse()).collect();
+        listed
+            .ok()
+            .filter(|all| all.len() <= GATEWAYS_MAX)
+            .map(|listed| Self {
+                listed,
+                advertised: None,
+            })
+            .ok_or(())
+    }
+}
+
+impl Gateways {
+    /// Sets `--advertise-url`.
+    pub fn with_advertised(self, advertised: Option<ApiUrl>) -> Self {
+        Self { advertised, ..self }
+    }
+
+    /// `--advertise-url`, if set.
+    pub fn advertised(&self) -> Option<&ApiUrl> {
+        self.advertised.as_ref()
+    }
+
+    /// What the contract is told, when this node sits behind one.
+    pub fn own_endpoint(&self, instance: Address, link_port: u16) -> Option<Endpoint> {
+        let Gateway { domain, port } = self.listed.first()?;
+        let instance = hex::encode(instance.0);
+        Some(Endpoint::Named {
+            host: format!("{instance}-{link_port}s.{domain}"),
+            port: *port,
+        })
+    }
+
+    /// Is there no gateway before this node?
+    pub fn is_empty(&self) -> bool {
+        self.listed.is_empty()
+    }
+
+    /// What a text of the contract lets us dial; none = nothing.
+    pub fn allow(&self, endpoint: &str) -> Option<Endpoint> {
+        if let Ok(address) = endpoint.parse::<SocketAddr>() {
+            return may_dial(address).then_some(Endpoint::At(address));
+        }
+        let (host, port) = endpoint.rsplit_once(':')?;
+        let (host, port) = (host.to_ascii_lowercase(), port.parse().ok()?);
+        let (guest, domain) = host.split_once('.')?;
+        let listed = |one: &Gateway| one.domain == domain && one.port == port;
+        let allowed = is_guest(guest) && self.listed.iter().any(listed);
+        allowed.then_some(Endpoint::Named { host, port })
+    }
+}
+
+/// One host, at a port.
+pub fn may_dial(address: SocketAddr) -> bool {
+    let ip = address.ip();
+    let broadcast = matches!(ip, IpAddr::V4(v4) if v4.is_broadcast());
+    !ip.is_unspecified() && !ip.is_multicast() && !broadcast && address.port() != 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_dialled_below_a_listed_gateway_only_at_its_port() {
+        let gateways: Gateways = "gw.example, Other.example:8443".parse().expect("two");
+        let guest = "ab".repeat(20);
+        for allowed in [
+            format!("{guest}-6001s.gw.example:443"),
+            format!("{}-6001s.GW.example:443", "AB".repeat(20)),
+            format!("{guest}-6001s.other.example:8443"),
+            "10.0.0.7:6001".to_owned(),
+            "[2001:db8::7]:6001".to_owned(),
+        ] {
+            let found = gateways.allow(&allowed).map(|found| found.to_string());
+            assert_eq!(found, Some(allowed.to_ascii_lowercase()));
+        }
+        for refused in [
+            format!("{guest}-6001s.gw.example:8443"),
+            format!("{guest}-6001s.gw.example"),
+            format!("{guest}-6001.gw.example:443"),
+            format!("{guest}-0s.gw.example:443"),
+            format!("{guest}.gw.example:443"),
+            format!("{guest}-6001s.a.gw.example:443"),
+            format!("{guest}-6001s.gw.example.evil.example:443"),
+            format!("{guest}-6001sgw.example:443"),
+        ] {
+            assert_eq!(gateways.allow(&refused), None, "{refused}");
+        }
+        for refused in [
+            "ab12-6001s.gw.example:443",
+            "gw.example:443",
+            ".gw.example:443",
+            "localhost:443",
+            "0.0.0.0:6001",
+            "224.1.1.1:6001",
+            "255.255.255.255:6001",
+            "10.0.0.7:0",
+            "10.0.0.7",
+            "",
+        ] {
+            assert_eq!(gateways.allow(refused), None, "{refused}");
+        }
+        let none = Gateways::default();
+        assert_eq!(none.allow(&format!("{guest}-6001s.gw.example:443")), None);
+        assert!(none.allow("10.0.0.7:6001").is_some());
+    }
+
+    #[test]
+    fn a_node_behind_a_gateway_publishes_what_the_gateway_routes_and_others_may_dial() {
+        let gateways: Gateways = "gw.example:8443,b.example".parse().expect("two");
+        let own = gateways.own_endpoint(Address([0xab; 20]), 6001);
+        let own = own.expect("behind one").to_string();
+        assert_eq!(own, format!("{}-6001s.gw.example:8443", "ab".repeat(20)));
+        assert!(gateways.allow(&own).is_some());
+        assert_eq!(
+            Gateways::default().own_endpoint(Address([0; 20]), 6001),
+            None
+        );
+    }
+
+    #[test]
+    fn what_is_no_gateway_is_refused() {
+        let many = ["a.example"; GATEWAYS_MAX + 1].join(",");
+        for refused in [
+            "",
+            "gateway",
+            "10.0.0.1",
+            "10.0.0.1:443",
+            "https://gw.example",
+            "gw.example:0",
+            "gw.example:port",
+            "gw..example",
+            "gw.example,",
+            &format!("{}.example", "a".repeat(64)),
+            &many,
+        ] {
+            assert!(refused.parse::<Gateways>().is_err(), "{refused:?}");
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Links and evidence: who is not admitted has no link, and evidence is shown before anybody is.
+
+use super::*;
+
+#[tokio::test]
+async fn without_admitted_evidence_there_is_no_link_in_either_direction_and_both_hear_why() {
+    let (book, a, b) = pair();
+    a.links.call(B, b"abc".to_vec(), SOON).await.unwrap();
+    lock(&book.unattested).insert(A);
+    // the link that was open ends
+    eventually("B closes A's link", || b.links.stats().open == 0).await;
+    eventually("A hears of it", || a.links.stats().open == 0).await;
+    let why = b.links.call(A, b"x".to_vec(), SOON).await.unwrap_err();
+    assert!(matches!(why, LinkError::NotAdmitted { token: A }), "{why}");
+    let before = lock(&b.echo.frames).len() as u64 + b.echo.asked.load(Ordering::SeqCst);
+    // A, which admits B, dials all the same and is told
+    let why = a.links.call(B, b"y".to_vec(), SOON).await.unwrap_err();
+    assert!(why.to_string().contains("unattested"), "{why}");
+    assert!(refused(&b, "unattested") > 0);
+    let after = lock(&b.echo.frames).len() as u64 + b.echo.asked.load(Ordering::SeqCst);
+    assert_eq!(before, after, "nothing of A passed");
+
+    lock(&book.unattested).clear();
+    let until = Instant::now() + SOON;
+    while a.links.call(B, b"abc".to_vec(), SOON).await.is_err() {
+        assert!(
+            Instant::now() < until,
+            "an admitted member gets its link back"
+        );
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+#[tokio::test]
+async fn evidence_is_fetched_before_anybody_is_admitted_and_no_link_comes_of_it() {
+    let (book, a, b) = pair();
+    lock(&book.unattested).extend([A, B]);
+    let none = a
+        .links
+        .evidence(B, Wanted::Registered(DOCUMENT))
+        .await
+        .map(|_| ())
+        .unwrap_err();
+    assert!(
+        matches!(none, LinkError::NoEvidence { token: B, .. }),
+        "{none}"
+    );
+
+    let said = vec![7; synod_attest::document::DOCUMENT_MAX];
+    *lock(&book.document) = Some(said.clone());
+    let fetched = a
+        .links
+        .evidence(B, Wanted::Registered(DOCUMENT))
+        .await
+        .unwrap();
+    assert_eq!(fetched.document, said);
+    let fresh = a.links.evidence(B, Wanted::Fresh([9; 32])).await.unwrap();
+    assert_eq!(fresh.document, [&[9; 32][..], b" is fresh"].concat());
+    assert_eq!(b.links.stats().open + a.links.stats().open, 0);
+    assert_eq!(b.echo.asked.load(Ordering::SeqCst), 0);
+
+    *lock(&book.document) = Some([&said[..], &[7]].concat());
+    let long = a
+        .links
+        .evidence(B, Wanted::Registered(DOCUMENT))
+        .await
+        .map(|_| ())
+        .unwrap_err();
+    assert!(long.to_string().contains("262145 bytes"), "{long}");
+    lock(&book.members).remove(&A);
+    let stranger = a
+        .links
+        .evidence(B, Wanted::Registered(DOCUMENT))
+        .await
+        .map(|_| ())
+        .unwrap_err();
+    assert!(
+        stranger.to_string().contains("unknown_sender"),
+        "{stranger}"
+    );
+}
+
+#[tokio::test]
+async fn a_rejected_node_keeps_the_notice_until_it_is_admitted_or_the_sender_restarts() {
+    let (book, a, b) = pair();
+    lock(&book.unattested).extend([A, B]);
+    let notice = Notice::new("compose hash", "aa", "bb");
+    a.links.notify_rejected(B, &notice).await.unwrap();
+    assert_eq!(b.links.rejected_by(), [(A, notice.clone())]);
+    assert_eq!(a.links.stats().open + b.links.stats().open, 0);
+
+    lock(&book.unattested).clear();
+    a.links.call(B, b"abc".to_vec(), SOON).await.unwrap();
+    assert_eq!(b.links.rejected_by(), []);
+
+    a.links.notify_rejected(B, &notice).await.unwrap();
+    book.register(A, 99);
+    b.links.prune();
+    assert_eq!(b.links.rejected_by(), []);
+}

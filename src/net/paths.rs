@@ -1,0 +1,187 @@
+//! Which way frames reach a member: the group, its own address, or the link. Decided by what arrives: whoever is
+//! not heard in the group is written to by name, whoever is not heard by datagrams at all, or says that ours do
+//! not arrive, gets every frame over the link too. Better twice than never: a frame's number counts once.
+//!
+//! Pure. Heartbeats say whose datagrams their sender misses, so a path that is open one way only is noticed at
+//! both ends.
+
+use std::collections::BTreeMap;
+use std::str::FromStr;
+use synod_wire::Token;
+
+/// Which ways there are at all. dstack's gateway forwards TLS and no datagrams.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Transport {
+    /// Whatever works, for each member by itself.
+    #[default]
+    Auto,
+    /// Frames by datagram, and over the link only to a member that asks for it; log and evidence need links all the same.
+    Udp,
+    /// Frames inside the TLS links; no UDP port is opened.
+    Link,
+}
+
+impl FromStr for Transport {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        match text {
+            "auto" => Ok(Self::Auto),
+            "udp" => Ok(Self::Udp),
+            "link" => Ok(Self::Link),
+            _ => Err(()),
+        }
+    }
+}
+
+/// How a frame came, or goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PeerPath {
+    /// A datagram to the group.
+    Multicast,
+    /// A datagram to one address.
+    Unicast,
+    /// The TLS link.
+    Link,
+}
+
+impl PeerPath {
+    /// All, in the order of their cost.
+    pub const ALL: [Self; 3] = [Self::Multicast, Self::Unicast, Self::Link];
+
+    /// For counters.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Multicast => "multicast",
+            Self::Unicast => "unicast",
+            Self::Link => "link",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Default)]
+struct Heard {
+    multicast: Option<u64>,
+    unicast: Option<u64>,
+    /// Its last heartbeat says that our datagrams do not arrive, or are not believed without a word over the link (`beats`).
+    misses_us: bool,
+}
+
+/// What arrived from whom, and how.
+pub struct PathSelector {
+    transport: Transport,
+    stale_ms: u64,
+    peers: BTreeMap<Token, Heard>,
+}
+
+impl PathSelector {
+    /// A way is open while something came by it within `stale_ms`.
+    pub fn new(transport: Transport, stale_ms: u64) -> Self {
+        Self {
+            transport,
+            stale_ms,
+            peers: BTreeMap::new(),
+        }
+    }
+
+    /// A verified frame of this member came.
+    pub fn heard(&mut self, now: u64, from: Token, way: PeerPath) {
+        let peer = self.peers.entry(from).or_default();
+        match way {
+            PeerPath::Multicast => peer.multicast = Some(now),
+            PeerPath::Unicast => peer.unicast = Some(now),
+            PeerPath::Link => {}
+        }
+    }
+
+    /// Its heartbeat names those whose datagrams it misses.
+    pub fn told(&mut self, from: Token, misses_us: bool) {
+        self.peers.entry(from).or_default().misses_us = misses_us;
+    }
+
+    /// Only these are members; a new incarnation begins unheard.
+    pub fn keep(&mut self, stays: impl Fn(Token) -> bool) {
+        self.peers.retain(|token, _| stays(*token));
+    }
+
+    /// The group is not enough for what goes to all: write to this member's address too.
+    pub fn needs_unicast(&self, now: u64, to: Token) -> bool {
+        !self.open(now, self.peer(to).multicast) || self.peer(to).misses_us
+    }
+
+    /// Datagrams are not enough.
+    pub fn needs_link(&self, now: u64, to: Token) -> bool {
+        match self.transport {
+            Transport::Auto => !self.hears(now, to) || self.peer(to).misses_us,
+            Transport::Udp => self.peer(to).misses_us,
+            Transport::Link => true,
+        }
+    }
+
+    /// Does any datagram of this member arrive?
+    pub fn hears(&self, now: u64, from: Token) -> bool {
+        let peer = self.peer(from);
+        self.open(now, peer.multicast) || self.open(now, peer.unicast)
+    }
+
+    fn peer(&self, token: Token) -> Heard {
+        self.peers.get(&token).copied().unwrap_or_default()
+    }
+
+    fn open(&self, now: u64, heard: Option<u64>) -> bool {
+        heard.is_some_and(|at| now.saturating_sub(at) < self.stale_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PEER: Token = Token(2);
+
+    #[test]
+    fn who_has_one_way_only_uses_it_whatever_is_heard_unless_it_is_asked() {
+        for (transport, link) in [(Transport::Udp, false), (Transport::Link, true)] {
+            let mut ways = PathSelector::new(transport, 300);
+            assert_eq!(ways.needs_link(0, PEER), link);
+            ways.heard(10, PEER, PeerPath::Multicast);
+            assert_eq!(ways.needs_link(20, PEER), link);
+            ways.told(PEER, true);
+            assert!(ways.needs_link(20, PEER));
+        }
+    }
+
+    /// (unicast needed, link needed)
+    fn needs(ways: &PathSelector, now: u64) -> (bool, bool) {
+        (ways.needs_unicast(now, PEER), ways.needs_link(now, PEER))
+    }
+
+    #[test]
+    fn each_way_is_used_while_the_cheaper_one_is_silent() {
+        let mut ways = PathSelector::new(Transport::Auto, 300);
+        assert_eq!(needs(&ways, 0), (true, true), "nobody was heard yet");
+        ways.heard(1_000, PEER, PeerPath::Multicast);
+        assert_eq!(needs(&ways, 1_299), (false, false));
+        assert_eq!(needs(&ways, 1_300), (true, true));
+        ways.heard(1_300, PEER, PeerPath::Unicast);
+        assert_eq!(needs(&ways, 1_400), (true, false));
+        ways.heard(1_700, PEER, PeerPath::Link);
+        assert_eq!(
+            needs(&ways, 1_700),
+            (true, true),
+            "a link proves no datagram"
+        );
+    }
+
+    #[test]
+    fn whoever_says_that_we_are_not_heard_gets_the_link_until_it_says_otherwise() {
+        let mut ways = PathSelector::new(Transport::Auto, 300);
+        ways.heard(0, PEER, PeerPath::Multicast);
+        ways.told(PEER, true);
+        assert_eq!(needs(&ways, 10), (true, true));
+        ways.told(PEER, false);
+        assert_eq!(needs(&ways, 10), (false, false));
+        ways.keep(|_| false);
+        assert_eq!(needs(&ways, 10), (true, true));
+    }
+}

@@ -1,0 +1,415 @@
+//! Datagrams: one multicast group for everybody, one unicast port per node. Everything is sent from the
+//! unicast socket, so the source address of a frame is where its sender can be answered.
+//!
+//! Each socket has a thread of its own, which asks a [`FirstLook`] about what comes: a flood keeps that thread busy, and neither the driver nor the API. It has
+//! no lower priority than others, or a busy machine would take living members for silent ones.
+//!
+//! Best effort by design: an I/O error is counted and never ends a loop, a full
+//! queue drops the newest. Nothing here looks into a datagram; who wrote it is decided by `wire::seal`.
+
+use crate::paths::PeerPath;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use socket2::{Domain, Protocol, SockAddr, Socket, Type};
+#[cfg(target_os = "linux")]
+use socket2::{SockFilter, SockRef};
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+use std::{io, thread};
+use synod_wire::seal::FRAME_LEN_MAX;
+use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TrySendError;
+
+/// Datagrams that wait for the driver, at most.
+pub const QUEUE_LEN_MAX: usize = 1_024;
+/// A failing socket is asked again this much later.
+const RETRY: Duration = Duration::from_millis(20);
+/// What the kernel keeps for us, in bytes each way; it may allow less (`net.core.rmem_max`, `wmem_max`).
+const BUFFER_LEN: usize = 1 << 20;
+/// Datagrams that are looked at before refusals are told.
+const AT_ONCE: usize = 1_024;
+/// After what nobody hears the socket's thread leaves what comes in the kernel's buffer for so long: whoever floods does not wake it for each datagram.
+const REST: Duration = Duration::from_micros(200);
+/// In silence a thread looks so often whether it still has a reader.
+const SILENCE: Timespec = Timespec {
+    tv_sec: 0,
+    tv_nsec: 250_000_000,
+};
+
+/// Where to listen.
+#[derive(Clone, Copy, Debug)]
+pub struct UdpSettings {
+    /// Group and port shared by all nodes.
+    pub group: SocketAddrV4,
+    /// Interface that carries the group; named, so no route is needed.
+    pub interface: Ipv4Addr,
+    /// This node's own address; nobody else may have it.
+    pub unicast: SocketAddrV4,
+}
+
+/// A socket could not be set up.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot {act} UDP {address}: {why}; {remedy}")]
+pub struct UdpError {
+    act: &'static str,
+    address: SocketAddrV4,
+    why: io::Error,
+    remedy: &'static str,
+}
+
+/// Which socket a datagram came through.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Via {
+    /// The group.
+    Multicast,
+    /// Our own port.
+    Unicast,
+}
+
+impl From<Via> for PeerPath {
+    fn from(via: Via) -> Self {
+        match via {
+            Via::Multicast => Self::Multicast,
+            Via::Unicast => Self::Unicast,
+        }
+    }
+}
+
+/// One that passed the first look.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Datagram {
+    /// What came, or what the first look made of it.
+    pub bytes: Vec<u8>,
+    /// The source address, which anybody can forge.
+    pub from: SocketAddr,
+    /// Through which socket.
+    pub via: Via,
+}
+
+/// What a first look makes of a datagram.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Look {
+    /// The reader gets this of it.
+    HandOn(Vec<u8>),
+    /// Nobody hears of it; counted under this reason.
+    Refuse(&'static str),
+    /// Our own copy: neither heard nor counted.
+    Forget,
+}
+
+/// Refusals by reason.
+pub type Tally = BTreeMap<&'static str, u64>;
+
+/// Judges datagrams before anybody hears of them. The sockets' threads ask, both at once: an answer is cheap and waits for nothing.
+pub trait FirstLook: Send + Sync {
+    /// Bytes from anybody; one more than the longest frame means "longer, cut".
+    fn look(&self, datagram: &[u8], from: SocketAddr, via: Via) -> Look;
+
+    /// So many were refused since the last call.
+    fn count(&self, refused: &Tally);
+}
+
+/// For whoever wants to hear all.
+struct Everything;
+
+impl FirstLook for Everything {
+    fn look(&self, datagram: &[u8], _from: SocketAddr, _via: Via) -> Look {
+        Look::HandOn(datagram.to_vec())
+    }
+
+    fn count(&self, _refused: &Tally) {}
+}
+
+struct Sockets {
+    to_all: SocketAddr,
+    group: Arc<UdpSocket>,
+    unicast: Arc<UdpSocket>,
+}
+
+/// Counted since the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct UdpStats {
+    /// Datagrams handed to the driver.
+    pub received: u64,
+    /// Dropped because the driver's queue was full.
+    pub dropped: u64,
+    /// Datagrams sent.
+    pub sent: u64,
+    /// Errors of receiving.
+    pub receive_errors: u64,
+    /// Errors of sending.
+    pub send_errors: u64,
+}
+
+#[derive(Default)]
+struct Counts {
+    received: AtomicU64,
+    dropped: AtomicU64,
+    sent: AtomicU64,
+    receive_errors: AtomicU64,
+    send_errors: AtomicU64,
+}
+
+/// Both sockets, or none where only links are used. Their threads, and with them the ports, are gone a moment after the reader and this are.
+pub struct Udp {
+    sockets: Option<Sockets>,
+    counts: Arc<Counts>,
+    receiving: AtomicBool,
+}
+
+impl Udp {
+    /// Both sockets, or a sentence about the one that could not be had.
+    pub fn bind(settings: UdpSettings) -> Result<Self, UdpError> {
+        let unicast = unicast_socket(&settings).map_err(|why| UdpError {
+            act: "bind",
+            address: settings.unicast,
+            why,
+            remedy: "stop the process that uses the port (possibly another copy of this node), or set --udp-port, \
+                and check that --host is an address of this machine",
+        })?;
+        let group = group_socket(&settings).map_err(|why| UdpError {
+            act: "join",
+            address: settings.group,
+            why,
+            remedy: "set --interface to an interface of this machine, and check the multicast group address",
+        })?;
+        Ok(Self::over(Some(Sockets {
+            to_all: settings.group.into(),
+            group: Arc::new(group),
+            unicast: Arc::new(unicast),
+        })))
+    }
+
+    /// No port is opened, nothing is sent and nothing ever comes.
+    pub fn unused() -> Self {
+        Self::over(None)
+    }
+
+    fn over(sockets: Option<Sockets>) -> Self {
+        Self {
+            sockets,
+            counts: Arc::default(),
+            receiving: AtomicBool::new(false),
+        }
+    }
+
+    /// Everything that comes. Once per `Udp`: two readers would each see half.
+    pub fn receive(&self) -> mpsc::Receiver<Datagram> {
+        self.receive_what(Arc::new(Everything))
+    }
+
+    /// Only what passes a first look.
+    pub fn receive_what(&self, first: Arc<dyn FirstLook>) -> mpsc::Receiver<Datagram> {
+        assert!(
+            !self.receiving.swap(true, Ordering::SeqCst),
+            "the datagrams have one reader"
+        );
+        let (queue, driver) = mpsc::channel(QUEUE_LEN_MAX);
+        let sockets = self.sockets.iter();
+        let sockets =
+            sockets.flat_map(|s| [(&s.group, Via::Multicast), (&s.unicast, Via::Unicast)]);
+        for (socket, via) in sockets {
+            let ear = Ear {
+                socket: Arc::clone(socket),
+                via,
+                first: Arc::clone(&first),
+                queue: queue.clone(),
+                counts: Arc::clone(&self.counts),
+            };
+            thread::Builder::new()
+                .name(format!("udp {via:?}"))
+                .spawn(move || ear.listen())
+                .expect("a process that starts has room for two threads");
+        }
+        driver
+    }
+
+    /// Our own copies of what goes to the group stay in the kernel from now on, so that nobody wakes for them. Where it cannot do that they come, and a
+    /// [`FirstLook`] forgets them.
+    pub fn ignore_own(&self) {
+        #[cfg(target_os = "linux")]
+        {
+            if let Some(sockets) = &self.sockets
+                && let Ok(SocketAddr::V4(own)) = sockets.unicast.local_addr()
+                && let Err(why) = SockRef::from(&*sockets.group).attach_filter(&but_from(own))
+            {
+                tracing::debug!(%why, "cannot attach the socket filter; this node will receive its own multicast \
+                    datagrams");
+            }
+        }
+    }
+
+    /// To the group; our own copy comes back too, see [`Self::ignore_own`].
+    pub async fn send_all(&self, frame: &[u8]) {
+        if let Some(sockets) = &self.sockets {
+            self.send_to(sockets.to_all, frame).await;
+        }
+    }
+
+    /// To one address. A buffer that stays full costs this datagram, not our time: what is for a machine that is switched off lies there for seconds, until
+    /// the kernel has given it up, and a node that waited for that would be silent for everybody.
+    pub async fn send_to(&self, to: SocketAddr, frame: &[u8]) {
+        let Some(sockets) = &self.sockets else {
+            return;
+        };
+        let mut sent = sockets.unicast.send_to(frame, to);
+        if matches!(&sent, Err(why) if why.kind() == io::ErrorKind::WouldBlock) {
+            tokio::task::yield_now().await;
+            sent = sockets.unicast.send_to(frame, to);
+        }
+        match sent {
+            Ok(_) => count(&self.counts.sent),
+            Err(why) => {
+                count(&self.counts.send_errors);
+                tracing::debug!(%to, %why, "datagram not sent");
+            }
+        }
+    }
+
+    /// Our unicast address, with the real port when 0 was asked for.
+    pub fn unicast(&self) -> io::Result<SocketAddr> {
+        let sockets = self.sockets.as_ref().ok_or(io::ErrorKind::NotConnected)?;
+        sockets.unicast.local_addr()
+    }
+
+    /// Counts since the start.
+    pub fn stats(&self) -> UdpStats {
+        let read = |n: &AtomicU64| n.load(Ordering::Relaxed);
+        UdpStats {
+            received: read(&self.counts.received),
+            dropped: read(&self.counts.dropped),
+            sent: read(&self.counts.sent),
+            receive_errors: read(&self.counts.receive_errors),
+            send_errors: read(&self.counts.send_errors),
+        }
+    }
+}
+
+fn count(n: &AtomicU64) {
+    n.fetch_add(1, Ordering::Relaxed);
+}
+
+/// A filter (BPF) for a UDP socket: everything passes but what this address has sent.
+#[cfg(target_os = "linux")]
+fn but_from(own: SocketAddrV4) -> [SockFilter; 6] {
+    const LOAD_WORD: u16 = 0x20;
+    const LOAD_HALF: u16 = 0x28;
+    const IS_EQUAL: u16 = 0x15;
+    const PASS: u16 = 0x06;
+    /// In the IP header, which stands so far before what a filter sees.
+    const SOURCE_ADDRESS: u32 = 0xfff0_0000 + 12;
+    /// What a filter sees begins with the UDP header.
+    const SOURCE_PORT: u32 = 0;
+    let (address, port) = (u32::from(*own.ip()), u32::from(own.port()));
+    [
+        SockFilter::new(LOAD_WORD, 0, 0, SOURCE_ADDRESS),
+        SockFilter::new(IS_EQUAL, 0, 3, address),
+        SockFilter::new(LOAD_HALF, 0, 0, SOURCE_PORT),
+        SockFilter::new(IS_EQUAL, 0, 1, port),
+        SockFilter::new(PASS, 0, 0, 0),
+        SockFilter::new(PASS, 0, 0, u32::MAX),
+    ]
+}
+
+/// One socket's thread.
+struct Ear {
+    socket: Arc<UdpSocket>,
+    via: Via,
+    first: Arc<dyn FirstLook>,
+    queue: mpsc::Sender<Datagram>,
+    counts: Arc<Counts>,
+}
+
+impl Ear {
+    /// Until nobody reads what it hands on.
+    fn listen(&self) {
+        let mut buffer = [0; FRAME_LEN_MAX + 1];
+        while !self.queue.is_closed() {
+            let mut wanted = [PollFd::new(&self.socket, PollFlags::IN)];
+            // whatever came of it: the socket itself knows best
+            let _ = poll(&mut wanted, Some(&SILENCE));
+            if let Some(refused) = self.hear(&mut buffer) {
+                if !refused.is_empty() {
+                    self.first.count(&refused);
+                }
+                thread::sleep(REST);
+            }
+        }
+    }
+
+    /// What the kernel has for us now. Some: not all of it was handed on. What is forgotten is no refusal, and anybody can send as much of it.
+    fn hear(&self, buffer: &mut [u8]) -> Option<Tally> {
+        let mut unheard: Option<Tally> = None;
+        for _ in 0..AT_ONCE {
+            let (len, from) = match self.socket.recv_from(buffer) {
+                Ok(came) => came,
+                Err(why) if why.kind() == io::ErrorKind::WouldBlock => break,
+                Err(why) => {
+                    count(&self.counts.receive_errors);
+                    tracing::debug!(via = ?self.via, %why, "datagram not received");
+                    thread::sleep(RETRY);
+                    break;
+                }
+            };
+            let datagram = buffer.get(..len).unwrap_or_default();
+            match self.first.look(datagram, from, self.via) {
+                Look::HandOn(bytes) => self.hand_on(bytes, from),
+                Look::Refuse(reason) => {
+                    let refused = unheard.get_or_insert_default();
+                    *refused.entry(reason).or_default() += 1;
+                }
+                Look::Forget => {
+                    unheard.get_or_insert_default();
+                }
+            }
+        }
+        unheard
+    }
+
+    fn hand_on(&self, bytes: Vec<u8>, from: SocketAddr) {
+        let via = self.via;
+        match self.queue.try_reserve() {
+            Ok(place) => {
+                // before anybody can have read it
+                count(&self.counts.received);
+                place.send(Datagram { bytes, from, via });
+            }
+            Err(TrySendError::Full(())) => count(&self.counts.dropped),
+            // the thread ends next
+            Err(TrySendError::Closed(())) => {}
+        }
+    }
+}
+
+/// Exclusive: no SO_REUSEADDR, so a second copy of this node is noticed here.
+fn unicast_socket(settings: &UdpSettings) -> io::Result<UdpSocket> {
+    let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
+    socket.set_multicast_if_v4(&settings.interface)?;
+    socket.set_multicast_ttl_v4(1)?;
+    socket.set_multicast_loop_v4(true)?;
+    socket.bind(&SockAddr::from(settings.unicast))?;
+    ready(socket)
+}
+
+/// Shared port, bound to the group's own address: unicast sent to this port is not ours to read.
+fn group_socket(settings: &UdpSettings) -> io::Result<UdpSocket> {
+    let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
+    socket.set_reuse_address(true)?;
+    socket.set_reuse_port(true)?;
+    socket.bind(&SockAddr::from(settings.group))?;
+    socket.join_multicast_v4(settings.group.ip(), &settings.interface)?;
+    ready(socket)
+}
+
+fn ready(socket: Socket) -> io::Result<UdpSocket> {
+    // Linux gives as much as it may; where that is an error, the default has to do
+    socket.set_recv_buffer_size(BUFFER_LEN).ok();
+    socket.set_send_buffer_size(BUFFER_LEN).ok();
+    socket.set_nonblocking(true)?;
+    Ok(socket.into())
+}
+
+#[cfg(test)]
+mod tests;

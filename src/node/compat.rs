@@ -1,0 +1,214 @@
+//! The paths and names of release 0.1.0. New code uses the modules that these point to.
+#![allow(missing_docs)]
+
+pub mod admission {
+    pub use crate::peers::admission::{Admissions, Change, Due, Shown, Standing};
+    pub mod errand {
+        pub use crate::peers::admission::errand::{Appraiser, keep, line};
+    }
+}
+
+pub mod adoption {
+    pub use crate::identity::adoption::{Adoption, Asked, signed};
+}
+
+pub mod attester {
+    pub use crate::identity::attester::{
+        Asker, AttestError, Attester, ChallengeRefused, Held, Subject,
+    };
+}
+
+pub mod backend {
+    pub use crate::http::backend::NodeBackend;
+}
+
+pub mod book {
+    pub use crate::peers::directory::{Admitted, PeerDirectory as Book};
+}
+
+pub mod boot {
+    pub use crate::identity::boot::{
+        BootError, Identity, Membership, chain_settings, clock_off, connect, identify, place,
+        register,
+    };
+}
+
+pub mod catalogue {
+    pub use synod_api::errors::*;
+}
+
+pub mod control {
+    pub use crate::http::control::{ControlError, serve};
+}
+
+pub mod courier {
+    pub use crate::peers::raft_transport::{Inbox, LinkTransport as LinkCourier, Service, Waiting};
+}
+
+pub mod desk {
+    pub use crate::driver::commands::{ASKS_MAX, Ask, CommandQueue as Desk, Progress, Reply};
+    pub use crate::observe::alerts::Alert;
+    use tokio::sync::{broadcast, mpsc};
+
+    #[doc(hidden)]
+    impl Desk {
+        pub fn say(&self, line: String) {
+            self.notifier.say(line);
+        }
+
+        pub fn lines(&self) -> (Vec<String>, broadcast::Receiver<String>) {
+            self.notifier.lines()
+        }
+
+        pub fn alerts(&self) -> mpsc::Receiver<(Alert, String)> {
+            self.notifier.alerts()
+        }
+
+        pub fn alert(&self, alert: Alert, text: &str) {
+            self.notifier.alert(alert, text);
+        }
+    }
+}
+
+pub mod disk {
+    pub use crate::datadir::{
+        CONTROL, DataDir as Disk, DataDirError as DiskError, Outbox, Unsynced, examine,
+    };
+}
+
+pub mod endpoint {
+    pub use synod_net::endpoint::{Endpoint, Gateway, Gateways, may_dial};
+}
+
+pub mod errands {
+    pub use crate::driver::tasks::{BackgroundTasks as Errands, INITIAL_CREDIT, Report};
+}
+
+pub mod events {
+    pub use crate::observe::events::{
+        Events, LISTENERS_HERE_MAX, LISTENERS_MAX, Listener, Subject,
+    };
+}
+
+pub mod facts {
+    pub use crate::observe::status::{
+        LedgerStatus as LedgerFact, Missing, PeerStatus as PeerFact, Phase, SharedStatus as Board,
+        StatusSnapshot as Facts, Told, Trouble, waiting,
+    };
+}
+
+pub mod gas {
+    use super::{desk::Desk, facts::Board};
+    use crate::contract::gas::{self, GasMonitor};
+    pub use crate::contract::gas::{ELECTIONS_LOW, Gas, first_wei};
+    use std::sync::Arc;
+
+    pub struct Keeper {
+        pub token: synod_wire::Token,
+        pub chain: synod_chain::Chain,
+        pub wallet: Arc<synod_chain::Wallet>,
+        pub board: Arc<Board>,
+        pub desk: Arc<Desk>,
+    }
+
+    pub async fn keep(keeper: Keeper) {
+        let monitor = GasMonitor {
+            token: keeper.token,
+            chain: keeper.chain,
+            wallet: keeper.wallet,
+            board: keeper.board,
+            notifier: Arc::clone(&keeper.desk.notifier),
+        };
+        gas::keep_every(monitor, gas::interval(false)).await;
+    }
+}
+
+pub(crate) mod http {
+    pub use crate::config::TokenHash;
+    pub use synod_api::types::Consistency;
+    pub use synod_net::certificate::{Certificate, CertificateFiles, Certificates};
+    pub mod problem {
+        pub use synod_api::problem::Problem;
+    }
+    pub mod types {
+        pub use synod_api::types::*;
+    }
+}
+
+pub mod lines {
+    pub use crate::observe::messages::{
+        CANCELLED_IN_MEMORY, CLOSED, LOSS_ACCEPTED, LOSS_WAITS, NO_ROOM_TO_SAY, NOTHING_LOST, ROOM,
+        Severity as Loudness, UNLED, expired, full, lost, of_cluster, of_ledger, said, waits,
+    };
+}
+
+pub mod links {
+    pub use synod_net::links::{
+        BODY_LEN_MAX, EVIDENCE_WITHIN, Fetched, HANDSHAKE_MAX, HANDSHAKES_MAX,
+        HANDSHAKES_PER_ADDRESS, HANDSHAKES_PER_SHARED_ADDRESS, IDLE_MAX, IN_FLIGHT_MAX,
+        INCOMING_PER_PEER_MAX, LinkError, LinkListener, LinkPeer, LinkService, LinkSettings,
+        LinkStats, Links, PeerResolver as PeerBook, Wanted,
+    };
+}
+
+pub mod metrics {
+    pub use crate::observe::metrics::{Counted, Metrics, Queues, Shown};
+}
+
+pub mod post {
+    pub use synod_net::send_queue::SendQueues as Post;
+}
+
+pub mod renewal {
+    use super::{attester::Attester, desk::Desk, facts::Board, metrics::Metrics};
+    use crate::identity::renewal::{self, Renewer};
+    pub use crate::identity::renewal::{Effect, Event, Renewal};
+    use std::sync::Arc;
+
+    pub struct Keeper {
+        pub token: synod_wire::Token,
+        pub incarnation: synod_wire::Incarnation,
+        pub attester: Arc<Attester>,
+        pub chain: synod_chain::Chain,
+        pub wallet: Arc<synod_chain::Wallet>,
+        pub desk: Arc<Desk>,
+        pub board: Arc<Board>,
+        pub metrics: Arc<Metrics>,
+    }
+
+    pub async fn keep(keeper: Keeper, expires_at: u64) -> String {
+        let renewer = Renewer {
+            token: keeper.token,
+            incarnation: keeper.incarnation,
+            attester: keeper.attester,
+            chain: keeper.chain,
+            wallet: keeper.wallet,
+            notifier: Arc::clone(&keeper.desk.notifier),
+            board: keeper.board,
+            metrics: keeper.metrics,
+        };
+        renewal::keep(renewer, expires_at).await
+    }
+}
+
+pub mod tls {
+    pub use synod_net::tls::{ALPN, PinDiffers, TlsFault, TlsIdentity, spki_hash};
+}
+
+pub mod udp {
+    pub use synod_net::udp::{
+        Datagram, FirstLook, Look, QUEUE_LEN_MAX, Tally, Udp, UdpError, UdpSettings, UdpStats, Via,
+    };
+}
+
+pub mod watcher {
+    pub use crate::contract::watcher::{SHORT_MAX, Sight, Watcher, short_max};
+}
+
+pub mod ways {
+    pub use synod_net::paths::{PathSelector as Ways, PeerPath as Way, Transport};
+}
+
+pub mod webhook {
+    pub use crate::observe::webhook::{PAUSE, Webhook, keep};
+}

@@ -1,0 +1,166 @@
+//! Members that the contract has stopped listing, and by which transaction: whoever trades with them reads why nothing comes of it. Nothing decides by it.
+
+use std::collections::BTreeMap;
+use synod_chain::{Ending, Fate};
+use synod_ledger::{Decision, News};
+use synod_wire::{ChainView, Token};
+
+/// Members that are remembered; later ones go without a word.
+const KEPT_MAX: usize = 256;
+
+/// Whoever went since this process began, until he is back.
+#[derive(Default)]
+pub(crate) struct Removals(BTreeMap<Token, Parting>);
+
+struct Parting {
+    /// The first one that was read without it.
+    block: u64,
+    /// None: not found, or not yet.
+    ending: Option<Ending>,
+}
+
+impl Removals {
+    /// Upon a newer view of the contract.
+    pub(crate) fn follow(&mut self, before: &ChainView, now: &ChainView) {
+        self.0.retain(|token, _| now.member(*token).is_none());
+        for token in gone(before, now) {
+            if self.0.len() < KEPT_MAX {
+                let block = now.block.number;
+                let parting = Parting {
+                    block,
+                    ending: None,
+                };
+                self.0.insert(token, parting);
+            }
+        }
+    }
+
+    /// Upon the transaction that ended a registration; none = it was not found. What people are told, unless the member is back already.
+    pub(crate) fn learn(&mut self, token: Token, ending: Option<Ending>) -> Option<String> {
+        let parting = self.0.get_mut(&token)?;
+        parting.ending = ending;
+        Some(parting.words(token))
+    }
+
+    /// What belongs behind the news that a trade came to nothing, if its other side is gone.
+    pub(crate) fn why(&self, me: Token, news: &News) -> Option<String> {
+        let offer = match news {
+            News::Void(offer) => offer,
+            News::Decided { record, .. } if record.decision == Decision::Expired => &record.offer,
+            _ => return None,
+        };
+        let proposer = offer.id.proposer;
+        let other = if proposer == me { offer.with } else { proposer };
+        self.0.get(&other).map(|parting| parting.words(other))
+    }
+}
+
+impl Parting {
+    fn words(&self, token: Token) -> String {
+        let Some(Ending { tx, block, fate }) = self.ending else {
+            return format!(
+                "Node {token} is no longer a member since block {}; the transaction is not known",
+                self.block
+            );
+        };
+        let what = match fate {
+            Fate::Transferred(to) => format!("its token was transferred to {to}"),
+            Fate::Revoked => "its token was revoked".to_owned(),
+            Fate::Kept => "its registration was deactivated".to_owned(),
+        };
+        format!("Node {token} is no longer a member: {what} by transaction {tx} in block {block}")
+    }
+}
+
+/// Whom the newer view lists no longer.
+pub(crate) fn gone<'a>(
+    before: &'a ChainView,
+    now: &'a ChainView,
+) -> impl Iterator<Item = Token> + 'a {
+    let listed = before.members.iter().filter(|m| m.active);
+    let listed = listed.map(|m| m.token);
+    listed.filter(move |token| now.member(*token).is_none())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::{member, view};
+    use synod_ledger::TradeRecord;
+    use synod_wire::trade::Side;
+    use synod_wire::{Address, Hash, Incarnation, Offer, Terms, TradeId, Wh};
+
+    const ME: Token = Token(1);
+    const SOLD: Token = Token(2);
+
+    fn offer(proposer: Token, with: Token) -> Offer {
+        Offer {
+            id: TradeId {
+                proposer,
+                incarnation: Incarnation(1),
+                sequence: 1,
+            },
+            side: Side::Sell,
+            with,
+            amount: Wh(1_000),
+            expires_ms: 0,
+            first: None,
+            terms: Terms::default(),
+        }
+    }
+
+    fn decided(offer: Offer, decision: Decision) -> News {
+        let record = TradeRecord {
+            offer,
+            decision,
+            index: 1,
+            root: Hash::ZERO,
+            time_ms: 0,
+            payer_after: Wh(0),
+            payee_after: Wh(0),
+        };
+        News::Decided {
+            ticket: None,
+            record,
+        }
+    }
+
+    #[test]
+    fn whoever_traded_with_a_sold_member_reads_which_transaction_ended_it() {
+        let everybody = view(vec![member(ME, 1), member(SOLD, 1), member(Token(3), 1)]);
+        let mut fewer = view(vec![member(ME, 1), member(Token(3), 1)]);
+        fewer.block.number = 12;
+        let mut partings = Removals::default();
+        let theirs = News::Void(offer(SOLD, ME));
+        let ours = decided(offer(ME, SOLD), Decision::Expired);
+        assert_eq!(partings.why(ME, &theirs), None, "it is there");
+        partings.follow(&everybody, &fewer);
+        let why = partings.why(ME, &theirs).expect("it is gone");
+        assert!(
+            why.contains("since block 12") && why.contains("not known"),
+            "{why}"
+        );
+        let ending = Ending {
+            tx: Hash([0xab; 32]),
+            block: 11,
+            fate: Fate::Transferred(Address([0x91; 20])),
+        };
+        let told = partings.learn(SOLD, Some(ending));
+        let told = told.expect("it is still gone");
+        for part in ["Node 2 ", &"ab".repeat(32), &"91".repeat(20), "block 11"] {
+            assert!(told.contains(part), "{part} in {told}");
+        }
+        for news in [&theirs, &ours] {
+            assert_eq!(partings.why(ME, news).as_ref(), Some(&told));
+        }
+        for other in [
+            News::Void(offer(Token(3), ME)),
+            decided(offer(ME, SOLD), Decision::Settled),
+        ] {
+            assert_eq!(partings.why(ME, &other), None, "{other:?}");
+        }
+        partings.follow(&fewer, &everybody);
+        assert_eq!(partings.why(ME, &theirs), None, "it is back");
+        assert_eq!(partings.learn(SOLD, Some(ending)), None);
+    }
+}

@@ -1,0 +1,477 @@
+//! Polls the contract and reports an endpoint that does not answer. A development chain is polled every 250 ms. On any
+//! other chain, `schedule` decides when.
+//!
+//! Each view that moves the node forward descends from the one before it, starting with the view that showed its
+//! registration. Otherwise `Sight::Turned` is sent first.
+
+mod attention;
+mod schedule;
+
+pub(crate) use attention::Attention;
+pub(crate) use schedule::Reason;
+
+use crate::contract::removals::gone;
+use crate::observe::status::Trouble;
+use schedule::{Poll, Schedule, needs_newest_block};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use synod_chain::follow::ancestry_requests;
+use synod_chain::{Chain, ChainError, Ending, Wallet, urgent};
+use synod_counter::Gate;
+use synod_wire::{BlockRef, ChainView, Incarnation, Token};
+use tokio::sync::{Notify, mpsc};
+
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// However often we are asked: not more than this.
+const LOOK_AT_MOST_EVERY: Duration = Duration::from_millis(15);
+/// And at a block that we have passed by: a broken leader may name any.
+const LOOK_BACK_AT_MOST_EVERY: Duration = Duration::from_millis(100);
+
+/// Requests for the newest block, to an endpoint that confirms another's answer.
+const PROBE_REQUESTS: u64 = 2;
+/// Requests for a view of fewer than 100 tokens, including its block.
+const VIEW_REQUESTS: u64 = PROBE_REQUESTS + 2;
+/// The longest ancestry walk that a routine poll makes for a contract that has not changed.
+const ROUTINE_WALK_MAX: u64 = 3;
+/// Polls in a row that may postpone a longer walk. A chain that pauses would otherwise postpone it for ever.
+const DEFERRALS_MAX: u32 = 5;
+
+/// Between two attempts to get an orphaned registration into a block again.
+const RESEND_EVERY: Duration = Duration::from_secs(3);
+
+/// Members that go at once, and whose ends are looked for.
+const ENDINGS_MAX: usize = 8;
+/// Views without somebody who was there, whose end is not looked for yet.
+const PARTINGS_MAX: usize = 16;
+
+/// See [`Watcher::short_max`]: on chains whose blocks may have any age, and at least.
+pub const SHORT_MAX: Duration = Duration::from_secs(30);
+
+/// See [`Watcher::short_max`]. An endpoint that only lags shows blocks that are at most `stale_after` old, since nothing else that it says counts. So it reaches
+/// what we read within that time; whoever does not is on another chain.
+pub fn short_max(stale_after: Option<Duration>) -> Duration {
+    stale_after.unwrap_or_default().max(SHORT_MAX)
+}
+
+/// What was seen.
+pub enum Sight {
+    /// The contract at a newer block.
+    View(Box<ChainView>),
+    /// The contract at a block that we had passed by, or had not been there for.
+    Past(Box<ChainView>),
+    /// A member that the view before this lists no longer, and the transaction that ended it, if there is one.
+    Ended(Token, Option<Ending>),
+    /// The chain was reorganised: the block that we read last is gone, and so many of our transactions are sent again.
+    Turned(BlockRef, usize),
+    /// The endpoint does not answer, or with nothing that counts; told at each look, since the reason may change.
+    Trouble(Trouble),
+}
+
+/// Whoever looks.
+pub struct Watcher {
+    /// At this.
+    pub chain: Chain,
+    /// Sends again what a reorganisation took back.
+    pub wallet: Arc<Wallet>,
+    /// Names blocks that we have passed by.
+    pub gate: Arc<Gate>,
+    /// The driver wants a look now.
+    pub driver: Arc<Notify>,
+    /// Blocks that have to follow before a token that came or went counts, and some more.
+    pub confirmations: u64,
+    /// A chain that stays shorter than what we read for so long has never had the rest.
+    pub short_max: Duration,
+}
+
+/// This boot's registration.
+#[derive(Clone, Copy)]
+pub(crate) struct Registration {
+    pub token: Token,
+    pub incarnation: Incarnation,
+    /// The block of the view that showed it. The driver starts from that view.
+    pub block: BlockRef,
+}
+
+impl Registration {
+    /// A token that was sold or has expired is still among the former members.
+    fn is_orphaned(&self, view: &ChainView) -> bool {
+        let mut known = view.members.iter().chain(&view.former);
+        !known.any(|m| m.token == self.token && m.incarnation >= self.incarnation)
+    }
+}
+
+/// Whether a routine poll may drop an unchanged view that is `distance` blocks ahead of the last one. Checking its
+/// ancestry would take many requests now, and takes one when the last view is deep enough. The node never acts on a
+/// dropped view, so the check is only postponed.
+fn may_defer(distance: u64, deferrals: u32) -> bool {
+    ancestry_requests(distance) > ROUTINE_WALK_MAX && deferrals < DEFERRALS_MAX
+}
+
+/// What the watcher remembers between polls.
+#[derive(Default)]
+struct Position {
+    /// The newest block that was delivered. A shorter chain is ignored until it is the longer one.
+    seen: Option<BlockRef>,
+    /// The newest view that was delivered.
+    listed: Option<Box<ChainView>>,
+    /// Start of the period in which the endpoint could not show whether `seen` is on its chain.
+    short_since: Option<Instant>,
+    /// The driver was told of a failure and has had no current view since.
+    troubled: bool,
+    /// When orphaned transactions were last sent, while the registration is among them.
+    resent: Option<Instant>,
+    looked_back: Option<Instant>,
+    /// Views dropped since the last ancestry check.
+    deferrals: u32,
+    /// Estimated requests of the current poll, to each endpoint.
+    requests: u64,
+}
+
+impl Position {
+    fn concern(&self) -> Option<Reason> {
+        if self.troubled || self.short_since.is_some() {
+            return Some(Reason::Endpoint);
+        }
+        self.resent.map(|_| Reason::Membership)
+    }
+
+    /// Takes note of a sight. Returns its view if that moves the node forward.
+    fn advance(&mut self, sight: &Sight) -> Option<Box<ChainView>> {
+        match sight {
+            Sight::Turned(..) => {
+                (self.seen, self.short_since, self.resent) = (None, None, Some(Instant::now()));
+                None
+            }
+            Sight::View(view)
+                if self
+                    .seen
+                    .is_none_or(|seen| view.block.number >= seen.number) =>
+            {
+                self.seen = Some(view.block);
+                Some(view.clone())
+            }
+            Sight::View(_) | Sight::Past(_) | Sight::Trouble(_) | Sight::Ended(..) => None,
+        }
+    }
+
+    fn is_unchanged(&self, view: &ChainView) -> bool {
+        self.listed.as_deref().is_some_and(|listed| {
+            let moved = ChainView {
+                block: view.block,
+                ..listed.clone()
+            };
+            moved == *view
+        })
+    }
+}
+
+/// Mean time between the blocks of two views.
+fn block_ms(before: BlockRef, now: BlockRef) -> Option<u64> {
+    let elapsed_ms = now.time.saturating_sub(before.time).saturating_mul(1_000);
+    elapsed_ms.checked_div(now.number.saturating_sub(before.number))
+}
+
+fn ms_since(epoch: Instant) -> u64 {
+    u64::try_from(epoch.elapsed().as_millis()).unwrap_or(u64::MAX)
+}
+
+impl Watcher {
+    /// Polls every 250 ms until the receiver is gone.
+    pub async fn follow(self, sights: mpsc::Sender<Sight>) {
+        self.follow_from(None, Arc::default(), sights).await;
+    }
+
+    /// As [`Watcher::follow`], for a node that has read the chain before, and at the rate that `attention` sets.
+    pub(crate) async fn follow_from(
+        self,
+        own: Option<Registration>,
+        attention: Arc<Attention>,
+        sights: mpsc::Sender<Sight>,
+    ) {
+        let mut at = Position {
+            seen: own.map(|own| own.block),
+            ..Position::default()
+        };
+        let (parted, partings) = mpsc::channel(PARTINGS_MAX);
+        tokio::spawn(tell_endings(self.chain.clone(), partings, sights.clone()));
+        let epoch = Instant::now();
+        let mut schedule = attention.idle_ms.map(Schedule::new);
+        let mut reason = Some(Reason::Member);
+        loop {
+            let started = ms_since(epoch);
+            let electing = *attention.concern.borrow() == Some(Reason::Election);
+            let polling = self.poll(&mut at, reason, &attention);
+            let news = if electing {
+                urgent(polling).await
+            } else {
+                polling.await
+            };
+            let mut newest = None;
+            for sight in news {
+                newest = at.advance(&sight).or(newest);
+                if sights.send(sight).await.is_err() {
+                    return;
+                }
+            }
+            let mut progress = false;
+            if let Some(view) = newest {
+                attention.confirm(view.block);
+                at.resent = at
+                    .resent
+                    .filter(|_| own.is_some_and(|own| own.is_orphaned(&view)));
+                if let Some(before) = at.listed.replace(view.clone()) {
+                    progress =
+                        (before.term, before.roster_hash()) != (view.term, view.roster_hash());
+                    if let Some((schedule, ms)) =
+                        schedule.as_mut().zip(block_ms(before.block, view.block))
+                    {
+                        schedule.observe_block_time(ms);
+                    }
+                    if gone(&before, &view).next().is_some() {
+                        // If the queue is full, the log says that the transaction is not known.
+                        let _ = parted.try_send((before, view));
+                    }
+                }
+            }
+            if at.resent.is_some_and(|sent| sent.elapsed() >= RESEND_EVERY) {
+                at.resent = Some(Instant::now());
+                self.resend().await;
+            }
+            let requests = std::mem::take(&mut at.requests);
+            let Some(schedule) = &mut schedule else {
+                self.wait_briefly(&attention).await;
+                continue;
+            };
+            let ended = ms_since(epoch);
+            schedule.record(Poll {
+                reason,
+                started,
+                ended,
+                requests,
+                progress,
+            });
+            reason = self.wait(schedule, epoch, &attention, at.concern()).await;
+        }
+    }
+
+    async fn wait_briefly(&self, attention: &Attention) {
+        let behind = self.gate.behind();
+        tokio::time::sleep(LOOK_AT_MOST_EVERY).await;
+        tokio::select! {
+            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = self.driver.notified() => {}
+            () = behind.notified() => {}
+            () = attention.unknown_peers.notified() => {}
+        }
+    }
+
+    /// Waits until the next poll is due, and returns its reason. `own` is the watcher's own concern.
+    async fn wait(
+        &self,
+        schedule: &mut Schedule,
+        epoch: Instant,
+        attention: &Attention,
+        own: Option<Reason>,
+    ) -> Option<Reason> {
+        let (behind, mut concern) = (self.gate.behind(), attention.concern.subscribe());
+        tokio::time::sleep(LOOK_AT_MOST_EVERY).await;
+        loop {
+            let now = ms_since(epoch);
+            schedule.set_concern(now, own.max(*concern.borrow_and_update()));
+            let (due, reason) = schedule.next(now);
+            if due <= now {
+                return reason;
+            }
+            let hint = tokio::select! {
+                () = tokio::time::sleep(Duration::from_millis(due - now)) => continue,
+                _ = concern.changed() => continue,
+                () = self.driver.notified() => Reason::Member,
+                () = behind.notified() => Reason::Member,
+                () = attention.unknown_peers.notified() => Reason::UnknownPeer,
+            };
+            schedule.hint(ms_since(epoch), hint);
+        }
+    }
+
+    /// Everything that one poll has to tell the driver.
+    async fn poll(
+        &self,
+        at: &mut Position,
+        reason: Option<Reason>,
+        attention: &Attention,
+    ) -> Vec<Sight> {
+        let mut past = Vec::new();
+        if needs_newest_block(reason) {
+            past = self.look_at_refused_roster(at, attention).await;
+        }
+        let mut news = match self.look(at, reason, attention).await {
+            Ok(news) => {
+                // An endpoint that lags has not recovered.
+                at.troubled &= at.short_since.is_some();
+                news
+            }
+            Err(why) => {
+                // An outage is no reorganisation, and the endpoint may lag when it returns.
+                (at.troubled, at.short_since) = (true, None);
+                vec![Sight::Trouble(Trouble::from(&why))]
+            }
+        };
+        if at.listed.is_none() {
+            self.add_history(&mut news).await;
+        }
+        past.extend(news);
+        past
+    }
+
+    /// Reads the block of a membership that this node refused. A frugal node may have seen the change later than the
+    /// leader did, so it also reads the block from which the confirmations count.
+    async fn look_at_refused_roster(&self, at: &mut Position, attention: &Attention) -> Vec<Sight> {
+        let rested = at
+            .looked_back
+            .is_none_or(|last| last.elapsed() >= LOOK_BACK_AT_MOST_EVERY);
+        // For a later block, the newest view is usually enough. If it is not, the leader is refused again.
+        let passed = |number: &u64| at.seen.is_none_or(|seen| *number <= seen.number);
+        let Some(number) = self.gate.passed_by().filter(passed).filter(|_| rested) else {
+            return Vec::new();
+        };
+        at.looked_back = Some(Instant::now());
+        let depth =
+            Some(attention.confirmations).filter(|depth| *depth > 0 && attention.is_frugal());
+        let mut past = Vec::new();
+        for number in depth
+            .map(|depth| number.saturating_sub(depth))
+            .into_iter()
+            .chain([number])
+        {
+            at.requests += VIEW_REQUESTS;
+            past.extend(self.look_back(number).await);
+        }
+        past
+    }
+
+    async fn look_back(&self, number: u64) -> Option<Sight> {
+        match self.chain.view_at(number).await {
+            Ok(past) => past.map(|past| Sight::Past(Box::new(past))),
+            Err(why) => {
+                tracing::debug!("cannot read the contract at block {number}: {why}");
+                None
+            }
+        }
+    }
+
+    /// Puts the view of `confirmations` blocks ago before the first one, so that a restart does not count the
+    /// confirmations of the current members again.
+    async fn add_history(&self, news: &mut Vec<Sight>) {
+        if let Some(Sight::View(view)) = news.last()
+            && self.confirmations > 0
+        {
+            let number = view.block.number.saturating_sub(self.confirmations);
+            if let Some(past) = self.look_back(number).await {
+                news.insert(news.len() - 1, past);
+            }
+        }
+    }
+
+    /// The attempt before may have reached a server that still had the old chain, or that dropped the transaction.
+    async fn resend(&self) {
+        match self.chain.send_again(&self.wallet).await {
+            Ok(count) => tracing::debug!("resent {count} orphaned transaction(s)"),
+            Err(why) => tracing::debug!("resending orphaned transactions failed: {why}"),
+        }
+    }
+
+    /// Reads the contract at the newest block, and checks that this block descends from the last one.
+    async fn look(
+        &self,
+        at: &mut Position,
+        reason: Option<Reason>,
+        attention: &Attention,
+    ) -> Result<Vec<Sight>, ChainError> {
+        let force = at.troubled || at.listed.is_none();
+        // A routine poll almost always finds a new block, so it does not ask first.
+        if reason.is_some() {
+            at.requests += PROBE_REQUESTS;
+            let newest = self.chain.head().await?;
+            if !force && at.seen.is_some_and(|seen| seen.hash == newest.hash) {
+                at.short_since = None;
+                attention.confirm(newest);
+                return Ok(Vec::new());
+            }
+        }
+        // The chain may have changed since the probe, so everything below is about the view's own block.
+        at.requests += VIEW_REQUESTS;
+        let view = Box::new(self.chain.view().await?);
+        let Some(seen) = at.seen else {
+            return Ok(vec![Sight::View(view)]);
+        };
+        let distance = view.block.number.saturating_sub(seen.number);
+        let routine = !needs_newest_block(reason) && !force && at.short_since.is_none();
+        if routine && may_defer(distance, at.deferrals) && at.is_unchanged(&view) {
+            at.deferrals += 1;
+            return Ok(Vec::new());
+        }
+        at.deferrals = 0;
+        at.requests += ancestry_requests(distance);
+        let ancestor = self.chain.ancestor(view.block, seen.number).await?;
+        let turned = match ancestor {
+            Some(hash) => {
+                at.short_since = None;
+                hash != seen.hash
+            }
+            // The endpoint may only lag.
+            None => at.short_since.get_or_insert_with(Instant::now).elapsed() > self.short_max,
+        };
+        if turned {
+            let again = self.chain.send_again(&self.wallet).await?;
+            return Ok(vec![Sight::Turned(seen, again), Sight::View(view)]);
+        }
+        // The driver takes an older view as a sign of lag, and does not act on it.
+        let is_older = view.block.number < seen.number;
+        let deliver = ancestor.is_some() || is_older;
+        Ok(Vec::from_iter(deliver.then_some(Sight::View(view))))
+    }
+}
+
+/// By which transactions members went, from one view to the next. An endpoint that is slow with events, or never answers, keeps nobody from looking at the chain:
+/// whoever went may have led. Ends with the watcher.
+async fn tell_endings(
+    chain: Chain,
+    mut partings: mpsc::Receiver<(Box<ChainView>, Box<ChainView>)>,
+    sights: mpsc::Sender<Sight>,
+) {
+    while let Some((before, now)) = partings.recv().await {
+        for token in gone(&before, &now).take(ENDINGS_MAX) {
+            let (after, upto) = (before.block.number, now.block.number);
+            match chain.ending(token, after, upto).await {
+                Ok(ending) => {
+                    if sights.send(Sight::Ended(token, ending)).await.is_err() {
+                        return;
+                    }
+                }
+                Err(why) => {
+                    tracing::debug!(
+                        "cannot find the transaction that ended the registration of token {token}: {why}"
+                    );
+                    break;
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn whoever_lags_as_far_as_he_may_has_caught_up_before_that_is_a_reorganisation() {
+        const BLOCK_S: u64 = 12;
+        let read_at = 1_000_000;
+        for stale_after in [3, 300, 3_600] {
+            let waited = short_max(Some(Duration::from_secs(stale_after))).as_secs();
+            let newest_there = (read_at + waited - stale_after) / BLOCK_S;
+            assert!(newest_there >= read_at / BLOCK_S, "{stale_after} s");
+        }
+        assert_eq!(short_max(None), SHORT_MAX, "a development chain");
+    }
+}

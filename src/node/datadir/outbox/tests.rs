@@ -1,0 +1,262 @@
+//! What the next boot finds, what a power failure leaves of it, and when people are told.
+
+use super::*;
+use std::path::PathBuf;
+use synod_ledger::Wish;
+use synod_wire::trade::Side;
+use synod_wire::{Address, ClusterId, Incarnation, Offer, Terms, Token, Wh};
+
+struct Scratch {
+    dir: PathBuf,
+    outbox: Outbox,
+}
+
+fn scratch(name: &str) -> Scratch {
+    let dir = std::env::temp_dir().join(format!("synod-outbox-{}-{name}", std::process::id()));
+    let _ = std::fs::remove_dir_all(&dir);
+    let cluster = ClusterId::of(1, Address::ZERO);
+    let disk = DataDir::open(&dir, cluster, Token(1)).expect("fresh");
+    let outbox = Outbox::new(Arc::new(disk));
+    Scratch { dir, outbox }
+}
+
+impl Scratch {
+    /// What another process would find.
+    fn found(&self) -> Vec<Intent> {
+        self.outbox.read().expect("readable")
+    }
+
+    fn bytes(&self) -> Vec<u8> {
+        std::fs::read(self.dir.join(OUTBOX)).expect("there")
+    }
+}
+
+fn offer(sequence: u64) -> Offer {
+    Offer {
+        id: TradeId {
+            proposer: Token(1),
+            incarnation: Incarnation(1),
+            sequence,
+        },
+        side: Side::Sell,
+        with: Token(2),
+        amount: Wh(sequence),
+        expires_ms: 1,
+        first: None,
+        terms: Terms::default(),
+    }
+}
+
+fn intent(sequence: u64) -> Intent {
+    let offer = offer(sequence);
+    Intent {
+        wish: Wish {
+            side: offer.side,
+            with: offer.with,
+            amount: offer.amount,
+            terms: offer.terms,
+        },
+        offered: Some(offer),
+        cancelled: false,
+    }
+}
+
+fn intents(sequences: &[u64]) -> Vec<Intent> {
+    sequences.iter().copied().map(intent).collect()
+}
+
+fn offered(sequence: u64) -> News {
+    News::Offered {
+        ticket: Some(sequence),
+        offer: offer(sequence),
+    }
+}
+
+#[test]
+fn whatever_was_noted_last_is_what_the_next_boot_finds() {
+    let mut scratch = scratch("noted");
+    assert!(scratch.found().is_empty());
+    let lists: [&[u64]; 8] = [
+        &[1],
+        &[1, 2, 3],
+        &[1, 3],
+        &[3, 1, 4],
+        &[],
+        &[],
+        &[5, 6],
+        &[6, 7],
+    ];
+    for list in lists {
+        scratch.outbox.note(&intents(list)).expect("room");
+        assert_eq!(scratch.found(), intents(list));
+        assert_eq!(scratch.outbox.said(), intents(list));
+        assert_eq!(scratch.bytes().len(), FILE_LEN);
+    }
+    scratch.outbox.keep(&intents(&[8])).expect("room");
+    assert_eq!(scratch.found(), intents(&[8]));
+}
+
+#[test]
+fn an_outbox_of_an_earlier_version_is_read() {
+    let scratch = scratch("earlier");
+    let text = serde_json::to_vec(&intents(&[1, 2])).expect("json");
+    std::fs::write(scratch.dir.join(OUTBOX), text).expect("written");
+    assert_eq!(scratch.found(), intents(&[1, 2]));
+}
+
+/// Any part of what was not synced may be missing.
+#[test]
+fn a_line_that_a_power_failure_left_in_part_ends_the_outbox_before_it() {
+    let mut scratch = scratch("torn");
+    scratch.outbox.note(&intents(&[1])).expect("room");
+    let end = |bytes: &[u8]| bytes.iter().position(|byte| *byte == 0).expect("zeros");
+    let first = end(&scratch.bytes());
+    scratch.outbox.note(&intents(&[1, 2])).expect("room");
+    let second = end(&scratch.bytes());
+    scratch.outbox.note(&intents(&[2])).expect("room");
+    let whole = scratch.bytes();
+    assert_eq!(parse(&whole).expect("whole"), intents(&[2]));
+    for missing in first..second {
+        let mut torn = whole.clone();
+        torn.truncate(second + 64);
+        torn[missing] = 0;
+        assert_eq!(parse(&torn).expect("cut"), intents(&[1]), "byte {missing}");
+    }
+}
+
+#[test]
+fn a_full_file_makes_place_for_a_new_one_that_the_disk_has() {
+    let mut scratch = scratch("full");
+    let (mut files, mut end) = (0, usize::MAX);
+    for sequence in 1.. {
+        scratch.outbox.note(&intents(&[sequence])).expect("room");
+        let now = scratch.outbox.file.as_ref().map_or(0, |(_, end)| *end);
+        if now < end {
+            files += 1;
+            assert!(scratch.outbox.unsynced().is_none(), "it was synced whole");
+            assert_eq!(scratch.found(), intents(&[sequence]));
+        }
+        end = now;
+        assert!(end <= FILE_LEN);
+        if files == 3 {
+            break;
+        }
+    }
+}
+
+#[test]
+fn what_only_leaves_the_outbox_is_waited_for_by_nobody() {
+    let mut scratch = scratch("awaited");
+    scratch.outbox.note(&[]).expect("room");
+    assert!(scratch.outbox.unsynced().is_none());
+    scratch.outbox.note(&intents(&[1])).expect("room");
+    let lines = scratch.outbox.unsynced().expect("a wish");
+    // noted while the disk works: the next turn has it
+    scratch.outbox.note(&intents(&[1, 2])).expect("room");
+    let done = scratch.outbox.synced(lines.upto, lines.sync());
+    done.expect("synced");
+    let lines = scratch.outbox.unsynced().expect("another wish");
+    let done = scratch.outbox.synced(lines.upto, lines.sync());
+    done.expect("synced");
+    scratch.outbox.note(&intents(&[2])).expect("room");
+    scratch.outbox.note(&[]).expect("room");
+    assert!(scratch.outbox.unsynced().is_none());
+}
+
+#[test]
+fn people_hear_of_an_offer_when_the_disk_has_its_wish_or_the_log_its_end() {
+    let mut scratch = scratch("told");
+    scratch.outbox.note(&[]).expect("room");
+    let first = scratch.outbox.hold(offered(9));
+    assert_eq!(first, Some(offered(9)), "nothing is on its way to the disk");
+    scratch.outbox.note(&intents(&[1])).expect("room");
+    assert!(!scratch.outbox.is_awaited());
+    assert_eq!(scratch.outbox.hold(offered(1)), None);
+    assert!(scratch.outbox.is_awaited());
+    let lines = scratch.outbox.unsynced().expect("a wish");
+    for sequence in [2, 3] {
+        let list: Vec<u64> = (1..=sequence).collect();
+        scratch.outbox.note(&intents(&list)).expect("room");
+        assert_eq!(scratch.outbox.hold(offered(sequence)), None);
+    }
+    let again = News::AskedBefore {
+        ticket: 4,
+        offer: offer(3),
+    };
+    assert_eq!(scratch.outbox.hold(again.clone()), None);
+    let heard = News::Heard(offer(5));
+    assert_eq!(scratch.outbox.hold(heard.clone()), Some(heard));
+    assert_eq!(scratch.outbox.next_told(), None);
+    let done = scratch.outbox.synced(lines.upto, lines.sync());
+    done.expect("synced");
+    assert_eq!(scratch.outbox.next_told(), Some(offered(1)));
+    assert_eq!(scratch.outbox.next_told(), None, "2 was noted later");
+    let ended = scratch.outbox.decided(&offer(3).id);
+    assert_eq!(ended, [offered(3), again]);
+    let lines = scratch.outbox.unsynced().expect("wishes");
+    let done = scratch.outbox.synced(lines.upto, lines.sync());
+    done.expect("synced");
+    assert_eq!(scratch.outbox.next_told(), Some(offered(2)));
+    assert_eq!(scratch.outbox.next_told(), None);
+    // what the log ends before the disk was asked is waited for no more
+    scratch.outbox.note(&intents(&[4])).expect("room");
+    assert_eq!(scratch.outbox.hold(offered(4)), None);
+    assert_eq!(scratch.outbox.decided(&offer(4).id), [offered(4)]);
+    assert!(!scratch.outbox.is_awaited());
+}
+
+#[test]
+fn a_file_that_the_disk_did_not_take_is_written_anew_before_anybody_is_told() {
+    let mut scratch = scratch("failed");
+    let fails = || -> io::Result<()> { Err(io::ErrorKind::StorageFull.into()) };
+    scratch.outbox.note(&[]).expect("room");
+    scratch.outbox.note(&intents(&[1])).expect("room");
+    assert_eq!(scratch.outbox.hold(offered(1)), None);
+    let lines = scratch.outbox.unsynced().expect("a wish");
+    let failed = scratch.outbox.synced(lines.upto, fails());
+    assert!(failed.expect_err("it is told").is_full());
+    let again = scratch.outbox.synced(lines.upto, Ok(()));
+    again.expect("it proves nothing");
+    assert_eq!(scratch.outbox.next_told(), None);
+    let said = scratch.outbox.said().to_vec();
+    scratch.outbox.keep(&said).expect("room");
+    assert_eq!(scratch.outbox.next_told(), Some(offered(1)));
+    // of the old file, which counts no more
+    let late = scratch.outbox.synced(lines.upto, fails());
+    late.expect("the new file has it");
+    assert_eq!(scratch.found(), intents(&[1]));
+}
+
+#[test]
+fn an_error_that_is_told_late_counts_though_the_same_file_was_synced_since() {
+    let mut scratch = scratch("late");
+    scratch.outbox.note(&[]).expect("room");
+    scratch.outbox.note(&intents(&[1])).expect("room");
+    let first = scratch.outbox.unsynced().expect("a wish").upto;
+    scratch.outbox.note(&intents(&[1, 2])).expect("room");
+    let second = scratch.outbox.unsynced().expect("another wish").upto;
+    let done = scratch.outbox.synced(second, Ok(()));
+    done.expect("synced");
+    let failed = scratch
+        .outbox
+        .synced(first, Err(io::ErrorKind::StorageFull.into()));
+    assert!(failed.is_err(), "the system names an error once");
+    assert_eq!(scratch.outbox.hold(offered(2)), None);
+}
+
+/// The same wish under the same name: what is told of it has to be true after a restart.
+#[test]
+fn whoever_asks_again_for_a_wish_that_found_no_room_waits_for_the_disk() {
+    let mut scratch = scratch("asked-again");
+    std::fs::remove_dir_all(&scratch.dir).expect("there");
+    assert!(scratch.outbox.note(&intents(&[1])).is_err());
+    let again = News::AskedBefore {
+        ticket: 1,
+        offer: offer(1),
+    };
+    assert_eq!(scratch.outbox.hold(again.clone()), None);
+    assert_eq!(scratch.outbox.next_told(), None);
+    std::fs::create_dir(&scratch.dir).expect("room");
+    scratch.outbox.keep(&intents(&[1])).expect("room");
+    assert_eq!(scratch.outbox.next_told(), Some(again));
+}

@@ -1,0 +1,250 @@
+//! What the one writer of settlements writes, into a real log with one voter.
+
+use super::*;
+use crate::driver::commands::{Ask, Progress};
+use futures_util::future::BoxFuture;
+use std::path::Path;
+use std::time::Instant;
+use synod_counter::{Courier, CourierError, Gate, Mute, Settings};
+use synod_ledger::{News, OFFER_TTL_MAX_MS, Wish};
+use synod_wire::trade::{Answer, Reply, Side};
+use synod_wire::{Address, BlockRef, ClusterId, Hash, Offer, SessionKey, Terms};
+
+const ME: Token = Token(1);
+const OTHER: Token = Token(2);
+const BOOT: Incarnation = Incarnation(1);
+const CLUSTER: ClusterId = ClusterId(Hash([1; 32]));
+const SOON: Duration = Duration::from_secs(10);
+
+struct Nobody;
+
+impl Courier for Nobody {
+    fn call(
+        &self,
+        _: Token,
+        _: Vec<u8>,
+        _: Duration,
+    ) -> BoxFuture<'static, Result<Vec<u8>, CourierError>> {
+        Box::pin(async { Err(CourierError::new("nobody there")) })
+    }
+}
+
+fn key() -> SessionKey {
+    SessionKey::from_bytes(&[7; 32]).unwrap()
+}
+
+/// The contract has elected the only voter, and the log lists somebody to trade with.
+async fn born(dir: &Path) -> Engine {
+    let gate = Arc::new(Gate::new(ME));
+    gate.update(|standing| {
+        (standing.term, standing.leader, standing.mute) = (Term(1), Some(ME), Mute::Unmuted);
+        standing.incarnations = [(ME, BOOT)].into();
+        standing.seated = [ME].into();
+    });
+    let settings = Settings {
+        token: ME,
+        cluster: CLUSTER,
+        wallet: Address::ZERO,
+        dir: dir.to_owned(),
+        heartbeat: Duration::from_millis(50),
+        lease: Duration::from_millis(300),
+    };
+    let engine = Engine::open(settings, gate, Arc::new(Nobody));
+    let engine = engine.await.unwrap();
+    engine.claim(Some((Term(1), 1)));
+    engine.birth(&[ME]).await.unwrap();
+    let genesis = Body::Genesis {
+        cluster: CLUSTER,
+        block: BlockRef::default(),
+        members: vec![ME],
+        initial_credit: INITIAL_CREDIT,
+        snapshot_after_bytes: SNAPSHOT_AFTER,
+    };
+    let members = [ME, OTHER].map(|token| MemberKey {
+        token,
+        incarnation: BOOT,
+        seated: token == ME,
+        session: key().public(),
+    });
+    let roster = Body::Members {
+        block: BlockRef::default(),
+        roster_hash: MemberKey::roster_hash(&members),
+        members: members.into(),
+    };
+    let until = Instant::now() + SOON;
+    for body in [genesis, roster] {
+        // until its own vote is counted nothing is written
+        while let Err(why) = engine.propose(body.clone(), SOON).await {
+            assert!(Instant::now() < until, "{why}");
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+    engine
+}
+
+/// Nobody has answered it.
+fn unanswered(expires_ms: u64) -> Settlement {
+    let offer = Offer {
+        id: TradeId {
+            proposer: ME,
+            incarnation: BOOT,
+            sequence: 1,
+        },
+        side: Side::Sell,
+        with: OTHER,
+        amount: Wh(1),
+        expires_ms,
+        first: None,
+        terms: Terms::default(),
+    };
+    Settlement {
+        offer,
+        offered: offer.sign(CLUSTER, &key()),
+        answer: None,
+    }
+}
+
+/// The log's last entry after it.
+async fn written(engine: &Engine, body: Body) -> u64 {
+    written_for(CommandQueue::new().0, engine, body).await
+}
+
+/// The same, while somebody may wait for it at this desk.
+async fn written_for(desk: impl Into<Arc<CommandQueue>>, engine: &Engine, body: Body) -> u64 {
+    let (entries, queue) = mpsc::channel(1);
+    entries.send(body).await.unwrap();
+    drop(entries);
+    write_in_order(engine.clone(), desk.into(), queue).await;
+    engine.root().0
+}
+
+/// The driver may be busy, and has more to do than that. It tells the same a moment later.
+#[tokio::test(flavor = "multi_thread")]
+async fn whoever_waits_for_a_trade_at_the_leader_hears_its_end_once_without_the_driver() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = born(dir.path()).await;
+    let (desk, mut asks) = CommandQueue::new();
+    let (desk, expired) = (Arc::new(desk), unanswered(1));
+    let offer = expired.offer;
+    let mut told = [offer.with, Token(3)].map(|with| {
+        let wish = Wish {
+            side: offer.side,
+            with,
+            amount: offer.amount,
+            terms: offer.terms,
+        };
+        desk.trade(wish).unwrap()
+    });
+    let Some(Ask::Trade { ticket, .. }) = asks.recv().await else {
+        panic!("a wish was handed in");
+    };
+    let ticket = Some(ticket);
+    let offered = News::Offered { ticket, offer };
+    desk.follow(&offered);
+    written_for(Arc::clone(&desk), &engine, Body::Settle(expired)).await;
+    let record = engine.with_state(|state| state.accounts.decision(&offer.id).copied());
+    let record = record.unwrap();
+    desk.tell(&offered);
+    desk.tell(&News::Decided { ticket, record });
+    let [his, anothers] = &mut told;
+    assert_eq!(his.recv().await, Some(Progress::Offered(offer)));
+    assert_eq!(his.recv().await, Some(Progress::Decided(record)));
+    assert_eq!(his.recv().await, None, "that was all");
+    assert!(anothers.try_recv().is_err(), "his wish is not on its way");
+    engine.close().await;
+}
+
+/// What broke the state has changed it before the engine stopped.
+#[tokio::test(flavor = "multi_thread")]
+async fn nobody_hears_of_an_end_that_the_engine_has_not_answered_for() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = born(dir.path()).await;
+    let expired = unanswered(1);
+    let committed = engine.propose(Body::Settle(expired), SOON).await.unwrap();
+    let stopped = ProposeError::Unknown {
+        why: "the engine stopped".to_owned(),
+    };
+    let trades = [Some(expired.offer.id)];
+    for (answer, count) in [(Ok(committed), 1), (Err(stopped), 0)] {
+        let told = engine.with_state(|state| ended(&trades, &[answer], &state.accounts));
+        assert_eq!(told.len(), count);
+    }
+    engine.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_settlement_that_is_offered_again_while_it_waits_stands_in_the_log_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = born(dir.path()).await;
+    let expired = unanswered(1);
+    let once = written(&engine, Body::Settle(expired)).await;
+    assert!(engine.with_state(|state| state.accounts.decision(&expired.offer.id).is_some()));
+    let twice = written(&engine, Body::Settle(expired)).await;
+    assert_eq!(once, twice, "entries in the log");
+    engine.close().await;
+}
+
+/// Everybody would raise an alarm about whoever leads.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_offer_that_has_not_expired_by_the_clock_of_the_log_is_not_written_as_expired() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = born(dir.path()).await;
+    let before = engine.root().0;
+    let soon = (wall_seconds() * 1_000.0) as u64 + 60_000;
+    let after = written(&engine, Body::Settle(unanswered(soon))).await;
+    assert_eq!(before, after, "entries in the log");
+    assert!(engine.with_state(|state| state.alarms.is_empty()));
+    engine.close().await;
+}
+
+/// It was answered before this machine's clock was put back. Everybody would raise an alarm about whoever leads.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_answered_offer_that_lives_for_too_long_by_the_clock_of_the_log_waits() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = born(dir.path()).await;
+    let before = engine.root().0;
+    let now = (wall_seconds() * 1_000.0) as u64;
+    let mut answered = unanswered(now + OFFER_TTL_MAX_MS + 30_000);
+    let yes = Answer::sign(CLUSTER, &key(), &answered.offer, BOOT, Reply::Accepted);
+    answered.answer = Some(yes);
+    let after = written(&engine, Body::Settle(answered)).await;
+    assert_eq!(before, after, "entries in the log");
+    assert!(engine.with_state(|state| state.alarms.is_empty()));
+    engine.close().await;
+}
+
+/// Whoever made it has a clock that is a day ahead, and nobody may answer it.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_offer_that_lives_for_too_long_is_ended_and_nobody_is_accused() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = born(dir.path()).await;
+    let endless = unanswered((wall_seconds() * 1_000.0) as u64 + 86_400_000);
+    written(&engine, Body::Settle(endless)).await;
+    engine.with_state(|state| {
+        assert!(state.accounts.decision(&endless.offer.id).is_some());
+        assert!(state.alarms.is_empty(), "{:?}", state.alarms);
+    });
+    engine.close().await;
+}
+
+/// A member registers anew while its gap waits to be closed, or speaks before the log lists it.
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_session_that_the_log_lists_is_closed() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = born(dir.path()).await;
+    let before = engine.root().0;
+    let close = |incarnation| Body::Close {
+        token: OTHER,
+        incarnation: Incarnation(incarnation),
+        last: 0,
+    };
+    for incarnation in [BOOT.0 - 1, BOOT.0 + 1] {
+        let after = written(&engine, close(incarnation)).await;
+        assert_eq!(before, after, "entries in the log");
+    }
+    written(&engine, close(BOOT.0)).await;
+    let closed = engine.with_state(|state| state.accounts.closed(OTHER, BOOT));
+    assert_eq!(closed, Some(0));
+    assert!(engine.with_state(|state| state.alarms.is_empty()));
+    engine.close().await;
+}

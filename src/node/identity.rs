@@ -1,0 +1,7 @@
+//! This node's identity: its wallet and session keys, its attestation evidence, and its registration in the contract.
+
+pub mod adoption;
+pub mod attester;
+pub mod boot;
+pub mod renewal;
+pub mod tcb;

@@ -1,0 +1,88 @@
+//! The owner's signature under the adoption of this wallet and instance. It came over HTTP, counts as long as the token's adoption number is the
+//! one that was signed, and is kept on disk: every boot registers with it.
+
+use crate::datadir::{DataDir, DataDirError};
+use std::sync::{Arc, Mutex, PoisonError};
+use synod_chain::{Chain, ChainError};
+use synod_wire::ballot::Domain;
+use synod_wire::key::signer;
+use synod_wire::{Address, Token};
+
+/// What the owner signs, or has signed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Asked {
+    /// Which token.
+    pub token: Token,
+    /// Who holds it.
+    pub owner: Address,
+    /// The node's.
+    pub wallet: Address,
+    /// The node's.
+    pub instance_id: Address,
+    /// The token's, at this moment.
+    pub number: u64,
+}
+
+impl Asked {
+    fn digest(&self, domain: &Domain) -> [u8; 32] {
+        domain.adoption_digest(self.token, self.wallet, self.instance_id, self.number)
+    }
+
+    /// What the owner's own key signed, as the contract reads it: hardware wallets end a signature with 0 or 1, the contract wants 27 or 28. None: that
+    /// key did not sign this, and if the owner is a contract only the chain knows.
+    pub(crate) fn by_key(&self, domain: &Domain, signature: &[u8]) -> Option<Vec<u8>> {
+        let signed = signer(&self.digest(domain), signature) == Some(self.owner);
+        let (last, rest) = signature.split_last().filter(|_| signed)?;
+        let last = if *last < 27 { last + 27 } else { *last };
+        Some([rest, &[last]].concat())
+    }
+}
+
+/// See the head of this file.
+pub struct Adoption {
+    disk: Arc<DataDir>,
+    signature: Mutex<Option<Vec<u8>>>,
+}
+
+impl Adoption {
+    /// What the disk has.
+    pub fn open(disk: Arc<DataDir>) -> Result<Self, DataDirError> {
+        let signature = Mutex::new(disk.adoption()?);
+        Ok(Self { disk, signature })
+    }
+
+    /// The signature, if it is the owner's under exactly this.
+    pub async fn signature(
+        &self,
+        chain: &Chain,
+        asked: &Asked,
+    ) -> Result<Option<Vec<u8>>, ChainError> {
+        let Some(signature) = self.lock().clone() else {
+            return Ok(None);
+        };
+        if let Some(signature) = asked.by_key(&chain.domain(), &signature) {
+            return Ok(Some(signature));
+        }
+        let signed = signed(chain, asked, &signature).await?;
+        Ok(signed.then_some(signature))
+    }
+
+    /// From now on it is this one, whatever happens to the process.
+    pub fn keep(&self, signature: Vec<u8>) -> Result<(), DataDirError> {
+        self.disk.keep_adoption(&signature)?;
+        *self.lock() = Some(signature);
+        Ok(())
+    }
+
+    fn lock(&self) -> std::sync::MutexGuard<'_, Option<Vec<u8>>> {
+        self.signature
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// By the owner's key, or by a contract that owns the token (EIP-1271).
+pub async fn signed(chain: &Chain, asked: &Asked, signature: &[u8]) -> Result<bool, ChainError> {
+    let digest = asked.digest(&chain.domain());
+    chain.signed_by(asked.owner, digest, signature).await
+}

@@ -1,0 +1,9 @@
+//! What operators see of a node: its status, metrics, event stream, messages and alerts. No protocol decision depends
+//! on any of it.
+
+pub mod alerts;
+pub mod events;
+pub mod messages;
+pub mod metrics;
+pub mod status;
+pub mod webhook;

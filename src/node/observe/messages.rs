@@ -1,0 +1,407 @@
+//! The lines that users of the prototype watch for, each behind `Node N: `; where we know more (a term, a message's
+//! number) it stands behind the prototype's words. Ours stand beside them.
+
+use synod_cluster::{CallRefusal, Loss, Notice};
+use synod_ledger::{Decision, News, OFFER_TTL_MAX_MS, TradeRecord, Word};
+use synod_wire::trade::{Reply, Side};
+use synod_wire::{Offer, Token, TradeId, Wh};
+
+/// How loud a line is in the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Severity {
+    /// Something is wrong.
+    Warn,
+    /// Worth knowing.
+    Info,
+    /// In the log file only.
+    Debug,
+}
+
+/// What a notice of the cluster says; `leader` is whom the highest term names.
+#[expect(clippy::too_many_lines, reason = "a line for each notice")]
+pub fn of_cluster(leader: Option<Token>, notice: &Notice) -> (Severity, String) {
+    use Severity::{Info, Warn};
+    match notice {
+        Notice::Suspected(token) => (
+            Warn,
+            format!("Node {token} SUSPECTED (missed heartbeat timeout)"),
+        ),
+        Notice::Failed(token) => (
+            Warn,
+            format!("Node {token} FAILED (sustained heartbeat absence)"),
+        ),
+        Notice::Alive(token) => (Info, format!("Node {token} ALIVE")),
+        Notice::Left(token) => (Info, format!("Node {token} LEFT")),
+        Notice::OlderDisk {
+            token,
+            expected,
+            found,
+        } => (
+            Warn,
+            format!(
+                "Node {token} restarted with an older or empty disk: its log ends at entry {}, but had reached \
+                 entry {} before. It cannot vote until it has caught up with the leader",
+                found.index, expected.index
+            ),
+        ),
+        Notice::CannotPay(term) => (
+            Warn,
+            format!(
+                "elected for term {term}, but cannot pay for the election transaction. Another member may submit \
+                 it. Add gas with synod contract fund"
+            ),
+        ),
+        Notice::Pays { term, candidate } => (
+            Info,
+            format!("paying for the election of Node {candidate}, term {term}"),
+        ),
+        Notice::LeaderGone(term) if leader.is_some() => (
+            Warn,
+            format!("LEADER FAILED - triggering election for term {term}"),
+        ),
+        Notice::LeaderGone(term) => (
+            Info,
+            format!("no leader - triggering election for term {term}"),
+        ),
+        Notice::Candidate(term) => (
+            Info,
+            format!("No higher-priority nodes, declaring self as coordinator for term {term}"),
+        ),
+        Notice::Leading(term) => (Info, format!("COORDINATOR for term {term}")),
+        Notice::Unmuted(term) => (
+            Info,
+            format!("caught up with term {term}; voting and serving reads again"),
+        ),
+        Notice::Synchronized { leader, members } => {
+            let known: Vec<u64> = members.iter().map(|token| token.0).collect();
+            let text = format!("State synchronized - coordinator={leader}, known_nodes={known:?}");
+            (Info, text)
+        }
+        Notice::ElectionCalled(term) => (Info, format!("Election called for term {term}")),
+        Notice::CallRefused(why) => (Warn, format!("No election: {}", refusal(*why))),
+        Notice::HandsOver { term, to } if leader == Some(*to) => (
+            Info,
+            format!("Node {to} stands for re-election in term {term}"),
+        ),
+        Notice::HandsOver { term, to } => (
+            Info,
+            format!("handing over to Node {to} - election for term {term}"),
+        ),
+        Notice::ColdStart(term) => (
+            Warn,
+            format!(
+                "cold start: too few voters are up to date, so this node votes in term {term} using the log on its disk"
+            ),
+        ),
+        Notice::Lost(loss) => (Warn, lost(*loss)),
+        Notice::NoLog(term) => (
+            Warn,
+            format!(
+                "elected for term {term}, but restarted with an empty disk: the log is lost or was never created. \
+                 Start a node that still has the log"
+            ),
+        ),
+    }
+}
+
+/// Behind the state of a node that may not trade.
+pub const CLOSED: &str = "; its trading session was closed because it was unreachable for too long. It will \
+    restart to trade again once enough other nodes are healthy";
+/// After a full disk.
+pub const ROOM: &str = "disk space is available again; writes have resumed";
+
+/// What ends a silence of the chain in which nobody leads, and what works until then.
+pub const UNLED: &str = "Start the chain, or correct --rpc. Until then, no leader can be elected and this node is \
+    read-only.";
+
+/// What a node is while its disk is full.
+pub fn full(why: &str) -> String {
+    format!(
+        "read-only because the disk is full ({why}). This node serves local reads and cannot be the leader. It \
+         resumes automatically when space is freed"
+    )
+}
+
+/// To an owner who accepts a loss that is none.
+pub const NOTHING_LOST: &str = "no recovery is pending on this node. Run synod recover only on a restarted node \
+    whose /status asks for it";
+/// To one whose word counts.
+pub const LOSS_ACCEPTED: &str =
+    "the owner accepted possible data loss; this node may vote until a leader is elected";
+/// When that is not enough.
+pub const LOSS_WAITS: &str = "the owner accepted possible data loss; waiting for the owners of a majority of nodes \
+    to do the same. If no member has a log, every voter must be online before a new log starts. Remove a voter \
+    that is permanently lost with synod contract deactivate";
+
+/// Why nobody is elected after a cold start, and what ends that.
+pub fn lost(loss: Loss) -> String {
+    let what = match loss {
+        Loss::NoLog => {
+            "this node has lost its log, and too few nodes with a log are online".to_owned()
+        }
+        Loss::Short { found } => format!(
+            "the disks are out of date: the longest log online ends at entry {found}, but a majority had more \
+             entries at the last election"
+        ),
+    };
+    format!(
+        "{what}. Start the members that still have their disks. Only if those disks are permanently lost, the \
+         owner can accept the data loss with synod recover"
+    )
+}
+
+/// A clause as a sentence.
+pub(crate) fn sentence(clause: &str) -> String {
+    let mut rest = clause.chars();
+    let first = rest.next().into_iter().flat_map(char::to_uppercase);
+    first.chain(rest).chain(['.']).collect()
+}
+
+fn refusal(why: CallRefusal) -> &'static str {
+    match why {
+        CallRefusal::Muted => "this node is recovering from a restart and cannot vote yet",
+        CallRefusal::NotAVoter => {
+            "only voting members with a valid registration can call an election"
+        }
+        CallRefusal::TooSoon => {
+            "an election is in progress or has just finished; try again in a few seconds"
+        }
+        CallRefusal::ChainSilent => "the chain is unreachable, so an election cannot complete",
+        CallRefusal::NoAnswer => {
+            "the leader did not hand over in time; try again, or use another node"
+        }
+    }
+}
+
+/// What the ledger tells; none = nothing for people.
+pub fn of_ledger(me: Token, news: &News) -> Option<(Severity, String)> {
+    use Severity::{Debug, Info, Warn};
+    Some(match news {
+        News::Offered { offer, .. } => (
+            Debug,
+            format!(
+                "TRADE_REQUEST {}: {} {} credits, node {}",
+                offer.id,
+                offer.side.name(),
+                offer.amount,
+                offer.with
+            ),
+        ),
+        News::Declined { why, .. } => (Debug, format!("trade request declined: {why}")),
+        News::AskedBefore { offer, .. } => (
+            Debug,
+            format!("trade request is a retry of trade {}", offer.id),
+        ),
+        News::Asks(offer) => (Info, asks(offer)),
+        News::Heard(offer) => (Debug, format!("TRADE_REQUEST {} delivered", offer.id)),
+        News::Answered(offer, Reply::Accepted) => (
+            Debug,
+            format!("TRADE_CONFIRM {} delivered: accepted", offer.id),
+        ),
+        News::Answered(offer, Reply::Refused(why)) => (
+            Debug,
+            format!("TRADE_CONFIRM {} delivered: {}", offer.id, why.reason()),
+        ),
+        News::Decided { record, .. } => decided(me, record),
+        News::OfferedAnew { void, offer } => (
+            Info,
+            format!(
+                "trade {void} was dropped when its session ended; offered again as {}",
+                offer.id
+            ),
+        ),
+        News::Void(offer) => (
+            Info,
+            format!(
+                "trade {} is void: the session that offered it has ended",
+                undecided(me, offer)
+            ),
+        ),
+        News::Outdone { offer, by } => (
+            Warn,
+            format!(
+                "trade {} refused: Node {} signed two offers with this id, and the other one ({} credits with Node \
+                 {}) was committed",
+                undecided(me, offer),
+                offer.id.proposer,
+                by.amount,
+                by.with
+            ),
+        ),
+        News::HeldBack { from, sequence } => (
+            Info,
+            format!("Buffering message for causal delivery ({from}:{sequence})"),
+        ),
+        News::Refused { from, why } => {
+            (Warn, format!("rejected a message from node {from}: {why}"))
+        }
+    })
+}
+
+fn decided(me: Token, record: &TradeRecord) -> (Severity, String) {
+    let offer = &record.offer;
+    match record.decision {
+        Decision::Settled if offer.payer() == me => {
+            let before = Wh(record.payer_after.0.saturating_add(offer.amount.0));
+            (
+                Severity::Info,
+                format!(
+                    "SELL {} credits to Node {} [{before} -> {}]",
+                    offer.amount,
+                    offer.payee(),
+                    record.payer_after
+                ),
+            )
+        }
+        Decision::Settled => {
+            let before = Wh(record.payee_after.0.saturating_sub(offer.amount.0));
+            (
+                Severity::Info,
+                format!(
+                    "BUY {} credits from Node {} [{before} -> {}]",
+                    offer.amount,
+                    offer.payer(),
+                    record.payee_after
+                ),
+            )
+        }
+        Decision::Refused(why) => (
+            Severity::Warn,
+            format!("trade {} refused: {}", undecided(me, offer), why.reason()),
+        ),
+        Decision::Expired => (
+            Severity::Warn,
+            format!(
+                "trade {} expired: {}",
+                undecided(me, offer),
+                expired(record)
+            ),
+        ),
+    }
+}
+
+/// Why an expired trade was not confirmed: before its time only what lives for too long ends so, and then a clock is wrong.
+pub fn expired(record: &TradeRecord) -> String {
+    let (offer, most_s) = (&record.offer, OFFER_TTL_MAX_MS / 1_000);
+    match offer.expires_ms.saturating_sub(record.time_ms) / 1_000 {
+        0 => "it was not confirmed in time".to_owned(),
+        left_s => format!(
+            "the offer would be valid for {left_s} s by the leader's clock, but the limit is {most_s} s. The clock \
+             of Node {} is ahead of the leader's. Correct the wrong clock and offer again",
+            offer.id.proposer
+        ),
+    }
+}
+
+/// What its owner hears at once of an offer to somebody silent; the log's word comes later.
+pub fn waits(me: Token, offer: &Offer, now_unix_ms: u64) -> (Severity, String) {
+    let left_s = offer.expires_ms.saturating_sub(now_unix_ms).div_ceil(1_000);
+    let text = format!(
+        "trade {} is pending: Node {} is not responding. The offer expires at {} UTC ({left_s} s)",
+        undecided(me, offer),
+        offer.with,
+        time_of_day(offer.expires_ms)
+    );
+    (Severity::Warn, text)
+}
+
+/// To the owner of whom the trade is offered to.
+fn asks(offer: &Offer) -> String {
+    let (id, amount, from) = (offer.id, offer.amount, offer.id.proposer);
+    let what = match offer.side {
+        Side::Sell => format!("wants to sell you {amount} credits"),
+        Side::Buy => format!("wants to buy {amount} credits from you"),
+    };
+    let price = offer.terms.price;
+    let price = price.map_or(", no price".to_owned(), |price| format!(" at {price}"));
+    // in quotes, which it cannot hold: no note passes for a price
+    let note = Some(offer.terms.note).filter(|note| !note.as_str().is_empty());
+    let note = note.map_or(String::new(), |note| format!(", note {note:?}"));
+    format!(
+        "Node {from} {what}{price}{note}: accept {id}, or reject {id}, until {} UTC",
+        time_of_day(offer.expires_ms)
+    )
+}
+
+/// To whoever takes an offer back while the disk takes nothing.
+pub const CANCELLED_IN_MEMORY: &str = "the cancellation could not be written to disk (free some space if the disk \
+    is full). The node keeps retrying. If it restarts before that succeeds, it will send the offer again";
+/// To whoever says something of a trade in a cluster of too many members.
+pub const NO_ROOM_TO_SAY: &str =
+    "the trade was not updated: the vector clock has no room for another trading member";
+
+/// That a word went out.
+pub fn said(id: TradeId, word: Word) -> String {
+    let what = match word {
+        Word::Accept => "accepted",
+        Word::Reject => "rejected",
+        Word::Cancel => "cancelled",
+    };
+    format!("trade {id} is {what}; waiting for the outcome to be committed")
+}
+
+/// `HH:MM:SS`, UTC.
+pub(crate) fn time_of_day(unix_ms: u64) -> String {
+    let seconds = unix_ms / 1_000 % 86_400;
+    let (hours, minutes) = (seconds / 3_600, seconds / 60 % 60);
+    format!("{hours:02}:{minutes:02}:{:02}", seconds % 60)
+}
+
+/// As its owner typed it: `1-1-3 (sell 30 to Node 2)`.
+fn undecided(me: Token, offer: &Offer) -> String {
+    let (id, amount) = (offer.id, offer.amount);
+    if offer.id.proposer != me {
+        return format!("{id} of Node {}", offer.id.proposer);
+    }
+    match offer.side {
+        Side::Sell => format!("{id} (sell {amount} to Node {})", offer.with),
+        Side::Buy => format!("{id} (buy {amount} from Node {})", offer.with),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use synod_wire::Incarnation;
+
+    #[test]
+    fn an_offer_that_is_not_answered_says_for_whom_it_waits_until_when_and_whose_clock_is_wrong() {
+        let id = TradeId {
+            proposer: Token(1),
+            incarnation: Incarnation(1),
+            sequence: 3,
+        };
+        let offer = Offer {
+            id,
+            side: Side::Sell,
+            with: Token(2),
+            amount: Wh(2_500),
+            // 2026-11-21 23:59:59
+            expires_ms: 1_795_305_599_000,
+            first: None,
+            terms: synod_wire::Terms::default(),
+        };
+        assert_eq!(
+            waits(Token(1), &offer, 1_795_305_569_500).1,
+            "trade 1-1-3 (sell 2.5 to Node 2) is pending: Node 2 is not responding. The offer expires at 23:59:59 UTC (30 s)"
+        );
+        let mut record = TradeRecord {
+            offer,
+            decision: Decision::Expired,
+            index: 9,
+            root: synod_wire::Hash::ZERO,
+            time_ms: offer.expires_ms + 1,
+            payer_after: Wh(0),
+            payee_after: Wh(0),
+        };
+        assert_eq!(expired(&record), "it was not confirmed in time");
+        // 20 minutes ahead
+        record.time_ms = offer.expires_ms - 1_230_000;
+        for me in [1, 2] {
+            let (_, text) = decided(Token(me), &record);
+            for part in ["1230 s", "600 s", "clock of Node 1 is ahead"] {
+                assert!(text.contains(part), "{part} in {text}");
+            }
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! What the pages say of metrics is what this code exports: `docs/metrics.md` has a row for each, and no query of the Grafana board or of the alert rules
+//! asks for a name or a label that does not exist. It would say "no data" for ever, and nobody would know why.
+
+use super::*;
+use serde::Deserialize;
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+const TABLE: &str = include_str!("../../../../docs/metrics.md");
+const BOARD: &str = include_str!("../../../../docs/grafana.json");
+const ALERTS: &str = include_str!("../../../../docs/alerts.yaml");
+
+/// What Prometheus adds by itself.
+const ITS_METRICS: [&str; 1] = ["up"];
+const ITS_LABELS: [&str; 2] = ["instance", "job"];
+/// Behind these stand labels.
+const GROUPING: [&str; 6] = [
+    "by",
+    "without",
+    "on",
+    "ignoring",
+    "group_left",
+    "group_right",
+];
+/// Words of the language that need no parenthesis behind them.
+const WORDS: [&str; 10] = [
+    "and", "avg", "bool", "count", "max", "min", "offset", "or", "sum", "unless",
+];
+
+/// All that this code can export, as rows of the table: name, kind, labels, meaning.
+fn exported() -> BTreeSet<String> {
+    let metrics = Metrics::default();
+    // these are absent until they are known
+    metrics.show_tcb(Tcb {
+        state: synod_api::types::TcbState::UpdatePending,
+        deadline: Some(1),
+        detail: String::new(),
+    });
+    metrics.evidence_until(1);
+    metrics.show(|shown| shown.gas = Some(Gas::default()));
+    let families = metrics.counted().families();
+    let labels = |name: &str| match name {
+        "rpc_requests" => "`endpoint`, `method`, `outcome`".to_owned(),
+        "frames_arrived" => "`kind`, `way`".to_owned(),
+        _ => {
+            let family = families.iter().find(|(known, ..)| *known == name);
+            family.map_or("–".to_owned(), |(_, _, label, _)| format!("`{label}`"))
+        }
+    };
+    let text = metrics.render();
+    let mut lines = text.lines();
+    let mut rows = BTreeSet::new();
+    while let Some(line) = lines.next() {
+        let Some(described) = line.strip_prefix("# HELP synod_") else {
+            continue;
+        };
+        let (name, help) = described.split_once(' ').expect("a name and its help");
+        let typed = lines.next().expect("its type");
+        let kind = typed.rsplit(' ').next().expect("a word");
+        let total = if kind == "counter" { "_total" } else { "" };
+        let labels = labels(name);
+        rows.insert(format!(
+            "| `synod_{name}{total}` | {kind} | {labels} | {help} |"
+        ));
+    }
+    assert!(rows.len() > 30, "{text}");
+    rows
+}
+
+/// Names and labels in a query (PromQL); functions, numbers and durations are neither.
+fn words(query: &str) -> [BTreeSet<String>; 2] {
+    let [mut names, mut labels] = [BTreeSet::new(), BTreeSet::new()];
+    let mut among_labels = false;
+    let mut rest = query;
+    while let Some(first) = rest.chars().next() {
+        let is_word = |c: char| c.is_ascii_alphanumeric() || "_:$.".contains(c);
+        let len = rest.find(|c: char| !is_word(c)).unwrap_or(rest.len());
+        let (word, behind) = rest.split_at(len.max(first.len_utf8()));
+        rest = behind;
+        match first {
+            '"' => rest = rest.split_once('"').expect("a quote's end").1,
+            '[' => rest = rest.split_once(']').expect("a range's end").1,
+            '{' => among_labels = true,
+            '}' | ')' => among_labels = false,
+            _ if len == 0 || first.is_ascii_digit() => {}
+            _ if among_labels => drop(labels.insert(word.to_owned())),
+            _ if GROUPING.contains(&word) => among_labels = true,
+            _ if rest.trim_start().starts_with('(') || WORDS.contains(&word) => {}
+            _ => drop(names.insert(word.to_owned())),
+        }
+    }
+    [names, labels]
+}
+
+/// What no answer will ever have.
+fn unknown(query: &str) -> Vec<String> {
+    let rows = exported();
+    let quoted = |column: usize| {
+        let cells = rows
+            .iter()
+            .filter_map(move |row| row.split('|').nth(column));
+        cells.flat_map(|cell| cell.split('`').skip(1).step_by(2))
+    };
+    let known: [BTreeSet<&str>; 2] = [
+        quoted(1).chain(ITS_METRICS).collect(),
+        quoted(3).chain(ITS_LABELS).collect(),
+    ];
+    let [names, labels] = words(query);
+    assert!(!names.is_empty(), "{query} asks for nothing");
+    let names = names.into_iter().filter(|name| !known[0].contains(&**name));
+    let labels = labels
+        .into_iter()
+        .filter(|label| !known[1].contains(&**label));
+    names.chain(labels).collect()
+}
+
+#[test]
+fn every_metric_has_its_row_and_every_row_its_metric() {
+    let written = TABLE.lines().filter(|line| line.starts_with("| `synod_"));
+    let written: BTreeSet<String> = written.map(str::to_owned).collect();
+    let exported = exported();
+    let missing: Vec<_> = exported.difference(&written).collect();
+    let stale: Vec<_> = written.difference(&exported).collect();
+    assert!(
+        missing.is_empty() && stale.is_empty(),
+        "docs/metrics.md lacks {missing:#?} and has without reason {stale:#?}"
+    );
+}
+
+#[test]
+fn a_name_that_nobody_exports_is_found_in_a_query() {
+    let query = r#"sum by (kind) (rate(synod_frames_sent_total{way="x y", job=~"s"}[5m])) / 2e3 > bool 1
+        or synod_terms unless on (kin) up offset 5m"#;
+    let [names, labels] = words(query);
+    let set = |words: &[&str]| -> BTreeSet<String> {
+        words.iter().map(|word| (*word).to_owned()).collect()
+    };
+    assert_eq!(
+        names,
+        set(&["synod_frames_sent_total", "synod_terms", "up"])
+    );
+    assert_eq!(labels, set(&["job", "kin", "kind", "way"]));
+    assert_eq!(unknown(query), ["synod_terms", "kin"]);
+    // a counter has another name in its answer than in its description
+    assert_eq!(unknown("synod_frames_sent"), ["synod_frames_sent"]);
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Alerts {
+    groups: Vec<Group>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Group {
+    name: String,
+    rules: Vec<Rule>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Rule {
+    alert: String,
+    expr: String,
+    #[serde(rename = "for")]
+    lasting: String,
+    labels: BTreeMap<String, String>,
+    annotations: BTreeMap<String, String>,
+}
+
+#[test]
+fn every_alert_asks_for_what_there_is_and_says_what_to_do() {
+    let alerts: Alerts = serde_saphyr::from_str(ALERTS).expect("rules of Prometheus");
+    let mut named = BTreeSet::new();
+    for group in &alerts.groups {
+        assert!(!group.name.is_empty() && !group.rules.is_empty());
+        for rule in &group.rules {
+            let name = &rule.alert;
+            assert!(named.insert(name), "{name} twice");
+            assert_eq!(unknown(&rule.expr), [""; 0], "{name}");
+            let minutes = rule.lasting.strip_suffix('m').map(str::parse::<u32>);
+            assert!(matches!(minutes, Some(Ok(1..))), "{name}: {}", rule.lasting);
+            let severity = rule.labels.get("severity").map(String::as_str);
+            assert!(matches!(severity, Some("critical" | "warning")), "{name}");
+            for part in ["summary", "description"] {
+                assert!(rule.annotations.contains_key(part), "{name}: {part}");
+            }
+        }
+    }
+}
+
+#[test]
+fn every_panel_of_the_board_asks_for_what_there_is() {
+    let board: Value = serde_json::from_str(BOARD).expect("a board of Grafana");
+    let panels = board["panels"].as_array().expect("panels");
+    let mut ids = BTreeSet::new();
+    for panel in panels {
+        let title = panel["title"].as_str().expect("a title");
+        assert!(ids.insert(panel["id"].as_u64()), "{title}: an id twice");
+        let targets = panel["targets"].as_array().expect("queries");
+        assert!(!targets.is_empty(), "{title} asks nothing");
+        for target in targets {
+            let query = target["expr"].as_str().expect("a query");
+            assert_eq!(unknown(query), [""; 0], "{title}");
+        }
+    }
+}

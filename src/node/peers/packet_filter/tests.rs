@@ -1,0 +1,214 @@
+//! The first look: each refusal by its name, before it costs anything; and who may cause how many checks.
+
+use super::budgets::{MEMBER_PER_S, STRANGER_PER_S, STRANGERS_PER_S};
+use super::*;
+use std::collections::BTreeMap;
+use synod_wire::message::TradeRequest;
+use synod_wire::seal::{FRAME_LEN_MAX, Sealer};
+use synod_wire::trade::{Side, Signature};
+use synod_wire::{
+    Address, Clock as VectorClock, ClusterId, Message, Offer, SessionKey, Terms, TradeId, Wh,
+};
+
+const ME: Token = Token(1);
+const ALICE: Token = Token(2);
+/// Registered, and not let in.
+const DOUBTED: Token = Token(3);
+/// Which session of a member; the first one.
+const FIRST: Incarnation = Incarnation(1);
+
+struct Roll(BTreeMap<Token, (Incarnation, SessionPublic)>);
+
+impl Sessions for Roll {
+    fn session(&self, token: Token) -> Option<(Incarnation, SessionPublic)> {
+        self.0.get(&token).copied()
+    }
+}
+
+impl Members for Roll {
+    fn keeps_out(&self, token: Token) -> bool {
+        token == DOUBTED
+    }
+}
+
+fn key(of: u8) -> SessionKey {
+    SessionKey::from_bytes(&[of; 32]).unwrap()
+}
+
+fn cluster() -> ClusterId {
+    ClusterId::of(31_337, Address([0x5f; 20]))
+}
+
+fn group() -> GroupKey {
+    GroupKey::new(cluster(), &[7; 32])
+}
+
+/// We run for the second time; the first session had the key 9.
+fn porter() -> (PacketFilter, Roll) {
+    let opener = Opener {
+        cluster: cluster(),
+        me: ME,
+    };
+    let former = Some((FIRST, key(9).public()));
+    let roll = [
+        (ME, (Incarnation(2), key(1).public())),
+        (ALICE, (FIRST, key(2).public())),
+    ];
+    let porter = PacketFilter::new(opener, Arc::new(group()), former);
+    (porter, Roll(roll.into()))
+}
+
+/// A frame, and the same as its author sends it.
+fn said(author: Token, incarnation: Incarnation, by: u8, message: &Message) -> [Vec<u8>; 2] {
+    let frame = Sealer::new(cluster(), author, incarnation).seal(&key(by), None, message);
+    let datagram = group().of(author, &key(by).public()).seal(&frame);
+    [frame, datagram]
+}
+
+fn at(port: u16) -> SocketAddr {
+    SocketAddr::from(([10, 0, 0, 2], port))
+}
+
+/// `Ok`, or the reason.
+fn verdict(
+    porter: &PacketFilter,
+    roll: &Roll,
+    datagram: &[u8],
+) -> Result<Vec<u8>, Option<&'static str>> {
+    let judged = porter.judge(roll, 0, datagram, at(1), PeerPath::Unicast);
+    judged.map_err(|refusal| refusal.reason)
+}
+
+#[test]
+fn what_a_header_or_the_seal_tells_has_its_reason_and_uses_up_no_check() {
+    let (porter, roll) = porter();
+    let [frame, datagram] = said(ALICE, FIRST, 2, &Message::Leave);
+    let last = datagram.len() - 1;
+    for (at, value, reason) in [
+        (0, b'X', "not a frame"),
+        (4, 9, "version"),
+        (5, 0, "readable"),
+        (8, !datagram[8], "other cluster"),
+        (47, 9, "unknown sender"),
+        (47, 3, "unattested"),
+        (55, 2, "other incarnation"),
+        (63, 4, "not for me"),
+        (last, !datagram[last], "seal"),
+    ] {
+        let mut changed = datagram.clone();
+        changed[at] = value;
+        for _ in 0..=STRANGER_PER_S {
+            assert_eq!(verdict(&porter, &roll, &changed), Err(Some(reason)));
+        }
+    }
+    let long = [&datagram[..], &[0; FRAME_LEN_MAX]].concat();
+    let cut = &long[..=FRAME_LEN_MAX];
+    assert_eq!(verdict(&porter, &roll, cut), Err(Some("length")));
+    assert_eq!(verdict(&porter, &roll, &datagram), Ok(frame));
+}
+
+#[test]
+fn a_replay_is_refused_once_the_driver_has_verified_the_first() {
+    let (porter, roll) = porter();
+    let [frame, datagram] = said(ALICE, FIRST, 2, &Message::Leave);
+    assert_eq!(verdict(&porter, &roll, &datagram), Ok(frame.clone()));
+    // it may have been forged
+    assert_eq!(verdict(&porter, &roll, &datagram), Ok(frame.clone()));
+    let mut windows = Windows::default();
+    porter.opener.open(&frame, &roll, &mut windows).unwrap();
+    porter.follow(&windows);
+    assert_eq!(verdict(&porter, &roll, &datagram), Err(Some("replayed")));
+}
+
+#[test]
+fn our_own_multicast_is_not_counted_and_our_name_from_elsewhere_is() {
+    let (porter, roll) = porter();
+    let [_, datagram] = said(ME, Incarnation(2), 1, &Message::Leave);
+    let back = porter.judge(&roll, 0, &datagram, at(1), PeerPath::Multicast);
+    assert_eq!(back, Err(Refusal::default()));
+    assert_eq!(verdict(&porter, &roll, &datagram), Err(Some("not for me")));
+}
+
+#[test]
+fn the_process_that_we_replaced_is_handed_on_and_no_other_in_our_name() {
+    let (porter, roll) = porter();
+    let [frame, datagram] = said(ME, FIRST, 9, &Message::Leave);
+    assert_eq!(verdict(&porter, &roll, &datagram), Ok(frame));
+    for (incarnation, by, reason) in [(1, 8, "seal"), (3, 9, "other incarnation")] {
+        let [_, datagram] = said(ME, Incarnation(incarnation), by, &Message::Leave);
+        assert_eq!(verdict(&porter, &roll, &datagram), Err(Some(reason)));
+    }
+}
+
+#[test]
+fn recordings_of_the_process_that_we_replaced_take_no_checks_from_members() {
+    let (porter, roll) = porter();
+    let passes = |datagram: &[u8], port: u16| {
+        let judged = porter.judge(&roll, 0, datagram, at(port), PeerPath::Unicast);
+        judged.is_ok()
+    };
+    let [_, recorded] = said(ME, FIRST, 9, &Message::Leave);
+    let ports = (2..100).flat_map(|port| std::iter::repeat_n(port, STRANGER_PER_S as usize));
+    let passed = ports.filter(|port| passes(&recorded, *port));
+    let most = STRANGERS_PER_S as usize;
+    assert_eq!(passed.take(most).count(), most);
+    assert!(!passes(&recorded, 100), "all is spent");
+    let [_, beat] = said(ALICE, FIRST, 2, &Message::Leave);
+    assert!(passes(&beat, 100));
+}
+
+#[test]
+fn strangers_and_later_sessions_make_us_read_the_chain_now_and_then() {
+    let (porter, roll) = porter();
+    let [_, stranger] = said(Token(77), FIRST, 5, &Message::Leave);
+    let [_, later] = said(ALICE, Incarnation(2), 5, &Message::Leave);
+    let [_, earlier] = said(ALICE, Incarnation(0), 5, &Message::Leave);
+    let [_, doubted] = said(DOUBTED, FIRST, 5, &Message::Leave);
+    for (now, datagram, expected) in [
+        (0, &earlier, false),
+        (0, &doubted, false),
+        (0, &stranger, true),
+        (STRANGER_LOOK_MS - 1, &later, false),
+        (STRANGER_LOOK_MS, &later, true),
+        (STRANGER_LOOK_MS, &stranger, false),
+    ] {
+        let judged = porter.judge(&roll, now, datagram, at(1), PeerPath::Multicast);
+        assert_eq!(judged.unwrap_err().asks_chain, expected, "at {now} ms");
+    }
+}
+
+#[test]
+fn trades_of_one_port_leave_checks_for_beats_and_a_member_that_was_heard_has_more() {
+    let (porter, roll) = porter();
+    let offer = Offer {
+        id: TradeId {
+            proposer: ALICE,
+            incarnation: FIRST,
+            sequence: 0,
+        },
+        side: Side::Sell,
+        with: ME,
+        amount: Wh(1),
+        expires_ms: 1,
+        first: None,
+        terms: Terms::default(),
+    };
+    let trade = Message::TradeRequest(TradeRequest {
+        clock: VectorClock::default(),
+        offer,
+        signature: Signature([7; 64]),
+    });
+    let [_, trade] = said(ALICE, FIRST, 2, &trade);
+    let [_, beat] = said(ALICE, FIRST, 2, &Message::Leave);
+    let passed = |datagram: &[u8]| {
+        let judged = (0..2 * MEMBER_PER_S).map(|_| verdict(&porter, &roll, datagram));
+        let (passed, refused): (Vec<_>, Vec<_>) = judged.partition(Result::is_ok);
+        assert!(refused.iter().all(|why| *why == Err(Some("too many"))));
+        passed.len()
+    };
+    assert_eq!(passed(&trade), STRANGER_PER_S as usize);
+    assert_eq!(passed(&beat), STRANGER_PER_S as usize);
+    porter.heard(0, ALICE, at(1));
+    assert_eq!(passed(&trade), MEMBER_PER_S as usize);
+    assert_eq!(passed(&beat), MEMBER_PER_S as usize);
+}
