@@ -135,6 +135,7 @@ impl Engine {
         let (state, roots) = (Arc::clone(&shown.state), Arc::clone(&shown.roots));
         let applied = shown.applied.subscribe();
         let log_id = Arc::clone(&shown.log_id);
+        let events = shown.events.clone();
         let machine = Machine::new(shown, store.clone(), Arc::clone(&snapshots));
         let out = Arc::new(Outbound {
             courier,
@@ -145,6 +146,7 @@ impl Engine {
             log_id,
             office: Mutex::new(None),
             fault: Mutex::new(None),
+            events,
             asked_until: Mutex::new(None),
             unasked: AtomicU64::new(0),
             round: Mutex::default(),
@@ -400,6 +402,7 @@ impl Inner {
     pub fn stop_taking_part(&self, why: String) {
         lock(&self.out.fault).get_or_insert(why);
         *lock(&self.out.office) = None;
+        self.out.events.send_replace(());
     }
 
     /// The engine's own view of itself.

@@ -9,6 +9,7 @@ mod answer;
 mod backfill;
 mod barrier;
 mod blocks;
+mod changes;
 mod clerk;
 mod compaction;
 mod damage;
@@ -61,6 +62,7 @@ mod world;
 #[cfg(test)]
 extern crate self as synod_counter;
 
+pub use changes::Changes;
 pub use clerk::WAITING_LEN_MAX;
 pub use disk::OpenError;
 pub use engine::{Engine, EngineError, Settings};

@@ -5,7 +5,7 @@ use crate::gate::lock;
 use crate::raft::{LogId, RaftEntry, Types, outside};
 use crate::roots::Roots;
 use crate::snapshot::{Head, Snapshots, Text};
-use crate::state::{Outcome, State};
+use crate::state::{Added, Outcome, State};
 use crate::store::Store;
 use crate::tree::Leaf;
 use futures_util::{Stream, TryStreamExt};
@@ -28,6 +28,7 @@ pub struct Machine {
     state: Arc<RwLock<State>>,
     roots: Arc<Mutex<Roots>>,
     applied: watch::Sender<u64>,
+    events: watch::Sender<()>,
     last: Option<LogId>,
     membership: StoredMembershipOf<Types>,
     store: Store,
@@ -42,6 +43,7 @@ pub struct Shown {
     pub state: Arc<RwLock<State>>,
     pub roots: Arc<Mutex<Roots>>,
     pub applied: watch::Sender<u64>,
+    pub events: watch::Sender<()>,
     pub log_id: Arc<OnceLock<Hash>>,
 }
 
@@ -63,6 +65,7 @@ impl Machine {
             state: shown.state,
             roots: shown.roots,
             applied: shown.applied,
+            events: shown.events,
             last: None,
             membership: StoredMembership::default(),
             store,
@@ -97,6 +100,10 @@ impl Machine {
         lock(&self.roots).applied(index, root);
         self.last = Some(id);
         self.applied.send_replace(index);
+        // A counter overflow raises an alarm.
+        if !matches!(&outcome, Outcome::Incremented(added) if !added.contains(&Added::Full)) {
+            self.events.send_replace(());
+        }
         if let Outcome::Refused(alarm) = &outcome {
             tracing::warn!(%alarm, "a committed entry was invalid; check the node that proposed it");
         }
@@ -282,6 +289,7 @@ impl RaftStateMachine<Types> for Machine {
         *write(&self.state) = content.state;
         (self.last, self.membership) = (content.last, content.voters);
         self.applied.send_replace(index);
+        self.events.send_replace(());
         Ok(())
     }
 

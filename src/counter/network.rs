@@ -82,6 +82,8 @@ pub struct Outbound {
     pub office: Mutex<Option<(Term, u64)>>,
     /// Why we stopped taking part.
     pub fault: Mutex<Option<String>>,
+    /// Wakes [`crate::Changes`].
+    pub events: tokio::sync::watch::Sender<()>,
     /// Votes sent before this instant were asked for.
     pub asked_until: Mutex<Option<Instant>>,
     pub unasked: AtomicU64,

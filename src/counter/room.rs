@@ -35,6 +35,11 @@ impl Room {
         self.full.borrow().clone()
     }
 
+    /// Reports each change of [`Self::full`].
+    pub fn subscribe(&self) -> watch::Receiver<Option<String>> {
+        self.full.subscribe()
+    }
+
     /// Ends when there is no room any more, and says why.
     pub async fn ends(&self) -> String {
         let mut full = self.full.subscribe();

@@ -1,0 +1,52 @@
+//! Change notifications, so that the node does not have to poll the log.
+
+use crate::engine::Engine;
+use crate::raft::Types;
+use openraft::alias::WatchReceiverOf;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::metrics::RaftServerMetrics;
+use tokio::sync::watch;
+
+/// A subscription to the changes that a node reacts to.
+pub struct Changes {
+    /// Applied entries, installed snapshots and faults.
+    events: watch::Receiver<()>,
+    disk_full: watch::Receiver<Option<String>>,
+    /// Role, vote, leader and voters. `None` once Raft has stopped.
+    server: Option<WatchReceiverOf<Types, RaftServerMetrics<Types>>>,
+}
+
+impl Engine {
+    /// Subscribes to changes after this call.
+    pub fn subscribe(&self) -> Changes {
+        let mut server = self.0.raft.server_metrics();
+        server.borrow_and_update();
+        Changes {
+            events: self.0.out.events.subscribe(),
+            disk_full: self.0.out.store.room().subscribe(),
+            server: Some(server),
+        }
+    }
+}
+
+impl Changes {
+    /// Waits for an applied entry other than a plain increment, an installed snapshot, a fault, a disk that becomes
+    /// full or free, or a change of Raft's role, vote, leader or voters. Several changes may share one wake-up.
+    ///
+    /// It is cancel-safe. It returns once when Raft stops, and then stays pending.
+    pub async fn changed(&mut self) {
+        let server = async {
+            let Some(server) = &mut self.server else {
+                return std::future::pending().await;
+            };
+            if server.changed().await.is_err() {
+                self.server = None;
+            }
+        };
+        tokio::select! {
+            Ok(()) = self.events.changed() => {}
+            Ok(()) = self.disk_full.changed() => {}
+            () = server => {}
+        }
+    }
+}
