@@ -5,6 +5,14 @@ pub mod certificate;
 pub mod endpoint;
 pub mod links;
 pub mod paths;
+pub mod quota;
 pub mod send_queue;
 pub mod tls;
 pub mod udp;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Ignores poisoning: the mutexes guard only maps, and one task's panic must not end all links.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -22,16 +22,16 @@ mod doubt;
 mod greetings;
 mod handshake;
 mod pipe;
-mod places;
 mod rejections;
 mod stats;
 
 pub use accept::LinkListener;
-pub use places::{Place, Places, household};
 pub use rejections::Notice;
 pub use stats::LinkStats;
 
 use crate::endpoint::Endpoint;
+use crate::lock;
+use crate::quota::Quota;
 use crate::tls::{PinDiffers, TlsFault, TlsIdentity};
 use futures_util::future::BoxFuture;
 use pipe::Pipe;
@@ -39,7 +39,7 @@ use rejections::Rejections;
 use stats::Counts;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use synod_wire::hello::HelloRefused;
 use synod_wire::{ClusterId, Hash, Incarnation, SessionKey, Token};
@@ -284,7 +284,7 @@ struct Shared {
     slots: Mutex<BTreeMap<Token, dial::Slot>>,
     pipes: Mutex<Vec<Arc<Pipe>>>,
     /// Places for evidence that is being handed over.
-    handing_over: Arc<Places<Token>>,
+    handing_over: Arc<Quota<Token>>,
     rejections: Mutex<Rejections>,
     stop: watch::Sender<bool>,
 }
@@ -422,11 +422,6 @@ impl Shared {
 }
 
 const ENDED_INCARNATION: &str = "one side restarted or left, or its evidence is no longer valid";
-
-/// A task that panicked must not take the links with it: what they share is only maps.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 #[cfg(test)]
 mod tests;

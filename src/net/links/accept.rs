@@ -4,13 +4,13 @@
 use super::greetings::{Greeting, Greetings};
 use super::handshake::Accepted;
 use super::pipe::{Pipe, Side};
-use super::places::{Places, household};
 use super::stats::Counts;
 use super::{
     EVIDENCE_AT_ONCE, EVIDENCE_PER_MEMBER, HANDSHAKE_MAX, HANDSHAKES_MAX, HANDSHAKES_PER_ADDRESS,
     HANDSHAKES_PER_SHARED_ADDRESS, INCOMING_PER_PEER_MAX, LinkError, LinkPeer, LinkService,
     LinkSettings, Links, PRUNE_EVERY, PeerResolver, Shared, Wanted, handshake,
 };
+use crate::quota::{Quota, client_key};
 use crate::tls::TlsIdentity;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::Ordering;
@@ -71,7 +71,7 @@ impl LinkListener {
             pins: Mutex::default(),
             slots: Mutex::default(),
             pipes: Mutex::default(),
-            handing_over: Places::new(EVIDENCE_AT_ONCE),
+            handing_over: Quota::new(EVIDENCE_AT_ONCE),
             rejections: Mutex::default(),
             stop: watch::Sender::new(false),
         });
@@ -132,7 +132,7 @@ fn place(greetings: &Arc<Greetings>, from: IpAddr, behind_gateway: bool) -> Gree
         true => HANDSHAKES_PER_SHARED_ADDRESS,
         false => HANDSHAKES_PER_ADDRESS,
     };
-    greetings.begin(household(from), each)
+    greetings.begin(client_key(from), each)
 }
 
 async fn greet(shared: &Arc<Shared>, acceptor: &TlsAcceptor, tcp: TcpStream, from: SocketAddr) {

@@ -10,7 +10,8 @@ use futures_util::future::{BoxFuture, FutureExt};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 use synod_counter::{Courier, CourierError, Engine, Peer};
-use synod_net::links::{LinkError, LinkPeer, LinkService, Links, Place, Places};
+use synod_net::links::{LinkError, LinkPeer, LinkService, Links};
+use synod_net::quota::{Permit, Quota};
 use synod_wire::Token;
 use synod_wire::message::Kind;
 use synod_wire::seal::{FRAME_LEN_MAX, Heading};
@@ -65,7 +66,7 @@ impl Courier for LinkTransport {
 /// Frames on their way from the links to the driver.
 pub struct Inbox {
     queue: mpsc::Sender<Waiting>,
-    places: Arc<Places<Token>>,
+    places: Arc<Quota<Token>>,
     budgets: Mutex<Budgets>,
     firsthand: Firsthand,
     clock: Clock,
@@ -75,7 +76,7 @@ pub struct Inbox {
 /// One of them; its place is free again when this is dropped.
 pub struct Waiting {
     pub(crate) frame: Vec<u8>,
-    _place: Place<Token>,
+    _place: Permit<Token>,
 }
 
 impl Inbox {
@@ -84,7 +85,7 @@ impl Inbox {
         let (queue, driver) = mpsc::channel(FRAMES_MAX);
         let inbox = Self {
             queue,
-            places: Places::new(FRAMES_MAX),
+            places: Quota::new(FRAMES_MAX),
             budgets: Mutex::default(),
             firsthand: Firsthand::default(),
             clock,

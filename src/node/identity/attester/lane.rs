@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use synod_net::links::household;
+use synod_net::quota::client_key;
 use synod_wire::Token;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
@@ -254,7 +254,7 @@ impl Callers {
     pub fn ask(&mut self, who: Asker, now_ms: u64) -> Result<(), u64> {
         match who {
             Asker::Owner => Ok(()),
-            Asker::Address(from) => ask(&mut self.addresses, household(from), now_ms),
+            Asker::Address(from) => ask(&mut self.addresses, client_key(from), now_ms),
             Asker::Member { token, .. } => ask(&mut self.members, token, now_ms),
         }
     }
@@ -263,7 +263,7 @@ impl Callers {
     pub fn count(&mut self, who: Asker, now_ms: u64) {
         match who {
             Asker::Owner => {}
-            Asker::Address(from) => count(&mut self.addresses, household(from), now_ms),
+            Asker::Address(from) => count(&mut self.addresses, client_key(from), now_ms),
             Asker::Member { token, .. } => count(&mut self.members, token, now_ms),
         }
     }
