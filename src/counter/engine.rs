@@ -156,14 +156,8 @@ impl Engine {
             lease: settings.lease,
             readmitting: Mutex::default(),
         });
-        let raft = Raft::new(
-            settings.token.0,
-            config,
-            Wires(Arc::clone(&out)),
-            store,
-            machine,
-        )
-        .await;
+        let wires = Wires(Arc::clone(&out));
+        let raft = Raft::new(settings.token.0, config, wires, store, machine).await;
         let raft = raft.map_err(|e| refused(&e))?;
         let (adds, waiting) = mpsc::channel(WAITING_LEN_MAX);
         let engine = Self(Arc::new(Inner {
