@@ -2,8 +2,6 @@
 //! them `synod up`, `synod devnet` and `--join`, exist only with the feature `demo`.
 
 mod api;
-#[cfg(feature = "operator")]
-mod completions;
 #[cfg(feature = "demo")]
 mod demo;
 mod kms;
@@ -22,6 +20,8 @@ mod web;
 use clap::{ArgMatches, Command};
 #[cfg(feature = "demo")]
 use demo::{bench, devnet, up};
+#[cfg(feature = "operator")]
+use operate::completions;
 use operate::{agent, check, compose, doctor, explain, health, inspect, node};
 use std::io::{ErrorKind, Write};
 use std::process::ExitCode;

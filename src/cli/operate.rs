@@ -2,6 +2,8 @@
 
 pub(crate) mod agent;
 pub(crate) mod check;
+#[cfg(feature = "operator")]
+pub(crate) mod completions;
 pub(crate) mod compose;
 pub(crate) mod doctor;
 pub(crate) mod explain;

@@ -1,10 +1,11 @@
-//! `synod bench`: how many increments, reads or trades a cluster answers in a second, and how long each of them takes. Every client has one
-//! connection and one request on its way. By itself a client asks again as soon as it has its answer (closed loop); with `--rate` requests have
-//! appointed times, and latency counts from there, so that a cluster that stalls cannot hide it (open loop).
+//! `synod bench`: measures the throughput and latency of increments, reads or trades.
 //!
-//! Rule: it ends, whatever the node does: an answer has a length and a time, and what had its time and was not begun soon enough is counted as left out.
+//! Each client has one connection and one request in flight. By default it sends the next request when the response
+//! arrives (closed loop). With `--rate`, requests are scheduled and latency counts from the scheduled time (open loop),
+//! which avoids coordinated omission. Responses have size and time limits, and a request that starts too late is counted
+//! as left out, so a run always ends.
 
-use crate::demo::world::flags::{flag, up_to};
+use crate::demo::simulation::flags::{flag, up_to};
 use crate::progress::Progress;
 use anyhow::{Context, bail, ensure};
 use clap::{Arg, ArgMatches, Command};

@@ -6,13 +6,13 @@
 //! also seeds the simulators of all machines, so that their KMS is one and the same; the code itself never travels.
 
 use crate::demo::class::ClassCode;
+use crate::demo::simulation;
+use crate::demo::simulation::flags;
+use crate::demo::simulation::flags::{NEXT_FAULT, flag};
+use crate::demo::simulation::variables;
+use crate::demo::simulation::variables::{Environment, Variables};
+use crate::demo::simulation::{Deployment, OWNERS, Simulated, datadir, discovery};
 use crate::demo::up::say;
-use crate::demo::world;
-use crate::demo::world::flags;
-use crate::demo::world::flags::{NEXT_FAULT, flag};
-use crate::demo::world::variables;
-use crate::demo::world::variables::{Environment, Variables};
-use crate::demo::world::{Deployment, OWNERS, Simulated, discovery, kept};
 use crate::progress::Progress;
 use anyhow::Context;
 use clap::{Arg, ArgAction, ArgMatches, Command};
@@ -119,7 +119,7 @@ impl Plan {
     }
 
     /// Where a node of the class finds the chain.
-    fn entrance(&self) -> SocketAddrV4 {
+    fn endpoint(&self) -> SocketAddrV4 {
         SocketAddrV4::new(self.lan.unwrap_or(Ipv4Addr::LOCALHOST), self.rpc_port)
     }
 }
@@ -187,8 +187,8 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let dir = kept
         .or_else(|| temporary.as_ref().map(|dir| dir.path().to_owned()))
         .context("no data directory")?;
-    kept::private_dir(&dir)?;
-    let _locked = kept::lock(&dir, "devnet.lock")?;
+    datadir::private_dir(&dir)?;
+    let _locked = datadir::lock(&dir, "devnet.lock")?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .worker_threads(2)
@@ -199,12 +199,12 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
 }
 
 async fn devnet(mut plan: Plan, dir: &Path, progress: Progress) -> anyhow::Result<()> {
-    let mut stop = world::stop_asked()?;
+    let mut stop = simulation::stop_asked()?;
     progress.say("starting the chain");
     let class_file = dir.join("class");
-    let host = kept::host_version(&class_file, plan.dstack_version)?;
-    let class = kept::class(&class_file, plan.class.take())?;
-    let mut chain = world::chain(dir, plan.rpc_port, plan.other_chain)
+    let host = datadir::host_version(&class_file, plan.dstack_version)?;
+    let class = datadir::class(&class_file, plan.class.take())?;
+    let mut chain = simulation::chain(dir, plan.rpc_port, plan.other_chain)
         .await
         .context("cannot start the chain (if its port is in use, change it with --rpc-port)")?;
     let ended = tokio::select! {
@@ -244,7 +244,7 @@ async fn open(
         tokens: OWNERS,
     };
     let rpc = format!("http://127.0.0.1:{}", plan.rpc_port);
-    let client = world::contract(&dir.join("contract"), &rpc, &wanted, &progress).await?;
+    let client = simulation::contract(&dir.join("contract"), &rpc, &wanted, &progress).await?;
     drop(progress);
     let contract = client.domain().contract;
     let told = json!({
@@ -255,18 +255,18 @@ async fn open(
         "simulated": true,
         "dstack_version": host.to_string(),
     });
-    let lan = plan.lan.map(|_| SocketAddr::V4(plan.entrance()));
+    let lan = plan.lan.map(|_| SocketAddr::V4(plan.endpoint()));
     chain
         .open(Door::new(class.door_key(), told.to_string()), lan)
         .await
         .context(
             "cannot listen on the LAN (--host must be this machine's address, and --rpc-port free)",
         )?;
-    say(&world::chain_shown(&rpc, plan.other_chain));
+    say(&simulation::chain_shown(&rpc, plan.other_chain));
     if plan.lan.is_some() {
         say(&format!(
             "lan         http://{} (needs the class code; not encrypted)",
-            plan.entrance()
+            plan.endpoint()
         ));
     }
     say(&format!("contract    {contract}"));
@@ -283,7 +283,7 @@ async fn open(
 fn publish(plan: &Plan, class: &ClassCode) -> Option<NamedTempFile> {
     let published = discovery::directory()
         .context("none of XDG_RUNTIME_DIR, XDG_DATA_HOME and HOME is set")
-        .and_then(|dir| discovery::publish(&dir, plan.entrance(), class));
+        .and_then(|dir| discovery::publish(&dir, plan.endpoint(), class));
     let warn = |why| variables::warn(&format!("nodes on this machine will need --join: {why:#}"));
     published.map_err(warn).ok()
 }
@@ -302,7 +302,7 @@ fn say_how_to_join(plan: &Plan, class: &ClassCode, discoverable: bool) {
     // Scripts look for the line that starts with `synod`.
     say(&format!(
         "synod node 2 --join {} --class {}",
-        plan.entrance(),
+        plan.endpoint(),
         class.words()
     ));
 }
@@ -385,9 +385,9 @@ mod tests {
 
     #[test]
     fn the_lan_is_one_named_address_and_never_the_open_one() {
-        let entrance = |words: &[&str]| plan(words).map(|plan| plan.entrance().to_string());
-        assert_eq!(entrance(&[]).as_deref(), Ok("127.0.0.1:8545"));
-        let named = entrance(&["--lan", "--host", "192.168.1.10"]);
+        let endpoint = |words: &[&str]| plan(words).map(|plan| plan.endpoint().to_string());
+        assert_eq!(endpoint(&[]).as_deref(), Ok("127.0.0.1:8545"));
+        let named = endpoint(&["--lan", "--host", "192.168.1.10"]);
         assert_eq!(named.as_deref(), Ok("192.168.1.10:8545"));
         for host in [
             "127.0.0.1",

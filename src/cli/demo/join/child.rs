@@ -1,8 +1,8 @@
 //! The one child process of `--join`. It logs to a file in the data directory.
 
-use crate::demo::world::child;
-use crate::demo::world::log::Log;
-use crate::demo::world::variables::Variables;
+use crate::demo::simulation::child;
+use crate::demo::simulation::log::Log;
+use crate::demo::simulation::variables::Variables;
 use rustix::process::{Pid, Signal, kill_process};
 use std::path::Path;
 use std::time::Duration;

@@ -1,30 +1,30 @@
-//! Runs one node of a `synod devnet`, which `--join` names or `world::discovery` finds. Like `up`, this process
+//! Runs one node of a `synod devnet`, which `--join` names or `simulation::discovery` finds. Like `up`, this process
 //! simulates the guest agent and supervises the node as a child process.
 //!
-//! The class code seeds the simulator, so its KMS is the one that the contract names. The instance is this machine's
-//! own: its seed depends on a salt in the data directory, so two machines that both say node 2 are two instances;
-//! the one that registers later has the newer incarnation, and the other stops by fencing.
+//! The class code seeds the simulator, so its KMS is the one that the contract names. The instance's seed also depends on
+//! a salt in the data directory. Two machines that both run node 2 are therefore two instances: the later registration
+//! has the newer incarnation, and the other node is fenced.
 //!
-//! The child's command line holds the key of the class door, in the path of `--rpc`: whoever may list processes here
-//! may read it, as he may read `--class` of this one. It opens a development chain and nothing else.
+//! The child's `--rpc` argument contains the devnet's access key, so other local users can read it, as they can read
+//! `--class`. The key opens only a development chain.
 
 mod child;
-mod entrance;
+mod endpoint;
 mod plan;
 
 pub(crate) use plan::is_wanted;
 
 use crate::api::{Api, STATUS_MAX};
+use crate::demo::simulation;
+use crate::demo::simulation::{Adoption, OWNERS, Simulated, datadir};
 use crate::demo::up::say;
-use crate::demo::world;
-use crate::demo::world::{Adoption, OWNERS, Simulated, kept};
 use crate::prompt::{Ended, at_terminal};
 use crate::status::line;
 use anyhow::Context;
 use child::Child;
 use clap::ArgMatches;
 use dstack_simulator::InstanceConfig;
-use entrance::{ClassWorld, Entrance};
+use endpoint::{DevnetInfo, Endpoint};
 use plan::{Plan, default_data_dir, instance_seed};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -50,7 +50,7 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
 }
 
 async fn join(plan: Plan) -> anyhow::Result<()> {
-    let mut stop = world::stop_asked()?;
+    let mut stop = simulation::stop_asked()?;
     let mut joined = tokio::select! {
         joined = Joined::start(plan) => joined?,
         _ = stop.recv() => return Ok(()),
@@ -96,13 +96,13 @@ impl Joined {
     async fn start(plan: Plan) -> anyhow::Result<Self> {
         let Plan {
             node,
-            entrance,
+            endpoint,
             class,
             mut flags,
             variables,
             data_dir,
         } = plan;
-        let world = entrance.world(&class.door_key()).await?;
+        let world = endpoint.world(&class.door_key()).await?;
         let seed = class.world_seed();
         let simulated = Simulated::new(&seed, world.host)?;
         anyhow::ensure!(
@@ -112,21 +112,21 @@ impl Joined {
             simulated.authority.kms_root,
             world.kms_root
         );
-        let rpc = entrance.rpc(&class.door_key());
-        let chain = world::connect(&rpc, world.contract).await?;
+        let rpc = endpoint.rpc(&class.door_key());
+        let chain = simulation::connect(&rpc, world.contract).await?;
         minted(&chain, node, world.contract).await?;
         let dir = data_dir.map_or_else(
             || default_data_dir(node, world.contract, world.kms_root),
             Ok,
         )?;
-        kept::private_dir(&dir)?;
-        let lock = kept::lock(&dir, "join.lock")?;
+        datadir::private_dir(&dir)?;
+        let lock = datadir::lock(&dir, "join.lock")?;
         // a data directory's path may be too long for a socket
         let sockets = tempfile::Builder::new().prefix("synod-").tempdir()?;
         let socket = sockets.path().join("agent.sock");
         let agent = InstanceConfig::new(
             socket.clone(),
-            instance_seed(&seed, node, &kept::secret(&dir.join("instance.salt"))?),
+            instance_seed(&seed, node, &datadir::secret(&dir.join("instance.salt"))?),
         );
         let agent = simulated.serve(vec![agent]).await?;
         flags.0.extend([
@@ -139,7 +139,7 @@ impl Joined {
         ]);
         let config = variables.resolve(&flags)?;
         let api = Api::at(&format!("http://{}", config.http))?.within(STATUS_MAX);
-        tell(&entrance, &world, &simulated, &dir, &config);
+        tell(&endpoint, &world, &simulated, &dir, &config);
         variables.announce();
         Ok(Self {
             node,
@@ -206,7 +206,7 @@ impl Joined {
     }
 
     async fn adopt(&mut self, wallet: Address, instance: Address) -> anyhow::Result<()> {
-        let adoption = world::adopt(&self.chain, self.node, wallet, instance).await?;
+        let adoption = simulation::adopt(&self.chain, self.node, wallet, instance).await?;
         self.adopted = true;
         if adoption == Adoption::Made {
             say(&format!(
@@ -218,7 +218,7 @@ impl Joined {
     }
 
     async fn fund(&mut self, wallet: Address, instance: Address) -> anyhow::Result<()> {
-        world::fund(&self.chain, self.node, wallet, instance).await?;
+        simulation::fund(&self.chain, self.node, wallet, instance).await?;
         self.funded = true;
         Ok(())
     }
@@ -250,7 +250,7 @@ fn is_away(why: &anyhow::Error) -> bool {
 
 /// The token is there and its owner is the development account that we can sign for.
 async fn minted(chain: &Chain, node: u64, contract: Address) -> anyhow::Result<()> {
-    let expected = world::owner_address(node)?;
+    let expected = simulation::owner_address(node)?;
     let state = chain.token(Token(node), expected, Address::ZERO).await?;
     match state.owner {
         Some(found) if found == expected => Ok(()),
@@ -266,15 +266,15 @@ async fn minted(chain: &Chain, node: u64, contract: Address) -> anyhow::Result<(
 }
 
 fn tell(
-    entrance: &Entrance,
-    world: &ClassWorld,
+    endpoint: &Endpoint,
+    world: &DevnetInfo,
     simulated: &Simulated,
     dir: &Path,
     config: &Config,
 ) {
     say(&format!(
         "devnet      joined the synod devnet at {} (development chain, id {DEV_CHAIN_ID}, no consensus)",
-        entrance.address
+        endpoint.address
     ));
     say(&format!(
         "contract    {} (the first election needs {} node(s))",

@@ -1,11 +1,11 @@
 //! Chooses the devnet to join, and checks the node's options before anything starts. The devnet supplies the chain,
 //! the contract and the guest agent. All other options pass through to the node.
 
-use super::entrance::Entrance;
+use super::endpoint::Endpoint;
 use crate::demo::class::ClassCode;
 use crate::demo::devnet::route_to;
-use crate::demo::world::variables::{Environment, NO_GOSSIP, Variables};
-use crate::demo::world::{OWNERS, discovery, flags, kept};
+use crate::demo::simulation::variables::{Environment, NO_GOSSIP, Variables};
+use crate::demo::simulation::{OWNERS, datadir, discovery, flags};
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::ArgMatches;
 use dstack_simulator::SharedSecret;
@@ -35,7 +35,7 @@ const CLUSTER_DIGITS: usize = 16;
 /// What was asked for.
 pub(crate) struct Plan {
     pub node: u64,
-    pub entrance: Entrance,
+    pub endpoint: Endpoint,
     pub class: ClassCode,
     /// The node's flags, without those that depend on the devnet's response.
     pub flags: Said,
@@ -56,7 +56,7 @@ pub(crate) fn is_wanted(args: &ArgMatches, env: Environment<'_>) -> bool {
 
 impl Plan {
     pub(crate) fn from(args: &ArgMatches, env: Environment<'_>) -> anyhow::Result<Self> {
-        let (entrance, class) = match args.get_one::<String>("join") {
+        let (endpoint, class) = match args.get_one::<String>("join") {
             Some(target) => named(target, args.get_one("class"))?,
             None => discovered()?,
         };
@@ -93,10 +93,10 @@ impl Plan {
         );
         let host = match given("host") {
             Some(_) => *config.link.ip(),
-            None => route_to(entrance.address).map_err(|why| {
+            None => route_to(endpoint.address).map_err(|why| {
                 anyhow!(
                     "No route to the devnet at {}: {why}. Check the network, or pass --host.",
-                    entrance.address
+                    endpoint.address
                 )
             })?,
         };
@@ -108,7 +108,7 @@ impl Plan {
             .extend(unset.map(|option| (option, host.to_string())));
         Ok(Self {
             node,
-            entrance,
+            endpoint,
             class,
             flags,
             variables,
@@ -117,15 +117,15 @@ impl Plan {
     }
 }
 
-fn named(target: &str, class: Option<&String>) -> anyhow::Result<(Entrance, ClassCode)> {
+fn named(target: &str, class: Option<&String>) -> anyhow::Result<(Endpoint, ClassCode)> {
     let class = class.with_context(|| {
         format!("No class code for {target}. Pass --class with the five words that synod devnet printed.")
     })?;
     let class = class.parse().context("--class")?;
-    Ok((Entrance::find(target)?, class))
+    Ok((Endpoint::find(target)?, class))
 }
 
-fn discovered() -> anyhow::Result<(Entrance, ClassCode)> {
+fn discovered() -> anyhow::Result<(Endpoint, ClassCode)> {
     let found = discovery::directory().map(|dir| discovery::find(&dir));
     let found = found.transpose();
     let found = found.context("no contract address, and the search for a local devnet failed")?;
@@ -142,7 +142,7 @@ fn discovered() -> anyhow::Result<(Entrance, ClassCode)> {
         "No contract address, and no devnet is running on this machine. Start `synod devnet` in another terminal, run \
          `synod up` for a complete local cluster, or pass --contract (SYNOD_CONTRACT).",
     )?;
-    Ok((Entrance::at(devnet.address), devnet.class))
+    Ok((Endpoint::at(devnet.address), devnet.class))
 }
 
 /// This machine's own: the plain seed of the number, and a salt that only this directory has.
@@ -169,7 +169,7 @@ pub(crate) fn default_data_dir(
     };
     let cluster = digits(ClusterId::of(DEV_CHAIN_ID, contract).to_string());
     let class = digits(kms_root.to_string());
-    Ok(kept::data_home()?
+    Ok(datadir::data_home()?
         .join(format!("{cluster}-{class}"))
         .join(format!("node{node}")))
 }

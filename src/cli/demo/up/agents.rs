@@ -1,10 +1,10 @@
-//! The guest agents of `up`: simulated here, one for each node; or one that runs already and that all nodes share,
-//! as on dstack's official simulator.
+//! The guest agents of `synod up`: one simulated agent for each node, or one external agent that all nodes share, such
+//! as dstack's official simulator.
 //!
-//! Rule: an agent that we did not start is asked whom it believes, which is good for a development contract only.
+//! An external agent is trusted to name its own KMS root, which is acceptable only for a development contract.
 
 use super::Plan;
-use crate::demo::world::{Authority, Simulated, kept};
+use crate::demo::simulation::{Authority, Simulated, datadir};
 use anyhow::Context;
 use dstack_simulator::InstanceConfig;
 use std::path::{Path, PathBuf};
@@ -34,12 +34,12 @@ impl Agents {
             return Self::ask(socket).await;
         }
         let seed_file = dir.join("simulator.seed");
-        let host = kept::host_version(&seed_file, plan.dstack_version)?;
-        let seed = kept::secret(&seed_file)?;
+        let host = datadir::host_version(&seed_file, plan.dstack_version)?;
+        let seed = datadir::secret(&seed_file)?;
         let simulated = Simulated::new(&seed, host)?;
         let sockets = dir.join("agents");
         // whoever opens a socket gets its keys
-        kept::private_dir(&sockets)?;
+        datadir::private_dir(&sockets)?;
         let instances = (1..=plan.nodes)
             .map(|node| {
                 let number = u32::try_from(node).unwrap_or(u32::MAX);

@@ -2,30 +2,30 @@
 //! never passed on: each node asks the simulator for its own, over its own socket.
 
 mod agents;
-mod attend;
-mod children;
 mod doorway;
+mod monitor;
 mod plan;
-mod world;
+mod services;
+mod supervisor;
 
 pub(crate) use crate::prompt::say;
 pub(crate) use plan::arguments;
 
-use crate::demo::world::flags;
-use crate::demo::world::flags::NEXT_FAULT;
+use crate::demo::simulation::flags;
+use crate::demo::simulation::flags::NEXT_FAULT;
 use crate::progress::Progress;
 use crate::prompt::{self, Ended, Seat};
 use anyhow::Context;
-use attend::attend;
-use children::{Children, Held};
 use clap::ArgMatches;
+use monitor::monitor;
 use plan::Plan;
+use services::Services;
 use std::io::ErrorKind;
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::{Duration, Instant};
+use supervisor::{SharedSupervisor, Supervisor};
 use tokio::sync::{Mutex, Notify};
-use world::World;
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let plan = Plan::from(args, &crate::variable)?;
@@ -39,7 +39,7 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let dir = kept
         .or_else(|| temporary.as_ref().map(|dir| dir.path().to_owned()))
         .context("no data directory")?;
-    crate::demo::world::kept::private_dir(&dir)?;
+    crate::demo::simulation::datadir::private_dir(&dir)?;
     // the children are told to die with the thread that made them: this one, which lives as long as the process
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -53,7 +53,7 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     runtime.shutdown_timeout(Duration::from_millis(500));
     if ended.is_err()
         && let Some(temporary) = temporary
-        && children::home(&dir, 1).exists()
+        && supervisor::home(&dir, 1).exists()
     {
         // the message names log files in it
         say(&format!(
@@ -66,55 +66,58 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
 
 /// `until` says how long the directory stays.
 async fn up(plan: &Plan, dir: &Path, until: &str, progress: Progress) -> anyhow::Result<()> {
-    let mut stop = crate::demo::world::stop_asked()?;
+    let mut stop = crate::demo::simulation::stop_asked()?;
     let started = Instant::now();
     ports_free(plan)?;
-    let world = World::start(plan, dir, &progress).await?;
+    let services = Services::start(plan, dir, &progress).await?;
     let rpc = format!("http://127.0.0.1:{}", plan.rpc_port);
-    say(&crate::demo::world::chain_shown(&rpc, plan.other_chain));
-    say(&format!("contract    {}", world.contract));
+    say(&crate::demo::simulation::chain_shown(
+        &rpc,
+        plan.other_chain,
+    ));
+    say(&format!("contract    {}", services.contract));
     say(&format!(
         "owners      export SYNOD_RPC={rpc} SYNOD_CONTRACT={}",
-        world.contract
+        services.contract
     ));
-    say(&world.agents.shown());
+    say(&services.agents.shown());
     say(&format!("data        {}{until}", dir.display()));
     plan.variables.announce();
     if plan.elsewhere {
-        let told = world.tell_nodes(dir)?;
+        let told = services.tell_nodes(dir)?;
         say(&format!(
             "nodes       start them with --config {}",
             told.display()
         ));
     }
-    let children = Mutex::new(Children::start(plan, dir, &world)?);
+    let supervisor = Mutex::new(Supervisor::start(plan, dir, &services)?);
     let ready = Notify::new();
     // none of these is a task of its own: children that the prompt starts must be made by this thread, see `run`
     let ended = tokio::select! {
-        ended = attend(plan, &world, &children, started, &ready, progress) => ended,
-        () = converse(plan, dir, &children, &ready) => Ok(()),
+        ended = monitor(plan, &services, &supervisor, started, &ready, progress) => ended,
+        () = converse(plan, dir, &supervisor, &ready) => Ok(()),
         _ = stop.recv() => Ok(()),
     };
     // a node that ended is told by the error, which stands alone
     if ended.is_ok() {
         say("stopping");
     }
-    children.into_inner().stop().await;
-    world.stop().await;
+    supervisor.into_inner().stop().await;
+    services.stop().await;
     ended
 }
 
 /// The prompt, from the first leader on; done when somebody leaves. Without anybody who types there is none, and the
 /// cluster goes on until a signal.
-async fn converse(plan: &Plan, dir: &Path, children: &Mutex<Children>, ready: &Notify) {
+async fn converse(plan: &Plan, dir: &Path, supervisor: &Mutex<Supervisor>, ready: &Notify) {
     ready.notified().await;
     if plan.prompt {
         let seat = |node| Seat {
             node,
-            socket: children::home(dir, node).join("control.sock"),
+            socket: supervisor::home(dir, node).join("control.sock"),
         };
         let seats = (1..=plan.nodes).map(seat).collect();
-        match prompt::run(seats, Some(Held(children))).await {
+        match prompt::run(seats, Some(SharedSupervisor(supervisor))).await {
             Ended::Leave => return,
             Ended::NobodyTypes => {}
         }

@@ -1,9 +1,9 @@
 //! The command line of `synod up`, checked together with the node variables before anything starts.
 
-use crate::demo::world::OWNERS;
-use crate::demo::world::flags;
-use crate::demo::world::flags::{NEXT_FAULT, flag};
-use crate::demo::world::variables::{Environment, NO_GOSSIP, Variables};
+use crate::demo::simulation::OWNERS;
+use crate::demo::simulation::flags;
+use crate::demo::simulation::flags::{NEXT_FAULT, flag};
+use crate::demo::simulation::variables::{Environment, NO_GOSSIP, Variables};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use std::net::Ipv4Addr;

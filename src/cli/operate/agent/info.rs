@@ -1,4 +1,4 @@
-//! `synod agent info`: what the agent says about itself and this instance. Nothing signs any of it.
+//! `synod agent info`: prints the agent's unsigned description of itself and this instance.
 
 use super::line;
 use clap::{Arg, ArgAction, ArgMatches, Command};

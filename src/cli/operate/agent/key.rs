@@ -1,5 +1,5 @@
-//! `synod agent key PATH`: what can be seen of a derived key, and whether its chain of signatures ends at a KMS root
-//! that the caller brings. The private key is printed only upon `--show-private-key`.
+//! `synod agent key PATH`: prints a derived public key, and checks its signature chain against a given KMS root.
+//! The private key is printed only with `--show-private-key`.
 
 use super::{fixed, line, typed_hex};
 use clap::{Arg, ArgAction, ArgMatches, Command};

@@ -1,13 +1,12 @@
-//! `synod agent info|key|quote|test`: for whoever debugs the socket of a guest agent. It is found as the node finds it.
+//! `synod agent info|key|quote|test`: debugs a guest agent's socket, which is found as the node finds it.
 //!
-//! Rules: what the agent says about itself is called its word, never evidence; a private key is printed only where
-//! somebody asked for it by name; text from the agent reaches the terminal without control characters. No signature
-//! of a quote is judged here: what an agent's quote is worth is what `synod verify` says of the node's evidence.
+//! The agent's statements about itself are shown as unverified claims, with control characters escaped. A private key is
+//! printed only on request. Quote signatures are not checked here; `synod verify` does that.
 
 mod info;
 mod key;
 mod quote;
-mod trial;
+mod self_test;
 
 pub(crate) use info::ascii;
 pub(crate) use quote::report_data;
@@ -57,7 +56,7 @@ pub(crate) fn command() -> Command {
         .subcommand(info::command())
         .subcommand(key::command())
         .subcommand(quote::command())
-        .subcommand(trial::command())
+        .subcommand(self_test::command())
 }
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
@@ -74,8 +73,8 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
             "key" => key::run(&connect(args).await?, args, &mut out).await,
             "quote" => quote::run(&connect(args).await?, args, &mut out).await,
             "test" => {
-                let agent = connect(args).await.context(trial::CONNECTION)?;
-                trial::run(&agent, &mut out).await
+                let agent = connect(args).await.context(self_test::CONNECTION)?;
+                self_test::run(&agent, &mut out).await
             }
             _ => anyhow::bail!("unknown command. See synod agent --help"),
         }

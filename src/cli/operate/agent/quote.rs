@@ -1,7 +1,7 @@
-//! `synod agent quote`: takes a quote and says what stands in it. Without `--out` the quote goes to stdout as hex and
-//! the facts to stderr, so that the one can be piped; with `--out` the file gets its bytes and stdout the facts.
+//! `synod agent quote`: takes a quote and prints its fields. Without `--out`, the quote goes to stdout as hex and the
+//! fields go to stderr. With `--out`, the file gets the bytes and stdout gets the fields.
 //!
-//! Report data is compared, RTMR3 recomputed from the event log; no signature is judged.
+//! The report data is compared and RTMR3 is recomputed from the event log. Signatures are not checked.
 
 use super::{line, typed_hex, typed_path};
 use anyhow::{Context, ensure};

@@ -1,4 +1,4 @@
-//! The guest agent: its socket, its version, and whether it gives this instance an identity that a node can run on.
+//! Checks the guest agent: its socket, its version, and the identity that it gives this instance.
 
 use crate::operate::findings::Finding;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The chain as a start would meet it: endpoint, clock, contract, app, and the gas in the node's wallet. Nothing is sent.
+//! Checks the RPC endpoint, the clock, the contract, the app and the wallet's balance. It sends no transaction.
 
 use super::Running;
 use super::limits::{self, LIMITS};

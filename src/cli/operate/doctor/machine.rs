@@ -1,4 +1,4 @@
-//! This machine: ports, multicast, disk.
+//! Checks this machine's ports, multicast and disk.
 
 use crate::operate::findings::Finding;
 use std::net::{SocketAddr, SocketAddrV4, TcpListener, UdpSocket};

@@ -1,4 +1,4 @@
-//! The other members: heard by the node while it runs, else by a knock at the ports that the contract names.
+//! Checks that the other members are reachable. It asks the running node, or else connects to their registered ports.
 
 use super::Running;
 use crate::operate::findings::Finding;

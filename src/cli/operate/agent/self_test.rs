@@ -1,6 +1,7 @@
-//! `synod agent test`: four steps, a line for each that succeeds, and below it what was compared. The first that fails
-//! ends the command with the reason. Asks for keys of paths that nobody else uses; needs no anchor, so it proves that
-//! the agent works and is consistent with itself, not whose agent it is.
+//! `synod agent test`: runs four checks, prints what each one compared, and stops at the first failure.
+//!
+//! It derives keys on paths that nothing else uses. It has no trust anchor, so it shows that the agent works and is
+//! self-consistent, not who runs it.
 
 use super::quote::{Reading, random};
 use anyhow::{Context, ensure};
@@ -29,27 +30,26 @@ pub(super) fn command() -> Command {
 }
 
 pub(super) async fn run(agent: &Agent, out: &mut dyn Write) -> anyhow::Result<()> {
-    let mut trial = Trial {
+    let mut test = SelfTest {
         agent,
         out,
         calls: Vec::new(),
     };
-    let version = trial.connection().await.context(CONNECTION)?;
-    let key = trial.keys().await.context(KEYS)?;
-    let identity = trial.quotes().await.context(QUOTES)?;
-    trial
-        .service(&version, &key, &identity)
+    let version = test.connection().await.context(CONNECTION)?;
+    let key = test.keys().await.context(KEYS)?;
+    let identity = test.quotes().await.context(QUOTES)?;
+    test.service(&version, &key, &identity)
         .await
         .context(SERVICE)
 }
 
-struct Trial<'a> {
+struct SelfTest<'a> {
     agent: &'a Agent,
     out: &'a mut dyn Write,
     calls: Vec<(&'static str, Duration)>,
 }
 
-impl Trial<'_> {
+impl SelfTest<'_> {
     async fn connection(&mut self) -> anyhow::Result<Version> {
         let version = self.timed("Version", self.agent.version()).await?;
         let who = if version.server.to_lowercase().contains(SIMULATOR) {

@@ -4,7 +4,7 @@
 //! A node trusts a file only if it belongs to this user, nobody else can access it, and the lock is held. So another
 //! user can neither plant a file nor take over the port of a devnet that has ended.
 
-use super::kept;
+use super::datadir;
 use crate::demo::class::ClassCode;
 use anyhow::{Context, ensure};
 use rustix::fs::{Mode, OFlags};
@@ -26,8 +26,12 @@ pub(crate) struct Devnet {
 
 /// The directory of this user's devnet files, or `None` if the environment names no place for it.
 pub(crate) fn directory() -> Option<PathBuf> {
-    let runtime = kept::absolute_path("XDG_RUNTIME_DIR").map(|dir| dir.join("synod"));
-    Some(runtime.or_else(|| kept::data_home().ok())?.join("devnets"))
+    let runtime = datadir::absolute_path("XDG_RUNTIME_DIR").map(|dir| dir.join("synod"));
+    Some(
+        runtime
+            .or_else(|| datadir::data_home().ok())?
+            .join("devnets"),
+    )
 }
 
 /// Makes a devnet discoverable until the returned file is dropped.

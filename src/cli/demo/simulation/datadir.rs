@@ -1,4 +1,4 @@
-//! What a data directory keeps for the next start: secrets and the class, each in a file of its owner, made once.
+//! The data directory of a simulation. It holds seeds and the class code, each created once in an owner-only file.
 
 use crate::demo::class::ClassCode;
 use anyhow::Context;

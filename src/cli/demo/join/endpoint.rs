@@ -1,6 +1,5 @@
-//! Where a class's chain is, and what it says about itself. Its answer is not believed where it can be checked: the
-//! chain id here and by the endpoint, the KMS root against the one that the class code gives, the contract by its
-//! code.
+//! Resolves a devnet's address and fetches its description. The description is checked wherever possible: the chain id
+//! here and against the RPC endpoint, the KMS root against the class code, and the contract by its code.
 
 use anyhow::{Context, bail, ensure};
 use dstack_simulator::HostVersion;
@@ -17,7 +16,7 @@ const ANSWER_LEN_MAX: usize = 64 * 1024;
 const WORDS_LEN_MAX: usize = 300;
 
 /// `HOST:PORT` of `--join`.
-pub(crate) struct Entrance {
+pub(crate) struct Endpoint {
     pub address: SocketAddrV4,
     /// As it was written.
     shown: String,
@@ -25,7 +24,7 @@ pub(crate) struct Entrance {
 
 /// What a devnet says.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct ClassWorld {
+pub(crate) struct DevnetInfo {
     pub contract: Address,
     pub kms_root: Address,
     pub founders: u64,
@@ -33,7 +32,7 @@ pub(crate) struct ClassWorld {
     pub host: HostVersion,
 }
 
-impl Entrance {
+impl Endpoint {
     pub(crate) fn at(address: SocketAddrV4) -> Self {
         let shown = address.to_string();
         Self { address, shown }
@@ -68,7 +67,7 @@ impl Entrance {
     }
 
     /// Ask for the world of the class.
-    pub(crate) async fn world(&self, door_key: &[u8; 32]) -> anyhow::Result<ClassWorld> {
+    pub(crate) async fn world(&self, door_key: &[u8; 32]) -> anyhow::Result<DevnetInfo> {
         let shown = &self.shown;
         let client = crate::web::client()?.timeout(TIMEOUT).build()?;
         let url = format!("{}/world", self.rpc(door_key));
@@ -97,7 +96,7 @@ impl Entrance {
     }
 }
 
-fn judge(status: StatusCode, body: &[u8]) -> anyhow::Result<ClassWorld> {
+fn judge(status: StatusCode, body: &[u8]) -> anyhow::Result<DevnetInfo> {
     let answer: Value = serde_json::from_slice(body).unwrap_or_default();
     if status == StatusCode::UNAUTHORIZED {
         bail!(
@@ -132,7 +131,7 @@ fn judge(status: StatusCode, body: &[u8]) -> anyhow::Result<ClassWorld> {
             "cannot simulate the devnet's dstack_version; run the same release of synod as the devnet",
         )?,
     };
-    Ok(ClassWorld {
+    Ok(DevnetInfo {
         host,
         contract: address("contract")?,
         kms_root: address("kms_root")?,
@@ -222,7 +221,7 @@ mod tests {
     #[test]
     fn a_target_is_a_host_and_a_port() {
         for target in ["127.0.0.1:8545", " 'HTTP://127.0.0.1:8545/' "] {
-            let found = Entrance::find(target).expect(target).address;
+            let found = Endpoint::find(target).expect(target).address;
             assert_eq!(found.to_string(), "127.0.0.1:8545");
         }
         for target in [
@@ -232,7 +231,7 @@ mod tests {
             "127.0.0.1:70000",
             "[::1]:8545",
         ] {
-            let text = Entrance::find(target)
+            let text = Endpoint::find(target)
                 .map(drop)
                 .expect_err(target)
                 .to_string();

@@ -1,10 +1,10 @@
 //! The child processes of `synod up`. Each node logs to a file in its data directory, and can be killed and restarted.
 
-use super::{Plan, World};
-use crate::demo::world::child;
-use crate::demo::world::child::spawn;
-use crate::demo::world::log::Log;
-use crate::demo::world::variables::Variables;
+use super::{Plan, Services};
+use crate::demo::simulation::child;
+use crate::demo::simulation::child::spawn;
+use crate::demo::simulation::log::Log;
+use crate::demo::simulation::variables::Variables;
 use crate::prompt::{Down, Hands};
 use anyhow::Context;
 use rustix::process::{Pid, Signal, kill_process};
@@ -17,7 +17,7 @@ use tokio::sync::Mutex;
 const STOP_WITHIN: Duration = Duration::from_secs(4);
 const TAIL_LINES: usize = 3;
 
-pub(crate) struct Children {
+pub(crate) struct Supervisor {
     program: PathBuf,
     variables: Variables,
     /// Empty when they run elsewhere.
@@ -41,7 +41,7 @@ enum State {
 }
 
 /// What a look at a node finds.
-pub(crate) enum Life {
+pub(crate) enum Liveness {
     Runs,
     /// It does not run, and that is known.
     Down,
@@ -49,9 +49,9 @@ pub(crate) enum Life {
     Died(String),
 }
 
-impl Children {
+impl Supervisor {
     /// All of them. On the thread that lives as long as the process: a child dies with the one that made it.
-    pub(crate) fn start(plan: &Plan, dir: &Path, world: &World) -> anyhow::Result<Self> {
+    pub(crate) fn start(plan: &Plan, dir: &Path, services: &Services) -> anyhow::Result<Self> {
         let program = child::program()?;
         let variables = plan.variables.clone();
         let mut nodes = Vec::new();
@@ -59,7 +59,7 @@ impl Children {
         for number in 1..=ours {
             let home = home(dir, number);
             std::fs::create_dir_all(&home)?;
-            let flags = flags(plan, number, &home, world);
+            let flags = flags(plan, number, &home, services);
             let (child, log) = spawn(&program, &flags, &variables, &home.join("node.log"))?;
             nodes.push(Node {
                 number,
@@ -76,23 +76,23 @@ impl Children {
     }
 
     /// How this node is. Its end is told once. Of one elsewhere nothing is known: it is taken to run.
-    pub(crate) fn look(&mut self, number: u64) -> anyhow::Result<Life> {
+    pub(crate) fn look(&mut self, number: u64) -> anyhow::Result<Liveness> {
         if self.nodes.is_empty() {
-            return Ok(Life::Runs);
+            return Ok(Liveness::Runs);
         }
         let program = self.program.display().to_string();
         let node = self.node(number)?;
         let State::Runs(child) = &mut node.state else {
-            return Ok(Life::Down);
+            return Ok(Liveness::Down);
         };
         let Some(status) = child.try_wait()? else {
-            return Ok(Life::Runs);
+            return Ok(Liveness::Runs);
         };
         node.state = State::Ended;
         let tail = node.log.end(TAIL_LINES);
         let again = child::arguments(&node.flags).join(" ");
         let log = node.log.path().display();
-        Ok(Life::Died(format!(
+        Ok(Liveness::Died(format!(
             "{status}. Restart it, with the same DS_* and SYNOD_* variables as synod up:\n  {program} {again}\nLast lines of {log}:\n  {tail}"
         )))
     }
@@ -173,9 +173,9 @@ impl Children {
 }
 
 /// The prompt's hands. It runs on the thread that made the children, and so do these.
-pub(crate) struct Held<'a>(pub &'a Mutex<Children>);
+pub(crate) struct SharedSupervisor<'a>(pub &'a Mutex<Supervisor>);
 
-impl Hands for Held<'_> {
+impl Hands for SharedSupervisor<'_> {
     async fn kill(&mut self, node: u64) -> anyhow::Result<String> {
         self.0.lock().await.kill(node).await?;
         Ok(format!(
@@ -198,15 +198,15 @@ pub(crate) fn home(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("node{number}"))
 }
 
-fn flags(plan: &Plan, node: u64, home: &Path, world: &World) -> Said {
+fn flags(plan: &Plan, node: u64, home: &Path, services: &Services) -> Said {
     let mut flags = plan.node_flags.clone();
     flags.0.extend([
         ("token", node.to_string()),
         ("rpc", format!("http://127.0.0.1:{}", plan.rpc_port)),
-        ("contract", world.contract.to_string()),
+        ("contract", services.contract.to_string()),
         ("data-dir", home.display().to_string()),
         ("http-port", plan.http_port(node).to_string()),
     ]);
-    flags.0.extend(world.agents.flags(node));
+    flags.0.extend(services.agents.flags(node));
     flags
 }

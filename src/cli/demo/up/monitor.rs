@@ -1,11 +1,11 @@
-//! The supervisor's eye on its nodes: adopts them, says when the cluster is ready and who leads.
+//! Polls the nodes of `synod up`: adopts new ones, and reports readiness, crashes and leader changes.
 //!
-//! Ready is a cluster that does what is asked of it: a leader takes writes, and all that run answer reads and hear each other.
-//! Nodes that come back from their disks have to catch up first; one that cannot keeps nobody waiting for ever.
+//! The cluster is ready when a leader accepts writes, and every running node serves reads and sees the others. A
+//! restarted node must catch up first, so the wait for the followers has a time limit.
 
-use super::children::{Children, Life};
 use super::doorway::{Doorway, Status};
-use super::{Plan, World, say};
+use super::supervisor::{Liveness, Supervisor};
+use super::{Plan, Services, say};
 use crate::progress::Progress;
 use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, Notify};
@@ -15,10 +15,10 @@ const OTHERS_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Adopt whoever waits for it, then tell what happens, for ever.
-pub(super) async fn attend(
+pub(super) async fn monitor(
     plan: &Plan,
-    world: &World,
-    children: &Mutex<Children>,
+    services: &Services,
+    supervisor: &Mutex<Supervisor>,
     started: Instant,
     ready: &Notify,
     progress: Progress,
@@ -33,10 +33,10 @@ pub(super) async fn attend(
     loop {
         let (mut found, mut running) = (Vec::new(), 0);
         for node in 1..=plan.nodes {
-            match children.lock().await.look(node)? {
-                Life::Runs => running += 1,
-                Life::Down => continue,
-                Life::Died(how) => {
+            match supervisor.lock().await.look(node)? {
+                Liveness::Runs => running += 1,
+                Liveness::Down => continue,
+                Liveness::Died(how) => {
                     let led = led_since.is_some();
                     anyhow::ensure!(led, "Node {node} exited before the first election: {how}");
                     say(&format!("node {node}      exited: {how}"));
@@ -47,7 +47,7 @@ pub(super) async fn attend(
                 continue;
             };
             if status.phase == "waiting_for_adoption" {
-                world.adopt(node, &status).await?;
+                services.adopt(node, &status).await?;
             }
             found.push(status);
         }

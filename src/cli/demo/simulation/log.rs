@@ -1,5 +1,5 @@
-//! The log file of a node that a supervisor started. It is appended to for as long as the data directory is kept, so a
-//! supervisor remembers where the lines of its own run begin: refusals of earlier runs would mislead whoever reads its end.
+//! The log file of a supervised node. Each run appends to it, so the supervisor remembers where its own run starts and
+//! never shows errors of an earlier run.
 
 use anyhow::Context;
 use std::fs::File;

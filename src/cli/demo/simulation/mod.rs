@@ -1,12 +1,12 @@
-//! What every simulated world needs, whether it lives on one machine (`up`) or on several (`devnet`, `--join`): the
-//! guest agents' KMS, the contract with its tokens, the owners. The first development account deploys; it and the
-//! next ones own one token each, as in the prototype. The full key chain is used: the contract knows the
-//! simulator's KMS root, and nothing is excepted from its checks.
+//! The simulated environment that `up`, `devnet` and `--join` share: the KMS, the contract, its tokens and their owners.
+//!
+//! The first development account deploys the contract. It and the following accounts own one token each. The contract
+//! knows the simulator's KMS root and checks the full key chain.
 
 pub(crate) mod child;
+pub(crate) mod datadir;
 pub(crate) mod discovery;
 pub(crate) mod flags;
-pub(crate) mod kept;
 pub(crate) mod log;
 pub(crate) mod variables;
 

@@ -1,25 +1,25 @@
-//! What `up` surrounds its nodes with, all of it on this machine: guest agents, the chain, and the owners of the tokens.
-//! The parts are those of every simulated world, see `crate::demo::world`.
+//! The services that the nodes of `synod up` depend on, all in this process: guest agents, the development chain and the
+//! tokens' owners. They are built from the parts in [`crate::demo::simulation`].
 
 use super::Plan;
 use super::agents::Agents;
 use super::doorway::Status;
-use crate::demo::world;
-use crate::demo::world::Deployment;
+use crate::demo::simulation;
+use crate::demo::simulation::Deployment;
 use crate::progress::Progress;
 use anyhow::Context;
 use std::path::{Path, PathBuf};
 use synod_chain::Chain;
 use synod_wire::Address;
 
-pub(crate) struct World {
+pub(crate) struct Services {
     pub contract: Address,
     pub agents: Agents,
     chain: synod_devchain::Running,
     client: Chain,
 }
 
-impl World {
+impl Services {
     pub(crate) async fn start(
         plan: &Plan,
         dir: &Path,
@@ -27,7 +27,7 @@ impl World {
     ) -> anyhow::Result<Self> {
         progress.say("starting the simulator and the chain");
         let agents = Agents::start(plan, dir).await?;
-        let chain = world::chain(dir, plan.rpc_port, plan.other_chain).await?;
+        let chain = simulation::chain(dir, plan.rpc_port, plan.other_chain).await?;
         let rpc = format!("http://127.0.0.1:{}", plan.rpc_port);
         let wanted = Deployment {
             authority: agents.authority(),
@@ -35,7 +35,7 @@ impl World {
             option: "--nodes",
             tokens: plan.nodes,
         };
-        let client = world::contract(&dir.join("contract"), &rpc, &wanted, progress).await?;
+        let client = simulation::contract(&dir.join("contract"), &rpc, &wanted, progress).await?;
         Ok(Self {
             contract: client.domain().contract,
             agents,
@@ -66,7 +66,7 @@ impl World {
     /// As the token's owner: this wallet and instance, and its first gas.
     pub(crate) async fn adopt(&self, node: u64, status: &Status) -> anyhow::Result<()> {
         let (wallet, instance) = (status.wallet_address.parse()?, status.instance_id.parse()?);
-        world::adopt(&self.client, node, wallet, instance).await?;
+        simulation::adopt(&self.client, node, wallet, instance).await?;
         Ok(())
     }
 
