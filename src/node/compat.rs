@@ -4,7 +4,7 @@
 pub mod admission {
     pub use crate::peers::admission::{Admissions, Change, Due, Shown, Standing};
     pub mod errand {
-        pub use crate::peers::admission::errand::{Appraiser, keep, line};
+        pub use crate::peers::admission::appraiser::{Appraiser, keep, line};
     }
 }
 
@@ -100,7 +100,8 @@ pub mod facts {
 pub mod gas {
     use super::{desk::Desk, facts::Board};
     use crate::contract::gas::{self, GasMonitor};
-    pub use crate::contract::gas::{ELECTIONS_LOW, Gas, first_wei};
+    pub use crate::contract::gas::{ELECTIONS_LOW, first_wei};
+    pub use crate::observe::status::Gas;
     use std::sync::Arc;
 
     pub struct Keeper {

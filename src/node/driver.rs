@@ -21,7 +21,7 @@ pub(crate) mod watchdog;
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::contract::removals::Removals;
-use crate::contract::watcher::{Attention, Sight};
+use crate::contract::watcher::{PollControl, Sight};
 use crate::datadir::{DataDir, Outbox};
 use crate::driver::alarms::Alarms;
 use crate::driver::commands::{Ask, CommandQueue};
@@ -36,7 +36,7 @@ use crate::observe::alerts::Alert;
 use crate::observe::messages;
 use crate::observe::metrics::Metrics;
 use crate::observe::status::SharedStatus;
-use crate::peers::admission::{Change, Standing, errand};
+use crate::peers::admission::{Change, Standing, appraiser};
 use crate::peers::directory::PeerDirectory;
 use crate::peers::heartbeats::Heartbeats;
 use crate::peers::packet_filter::PacketFilter;
@@ -127,7 +127,7 @@ pub struct Driver {
     pub(crate) errands: BackgroundTasks,
     /// Asks for a poll of the chain on behalf of an unknown sender.
     pub(crate) look: Arc<Notify>,
-    pub(crate) attention: Arc<Attention>,
+    pub(crate) attention: Arc<PollControl>,
     pub(crate) view: ChainView,
     pub(crate) published_at: u64,
     /// Another process runs under our token: said once.
@@ -306,7 +306,7 @@ impl Driver {
                 messages::Severity::Warn
             }
         };
-        self.say(loudness, &errand::line(change));
+        self.say(loudness, &appraiser::line(change));
         // whoever was kept out may have had something to say
         self.attention.ask();
     }

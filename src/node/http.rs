@@ -44,7 +44,8 @@ mod wish;
 
 #[doc(hidden)]
 pub use crate::compat::http::*;
-pub use access::{Access, Callers, Reader};
+pub use crate::observe::events::Reader;
+pub use access::{Access, Callers};
 pub use adoption::AdoptionRefused;
 pub use fresh::Wanted;
 pub use increment::{Increment, IncrementRefused, LeaderHint};

@@ -3,7 +3,7 @@
 
 use crate::observe::alerts::Alert;
 use crate::observe::alerts::Notifier;
-use crate::observe::status::SharedStatus;
+use crate::observe::status::{Gas, SharedStatus};
 use std::sync::Arc;
 use std::time::Duration;
 use synod_chain::{Chain, ChainError, Wallet, in_ether};
@@ -15,24 +15,6 @@ pub const ELECTIONS_LOW: u64 = 10;
 const LOOK_EVERY: Duration = Duration::from_secs(15);
 /// Between two checks where requests are scarce. A check costs each endpoint up to four.
 const LOOK_FRUGALLY_EVERY: Duration = Duration::from_secs(300);
-
-/// The wallet and today's price.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Gas {
-    /// What the wallet holds.
-    pub balance_wei: u128,
-    /// What an election costs at most.
-    pub election_wei: u128,
-}
-
-impl Gas {
-    /// How many elections the wallet pays.
-    pub fn elections(&self) -> u64 {
-        let paid = self.balance_wei.checked_div(self.election_wei);
-        // a chain without a price
-        paid.map_or(u64::MAX, |paid| u64::try_from(paid).unwrap_or(u64::MAX))
-    }
-}
 
 /// What was said last.
 #[derive(Default)]

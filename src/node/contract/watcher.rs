@@ -4,10 +4,10 @@
 //! Each view that moves the node forward descends from the one before it, starting with the view that showed its
 //! registration. Otherwise `Sight::Turned` is sent first.
 
-mod attention;
+mod control;
 mod schedule;
 
-pub(crate) use attention::Attention;
+pub(crate) use control::PollControl;
 pub(crate) use schedule::Reason;
 
 use crate::contract::removals::gone;
@@ -185,7 +185,7 @@ impl Watcher {
     pub(crate) async fn follow_from(
         self,
         own: Option<Registration>,
-        attention: Arc<Attention>,
+        attention: Arc<PollControl>,
         sights: mpsc::Sender<Sight>,
     ) {
         let mut at = Position {
@@ -254,7 +254,7 @@ impl Watcher {
         }
     }
 
-    async fn wait_briefly(&self, attention: &Attention) {
+    async fn wait_briefly(&self, attention: &PollControl) {
         let behind = self.gate.behind();
         tokio::time::sleep(LOOK_AT_MOST_EVERY).await;
         tokio::select! {
@@ -270,7 +270,7 @@ impl Watcher {
         &self,
         schedule: &mut Schedule,
         epoch: Instant,
-        attention: &Attention,
+        attention: &PollControl,
         own: Option<Reason>,
     ) -> Option<Reason> {
         let (behind, mut concern) = (self.gate.behind(), attention.concern.subscribe());
@@ -298,7 +298,7 @@ impl Watcher {
         &self,
         at: &mut Position,
         reason: Option<Reason>,
-        attention: &Attention,
+        attention: &PollControl,
     ) -> Vec<Sight> {
         let mut past = Vec::new();
         if needs_newest_block(reason) {
@@ -325,7 +325,11 @@ impl Watcher {
 
     /// Reads the block of a membership that this node refused. A frugal node may have seen the change later than the
     /// leader did, so it also reads the block from which the confirmations count.
-    async fn look_at_refused_roster(&self, at: &mut Position, attention: &Attention) -> Vec<Sight> {
+    async fn look_at_refused_roster(
+        &self,
+        at: &mut Position,
+        attention: &PollControl,
+    ) -> Vec<Sight> {
         let rested = at
             .looked_back
             .is_none_or(|last| last.elapsed() >= LOOK_BACK_AT_MOST_EVERY);
@@ -385,7 +389,7 @@ impl Watcher {
         &self,
         at: &mut Position,
         reason: Option<Reason>,
-        attention: &Attention,
+        attention: &PollControl,
     ) -> Result<Vec<Sight>, ChainError> {
         let force = at.troubled || at.listed.is_none();
         // A routine poll almost always finds a new block, so it does not ask first.

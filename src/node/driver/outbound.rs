@@ -59,7 +59,8 @@ impl Driver {
                 let (index, root) = self.engine.root();
                 beat.applied = Anchor { index, root };
                 let hears = |token: &Token| self.ways.hears(now, *token);
-                let wanted = |token: &Token| !hears(token) || self.beats.wants_word(now, *token);
+                let wanted =
+                    |token: &Token| !hears(token) || self.beats.wants_link_heartbeat(now, *token);
                 beat.unheard = all.filter(wanted).collect();
                 // not all may fit, and whoever is not heard at all may be gone
                 beat.unheard.sort_by_key(|token| !hears(token));

@@ -8,6 +8,7 @@ use super::server::Asker;
 use super::signed::{Claim, SCHEME, Signers};
 use super::{Shared, idempotency};
 use crate::config::TokenHash;
+use crate::observe::events::Reader;
 use axum::extract::Request;
 use axum::http::{HeaderMap, Method, header};
 use std::collections::BTreeSet;
@@ -84,15 +85,6 @@ pub struct Access {
     pub keys: BTreeSet<Address>,
     /// Requests a second of one key or address.
     pub rate: u32,
-}
-
-/// Who reads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reader {
-    /// Whoever may also write: the owner, the operator, on a development chain whoever is on this machine.
-    Own,
-    /// Anybody else. He is told nothing that somebody outside has written, such as the error of an RPC endpoint.
-    Stranger,
 }
 
 /// Keeps the rules of an [`Access`] and what has to be remembered for them.

@@ -2,26 +2,11 @@
 //! one that was signed, and is kept on disk: every boot registers with it.
 
 use crate::datadir::{DataDir, DataDirError};
+pub use crate::observe::status::Asked;
 use std::sync::{Arc, Mutex, PoisonError};
 use synod_chain::{Chain, ChainError};
 use synod_wire::ballot::Domain;
 use synod_wire::key::signer;
-use synod_wire::{Address, Token};
-
-/// What the owner signs, or has signed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Asked {
-    /// Which token.
-    pub token: Token,
-    /// Who holds it.
-    pub owner: Address,
-    /// The node's.
-    pub wallet: Address,
-    /// The node's.
-    pub instance_id: Address,
-    /// The token's, at this moment.
-    pub number: u64,
-}
 
 impl Asked {
     fn digest(&self, domain: &Domain) -> [u8; 32] {

@@ -4,7 +4,6 @@
 //! goes by has lost something: his stream ends, and he begins anew with `reset` and the newest of everything. Nothing waits for him.
 //! Strangers have the same past, with other words or none where somebody outside may have written them.
 
-use crate::http::Reader;
 use axum::body::Bytes;
 use serde::Serialize;
 use std::collections::{BTreeMap, VecDeque};
@@ -27,6 +26,15 @@ const COMMENT: &[u8] = b": still here\n\n";
 /// A browser comes back after so many milliseconds.
 const RETRY: &str = "retry: 1000\n\n";
 const RESET: &str = "event: reset\ndata: {}\n\n";
+
+/// Who reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reader {
+    /// Whoever may also write: the owner, the operator, on a development chain whoever is on this machine.
+    Own,
+    /// Anybody else. He is told nothing that somebody outside has written, such as the error of an RPC endpoint.
+    Stranger,
+}
 
 /// What an event is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -11,7 +11,7 @@ mod tcb;
 
 pub use queues::Queues;
 
-use crate::contract::gas::Gas;
+use crate::observe::status::Gas;
 use families::{by, by_way, raise};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
@@ -165,7 +165,7 @@ impl Metrics {
         }
     }
 
-    /// A stranger got no quote, see [`crate::identity::attester::ChallengeRefused::label`].
+    /// A stranger got no quote.
     pub fn attestation_refused(&self, reason: &'static str) {
         raise(&self.numbers.attestations_refused, reason);
     }

@@ -1,8 +1,6 @@
 //! What this node knows about itself, for people: one place that the boot and the driver write and that
 //! the API reads. Nothing decides by it.
 
-use crate::contract::gas::Gas;
-use crate::identity::adoption::Asked;
 use crate::observe::messages;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -150,6 +148,39 @@ pub struct LedgerStatus {
     pub stats: CausalStats,
     /// Who has signed two different messages under one number.
     pub contradictions: Vec<(Token, Contradiction)>,
+}
+
+/// The wallet and today's price.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Gas {
+    /// What the wallet holds.
+    pub balance_wei: u128,
+    /// What an election costs at most.
+    pub election_wei: u128,
+}
+
+impl Gas {
+    /// How many elections the wallet pays.
+    pub fn elections(&self) -> u64 {
+        let paid = self.balance_wei.checked_div(self.election_wei);
+        // a chain without a price
+        paid.map_or(u64::MAX, |paid| u64::try_from(paid).unwrap_or(u64::MAX))
+    }
+}
+
+/// What the owner signs, or has signed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Asked {
+    /// Which token.
+    pub token: Token,
+    /// Who holds it.
+    pub owner: Address,
+    /// The node's.
+    pub wallet: Address,
+    /// The node's.
+    pub instance_id: Address,
+    /// The token's, at this moment.
+    pub number: u64,
 }
 
 /// The facts.

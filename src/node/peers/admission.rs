@@ -5,7 +5,7 @@
 //! its end; evidence that was renewed is judged anew while the former verdict still counts. Nobody is ever admitted
 //! because the chain or the member cannot be reached.
 
-pub mod errand;
+pub mod appraiser;
 
 use crate::peers::directory::taking_part;
 use std::collections::BTreeMap;

@@ -25,7 +25,7 @@ const BEHIND_MAX: u64 = 64;
 /// The newest heartbeat that each member said over a link of its own. Told by the links, asked by the driver. It may have been held back on its way, and is never of
 /// an earlier boot of ours.
 #[derive(Clone, Default)]
-pub(crate) struct Firsthand(Arc<Mutex<BTreeMap<Token, Word>>>);
+pub(crate) struct LinkHeartbeats(Arc<Mutex<BTreeMap<Token, Word>>>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Word {
@@ -34,7 +34,7 @@ pub(crate) struct Word {
     at: u64,
 }
 
-impl Firsthand {
+impl LinkHeartbeats {
     /// A heartbeat of this member with this number came over its own link.
     pub(crate) fn hear(&self, now: u64, from: LinkPeer, number: u64) {
         let word = Word {
@@ -67,14 +67,17 @@ struct Heard {
 #[derive(Default)]
 pub(crate) struct Heartbeats {
     heard: BTreeMap<Token, Heard>,
-    firsthand: Firsthand,
+    link_heartbeats: LinkHeartbeats,
 }
 
 impl Heartbeats {
     /// Nobody was heard yet.
-    pub(crate) fn new(firsthand: Firsthand) -> Self {
+    pub(crate) fn new(link_heartbeats: LinkHeartbeats) -> Self {
         let heard = BTreeMap::new();
-        Self { heard, firsthand }
+        Self {
+            heard,
+            link_heartbeats,
+        }
     }
 
     /// Upon a heartbeat that verified: was there none later?
@@ -97,7 +100,7 @@ impl Heartbeats {
         }
         let newer = (boot, number) >= heard.newest;
         heard.newest = heard.newest.max((boot, number));
-        let word = self.firsthand.of(author, boot);
+        let word = self.link_heartbeats.of(author, boot);
         newer && word.is_none_or(|word| number.saturating_add(BEHIND_MAX) >= word.number)
     }
 
@@ -128,7 +131,7 @@ impl Heartbeats {
     }
 
     /// Shall this member's next heartbeat come over its link? Whoever was never heard says so by that.
-    pub(crate) fn wants_word(&self, now: u64, author: Token) -> bool {
+    pub(crate) fn wants_link_heartbeat(&self, now: u64, author: Token) -> bool {
         let since = self.wanted_since(author);
         since.is_some_and(|since| now >= since)
     }
@@ -136,7 +139,7 @@ impl Heartbeats {
     /// Since when, or from when on, this member's word is wanted.
     fn wanted_since(&self, author: Token) -> Option<u64> {
         let heard = self.heard.get(&author)?;
-        let word = self.firsthand.of(author, heard.newest.0);
+        let word = self.link_heartbeats.of(author, heard.newest.0);
         Some(word.map_or(heard.since, |word| word.at.saturating_add(WORD_GOOD_MS)))
     }
 }
@@ -237,9 +240,9 @@ mod tests {
     /// It said its number over the link, so what was recorded before is nothing; and what is saved up from then on ends with that word.
     #[test]
     fn whoever_delivers_heartbeats_ever_later_feigns_life_until_the_next_word_is_due() {
-        let firsthand = Firsthand::default();
-        let (mut beats, beat) = (Heartbeats::new(firsthand.clone()), heartbeat());
-        firsthand.hear(0, PEER, 10_000);
+        let link_heartbeats = LinkHeartbeats::default();
+        let (mut beats, beat) = (Heartbeats::new(link_heartbeats.clone()), heartbeat());
+        link_heartbeats.hear(0, PEER, 10_000);
         assert!(!lives(&mut beats, 0, &beat, 10_000 - BEHIND_MAX - 1));
         assert!(lives(&mut beats, 0, &beat, 10_000 - BEHIND_MAX));
         // one in the time of two, so that half of them are saved up
@@ -251,22 +254,25 @@ mod tests {
 
     #[test]
     fn a_members_word_is_wanted_at_first_and_now_and_then_and_keeps_it_alive() {
-        let firsthand = Firsthand::default();
-        let (mut beats, beat) = (Heartbeats::new(firsthand.clone()), heartbeat());
-        assert!(!beats.wants_word(0, PEER.token), "it is not heard at all");
+        let link_heartbeats = LinkHeartbeats::default();
+        let (mut beats, beat) = (Heartbeats::new(link_heartbeats.clone()), heartbeat());
+        assert!(
+            !beats.wants_link_heartbeat(0, PEER.token),
+            "it is not heard at all"
+        );
         assert!(lives(&mut beats, 0, &beat, 0));
-        assert!(beats.wants_word(0, PEER.token));
+        assert!(beats.wants_link_heartbeat(0, PEER.token));
         assert!(!lives(&mut beats, WORD_WITHIN_MS, &beat, 300));
         // the link was slow, and the datagram came first
         let now = WORD_WITHIN_MS + BEAT_MS;
-        firsthand.hear(now, PEER, 301);
+        link_heartbeats.hear(now, PEER, 301);
         assert!(lives(&mut beats, now, &beat, 301));
-        assert!(!beats.wants_word(now + WORD_GOOD_MS - 1, PEER.token));
-        assert!(beats.wants_word(now + WORD_GOOD_MS, PEER.token));
+        assert!(!beats.wants_link_heartbeat(now + WORD_GOOD_MS - 1, PEER.token));
+        assert!(beats.wants_link_heartbeat(now + WORD_GOOD_MS, PEER.token));
         assert!(lives(&mut beats, now + WORD_GOOD_MS, &beat, 6_301));
         // another boot has said nothing yet
         let later = Incarnation(2);
         assert!(beats.is_newest(now, PEER.token, later, 0));
-        assert!(beats.wants_word(now, PEER.token));
+        assert!(beats.wants_link_heartbeat(now, PEER.token));
     }
 }

@@ -192,24 +192,24 @@ impl PacketFilter {
 }
 
 /// The porter at his door.
-pub(crate) struct Door {
-    pub porter: Arc<PacketFilter>,
-    pub book: Arc<PeerDirectory>,
+pub(crate) struct UdpFilter {
+    pub filter: Arc<PacketFilter>,
+    pub directory: Arc<PeerDirectory>,
     pub metrics: Arc<Metrics>,
     pub clock: Clock,
     /// Whoever reads the chain.
-    pub look: Arc<Notify>,
+    pub poll_chain: Arc<Notify>,
 }
 
-impl FirstLook for Door {
+impl FirstLook for UdpFilter {
     fn look(&self, datagram: &[u8], from: SocketAddr, via: Via) -> Look {
-        let (members, now) = (self.book.admitted(), self.clock.now_ms());
-        let judged = self.porter.judge(&members, now, datagram, from, via.into());
+        let (members, now) = (self.directory.admitted(), self.clock.now_ms());
+        let judged = self.filter.judge(&members, now, datagram, from, via.into());
         match judged {
             Ok(frame) => Look::HandOn(frame),
             Err(refusal) => {
                 if refusal.asks_chain {
-                    self.look.notify_one();
+                    self.poll_chain.notify_one();
                 }
                 refusal.reason.map_or(Look::Forget, Look::Refuse)
             }

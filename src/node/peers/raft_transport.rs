@@ -4,7 +4,7 @@
 
 use crate::clock::Clock;
 use crate::observe::metrics::Metrics;
-use crate::peers::heartbeats::Firsthand;
+use crate::peers::heartbeats::LinkHeartbeats;
 use crate::peers::packet_filter::{Budgets, Topic};
 use futures_util::future::{BoxFuture, FutureExt};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -68,7 +68,7 @@ pub struct Inbox {
     queue: mpsc::Sender<Waiting>,
     places: Arc<Quota<Token>>,
     budgets: Mutex<Budgets>,
-    firsthand: Firsthand,
+    link_heartbeats: LinkHeartbeats,
     clock: Clock,
     metrics: Arc<Metrics>,
 }
@@ -87,7 +87,7 @@ impl Inbox {
             queue,
             places: Quota::new(FRAMES_MAX),
             budgets: Mutex::default(),
-            firsthand: Firsthand::default(),
+            link_heartbeats: LinkHeartbeats::default(),
             clock,
             metrics,
         };
@@ -95,8 +95,8 @@ impl Inbox {
     }
 
     /// Heartbeats that came over links of their authors, from now on.
-    pub(crate) fn firsthand(&self) -> Firsthand {
-        self.firsthand.clone()
+    pub(crate) fn link_heartbeats(&self) -> LinkHeartbeats {
+        self.link_heartbeats.clone()
     }
 
     /// Without a place or a budget it is dropped and counted, as with UDP; whoever sent it sends again.
@@ -105,7 +105,7 @@ impl Inbox {
         if let Some(beat) = heading.filter(|heading| heading.kind == Kind::Heartbeat)
             && (beat.sender, beat.incarnation) == (from.token, from.incarnation)
         {
-            self.firsthand.hear(now, from, beat.sequence);
+            self.link_heartbeats.hear(now, from, beat.sequence);
         }
         if frame.len() > FRAME_LEN_MAX {
             // enough to be refused for its length
@@ -243,7 +243,7 @@ mod tests {
     #[test]
     fn only_its_own_heartbeats_over_its_own_link_are_a_members_first_hand_word() {
         let (inbox, _driver, _) = inbox();
-        let firsthand = inbox.firsthand();
+        let link_heartbeats = inbox.link_heartbeats();
         inbox.put(5, TWO, headed(ONE.token, Kind::Heartbeat));
         inbox.put(5, ONE, headed(ONE.token, Kind::Leave));
         let later = LinkPeer {
@@ -251,9 +251,9 @@ mod tests {
             ..ONE
         };
         inbox.put(5, later, headed(ONE.token, Kind::Heartbeat));
-        assert!(firsthand.of(ONE.token, BOOT).is_none());
+        assert!(link_heartbeats.of(ONE.token, BOOT).is_none());
         inbox.put(5, ONE, headed(ONE.token, Kind::Heartbeat));
-        assert!(firsthand.of(ONE.token, BOOT).is_some());
-        assert!(firsthand.of(ONE.token, later.incarnation).is_none());
+        assert!(link_heartbeats.of(ONE.token, BOOT).is_some());
+        assert!(link_heartbeats.of(ONE.token, later.incarnation).is_none());
     }
 }

@@ -5,7 +5,7 @@ use crate::config::Config;
 use crate::config::advertised;
 use crate::contract::gas;
 use crate::contract::removals::Removals;
-use crate::contract::watcher::{Attention, Registration, Watcher, short_max};
+use crate::contract::watcher::{PollControl, Registration, Watcher, short_max};
 use crate::datadir::{DataDir, Outbox};
 use crate::driver::alarms::Alarms;
 use crate::driver::commands::{Ask, CommandQueue};
@@ -25,11 +25,11 @@ use crate::observe::status::SharedStatus;
 use crate::observe::webhook;
 use crate::observe::webhook::Webhook;
 use crate::peers::admission::Admissions;
-use crate::peers::admission::errand;
-use crate::peers::admission::errand::Appraiser;
+use crate::peers::admission::appraiser;
+use crate::peers::admission::appraiser::Appraiser;
 use crate::peers::directory::PeerDirectory;
 use crate::peers::heartbeats::Heartbeats;
-use crate::peers::packet_filter::{Door, PacketFilter};
+use crate::peers::packet_filter::{PacketFilter, UdpFilter};
 use crate::peers::raft_transport::{Inbox, LinkTransport, Service};
 use crate::run::{Inside, NodeError};
 use rand_core::{OsRng, RngCore};
@@ -145,7 +145,7 @@ pub(crate) async fn live(
         behind_gateway: !config.gateways.is_empty(),
     };
     let (inbox, frames) = Inbox::new(clock, Arc::clone(&metrics));
-    let firsthand = inbox.firsthand();
+    let firsthand = inbox.link_heartbeats();
     let (refusals, refused) = mpsc::channel(REFUSALS_MAX);
     let service = Service {
         engine: engine.clone(),
@@ -175,10 +175,10 @@ pub(crate) async fn live(
         links: links.clone(),
         attester: Arc::clone(&attester),
     });
-    let judging = tokio::spawn(errand::keep(admissions, appraiser, clock, change_sender));
+    let judging = tokio::spawn(appraiser::keep(admissions, appraiser, clock, change_sender));
     let (report_sender, reports) = mpsc::channel(REPORTS_MAX);
     let (sight_sender, sights) = mpsc::channel(SIGHTS_MAX);
-    let attention = Arc::new(Attention::new(&config));
+    let attention = Arc::new(PollControl::new(&config));
     let look = Arc::clone(&attention.unknown_peers);
     let hinting = tokio::spawn(Arc::clone(&attention).follow_handshakes(links.clone()));
     let watcher = Watcher {
@@ -263,12 +263,12 @@ pub(crate) async fn live(
     };
     let (group, former) = (Arc::clone(&identity.group), membership.former);
     let porter = Arc::new(PacketFilter::new(opener, group, former));
-    let door = Door {
-        porter: Arc::clone(&porter),
-        book: Arc::clone(&book),
+    let door = UdpFilter {
+        filter: Arc::clone(&porter),
+        directory: Arc::clone(&book),
         metrics: Arc::clone(&metrics),
         clock,
-        look: Arc::clone(&look),
+        poll_chain: Arc::clone(&look),
     };
     udp.ignore_own();
     let sources = Sources {

@@ -18,7 +18,7 @@ const UNKNOWN_PEER: [&str; 3] = ["unknown_sender", "incarnation", "pin"];
 
 /// The default is for a development chain, which is polled at a fixed, fast rate.
 #[derive(Default)]
-pub(crate) struct Attention {
+pub(crate) struct PollControl {
     /// Interval of routine polls on a chain where requests are scarce.
     pub(super) idle_ms: Option<u64>,
     /// Blocks that must follow a membership change.
@@ -32,7 +32,7 @@ pub(crate) struct Attention {
     newest: watch::Sender<Option<(Hash, Instant)>>,
 }
 
-impl Attention {
+impl PollControl {
     pub fn new(config: &Config) -> Self {
         let idle_ms = match config.chain_id {
             // A development chain costs nothing to poll, so a short `--stale-after` is enforced promptly.
