@@ -1,0 +1,127 @@
+// Sums up the cluster in one sentence, and the members' attestation in one word. These functions have no side effects.
+
+import { capital, nodeList, shortHex, time } from "./format.js";
+
+/** @import { Evidence, Member, Status, Tone } from "./types.js" */
+/** @typedef {typeof import("./state.js").state} State */
+/** @typedef {{ name: string, tone: Tone, icon: string, sentence: string, detail: string }} Health */
+
+/** @type {Record<string, [Tone, string]>} */
+const LOOKS = {
+  healthy: ["ok", "check"],
+  degraded: ["warn", "warning"],
+  electing: ["info", "vote"],
+  starting: ["info", "wait"],
+  rejected: ["rejected", "shield"],
+  unavailable: ["bad", "stop"],
+  unreachable: ["neutral", "offline"],
+};
+
+/** @param {string} name @param {string} sentence @param {string} detail @returns {Health} */
+const health = (name, sentence, detail) => ({ name, tone: LOOKS[name][0], icon: LOOKS[name][1], sentence, detail });
+
+/** @param {Member} member */
+export const isRejected = member => member.evidence.standing === "refused";
+
+/** @param {Member} member */
+export const isSilent = member => member.state !== "SELF" && member.state !== "ALIVE";
+
+/** @param {Member} member @returns {{ tone: Tone, text: string } | undefined} */
+export function memberProblem(member) {
+  if (isRejected(member)) return { tone: "rejected", text: "failed attestation" };
+  if (member.state === "FAILED") return { tone: "bad", text: "FAILED: its heartbeats stopped" };
+  if (member.state === "SUSPECTED") return { tone: "warn", text: "SUSPECTED: its heartbeat is late" };
+  return undefined;
+}
+
+/** Conditions that need an operator although writes commit. @param {Status} status */
+export function warnings({ chain, alarms, tcb }) {
+  return [
+    !chain.reachable && "The chain is unreachable, so no election can finish.",
+    chain.gas?.low && "The wallet can pay for fewer than ten elections.",
+    tcb && ["update_pending", "grace_period", "rejected"].includes(tcb.state) && tcb.detail,
+    ...alarms,
+  ].filter(text => typeof text === "string");
+}
+
+/** @param {State} state @returns {Health} */
+export function assess(state) {
+  const { status, lab, unreachableSince, statuses } = state;
+  if (unreachableSince) {
+    const who = lab ? "synod up" : status ? `Node ${status.token_id}` : "This node";
+    const detail = "The data below is out of date. The console reconnects by itself.";
+    return health("unreachable", `${who} has been unreachable since ${time(unreachableSince)}.`, detail);
+  }
+  if (lab && !statuses.size) return health("unavailable", "No node is running.", "Start or resume a majority of the nodes.");
+  if (!status) return health("starting", "Connecting…", "");
+  const [node, summary] = [`node ${status.token_id}`, shortHex(capital(status.summary))];
+  const remedy = status.missing[0]?.remedy ?? "";
+  const detail = status.summary.includes(remedy) ? summary : `${summary} ${remedy}`;
+  if (status.rejected_by.length && status.phase !== "serving") {
+    const by = nodeList(status.rejected_by.map(rejection => rejection.token_id));
+    return health("rejected", `${capital(node)} is rejected by ${by}.`, "The Attestation view shows the check that failed.");
+  }
+  switch (status.phase) {
+    case "serving":
+      return assessServing(state, status);
+    case "waiting_for_majority":
+      return health("unavailable", `No quorum: ${lab ? "no node can" : `${node} cannot`} commit writes.`, detail.replace(/^No quorum: /, ""));
+    case "read_only":
+      return health("unavailable", `Writes are stalled at ${node}.`, detail);
+    case "fenced":
+      return health("unavailable", `${capital(node)} is fenced and is stopping.`, detail);
+    default:
+      return health("starting", `${capital(node)} is not serving yet.`, detail);
+  }
+}
+
+/** @param {State} state @param {Status} status */
+function assessServing({ members, lab }, status) {
+  /** @param {(member: Member) => boolean} test */
+  const those = test => members.filter(test).map(member => member.token_id);
+  /** @param {number[]} ids */
+  const are = ids => `${capital(nodeList(ids))} ${ids.length === 1 ? "is" : "are"}`;
+  const rejected = those(isRejected);
+  const silent = those(member => isSilent(member) && !isRejected(member));
+  const recovering = those(member => member.muted && !isRejected(member));
+  const leader = status.leader_token;
+  if (leader === null || silent.includes(leader)) {
+    return health("electing", "The cluster is electing a leader.", "Writes wait until the election ends.");
+  }
+  const up = members.length - silent.length - rejected.length;
+  const spare = up - those(member => !isSilent(member) && (member.muted || !member.seated)).length - status.required_votes;
+  const margin = spare > 0 ? `Writes commit, and can survive ${spare} more ${spare === 1 ? "failure" : "failures"}.` : "Writes commit, but one more failure would stop them.";
+  const rest = `${up} of ${members.length} members ${up === 1 ? "is" : "are"} up, and node ${leader} leads.`;
+  if (rejected.length) {
+    return health("rejected", `${are(rejected)} rejected; ${rest}`, `The Attestation view shows the check that failed. ${margin}`);
+  }
+  if (silent.length) {
+    const running = silent.every(id => lab?.nodes.some(node => node.id === id && node.state === "running"));
+    const how = running && lab?.partition ? "cut off" : "not responding";
+    return health("degraded", `${are(silent)} ${how}; ${rest}`, `${margin} A node that returns catches up by itself.`);
+  }
+  if (recovering.length) return health("starting", `${are(recovering)} catching up; ${rest}`, margin);
+  const all = `${members.length === 1 ? "The only member is" : `All ${members.length} members are`} up, and node ${leader} leads`;
+  const warning = warnings(status)[0] ?? status.missing[0]?.remedy;
+  if (warning) return health("degraded", `${all}, but node ${status.token_id} needs attention.`, warning);
+  return health("healthy", `${all}.`, margin.replace(" more ", " "));
+}
+
+/** Only the exact title VERIFIED counts as verified. @param {Evidence} evidence */
+export function trustOf({ standing, verdict }) {
+  if (standing === "unattested") return "UNATTESTED";
+  if (standing === "refused") return "REFUSED";
+  const word = /^(VERIFIED$|SIMULATED|UNATTESTED|REFUSED)/.exec(verdict.split(":")[0])?.[0];
+  return word && standing !== "pending" ? word : "PENDING";
+}
+
+/** The weakest verdict among the members that take part, and what it means. @param {Member[]} members */
+export function clusterTrust(members) {
+  const words = members.filter(member => !isRejected(member)).map(member => trustOf(member.evidence));
+  if (words.includes("UNATTESTED")) return ["UNATTESTED", "Nothing proves what these nodes run. Keys, quotes and credits prove nothing."];
+  if (words.includes("SIMULATED")) return ["SIMULATED", "No confidential hardware. Keys, quotes and credits prove nothing."];
+  if (words.length && words.every(word => word === "VERIFIED")) {
+    return ["VERIFIED", "By this node's checks, every admitted member runs allowed code on genuine hardware."];
+  }
+  return ["NOT VERIFIED", "Some evidence has not been verified yet."];
+}

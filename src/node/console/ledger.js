@@ -1,0 +1,161 @@
+// The Ledger view: the trade form, balances, open offers and the history of writes.
+
+import { IN_LAB, Writer, at, post } from "./api.js";
+import { byId, field, html, onClick, report, show } from "./dom.js";
+import { capital, number, plural, time, tradeSentence } from "./format.js";
+import { parseAmount, parsePartner, parsePrice } from "./input.js";
+import { refresh } from "./poll.js";
+import { reportFailure } from "./session.js";
+import { ROWS_MAX, state } from "./state.js";
+
+/** @import { Child } from "./dom.js" */
+/** @import { Increment, Trade } from "./types.js" */
+
+const writer = new Writer();
+/** The id of the last offer from the form, until its outcome has been shown. */
+let awaited = "";
+
+/** Parses a field, and marks it if that fails. @template T @param {string} id @param {(text: string) => T} parse */
+function read(id, parse) {
+  try {
+    return parse(field(id).value);
+  } catch (error) {
+    field(id).ariaInvalid = "true";
+    field(id).focus();
+    throw error;
+  }
+}
+
+function readForm() {
+  for (const input of byId("trade").querySelectorAll("input")) input.ariaInvalid = null;
+  try {
+    return {
+      type: field("side").value,
+      amount: read("amount", parseAmount),
+      with: read("with", text => parsePartner(text, state.members, state.home)),
+      price: read("price", parsePrice),
+      note: field("note").value.trim() || undefined,
+      // The counterparty may take long to answer, and a waiting request would hold a connection.
+      wait: false,
+    };
+  } catch (error) {
+    report("traded", "bad", /** @type {Error} */ (error).message);
+    return null;
+  }
+}
+
+async function offer() {
+  if (writer.busy) return;
+  awaited = "";
+  const body = readForm();
+  if (!body) return;
+  report("traded", "neutral", "Sending the offer…");
+  try {
+    const { trade } = await writer.send(at(state.home, "/trades"), body, JSON.stringify([state.home, body]));
+    awaited = trade.id;
+    report("traded", "neutral", `Offer ${trade.id} is waiting for node ${trade.with}.`);
+    refresh();
+  } catch (error) {
+    reportFailure("traded", error);
+  }
+}
+
+/** @param {DOMStringMap} button */
+async function answer({ node, trade, action }) {
+  try {
+    const { message } = await post(at(Number(node), `/trades/${trade}/${action}`));
+    report("answered", "ok", capital(message));
+    refresh();
+  } catch (error) {
+    reportFailure("answered", error);
+  }
+}
+
+export function init() {
+  byId("trade").addEventListener("submit", event => {
+    event.preventDefault();
+    void offer();
+  });
+  onClick(byId("open"), "button", answer);
+}
+
+/** @param {Trade} trade */
+function offerRow(trade) {
+  /** @param {string} action @param {number} node */
+  const button = (action, node) =>
+    html(
+      "button",
+      { type: "button", class: action === "accept" && "primary", "data-key": action, "data-action": action, "data-node": node, "data-trade": trade.id },
+      capital(action),
+    );
+  const cancellable = trade.status === "open" && (trade.proposer === state.home || IN_LAB);
+  const stage = trade.status === "open" ? `waiting for node ${trade.with}` : "accepted, waiting for the commit";
+  return html(
+    "li",
+    { "data-key": trade.id },
+    html("div", {}, html("b", {}, tradeSentence(trade)), html("small", {}, trade.note && html("q", {}, html("bdi", {}, trade.note)), ` ${trade.id} · ${stage}`)),
+    html("div", { class: "actions" }, trade.asks_you && button("accept", trade.with), trade.asks_you && button("reject", trade.with), cancellable && button("cancel", trade.proposer)),
+  );
+}
+
+/** @param {Trade | Increment} write @param {Child[]} cells Operation, amount, price, note and result. */
+function historyRow({ index, timestamp }, ...[operation, amount, price, note, result]) {
+  return html(
+    "tr",
+    {},
+    html("td", { class: "minor" }, number(index ?? 0)),
+    html("td", { class: "minor" }, time((timestamp ?? 0) * 1000)),
+    html("td", {}, operation),
+    html("td", { class: "number" }, amount),
+    html("td", { class: "number" }, price),
+    html("td", {}, html("bdi", {}, note)),
+    html("td", {}, result),
+  );
+}
+
+/** @param {Trade} trade */
+function tradeRow(trade) {
+  const pill = html("span", { class: `pill ${trade.status === "settled" ? "ok" : "warn"}` }, trade.status);
+  const result = html("span", {}, pill, trade.reason && html("small", {}, ` ${trade.reason}`));
+  return historyRow(trade, `Node ${trade.payer} → node ${trade.payee}`, plural(trade.amount, "credit"), trade.price, trade.note, result);
+}
+
+/** @param {Increment} increment */
+function incrementRow(increment) {
+  const leader = state.members.find(member => member.wallet_address === increment.leader);
+  const result = html("small", {}, `now ${number(increment.new_value)}`, leader && `, led by node ${leader.token_id}`);
+  return historyRow(increment, "Counter", `+${number(increment.count)}`, "", "", result);
+}
+
+function renderBalances() {
+  const { balances = [], total = 0, total_wh: found, issued_wh: issued } = state.balances ?? {};
+  const largest = Math.max(...balances.map(account => account.balance)) || 1;
+  const rows = balances.map(({ token_id: id, balance }) =>
+    html(
+      "li",
+      { class: id === state.home && "own" },
+      html("span", {}, `Node ${id}`),
+      html("i", { style: `--share: ${balance / largest}` }),
+      html("b", {}, number(balance)),
+    ),
+  );
+  show("balances", ...rows);
+  if (found === issued) report("sum", "neutral", state.balances ? `${plural(total, "credit")}, as issued` : "");
+  else report("sum", "bad", `Wrong total: ${found} Wh, but ${issued} Wh were issued`);
+}
+
+export function render() {
+  const partners = state.members.filter(member => member.token_id !== state.home);
+  show("trader", state.home > 0 && `as node ${state.home}`);
+  show("partners", ...partners.map(member => html("option", { value: `node ${member.token_id}` })));
+  field("with").placeholder = partners.length ? `node ${partners[0].token_id}` : "";
+  renderBalances();
+  show("open", ...state.offers.map(offerRow));
+  const writes = [...state.trades, ...state.increments].toSorted((a, b) => (b.index ?? 0) - (a.index ?? 0));
+  show("history", ...writes.slice(0, ROWS_MAX).map(write => ("id" in write ? tradeRow(write) : incrementRow(write))));
+  const decided = state.trades.find(trade => trade.id === awaited);
+  if (decided) {
+    report("traded", decided.status === "settled" ? "ok" : "bad", tradeSentence(decided));
+    awaited = "";
+  }
+}

@@ -1,0 +1,93 @@
+// Starts the console, and draws what all views share: navigation, the attestation strip and the health banner.
+
+import { IN_LAB, post } from "./api.js";
+import * as attestation from "./attestation.js";
+import * as dom from "./dom.js";
+import { assess, clusterTrust } from "./health.js";
+import * as ledger from "./ledger.js";
+import * as overview from "./overview.js";
+import { refresh, startPolling } from "./poll.js";
+import { initSession, renderSession } from "./session.js";
+import { onChange, state } from "./state.js";
+import * as timeline from "./timeline.js";
+
+const { byId, field, html, show } = dom;
+const VIEWS = new Map(Object.entries({ overview, timeline, attestation, ledger }));
+const EXPERIMENTS = "/lab/experiments.js";
+const FAVICON_COLOURS = { ok: "1a9b57", warn: "e8a013", bad: "d92d32", info: "4666f0", rejected: "9340d9", neutral: "7a8194" };
+
+/** What the experiment controls of `synod up` get from the console. */
+export const host = { dom, state, post, refresh, onChange };
+
+/** A member chooses its own address, so only a plain web origin becomes a link. @param {[number, string]} member */
+function consoleLink([id, address]) {
+  const url = address.includes("://") ? address : `http://${address}`;
+  if (id === state.status?.token_id || !/^https?:\/\//.test(url) || !URL.canParse(url)) return null;
+  const { origin, host: name } = new URL(url);
+  return html("a", { href: `${origin}/`, rel: "noreferrer" }, `Open node ${id} (${name})`);
+}
+
+function renderHealth() {
+  const { name, tone, icon, sentence, detail } = assess(state);
+  byId("health").className = tone;
+  document.body.dataset.health = name;
+  byId("health-icon").setAttribute("href", `#i-${icon}`);
+  show("sentence", sentence);
+  show("remedy", detail, ...(name === "unreachable" && !IN_LAB ? [...state.addresses].map(consoleLink) : []));
+  const dot = `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 8 8"><circle cx="4" cy="4" r="3.5" fill="#${FAVICON_COLOURS[tone]}"/></svg>`;
+  const favicon = `data:image/svg+xml,${encodeURIComponent(dot)}`;
+  if (byId("favicon").getAttribute("href") !== favicon) byId("favicon").setAttribute("href", favicon);
+  const [word, meaning] = clusterTrust(state.members);
+  byId("trust").dataset.trust = word;
+  show("trust", html("b", {}, word), " ", html("span", {}, meaning));
+  document.title = `${word} · ${name} · Synod${state.home && !IN_LAB ? ` node ${state.home}` : ""}`;
+}
+
+function renderHome() {
+  if (!state.lab) return show("who", state.home > 0 && `Node ${state.home}`);
+  const options = state.lab.nodes.map(({ id }) => html("option", { value: id, disabled: !state.statuses.has(id) }, `Act as node ${id}`));
+  show("home", ...options);
+  byId("home").hidden = false;
+  field("home").value = String(state.statuses.has(state.selected) ? state.selected : state.home);
+}
+
+function render() {
+  const current = VIEWS.has(location.hash.slice(1)) ? location.hash.slice(1) : "overview";
+  for (const link of document.querySelectorAll("nav a")) {
+    link.ariaCurrent = link.getAttribute("href") === `#${current}` ? "page" : null;
+  }
+  for (const name of VIEWS.keys()) byId(`view-${name}`).hidden = name !== current;
+  renderHealth();
+  renderHome();
+  renderSession();
+  VIEWS.get(current)?.render();
+}
+
+function initTheme() {
+  const root = document.documentElement;
+  // A browser that blocks site data throws on any access to localStorage. The choice then lasts until a reload.
+  /** @param {() => void} access */
+  const withStorage = access => Promise.resolve().then(access).catch(() => {});
+  void withStorage(() => (root.dataset.theme = localStorage.getItem("theme") ?? ""));
+  byId("theme").addEventListener("click", () => {
+    const system = matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light";
+    const wanted = (root.dataset.theme || system) === "dark" ? "light" : "dark";
+    const theme = wanted === system ? "" : wanted;
+    root.dataset.theme = theme;
+    void withStorage(() => localStorage.setItem("theme", theme));
+  });
+}
+
+initTheme();
+initSession();
+for (const view of VIEWS.values()) view.init();
+byId("home").addEventListener("change", () => {
+  state.selected = Number(field("home").value);
+  refresh();
+});
+addEventListener("hashchange", render);
+addEventListener("resize", render);
+onChange(render);
+render();
+startPolling();
+if (IN_LAB) (await import(EXPERIMENTS)).mount(host);

@@ -1,0 +1,209 @@
+// Keeps the state current. Three loops poll the cluster, the ledger and the trace. The event stream of the home node
+// wakes them, so a change shows at once.
+
+import { ApiError, IN_LAB, at, forEachLimited, get, hasToken, ignoreFailure, repeat, setToken } from "./api.js";
+import { EventStream } from "./events.js";
+import { memberProblem } from "./health.js";
+import { CHART_WINDOW_MS, ROWS_MAX, TRACE_EVENTS_MAX, changed, prepend, state } from "./state.js";
+
+/** @import { Member, Sample, Status, Trade, TraceRecord } from "./types.js" */
+
+const POLL_MS = 1000;
+/** Well within the lease that keeps a node recording. */
+const TRACE_POLL_MS = 500;
+const SAMPLE_MS = 950;
+const READABLE_PHASES = new Set(["serving", "read_only", "waiting_for_majority"]);
+
+const stream = new EventStream();
+/** @type {(() => void)[]} */
+let wakers = [];
+
+/** Polls now instead of at the next interval. */
+export const refresh = () => wakers.forEach(wake => wake());
+
+/** Call after the token has changed. */
+export function reconnect() {
+  state.locked = false;
+  stream.close();
+  refresh();
+}
+
+export function signOut() {
+  setToken("");
+  Object.assign(state, { balances: null, offers: [], trades: [], increments: [], lines: [], trace: [] });
+  ledger.node = 0;
+  reconnect();
+  changed();
+}
+
+export function startPolling() {
+  wakers = [
+    repeat(POLL_MS, () => pollCluster().finally(changed)),
+    repeat(POLL_MS, () => pollLedger().catch(noteLock).finally(changed)),
+    repeat(TRACE_POLL_MS, pollTraces),
+    repeat(POLL_MS, followEvents),
+  ];
+  // A stream holds one of the browser's six connections to the server, which all tabs share.
+  document.addEventListener("visibilitychange", () => (document.hidden ? stream.close() : refresh()));
+}
+
+/** @param {unknown} error */
+function noteLock(error) {
+  if (error instanceof ApiError && error.status === 401) state.locked = true;
+  ignoreFailure(error);
+}
+
+async function pollCluster() {
+  try {
+    const statuses = await fetchStatuses();
+    const home = statuses.has(state.selected) ? state.selected : Math.min(...statuses.keys());
+    const leaders = [...statuses.values()].filter(status => status.takes_writes);
+    const observer = leaders.toSorted((a, b) => b.term - a.term)[0] ?? statuses.get(home);
+    if (observer) observe(observer, (await get(at(observer.token_id, "/members"))).members);
+    Object.assign(state, { statuses, unreachableSince: null });
+    if (observer && home !== state.home) {
+      Object.assign(state, { home, lines: [] });
+      reconnect();
+    }
+    if (hasToken() && statuses.get(home)?.can_write === false) signOut();
+  } catch (error) {
+    // A gateway in front of a stopped node responds with 502 or 504. Under `synod up` the next poll asks another node.
+    const silent = IN_LAB ? [0] : [0, 502, 504];
+    if (error instanceof ApiError && silent.includes(error.status)) state.unreachableSince ??= Date.now();
+    throw error;
+  }
+}
+
+async function fetchStatuses() {
+  /** @type {Map<number, Status>} */
+  const statuses = new Map();
+  /** @param {Status} status */
+  const add = status => statuses.set(status.token_id, status);
+  if (!IN_LAB) return add(await get("/status"));
+  state.lab = await get("/lab");
+  const running = state.lab?.nodes.filter(node => node.state === "running") ?? [];
+  await forEachLimited(running, ({ id }) => get(at(id, "/status")).then(add, ignoreFailure));
+  return statuses;
+}
+
+/** The problem last reported for each member. @type {Map<number, string | undefined>} */
+let problems = new Map();
+
+/** @param {Status} status @param {Member[]} members */
+function observe(status, members) {
+  const [before, now] = [state.status?.log.log_id, status.log.log_id];
+  // Another cluster has taken over this address.
+  if (before && now && before !== now) location.reload();
+  const known = problems;
+  problems = new Map();
+  for (const member of members) {
+    const [id, problem] = [member.token_id, memberProblem(member)];
+    // A node is no witness of its own recovery: a member that is cut off still sees itself as up.
+    const unknown = member.state === "UNKNOWN" || (member.state === "SELF" && !status.takes_writes);
+    problems.set(id, unknown && !problem ? known.get(id) : problem?.text);
+    if (problems.get(id) === known.get(id)) continue;
+    const { tone, text } = problem ?? { tone: "ok", text: "is back" };
+    state.failures = prepend(state.failures, [{ time: Date.now(), tone, text: `Node ${id} ${text}` }]);
+  }
+  const addresses = new Map(members.map(({ token_id: id, http }) => [id, http ?? state.addresses.get(id) ?? ""]));
+  Object.assign(state, { status, members, addresses });
+  const { count, total_us } = status.commit_latency;
+  const delta = commits.advance(status.token_id, [count, total_us]);
+  if (delta?.values[0]) state.latencies = addSample(state.latencies, delta.values[1] / delta.values[0] / 1000);
+}
+
+/** Turns running totals into differences between samples. */
+class Totals {
+  #last = { node: 0, time: 0, values: [0] };
+
+  /** Returns null if it is too early, or the totals are of another node or process. @param {number} node @param {number[]} totals */
+  advance(node, totals) {
+    const [last, time] = [this.#last, performance.now()];
+    if (node === last.node && time - last.time < SAMPLE_MS) return null;
+    this.#last = { node, time, values: totals };
+    const values = totals.map((total, index) => total - last.values[index]);
+    return node === last.node && values.every(value => value >= 0) ? { values, ms: time - last.time } : null;
+  }
+}
+
+const [commits, writes] = [new Totals(), new Totals()];
+
+/** @param {Sample[]} samples @param {number} value */
+function addSample(samples, value) {
+  const time = Date.now();
+  return [...samples.filter(sample => time - sample.time < CHART_WINDOW_MS), { time, value }];
+}
+
+/** How many trades and increments have been read, and from which node. */
+const ledger = { node: 0, trades: 0, increments: 0 };
+
+/** Reads the items from position `from`, or only the newest if there are too many. @param {string} url @param {number} from @param {string} total */
+async function newest(url, from, total) {
+  /** @param {number} start */
+  const page = start => get(`${url}?consistency=local&from=${start}&limit=${ROWS_MAX}`);
+  const first = await page(from);
+  return first.next === null ? first : page(first[total] - ROWS_MAX);
+}
+
+async function pollLedger() {
+  const node = state.home;
+  const status = state.statuses.get(node);
+  if (state.locked || state.unreachableSince || !status || status.muted || !READABLE_PHASES.has(status.phase)) return;
+  const resumes = ledger.node === node;
+  const balances = await get(at(node, "/balances?consistency=local"));
+  const trades = await newest(at(node, "/trades"), resumes ? ledger.trades : 0, "total_trades");
+  const log = await newest(at(node, "/log"), resumes ? ledger.increments : 0, "total_operations");
+  const offers = IN_LAB ? await withAnswerers(trades.open, node) : trades.open;
+  // The user signed out meanwhile.
+  if (resumes && ledger.node !== node) return;
+  Object.assign(state, {
+    balances,
+    offers: offers.slice(0, ROWS_MAX),
+    trades: prepend(resumes ? state.trades : [], trades.trades),
+    increments: prepend(resumes ? state.increments : [], log.operations),
+  });
+  Object.assign(ledger, { node, trades: trades.next ?? trades.total_trades, increments: log.next ?? log.total_operations });
+  const delta = writes.advance(node, [trades.total_trades + log.total_operations]);
+  if (delta) state.writeRates = addSample(state.writeRates, (delta.values[0] * 1000) / delta.ms);
+}
+
+/** Under `synod up` the user answers for every node, so ask each counterparty what it waits for. @param {Trade[]} offers @param {number} home */
+async function withAnswerers(offers, home) {
+  const asking = new Set();
+  for (const node of new Set(offers.map(offer => offer.with))) {
+    if (node === home || !state.statuses.has(node)) continue;
+    const page = await get(at(node, "/trades?consistency=local&limit=1")).catch(ignoreFailure);
+    for (const offer of page?.open ?? []) if (offer.asks_you) asking.add(offer.id);
+  }
+  return offers.map(offer => ({ ...offer, asks_you: offer.asks_you || asking.has(offer.id) }));
+}
+
+/** The `after` of the next request to each node. @type {Map<number, number>} */
+const cursors = new Map();
+
+async function pollTraces() {
+  // A console in a background tab does not keep a production node recording.
+  if (state.locked || state.unreachableSince || (document.hidden && !IN_LAB)) return;
+  const added = /** @type {typeof state.trace} */ ([]);
+  await forEachLimited([...state.statuses.keys()], async node => {
+    const after = cursors.get(node);
+    const page = await get(at(node, after ? `/trace?after=${after}` : "/trace")).catch(noteLock);
+    if (!page) return;
+    cursors.set(node, page.next);
+    /** @type {TraceRecord[]} */
+    const records = page.records;
+    if (page.missed) records.unshift({ event: "missed", time_us: (records[0]?.time_us ?? page.next) - 0.5 });
+    added.push(...records.map(record => ({ ...record, node, key: `${node}@${record.time_us}` })));
+  });
+  if (!added.length) return;
+  state.trace = [...state.trace, ...added].toSorted((a, b) => a.time_us - b.time_us).slice(-TRACE_EVENTS_MAX);
+  changed();
+}
+
+async function followEvents() {
+  if (state.locked || state.unreachableSince || document.hidden || !state.statuses.has(state.home)) return;
+  await stream.follow(at(state.home, "/events"), (name, data) => {
+    if (name === "line") state.lines = prepend(state.lines, [{ time: Date.now(), text: JSON.parse(data).text }]);
+    refresh();
+  });
+}

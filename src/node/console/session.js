@@ -1,0 +1,53 @@
+// Sign-in with the API token, and what the user is told when a write fails.
+
+import { ApiError, at, get, hasToken, isUndecided, setToken } from "./api.js";
+import { byId, field, report, show } from "./dom.js";
+import { parseToken } from "./input.js";
+import { reconnect, signOut } from "./poll.js";
+import { state } from "./state.js";
+
+const dialog = /** @type {HTMLDialogElement} */ (byId("sign-in"));
+
+function openDialog() {
+  byId("plaintext").hidden = isSecureContext;
+  show("token-error");
+  if (!dialog.open) dialog.showModal();
+}
+
+async function signIn() {
+  const token = parseToken(field("token").value);
+  const status = await get(at(state.home, "/status"), { Authorization: `Bearer ${token}` });
+  if (!status.can_write) throw new Error("This is not the node's API token.");
+  setToken(token);
+  dialog.close();
+  reconnect();
+}
+
+export function initSession() {
+  byId("session").addEventListener("click", () => (hasToken() ? signOut() : openDialog()));
+  byId("token-cancel").addEventListener("click", () => dialog.close());
+  dialog.addEventListener("close", () => (field("token").value = ""));
+  byId("token-form").addEventListener("submit", event => {
+    event.preventDefault();
+    signIn().catch(error => show("token-error", error.message));
+  });
+}
+
+export function renderSession() {
+  byId("session").hidden = !hasToken() && state.statuses.get(state.home)?.can_write !== false;
+  show("session", hasToken() ? "Sign out" : "Sign in");
+  document.body.classList.toggle("locked", state.locked);
+}
+
+/** @param {string} output The id of the element for the message. @param {unknown} error */
+export function reportFailure(output, error) {
+  if (!(error instanceof ApiError)) throw error;
+  if (error.status === 401) {
+    report(output, "bad", "Sign in, then try again.");
+    openDialog();
+  } else if (isUndecided(error)) {
+    report(output, "warn", `The outcome is unknown. Try again: it takes effect only once. ${error.message}`);
+  } else {
+    report(output, "bad", error.message);
+  }
+}
