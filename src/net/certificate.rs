@@ -1,5 +1,5 @@
-//! TLS on the API's port. The certificate is the operator's, from files that somebody renews, or this boot's own, whose key every quote of this node is
-//! bound to: whoever has verified the evidence pins that key (`tls_spki`) and needs no authority. Links have a TLS of their own (`crate::tls`).
+//! The TLS certificate of the HTTP API: either the operator's PEM files, which are reloaded when they change, or this
+//! boot's own certificate. Every quote binds the latter's key, so a client can pin it (`tls_spki`) without a CA.
 
 use crate::tls::{TlsFault, TlsIdentity};
 use rustls::ServerConfig;
@@ -17,7 +17,7 @@ const ALPN: &[u8] = b"http/1.1";
 /// Longest file that is read.
 const FILE_LEN_MAX: u64 = 64 * 1024;
 /// A renewed certificate is shown within this time, without a restart, which would cost a registration.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
+const RELOAD_EVERY: Duration = Duration::from_secs(60);
 
 /// Whose certificate the API shows.
 #[derive(Clone, Debug)]
@@ -33,12 +33,11 @@ pub enum Certificate {
 pub struct CertificateFiles {
     chain: PathBuf,
     key: PathBuf,
-    pair: Pair,
+    loaded: Loaded,
 }
 
-/// What stood in them.
 #[derive(Clone, Debug)]
-struct Pair {
+struct Loaded {
     /// SHA-256 over both texts: the key is kept nowhere but in `tls`.
     digest: [u8; 32],
     tls: Arc<ServerConfig>,
@@ -62,8 +61,8 @@ impl Certificate {
             Self::Own => return Ok(Certificates(watch::channel(own.serving(ALPN)?).1)),
             Self::Files(files) => files.clone(),
         };
-        let (sender, shown) = watch::channel(Arc::clone(&files.pair.tls));
-        tokio::spawn(files.follow(sender, LOOK_EVERY));
+        let (sender, shown) = watch::channel(Arc::clone(&files.loaded.tls));
+        tokio::spawn(files.reload(sender, RELOAD_EVERY));
         Ok(Certificates(shown))
     }
 }
@@ -71,34 +70,34 @@ impl Certificate {
 impl CertificateFiles {
     /// Both, if they fit together; else what is wrong, in words.
     pub fn open(chain: PathBuf, key: PathBuf) -> Result<Self, String> {
-        let pair = Pair::of(&chain, &key)?;
-        Ok(Self { chain, key, pair })
+        let loaded = Loaded::read(&chain, &key)?;
+        Ok(Self { chain, key, loaded })
     }
 
-    async fn follow(self, shown: watch::Sender<Arc<ServerConfig>>, every: Duration) {
-        let Self { chain, key, pair } = self;
-        let (mut digest, mut said) = (pair.digest, String::new());
+    async fn reload(self, shown: watch::Sender<Arc<ServerConfig>>, every: Duration) {
+        let Self { chain, key, loaded } = self;
+        let (mut digest, mut last_error) = (loaded.digest, String::new());
         loop {
             tokio::select! {
                 () = tokio::time::sleep(every) => {}
                 () = shown.closed() => return,
             }
-            match Pair::of(&chain, &key) {
-                Ok(pair) if pair.digest == digest => {}
-                Ok(pair) => {
-                    digest = pair.digest;
-                    shown.send_replace(pair.tls);
+            match Loaded::read(&chain, &key) {
+                Ok(loaded) if loaded.digest == digest => {}
+                Ok(loaded) => {
+                    digest = loaded.digest;
+                    shown.send_replace(loaded.tls);
                     tracing::info!(
                         "loaded the renewed API certificate from {}",
                         chain.display()
                     );
                 }
                 // perhaps one of two files is new, and the other one will be
-                Err(why) if why != said => {
+                Err(why) if why != last_error => {
                     tracing::warn!(
                         "cannot reload the API certificate, keeping the current one: {why}"
                     );
-                    said = why;
+                    last_error = why;
                 }
                 Err(_) => {}
             }
@@ -106,9 +105,9 @@ impl CertificateFiles {
     }
 }
 
-impl Pair {
-    fn of(chain: &Path, key: &Path) -> Result<Self, String> {
-        let (chain_pem, key_pem) = (bytes(chain)?, bytes(key)?);
+impl Loaded {
+    fn read(chain: &Path, key: &Path) -> Result<Self, String> {
+        let (chain_pem, key_pem) = (read_pem(chain)?, read_pem(key)?);
         let digest = Sha256::new()
             .chain_update(Sha256::digest(chain_pem.as_slice()))
             .chain_update(Sha256::digest(key_pem.as_slice()));
@@ -136,7 +135,7 @@ impl Pair {
     }
 }
 
-fn bytes(path: &Path) -> Result<zeroize::Zeroizing<Vec<u8>>, String> {
+fn read_pem(path: &Path) -> Result<zeroize::Zeroizing<Vec<u8>>, String> {
     let words = |why: std::io::Error| format!("{}: {why}", path.display());
     let len = std::fs::metadata(path).map_err(words)?.len();
     if len > FILE_LEN_MAX {
@@ -169,8 +168,8 @@ mod tests {
         std::fs::write(&chain, &first.0).unwrap();
         std::fs::write(&key, &first.1).unwrap();
         let files = CertificateFiles::open(chain.clone(), key.clone()).unwrap();
-        let (sender, mut shown) = watch::channel(Arc::clone(&files.pair.tls));
-        let following = tokio::spawn(files.follow(sender, Duration::from_millis(1)));
+        let (sender, mut shown) = watch::channel(Arc::clone(&files.loaded.tls));
+        let following = tokio::spawn(files.reload(sender, Duration::from_millis(1)));
         std::fs::write(&chain, &second.0).unwrap();
         let why = CertificateFiles::open(chain.clone(), key.clone()).unwrap_err();
         assert!(why.contains("key.pem"), "{why}");

@@ -1,11 +1,10 @@
-//! Where a member's link is reached: an address, or a name at a gateway that forwards TLS by its server name.
+//! Link endpoints: an IP address, or a name at a gateway that routes TLS by server name (SNI).
 //!
-//! dstack's gateway has one address for all its guests. It reads the name in the first bytes of a TLS connection and passes
-//! everything on, unopened, to `<instance id>-<port>s.<domain>` (dstack's usage guide; the `s` says "do not terminate").
+//! dstack's gateway passes connections for `<instance id>-<port>s.<domain>` to that guest without terminating TLS.
 //!
-//! An endpoint on chain is written by whoever holds an NFT. Addresses are dialled if they are one host's, private ones
-//! too, since clusters live on LANs; all that leaves is a TLS hello. Names are dialled only if they are a guest's at a gateway that our own
-//! configuration lists.
+//! Any NFT holder can write an endpoint on chain, so endpoints are checked before they are dialled. An address must be
+//! unicast. It may be private, because clusters run on LANs and only a TLS hello is sent. A name must be that of a guest
+//! at a gateway in this node's configuration.
 
 mod api_url;
 

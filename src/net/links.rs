@@ -1,64 +1,65 @@
-//! Links between members: mutual TLS, then one hello in each direction, then messages. Until both hellos have
-//! verified nothing else is read, so whoever reaches [`LinkService`] is a registered member in
-//! its current incarnation, on this very TLS session, and one whose evidence we have admitted. Evidence itself is fetched
-//! the same way, by a connection that carries nothing else ([`Links::evidence`]): any registered member may ask for it.
+//! TLS links between members, which carry requests, responses and frames.
+//!
+//! A connection starts with mutual TLS and one signed hello in each direction, and nothing else is read before both
+//! verify. So [`LinkService`] hears only from admitted members in their current incarnation, on this TLS session.
+//! Evidence and rejection notices use connections of their own, which any registered member may open.
 //!
 //! ```text
 //! dialler                                acceptor
-//!    | ---- TLS 1.3, both certificates ---- |   handshake: who shows a key holds it, and it is the pinned one
-//!    | -- hello {me, you, key, session} --> |   links/handshake: or two bytes back, 0 and the reason
-//!    | -- 1 link, 2 or 3 evidence --------> |   unattested? two bytes back as well
-//!    |    or 4 and a rejection notice       |   links/rejections; a node without notices refuses the hello
-//!    | <-- hello {me, you, key, session} -- |   evidence: then {length u32, document}, and the end
-//!    | -- request 1, request 2, frame --->  |   links/pipe: {length u32, id u64, kind u8, body}
+//!    | ---- TLS 1.3, both certificates ---- |   each side holds its key, and it is the pinned one
+//!    | -- hello {me, you, key, session} --> |   a refusal is two bytes: 0 and the reason
+//!    | -- 1 link, 2 or 3 evidence --------> |   a link is refused unless the dialler is admitted
+//!    |    or 4 and a rejection notice       |   a node that does not know notices refuses the hello
+//!    | <-- hello {me, you, key, session} -- |   for evidence: then {length u32, document}, and the end
+//!    | -- request 1, request 2, frame --->  |   {length u32, id u64, kind u8, body}
 //!    | <---------- answer 2, answer 1 ----- |
 //! ```
-//! One link per peer in each direction, dialled on demand: the dialler asks, the acceptor answers. A link ends
-//! with the incarnation of either side. What a request means is none of this file's business.
+//! Each pair has one link in each direction, dialled on demand. It ends with the incarnation of either side.
 
 mod accept;
+mod connection;
 mod dial;
-mod doubt;
-mod greetings;
+mod error;
 mod handshake;
-mod pipe;
+mod mismatch;
+mod pending;
+mod refusal;
 mod rejections;
+mod socket;
 mod stats;
 
 pub use accept::LinkListener;
+pub use error::LinkError;
 pub use rejections::Notice;
 pub use stats::LinkStats;
 
 use crate::endpoint::Endpoint;
 use crate::lock;
 use crate::quota::Quota;
-use crate::tls::{PinDiffers, TlsFault, TlsIdentity};
+use crate::tls::TlsIdentity;
+use connection::Connection;
 use futures_util::future::BoxFuture;
-use pipe::Pipe;
 use rejections::Rejections;
-use stats::Counts;
+use stats::Counters;
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
-use synod_wire::hello::HelloRefused;
 use synod_wire::{ClusterId, Hash, Incarnation, SessionKey, Token};
 use tokio::sync::watch;
 
 /// Deadline for a TCP connection, and again for TLS and both hellos. The dialler adds the round trips that it measured.
 pub const HANDSHAKE_MAX: Duration = Duration::from_secs(2);
-/// An evidence document takes no longer, hellos included, which have [`HANDSHAKE_MAX`] of it; a quote that is taken for it is slow on some hardware.
+/// Deadline for fetching evidence, including the handshake. Taking a quote is slow on some hardware.
 pub const EVIDENCE_WITHIN: Duration = Duration::from_secs(15);
-/// Documents that are being handed over at one time.
+/// Concurrent evidence transfers.
 const EVIDENCE_AT_ONCE: usize = 16;
-/// Those of one member: a redial after a loss that only it noticed.
+/// The same for one member, which may redial after a loss that only it noticed.
 const EVIDENCE_PER_MEMBER: usize = 2;
-/// Strangers that are being shaken hands with at one time.
+/// Concurrent incoming handshakes.
 pub const HANDSHAKES_MAX: usize = 32;
-/// Those of one address (IPv6: of one /64). A handshake of somebody honest takes milliseconds, and whoever has to make room
-/// dials again.
+/// The same for one IPv4 address or IPv6 /64. An honest handshake takes milliseconds, and an evicted peer redials.
 pub const HANDSHAKES_PER_ADDRESS: usize = 8;
-/// Those of an address that stands for many members: this very machine, or the gateway before it. Still not all.
+/// The same for an address that many members share: loopback, or the gateway.
 pub const HANDSHAKES_PER_SHARED_ADDRESS: usize = 24;
 /// Longest body of a message.
 pub const BODY_LEN_MAX: usize = 4 << 20;
@@ -68,14 +69,10 @@ pub const IN_FLIGHT_MAX: usize = 256;
 pub const INCOMING_PER_PEER_MAX: usize = 2;
 /// A link without a message for so long is closed; the next call dials again.
 pub const IDLE_MAX: Duration = Duration::from_secs(60);
-/// What the other machine has not taken by then ends a link. Frames have no answers that could be missed, and a path that forgot a connection would swallow them
-/// for as long as [`IDLE_MAX`]: a member whose word over its link is wanted is believed without one for half of that (`beats`).
-#[cfg(target_os = "linux")]
-const UNTAKEN_MAX: Duration = Duration::from_secs(10);
 /// Links of ended incarnations are looked for this often.
 const PRUNE_EVERY: Duration = Duration::from_millis(250);
 
-/// Who we are on every link.
+/// This node's identity on every link.
 #[derive(Clone, Copy, Debug)]
 pub struct LinkSettings {
     /// Which cluster.
@@ -88,7 +85,7 @@ pub struct LinkSettings {
     pub behind_gateway: bool,
 }
 
-/// Who is at the other end; verified.
+/// The verified member at the other end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LinkPeer {
     /// Its token.
@@ -97,7 +94,7 @@ pub struct LinkPeer {
     pub incarnation: Incarnation,
 }
 
-/// What the links look up.
+/// The peer directory, as the links need it.
 pub trait PeerResolver: synod_wire::seal::Sessions + Send + Sync + 'static {
     /// Where this member's link listens.
     fn endpoint(&self, token: Token) -> Option<Endpoint>;
@@ -105,8 +102,7 @@ pub trait PeerResolver: synod_wire::seal::Sessions + Send + Sync + 'static {
     fn log_id(&self) -> Option<Hash>;
     /// Does this member's evidence hold now? Without it there is no link in either direction.
     fn admitted(&self, peer: LinkPeer) -> bool;
-    /// Our own evidence, for whoever asks before he admits us, or in order to go on admitting us. Any registered member
-    /// may be `peer`, admitted or not.
+    /// This node's evidence. `peer` is a registered member, admitted or not.
     fn evidence(&self, peer: LinkPeer, wanted: Wanted) -> BoxFuture<'static, Option<Vec<u8>>>;
 }
 
@@ -119,7 +115,7 @@ pub enum Wanted {
     Fresh([u8; 32]),
 }
 
-/// What a member answered when it was asked for its evidence. Its bytes are not believed; the key is this connection's.
+/// A member's evidence document, not yet verified.
 pub struct Fetched {
     /// The document.
     pub document: Vec<u8>,
@@ -127,7 +123,7 @@ pub struct Fetched {
     pub spki: Hash,
 }
 
-/// What the links carry to.
+/// Handles what arrives on links.
 pub trait LinkService: Send + Sync + 'static {
     /// Answer a request; after 60 s nobody waits any more.
     fn answer(&self, from: LinkPeer, request: Vec<u8>) -> BoxFuture<'static, Vec<u8>>;
@@ -135,136 +131,6 @@ pub trait LinkService: Send + Sync + 'static {
     fn frame(&self, from: LinkPeer, bytes: Vec<u8>);
     /// A link ended, and this member's machine says that nobody listens at its port; must not block.
     fn refused(&self, peer: LinkPeer);
-}
-
-/// Why a call got no answer.
-#[derive(Debug, thiserror::Error)]
-pub enum LinkError {
-    /// The port.
-    #[error(
-        "cannot listen for peer connections on {address}: {why}. Stop the process that uses the port (possibly \
-         another copy of this node), or set --link-port"
-    )]
-    Bind {
-        /// Which.
-        address: SocketAddr,
-        /// What the system says.
-        why: std::io::Error,
-    },
-    /// No random numbers, most likely.
-    #[error(transparent)]
-    Tls(#[from] TlsFault),
-    /// The contract does not list it.
-    #[error("token {token} is not a registered member")]
-    NotAMember {
-        /// Whom we meant.
-        token: Token,
-    },
-    /// Its evidence is not admitted.
-    #[error(
-        "token {token} is not admitted because its evidence has not passed verification; see GET /members"
-    )]
-    NotAdmitted {
-        /// Whom we meant.
-        token: Token,
-    },
-    /// It does not hold this document (yet), or cannot take a quote now.
-    #[error("token {token} at {endpoint} cannot provide the requested evidence now ({wanted:?})")]
-    NoEvidence {
-        /// Whom we meant.
-        token: Token,
-        /// Where.
-        endpoint: Endpoint,
-        /// Asked for.
-        wanted: Wanted,
-    },
-    /// The contract lists no usable endpoint.
-    #[error(
-        "token {token} has no usable endpoint. Its owner must set an IP address, or a name under a --gateway \
-         domain, in the contract"
-    )]
-    NoAddress {
-        /// Whom we meant.
-        token: Token,
-    },
-    /// TCP or TLS did not come about.
-    #[error("token {token} at {endpoint}: {why}")]
-    Dial {
-        /// Whom we meant.
-        token: Token,
-        /// Where.
-        endpoint: Endpoint,
-        /// What the system or TLS says.
-        why: String,
-    },
-    /// Another key than this member's.
-    #[error("token {token} at {endpoint}: {why}")]
-    Pin {
-        /// Whom we meant.
-        token: Token,
-        /// Where.
-        endpoint: Endpoint,
-        /// Expected and found.
-        why: PinDiffers,
-    },
-    /// Who answered is not whom we meant.
-    #[error("token {token} at {endpoint}: {why}")]
-    Hello {
-        /// Whom we meant.
-        token: Token,
-        /// Where.
-        endpoint: Endpoint,
-        /// Expected and found.
-        why: HelloRefused,
-    },
-    /// It refused our hello.
-    #[error("token {token} at {endpoint} refused the handshake: {reason}; see that node's log")]
-    RefusedThere {
-        /// Whom we meant.
-        token: Token,
-        /// Where.
-        endpoint: Endpoint,
-        /// Label of the reason.
-        reason: &'static str,
-    },
-    /// Dialling failed a moment ago.
-    #[error("token {token}: next connection attempt in {wait_ms} ms; last error: {last}")]
-    BackOff {
-        /// Whom we meant.
-        token: Token,
-        /// How long.
-        wait_ms: u64,
-        /// The last failure.
-        last: String,
-    },
-    /// Our own message is longer than a link carries.
-    #[error("a message of {len} bytes exceeds the link limit of {BODY_LEN_MAX} bytes")]
-    TooLong {
-        /// Its length.
-        len: usize,
-    },
-    /// Too many requests wait.
-    #[error("token {token}: too many requests in flight (limit {IN_FLIGHT_MAX})")]
-    Busy {
-        /// Whom we meant.
-        token: Token,
-    },
-    /// The link ended under the call.
-    #[error("link with token {token} ended: {why}")]
-    Ended {
-        /// Whom we meant.
-        token: Token,
-        /// Why.
-        why: String,
-    },
-    /// The caller's own limit.
-    #[error("token {token} did not answer within {deadline_ms} ms")]
-    Deadline {
-        /// Whom we meant.
-        token: Token,
-        /// The limit.
-        deadline_ms: u64,
-    },
 }
 
 /// All links of this node. A clone is the same links.
@@ -276,70 +142,46 @@ struct Shared {
     settings: LinkSettings,
     session: Arc<SessionKey>,
     tls: TlsIdentity,
-    book: Arc<dyn PeerResolver>,
+    peers: Arc<dyn PeerResolver>,
     service: Arc<dyn LinkService>,
-    counts: Counts,
+    counters: Counters,
     /// Keys that verified hellos have named.
     pins: Mutex<BTreeMap<Token, (Incarnation, Hash)>>,
     slots: Mutex<BTreeMap<Token, dial::Slot>>,
-    pipes: Mutex<Vec<Arc<Pipe>>>,
-    /// Places for evidence that is being handed over.
-    handing_over: Arc<Quota<Token>>,
+    connections: Mutex<Vec<Arc<Connection>>>,
+    evidence_transfers: Arc<Quota<Token>>,
     rejections: Mutex<Rejections>,
     stop: watch::Sender<bool>,
 }
 
 impl Links {
-    /// Take the port, before registration: a port that is taken must not cost a transaction.
-    pub fn bind(address: SocketAddr) -> Result<LinkListener, LinkError> {
-        LinkListener::bind(address)
-    }
-
-    /// Ask a member; dials when there is no link.
+    /// Sends a request to a member and waits for its response. Dials if there is no link.
     pub async fn call(
         &self,
         to: Token,
         request: Vec<u8>,
         deadline: Duration,
     ) -> Result<Vec<u8>, LinkError> {
-        let asked = async {
-            let pipe = dial::link(&self.0, to).await?;
-            pipe.request(request).await
-        };
-        match tokio::time::timeout(deadline, asked).await {
-            Ok(outcome) => outcome,
-            Err(_) => {
-                dial::missed(&self.0, to);
-                let deadline_ms = u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX);
-                Err(LinkError::Deadline {
-                    token: to,
-                    deadline_ms,
-                })
-            }
+        let call = async { dial::link(&self.0, to).await?.request(request).await };
+        let outcome = within(deadline, to, call).await;
+        if matches!(outcome, Err(LinkError::Deadline { .. })) {
+            dial::close_if_silent(&self.0, to);
         }
+        outcome
     }
 
-    /// Send a frame where UDP does not go. Success says that it was queued, not that it arrived.
+    /// Queues a frame for a member that UDP does not reach. Success does not mean that it arrived.
     pub async fn frame(
         &self,
         to: Token,
         frame: Vec<u8>,
         deadline: Duration,
     ) -> Result<(), LinkError> {
-        let sent = async { dial::link(&self.0, to).await?.frame(frame).await };
-        tokio::time::timeout(deadline, sent)
-            .await
-            .unwrap_or_else(|_| {
-                let deadline_ms = u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX);
-                Err(LinkError::Deadline {
-                    token: to,
-                    deadline_ms,
-                })
-            })
+        let send = async { dial::link(&self.0, to).await?.frame(frame).await };
+        within(deadline, to, send).await
     }
 
-    /// Fetch a member's evidence document, over a connection of its own; no link comes of it. At most
-    /// [`EVIDENCE_WITHIN`].
+    /// Fetches a member's evidence over a connection of its own, within [`EVIDENCE_WITHIN`].
     pub async fn evidence(&self, to: Token, wanted: Wanted) -> Result<Fetched, LinkError> {
         dial::evidence(&self.0, to, wanted).await
     }
@@ -356,7 +198,7 @@ impl Links {
 
     /// Counts since the start.
     pub fn stats(&self) -> LinkStats {
-        self.0.counts.read(self.0.lock_pipes().len())
+        self.0.counters.read(self.0.connections().len())
     }
 
     /// End links of ended incarnations now; also done four times a second.
@@ -367,37 +209,46 @@ impl Links {
     /// End every link and stop listening. No call succeeds afterwards.
     pub fn close_all(&self) {
         self.0.stop.send_replace(true);
-        for pipe in self.0.lock_pipes().drain(..) {
-            pipe.close("this node is closing its links");
+        for connection in self.0.connections().drain(..) {
+            connection.close(CLOSING);
         }
     }
 }
 
+async fn within<T>(
+    deadline: Duration,
+    token: Token,
+    call: impl Future<Output = Result<T, LinkError>>,
+) -> Result<T, LinkError> {
+    let deadline_ms = u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX);
+    let outcome = tokio::time::timeout(deadline, call).await;
+    outcome.unwrap_or_else(|_| Err(LinkError::Deadline { token, deadline_ms }))
+}
+
+/// Whether the contract still lists this incarnation of the member.
+fn is_registered(peers: &dyn PeerResolver, peer: LinkPeer) -> bool {
+    let session = peers.session(peer.token);
+    session.is_some_and(|(incarnation, _)| incarnation == peer.incarnation)
+}
+
 impl Shared {
-    /// Is this still the registered incarnation with evidence that holds, and are we still ours?
+    /// Whether the peer is registered and admitted, and this node has not been replaced.
     fn is_current(&self, peer: LinkPeer) -> bool {
-        let registered = |token| self.book.session(token).map(|(incarnation, _)| incarnation);
-        let me = self.settings;
-        self.book.admitted(peer)
-            && registered(peer.token) == Some(peer.incarnation)
-            && registered(me.me).is_none_or(|incarnation| incarnation == me.incarnation)
+        let own = self.peers.session(self.settings.me);
+        self.peers.admitted(peer)
+            && is_registered(&*self.peers, peer)
+            && own.is_none_or(|(incarnation, _)| incarnation == self.settings.incarnation)
     }
 
     fn prune(&self) {
-        let ended: Vec<_> = self
-            .lock_pipes()
-            .iter()
-            .filter(|pipe| !self.is_current(pipe.peer()))
-            .map(Arc::clone)
-            .collect();
-        ended.iter().for_each(|pipe| pipe.close(ENDED_INCARNATION));
-        let members = |token: &Token| self.book.session(*token).is_some();
-        lock(&self.slots).retain(|token, _| members(token));
-        lock(&self.pins).retain(|token, _| members(token));
-        lock(&self.rejections).prune(Instant::now(), |peer| {
-            let session = self.book.session(peer.token);
-            session.is_some_and(|(incarnation, _)| incarnation == peer.incarnation)
-        });
+        let open = self.connections().clone();
+        for ended in open.iter().filter(|open| !self.is_current(open.peer)) {
+            ended.close(ENDED_INCARNATION);
+        }
+        let is_member = |token: &Token| self.peers.session(*token).is_some();
+        lock(&self.slots).retain(|token, _| is_member(token));
+        lock(&self.pins).retain(|token, _| is_member(token));
+        lock(&self.rejections).prune(Instant::now(), |peer| is_registered(&*self.peers, peer));
     }
 
     /// The key that this incarnation's verified hello named.
@@ -408,35 +259,17 @@ impl Shared {
             .map(|(_, pin)| *pin)
     }
 
-    fn learn_pin(&self, peer: LinkPeer, spki: Hash) {
-        lock(&self.pins).insert(peer.token, (peer.incarnation, spki));
-    }
-
     fn stopped(&self) -> bool {
         *self.stop.borrow()
     }
 
-    fn lock_pipes(&self) -> MutexGuard<'_, Vec<Arc<Pipe>>> {
-        lock(&self.pipes)
+    fn connections(&self) -> MutexGuard<'_, Vec<Arc<Connection>>> {
+        lock(&self.connections)
     }
 }
 
+const CLOSING: &str = "this node is closing its links";
 const ENDED_INCARNATION: &str = "one side restarted or left, or its evidence is no longer valid";
 
 #[cfg(test)]
 mod tests;
-
-/// Others wait for what a link carries: small messages leave at once, and what was lost is sent again at an even pace. Without that the kernel waits twice as
-/// long after each loss, and a network that loses a fifth of its frames silences a link for seconds.
-fn hurry(tcp: &tokio::net::TcpStream) -> std::io::Result<()> {
-    #[cfg(target_os = "linux")]
-    {
-        let socket = socket2::SockRef::from(tcp);
-        let even = socket.set_tcp_thin_linear_timeouts(true);
-        let limited = socket.set_tcp_user_timeout(Some(UNTAKEN_MAX));
-        if let Err(why) = even.and(limited) {
-            tracing::debug!(%why, "cannot set TCP retransmission options; using the kernel's defaults");
-        }
-    }
-    tcp.set_nodelay(true)
-}

@@ -1,9 +1,8 @@
-//! Which way frames reach a member: the group, its own address, or the link. Decided by what arrives: whoever is
-//! not heard in the group is written to by name, whoever is not heard by datagrams at all, or says that ours do
-//! not arrive, gets every frame over the link too. Better twice than never: a frame's number counts once.
+//! Path selection: whether frames reach a member by multicast, unicast or its link.
 //!
-//! Pure. Heartbeats say whose datagrams their sender misses, so a path that is open one way only is noticed at
-//! both ends.
+//! A member that is not heard by multicast also gets unicast. A member that is not heard by UDP at all, or whose
+//! heartbeats report that it misses this node's datagrams, also gets frames over the link. So both ends notice a
+//! one-way path. Duplicates are harmless, because receivers drop repeated sequence numbers. The caller supplies the time.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -60,7 +59,7 @@ impl PeerPath {
 }
 
 #[derive(Clone, Copy, Default)]
-struct Heard {
+struct LastReceived {
     multicast: Option<u64>,
     unicast: Option<u64>,
     /// Its last heartbeat says that our datagrams do not arrive, or are not believed without a word over the link (`beats`).
@@ -71,7 +70,7 @@ struct Heard {
 pub struct PathSelector {
     transport: Transport,
     stale_ms: u64,
-    peers: BTreeMap<Token, Heard>,
+    peers: BTreeMap<Token, LastReceived>,
 }
 
 impl PathSelector {
@@ -85,9 +84,9 @@ impl PathSelector {
     }
 
     /// A verified frame of this member came.
-    pub fn heard(&mut self, now: u64, from: Token, way: PeerPath) {
+    pub fn heard(&mut self, now: u64, from: Token, path: PeerPath) {
         let peer = self.peers.entry(from).or_default();
-        match way {
+        match path {
             PeerPath::Multicast => peer.multicast = Some(now),
             PeerPath::Unicast => peer.unicast = Some(now),
             PeerPath::Link => {}
@@ -124,7 +123,7 @@ impl PathSelector {
         self.open(now, peer.multicast) || self.open(now, peer.unicast)
     }
 
-    fn peer(&self, token: Token) -> Heard {
+    fn peer(&self, token: Token) -> LastReceived {
         self.peers.get(&token).copied().unwrap_or_default()
     }
 
@@ -142,32 +141,32 @@ mod tests {
     #[test]
     fn who_has_one_way_only_uses_it_whatever_is_heard_unless_it_is_asked() {
         for (transport, link) in [(Transport::Udp, false), (Transport::Link, true)] {
-            let mut ways = PathSelector::new(transport, 300);
-            assert_eq!(ways.needs_link(0, PEER), link);
-            ways.heard(10, PEER, PeerPath::Multicast);
-            assert_eq!(ways.needs_link(20, PEER), link);
-            ways.told(PEER, true);
-            assert!(ways.needs_link(20, PEER));
+            let mut paths = PathSelector::new(transport, 300);
+            assert_eq!(paths.needs_link(0, PEER), link);
+            paths.heard(10, PEER, PeerPath::Multicast);
+            assert_eq!(paths.needs_link(20, PEER), link);
+            paths.told(PEER, true);
+            assert!(paths.needs_link(20, PEER));
         }
     }
 
     /// (unicast needed, link needed)
-    fn needs(ways: &PathSelector, now: u64) -> (bool, bool) {
-        (ways.needs_unicast(now, PEER), ways.needs_link(now, PEER))
+    fn needs(paths: &PathSelector, now: u64) -> (bool, bool) {
+        (paths.needs_unicast(now, PEER), paths.needs_link(now, PEER))
     }
 
     #[test]
     fn each_way_is_used_while_the_cheaper_one_is_silent() {
-        let mut ways = PathSelector::new(Transport::Auto, 300);
-        assert_eq!(needs(&ways, 0), (true, true), "nobody was heard yet");
-        ways.heard(1_000, PEER, PeerPath::Multicast);
-        assert_eq!(needs(&ways, 1_299), (false, false));
-        assert_eq!(needs(&ways, 1_300), (true, true));
-        ways.heard(1_300, PEER, PeerPath::Unicast);
-        assert_eq!(needs(&ways, 1_400), (true, false));
-        ways.heard(1_700, PEER, PeerPath::Link);
+        let mut paths = PathSelector::new(Transport::Auto, 300);
+        assert_eq!(needs(&paths, 0), (true, true), "nobody was heard yet");
+        paths.heard(1_000, PEER, PeerPath::Multicast);
+        assert_eq!(needs(&paths, 1_299), (false, false));
+        assert_eq!(needs(&paths, 1_300), (true, true));
+        paths.heard(1_300, PEER, PeerPath::Unicast);
+        assert_eq!(needs(&paths, 1_400), (true, false));
+        paths.heard(1_700, PEER, PeerPath::Link);
         assert_eq!(
-            needs(&ways, 1_700),
+            needs(&paths, 1_700),
             (true, true),
             "a link proves no datagram"
         );
@@ -175,13 +174,13 @@ mod tests {
 
     #[test]
     fn whoever_says_that_we_are_not_heard_gets_the_link_until_it_says_otherwise() {
-        let mut ways = PathSelector::new(Transport::Auto, 300);
-        ways.heard(0, PEER, PeerPath::Multicast);
-        ways.told(PEER, true);
-        assert_eq!(needs(&ways, 10), (true, true));
-        ways.told(PEER, false);
-        assert_eq!(needs(&ways, 10), (false, false));
-        ways.keep(|_| false);
-        assert_eq!(needs(&ways, 10), (true, true));
+        let mut paths = PathSelector::new(Transport::Auto, 300);
+        paths.heard(0, PEER, PeerPath::Multicast);
+        paths.told(PEER, true);
+        assert_eq!(needs(&paths, 10), (true, true));
+        paths.told(PEER, false);
+        assert_eq!(needs(&paths, 10), (false, false));
+        paths.keep(|_| false);
+        assert_eq!(needs(&paths, 10), (true, true));
     }
 }

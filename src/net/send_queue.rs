@@ -1,5 +1,5 @@
-//! Frames over the link: one short queue and one task per member, so that a member that cannot be dialled costs the
-//! driver nothing. A full queue drops, as UDP does; whoever needs an answer says it again.
+//! Per-member queues for frames that go over links, so that an unreachable member never blocks the driver.
+//! A full queue drops frames, as UDP does.
 
 use crate::links::Links;
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ const SEND_WITHIN: Duration = Duration::from_secs(2);
 /// The queues, made when they are first needed.
 pub struct SendQueues {
     links: Links,
-    boxes: BTreeMap<Token, mpsc::Sender<Vec<u8>>>,
+    queues: BTreeMap<Token, mpsc::Sender<Vec<u8>>>,
 }
 
 impl SendQueues {
@@ -23,14 +23,14 @@ impl SendQueues {
     pub fn new(links: Links) -> Self {
         Self {
             links,
-            boxes: BTreeMap::new(),
+            queues: BTreeMap::new(),
         }
     }
 
     /// Queue a frame; false = the queue is full and the frame is dropped.
     pub fn send(&mut self, to: Token, frame: Vec<u8>) -> bool {
         let links = &self.links;
-        let queue = self.boxes.entry(to).or_insert_with(|| {
+        let queue = self.queues.entry(to).or_insert_with(|| {
             let (sender, receiver) = mpsc::channel(QUEUE_LEN_MAX);
             tokio::spawn(deliver(links.clone(), to, receiver));
             sender
@@ -40,7 +40,7 @@ impl SendQueues {
 
     /// Members only; the others' tasks end with their queues.
     pub fn keep(&mut self, stays: impl Fn(Token) -> bool) {
-        self.boxes.retain(|token, _| stays(*token));
+        self.queues.retain(|token, _| stays(*token));
     }
 }
 

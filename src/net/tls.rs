@@ -1,17 +1,15 @@
-//! TLS of a link: mutual, version 1.3 only, one self-signed P-256 certificate per boot that is never stored.
+//! TLS for links: mutual, version 1.3 only, with a self-signed P-256 certificate that is generated at each boot.
 //!
-//! A certificate says nothing about who its owner is; names and chains are not looked at. What TLS proves is
-//! that the other side *holds* the key it shows (rustls checks the handshake signature, never we) and, once
-//! a verified hello has named a member's key, that it is still the same key. Who it is, says the hello
-//! (`links`). No resumption and no early data: each session is a full handshake with a fresh exporter.
-//! The API's port may show the same certificate (`serving`); what is spoken inside keeps the two apart.
+//! Names and chains are not checked. TLS proves that the peer holds its key, and that the key is the pinned one once a
+//! verified hello has named it. The hello proves who the peer is. There is no resumption or early data, so each session
+//! has a fresh exporter value. The API may use the same certificate; ALPN keeps the two protocols apart.
 
 use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{NoServerSessionStorage, ParsedCertificate};
+use rustls::server::{NoClientAuth, NoServerSessionStorage, ParsedCertificate};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, OtherError,
@@ -80,28 +78,31 @@ impl TlsIdentity {
         self.spki
     }
 
-    /// The listening side: a certificate is required, whose it is comes with the hello.
+    /// The listening side of a link. It requires a client certificate.
     pub fn accepting(&self) -> Result<Arc<ServerConfig>, TlsFault> {
-        let mut config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(|e| TlsFault(e.to_string()))?
-            .with_client_cert_verifier(Arc::new(self.holder(None)))
-            .with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&self.key))));
-        config.alpn_protocols = vec![ALPN.to_vec()];
+        let mut config = self.server(Arc::new(self.verifier(None)), ALPN)?;
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(Arc::new(config))
     }
 
-    /// For clients that show no certificate and speak this inside: the API's port, with the key that the evidence names.
+    /// A server without client certificates, such as the API with the key that the evidence names.
     pub fn serving(&self, alpn: &[u8]) -> Result<Arc<ServerConfig>, TlsFault> {
+        self.server(Arc::new(NoClientAuth), alpn).map(Arc::new)
+    }
+
+    fn server(
+        &self,
+        clients: Arc<dyn ClientCertVerifier>,
+        alpn: &[u8],
+    ) -> Result<ServerConfig, TlsFault> {
         let mut config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(|e| TlsFault(e.to_string()))?
-            .with_no_client_auth()
+            .with_client_cert_verifier(clients)
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&self.key))));
         config.alpn_protocols = vec![alpn.to_vec()];
-        Ok(Arc::new(config))
+        Ok(config)
     }
 
     /// The dialling side; with a pin, another key is refused inside the handshake. `server_name` says whether the name is
@@ -115,7 +116,7 @@ impl TlsIdentity {
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(|e| TlsFault(e.to_string()))?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(self.holder(pin)))
+            .with_custom_certificate_verifier(Arc::new(self.verifier(pin)))
             .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&self.key))));
         config.alpn_protocols = vec![ALPN.to_vec()];
         config.resumption = Resumption::disabled();
@@ -123,8 +124,8 @@ impl TlsIdentity {
         Ok(Arc::new(config))
     }
 
-    fn holder(&self, pin: Option<Hash>) -> Holder {
-        Holder {
+    fn verifier(&self, pin: Option<Hash>) -> KeyVerifier {
+        KeyVerifier {
             algorithms: self.provider.signature_verification_algorithms,
             pin,
         }
@@ -137,14 +138,14 @@ pub fn spki_hash(certificate: &CertificateDer<'_>) -> Result<Hash, Error> {
     Ok(Hash(Sha256::digest(spki.as_ref()).into()))
 }
 
-/// Who shows a certificate must hold its key, and be the pinned one if there is a pin.
+/// Accepts any certificate whose key the peer holds, unless another key is pinned.
 #[derive(Debug)]
-struct Holder {
+struct KeyVerifier {
     algorithms: WebPkiSupportedAlgorithms,
     pin: Option<Hash>,
 }
 
-impl Holder {
+impl KeyVerifier {
     fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
         let found = spki_hash(certificate)?;
         match self.pin {
@@ -155,15 +156,6 @@ impl Holder {
             Some(_) | None => Ok(()),
         }
     }
-
-    fn signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signed, &self.algorithms)
-    }
 }
 
 /// TLS 1.2 is not configured; should it ever get here, it is refused.
@@ -171,7 +163,7 @@ fn refuse_tls12() -> Result<HandshakeSignatureValid, Error> {
     Err(Error::PeerIncompatible(PeerIncompatible::Tls12NotOffered))
 }
 
-impl ServerCertVerifier for Holder {
+impl ServerCertVerifier for KeyVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -199,7 +191,7 @@ impl ServerCertVerifier for Holder {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signature(message, certificate, signed)
+        verify_tls13_signature(message, certificate, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -207,7 +199,7 @@ impl ServerCertVerifier for Holder {
     }
 }
 
-impl ClientCertVerifier for Holder {
+impl ClientCertVerifier for KeyVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -237,7 +229,7 @@ impl ClientCertVerifier for Holder {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signature(message, certificate, signed)
+        verify_tls13_signature(message, certificate, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -1,11 +1,9 @@
-//! Datagrams: one multicast group for everybody, one unicast port per node. Everything is sent from the
-//! unicast socket, so the source address of a frame is where its sender can be answered.
+//! UDP transport: one multicast group for the cluster, and one unicast port for each node.
 //!
-//! Each socket has a thread of its own, which asks a [`FirstLook`] about what comes: a flood keeps that thread busy, and neither the driver nor the API. It has
-//! no lower priority than others, or a busy machine would take living members for silent ones.
-//!
-//! Best effort by design: an I/O error is counted and never ends a loop, a full
-//! queue drops the newest. Nothing here looks into a datagram; who wrote it is decided by `wire::seal`.
+//! All datagrams leave from the unicast socket, so their source address is where the sender can be reached. Each socket
+//! has a thread that runs the packet filter ([`FirstLook`]), so a flood does not occupy the driver or the API. These
+//! threads have normal priority; otherwise a busy machine would suspect live members. Delivery is best effort: I/O
+//! errors are counted, and a full queue drops the newest datagram.
 
 use crate::paths::PeerPath;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -28,12 +26,12 @@ pub const QUEUE_LEN_MAX: usize = 1_024;
 const RETRY: Duration = Duration::from_millis(20);
 /// What the kernel keeps for us, in bytes each way; it may allow less (`net.core.rmem_max`, `wmem_max`).
 const BUFFER_LEN: usize = 1 << 20;
-/// Datagrams that are looked at before refusals are told.
-const AT_ONCE: usize = 1_024;
-/// After what nobody hears the socket's thread leaves what comes in the kernel's buffer for so long: whoever floods does not wake it for each datagram.
-const REST: Duration = Duration::from_micros(200);
-/// In silence a thread looks so often whether it still has a reader.
-const SILENCE: Timespec = Timespec {
+/// Datagrams that are read before refusals are reported.
+const BATCH_LEN_MAX: usize = 1_024;
+/// Pause after a batch with rejected datagrams, so that a flood does not wake the thread for each one.
+const FLOOD_PAUSE: Duration = Duration::from_micros(200);
+/// An idle thread checks this often whether its queue is closed.
+const POLL_TIMEOUT: Timespec = Timespec {
     tv_sec: 0,
     tv_nsec: 250_000_000,
 };
@@ -102,7 +100,7 @@ pub enum Look {
 /// Refusals by reason.
 pub type Tally = BTreeMap<&'static str, u64>;
 
-/// Judges datagrams before anybody hears of them. The sockets' threads ask, both at once: an answer is cheap and waits for nothing.
+/// A packet filter. Both socket threads call it concurrently, so it must be cheap and must not block.
 pub trait FirstLook: Send + Sync {
     /// Bytes from anybody; one more than the longest frame means "longer, cut".
     fn look(&self, datagram: &[u8], from: SocketAddr, via: Via) -> Look;
@@ -111,10 +109,9 @@ pub trait FirstLook: Send + Sync {
     fn count(&self, refused: &Tally);
 }
 
-/// For whoever wants to hear all.
-struct Everything;
+struct AcceptAll;
 
-impl FirstLook for Everything {
+impl FirstLook for AcceptAll {
     fn look(&self, datagram: &[u8], _from: SocketAddr, _via: Via) -> Look {
         Look::HandOn(datagram.to_vec())
     }
@@ -123,7 +120,7 @@ impl FirstLook for Everything {
 }
 
 struct Sockets {
-    to_all: SocketAddr,
+    group_address: SocketAddr,
     group: Arc<UdpSocket>,
     unicast: Arc<UdpSocket>,
 }
@@ -144,7 +141,7 @@ pub struct UdpStats {
 }
 
 #[derive(Default)]
-struct Counts {
+struct Counters {
     received: AtomicU64,
     dropped: AtomicU64,
     sent: AtomicU64,
@@ -155,7 +152,7 @@ struct Counts {
 /// Both sockets, or none where only links are used. Their threads, and with them the ports, are gone a moment after the reader and this are.
 pub struct Udp {
     sockets: Option<Sockets>,
-    counts: Arc<Counts>,
+    counters: Arc<Counters>,
     receiving: AtomicBool,
 }
 
@@ -176,7 +173,7 @@ impl Udp {
             remedy: "set --interface to an interface of this machine, and check the multicast group address",
         })?;
         Ok(Self::over(Some(Sockets {
-            to_all: settings.group.into(),
+            group_address: settings.group.into(),
             group: Arc::new(group),
             unicast: Arc::new(unicast),
         })))
@@ -190,18 +187,18 @@ impl Udp {
     fn over(sockets: Option<Sockets>) -> Self {
         Self {
             sockets,
-            counts: Arc::default(),
+            counters: Arc::default(),
             receiving: AtomicBool::new(false),
         }
     }
 
     /// Everything that comes. Once per `Udp`: two readers would each see half.
     pub fn receive(&self) -> mpsc::Receiver<Datagram> {
-        self.receive_what(Arc::new(Everything))
+        self.receive_what(Arc::new(AcceptAll))
     }
 
     /// Only what passes a first look.
-    pub fn receive_what(&self, first: Arc<dyn FirstLook>) -> mpsc::Receiver<Datagram> {
+    pub fn receive_what(&self, filter: Arc<dyn FirstLook>) -> mpsc::Receiver<Datagram> {
         assert!(
             !self.receiving.swap(true, Ordering::SeqCst),
             "the datagrams have one reader"
@@ -211,16 +208,16 @@ impl Udp {
         let sockets =
             sockets.flat_map(|s| [(&s.group, Via::Multicast), (&s.unicast, Via::Unicast)]);
         for (socket, via) in sockets {
-            let ear = Ear {
+            let receiver = Receiver {
                 socket: Arc::clone(socket),
                 via,
-                first: Arc::clone(&first),
+                filter: Arc::clone(&filter),
                 queue: queue.clone(),
-                counts: Arc::clone(&self.counts),
+                counters: Arc::clone(&self.counters),
             };
             thread::Builder::new()
                 .name(format!("udp {via:?}"))
-                .spawn(move || ear.listen())
+                .spawn(move || receiver.listen())
                 .expect("a process that starts has room for two threads");
         }
         driver
@@ -233,7 +230,7 @@ impl Udp {
         {
             if let Some(sockets) = &self.sockets
                 && let Ok(SocketAddr::V4(own)) = sockets.unicast.local_addr()
-                && let Err(why) = SockRef::from(&*sockets.group).attach_filter(&but_from(own))
+                && let Err(why) = SockRef::from(&*sockets.group).attach_filter(&drop_from(own))
             {
                 tracing::debug!(%why, "cannot attach the socket filter; this node will receive its own multicast \
                     datagrams");
@@ -244,7 +241,7 @@ impl Udp {
     /// To the group; our own copy comes back too, see [`Self::ignore_own`].
     pub async fn send_all(&self, frame: &[u8]) {
         if let Some(sockets) = &self.sockets {
-            self.send_to(sockets.to_all, frame).await;
+            self.send_to(sockets.group_address, frame).await;
         }
     }
 
@@ -260,9 +257,9 @@ impl Udp {
             sent = sockets.unicast.send_to(frame, to);
         }
         match sent {
-            Ok(_) => count(&self.counts.sent),
+            Ok(_) => count(&self.counters.sent),
             Err(why) => {
-                count(&self.counts.send_errors);
+                count(&self.counters.send_errors);
                 tracing::debug!(%to, %why, "datagram not sent");
             }
         }
@@ -278,11 +275,11 @@ impl Udp {
     pub fn stats(&self) -> UdpStats {
         let read = |n: &AtomicU64| n.load(Ordering::Relaxed);
         UdpStats {
-            received: read(&self.counts.received),
-            dropped: read(&self.counts.dropped),
-            sent: read(&self.counts.sent),
-            receive_errors: read(&self.counts.receive_errors),
-            send_errors: read(&self.counts.send_errors),
+            received: read(&self.counters.received),
+            dropped: read(&self.counters.dropped),
+            sent: read(&self.counters.sent),
+            receive_errors: read(&self.counters.receive_errors),
+            send_errors: read(&self.counters.send_errors),
         }
     }
 }
@@ -293,7 +290,7 @@ fn count(n: &AtomicU64) {
 
 /// A filter (BPF) for a UDP socket: everything passes but what this address has sent.
 #[cfg(target_os = "linux")]
-fn but_from(own: SocketAddrV4) -> [SockFilter; 6] {
+fn drop_from(own: SocketAddrV4) -> [SockFilter; 6] {
     const LOAD_WORD: u16 = 0x20;
     const LOAD_HALF: u16 = 0x28;
     const IS_EQUAL: u16 = 0x15;
@@ -313,70 +310,69 @@ fn but_from(own: SocketAddrV4) -> [SockFilter; 6] {
     ]
 }
 
-/// One socket's thread.
-struct Ear {
+/// The thread of one socket.
+struct Receiver {
     socket: Arc<UdpSocket>,
     via: Via,
-    first: Arc<dyn FirstLook>,
+    filter: Arc<dyn FirstLook>,
     queue: mpsc::Sender<Datagram>,
-    counts: Arc<Counts>,
+    counters: Arc<Counters>,
 }
 
-impl Ear {
-    /// Until nobody reads what it hands on.
+impl Receiver {
     fn listen(&self) {
         let mut buffer = [0; FRAME_LEN_MAX + 1];
         while !self.queue.is_closed() {
             let mut wanted = [PollFd::new(&self.socket, PollFlags::IN)];
             // whatever came of it: the socket itself knows best
-            let _ = poll(&mut wanted, Some(&SILENCE));
-            if let Some(refused) = self.hear(&mut buffer) {
+            let _ = poll(&mut wanted, Some(&POLL_TIMEOUT));
+            if let Some(refused) = self.read_batch(&mut buffer) {
                 if !refused.is_empty() {
-                    self.first.count(&refused);
+                    self.filter.count(&refused);
                 }
-                thread::sleep(REST);
+                thread::sleep(FLOOD_PAUSE);
             }
         }
     }
 
-    /// What the kernel has for us now. Some: not all of it was handed on. What is forgotten is no refusal, and anybody can send as much of it.
-    fn hear(&self, buffer: &mut [u8]) -> Option<Tally> {
-        let mut unheard: Option<Tally> = None;
-        for _ in 0..AT_ONCE {
+    /// Returns `Some` if the filter rejected anything. Ignored datagrams count too, because anybody can send them.
+    fn read_batch(&self, buffer: &mut [u8]) -> Option<Tally> {
+        let mut rejected: Option<Tally> = None;
+        for _ in 0..BATCH_LEN_MAX {
             let (len, from) = match self.socket.recv_from(buffer) {
                 Ok(came) => came,
                 Err(why) if why.kind() == io::ErrorKind::WouldBlock => break,
                 Err(why) => {
-                    count(&self.counts.receive_errors);
+                    count(&self.counters.receive_errors);
                     tracing::debug!(via = ?self.via, %why, "datagram not received");
                     thread::sleep(RETRY);
                     break;
                 }
             };
             let datagram = buffer.get(..len).unwrap_or_default();
-            match self.first.look(datagram, from, self.via) {
-                Look::HandOn(bytes) => self.hand_on(bytes, from),
+            match self.filter.look(datagram, from, self.via) {
+                Look::HandOn(bytes) => self.enqueue(bytes, from),
                 Look::Refuse(reason) => {
-                    let refused = unheard.get_or_insert_default();
+                    let refused = rejected.get_or_insert_default();
                     *refused.entry(reason).or_default() += 1;
                 }
                 Look::Forget => {
-                    unheard.get_or_insert_default();
+                    rejected.get_or_insert_default();
                 }
             }
         }
-        unheard
+        rejected
     }
 
-    fn hand_on(&self, bytes: Vec<u8>, from: SocketAddr) {
+    fn enqueue(&self, bytes: Vec<u8>, from: SocketAddr) {
         let via = self.via;
         match self.queue.try_reserve() {
             Ok(place) => {
                 // before anybody can have read it
-                count(&self.counts.received);
+                count(&self.counters.received);
                 place.send(Datagram { bytes, from, via });
             }
-            Err(TrySendError::Full(())) => count(&self.counts.dropped),
+            Err(TrySendError::Full(())) => count(&self.counters.dropped),
             // the thread ends next
             Err(TrySendError::Closed(())) => {}
         }

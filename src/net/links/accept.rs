@@ -1,14 +1,15 @@
-//! The listening side: a bounded number of strangers at a time, fewer for each address, each with one deadline for TLS and
-//! hello. Where there are too many the oldest goes (`greetings`).
+//! Incoming connections: the listener, limits on concurrent handshakes, and serving evidence.
 
-use super::greetings::{Greeting, Greetings};
-use super::handshake::Accepted;
-use super::pipe::{Pipe, Side};
-use super::stats::Counts;
+use super::connection::{Connection, Side};
+use super::handshake::{Purpose, Stream};
+use super::pending::{PendingHandshake, PendingHandshakes};
+use super::refusal::Refusal;
+use super::stats::Counters;
 use super::{
-    EVIDENCE_AT_ONCE, EVIDENCE_PER_MEMBER, HANDSHAKE_MAX, HANDSHAKES_MAX, HANDSHAKES_PER_ADDRESS,
-    HANDSHAKES_PER_SHARED_ADDRESS, INCOMING_PER_PEER_MAX, LinkError, LinkPeer, LinkService,
-    LinkSettings, Links, PRUNE_EVERY, PeerResolver, Shared, Wanted, handshake,
+    EVIDENCE_AT_ONCE, EVIDENCE_PER_MEMBER, EVIDENCE_WITHIN, HANDSHAKE_MAX, HANDSHAKES_MAX,
+    HANDSHAKES_PER_ADDRESS, HANDSHAKES_PER_SHARED_ADDRESS, INCOMING_PER_PEER_MAX, LinkError,
+    LinkPeer, LinkService, LinkSettings, Links, PRUNE_EVERY, PeerResolver, Shared, Wanted,
+    handshake, socket,
 };
 use crate::quota::{Quota, client_key};
 use crate::tls::TlsIdentity;
@@ -17,20 +18,21 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use synod_wire::SessionKey;
+use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
-use tokio_rustls::{TlsAcceptor, TlsStream};
+use tokio_rustls::TlsAcceptor;
 
-/// Connections that the kernel keeps for us.
 const BACKLOG: u32 = 128;
-/// After an error of `accept` itself (no file descriptors), which says nothing about the next one.
+/// Pause after `accept` fails, for example for lack of file descriptors.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// The port is ours; nobody is answered yet.
+/// A bound port that does not accept connections yet.
 pub struct LinkListener(TcpListener);
 
-impl LinkListener {
-    pub(super) fn bind(address: SocketAddr) -> Result<Self, LinkError> {
+impl Links {
+    /// Binds the port. Do this before registration, so that a busy port costs no transaction.
+    pub fn bind(address: SocketAddr) -> Result<LinkListener, LinkError> {
         let listen = || {
             let socket = if address.is_ipv4() {
                 TcpSocket::new_v4()?
@@ -43,39 +45,41 @@ impl LinkListener {
             socket.listen(BACKLOG)
         };
         listen()
-            .map(Self)
+            .map(LinkListener)
             .map_err(|why| LinkError::Bind { address, why })
     }
+}
 
+impl LinkListener {
     /// With the real port, when 0 was asked for.
     pub fn address(&self) -> std::io::Result<SocketAddr> {
         self.0.local_addr()
     }
 
-    /// Registered: answer from now on.
+    /// Starts accepting. The node must be registered.
     pub fn start(
         self,
         settings: LinkSettings,
         session: Arc<SessionKey>,
         tls: TlsIdentity,
-        book: Arc<dyn PeerResolver>,
+        peers: Arc<dyn PeerResolver>,
         service: Arc<dyn LinkService>,
     ) -> Result<Links, LinkError> {
         let shared = Arc::new(Shared {
             settings,
             session,
             tls,
-            book,
+            peers,
             service,
-            counts: Counts::default(),
+            counters: Counters::default(),
             pins: Mutex::default(),
             slots: Mutex::default(),
-            pipes: Mutex::default(),
-            handing_over: Quota::new(EVIDENCE_AT_ONCE),
+            connections: Mutex::default(),
+            evidence_transfers: Quota::new(EVIDENCE_AT_ONCE),
             rejections: Mutex::default(),
             stop: watch::Sender::new(false),
         });
-        let acceptor = handshake::acceptor(&shared)?;
+        let acceptor = TlsAcceptor::from(shared.tls.accepting()?);
         let mut stop = shared.stop.subscribe();
         let (accepting, pruned) = (Arc::downgrade(&shared), Arc::downgrade(&shared));
         tokio::spawn(async move {
@@ -98,7 +102,7 @@ async fn prune_loop(shared: Weak<Shared>) {
 }
 
 async fn accept_loop(listener: TcpListener, acceptor: TlsAcceptor, shared: Weak<Shared>) {
-    let greetings = Greetings::new(HANDSHAKES_MAX);
+    let pending = PendingHandshakes::new(HANDSHAKES_MAX);
     loop {
         let accepted = listener.accept().await;
         let Some(shared) = shared.upgrade() else {
@@ -112,13 +116,13 @@ async fn accept_loop(listener: TcpListener, acceptor: TlsAcceptor, shared: Weak<
                 continue;
             }
         };
-        let mut place = place(&greetings, from.ip(), shared.settings.behind_gateway);
+        let mut entry = begin_handshake(&pending, from.ip(), shared.settings.behind_gateway);
         let acceptor = acceptor.clone();
         tokio::spawn(async move {
             tokio::select! {
-                () = greet(&shared, &acceptor, tcp, from) => {}
-                () = place.is_taken() => {
-                    shared.counts.refuse("busy");
+                () = accept(&shared, &acceptor, tcp, from) => {}
+                () = entry.evicted() => {
+                    shared.counters.refuse("busy");
                     tracing::debug!(%from, "too many pending handshakes; dropped the oldest");
                 }
             }
@@ -126,73 +130,77 @@ async fn accept_loop(listener: TcpListener, acceptor: TlsAcceptor, shared: Weak<
     }
 }
 
-/// A place for a handshake with whoever is at this address.
-fn place(greetings: &Arc<Greetings>, from: IpAddr, behind_gateway: bool) -> Greeting {
-    let each = match behind_gateway || from.to_canonical().is_loopback() {
+fn begin_handshake(
+    pending: &Arc<PendingHandshakes>,
+    from: IpAddr,
+    behind_gateway: bool,
+) -> PendingHandshake {
+    let per_address = match behind_gateway || from.to_canonical().is_loopback() {
         true => HANDSHAKES_PER_SHARED_ADDRESS,
         false => HANDSHAKES_PER_ADDRESS,
     };
-    greetings.begin(client_key(from), each)
+    pending.begin(client_key(from), per_address)
 }
 
-async fn greet(shared: &Arc<Shared>, acceptor: &TlsAcceptor, tcp: TcpStream, from: SocketAddr) {
-    if let Err(why) = super::hurry(&tcp) {
+async fn accept(shared: &Arc<Shared>, acceptor: &TlsAcceptor, tcp: TcpStream, from: SocketAddr) {
+    if let Err(why) = socket::configure(&tcp) {
         tracing::debug!(%from, %why, "cannot set up the incoming connection");
         return;
     }
-    let greeting = handshake::accept(shared, acceptor, tcp);
-    match tokio::time::timeout(HANDSHAKE_MAX, greeting)
-        .await
-        .unwrap_or(Err(handshake::Refusal::Slow))
-    {
-        Ok(Accepted::Link(stream, peer)) => {
-            shared.counts.accepted.fetch_add(1, Ordering::Relaxed);
-            make_room(shared, peer);
-            Pipe::start(shared, *stream, peer, Side::Acceptor);
+    let outcome = tokio::time::timeout(HANDSHAKE_MAX, handshake::accept(shared, acceptor, tcp));
+    match outcome.await.unwrap_or(Err(Refusal::Slow)) {
+        Ok((stream, peer, Purpose::Link)) => {
+            shared.counters.accepted.fetch_add(1, Ordering::Relaxed);
+            close_excess_links(shared, peer);
+            Connection::start(shared, stream, peer, Side::Acceptor);
         }
-        // a place among the strangers is not held for as long as a quote takes
-        Ok(Accepted::Evidence(stream, peer, wanted)) => {
-            serve_evidence(shared, *stream, peer, wanted);
+        // In a task of its own, so that a slow quote does not count as a pending handshake.
+        Ok((stream, peer, Purpose::Evidence(wanted))) => {
+            tokio::spawn(serve_evidence(Arc::clone(shared), stream, peer, wanted));
         }
-        Ok(Accepted::Notice) => {}
+        Ok((_, _, Purpose::Notice(_))) => {}
         Err(why) => {
-            shared.counts.refuse(why.label());
+            shared.counters.refuse(why.label());
             tracing::debug!(%from, %why, "link refused");
         }
     }
 }
 
-fn serve_evidence(
-    shared: &Arc<Shared>,
-    stream: TlsStream<TcpStream>,
-    peer: LinkPeer,
-    wanted: Wanted,
-) {
-    let Some(place) = shared.handing_over.take(peer.token, EVIDENCE_PER_MEMBER) else {
-        shared.counts.refuse("busy");
-        return;
+/// Sends the document after its length, which is 0 if there is none.
+async fn serve_evidence(shared: Arc<Shared>, mut stream: Stream, peer: LinkPeer, wanted: Wanted) {
+    let Some(_permit) = shared
+        .evidence_transfers
+        .take(peer.token, EVIDENCE_PER_MEMBER)
+    else {
+        return shared.counters.refuse("busy");
     };
-    let shared = Arc::clone(shared);
-    tokio::spawn(async move {
-        if let Err(why) = handshake::serve_evidence(&shared, stream, peer, wanted).await {
-            tracing::debug!(token = %peer.token, %why, "cannot send evidence");
-        }
-        drop(place);
-    });
+    let send = async {
+        let document = shared
+            .peers
+            .evidence(peer, wanted)
+            .await
+            .unwrap_or_default();
+        let length = u32::try_from(document.len()).unwrap_or(0);
+        stream.write_u32(length).await?;
+        stream.write_all(&document).await?;
+        stream.shutdown().await
+    };
+    let why = match tokio::time::timeout(EVIDENCE_WITHIN, send).await {
+        Ok(Ok(())) => return,
+        Ok(Err(why)) => Refusal::in_document(why),
+        Err(_) => Refusal::SlowDocument,
+    };
+    tracing::debug!(token = %peer.token, %why, "cannot send evidence");
 }
 
-/// The newest incoming links of a member win.
-fn make_room(shared: &Shared, peer: LinkPeer) {
-    let pipes = shared.lock_pipes();
-    let of_peer: Vec<_> = pipes
-        .iter()
-        .filter(|p| p.side() == Side::Acceptor && p.peer().token == peer.token)
-        .collect();
-    let excess = (of_peer.len() + 1).saturating_sub(INCOMING_PER_PEER_MAX);
-    of_peer
-        .iter()
-        .take(excess)
-        .for_each(|pipe| pipe.close("replaced by a newer link from the same member"));
+/// Closes a member's oldest incoming links to make room for a new one.
+fn close_excess_links(shared: &Shared, peer: LinkPeer) {
+    let all = shared.connections();
+    let newest_first = all.iter().rev();
+    newest_first
+        .filter(|open| open.side == Side::Acceptor && open.peer.token == peer.token)
+        .skip(INCOMING_PER_PEER_MAX - 1)
+        .for_each(|open| open.close("replaced by a newer link from the same member"));
 }
 
 #[cfg(test)]
@@ -219,18 +227,18 @@ mod tests {
             (&["::1"], here),
             (&["127.0.0.1", "192.0.2.1"], HANDSHAKES_MAX),
         ] {
-            let greetings = Greetings::new(HANDSHAKES_MAX);
+            let pending = PendingHandshakes::new(HANDSHAKES_MAX);
             let _begun: Vec<_> = (0..2 * HANDSHAKES_MAX)
                 .zip(addresses.iter().cycle())
-                .map(|(_, from)| place(&greetings, from.parse().unwrap(), false))
+                .map(|(_, from)| begin_handshake(&pending, from.parse().unwrap(), false))
                 .collect();
-            assert_eq!(greetings.count(), expected, "{addresses:?}");
+            assert_eq!(pending.count(), expected, "{addresses:?}");
         }
-        let greetings = Greetings::new(HANDSHAKES_MAX);
+        let pending = PendingHandshakes::new(HANDSHAKES_MAX);
         let gateway = "192.0.2.1".parse().unwrap();
         let _begun: Vec<_> = (0..HANDSHAKES_MAX)
-            .map(|_| place(&greetings, gateway, true))
+            .map(|_| begin_handshake(&pending, gateway, true))
             .collect();
-        assert_eq!(greetings.count(), here, "a gateway stands for all members");
+        assert_eq!(pending.count(), here, "a gateway stands for all members");
     }
 }

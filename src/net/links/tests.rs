@@ -1,17 +1,18 @@
-//! Links over real sockets: who gets through, and who does not for exactly one reason.
+//! Tests of the handshake over real sockets, and the fixtures for all link tests.
 
 mod attested;
 mod calls;
 mod closed;
-mod crowd;
 mod ends;
-mod pointed;
+mod foreign_service;
+mod limits;
 mod restart;
 
 use super::*;
 use crate::tls::{TlsIdentity, spki_hash};
 use rustls::pki_types::ServerName;
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 use synod_wire::SessionPublic;
@@ -126,7 +127,7 @@ fn any_port() -> SocketAddr {
 }
 
 fn start(
-    book: &Arc<PeerDirectory>,
+    peers: &Arc<PeerDirectory>,
     token: Token,
     incarnation: u64,
     tls: TlsIdentity,
@@ -134,7 +135,7 @@ fn start(
 ) -> Node {
     let listener = Links::bind(at).unwrap();
     let address = listener.address().unwrap();
-    lock(&book.endpoints).insert(token, address.into());
+    lock(&peers.endpoints).insert(token, address.into());
     let settings = LinkSettings {
         cluster: CLUSTER,
         me: token,
@@ -142,7 +143,7 @@ fn start(
         behind_gateway: false,
     };
     let echo = Arc::new(Echo::default());
-    let (peers, service) = (Arc::clone(book), Arc::clone(&echo));
+    let (peers, service) = (Arc::clone(peers), Arc::clone(&echo));
     let links = listener
         .start(settings, Arc::new(session(token)), tls, peers, service)
         .unwrap();
@@ -153,15 +154,21 @@ fn start(
     }
 }
 
-fn member(book: &Arc<PeerDirectory>, token: Token) -> Node {
-    book.register(token, 1);
-    start(book, token, 1, TlsIdentity::generate().unwrap(), any_port())
+fn member(peers: &Arc<PeerDirectory>, token: Token) -> Node {
+    peers.register(token, 1);
+    start(
+        peers,
+        token,
+        1,
+        TlsIdentity::generate().unwrap(),
+        any_port(),
+    )
 }
 
 fn pair() -> (Arc<PeerDirectory>, Node, Node) {
-    let book = Arc::new(PeerDirectory::default());
-    let (a, b) = (member(&book, A), member(&book, B));
-    (book, a, b)
+    let peers = Arc::new(PeerDirectory::default());
+    let (a, b) = (member(&peers, A), member(&peers, B));
+    (peers, a, b)
 }
 
 async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
@@ -220,7 +227,7 @@ async fn reply(stream: &mut TlsStream<TcpStream>) -> Result<(), &'static str> {
             stream.read_exact(&mut rest).await.unwrap();
             Ok(())
         }
-        Ok(0) => Err(stats::reason(stream.read_u8().await.unwrap())),
+        Ok(0) => Err(refusal::reason(stream.read_u8().await.unwrap())),
         Ok(other) => panic!("first byte {other}"),
         Err(_) => Err("closed"),
     }
@@ -228,11 +235,11 @@ async fn reply(stream: &mut TlsStream<TcpStream>) -> Result<(), &'static str> {
 
 #[tokio::test]
 async fn a_certificate_shown_without_its_key_fails_in_the_handshake() {
-    let book = Arc::new(PeerDirectory::default());
+    let peers = Arc::new(PeerDirectory::default());
     let honest = TlsIdentity::generate().unwrap();
     let thief = TlsIdentity::impostor_of(&honest);
     assert_eq!(thief.spki_hash(), honest.spki_hash());
-    let b = member(&book, B);
+    let b = member(&peers, B);
     // as client: TLS 1.3 lets the client finish first, then the server's alert arrives
     let connector = TlsConnector::from(thief.dialling(None, false).unwrap());
     let name = ServerName::try_from("anything.example").unwrap();
@@ -244,8 +251,8 @@ async fn a_certificate_shown_without_its_key_fails_in_the_handshake() {
     }
     eventually("the acceptor counts it", || refused(&b, "tls") == 1).await;
     // as server
-    book.register(A, 1);
-    let a = start(&book, A, 1, thief, any_port());
+    peers.register(A, 1);
+    let a = start(&peers, A, 1, thief, any_port());
     let called = b.links.call(A, b"x".to_vec(), SOON).await;
     assert!(
         matches!(&called, Err(LinkError::Dial { why, .. }) if why.contains("TLS")),
@@ -257,12 +264,12 @@ async fn a_certificate_shown_without_its_key_fails_in_the_handshake() {
 
 #[tokio::test]
 async fn another_certificate_in_the_same_incarnation_is_refused_inside_tls_and_at_the_acceptor() {
-    let (book, a, b) = pair();
+    let (peers, a, b) = pair();
     a.links.call(B, b"learn".to_vec(), SOON).await.unwrap();
     b.links.close_all();
     let other = TlsIdentity::generate().unwrap();
     let found_hash = other.spki_hash();
-    let b2 = start(&book, B, 1, other, any_port());
+    let b2 = start(&peers, B, 1, other, any_port());
     let mut last = None;
     let until = Instant::now() + SOON;
     while !matches!(last, Some(LinkError::Pin { .. })) {
@@ -284,8 +291,8 @@ async fn another_certificate_in_the_same_incarnation_is_refused_inside_tls_and_a
 
 #[tokio::test]
 async fn each_false_field_of_a_hello_is_refused_by_its_own_name() {
-    let (book, _a, b) = pair();
-    *lock(&book.log_id) = Some(Hash([4; 32]));
+    let (peers, _a, b) = pair();
+    *lock(&peers.log_id) = Some(Hash([4; 32]));
     let tls = TlsIdentity::generate().unwrap();
     type Lie = fn(&mut Hello);
     let lies: [(&str, Lie); 8] = [
@@ -339,10 +346,10 @@ async fn a_hello_of_one_tls_session_is_worth_nothing_on_another() {
 
 #[tokio::test]
 async fn a_relay_between_two_members_gets_neither_side() {
-    let (book, a, b) = pair();
+    let (peers, a, b) = pair();
     // A believes that B lives at the relay
     let relay = TcpListener::bind(any_port()).await.unwrap();
-    lock(&book.endpoints).insert(B, relay.local_addr().unwrap().into());
+    lock(&peers.endpoints).insert(B, relay.local_addr().unwrap().into());
     let tls = TlsIdentity::generate().unwrap();
     let real = b.address;
     let relaying = tokio::spawn(async move {

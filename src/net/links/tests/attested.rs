@@ -1,12 +1,12 @@
-//! Links and evidence: who is not admitted has no link, and evidence is shown before anybody is.
+//! Links need admitted evidence. Evidence and rejection notices do not.
 
 use super::*;
 
 #[tokio::test]
 async fn without_admitted_evidence_there_is_no_link_in_either_direction_and_both_hear_why() {
-    let (book, a, b) = pair();
+    let (peers, a, b) = pair();
     a.links.call(B, b"abc".to_vec(), SOON).await.unwrap();
-    lock(&book.unattested).insert(A);
+    lock(&peers.unattested).insert(A);
     // the link that was open ends
     eventually("B closes A's link", || b.links.stats().open == 0).await;
     eventually("A hears of it", || a.links.stats().open == 0).await;
@@ -20,7 +20,7 @@ async fn without_admitted_evidence_there_is_no_link_in_either_direction_and_both
     let after = lock(&b.echo.frames).len() as u64 + b.echo.asked.load(Ordering::SeqCst);
     assert_eq!(before, after, "nothing of A passed");
 
-    lock(&book.unattested).clear();
+    lock(&peers.unattested).clear();
     let until = Instant::now() + SOON;
     while a.links.call(B, b"abc".to_vec(), SOON).await.is_err() {
         assert!(
@@ -33,8 +33,8 @@ async fn without_admitted_evidence_there_is_no_link_in_either_direction_and_both
 
 #[tokio::test]
 async fn evidence_is_fetched_before_anybody_is_admitted_and_no_link_comes_of_it() {
-    let (book, a, b) = pair();
-    lock(&book.unattested).extend([A, B]);
+    let (peers, a, b) = pair();
+    lock(&peers.unattested).extend([A, B]);
     let none = a
         .links
         .evidence(B, Wanted::Registered(DOCUMENT))
@@ -47,7 +47,7 @@ async fn evidence_is_fetched_before_anybody_is_admitted_and_no_link_comes_of_it(
     );
 
     let said = vec![7; synod_attest::document::DOCUMENT_MAX];
-    *lock(&book.document) = Some(said.clone());
+    *lock(&peers.document) = Some(said.clone());
     let fetched = a
         .links
         .evidence(B, Wanted::Registered(DOCUMENT))
@@ -59,7 +59,7 @@ async fn evidence_is_fetched_before_anybody_is_admitted_and_no_link_comes_of_it(
     assert_eq!(b.links.stats().open + a.links.stats().open, 0);
     assert_eq!(b.echo.asked.load(Ordering::SeqCst), 0);
 
-    *lock(&book.document) = Some([&said[..], &[7]].concat());
+    *lock(&peers.document) = Some([&said[..], &[7]].concat());
     let long = a
         .links
         .evidence(B, Wanted::Registered(DOCUMENT))
@@ -67,7 +67,7 @@ async fn evidence_is_fetched_before_anybody_is_admitted_and_no_link_comes_of_it(
         .map(|_| ())
         .unwrap_err();
     assert!(long.to_string().contains("262145 bytes"), "{long}");
-    lock(&book.members).remove(&A);
+    lock(&peers.members).remove(&A);
     let stranger = a
         .links
         .evidence(B, Wanted::Registered(DOCUMENT))
@@ -82,19 +82,19 @@ async fn evidence_is_fetched_before_anybody_is_admitted_and_no_link_comes_of_it(
 
 #[tokio::test]
 async fn a_rejected_node_keeps_the_notice_until_it_is_admitted_or_the_sender_restarts() {
-    let (book, a, b) = pair();
-    lock(&book.unattested).extend([A, B]);
+    let (peers, a, b) = pair();
+    lock(&peers.unattested).extend([A, B]);
     let notice = Notice::new("compose hash", "aa", "bb");
     a.links.notify_rejected(B, &notice).await.unwrap();
     assert_eq!(b.links.rejected_by(), [(A, notice.clone())]);
     assert_eq!(a.links.stats().open + b.links.stats().open, 0);
 
-    lock(&book.unattested).clear();
+    lock(&peers.unattested).clear();
     a.links.call(B, b"abc".to_vec(), SOON).await.unwrap();
     assert_eq!(b.links.rejected_by(), []);
 
     a.links.notify_rejected(B, &notice).await.unwrap();
-    book.register(A, 99);
+    peers.register(A, 99);
     b.links.prune();
     assert_eq!(b.links.rejected_by(), []);
 }

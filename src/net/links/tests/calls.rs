@@ -1,4 +1,4 @@
-//! Links and what they carry: requests, answers and frames, within their limits.
+//! Requests, responses and frames, and their limits.
 
 use super::*;
 
@@ -98,7 +98,7 @@ async fn requests_in_flight_are_bounded_on_both_sides() {
             tokio::spawn(async move { links.call(B, b"never".to_vec(), SOON * 4).await })
         })
         .collect();
-    let served = || b.echo.asked.load(Ordering::SeqCst) == pipe::ANSWERING_MAX as u64;
+    let served = || b.echo.asked.load(Ordering::SeqCst) == connection::ANSWERING_MAX as u64;
     eventually("as many as may be served are", served).await;
     let until = Instant::now() + SOON;
     loop {
@@ -117,12 +117,12 @@ async fn requests_in_flight_are_bounded_on_both_sides() {
 
 #[tokio::test]
 async fn strangers_to_the_book_are_not_dialled_and_a_taken_port_is_named() {
-    let (book, a, _b) = pair();
+    let (peers, a, _b) = pair();
     assert!(matches!(
         a.links.call(Token(9), vec![], SOON).await,
         Err(LinkError::NotAMember { .. })
     ));
-    book.register(Token(9), 1);
+    peers.register(Token(9), 1);
     assert!(matches!(
         a.links.call(Token(9), vec![], SOON).await,
         Err(LinkError::NoAddress { .. })

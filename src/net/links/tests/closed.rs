@@ -1,4 +1,4 @@
-//! A link that ends may say that a process has: its machine refuses whoever dials.
+//! Detecting a crashed peer by its closed port.
 
 use super::*;
 
@@ -8,7 +8,7 @@ async fn a_member_that_lost_its_link_is_told_of_if_nobody_listens_at_its_port_an
     a.links.call(B, b"abc".to_vec(), SOON).await.unwrap();
     b.links.call(A, b"abc".to_vec(), SOON).await.unwrap();
     // one link ends, and A lives
-    b.links.0.lock_pipes().first().unwrap().close("a test");
+    b.links.0.connections().first().unwrap().close("a test");
     eventually("it is gone", || b.links.stats().open == 1).await;
     b.links.call(A, b"abc".to_vec(), SOON).await.unwrap();
     assert!(lock(&b.echo.refused).is_empty());

@@ -1,4 +1,4 @@
-//! Links that end: with a boot of either side, with a process, or because a newer one came.
+//! Links that end: restarts, crashes, silence and replacement.
 
 use super::*;
 
@@ -23,10 +23,10 @@ async fn the_third_incoming_link_of_a_member_ends_its_first() {
 
 #[tokio::test]
 async fn an_ended_incarnation_loses_its_links_on_both_sides() {
-    let (book, a, b) = pair();
+    let (peers, a, b) = pair();
     a.links.call(B, b"x".to_vec(), SOON).await.unwrap();
     b.links.call(A, b"x".to_vec(), SOON).await.unwrap();
-    book.register(B, 2);
+    peers.register(B, 2);
     eventually("no link is left", || {
         a.links.stats().open == 0 && b.links.stats().open == 0
     })
@@ -49,14 +49,14 @@ async fn an_ended_incarnation_loses_its_links_on_both_sides() {
     );
     // the new one is welcome
     b.links.close_all();
-    let b2 = start(&book, B, 2, TlsIdentity::generate().unwrap(), any_port());
+    let b2 = start(&peers, B, 2, TlsIdentity::generate().unwrap(), any_port());
     assert_eq!(b2.links.call(A, b"ab".to_vec(), SOON).await.unwrap(), b"ba");
     assert_eq!(a.links.call(B, b"ab".to_vec(), SOON).await.unwrap(), b"ba");
 }
 
 #[tokio::test]
 async fn calls_to_a_dead_peer_fail_at_once_and_succeed_after_its_return() {
-    let (book, a, b) = pair();
+    let (peers, a, b) = pair();
     a.links.call(B, b"x".to_vec(), SOON).await.unwrap();
     let links = a.links.clone();
     let waiting = tokio::spawn(async move { links.call(B, b"never".to_vec(), SOON * 4).await });
@@ -75,8 +75,8 @@ async fn calls_to_a_dead_peer_fail_at_once_and_succeed_after_its_return() {
     assert!(a.links.call(B, b"x".to_vec(), SOON).await.is_err());
     // none of them waited for a handshake
     assert!(died.elapsed() < HANDSHAKE_MAX * 2, "{:?}", died.elapsed());
-    book.register(B, 2);
-    let _b2 = start(&book, B, 2, TlsIdentity::generate().unwrap(), address);
+    peers.register(B, 2);
+    let _b2 = start(&peers, B, 2, TlsIdentity::generate().unwrap(), address);
     let until = Instant::now() + SOON;
     while a.links.call(B, b"x".to_vec(), SOON).await.is_err() {
         assert!(Instant::now() < until);
@@ -101,11 +101,11 @@ async fn a_peer_that_owes_answers_and_says_nothing_is_dialled_anew() {
 /// As a member hears of it whose frames go nowhere; the kernel does the rest.
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn what_nobody_takes_ends_a_link_before_its_member_is_taken_for_dead() {
+async fn what_nobody_takes_ends_a_link_before_its_member_evicted_for_dead() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let tcp = TcpStream::connect(address).await.unwrap();
-    hurry(&tcp).unwrap();
+    socket::configure(&tcp).unwrap();
     let limit = socket2::SockRef::from(&tcp).tcp_user_timeout().unwrap();
-    assert_eq!(limit, Some(UNTAKEN_MAX));
+    assert_eq!(limit, Some(socket::UNACKNOWLEDGED_MAX));
 }

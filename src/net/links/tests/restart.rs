@@ -1,22 +1,22 @@
-//! Links and keys that changed: a restart is no alarm.
+//! A key that changed because of a restart causes no warning.
 
 use super::*;
 
 #[tokio::test]
 async fn another_key_is_an_alarm_only_if_no_newer_boot_explains_it() {
-    let book = Arc::new(PeerDirectory::default());
-    book.register(B, 1);
+    let peers = Arc::new(PeerDirectory::default());
+    peers.register(B, 1);
     let peer = LinkPeer {
         token: B,
         incarnation: Incarnation(1),
     };
     let soon = Duration::from_millis(250);
-    let explained = doubt::has_ended(&*book, peer, soon).await;
+    let explained = mismatch::has_ended(&*peers, peer, soon).await;
     assert!(!explained, "the same boot with another key");
-    let looks = Arc::clone(&book);
-    let looking = tokio::spawn(async move { doubt::has_ended(&*looks, peer, SOON).await });
+    let looks = Arc::clone(&peers);
+    let looking = tokio::spawn(async move { mismatch::has_ended(&*looks, peer, SOON).await });
     // our endpoint shows the new registration a moment after its node answers
     tokio::time::sleep(Duration::from_millis(20)).await;
-    book.register(B, 2);
+    peers.register(B, 2);
     assert!(looking.await.unwrap());
 }

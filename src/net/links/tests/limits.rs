@@ -1,4 +1,4 @@
-//! Links and those who would take all places: of handshakes, and of evidence that is being handed over.
+//! Limits on concurrent handshakes and evidence transfers.
 
 use super::*;
 use tokio::net::TcpSocket;
@@ -70,9 +70,9 @@ async fn one_address_does_not_take_the_places_of_all() {
 
 #[tokio::test]
 async fn one_member_does_not_take_all_places_for_evidence() {
-    let (book, _a, b) = pair();
+    let (peers, _a, b) = pair();
     let other = Token(3);
-    let c = member(&book, other);
+    let c = member(&peers, other);
     let tls = TlsIdentity::generate().unwrap();
     let wants = [&[3][..], &SLOW].concat();
     let mut greedy = Vec::new();
@@ -95,7 +95,7 @@ async fn who_finds_no_place_for_evidence_is_not_told_of_a_missing_hello() {
         slow.spawn(async move { links.evidence(B, Wanted::Fresh(SLOW)).await.map(|_| ()) });
     }
     eventually("both are asked", || {
-        b.links.0.handing_over.count(A) == EVIDENCE_PER_MEMBER
+        b.links.0.evidence_transfers.count(A) == EVIDENCE_PER_MEMBER
     })
     .await;
     let why = a.links.evidence(B, Wanted::Fresh([1; 32])).await;
@@ -106,9 +106,9 @@ async fn who_finds_no_place_for_evidence_is_not_told_of_a_missing_hello() {
 
 #[tokio::test]
 async fn evidence_of_who_cannot_be_reached_is_given_up_soon_and_a_slow_quote_is_not() {
-    let (book, a, b) = pair();
+    let (peers, a, b) = pair();
     let silent = TcpListener::bind(any_port()).await.unwrap();
-    lock(&book.endpoints).insert(B, silent.local_addr().unwrap().into());
+    lock(&peers.endpoints).insert(B, silent.local_addr().unwrap().into());
     let begun = Instant::now();
     let why = a.links.evidence(B, Wanted::Registered(DOCUMENT)).await;
     let why = why.map(|_| ()).unwrap_err();
@@ -116,7 +116,7 @@ async fn evidence_of_who_cannot_be_reached_is_given_up_soon_and_a_slow_quote_is_
     let took = begun.elapsed();
     assert!(took < HANDSHAKE_MAX * 4, "took {took:?}");
 
-    lock(&book.endpoints).insert(B, b.address.into());
+    lock(&peers.endpoints).insert(B, b.address.into());
     let patient = a.links.evidence(B, Wanted::Fresh(SLOW));
     let waited = tokio::time::timeout(HANDSHAKE_MAX * 3 / 2, patient).await;
     assert!(waited.is_err(), "still waiting for its document");

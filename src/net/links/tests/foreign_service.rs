@@ -1,4 +1,4 @@
-//! Endpoints are written by whoever holds an NFT: what a service gets at which one of them points.
+//! What an unrelated service receives when a member sets it as its endpoint.
 
 use super::*;
 
@@ -17,9 +17,9 @@ async fn record(tcp: &mut TcpStream) -> std::io::Result<(u8, Vec<u8>)> {
 
 #[tokio::test]
 async fn a_service_that_is_no_member_reads_the_beginning_of_a_handshake_and_nothing_else() {
-    let (book, a, _b) = pair();
+    let (peers, a, _b) = pair();
     let service = TcpListener::bind(any_port()).await.unwrap();
-    lock(&book.endpoints).insert(B, service.local_addr().unwrap().into());
+    lock(&peers.endpoints).insert(B, service.local_addr().unwrap().into());
     let read = tokio::spawn(async move {
         let (mut tcp, _) = service.accept().await.unwrap();
         let first = record(&mut tcp).await.unwrap();

@@ -1,10 +1,11 @@
-//! Messages on a link whose hellos have verified: `{body length u32, id u64, kind u8, body}`, big-endian.
-//! The dialler sends requests and frames, the acceptor answers by id, in any order. A message of another kind,
-//! a length over the limit or an ended incarnation ends the link: a member that speaks out of turn is not
-//! served half.
+//! An established link, which multiplexes messages of the form `{body length u32, id u64, kind u8, body}`, big-endian.
+//!
+//! The dialler sends requests and frames. The acceptor answers by id, in any order. An unexpected kind, an oversized
+//! body or an ended incarnation closes the link.
 
 use super::{
-    BODY_LEN_MAX, ENDED_INCARNATION, IDLE_MAX, IN_FLIGHT_MAX, LinkError, LinkPeer, Shared, lock,
+    BODY_LEN_MAX, CLOSING, ENDED_INCARNATION, IDLE_MAX, IN_FLIGHT_MAX, LinkError, LinkPeer, Shared,
+    lock, socket,
 };
 use std::collections::BTreeMap;
 use std::io;
@@ -15,16 +16,16 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 /// Bytes before the body.
-pub(super) const HEADER_LEN: usize = 13;
-/// A message that has begun must have arrived by then (slow senders), a written one been taken.
+const HEADER_LEN: usize = 13;
+/// Deadline for reading or writing one message.
 const MESSAGE_MAX: Duration = Duration::from_secs(20);
-/// After this nobody waits for an answer any more.
-pub(super) const ANSWER_MAX: Duration = Duration::from_secs(60);
-/// Requests of one peer that are answered at one time; the next ones wait in its own TCP window.
+/// Deadline for handling a request.
+const ANSWER_MAX: Duration = Duration::from_secs(60);
+/// Requests of one link that are handled concurrently. Further ones wait in the TCP window.
 pub(super) const ANSWERING_MAX: usize = 64;
 /// Messages that wait for the writer.
 const OUT_LEN_MAX: usize = 64;
-/// A peer that says nothing for so long while it owes answers is taken for gone.
+/// A link is closed if the peer stays silent this long while requests are pending.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// A peer cannot answer while a large request is in transit, so that time is added, at 128 kbit/s.
 const BYTES_PER_MS_MIN: usize = 16;
@@ -56,32 +57,30 @@ struct Message {
     body: Vec<u8>,
 }
 
-/// A request that waits for its answer.
-struct Caller {
+struct PendingRequest {
     request_len: usize,
     answered: oneshot::Sender<Vec<u8>>,
 }
 
-/// One open link.
-pub(super) struct Pipe {
-    peer: LinkPeer,
-    side: Side,
+pub(super) struct Connection {
+    pub peer: LinkPeer,
+    pub side: Side,
     out: mpsc::Sender<Message>,
-    waiting: Mutex<BTreeMap<u64, Caller>>,
-    /// Since when the peer owes us something without having said anything.
+    waiting: Mutex<BTreeMap<u64, PendingRequest>>,
+    /// When the peer fell silent while requests were pending.
     silent_since: Mutex<Option<Instant>>,
     next_id: AtomicU64,
     end: watch::Sender<Option<String>>,
 }
 
-impl Pipe {
+impl Connection {
     /// Reader and writer run until the link ends.
     pub(super) fn start<S>(shared: &Arc<Shared>, stream: S, peer: LinkPeer, side: Side) -> Arc<Self>
     where
         S: AsyncRead + AsyncWrite + Send + 'static,
     {
         let (out, queue) = mpsc::channel(OUT_LEN_MAX);
-        let pipe = Arc::new(Self {
+        let connection = Arc::new(Self {
             peer,
             side,
             out,
@@ -90,9 +89,9 @@ impl Pipe {
             next_id: AtomicU64::new(1),
             end: watch::Sender::new(None),
         });
-        shared.lock_pipes().push(Arc::clone(&pipe));
+        shared.connections().push(Arc::clone(&connection));
         let (read, write) = tokio::io::split(stream);
-        let (owner, me) = (Arc::clone(shared), Arc::clone(&pipe));
+        let (owner, me) = (Arc::clone(shared), Arc::clone(&connection));
         tokio::spawn(async move {
             let why = tokio::select! {
                 why = me.ended() => why,
@@ -100,28 +99,20 @@ impl Pipe {
                 why = me.write_all(&owner, write, queue) => why,
             };
             me.close(&why);
-            owner.lock_pipes().retain(|open| !Arc::ptr_eq(open, &me));
+            owner.connections().retain(|open| !Arc::ptr_eq(open, &me));
             tracing::debug!(token = %me.peer.token, side = ?me.side, why, "link ended");
-            let last = !owner.lock_pipes().iter().any(|open| open.peer() == me.peer);
-            if last && !owner.stopped() && super::dial::is_refused(&owner, me.peer).await {
+            let last = !owner.connections().iter().any(|open| open.peer == me.peer);
+            if last && !owner.stopped() && socket::is_port_closed(&*owner.peers, me.peer).await {
                 owner.service.refused(me.peer);
             }
         });
         if shared.stopped() {
-            pipe.close("this node is closing its links");
+            connection.close(CLOSING);
         }
-        pipe
+        connection
     }
 
-    pub(super) fn peer(&self) -> LinkPeer {
-        self.peer
-    }
-
-    pub(super) fn side(&self) -> Side {
-        self.side
-    }
-
-    /// Every call on this link fails now; the tasks follow.
+    /// Fails all pending calls and stops the tasks.
     pub(super) fn close(&self, why: &str) {
         self.end.send_if_modified(|end| {
             let first = end.is_none();
@@ -133,8 +124,8 @@ impl Pipe {
         lock(&self.waiting).clear();
     }
 
-    pub(super) fn end(&self) -> Option<String> {
-        self.end.borrow().clone()
+    pub(super) fn is_closed(&self) -> bool {
+        self.end.borrow().is_some()
     }
 
     async fn ended(&self) -> String {
@@ -143,7 +134,7 @@ impl Pipe {
         ended.ok().and_then(|why| why.clone()).unwrap_or_default()
     }
 
-    /// Ask and wait; the caller brings the deadline.
+    /// The caller sets the deadline.
     pub(super) async fn request(self: &Arc<Self>, body: Vec<u8>) -> Result<Vec<u8>, LinkError> {
         let token = self.peer.token;
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
@@ -156,20 +147,19 @@ impl Pipe {
             let request_len = body.len();
             waiting.insert(
                 id,
-                Caller {
+                PendingRequest {
                     request_len,
                     answered,
                 },
             );
         }
-        let _forget = Forget(self, id);
-        // `close` first says so and then clears: whoever comes in between sees it here
+        let _remove = RemoveOnDrop(self, id);
+        // `close` sets `end` before it clears `waiting`, so `send` fails for a request that was inserted too late.
         self.send(Kind::Request, id, body).await?;
         lock(&self.silent_since).get_or_insert_with(Instant::now);
         answer.await.map_err(|_| self.ended_error())
     }
 
-    /// Queue a frame.
     pub(super) async fn frame(&self, frame: Vec<u8>) -> Result<(), LinkError> {
         self.send(Kind::Frame, 0, frame).await
     }
@@ -178,7 +168,7 @@ impl Pipe {
         if body.len() > BODY_LEN_MAX {
             return Err(LinkError::TooLong { len: body.len() });
         }
-        if self.end.borrow().is_some() {
+        if self.is_closed() {
             return Err(self.ended_error());
         }
         self.out
@@ -188,17 +178,16 @@ impl Pipe {
     }
 
     fn ended_error(&self) -> LinkError {
-        let why = self
-            .end()
-            .unwrap_or_else(|| "its tasks have stopped".to_owned());
+        let why = self.end.borrow().clone();
+        let why = why.unwrap_or_else(|| "its tasks have stopped".to_owned());
         LinkError::Ended {
             token: self.peer.token,
             why,
         }
     }
 
-    /// A call ran into its deadline: is the peer gone, or only slow?
-    pub(super) fn missed(&self) {
+    /// Called when a request timed out. Keeps the link if the peer is only slow.
+    pub(super) fn close_if_silent(&self) {
         let largest = lock(&self.waiting).values().map(|c| c.request_len).max();
         let transit = Duration::from_millis((largest.unwrap_or(0) / BYTES_PER_MS_MIN) as u64);
         let allowed = SILENCE_MAX + transit.min(MESSAGE_MAX);
@@ -216,32 +205,33 @@ impl Pipe {
         loop {
             let message = match read_message(&mut read).await {
                 Ok(message) => message,
-                Err(fault) => {
-                    if let Some(reason) = fault.reason() {
-                        shared.counts.refuse(reason);
+                Err(why) => {
+                    if let Some(reason) = why.reason() {
+                        shared.counters.refuse(reason);
                     }
-                    return fault.to_string();
+                    return why.to_string();
                 }
             };
             shared
-                .counts
+                .counters
                 .bytes_in
                 .fetch_add((HEADER_LEN + message.body.len()) as u64, Ordering::Relaxed);
             if !shared.is_current(self.peer) {
-                shared.counts.refuse("ended_incarnation");
+                shared.counters.refuse("ended_incarnation");
                 return ENDED_INCARNATION.to_owned();
             }
             *lock(&self.silent_since) = None;
             match (self.side, message.kind) {
                 (Side::Acceptor, Kind::Request) => {
                     let permit = Arc::clone(&answering).acquire_owned().await;
-                    let (pipe, service) = (Arc::clone(self), Arc::clone(&shared.service));
+                    let (connection, service) = (Arc::clone(self), Arc::clone(&shared.service));
                     tokio::spawn(async move {
-                        let work = service.answer(pipe.peer, message.body);
+                        let work = service.answer(connection.peer, message.body);
                         if let Ok(answer) = tokio::time::timeout(ANSWER_MAX, work).await
-                            && let Err(why) = pipe.send(Kind::Answer, message.id, answer).await
+                            && let Err(why) =
+                                connection.send(Kind::Answer, message.id, answer).await
                         {
-                            tracing::debug!(token = %pipe.peer.token, %why, "cannot send the response");
+                            tracing::debug!(token = %connection.peer.token, %why, "cannot send the response");
                         }
                         drop(permit);
                     });
@@ -249,7 +239,7 @@ impl Pipe {
                 (Side::Acceptor, Kind::Frame) => shared.service.frame(self.peer, message.body),
                 (Side::Dialler, Kind::Answer) => self.answered(message),
                 (Side::Acceptor, Kind::Answer) | (Side::Dialler, Kind::Request | Kind::Frame) => {
-                    shared.counts.refuse("wrong_kind");
+                    shared.counters.refuse("wrong_kind");
                     return format!(
                         "unexpected {:?} message for this side of the link",
                         message.kind
@@ -259,7 +249,7 @@ impl Pipe {
         }
     }
 
-    /// An answer that nobody waits for any more is no fault: its caller ran out of time.
+    /// A response to an unknown id is not an error: its caller timed out.
     fn answered(&self, message: Message) {
         let mut waiting = lock(&self.waiting);
         if let Some(caller) = waiting.remove(&message.id) {
@@ -287,7 +277,7 @@ impl Pipe {
             };
             match tokio::time::timeout(MESSAGE_MAX, sending).await {
                 Ok(Ok(())) => shared
-                    .counts
+                    .counters
                     .bytes_out
                     .fetch_add(bytes.len() as u64, Ordering::Relaxed),
                 Ok(Err(why)) => return format!("write failed: {why}"),
@@ -298,21 +288,21 @@ impl Pipe {
     }
 }
 
-/// A caller that goes away leaves nothing behind.
-struct Forget<'a>(&'a Pipe, u64);
+/// Removes a pending request when its caller is cancelled.
+struct RemoveOnDrop<'a>(&'a Connection, u64);
 
-impl Drop for Forget<'_> {
+impl Drop for RemoveOnDrop<'_> {
     fn drop(&mut self) {
         lock(&self.0.waiting).remove(&self.1);
     }
 }
 
 #[derive(Debug, thiserror::Error)]
-enum Fault {
+enum ReadError {
     #[error("closed by the peer")]
     Closed,
     #[error("connection lost: {0}")]
-    Lost(io::Error),
+    Lost(#[from] io::Error),
     #[error("no message for {} s", IDLE_MAX.as_secs())]
     Idle,
     #[error("a message took longer than {} s", MESSAGE_MAX.as_secs())]
@@ -323,8 +313,8 @@ enum Fault {
     Kind(u8),
 }
 
-impl Fault {
-    /// Faults of a peer that broke a rule are counted as refused; the others happen.
+impl ReadError {
+    /// Only protocol violations count as refusals.
     fn reason(&self) -> Option<&'static str> {
         match self {
             Self::Slow => Some("slow"),
@@ -345,38 +335,36 @@ fn encode(message: &Message) -> Vec<u8> {
     bytes
 }
 
-async fn read_message<R: AsyncRead + Unpin>(read: &mut R) -> Result<Message, Fault> {
+async fn read_message<R: AsyncRead + Unpin>(read: &mut R) -> Result<Message, ReadError> {
     let first = match tokio::time::timeout(IDLE_MAX, read.read_u8()).await {
         Ok(Ok(byte)) => byte,
-        Ok(Err(why)) if why.kind() == io::ErrorKind::UnexpectedEof => return Err(Fault::Closed),
-        Ok(Err(why)) => return Err(Fault::Lost(why)),
-        Err(_) => return Err(Fault::Idle),
+        Ok(Err(why)) if why.kind() == io::ErrorKind::UnexpectedEof => {
+            return Err(ReadError::Closed);
+        }
+        Ok(Err(why)) => return Err(ReadError::Lost(why)),
+        Err(_) => return Err(ReadError::Idle),
     };
     tokio::time::timeout(MESSAGE_MAX, read_rest(first, read))
         .await
-        .unwrap_or(Err(Fault::Slow))
+        .unwrap_or(Err(ReadError::Slow))
 }
 
-async fn read_rest<R: AsyncRead + Unpin>(first: u8, read: &mut R) -> Result<Message, Fault> {
-    let mut rest = [0; 3];
-    read.read_exact(&mut rest).await.map_err(Fault::Lost)?;
-    let [b, c, d] = rest;
-    let len = u32::from_be_bytes([first, b, c, d]) as usize;
+async fn read_rest<R: AsyncRead + Unpin>(first: u8, read: &mut R) -> Result<Message, ReadError> {
+    let mut len = [first; 4];
+    let [_, rest @ ..] = &mut len;
+    read.read_exact(rest).await?;
+    let len = u32::from_be_bytes(len) as usize;
     if len > BODY_LEN_MAX {
-        return Err(Fault::TooLong(len));
+        return Err(ReadError::TooLong(len));
     }
-    let id = read.read_u64().await.map_err(Fault::Lost)?;
-    let number = read.read_u8().await.map_err(Fault::Lost)?;
-    let kind = Kind::from_number(number).ok_or(Fault::Kind(number))?;
+    let id = read.read_u64().await?;
+    let number = read.read_u8().await?;
+    let kind = Kind::from_number(number).ok_or(ReadError::Kind(number))?;
     // grows with what arrives, not with what was announced
     let mut body = Vec::new();
-    let read_len = read
-        .take(len as u64)
-        .read_to_end(&mut body)
-        .await
-        .map_err(Fault::Lost)?;
+    let read_len = read.take(len as u64).read_to_end(&mut body).await?;
     if read_len != len {
-        return Err(Fault::Closed);
+        return Err(ReadError::Closed);
     }
     Ok(Message { kind, id, body })
 }
