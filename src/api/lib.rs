@@ -1,5 +1,8 @@
-//! The HTTP API of a node, as both the server and its clients see it: JSON types and error codes.
+//! The HTTP API of a node, as both the server and its clients see it: JSON types, error codes and a [`Client`].
 
+pub mod client;
 pub mod errors;
 pub mod problem;
 pub mod types;
+
+pub use client::Client;

@@ -4,6 +4,7 @@
 mod admission;
 mod checks;
 mod events;
+mod responses;
 mod trades;
 mod verdict;
 mod views;
@@ -11,6 +12,7 @@ mod views;
 pub use admission::*;
 pub use checks::*;
 pub use events::*;
+pub use responses::*;
 pub use trades::*;
 pub use verdict::*;
 pub use views::*;

@@ -15,7 +15,6 @@ mod progress;
 mod prompt;
 mod status;
 mod verify;
-mod web;
 
 use clap::{ArgMatches, Command};
 #[cfg(feature = "demo")]

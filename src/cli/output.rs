@@ -4,6 +4,7 @@
 use clap::{Arg, ArgAction};
 use serde::Serialize;
 use std::io::{self, IsTerminal, Write};
+use synod_api::client::escape;
 
 /// Longest text of somebody else that is repeated, in characters: a remedy that holds a whole command has room.
 const TEXT_LEN_MAX: usize = 2_000;
@@ -31,21 +32,7 @@ pub(crate) fn write(text: &str) -> io::Result<()> {
 
 /// Somebody else's text for people: on one line, and every sign that is none of a text is shown as what it is.
 pub(crate) fn plain(text: &str) -> String {
-    plain_up_to(TEXT_LEN_MAX, text)
-}
-
-fn plain_up_to(most: usize, text: &str) -> String {
-    let mut shown = String::new();
-    for letter in text.chars().take(most) {
-        match letter {
-            '"' | '\'' | '\\' => shown.push(letter),
-            _ => shown.extend(letter.escape_debug()),
-        }
-    }
-    if text.chars().nth(most).is_some() {
-        shown.push('…');
-    }
-    shown
+    escape(text, TEXT_LEN_MAX)
 }
 
 /// Aligns rows in columns. Each cell goes through [`plain`].
@@ -74,7 +61,7 @@ pub(crate) fn table<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> 
 /// An error with its causes, for people: its lines stay lines, and whoever's words are in it, they steer no terminal.
 pub(crate) fn told(why: &anyhow::Error) -> String {
     let text = format!("{why:#}");
-    let line = |line| plain_up_to(ERROR_LEN_MAX, line);
+    let line = |line| escape(line, ERROR_LEN_MAX);
     text.lines().map(line).collect::<Vec<_>>().join("\n")
 }
 

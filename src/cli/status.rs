@@ -1,18 +1,13 @@
 //! One-line summaries of a node's `/status`.
 
-use serde_json::Value;
+use synod_api::types::Status;
 
-/// One sentence; it changes when something has happened.
-pub(crate) fn line(node: u64, status: &Value) -> String {
-    let phase = status["phase"].as_str().unwrap_or("?").replace('_', " ");
-    let leader = status["leader_token"].as_u64();
-    // whom the contract elected last leads nobody while something is missing
-    let missing = status["missing"].as_array();
-    match leader.filter(|_| missing.is_none_or(Vec::is_empty)) {
-        Some(leader) => format!(
-            "node {node}: {phase}, term {}: node {leader} leads",
-            status["term"]
-        ),
+/// The node's phase and leader in one line.
+pub(crate) fn line(status: &Status) -> String {
+    let (node, term, phase) = (status.token_id, status.term, status.phase.replace('_', " "));
+    // While the node waits for something, the last elected leader may not be leading.
+    match status.leader_token.filter(|_| status.missing.is_empty()) {
+        Some(leader) => format!("node {node}: {phase}, term {term}: node {leader} leads"),
         None => format!("node {node}: {phase}"),
     }
 }

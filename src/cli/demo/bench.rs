@@ -23,6 +23,8 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use synod_api::client::{Client, ErrorKind};
+use synod_api::types::ProblemDetails;
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -206,31 +208,38 @@ fn host(url: &str) -> anyhow::Result<String> {
     Ok(host.to_owned())
 }
 
-/// `host:port` of whoever leads, as this node knows it.
+fn api(host: &str) -> anyhow::Result<Client> {
+    Ok(Client::new(format!("http://{host}").parse()?)?.with_timeout(ANSWER_MAX))
+}
+
+fn cannot_connect(host: &str) -> String {
+    format!("cannot connect to {host} (start a node, or pass --url)")
+}
+
+/// The leader's `HOST:PORT`, according to the node at `url`.
 async fn leader(url: &str, token: Option<&str>) -> anyhow::Result<String> {
-    let bearer = token.map(|token| format!("Bearer {token}"));
     let mut asked = host(url)?;
     for _ in 0..3 {
-        let mut connection = connect(&asked).await?;
-        let request = Request::builder().uri("/status").header(HOST, &asked);
-        let status = json_of(&mut connection, request.body(Full::default())?).await?;
-        if status["is_leader"] == true {
-            return Ok(asked);
+        let mut node = api(&asked)?;
+        match node.status().await {
+            Ok(status) if status.is_leader => return Ok(asked),
+            Err(why) if matches!(why.kind, ErrorKind::Connect(_)) => {
+                bail!("{}: {}", cannot_connect(&asked), why.cause)
+            }
+            status => drop(status?),
         }
-        // a follower's refusal has the leader's address
-        let request = Request::builder()
-            .method(Method::POST)
-            .uri("/increment")
-            .header(HOST, &asked);
-        let request = match &bearer {
-            Some(bearer) => request.header(AUTHORIZATION, bearer),
-            None => request,
-        };
-        let mut connection = connect(&asked).await?;
-        let refusal = json_of(&mut connection, request.body(Full::default())?).await?;
-        let Some(url) = refusal["leader"]["url"].as_str() else {
+        if let Some(token) = token {
+            node = node.with_authorization(format!("Bearer {token}"));
+        }
+        // A follower rejects the increment and names the leader.
+        let refusal = node.send(Method::POST, "/increment", "").await?;
+        let Some(url) = ProblemDetails::from(&refusal)
+            .leader
+            .and_then(|leader| leader.url)
+        else {
             bail!(
-                "The node at {asked} did not name a leader. Try again after an election. It responded: {refusal}"
+                "The node at {asked} did not name a leader. Try again after an election. It responded: {}",
+                String::from_utf8_lossy(refusal.body())
             );
         };
         // a member says itself where it is, and may name anybody
@@ -239,25 +248,23 @@ async fn leader(url: &str, token: Option<&str>) -> anyhow::Result<String> {
             "The node at {asked} is not the leader, and points to {url:?}. --http-token is sent only to --url, so pass \
              the leader's URL."
         );
-        asked = host(url)?;
+        asked = host(&url)?;
     }
     bail!("The leader keeps changing. Wait until the cluster is stable, then try again.")
 }
 
 /// Another member that is heard.
 async fn partner(host: &str) -> anyhow::Result<u64> {
-    let request = Request::builder().uri("/members").header(HOST, host);
-    let mut connection = connect(host).await?;
-    let members = json_of(&mut connection, request.body(Full::default())?).await?;
-    let mut all = members["members"].as_array().into_iter().flatten();
-    let other = all.find(|member| member["state"] == "ALIVE");
-    let token = other.and_then(|member| member["token_id"].as_u64());
+    let members = api(host)?.members().await?.members;
+    let other = members.iter().find(|member| member.state == "ALIVE");
+    let token = other.map(|member| member.token_id);
     token.with_context(|| {
         format!("The node at {host} has no live peer to trade with. Start a second node.")
     })
 }
 
-/// One request at a time. Who asks also moves the bytes: two tasks would wake each other for each answer, on the processors that are to be measured.
+/// A connection of the load generator, driven by the task that sends on it. [`Client`] has a pool and a task for each
+/// connection, which would take CPU time from the nodes that are measured.
 struct Connection {
     requests: SendRequest<Full<Bytes>>,
     /// None = it has ended.
@@ -302,18 +309,9 @@ async fn answer(
     })
 }
 
-async fn json_of(
-    connection: &mut Connection,
-    request: Request<Full<Bytes>>,
-) -> anyhow::Result<Value> {
-    let (_, body) = answer(connection, request).await?;
-    serde_json::from_slice(&body)
-        .context("the response is not JSON (check that --url is a Synod node)")
-}
-
 async fn connect(host: &str) -> anyhow::Result<Connection> {
     let connected = timeout(ANSWER_MAX, TcpStream::connect(host)).await;
-    let nobody = || format!("cannot connect to {host} (start a node, or pass --url)");
+    let nobody = || cannot_connect(host);
     let stream = connected.with_context(nobody)?.with_context(nobody)?;
     stream.set_nodelay(true)?;
     let (requests, bytes) = http1::handshake(TokioIo::new(stream)).await?;

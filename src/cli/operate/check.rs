@@ -4,18 +4,17 @@
 //! It contacts only the given addresses and increments the counter once, or not at all with `--read-only`. A check that
 //! depends on a failed one is reported as skipped, never as passed.
 
-use crate::api::{self, Answer, Api};
+use crate::api;
 use crate::operate::findings;
 use crate::operate::findings::Finding;
 use crate::output;
 use crate::progress::Progress;
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use reqwest::{Method, StatusCode};
-use serde_json::Value;
 use std::io::Read;
 use std::time::Instant;
-use synod_api::types::{Counter, Status};
+use synod_api::client::{Client, Error};
+use synod_api::types::Status;
 
 /// More nodes than a cluster has that trades.
 const NODES_MAX: usize = 100;
@@ -75,10 +74,11 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
         (1..=NODES_MAX).contains(&named.len()),
         "give between 1 and {NODES_MAX} node addresses, such as localhost:8081"
     );
-    let nodes = named
-        .iter()
-        .map(|url| Api::named(args, url)?.with_token(token.clone()));
-    let nodes: Vec<Api> = nodes.collect::<anyhow::Result<_>>()?;
+    let nodes = named.iter().map(|url| match &token {
+        Some(token) => Ok(api::client(args, url)?.with_token(token)?),
+        None => api::client(args, url),
+    });
+    let nodes: Vec<Client> = nodes.collect::<anyhow::Result<_>>()?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -116,7 +116,7 @@ pub(crate) fn secret(text: &str) -> anyhow::Result<String> {
 
 /// A node that answers.
 struct Seen<'a> {
-    api: &'a Api,
+    api: &'a Client,
     status: Status,
 }
 
@@ -126,15 +126,15 @@ impl Seen<'_> {
     }
 }
 
-async fn look(nodes: &[Api], writes: bool, progress: Progress) -> Vec<Finding> {
+async fn look(nodes: &[Client], writes: bool, progress: Progress) -> Vec<Finding> {
     let asked = nodes.len() as u64;
     let all = if writes { asked + 2 } else { asked };
     let (mut seen, mut silent) = (Vec::new(), Vec::new());
     for (done, api) in (0..).zip(nodes) {
-        progress.step(done, all, &format!("asking {}", api.place()));
-        match api.get::<Status>("/status").await {
+        progress.step(done, all, &format!("asking {}", api.address()));
+        match api.status().await {
             Ok(status) => seen.push(Seen { api, status }),
-            Err(why) => silent.push(format!("{why:#}")),
+            Err(why) => silent.push(why.to_string()),
         }
     }
     let (leader, led) = one_leader(&seen);
@@ -175,7 +175,7 @@ fn all_answer(seen: &[Seen<'_>], silent: &[String]) -> Finding {
         };
         let before = seen.iter().take(place);
         if let Some(twin) = before.clone().find(|other| other.token() == node.token()) {
-            let (one, two, token) = (twin.api.place(), node.api.place(), node.token());
+            let (one, two, token) = (twin.api.address(), node.api.address(), node.token());
             let detail = format!("{one} and {two} are both node {token}");
             return Finding::bad(NODES, detail, "List each node once.");
         }
@@ -183,9 +183,9 @@ fn all_answer(seen: &[Seen<'_>], silent: &[String]) -> Finding {
             let detail = format!(
                 "the nodes use different contracts: {} at {}, and {} at {}",
                 chain(other),
-                other.api.place(),
+                other.api.address(),
                 chain(node),
-                node.api.place()
+                node.api.address()
             );
             return Finding::bad(NODES, detail, "List the nodes of one cluster only.");
         }
@@ -261,9 +261,9 @@ fn one_leader<'s, 'a>(seen: &'s [Seen<'a>]) -> (Result<&'s Seen<'a>, &'static st
     }
 }
 
-async fn count(node: &Seen<'_>) -> anyhow::Result<Answer> {
-    let nothing = String::new();
-    node.api.ask(Method::POST, "/increment", nothing).await
+/// Why an increment failed, without the node's address if the node itself said so.
+fn reason(why: &Error) -> String {
+    why.problem().map_or(why.to_string(), ToString::to_string)
 }
 
 async fn followers_refuse(seen: &[Seen<'_>], leader: u64) -> Finding {
@@ -273,10 +273,10 @@ async fn followers_refuse(seen: &[Seen<'_>], leader: u64) -> Finding {
     }
     let mut wrong = Vec::new();
     for node in &followers {
-        let found = match count(node).await {
-            Ok(answer) if answer.status == StatusCode::FORBIDDEN => continue,
-            Ok(answer) => answer.words(),
-            Err(why) => format!("{why:#}"),
+        let found = match node.api.increment().await {
+            Err(why) if why.problem().is_some_and(|problem| problem.status == 403) => continue,
+            Err(why) => reason(&why),
+            Ok(_) => "200 OK".to_owned(),
         };
         wrong.push(format!("node {}: {found}", node.token()));
     }
@@ -304,11 +304,12 @@ fn remedy_of_writes(wrong: &[String]) -> &'static str {
 
 /// One more, and everybody has it.
 async fn counted_everywhere(seen: &[Seen<'_>], leader: &Seen<'_>) -> [Finding; 2] {
-    let counted = count(leader).await;
+    let counted = leader.api.increment().await;
     let began = Instant::now();
-    let (value, index) = match added(counted) {
-        Ok(added) => added,
-        Err(found) => {
+    let (value, index) = match counted {
+        Ok(done) => (done.new_value, done.index),
+        Err(why) => {
+            let found = reason(&why);
             let detail = format!("the increment at node {} failed: {found}", leader.token());
             let wrong = Finding::bad(INCREMENT, detail, remedy_of_writes(&[found]));
             return [
@@ -324,12 +325,10 @@ async fn counted_everywhere(seen: &[Seen<'_>], leader: &Seen<'_>) -> [Finding; 2
     let counted = Finding::good(INCREMENT, counted);
     let mut wrong = Vec::new();
     for node in seen {
-        // it answers when that entry is applied there, or says that it is not
-        let page = format!("/counter?min_index={index}");
-        let found = match node.api.get::<Counter>(&page).await {
+        let found = match node.api.clone().with_min_index(index).counter().await {
             Ok(counter) if counter.value >= value => continue,
             Ok(counter) => format!("the counter is {}", counter.value),
-            Err(why) => format!("{why:#}"),
+            Err(why) => why.to_string(),
         };
         wrong.push(format!("node {}: {found}", node.token()));
     }
@@ -354,21 +353,11 @@ async fn counted_everywhere(seen: &[Seen<'_>], leader: &Seen<'_>) -> [Finding; 2
     [counted, everywhere]
 }
 
-/// The counter after it, and its entry.
-fn added(answer: anyhow::Result<Answer>) -> Result<(u64, u64), String> {
-    let answer = answer.map_err(|why| format!("{why:#}"))?;
-    let number = |name: &str| answer.body.get(name).and_then(Value::as_u64);
-    match (answer.status, number("new_value"), number("index")) {
-        (StatusCode::OK, Some(value), Some(index)) => Ok((value, index)),
-        _ => Err(answer.words()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn node(api: &Api, token: u64, leader: Option<u64>, term: u64) -> Seen<'_> {
+    fn node(api: &Client, token: u64, leader: Option<u64>, term: u64) -> Seen<'_> {
         let status = Status {
             token_id: token,
             leader_token: leader,
@@ -395,7 +384,7 @@ mod tests {
 
     #[test]
     fn one_leader_is_one_whom_everybody_names_for_one_term() {
-        let api = Api::at("http://127.0.0.1:1").expect("an address");
+        let api = Client::new("http://127.0.0.1:1".parse().unwrap()).expect("an address");
         let at = |token, leader, term| node(&api, token, leader, term);
         let all = [at(1, Some(3), 4), at(2, Some(3), 4), at(3, Some(3), 4)];
         assert_eq!(led(&all).0, Some(true));
@@ -420,7 +409,7 @@ mod tests {
 
     #[test]
     fn a_node_that_is_named_twice_is_no_cluster_and_neither_are_nodes_of_two() {
-        let api = Api::at("http://127.0.0.1:1").expect("an address");
+        let api = Client::new("http://127.0.0.1:1".parse().unwrap()).expect("an address");
         let [one, two] = [1, 2].map(|token| node(&api, token, Some(1), 4));
         let good = all_answer(&[one, two], &[]);
         assert_eq!(

@@ -3,14 +3,16 @@
 //!
 //! `synod health --without N` checks that the other voters hold the log before node N's disk is discarded.
 
-use crate::api::{self, Api, STATUS_MAX};
+use crate::api::{self, STATUS_TIMEOUT};
 use crate::output;
 use crate::progress::Progress;
 use crate::status::{line, recoveries};
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgMatches, Command};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::time::Duration;
+use synod_api::Client;
+use synod_api::types::Member;
 use synod_node::{Config, Said};
 
 /// The API's port without `--http-port`: this and the token id.
@@ -55,7 +57,7 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
         .enable_all()
         .build()?;
     let said = runtime.block_on(async {
-        let node = Api::named(args, &url)?.within(STATUS_MAX);
+        let node = api::client(args, &url)?.with_timeout(STATUS_TIMEOUT);
         match args.get_one::<u64>("without") {
             Some(token) => held_without(&node, *token, Progress::start(args)).await,
             None => healthy(&node).await,
@@ -77,61 +79,51 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
 }
 
 /// One sentence, and all of what the node waits for.
-async fn healthy(node: &Api) -> anyhow::Result<String> {
-    let status: Value = node.get("/status").await?;
-    let token = status["token_id"]
-        .as_u64()
-        .with_context(|| node.not_a_node())?;
-    if let Some(why) = status["log"]["fault"].as_str() {
+async fn healthy(node: &Client) -> anyhow::Result<String> {
+    let status = node.status().await?;
+    let token = status.token_id;
+    if let Some(why) = &status.log.fault {
         let why = output::plain(why);
         anyhow::bail!("the log of node {token} has stopped: {why}");
     }
-    let line = match status["summary"].as_str() {
-        Some(summary) if !summary.is_empty() => format!("node {token}: {summary}"),
-        _ => line(token, &status),
+    let line = match status.summary.as_str() {
+        "" => line(&status),
+        summary => format!("node {token}: {summary}"),
     };
-    let lost = recoveries(status["recoveries"].as_u64().unwrap_or(0));
+    let lost = recoveries(status.recoveries);
     let lost = lost.map_or(String::new(), |told| format!("; {told}"));
     Ok(format!("{line}{lost}"))
 }
 
 /// Who holds all that is committed now, if that is most of the members even without this one. Heartbeats say who has what, so it takes one of each.
-async fn held_without(node: &Api, token: u64, progress: Progress) -> anyhow::Result<String> {
-    let status: Value = node.get("/status").await?;
-    let committed = status["log"]["committed"].as_u64().filter(|at| *at > 0);
-    let url = node.place();
-    let mut newest = committed.with_context(|| {
-        format!("{url} has no committed log. Keep the disk of node {token}, and ask another node")
-    })?;
-    let takes_part = status["log"]["fault"].is_null() && status["log"]["full"].is_null();
+async fn held_without(node: &Client, token: u64, progress: Progress) -> anyhow::Result<String> {
+    let log = node.status().await?.log;
+    ensure!(
+        log.committed > 0,
+        "{} has no committed log. Keep the disk of node {token}, and ask another node",
+        node.address()
+    );
+    let takes_part = log.fault.is_none() && log.full.is_none();
     let deadline = tokio::time::Instant::now() + HEARD_WITHIN;
     progress.say("waiting for heartbeats");
-    for first in std::iter::once(true).chain(std::iter::repeat(false)) {
-        let listed: Value = node.get("/members").await?;
-        let all = listed["members"].as_array().map_or(&[][..], Vec::as_slice);
-        let is_known = all.iter().any(|m| m["token_id"] == token);
+    let mut target = None;
+    loop {
+        let all = node.members().await?.members;
         ensure!(
-            is_known,
+            all.iter().any(|m| m.token_id == token),
             "node {token} is not a member. `synod members` lists the members"
         );
-        // the node that is asked may lag behind the one that is to go
-        let applied = all.iter().filter_map(|m| m["applied"].as_u64()).max();
-        if first {
-            newest = newest.max(applied.unwrap_or(0));
-        }
-        let seats = all.iter().filter(|m| m["seated"] == true).count();
-        let holds = |m: &&Value| {
-            // whose log has stopped is muted in its heartbeats
-            let there = m["state"] == "ALIVE" || m["state"] == "SELF" && takes_part;
-            let there = there && m["muted"] == false;
-            let has = m["applied"].as_u64() >= Some(newest);
-            m["seated"] == true && m["token_id"] != token && there && has
+        // The node that is asked may lag behind the one that will lose its disk.
+        let newest =
+            *target.get_or_insert(all.iter().map(|m| m.applied).fold(log.committed, u64::max));
+        let seats = all.iter().filter(|m| m.seated).count();
+        let holds = |m: &&Member| {
+            // A node whose log has stopped reports `muted` in its heartbeats.
+            let up = m.state == "ALIVE" || m.state == "SELF" && takes_part;
+            m.seated && m.token_id != token && up && !m.muted && m.applied >= newest
         };
-        let holders: Vec<String> = all
-            .iter()
-            .filter(holds)
-            .map(|m| m["token_id"].to_string())
-            .collect();
+        let holders = all.iter().filter(holds).map(|m| m.token_id.to_string());
+        let holders: Vec<String> = holders.collect();
         let names = holders.join(", ");
         if 2 * holders.len() > seats {
             return Ok(format!(
@@ -149,7 +141,6 @@ async fn held_without(node: &Api, token: u64, progress: Progress) -> anyhow::Res
         progress.step(there, most, "voters are up to date; waiting for the others");
         tokio::time::sleep(LOOK_AGAIN).await;
     }
-    unreachable!("the deadline ends it")
 }
 
 /// Where the node of this container answers, by the variables and the file that it was started with.

@@ -1,6 +1,6 @@
 //! `synod status` and `synod members`: print a node's `/status` and `/members`.
 
-use crate::api::{self, Api};
+use crate::api;
 use crate::operate::health;
 use crate::output::{self, plain};
 use anyhow::Context;
@@ -53,14 +53,17 @@ pub(crate) fn run(name: &str, args: &ArgMatches) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let node = Api::named(args, &place)?;
+    let node = api::client(args, &place)?;
     let page: Value = runtime.block_on(node.get(&format!("/{name}")))?;
     // parsed for --json too, so that another server's response is not passed on as a node's
     let told = match name {
         "members" => Members::deserialize(&page).map(|page| members(&page)),
         _ => Status::deserialize(&page).map(|page| status(&page)),
     };
-    let told = told.with_context(|| node.not_a_node())?;
+    let address = node.address();
+    let told = told.with_context(|| {
+        format!("{address} did not respond like a Synod node, so check the address and port")
+    })?;
     output::write(&match args.get_flag("json") {
         true => output::json(&page)?,
         false => told,

@@ -2,17 +2,17 @@
 
 use super::options::{self, flag, text, value, yes_flag};
 use super::{cold, send, signer, typed, waiting};
-use crate::api::{Api, tls_pin_option};
+use crate::api::{self, tls_pin_option};
 use crate::output::plain;
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgMatches, Command};
 use rand_core::{OsRng, RngCore};
-use reqwest::{Method, Url};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::fmt;
 use std::time::Duration;
-use synod_api::types::Status;
+use synod_api::client::{Client, ErrorKind, Method, Url};
+use synod_api::types::{Acknowledgement, Status};
 use synod_chain::{Wallet, operator};
 use synod_node::clock::wall_seconds;
 use synod_node::datadir::CONTROL;
@@ -122,11 +122,11 @@ pub(super) async fn leave(args: &ArgMatches) -> anyhow::Result<()> {
     agreed(args, &what, "Continue?")?;
     let body = json!({ "refund": refund }).to_string();
     if args.get_flag("print") {
-        return tell(args, "/leave", body, "The node has left.").await;
+        return tell(args, "/leave", &body).await;
     }
     let (mut key, mut polls) = (None, 1);
-    let answer: Value = loop {
-        let asking = ask_with(args, &mut key, Method::POST, "/leave", body.clone());
+    let answer: Acknowledgement = loop {
+        let asking = ask(args, &mut key, Method::POST, "/leave", &body);
         match waiting(args, ANSWER, asking).await {
             Err(why) if polls < LEAVE_POLLS_MAX && why.to_string().contains(STILL_LEAVING) => {
                 let why = why.to_string();
@@ -137,15 +137,14 @@ pub(super) async fn leave(args: &ArgMatches) -> anyhow::Result<()> {
         }
         polls += 1;
     };
-    let message = answer["message"].as_str().unwrap_or("The node has left.");
-    send::report(&plain(message));
+    send::report(&plain(&answer.message));
     Ok(())
 }
 
 pub(super) async fn recover(args: &ArgMatches) -> anyhow::Result<()> {
     let what = "Log entries that exist only on the lost disks are discarded permanently";
     agreed(args, what, "Are those disks lost for good?")?;
-    tell(args, "/recovery", String::new(), "Recovery accepted.").await
+    tell(args, "/recovery", "").await
 }
 
 /// Whoever signs with a cold wallet agrees by that.
@@ -157,50 +156,41 @@ fn agreed(args: &ArgMatches, what: &str, question: &str) -> anyhow::Result<()> {
     send::confirmed(&format!("{what}. {question}"), args.get_flag("yes"))
 }
 
-/// `done`: what is said if the node has no words for it.
-async fn tell(args: &ArgMatches, path: &str, body: String, done: &str) -> anyhow::Result<()> {
+/// Sends a command, and prints the node's message.
+async fn tell(args: &ArgMatches, path: &str, body: &str) -> anyhow::Result<()> {
     let answer = match args.get_flag("print") {
         true => signed_cold(args, path, body).await?,
-        false => Some(waiting(args, ANSWER, ask(args, Method::POST, path, body)).await?),
+        false => Some(waiting(args, ANSWER, ask(args, &mut None, Method::POST, path, body)).await?),
     };
     if let Some(answer) = answer {
-        say!("{}", plain(answer["message"].as_str().unwrap_or(done)));
+        say!("{}", plain(&answer.message));
     }
     Ok(())
 }
 
-/// Over the control socket, or signed; what can be read without a signature needs none.
+/// Sends a request over the control socket, or signed. A `GET` without `--token` is not signed.
+/// `key` keeps the opened key, so that several requests need the password only once.
 pub(super) async fn ask<T: DeserializeOwned>(
-    args: &ArgMatches,
-    method: Method,
-    path: &str,
-    body: String,
-) -> anyhow::Result<T> {
-    ask_with(args, &mut None, method, path, body).await
-}
-
-/// Like [`ask`]. `key` keeps the opened key, so that several requests need the password only once.
-async fn ask_with<T: DeserializeOwned>(
     args: &ArgMatches,
     key: &mut Option<Wallet>,
     method: Method,
     path: &str,
-    body: String,
+    body: &str,
 ) -> anyhow::Result<T> {
     if let Some(dir) = options::path(args, "data-dir")? {
-        let node = Api::behind(&dir.join(CONTROL))?;
-        return node.within(ANSWER_MAX).call(method, path, body).await;
+        let node = Client::unix(&dir.join(CONTROL))?.with_timeout(ANSWER_MAX);
+        return Ok(node.call(method, path, body).await?);
     }
     let url = text(args, "node");
     ensure!(
         !url.is_empty(),
         "no node given. Pass --node URL, or --data-dir DIR for a node on this machine"
     );
-    let node = client(args, url)?;
-    match method == Method::GET && args.get_one::<u64>("token").is_none() {
-        true => node.get(path).await,
-        false => signed(args, key, node, method, path, body).await,
+    let mut node = client(args, url)?;
+    if method != Method::GET || args.get_one::<u64>("token").is_some() {
+        node = signed(args, key, node, &method, path, body).await?;
     }
+    Ok(node.call(method, path, body).await?)
 }
 
 pub(super) async fn request(args: &ArgMatches) -> anyhow::Result<()> {
@@ -209,17 +199,16 @@ pub(super) async fn request(args: &ArgMatches) -> anyhow::Result<()> {
     let method =
         method.with_context(|| format!("{typed:?} is not an HTTP method. Write GET or POST"))?;
     let node = client(args, text(args, "url"))?;
-    let path = target(node.url())?;
-    let mut key = None;
-    let asking = signed(
-        args,
-        &mut key,
-        node,
-        method,
-        &path,
-        text(args, "body").to_owned(),
-    );
-    let answer: Value = waiting(args, ANSWER, asking).await?;
+    let (path, body) = (target(node.url())?, text(args, "body"));
+    let asking = async {
+        let node = signed(args, &mut None, node, &method, &path, body).await?;
+        match node.call(method, &path, body).await {
+            // Some routes respond with text.
+            Err(why) if matches!(why.kind, ErrorKind::Decode) => Ok(Value::Null),
+            answer => anyhow::Ok(answer?),
+        }
+    };
+    let answer = waiting(args, ANSWER, asking).await?;
     say!("{answer:#}");
     Ok(())
 }
@@ -227,7 +216,7 @@ pub(super) async fn request(args: &ArgMatches) -> anyhow::Result<()> {
 /// The path and query of a URL, as they are signed.
 fn target(url: &Url) -> anyhow::Result<String> {
     let path = url.path();
-    // joined to the node's URL, `//name` would send the signed request to the host `name`
+    // Read as a relative URL, `//name` names another host.
     ensure!(
         !path.starts_with("//"),
         "the path {path} starts with two slashes. Remove one"
@@ -236,12 +225,12 @@ fn target(url: &Url) -> anyhow::Result<String> {
     Ok(query.map_or(path.to_owned(), |query| format!("{path}?{query}")))
 }
 
-fn client(args: &ArgMatches, url: &str) -> anyhow::Result<Api> {
-    Ok(Api::named(args, url)?.within(ANSWER_MAX))
+fn client(args: &ArgMatches, url: &str) -> anyhow::Result<Client> {
+    Ok(api::client(args, url)?.with_timeout(ANSWER_MAX))
 }
 
 pub(super) async fn status(args: &ArgMatches, url: &str) -> anyhow::Result<Status> {
-    client(args, url)?.get("/status").await
+    Ok(client(args, url)?.status().await?)
 }
 
 /// Delivers the owner's signature to a node that waits for adoption, and returns the node's message.
@@ -252,14 +241,12 @@ pub(super) async fn adopt(
 ) -> anyhow::Result<String> {
     let body = json!({ "signature": format!("0x{}", hex::encode(signature)) }).to_string();
     let node = client(args, url)?;
-    let answer: Value = node.call(Method::POST, "/adoption", body).await?;
-    Ok(plain(
-        answer["message"].as_str().unwrap_or("signature accepted"),
-    ))
+    let answer: Acknowledgement = node.call(Method::POST, "/adoption", &body).await?;
+    Ok(plain(&answer.message))
 }
 
 /// Checks that `node` is the one that the options name, so a wrong address cannot obtain a signature for itself.
-async fn meant(args: &ArgMatches, node: &Api) -> anyhow::Result<(Domain, (Token, Incarnation))> {
+async fn meant(args: &ArgMatches, node: &Client) -> anyhow::Result<(Domain, (Token, Incarnation))> {
     let meant = |name: &str| args.get_one::<u64>(name).copied();
     let token =
         meant("token").context("a signed request is for one node. Pass --token TOKEN_ID")?;
@@ -267,7 +254,7 @@ async fn meant(args: &ArgMatches, node: &Api) -> anyhow::Result<(Domain, (Token,
         chain_id: meant("chain-id").context("--chain-id")?,
         contract: options::contract(args)?,
     };
-    let status: Status = node.get("/status").await?;
+    let status = node.status().await?;
     let found = (
         status.token_id,
         &status.chain.contract,
@@ -277,7 +264,7 @@ async fn meant(args: &ArgMatches, node: &Api) -> anyhow::Result<(Domain, (Token,
         found == (token, &domain.contract.to_string(), domain.chain_id),
         "{} is a different node: expected node {token} of contract {} on chain id {}, found node {} of {} on chain id \
          {}. Correct the address, --token, --contract or --chain-id",
-        node.place(),
+        node.address(),
         domain.contract,
         domain.chain_id,
         found.0,
@@ -288,29 +275,32 @@ async fn meant(args: &ArgMatches, node: &Api) -> anyhow::Result<(Domain, (Token,
     Ok((domain, boot))
 }
 
-/// With the key that is here.
-async fn signed<T: DeserializeOwned>(
+/// Signs one request with a local key, and returns the client that sends it.
+async fn signed(
     args: &ArgMatches,
     key: &mut Option<Wallet>,
-    node: Api,
-    method: Method,
+    node: Client,
+    method: &Method,
     path: &str,
-    body: String,
-) -> anyhow::Result<T> {
+    body: &str,
+) -> anyhow::Result<Client> {
     let (domain, boot) = meant(args, &node).await?;
     let wallet = match key {
         Some(wallet) => wallet,
         None => key.insert(signer::open(args, domain.chain_id)?),
     };
     let moment = Moment::now(DEADLINE_S)?;
-    let request = moment.request(boot, &method, path, &body);
+    let request = moment.request(boot, method, path, body);
     let signature = operator::sign(wallet, domain.request_digest(&request));
-    let authorization = moment.authorization(&signature);
-    node.signed(authorization).call(method, path, body).await
+    Ok(node.with_authorization(moment.authorization(&signature)))
 }
 
 /// With a key that is elsewhere; none: the message is shown, and its signature is yet to come.
-async fn signed_cold(args: &ArgMatches, path: &str, body: String) -> anyhow::Result<Option<Value>> {
+async fn signed_cold(
+    args: &ArgMatches,
+    path: &str,
+    body: &str,
+) -> anyhow::Result<Option<Acknowledgement>> {
     let node = client(args, text(args, "node"))?;
     let (domain, boot) = meant(args, &node).await?;
     let moment = match args.get_one::<Moment>("asked") {
@@ -321,7 +311,7 @@ async fn signed_cold(args: &ArgMatches, path: &str, body: String) -> anyhow::Res
         }
     };
     let method = Method::POST;
-    let request = moment.request(boot, &method, path, &body);
+    let request = moment.request(boot, &method, path, body);
     let message = typed::request(&domain, &request);
     let again = format!("--asked {moment}");
     let signature = cold::signature(args, "the wallet of the token's owner", &message, &again)?;
@@ -334,10 +324,9 @@ async fn signed_cold(args: &ArgMatches, path: &str, body: String) -> anyhow::Res
         "this is not a valid 65-byte signature ({} bytes given). Sign exactly the message above",
         signature.len()
     );
-    let authorization = moment.authorization(&signature);
-    let node = node.signed(authorization);
-    let answer = waiting(args, ANSWER, node.call(method, path, body)).await;
-    answer.map(Some)
+    let node = node.with_authorization(moment.authorization(&signature));
+    let answer = waiting(args, ANSWER, node.call(method, path, body)).await?;
+    Ok(Some(answer))
 }
 
 /// What makes a signed request serve once, and not for long.

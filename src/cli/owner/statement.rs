@@ -5,8 +5,8 @@ use crate::output;
 use crate::progress::{Progress, above};
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use reqwest::Method;
 use serde::Serialize;
+use synod_api::client::Method;
 use synod_api::types::{Balances, Trade, TradeStatus, TradesPage};
 use synod_attest::date::utc;
 use synod_wire::Wh;
@@ -39,13 +39,9 @@ pub(super) fn command() -> Command {
 }
 
 pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
-    let get = |path: String| async move {
-        let page: TradesPage = node::ask(args, Method::GET, &path, String::new()).await?;
-        anyhow::Ok(page)
-    };
     let (progress, mut read) = (Progress::start(args), 0);
     progress.say("fetching the node's trades");
-    let balances: Balances = node::ask(args, Method::GET, "/balances", String::new()).await?;
+    let balances: Balances = node::ask(args, &mut None, Method::GET, "/balances", "").await?;
     let (csv, json) = (args.get_flag("csv"), args.get_flag("json"));
     let line = |cells: &[String]| match csv {
         true => csv_line(cells),
@@ -58,7 +54,8 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let mut from = Some(0);
     for _ in 0..PAGES_MAX {
         let Some(next) = from else { return Ok(()) };
-        let page = get(format!("/trades?from={next}&limit=1000")).await?;
+        let path = format!("/trades?from={next}&limit=1000");
+        let page: TradesPage = node::ask(args, &mut None, Method::GET, &path, "").await?;
         for trade in &page.trades {
             let Some(row) = row(balances.token_id, trade)? else {
                 continue;

@@ -12,9 +12,11 @@ mod words;
 pub(crate) use run::{Down, Ended, Hands, NoHands, Seat, run};
 pub(crate) use screen::say;
 
-use client::Client;
+use client::{Node, describe};
 use std::path::PathBuf;
 use std::time::Duration;
+use synod_api::client::Method;
+use synod_api::types::Acknowledgement;
 
 /// Between two looks for the socket of a node that starts.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -32,10 +34,13 @@ pub(crate) async fn at_terminal(node: u64, socket: PathBuf) -> Ended {
     };
     let ended = run::<NoHands>(vec![seat], None).await;
     if ended == Ended::Leave
-        && let Err(why) = Client::new(node, &socket).quit().await
+        && let Ok(Node { api, .. }) = Node::new(node, &socket)
+        && let Err(why) = api
+            .call::<Acknowledgement>(Method::POST, "/control/quit", "")
+            .await
     {
         // one that is not there needs no asking
-        say(&why.to_string());
+        say(&describe(node, &why));
     }
     ended
 }

@@ -1,14 +1,16 @@
 //! The prompt: reads a line, asks the node whose prompt it is, shows the answer, and lets the event lines of all nodes
 //! through meanwhile. It survives the node that it talks to: the supervisor is another process.
 
-use super::client::{Client, ClientError};
+use super::client::{Node, describe, is_away};
 use super::keys::{Keys, Typed};
 use super::screen::{answer, say};
 use super::show::{self, StatusBlock};
 use super::words::{Command, Place, parse};
+use crate::output::plain;
 use anyhow::Context;
 use std::path::PathBuf;
 use std::time::Duration;
+use synod_api::client::Error;
 use tokio::task::{JoinSet, spawn_blocking};
 
 /// A node that went or has not begun is looked for this often.
@@ -18,6 +20,10 @@ const DECIDED_WITHIN: Duration = Duration::from_secs(10);
 const DECIDED_EVERY: Duration = Duration::from_millis(30);
 /// For the first answer of the first node; then the banner comes without it.
 const FIRST_WITHIN: Duration = Duration::from_secs(10);
+/// An election needs ballots and a transaction.
+const ELECTION_WITHIN: Duration = Duration::from_secs(40);
+/// The longest event line, in bytes.
+const LINE_LEN_MAX: usize = 4_096;
 
 /// A node that can be talked to.
 #[derive(Clone, Debug)]
@@ -85,7 +91,7 @@ pub(crate) async fn run<H: Hands>(seats: Vec<Seat>, hands: Option<H>) -> Ended {
     }
     let mut heard = false;
     loop {
-        let typed = keys.next(&format!("Node {}> ", prompt.here.node())).await;
+        let typed = keys.next(&format!("Node {}> ", prompt.here.id)).await;
         let line = match typed {
             Typed::Line(line) => line,
             Typed::End if !heard && !keys.seated => return Ended::NobodyTypes,
@@ -102,7 +108,7 @@ pub(crate) async fn run<H: Hands>(seats: Vec<Seat>, hands: Option<H>) -> Ended {
         };
         heard = true;
         let place = Place {
-            node: prompt.here.node(),
+            node: prompt.here.id,
             several: prompt.hands.is_some(),
         };
         match parse(&line, place) {
@@ -132,8 +138,8 @@ async fn aside(write: impl FnOnce() + Send + 'static) {
 }
 
 struct Prompt<H> {
-    here: Client,
-    seats: Vec<Client>,
+    here: Node,
+    seats: Vec<Node>,
     hands: Option<H>,
     /// Lines come from a pipe: nobody looks at an answer before the next one.
     piped: bool,
@@ -146,10 +152,10 @@ struct Prompt<H> {
 impl<H: Hands> Prompt<H> {
     /// At the first seat; none when there is no seat at all.
     fn new(seats: &[Seat], hands: Option<H>, piped: bool) -> Option<Self> {
-        let seats: Vec<Client> = seats
+        let nodes = seats
             .iter()
-            .map(|seat| Client::new(seat.node, &seat.socket))
-            .collect();
+            .map(|seat| Node::new(seat.node, &seat.socket).ok());
+        let seats: Vec<Node> = nodes.collect::<Option<_>>()?;
         let here = seats.first()?.clone();
         let mut followers = JoinSet::new();
         for seat in &seats {
@@ -168,83 +174,101 @@ impl<H: Hands> Prompt<H> {
     async fn banner(&self) {
         let first = async {
             loop {
-                match self.here.status().await {
+                match self.here.api.status().await {
                     Ok(status) => return status.attestation,
                     Err(_) => tokio::time::sleep(LOOK_EVERY).await,
                 }
             }
         };
         let worth = tokio::time::timeout(FIRST_WITHIN, first).await;
-        tell(show::banner(self.here.node(), &worth.unwrap_or_default())).await;
+        tell(show::banner(self.here.id, &worth.unwrap_or_default())).await;
     }
 
-    /// What to print; nothing where the end comes as an event line.
+    /// Runs a command and returns its output, which is empty if the result arrives as an event line.
     async fn obey(&mut self, command: Command) -> anyhow::Result<String> {
-        let told = match command {
+        match self.execute(command).await.map_err(anyhow::Error::downcast) {
+            Ok(text) => Ok(text),
+            Err(Ok(failed_request)) => Err(self.explain(failed_request).await),
+            Err(Err(other)) => Err(other),
+        }
+    }
+
+    async fn execute(&mut self, command: Command) -> anyhow::Result<String> {
+        let api = self.here.api.clone();
+        match command {
             Command::Nothing | Command::Quit => Ok(String::new()),
             Command::Help => Ok(show::help(self.hands.is_some())),
             Command::Status => self.status().await,
-            Command::Balance => self.here.balances().await.map(|b| show::balance(&b)),
+            Command::Balance => Ok(show::balance(&api.balances().await?)),
             Command::Trade {
                 side,
                 with,
                 amount,
                 terms,
             } => {
-                let offered = self.here.trade(side, with, amount, terms).await;
-                self.then_decided(offered.map(|id| (id, String::new())))
-                    .await
+                let offer = api.offer(side, with, amount, terms.price, terms.note.as_str());
+                self.then_decided(offer.await?.id, String::new()).await
             }
             Command::Say { id, word } => {
-                let said = self.here.say(id, word).await;
-                self.then_decided(said.map(|text| (id.to_string(), text)))
-                    .await
+                let message = api.decide(id, word).await?.message;
+                self.then_decided(id.to_string(), plain(&message)).await
             }
-            Command::Pending => self.pending().await,
+            Command::Pending => {
+                let (balances, page) = (api.balances().await?, api.trades(0, 1).await?);
+                Ok(show::pending(&balances, &page.open))
+            }
             Command::Nodes => {
                 let killed = self.down().await.killed;
-                let members = self.here.members().await;
-                members.map(|members| show::nodes(&members, &killed))
+                Ok(show::nodes(&api.members().await?, &killed))
             }
-            Command::History => self.history().await,
-            // what became of it comes as an event line, like everything that the node does
-            Command::Election => self.here.election().await.map(|_| String::new()),
-            Command::Use(node) => return self.move_to(node).await,
-            Command::Kill(node) | Command::Start(node) => {
-                self.seat(node)?;
-                let hands = self.hands.as_mut();
-                let hands = hands
-                    .context("Error: this prompt does not manage node processes. Use synod up.")?;
-                return match command {
-                    Command::Kill(_) => hands.kill(node).await,
-                    _ => hands.start(node).await,
-                };
+            Command::History => {
+                let balances = api.balances().await?;
+                let mut history = show::History::of(self.here.id);
+                self.here.trades(|page| history.take(page)).await?;
+                Ok(show::history(&balances, &history))
             }
-        };
-        match told {
-            Ok(text) => Ok(text),
-            Err(why) => Err(self.explain(why).await),
+            Command::Election => {
+                api.with_timeout(ELECTION_WITHIN).election().await?;
+                Ok(String::new())
+            }
+            Command::Use(node) => {
+                // The prompt also moves to a node that is down, which can be started from there.
+                self.here = self.seat(node)?;
+                self.here.api = self.here.api.clone().with_min_index(self.done);
+                self.here.api.status().await?;
+                Ok(String::new())
+            }
+            Command::Kill(node) => self.hands_for(node)?.kill(node).await,
+            Command::Start(node) => self.hands_for(node)?.start(node).await,
         }
     }
 
-    /// What is to be said of this trade. Whoever types sees its end before he goes on; for a pipe we wait, or its next line would meet
-    /// what was before the trade.
-    async fn then_decided(
-        &mut self,
-        told: Result<(String, String), ClientError>,
-    ) -> Result<String, ClientError> {
-        let (id, text) = told?;
+    fn hands_for(&mut self, node: u64) -> anyhow::Result<&mut H> {
+        self.seat(node)?;
+        let hands = self.hands.as_mut();
+        hands.context("Error: this prompt does not manage node processes. Use synod up.")
+    }
+
+    /// Returns `text`. With piped input it first waits for the outcome of trade `id`, so that the next command sees it.
+    async fn then_decided(&mut self, id: String, text: String) -> anyhow::Result<String> {
         if !self.piped {
             return Ok(text);
         }
         let decided = async {
-            while self.here.is_open(&id).await? {
+            let api = &self.here.api;
+            while api
+                .trades(0, 1)
+                .await?
+                .open
+                .iter()
+                .any(|trade| trade.id == id)
+            {
                 tokio::time::sleep(DECIDED_EVERY).await;
             }
             // its event line comes within a look of the node at its log
             tokio::time::sleep(DECIDED_EVERY).await;
-            let applied = self.here.balances().await?.applied_index;
-            Ok::<_, ClientError>((text, applied))
+            let applied = self.here.api.balances().await?.applied_index;
+            anyhow::Ok((text, applied))
         };
         let late = format!(
             "Trade {id} is still pending after {} s. Continuing with the next command.",
@@ -256,13 +280,16 @@ impl<H: Hands> Prompt<H> {
         Ok(text)
     }
 
-    async fn status(&self) -> Result<String, ClientError> {
-        let (status, members) = (self.here.status().await?, self.here.members().await?);
+    async fn status(&self) -> anyhow::Result<String> {
+        let (status, members) = (
+            self.here.api.status().await?,
+            self.here.api.members().await?,
+        );
         // a muted node shows neither, and its reason stands in their place
-        let balances = readable(self.here.balances().await)?;
-        let clock = readable(self.here.clock().await)?;
+        let balances = readable(self.here.api.balances().await)?;
+        let clock = readable(self.here.api.clock().await)?;
         Ok(show::status(&StatusBlock {
-            node: self.here.node(),
+            node: self.here.id,
             status: &status,
             members: &members,
             balances: balances.as_ref().map_err(String::as_str),
@@ -270,47 +297,24 @@ impl<H: Hands> Prompt<H> {
         }))
     }
 
-    async fn pending(&self) -> Result<String, ClientError> {
-        let balances = self.here.balances().await?;
-        let mut open = Vec::new();
-        self.here.trades(|page| open = page.open).await?;
-        Ok(show::pending(&balances, &open))
-    }
-
-    async fn history(&self) -> Result<String, ClientError> {
-        let balances = self.here.balances().await?;
-        let mut history = show::History::of(self.here.node());
-        self.here.trades(|page| history.take(page)).await?;
-        Ok(show::history(&balances, &history))
-    }
-
-    async fn move_to(&mut self, node: u64) -> anyhow::Result<String> {
-        self.here = self.seat(node)?.since(self.done);
-        match self.here.status().await {
-            Ok(_) => Ok(String::new()),
-            // one stands at its prompt all the same: it may be started from there
-            Err(why) => Err(self.explain(why).await),
-        }
-    }
-
-    fn seat(&self, node: u64) -> anyhow::Result<Client> {
-        let found = self.seats.iter().find(|seat| seat.node() == node);
+    fn seat(&self, node: u64) -> anyhow::Result<Node> {
+        let found = self.seats.iter().find(|seat| seat.id == node);
         found.cloned().ok_or_else(|| {
-            let there: Vec<u64> = self.seats.iter().map(Client::node).collect();
+            let there: Vec<u64> = self.seats.iter().map(|seat| seat.id).collect();
             anyhow::anyhow!("Error: there is no node {node}. The nodes are {there:?}.")
         })
     }
 
     /// Whoever holds the processes knows more than a socket that nobody serves.
-    async fn explain(&mut self, why: ClientError) -> anyhow::Error {
-        let node = self.here.node();
+    async fn explain(&mut self, why: Error) -> anyhow::Error {
+        let node = self.here.id;
         if self.down().await.all.contains(&node) {
             return anyhow::anyhow!("Node {node} is not running. Restart it with: start {node}");
         }
-        if why.is_away() && self.hands.is_some() {
+        if is_away(&why) && self.hands.is_some() {
             return anyhow::anyhow!("Node {node} is still starting. Try again in a moment.");
         }
-        why.into()
+        anyhow::anyhow!(describe(node, &why))
     }
 
     async fn down(&mut self) -> Down {
@@ -321,25 +325,25 @@ impl<H: Hands> Prompt<H> {
     }
 }
 
-/// A refusal becomes words; whatever else is wrong stays an error.
-fn readable<T>(read: Result<T, ClientError>) -> Result<Result<T, String>, ClientError> {
-    match read {
-        Ok(value) => Ok(Ok(value)),
-        Err(ClientError::Refused { error, detail }) => Ok(Err(detail.unwrap_or(error))),
-        Err(why) => Err(why),
+/// Turns the node's refusal into its reason. Any other error stays an error.
+fn readable<T>(read: Result<T, Error>) -> Result<Result<T, String>, Error> {
+    match read.as_ref().err().and_then(Error::problem) {
+        Some(problem) if problem.detail.is_empty() => Ok(Err(plain(&problem.error))),
+        Some(problem) => Ok(Err(plain(&problem.detail))),
+        None => read.map(Ok),
     }
 }
 
 /// Event lines of one node, above the prompt. They begin with its name. A process that came after this prompt is
 /// listened to from its first line on, however late we find it.
-async fn follow(node: Client) {
-    let mut came_later = false;
+async fn follow(node: Node) {
+    let mut path = "/control/lines";
     loop {
-        let lines = node.lines(came_later).await;
-        came_later = true;
+        let lines = node.api.lines(path, LINE_LEN_MAX).await;
+        path = "/control/lines/all";
         if let Ok(mut lines) = lines {
             while let Some(line) = lines.next().await {
-                aside(move || say(&line)).await;
+                aside(move || say(&plain(&line))).await;
             }
         }
         tokio::time::sleep(LOOK_EVERY).await;
@@ -431,7 +435,7 @@ mod tests {
         let mut prompt = Prompt::new(&[one, two], None::<NoHands>, true).unwrap();
         for line in ["sell 2 30", "use 2", "balance"] {
             let place = Place {
-                node: prompt.here.node(),
+                node: prompt.here.id,
                 several: true,
             };
             let command = parse(line, place).unwrap();

@@ -1,6 +1,6 @@
 //! Parses a line typed at the prompt into a command. Messages that the prototype had keep its wording.
 
-use super::client::Word;
+use synod_api::client::Decision;
 use synod_input::value;
 use synod_wire::terms::{BadNote, Note, Price};
 use synod_wire::trade::Side;
@@ -28,7 +28,7 @@ pub(crate) enum Command {
     /// A word about an undecided trade.
     Say {
         id: TradeId,
-        word: Word,
+        word: Decision,
     },
     /// Undecided trades.
     Pending,
@@ -131,9 +131,9 @@ pub(crate) fn parse(line: &str, place: Place) -> Result<Command, Misunderstood> 
         "balance" => alone("balance", Command::Balance),
         "sell" => trade(SELL, Side::Sell, &rest, place.node),
         "buy" => trade(BUY, Side::Buy, &rest, place.node),
-        "accept" => say("accept <trade>", Word::Accept, &rest),
-        "reject" => say("reject <trade>", Word::Reject, &rest),
-        "cancel" => say("cancel <trade>", Word::Cancel, &rest),
+        "accept" => say("accept <trade>", Decision::Accept, &rest),
+        "reject" => say("reject <trade>", Decision::Reject, &rest),
+        "cancel" => say("cancel <trade>", Decision::Cancel, &rest),
         "pending" => alone("pending", Command::Pending),
         "nodes" => alone("nodes", Command::Nodes),
         "history" => alone("history", Command::History),
@@ -254,7 +254,7 @@ fn decimal(text: &str) -> Result<String, Misunderstood> {
     Ok(format!("{zero}{}", text.replacen(',', ".", 1)))
 }
 
-fn say(usage: &'static str, word: Word, words: &[&str]) -> Result<Command, Misunderstood> {
+fn say(usage: &'static str, word: Decision, words: &[&str]) -> Result<Command, Misunderstood> {
     let [id] = words else {
         return Err(Misunderstood::Usage(usage));
     };
@@ -324,7 +324,7 @@ mod tests {
         }
     }
 
-    fn said(word: Word) -> Command {
+    fn said(word: Decision) -> Command {
         let id = "1-2-3".parse().expect("an id");
         Command::Say { id, word }
     }
@@ -346,9 +346,9 @@ mod tests {
                 priced(Side::Sell, 2, 1_000, terms("4.20", "January, Roof")),
             ),
             ("buy 2 1 for x", priced(Side::Buy, 2, 1_000, terms("", "x"))),
-            ("accept 1-2-3", said(Word::Accept)),
-            ("REJECT 1-2-3", said(Word::Reject)),
-            ("cancel 1-2-3", said(Word::Cancel)),
+            ("accept 1-2-3", said(Decision::Accept)),
+            ("REJECT 1-2-3", said(Decision::Reject)),
+            ("cancel 1-2-3", said(Decision::Cancel)),
             ("pending", Command::Pending),
             ("nodes", Command::Nodes),
             ("history", Command::History),

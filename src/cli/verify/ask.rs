@@ -4,16 +4,16 @@
 //! and proxies are not used. A connection failure, an HTTP error or a response that is not JSON gives no verdict.
 
 use super::{options::Options, tls};
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use rand_core::{OsRng, RngCore};
 use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
-use reqwest::{Client, Response, StatusCode, Url};
-use serde_json::Value;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 use synod_agent::printable;
+use synod_api::client::{Client, Error, ErrorKind, Method, Response, StatusCode, Url};
+use synod_api::types::ProblemDetails;
 use synod_attest::document::DOCUMENT_MAX;
 use synod_attest::{Endorsements, quote};
 use synod_chain::SCHEMES;
@@ -22,6 +22,8 @@ use synod_chain::SCHEMES;
 const DEADLINE: Duration = Duration::from_secs(30);
 /// Nobody is asked more often, whatever he says.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
+/// The error of rustls for a certificate that no public CA signed. This crate cannot name its type.
+const UNKNOWN_ISSUER: &str = "invalid peer certificate: UnknownIssuer";
 
 /// What is looked at.
 #[derive(Debug)]
@@ -100,12 +102,12 @@ pub(super) async fn look(options: &Options) -> anyhow::Result<Seen> {
         let origin = format!(
             "{url}evidence (the registered document; compare its SHA-256 with the contract's)"
         );
-        (fetch(url, "/evidence", None, DEADLINE).await?, origin, None)
+        (fetch(url, "/evidence", "", DEADLINE).await?, origin, None)
     } else {
         let mut nonce = [0; 32];
         OsRng.try_fill_bytes(&mut nonce)?;
-        let query = format!("nonce={}", hex::encode(nonce));
-        let fetched = fetch(url, "/attestation", Some(&query), DEADLINE).await?;
+        let query = format!("?nonce={}", hex::encode(nonce));
+        let fetched = fetch(url, "/attestation", &query, DEADLINE).await?;
         let origin = format!("{url}attestation (a fresh quote over a random nonce)");
         (fetched, origin, Some(nonce))
     };
@@ -159,106 +161,61 @@ enum Trust {
     Evidence,
 }
 
-/// A request that returned no evidence.
-struct Failure {
-    why: anyhow::Error,
-    /// No public CA signed the server's certificate.
-    is_untrusted: bool,
-    /// The node's Retry-After.
-    again_in: Option<Duration>,
-}
-
-impl From<anyhow::Error> for Failure {
-    fn from(why: anyhow::Error) -> Self {
-        Self {
-            why,
-            is_untrusted: false,
-            again_in: None,
-        }
-    }
-}
-
-impl From<reqwest::Error> for Failure {
-    fn from(why: reqwest::Error) -> Self {
-        let is_timeout = why.is_timeout();
-        let why = anyhow::Error::new(why.without_url());
-        let cause = printable(&why.root_cause().to_string());
-        let why = match is_timeout {
-            true => anyhow!("no complete response within {DEADLINE:?}"),
-            false => anyhow!(
-                "the connection failed: {cause}. Check that the node is running, and check the port and the \
-                 scheme (http:// or https://)"
-            ),
-        };
-        Self {
-            // This crate cannot name the error type of rustls, so it matches the text.
-            is_untrusted: cause.contains("invalid peer certificate: UnknownIssuer"),
-            ..why.into()
-        }
-    }
-}
-
-async fn fetch(
-    url: &Url,
-    path: &str,
-    query: Option<&str>,
-    deadline: Duration,
-) -> anyhow::Result<Fetched> {
+async fn fetch(url: &Url, path: &str, query: &str, deadline: Duration) -> anyhow::Result<Fetched> {
     let begun = Instant::now();
     let left = || deadline.saturating_sub(begun.elapsed());
-    let mut route = url.clone();
-    route.set_path(path);
-    route.set_query(query);
-    let (mut client, mut trust) = (crate::web::client()?.build()?, Trust::PublicCa);
+    let (route, context) = (format!("{path}{query}"), || {
+        format!("cannot get {path} from {url}")
+    });
+    let (mut client, mut trust) = (Client::new(url.clone())?, Trust::PublicCa);
     loop {
-        let failure = match ask(&client, trust, &route, left()).await {
-            Ok(fetched) => return Ok(fetched),
-            Err(failure) => failure,
+        client = client.with_timeout(left()).with_body_limit(DOCUMENT_MAX);
+        let response = match client.send(Method::GET, &route, "").await {
+            Ok(response) => response,
+            // An attacker gains nothing by forcing this: the evidence must then name the attacker's key.
+            Err(why) if trust == Trust::PublicCa && why.cause.contains(UNKNOWN_ISSUER) => {
+                (client, trust) = (tls::client(url)?, Trust::Evidence);
+                continue;
+            }
+            Err(why) => return Err(unreachable(&why).context(context())),
         };
-        // An attacker gains nothing by forcing this: the evidence must then name the attacker's key.
-        if failure.is_untrusted && trust == Trust::PublicCa {
-            (client, trust) = (tls::client()?, Trust::Evidence);
-            continue;
-        }
-        match failure.again_in.map(|pause| pause.max(PAUSE_MIN)) {
+        match again_in(&response).map(|pause| pause.max(PAUSE_MIN)) {
             Some(pause) if pause < left() => tokio::time::sleep(pause).await,
-            _ => return Err(failure.why.context(format!("cannot get {path} from {url}"))),
+            _ => return evidence(response, trust).with_context(context),
         }
     }
 }
 
-/// Sends one request.
-async fn ask(
-    client: &Client,
-    trust: Trust,
-    route: &Url,
-    left: Duration,
-) -> Result<Fetched, Failure> {
-    let mut response = client.get(route.clone()).timeout(left).send().await?;
+fn unreachable(why: &Error) -> anyhow::Error {
+    match why.kind {
+        ErrorKind::Timeout { .. } => anyhow!("no complete response within {DEADLINE:?}"),
+        _ => anyhow!(
+            "the connection failed: {}. Check that the node is running, and check the port and the scheme (http:// or \
+             https://)",
+            printable(&why.cause)
+        ),
+    }
+}
+
+/// Accepts only a JSON response with status 200. A body that is too long is left for the parser to refuse.
+fn evidence(response: Response, trust: Trust) -> anyhow::Result<Fetched> {
     let tls_spki = match trust {
         Trust::PublicCa => None,
         Trust::Evidence => Some(tls::key_hash(&response)?),
     };
-    let (status, json) = (response.status(), is_json(&response));
-    let again_in = again_in(&response);
-    let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await? {
-        body.extend_from_slice(&chunk);
-        if body.len() > DOCUMENT_MAX {
-            body.truncate(DOCUMENT_MAX + 1);
-            break;
-        }
+    if response.status() != StatusCode::OK {
+        let ProblemDetails { error, detail, .. } = (&response).into();
+        let texts = [error, detail].into_iter().filter(|text| !text.is_empty());
+        let texts: String = texts
+            .map(|text| format!(": {}", printable(&text)))
+            .collect();
+        bail!("HTTP {}{texts}", response.status());
     }
-    if status != StatusCode::OK {
-        return Err(Failure {
-            again_in,
-            ..anyhow!("HTTP {status}{}", words(&body)).into()
-        });
-    }
-    if !json {
-        let why = "the response is not JSON. Check that this is the node's HTTP port";
-        return Err(anyhow!(why).into());
-    }
+    ensure!(
+        is_json(&response),
+        "the response is not JSON. Check that this is the node's HTTP port"
+    );
+    let body = response.into_body();
     Ok(Fetched { body, tls_spki })
 }
 
@@ -280,15 +237,6 @@ fn is_json(response: &Response) -> bool {
     kind.split(';')
         .next()
         .is_some_and(|kind| kind.trim().eq_ignore_ascii_case("application/json"))
-}
-
-/// The node's own words (RFC 9457 with `error`), as far as there are any.
-fn words(body: &[u8]) -> String {
-    let problem: Value = serde_json::from_slice(body).unwrap_or_default();
-    let text = |name: &str| problem.get(name).and_then(Value::as_str).map(printable);
-    let said = [text("error"), text("detail")];
-    let said = said.into_iter().flatten().filter(|text| !text.is_empty());
-    said.map(|text| format!(": {text}")).collect()
 }
 
 #[cfg(test)]
@@ -347,7 +295,7 @@ mod tests {
             let mut request = [0; 1024];
             while stream.read(&mut request).await.is_ok_and(|read| read > 0) {}
         });
-        let why = fetch(&url, "/evidence", None, Duration::from_millis(100))
+        let why = fetch(&url, "/evidence", "", Duration::from_millis(100))
             .await
             .expect_err("nothing was said");
         let why = format!("{why:#}");
@@ -377,7 +325,7 @@ mod tests {
         };
         let why = tokio::select! {
             () = busy => unreachable!("it answers for ever"),
-            found = fetch(&url, "/attestation", None, Duration::from_millis(2_500)) => found,
+            found = fetch(&url, "/attestation", "", Duration::from_millis(2_500)) => found,
         };
         let why = why.expect_err("no document was shown");
         (asked.load(Ordering::Relaxed), format!("{why:#}"))

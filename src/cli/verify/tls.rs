@@ -3,16 +3,16 @@
 //! The handshake proves only that the server holds the certificate's key. The caller must require that the evidence
 //! names this key, or anybody could relay the evidence of another node.
 
-use reqwest::{Client, Response};
+use synod_api::client::{Client, Response, Url};
 
 /// A client that accepts any certificate whose key signs the handshake.
 #[cfg(feature = "tls")]
-pub(super) fn client() -> anyhow::Result<Client> {
+pub(super) fn client(url: &Url) -> anyhow::Result<Client> {
     let config = synod_net::tls::TlsIdentity::generate()?.dialling(None, true)?;
     let mut config = std::sync::Arc::unwrap_or_clone(config);
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    let builder = crate::web::client()?.tls_backend_preconfigured(config);
-    Ok(builder.tls_info(true).build()?)
+    let builder = reqwest::Client::builder().tls_backend_preconfigured(config);
+    Ok(Client::with_transport(url.clone(), builder.tls_info(true))?)
 }
 
 /// SHA-256 of the SubjectPublicKeyInfo of the connection that carried this response.
@@ -29,7 +29,7 @@ pub(super) const UNSUPPORTED: &str =
     "this build does not support https://. Rebuild it with the `tls` feature";
 
 #[cfg(not(feature = "tls"))]
-pub(super) fn client() -> anyhow::Result<Client> {
+pub(super) fn client(_: &Url) -> anyhow::Result<Client> {
     anyhow::bail!(UNSUPPORTED)
 }
 

@@ -65,7 +65,9 @@ async fn a_token_goes_to_the_node_that_was_named_and_to_nobody_whom_that_node_na
     let url = format!("http://{}", named.local_addr().unwrap());
     // the leader says in its heartbeats where it is: a hostile one says whatever it likes
     let elsewhere = format!("http://{}", other.local_addr().unwrap());
-    let body = json!({ "is_leader": false, "leader": { "url": elsewhere } }).to_string();
+    let mut body = json!(synod_api::types::Status::default());
+    body["leader"] = json!({ "url": elsewhere });
+    let body = body.to_string();
     let answer = format!(
         "HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}",
         body.len()

@@ -3,10 +3,10 @@
 
 use anyhow::{Context, bail, ensure};
 use dstack_simulator::HostVersion;
-use reqwest::StatusCode;
 use serde_json::Value;
 use std::net::{SocketAddr, SocketAddrV4, ToSocketAddrs};
 use std::time::Duration;
+use synod_api::client::{Client, ErrorKind, Method, StatusCode};
 use synod_devchain::{DEV_CHAIN_ID, door_path};
 use synod_wire::Address;
 
@@ -66,33 +66,25 @@ impl Endpoint {
         format!("http://{}{}", self.address, door_path(door_key))
     }
 
-    /// Ask for the world of the class.
-    pub(crate) async fn world(&self, door_key: &[u8; 32]) -> anyhow::Result<DevnetInfo> {
+    /// Fetches the devnet's description.
+    pub(crate) async fn info(&self, door_key: &[u8; 32]) -> anyhow::Result<DevnetInfo> {
         let shown = &self.shown;
-        let client = crate::web::client()?.timeout(TIMEOUT).build()?;
-        let url = format!("{}/world", self.rpc(door_key));
-        // the error's own text would show the key in the URL
-        let mut response = client.get(url).send().await.map_err(|why| {
-            let cause = if why.is_timeout() { "timed out" } else { "connection failed" };
+        let client = Client::new(format!("http://{}", self.address).parse()?)?;
+        let client = client.with_timeout(TIMEOUT).with_body_limit(ANSWER_LEN_MAX);
+        let path = format!("{}/world", door_path(door_key));
+        // The client's error holds the path, and with it the key.
+        let response = client.send(Method::GET, &path, "").await.map_err(|why| {
+            let cause = if matches!(why.kind, ErrorKind::Timeout { .. }) { "timed out" } else { "connection failed" };
             anyhow::anyhow!(
                 "Cannot reach a devnet at {shown}: {cause}. Check the address, or start `synod devnet --lan` on that \
                  machine."
             )
         })?;
-        let status = response.status();
-        let mut body = Vec::new();
-        while let Some(chunk) = response
-            .chunk()
-            .await
-            .map_err(reqwest::Error::without_url)?
-        {
-            ensure!(
-                body.len() + chunk.len() <= ANSWER_LEN_MAX,
-                "{shown} is not a synod devnet: it sent more than {ANSWER_LEN_MAX} bytes. Check the address."
-            );
-            body.extend_from_slice(&chunk);
-        }
-        judge(status, &body).with_context(|| format!("cannot join {shown}"))
+        ensure!(
+            response.body().len() <= ANSWER_LEN_MAX,
+            "{shown} is not a synod devnet: it sent more than {ANSWER_LEN_MAX} bytes. Check the address."
+        );
+        judge(response.status(), response.body()).with_context(|| format!("cannot join {shown}"))
     }
 }
 

@@ -14,7 +14,7 @@ mod plan;
 
 pub(crate) use plan::is_wanted;
 
-use crate::api::{Api, STATUS_MAX};
+use crate::api::STATUS_TIMEOUT;
 use crate::demo::simulation;
 use crate::demo::simulation::{Adoption, OWNERS, Simulated, datadir};
 use crate::demo::up::say;
@@ -26,9 +26,10 @@ use clap::ArgMatches;
 use dstack_simulator::InstanceConfig;
 use endpoint::{DevnetInfo, Endpoint};
 use plan::{Plan, default_data_dir, instance_seed};
-use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use synod_api::Client;
+use synod_api::types::Status;
 use synod_chain::{Chain, ChainError};
 use synod_devchain::DEV_CHAIN_ID;
 use synod_node::Config;
@@ -62,7 +63,7 @@ async fn join(plan: Plan) -> anyhow::Result<()> {
         }
     };
     let ended = tokio::select! {
-        ended = joined.attend() => ended,
+        ended = joined.monitor() => ended,
         () = typed => Ok(()),
         _ = stop.recv() => Ok(()),
     };
@@ -78,7 +79,7 @@ async fn join(plan: Plan) -> anyhow::Result<()> {
 struct Joined {
     node: u64,
     chain: Chain,
-    api: Api,
+    api: Client,
     child: Child,
     agent: dstack_simulator::Running,
     /// Wallet and instance were adopted by this process: once, or two machines of one number would take turns.
@@ -102,23 +103,21 @@ impl Joined {
             variables,
             data_dir,
         } = plan;
-        let world = endpoint.world(&class.door_key()).await?;
+        let info = endpoint.info(&class.door_key()).await?;
         let seed = class.world_seed();
-        let simulated = Simulated::new(&seed, world.host)?;
+        let simulated = Simulated::new(&seed, info.host)?;
         anyhow::ensure!(
-            world.kms_root == simulated.authority.kms_root,
+            info.kms_root == simulated.authority.kms_root,
             "This class code gives KMS root {}, but the devnet uses {}. Use the devnet's class code and the same \
              version of synod.",
             simulated.authority.kms_root,
-            world.kms_root
+            info.kms_root
         );
         let rpc = endpoint.rpc(&class.door_key());
-        let chain = simulation::connect(&rpc, world.contract).await?;
-        minted(&chain, node, world.contract).await?;
-        let dir = data_dir.map_or_else(
-            || default_data_dir(node, world.contract, world.kms_root),
-            Ok,
-        )?;
+        let chain = simulation::connect(&rpc, info.contract).await?;
+        minted(&chain, node, info.contract).await?;
+        let dir =
+            data_dir.map_or_else(|| default_data_dir(node, info.contract, info.kms_root), Ok)?;
         datadir::private_dir(&dir)?;
         let lock = datadir::lock(&dir, "join.lock")?;
         // a data directory's path may be too long for a socket
@@ -132,19 +131,19 @@ impl Joined {
         flags.0.extend([
             ("data-dir", dir.display().to_string()),
             ("rpc", rpc),
-            ("contract", world.contract.to_string()),
+            ("contract", info.contract.to_string()),
             ("chain-id", DEV_CHAIN_ID.to_string()),
             ("dstack-socket", socket.display().to_string()),
             ("insecure-simulator-root", simulated.root()),
         ]);
         let config = variables.resolve(&flags)?;
-        let api = Api::at(&format!("http://{}", config.http))?.within(STATUS_MAX);
-        tell(&endpoint, &world, &simulated, &dir, &config);
+        let api = Client::new(format!("http://{}", config.http).parse()?)?;
+        tell(&endpoint, &info, &simulated, &dir, &config);
         variables.announce();
         Ok(Self {
             node,
             chain,
-            api,
+            api: api.with_timeout(STATUS_TIMEOUT),
             child: Child::start(&flags, &variables, &dir)?,
             agent,
             adopted: false,
@@ -157,15 +156,15 @@ impl Joined {
     }
 
     /// Adopt the node when it asks for it, then tell what happens, until it ends.
-    async fn attend(&mut self) -> anyhow::Result<()> {
+    async fn monitor(&mut self) -> anyhow::Result<()> {
         let node = self.node;
         loop {
             if let Some(death) = self.child.died()? {
                 anyhow::bail!("Node {node} exited: {death}");
             }
             // nobody answers while it begins
-            if let Ok(status) = self.api.get::<Value>("/status").await {
-                let line = line(node, &status);
+            if let Ok(status) = self.api.status().await {
+                let line = line(&status);
                 if line != self.said {
                     say(&line);
                     self.said = line;
@@ -177,18 +176,18 @@ impl Joined {
     }
 
     /// What only the token's owner can give.
-    async fn supply(&mut self, status: &Value) -> anyhow::Result<()> {
-        let phase = status["phase"].as_str().unwrap_or_default();
+    async fn supply(&mut self, status: &Status) -> anyhow::Result<()> {
+        let phase = status.phase.as_str();
         if !["waiting_for_adoption", "waiting_for_gas"].contains(&phase) {
             return Ok(());
         }
-        let address = |name: &str| -> anyhow::Result<Address> {
-            let text = status[name].as_str().unwrap_or_default();
+        let address = |name: &str, text: &str| -> anyhow::Result<Address> {
             text.parse()
                 .ok()
                 .with_context(|| format!("The node's /status has an invalid {name}: {text:?}"))
         };
-        let (wallet, instance) = (address("wallet_address")?, address("instance_id")?);
+        let wallet = address("wallet_address", &status.wallet_address)?;
+        let instance = address("instance_id", &status.instance_id)?;
         let given = match phase {
             "waiting_for_adoption" if !self.adopted => self.adopt(wallet, instance).await,
             "waiting_for_adoption" => self.still_ours(wallet, instance).await,
@@ -267,7 +266,7 @@ async fn minted(chain: &Chain, node: u64, contract: Address) -> anyhow::Result<(
 
 fn tell(
     endpoint: &Endpoint,
-    world: &DevnetInfo,
+    info: &DevnetInfo,
     simulated: &Simulated,
     dir: &Path,
     config: &Config,
@@ -278,7 +277,7 @@ fn tell(
     ));
     say(&format!(
         "contract    {} (the first election needs {} node(s))",
-        world.contract, world.founders
+        info.contract, info.founders
     ));
     say(&simulated.shown());
     say(&format!("data        {}", dir.display()));

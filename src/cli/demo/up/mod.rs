@@ -2,7 +2,6 @@
 //! never passed on: each node asks the simulator for its own, over its own socket.
 
 mod agents;
-mod doorway;
 mod monitor;
 mod plan;
 mod services;

@@ -3,11 +3,13 @@
 //! The cluster is ready when a leader accepts writes, and every running node serves reads and sees the others. A
 //! restarted node must catch up first, so the wait for the followers has a time limit.
 
-use super::doorway::{Doorway, Status};
 use super::supervisor::{Liveness, Supervisor};
 use super::{Plan, Services, say};
+use crate::api::STATUS_TIMEOUT;
 use crate::progress::Progress;
 use std::time::{Duration, Instant};
+use synod_api::Client;
+use synod_api::types::Status;
 use tokio::sync::{Mutex, Notify};
 
 /// From the first leader until it is ready without the others.
@@ -23,7 +25,7 @@ pub(super) async fn monitor(
     ready: &Notify,
     progress: Progress,
 ) -> anyhow::Result<()> {
-    let doorway = Doorway::new()?;
+    let clients = clients(plan)?;
     let mut said = String::new();
     let mut led_since = None;
     let mut is_ready = false;
@@ -32,7 +34,7 @@ pub(super) async fn monitor(
     let mut progress = Some(progress);
     loop {
         let (mut found, mut running) = (Vec::new(), 0);
-        for node in 1..=plan.nodes {
+        for (node, client) in (1..).zip(&clients) {
             match supervisor.lock().await.look(node)? {
                 Liveness::Runs => running += 1,
                 Liveness::Down => continue,
@@ -43,7 +45,7 @@ pub(super) async fn monitor(
                     continue;
                 }
             }
-            let Some(status) = doorway.status(plan.http_port(node)).await else {
+            let Ok(status) = client.status().await else {
                 continue;
             };
             if status.phase == "waiting_for_adoption" {
@@ -51,7 +53,7 @@ pub(super) async fn monitor(
             }
             found.push(status);
         }
-        let up = found.iter().filter(|node| node.is_registered()).count();
+        let up = found.iter().filter(|node| is_registered(node)).count();
         if let Some(progress) = &progress {
             progress.step(
                 up as u64,
@@ -70,8 +72,7 @@ pub(super) async fn monitor(
             let since = led_since.get_or_insert_with(Instant::now);
             // those elsewhere may not have been started
             let all = found.len() == running || plan.elsewhere;
-            is_ready =
-                since.elapsed() > OTHERS_WITHIN || all && are_well(&found, &doorway, plan).await;
+            is_ready = since.elapsed() > OTHERS_WITHIN || all && are_well(&found, &clients).await;
             if is_ready {
                 progress = None;
                 say_ready(plan, started);
@@ -92,6 +93,19 @@ pub(super) async fn monitor(
     }
 }
 
+/// One client for each node, in order.
+fn clients(plan: &Plan) -> anyhow::Result<Vec<Client>> {
+    let client = |node| {
+        let url = format!("http://127.0.0.1:{}", plan.http_port(node));
+        Ok(Client::new(url.parse()?)?.with_timeout(STATUS_TIMEOUT))
+    };
+    (1..=plan.nodes).map(client).collect()
+}
+
+fn is_registered(node: &Status) -> bool {
+    ["serving", "joining", "waiting_for_majority", "read_only"].contains(&node.phase.as_str())
+}
+
 fn say_ready(plan: &Plan, started: Instant) {
     for node in 1..=plan.nodes {
         say(&format!(
@@ -105,14 +119,13 @@ fn say_ready(plan: &Plan, started: Instant) {
     ));
 }
 
-/// Each of them answers reads and hears all others.
-async fn are_well(found: &[Status], doorway: &Doorway, plan: &Plan) -> bool {
-    if found.iter().any(|node| node.phase != "serving") {
-        return false;
-    }
-    for node in found {
-        let heard = doorway.heard(plan.http_port(node.token)).await;
-        if heard + 1 < found.len() {
+/// True if every node in `found` serves reads and sees all the others.
+async fn are_well(found: &[Status], clients: &[Client]) -> bool {
+    for (id, client) in (1..).zip(clients) {
+        if let Some(node) = found.iter().find(|node| node.token_id == id)
+            && (node.phase != "serving"
+                || client.peers().await.map_or(0, |page| page.peers.len()) + 1 < found.len())
+        {
             return false;
         }
     }
@@ -124,7 +137,7 @@ fn leader(found: &[Status]) -> String {
     leader.map_or("no leader".to_owned(), |node| {
         format!(
             "term {}: node {} is the leader, counter {}",
-            node.term, node.token, node.counter_value
+            node.term, node.token_id, node.counter_value
         )
     })
 }

@@ -3,12 +3,12 @@
 
 use super::Plan;
 use super::agents::Agents;
-use super::doorway::Status;
 use crate::demo::simulation;
 use crate::demo::simulation::Deployment;
 use crate::progress::Progress;
 use anyhow::Context;
 use std::path::{Path, PathBuf};
+use synod_api::types::Status;
 use synod_chain::Chain;
 use synod_wire::Address;
 

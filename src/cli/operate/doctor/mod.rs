@@ -11,12 +11,12 @@ mod machine;
 mod peers;
 mod tcb;
 
-use crate::api::Api;
 use crate::operate::findings;
 use crate::operate::findings::Finding;
 use crate::progress::Progress;
 use crate::{options, output};
 use clap::{ArgMatches, Command};
+use synod_api::Client;
 use synod_api::types::{Members, Status};
 use synod_node::datadir::CONTROL;
 use synod_node::{Config, Fault, Faults};
@@ -97,9 +97,9 @@ struct Running {
 impl Running {
     /// By its control socket, which only its own user may open.
     async fn find(config: &Config) -> Option<Self> {
-        let node = Api::behind(&config.data_dir.join(CONTROL)).ok()?;
-        let status: Status = node.get("/status").await.ok()?;
-        let members = node.get("/members").await.ok()?;
+        let node = Client::unix(&config.data_dir.join(CONTROL)).ok()?;
+        let status = node.status().await.ok()?;
+        let members = node.members().await.ok()?;
         (status.token_id == config.token.0).then_some(Self { status, members })
     }
 }
@@ -127,6 +127,7 @@ fn itself(running: Option<&Running>) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use synod_api::Client;
     use synod_api::types::Missing;
 
     #[test]

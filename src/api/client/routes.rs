@@ -1,0 +1,118 @@
+//! The typed requests of the client.
+
+use super::{Client, Error, Method};
+use crate::types::{
+    Acknowledgement, Balances, ClockView, Consistency, Counter, Incremented, Members, Peers,
+    Status, Trade, TradeEnd, TradesPage,
+};
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use synod_wire::terms::Price;
+use synod_wire::trade::Side;
+use synod_wire::{TradeId, Wh};
+
+/// What a party can do about a pending trade.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Decision {
+    /// The counterparty accepts the offer.
+    Accept,
+    /// The counterparty rejects it.
+    Reject,
+    /// The proposer withdraws it.
+    Cancel,
+}
+
+impl Client {
+    /// `GET /status`.
+    pub async fn status(&self) -> Result<Status, Error> {
+        self.get("/status").await
+    }
+
+    /// `GET /members`.
+    pub async fn members(&self) -> Result<Members, Error> {
+        self.get("/members").await
+    }
+
+    /// `GET /peers`.
+    pub async fn peers(&self) -> Result<Peers, Error> {
+        self.get("/peers").await
+    }
+
+    /// `GET /counter`.
+    pub async fn counter(&self) -> Result<Counter, Error> {
+        self.get_state("/counter", Vec::new()).await
+    }
+
+    /// `GET /balances`.
+    pub async fn balances(&self) -> Result<Balances, Error> {
+        self.get_state("/balances", Vec::new()).await
+    }
+
+    /// `GET /clock`.
+    pub async fn clock(&self) -> Result<ClockView, Error> {
+        self.get_state("/clock", Vec::new()).await
+    }
+
+    /// `GET /trades`: the pending trades, and up to `limit` finished ones. `from` is 0, or `next` of the last page.
+    pub async fn trades(&self, from: u64, limit: u64) -> Result<TradesPage, Error> {
+        let query = vec![format!("from={from}&limit={limit}")];
+        self.get_state("/trades", query).await
+    }
+
+    /// `POST /increment`: adds 1 to the counter. A follower responds with a problem that names the leader.
+    pub async fn increment(&self) -> Result<Incremented, Error> {
+        self.call(Method::POST, "/increment", "").await
+    }
+
+    /// `POST /trades`: offers a trade to node `with`, and returns without waiting for the outcome.
+    pub async fn offer(
+        &self,
+        side: Side,
+        with: u64,
+        amount: Wh,
+        price: Option<Price>,
+        note: &str,
+    ) -> Result<Trade, Error> {
+        let side = match side {
+            Side::Sell => "sell",
+            Side::Buy => "buy",
+        };
+        let (amount, price) = (amount.to_string(), price.map(|price| price.to_string()));
+        let order = json!({ "type": side, "with": with, "amount": amount, "price": price, "note": note, "wait": false });
+        let offered: TradeEnd = self
+            .call(Method::POST, "/trades", &order.to_string())
+            .await?;
+        Ok(offered.trade)
+    }
+
+    /// `POST /trades/ID/accept`, `reject` or `cancel`.
+    pub async fn decide(&self, id: TradeId, decision: Decision) -> Result<Acknowledgement, Error> {
+        let path = match decision {
+            Decision::Accept => format!("/trades/{id}/accept"),
+            Decision::Reject => format!("/trades/{id}/reject"),
+            Decision::Cancel => format!("/trades/{id}/cancel"),
+        };
+        self.call(Method::POST, &path, "").await
+    }
+
+    /// `POST /election`: forces an election. It waits for a transaction, so it may need a longer time limit.
+    pub async fn election(&self) -> Result<Acknowledgement, Error> {
+        self.call(Method::POST, "/election", "").await
+    }
+
+    /// Reads replicated state with the client's consistency and minimum index.
+    async fn get_state<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        mut query: Vec<String>,
+    ) -> Result<T, Error> {
+        query.extend(self.consistency.map(|consistency| match consistency {
+            Consistency::Local => "consistency=local".to_owned(),
+            Consistency::Linearizable => "consistency=linearizable".to_owned(),
+        }));
+        query.extend((self.min_index > 0).then(|| format!("min_index={}", self.min_index)));
+        let path = format!("{path}?{}", query.join("&"));
+        self.get(path.trim_end_matches('?')).await
+    }
+}
