@@ -1,5 +1,6 @@
 //! Turns a command's node address and `--tls-pin` into an API client.
 
+use crate::args::value;
 use anyhow::{bail, ensure};
 use clap::{Arg, ArgAction, ArgMatches};
 use std::time::Duration;
@@ -13,9 +14,7 @@ const TLS_PIN: &str = "tls-pin";
 
 /// The `--tls-pin` option, which every command that calls [`client`] must have.
 pub(crate) fn tls_pin_option() -> Arg {
-    Arg::new(TLS_PIN)
-        .long(TLS_PIN)
-        .value_name("HASH")
+    value(TLS_PIN, "HASH")
         .action(ArgAction::Append)
         .value_parser(hash)
         .help("Trust only this TLS key: `tls_spki` in the evidence of a node with --http-tls self. Can be repeated")

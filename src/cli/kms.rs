@@ -2,12 +2,6 @@
 
 use synod_wire::SessionPublic;
 
-/// Hex in either case, with or without `0x`, ignoring surrounding white space and quotes.
-pub(crate) fn hex_bytes(text: &str) -> Option<Vec<u8>> {
-    let text = synod_input::word(text);
-    hex::decode(text.strip_prefix("0x").unwrap_or(&text)).ok()
-}
-
 /// The compressed form of a secp256k1 public key given as SEC1 (33 or 65 bytes) or as x ‖ y (64 bytes).
 pub(crate) fn compressed(key: &[u8]) -> Result<[u8; 33], String> {
     let (x, y, y_odd) = match (key.len(), key) {
@@ -35,7 +29,7 @@ const NOT_A_KEY: &str = "this is not a secp256k1 public key. Copy k256Pubkey fro
 /// The KMS root as the membership contract stores it, from its address or its public key.
 #[cfg(feature = "operator")]
 pub(crate) fn root_address(text: &str) -> Result<synod_wire::Address, String> {
-    match hex_bytes(text) {
+    match crate::args::typed_hex(text).ok() {
         Some(key) if key.len() != 20 => synod_attest::keychain::address_of(&compressed(&key)?)
             .map(synod_wire::Address)
             .ok_or_else(|| NOT_A_KEY.to_owned()),

@@ -2,6 +2,7 @@
 //! them `synod up`, `synod devnet` and `--join`, exist only with the feature `demo`.
 
 mod api;
+mod args;
 #[cfg(feature = "demo")]
 mod demo;
 mod kms;
@@ -13,6 +14,7 @@ mod owner;
 mod progress;
 #[cfg(feature = "demo")]
 mod prompt;
+mod runtime;
 mod status;
 mod verify;
 

@@ -1,8 +1,10 @@
 //! What a command says to whom: colour to a terminal and not to a pipe, JSON to programs.
 //! `NO_COLOR` (no-color.org) turns colour off everywhere. What came from outside steers no terminal.
 
-use clap::{Arg, ArgAction};
+use crate::args::switch;
+use clap::Arg;
 use serde::Serialize;
+use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write};
 use synod_api::client::escape;
 
@@ -13,16 +15,32 @@ const ERROR_LEN_MAX: usize = 16_000;
 
 /// `--json`, of every command that prints what programs may want.
 pub(crate) fn json_flag() -> Arg {
-    Arg::new("json")
-        .long("json")
-        .action(ArgAction::SetTrue)
-        .help("Print JSON. Later releases may add fields, but never rename or remove one")
+    switch(
+        "json",
+        "Print JSON. Later releases may add fields, but never rename or remove one",
+    )
 }
 
-/// One JSON value and a line's end, in ASCII: outside of it a terminal knows control characters too.
+/// One JSON value in ASCII, and a newline.
 pub(crate) fn json(value: &impl Serialize) -> anyhow::Result<String> {
     let text = serde_json::to_string_pretty(value)?;
-    Ok(crate::operate::agent::ascii(&text) + "\n")
+    Ok(ascii(&text) + "\n")
+}
+
+/// Escapes everything but ASCII in JSON, because terminals also obey control characters above ASCII.
+pub(crate) fn ascii(json: &str) -> String {
+    let mut plain = String::with_capacity(json.len());
+    for letter in json.chars() {
+        if letter.is_ascii() && letter != '\u{7f}' {
+            plain.push(letter);
+            continue;
+        }
+        for unit in letter.encode_utf16(&mut [0; 2]) {
+            // a String takes everything
+            let _ = write!(plain, "\\u{unit:04x}");
+        }
+    }
+    plain
 }
 
 /// All of it; whoever closes our output ends the command.
@@ -123,5 +141,20 @@ mod tests {
         assert!(text.contains("\\u{1b}]0;evil\\u{7}\\u{9b}2J"), "{text:?}");
         let steers = |c: char| c.is_control() && c != '\n';
         assert!(!text.contains(steers), "{text:?}");
+    }
+
+    #[test]
+    fn json_in_ascii_says_the_same() {
+        let value = serde_json::json!({"a": "ü\u{9b}\u{7f}\u{1b}😀\n"});
+        let text = ascii(&serde_json::to_string_pretty(&value).unwrap());
+        assert!(
+            text.bytes()
+                .all(|byte| byte == b'\n' || (b' '..=b'~').contains(&byte)),
+            "{text}"
+        );
+        assert_eq!(
+            serde_json::from_str::<serde_json::Value>(&text).unwrap(),
+            value
+        );
     }
 }

@@ -1,12 +1,9 @@
-//! The class code: 80 random bits that the machines of one class agree on, spoken as five words. The words are
-//! proquints (Daniel S. Wilkerson, "A Proposal for Proquints", arXiv:0901.4016): 16 bits each, consonant and vowel
-//! in turn, so that they can be read aloud.
+//! The class code: an 80-bit secret that the machines of one devnet share. It is written as five proquints, which can be
+//! read aloud (Daniel S. Wilkerson, "A Proposal for Proquints", arXiv:0901.4016).
 //!
-//! Rule: the code never travels. Two values follow from it, by HKDF-SHA256 with labels of their own: the seed of the
-//! simulated world (KMS root, attestation root), which stays on each machine, and the key of the class door, which
-//! goes over the network in the path of every request. Who has seen the key knows neither code nor seed.
-//!
-//! No `Debug`; wiped on drop. Faults name the place in a word, never the word.
+//! The code is never sent. HKDF-SHA256 derives two values from it: the simulator's seed, which stays on each machine, and
+//! the devnet's access key, which is in the path of every request. The key reveals neither the code nor the seed.
+//! The code has no `Debug` and is wiped on drop, and errors never quote it.
 
 use dstack_simulator::SharedSecret;
 use rand_core::{OsRng, RngCore};

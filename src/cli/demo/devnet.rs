@@ -1,10 +1,10 @@
-//! `synod devnet`: the development chain of a class, with the contract and nine tokens, for nodes that are started
-//! one by one on this or other machines with `synod node N`. No node runs in here.
+//! `synod devnet`: runs a development chain with the contract and nine tokens. The nodes are started separately with
+//! `synod node N`, on this machine or others.
 //!
-//! On 127.0.0.1 the chain is open, as development tools expect it. With `--lan` it is also on one named address,
-//! where every request must carry the key of the class door. The key is derived from the class code (`class`), which
-//! also seeds the simulators of all machines, so that their KMS is one and the same; the code itself never travels.
+//! On 127.0.0.1 the chain is open, as development tools expect. With `--lan` it also listens on one LAN address, where
+//! every request needs an access key. The key and the seed of every machine's simulator derive from the class code.
 
+use crate::args::switch;
 use crate::demo::class::ClassCode;
 use crate::demo::simulation;
 use crate::demo::simulation::flags;
@@ -15,12 +15,11 @@ use crate::demo::simulation::{Deployment, OWNERS, Simulated, datadir, discovery}
 use crate::demo::up::say;
 use crate::progress::Progress;
 use anyhow::Context;
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::{ArgMatches, Command};
 use dstack_simulator::HostVersion;
 use serde_json::json;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
 use std::path::Path;
-use std::time::Duration;
 use synod_devchain::{DEV_CHAIN_ID, Door};
 use synod_node::Said;
 use tempfile::NamedTempFile;
@@ -49,10 +48,7 @@ pub(crate) fn arguments(command: Command) -> Command {
         .next_help_heading("Network")
         .arg(flag("rpc-port", "PORT", "JSON-RPC port of the development chain").default_value("8545"))
         .arg(
-            Arg::new("lan")
-                .long("lan")
-                .action(ArgAction::SetTrue)
-                .help("Also accept nodes from other machines, if they have the class code"),
+            switch("lan", "Also accept nodes from other machines, if they have the class code"),
         )
         .arg(
             flag(
@@ -179,23 +175,9 @@ pub(crate) fn route_to(target: SocketAddrV4) -> anyhow::Result<Ipv4Addr> {
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let plan = Plan::from(args, &crate::variable)?;
     plan.variables.warn();
-    let kept = flags::path(args, "data-dir")?;
-    let temporary = match kept {
-        None => Some(tempfile::Builder::new().prefix("synod-").tempdir()?),
-        Some(_) => None,
-    };
-    let dir = kept
-        .or_else(|| temporary.as_ref().map(|dir| dir.path().to_owned()))
-        .context("no data directory")?;
-    datadir::private_dir(&dir)?;
+    let (dir, _temporary) = flags::data_dir(args)?;
     let _locked = datadir::lock(&dir, "devnet.lock")?;
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .worker_threads(2)
-        .build()?;
-    let ended = runtime.block_on(devnet(plan, &dir, Progress::start(args)));
-    runtime.shutdown_timeout(Duration::from_millis(500));
-    ended
+    crate::runtime::serve(devnet(plan, &dir, Progress::start(args)))?
 }
 
 async fn devnet(mut plan: Plan, dir: &Path, progress: Progress) -> anyhow::Result<()> {

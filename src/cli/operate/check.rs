@@ -5,12 +5,13 @@
 //! depends on a failed one is reported as skipped, never as passed.
 
 use crate::api;
+use crate::args::{switch, value};
 use crate::operate::findings;
 use crate::operate::findings::Finding;
 use crate::output;
 use crate::progress::Progress;
 use anyhow::{Context, ensure};
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::{Arg, ArgMatches, Command};
 use std::io::Read;
 use std::time::Instant;
 use synod_api::client::{Client, Error};
@@ -36,9 +37,7 @@ Examples:
   synod check --http-token file:token.txt https://node1.example https://node2.example";
 
 pub(crate) fn command() -> Command {
-    let token = Arg::new("http-token")
-        .long("http-token")
-        .value_name("SECRET|file:PATH")
+    let token = value("http-token", "SECRET|file:PATH")
         .env("SYNOD_HTTP_TOKEN")
         .hide_env_values(true)
         .help("API token, if the nodes require one. Prefer file:PATH, since other users can see a command line");
@@ -52,12 +51,10 @@ pub(crate) fn command() -> Command {
                 .num_args(1..=NODES_MAX)
                 .help("Each node, as HOST:PORT or a URL"),
         )
-        .arg(
-            Arg::new("read-only")
-                .long("read-only")
-                .action(ArgAction::SetTrue)
-                .help("Skip the checks that increment the counter"),
-        )
+        .arg(switch(
+            "read-only",
+            "Skip the checks that increment the counter",
+        ))
         .arg(token)
         .arg(api::tls_pin_option())
         .arg(output::json_flag())
@@ -79,14 +76,11 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
         None => api::client(args, url),
     });
     let nodes: Vec<Client> = nodes.collect::<anyhow::Result<_>>()?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    let found = runtime.block_on(look(
+    let found = crate::runtime::block_on(look(
         &nodes,
         !args.get_flag("read-only"),
         Progress::start(args),
-    ));
+    ))?;
     findings::tell(&found, args.get_flag("json"))
 }
 

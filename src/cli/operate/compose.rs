@@ -188,7 +188,7 @@ fn hash(text: &str) -> String {
 
 /// The value of `--kms-id` as dstack writes it: lower-case hex without `0x`.
 fn kms_id(typed: &str) -> anyhow::Result<String> {
-    match crate::kms::hex_bytes(typed) {
+    match crate::args::typed_hex(typed).ok() {
         Some(bytes) if crate::kms::compressed(&bytes).is_ok() => {
             bail!(
                 "--kms-id is a secp256k1 key, probably k256Pubkey. Pass the caPubkey that kmsInfo() returns"

@@ -4,6 +4,7 @@
 //! `synod health --without N` checks that the other voters hold the log before node N's disk is discarded.
 
 use crate::api::{self, STATUS_TIMEOUT};
+use crate::args::value;
 use crate::output;
 use crate::progress::Progress;
 use crate::status::{line, recoveries};
@@ -38,9 +39,7 @@ pub(crate) fn command() -> Command {
             "The node, as HOST:PORT or a URL [default: localhost, port SYNOD_HTTP_PORT or 8080 + SYNOD_TOKEN]",
         ))
         .arg(
-            Arg::new("without")
-                .long("without")
-                .value_name("TOKEN_ID")
+            value("without", "TOKEN_ID")
                 .value_parser(synod_input::integer)
                 .help("Check instead that a majority of voters holds the committed log without this node"),
         )
@@ -53,16 +52,13 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
         Some(url) => url.clone(),
         None => own(&crate::variable)?,
     };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    let said = runtime.block_on(async {
+    let said = crate::runtime::block_on(async {
         let node = api::client(args, &url)?.with_timeout(STATUS_TIMEOUT);
         match args.get_one::<u64>("without") {
             Some(token) => held_without(&node, *token, Progress::start(args)).await,
             None => healthy(&node).await,
         }
-    });
+    })?;
     if !args.get_flag("json") {
         output::write(&format!("{}\n", output::plain(&said?)))?;
         return Ok(());

@@ -50,11 +50,8 @@ pub(crate) fn run(name: &str, args: &ArgMatches) -> anyhow::Result<()> {
         Some(url) => url.clone(),
         None => health::own(&crate::variable).unwrap_or_else(|_| FIRST_OF_UP.to_owned()),
     };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
     let node = api::client(args, &place)?;
-    let page: Value = runtime.block_on(node.get(&format!("/{name}")))?;
+    let page: Value = crate::runtime::block_on(node.get(&format!("/{name}")))??;
     // parsed for --json too, so that another server's response is not passed on as a node's
     let told = match name {
         "members" => Members::deserialize(&page).map(|page| members(&page)),

@@ -1,9 +1,10 @@
 //! `synod node N`: runs one node in this process, until a signal arrives or the user quits the prompt. A node on a
 //! devnet runs as a child process instead; see `join`.
 
+use crate::args::{switch, value};
 use crate::options::{print, said, settings};
 use anyhow::Context;
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::{ArgMatches, Command};
 use rustix::process::{
     DumpableBehavior, Pid, Resource, Rlimit, Signal, getppid, set_dumpable_behavior,
     set_parent_process_death_signal, setrlimit,
@@ -37,43 +38,28 @@ pub(crate) fn command() -> Command {
         .about("Run one node")
         .after_help(EXAMPLES)
         .arg(
-            Arg::new("print-config")
-                .long("print-config")
-                .action(ArgAction::SetTrue)
-                .help("Print each option's value and its source, then exit"),
+            switch("print-config", "Print each option's value and its source, then exit"),
         )
         .arg(
-            Arg::new("supervised-by")
-                .long("supervised-by")
-                .value_name("PID")
+            value("supervised-by", "PID")
                 .hide(true),
         )
         .arg(
-            Arg::new("debug")
-                .long("debug")
-                .action(ArgAction::SetTrue)
-                .conflicts_with("quiet")
-                .help("Same as --log-level debug"),
+            switch("debug", "Same as --log-level debug")
+                .conflicts_with("quiet"),
         )
         .arg(
-            Arg::new("quiet")
-                .long("quiet")
-                .action(ArgAction::SetTrue)
-                .help("Print only errors, and write a debug log to node.log in the data directory"),
+            switch("quiet", "Print only errors, and write a debug log to node.log in the data directory"),
         )
         .arg(
-            Arg::new("join")
-                .long("join")
-                .value_name("HOST:PORT")
+            value("join", "HOST:PORT")
                 .conflicts_with_all(["print-config", "supervised-by"])
                 .help(
                     "Join the `synod devnet` at this address. Without --join and --contract, the node joins a devnet \
                      that runs on this machine"),
         )
         .arg(
-            Arg::new("class")
-                .long("class")
-                .value_name("WORDS")
+            value("class", "WORDS")
                 .requires("join")
                 .help("Class code for --join: the five words that `synod devnet` printed"),
         );
@@ -111,20 +97,15 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let json = json.unwrap_or(!supervised && !std::io::stderr().is_terminal());
     log(level, json, quiet.then_some(&config.data_dir))?;
     let (token, socket) = (config.token.0, config.data_dir.join(CONTROL));
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .worker_threads(2)
-        .build()?;
     let (stop, stopped) = watch::channel(false);
     let asked = stopped.clone();
-    let ended = runtime.block_on(async {
+    let ended = crate::runtime::serve(async {
         tokio::spawn(signals(stop));
         if !supervised {
             tokio::spawn(typed(token, socket));
         }
         synod_node::run_with(options, stopped).await
-    });
-    runtime.shutdown_timeout(Duration::from_millis(500));
+    })?;
     match ended {
         Err(NodeError::Anew(_)) if *asked.borrow() => Ok(()),
         Err(NodeError::Anew(_)) => start_again(),

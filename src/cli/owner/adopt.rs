@@ -3,10 +3,11 @@
 //!
 //! What the node reports about itself is shown but not verified here. `synod verify` does that.
 
-use super::options::{address, text, value, wei};
+use super::options::{address, text, wei};
 use super::send::Owner;
 use super::{cold, node, send, signer, typed, waiting};
 use crate::api::tls_pin_option;
+use crate::args::value;
 use crate::output::plain;
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgMatches, Command};

@@ -1,8 +1,9 @@
 //! Signing with a cold wallet: prints an EIP-712 message as JSON and as a QR code, and reads the signature back.
 
-use super::options::{text, value};
+use super::options::text;
+use crate::args::{switch, value};
 use anyhow::Context;
-use clap::{Arg, ArgAction, ArgMatches};
+use clap::{Arg, ArgMatches};
 use qrcode::QrCode;
 use qrcode::render::unicode::Dense1x2;
 use serde_json::Value;
@@ -10,10 +11,12 @@ use std::io::{IsTerminal, Write, stdin, stdout};
 
 /// `--print`, and `--signature` that goes with it.
 pub(super) fn arguments() -> [Arg; 2] {
-    let print = Arg::new("print").long("print").action(ArgAction::SetTrue);
     let signature = value("signature", "HEX").requires("print");
     [
-        print.help("Print the EIP-712 message as JSON and a QR code for a cold wallet, then ask for its signature"),
+        switch(
+            "print",
+            "Print the EIP-712 message as JSON and a QR code for a cold wallet, then ask for its signature",
+        ),
         signature.help("With --print, use this signature instead of asking for it"),
     ]
 }

@@ -1,7 +1,8 @@
 //! `synod contract deploy`: prints the constructor arguments, then deploys the membership contract.
 
-use super::options::{address, positive, roots, rpc, seconds, value};
+use super::options::{address, positive, roots, rpc, seconds};
 use super::{send, signer};
+use crate::args::value;
 use anyhow::{Context, ensure};
 use clap::{ArgAction, ArgMatches, Command};
 use serde_json::json;

@@ -20,10 +20,11 @@ mod signer;
 mod statement;
 mod typed;
 
+use crate::args::{switch, value};
 use crate::progress::{Progress, above};
 use anyhow::{Context, bail, ensure};
 use clap::{Arg, ArgMatches, Command};
-use options::{address, flag, text, value, wei};
+use options::{address, text, wei};
 use send::Owner;
 use std::io::Write as _;
 use synod_chain::governance::Decision;
@@ -104,11 +105,11 @@ fn fund_command() -> Command {
 fn platform_command() -> Command {
     Command::new("platform")
         .about("Set which machines may get keys from the KMS (contract owner)")
-        .arg(flag(
+        .arg(switch(
             "any-device",
             "Allow any device [default: listed devices only]",
         ))
-        .arg(flag(
+        .arg(switch(
             "any-tcb",
             "Allow an outdated TCB (firmware) [default: up to date only]",
         ))
@@ -118,11 +119,11 @@ fn platform_command() -> Command {
 }
 
 fn vote_command() -> Command {
-    let back = flag("for", "Withdraw your vote of no confidence");
+    let back = switch("for", "Withdraw your vote of no confidence");
     Command::new("vote")
         .about("Vote against the leader; a majority of voters' tokens removes it (token owner)")
         .arg(token().help("A token that you own"))
-        .arg(flag(
+        .arg(switch(
             "against",
             "Cast a vote of no confidence in the leader",
         ))
@@ -133,10 +134,7 @@ fn vote_command() -> Command {
 }
 
 pub(crate) fn run(name: &str, args: &ArgMatches) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    runtime.block_on(waiting_out_outages(warn, async {
+    crate::runtime::block_on(waiting_out_outages(warn, async {
         match name {
             "leave" => node::leave(args).await,
             "recover" => node::recover(args).await,
@@ -144,7 +142,7 @@ pub(crate) fn run(name: &str, args: &ArgMatches) -> anyhow::Result<()> {
             "statement" => statement::run(args).await,
             _ => on_the_contract(args).await,
         }
-    }))
+    }))?
 }
 
 /// Prints a line on stderr. A closed stderr does not fail the command.

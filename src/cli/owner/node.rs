@@ -1,8 +1,9 @@
 //! The owner's requests to a node's API: `synod leave`, `synod recover`, `synod request`, and adoption by signature.
 
-use super::options::{self, flag, text, value, yes_flag};
+use super::options::{self, text, yes_flag};
 use super::{cold, send, signer, typed, waiting};
 use crate::api::{self, tls_pin_option};
+use crate::args::{switch, value};
 use crate::output::plain;
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgMatches, Command};
@@ -84,7 +85,7 @@ pub(super) fn recover_command() -> Command {
 pub(super) fn leave_command() -> Command {
     signed_place(Command::new("leave"))
         .about("Deregister a node and stop it; its token and credits remain")
-        .arg(flag(
+        .arg(switch(
             "refund",
             "Send the node's remaining ether to the token's owner [default: keep it in the node's wallet]",
         ))

@@ -1,8 +1,9 @@
 //! The options that the owner's commands share, and the parsers for addresses, amounts, durations and paths.
 
 use crate::api::with_scheme;
+use crate::args::{switch, typed_path, value};
 use anyhow::{Context, ensure};
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::{Arg, ArgMatches, Command};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read;
@@ -26,7 +27,7 @@ pub(super) fn arguments(command: Command) -> Command {
     let rpc_ca = value("rpc-ca", "FILE")
         .env("SYNOD_RPC_CA")
         .help("Root certificates (PEM) for an https:// endpoint [default: the public roots]");
-    let unsigned = flag(
+    let unsigned = switch(
         "unsigned",
         "Print the unsigned transaction for a cold wallet instead of sending it",
     );
@@ -69,18 +70,7 @@ pub(super) fn key_options() -> [Arg; 2] {
 }
 
 pub(super) fn yes_flag() -> Arg {
-    flag("yes", "Do not ask for confirmation").short('y')
-}
-
-pub(super) fn flag(name: &'static str, help: &'static str) -> Arg {
-    Arg::new(name)
-        .long(name)
-        .action(ArgAction::SetTrue)
-        .help(help)
-}
-
-pub(super) fn value(name: &'static str, of: &'static str) -> Arg {
-    Arg::new(name).long(name).value_name(of)
+    switch("yes", "Do not ask for confirmation").short('y')
 }
 
 pub(super) fn address(text: &str) -> Result<Address, String> {
@@ -133,10 +123,7 @@ pub(super) fn path(args: &ArgMatches, name: &str) -> anyhow::Result<Option<PathB
     if text.is_empty() {
         return Ok(None);
     }
-    if Path::new(text).exists() {
-        return Ok(Some(text.into()));
-    }
-    let path = synod_input::path(text, crate::variable("HOME").as_deref());
+    let path = typed_path(text);
     path.map(Some).with_context(|| format!("--{name} {text}"))
 }
 

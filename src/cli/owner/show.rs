@@ -1,6 +1,7 @@
 //! The read-only commands of `synod contract`: members, gas and history.
 
-use super::options::{flag, path, read, value};
+use super::options::{path, read};
+use crate::args::{switch, value};
 use crate::output::{self, plain};
 use crate::progress::{Progress, above};
 use anyhow::{Context, ensure};
@@ -22,7 +23,7 @@ const BOOKMARK_LEN_MAX: u64 = 64 * 1024;
 pub(super) fn members_command() -> Command {
     Command::new("members")
         .about("List all tokens with their owners and registrations")
-        .arg(flag("json", "Print a JSON array"))
+        .arg(switch("json", "Print a JSON array"))
         .after_help("Examples:\n  synod contract members --contract ADDRESS")
 }
 
@@ -35,8 +36,8 @@ pub(super) fn gas_command() -> Command {
 pub(super) fn history_command() -> Command {
     Command::new("history")
         .about("List the contract's events, oldest first")
-        .arg(flag("json", "Print one JSON object per line"))
-        .arg(flag(
+        .arg(switch("json", "Print one JSON object per line"))
+        .arg(switch(
             "follow",
             "Keep printing new events, and report reorganisations",
         ))

@@ -1,10 +1,11 @@
 //! `synod statement`: lists a node's settled trades, each with its log index and Merkle root.
 
 use super::{node, signer};
+use crate::args::switch;
 use crate::output;
 use crate::progress::{Progress, above};
 use anyhow::{Context, ensure};
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::{ArgMatches, Command};
 use serde::Serialize;
 use synod_api::client::Method;
 use synod_api::types::{Balances, Trade, TradeStatus, TradesPage};
@@ -26,10 +27,7 @@ pub(super) fn command() -> Command {
              synod statement --node https://node1.example --token 1 --contract ADDRESS --keystore owner.json",
         ))
         .arg(
-            Arg::new("csv")
-                .long("csv")
-                .action(ArgAction::SetTrue)
-                .help("Print CSV (RFC 4180)"),
+            switch("csv", "Print CSV (RFC 4180)"),
         )
         .arg(
             output::json_flag()
@@ -90,7 +88,7 @@ fn csv_line(row: &[String]) -> String {
 }
 
 fn json_line(row: &Row<'_>) -> serde_json::Result<String> {
-    Ok(crate::operate::agent::ascii(&serde_json::to_string(row)?) + "\n")
+    Ok(output::ascii(&serde_json::to_string(row)?) + "\n")
 }
 
 /// Credits that moved, as one side sees it.

@@ -47,7 +47,7 @@ impl FromStr for Target {
             };
             format!("{scheme}://{value}")
         } else {
-            return Ok(Self::File(crate::operate::agent::typed_path(text)?));
+            return Ok(Self::File(crate::args::typed_path(text)?));
         };
         let url = Url::parse(&url).with_context(|| format!("{text:?} is not a valid URL"))?;
         let bare = url.path() == "/" && url.query().is_none() && url.fragment().is_none();

@@ -142,10 +142,7 @@ fn look(args: &ArgMatches) -> anyhow::Result<u8> {
             .duration_since(SystemTime::UNIX_EPOCH)?
             .as_secs(),
     };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    let report = runtime.block_on(judged(&options, now, Progress::start(args)))?;
+    let report = crate::runtime::block_on(judged(&options, now, Progress::start(args)))??;
     let shown = if options.json {
         view::json(&report)
     } else {

@@ -1,9 +1,10 @@
 //! The options of `synod verify`. They are validated, and their files are read, before anything is contacted.
 
 use super::ask::Target;
-use crate::operate::agent::{fixed, report_data, typed_path};
+use crate::args::{fixed, switch, typed_path, value};
+use crate::operate::agent::report_data;
 use anyhow::{Context, anyhow, ensure};
-use clap::{Arg, ArgAction, ArgMatches, Command, builder::ValueParser};
+use clap::{Arg, ArgMatches, Command, builder::ValueParser};
 use std::io::Read;
 use synod_attest::report_data::Nonce;
 use synod_attest::{Expected, Policy, date};
@@ -31,7 +32,6 @@ pub(super) struct Options {
 }
 
 pub(super) fn arguments(command: Command) -> Command {
-    let flag = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
     command
         .arg(Arg::new("what").value_name("URL|FILE").required(true).help(
             "A node (HOST:PORT or http(s)://HOST:PORT), which is asked for a fresh quote. Or a file: an evidence \
@@ -44,8 +44,8 @@ pub(super) fn arguments(command: Command) -> Command {
         .arg(value("collateral", "SOURCE").help(
             "Intel collateral: a file, a directory, unix:PATH or the URL of a PCCS [default: the copy in the evidence]",
         ))
-        .arg(flag("stored").help("Verify the node's registered evidence (GET /evidence) instead of a fresh quote"))
-        .arg(flag("json").help("Print JSON, with every value at full length"))
+        .arg(switch("stored", "Verify the node's registered evidence (GET /evidence) instead of a fresh quote"))
+        .arg(switch("json", "Print JSON, with every value at full length"))
         .next_help_heading("Expected values")
         .arg(typed("chain-id", "NUMBER", number.into()).help("Require this chain id"))
         .arg(typed("contract", "ADDRESS", fixed::<20>.into()).help("Require this membership contract"))
@@ -64,13 +64,9 @@ pub(super) fn arguments(command: Command) -> Command {
         .arg(typed("nonce-time", "UNIX", time.into()).help(
             "When you sent --nonce or --report-data, in Unix seconds",
         ))
-        .arg(flag("any-age").help("Accept evidence of unknown age (with a file or --stored)"))
+        .arg(switch("any-age", "Accept evidence of unknown age (with a file or --stored)"))
         .arg(typed("at", "UNIX", time.into()).help("Verify as of this time, in Unix seconds [default: now]"))
         .next_help_heading(None)
-}
-
-fn value(name: &'static str, of: &'static str) -> Arg {
-    Arg::new(name).long(name).value_name(of)
 }
 
 fn typed(name: &'static str, of: &'static str, parser: ValueParser) -> Arg {

@@ -1,7 +1,6 @@
 //! The verdict for programs: one JSON object, every value at full length, ASCII.
 
 use super::{Report, options::Options, subject::Format, tree};
-use crate::operate::agent::ascii;
 use serde_json::{Value, json};
 use synod_attest::{Age, Class};
 
@@ -38,8 +37,7 @@ pub(super) fn json(report: &Report<'_>) -> String {
             "verdict_then": advice.rules.as_ref().map(|rules| &rules.then),
         },
     });
-    let text = serde_json::to_string_pretty(&value).unwrap_or_default();
-    format!("{}\n", ascii(&text))
+    crate::output::json(&value).unwrap_or_default()
 }
 
 fn policy(options: &Options) -> Value {

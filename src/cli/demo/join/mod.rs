@@ -8,7 +8,6 @@
 //! The child's `--rpc` argument contains the devnet's access key, so other local users can read it, as they can read
 //! `--class`. The key opens only a development chain.
 
-mod child;
 mod endpoint;
 mod plan;
 
@@ -16,12 +15,12 @@ pub(crate) use plan::is_wanted;
 
 use crate::api::STATUS_TIMEOUT;
 use crate::demo::simulation;
-use crate::demo::simulation::{Adoption, OWNERS, Simulated, datadir};
+use crate::demo::simulation::log::Log;
+use crate::demo::simulation::{Adoption, OWNERS, Simulated, child, datadir};
 use crate::demo::up::say;
 use crate::prompt::{Ended, at_terminal};
 use crate::status::line;
 use anyhow::Context;
-use child::Child;
 use clap::ArgMatches;
 use dstack_simulator::InstanceConfig;
 use endpoint::{DevnetInfo, Endpoint};
@@ -36,18 +35,13 @@ use synod_node::Config;
 use synod_wire::{Address, Token};
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+const TAIL_LINES: usize = 8;
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let plan = Plan::from(args, &crate::variable)?;
     plan.variables.warn();
     // the child is told to die with the thread that made it: this one, which lives as long as the process
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .worker_threads(2)
-        .build()?;
-    let ended = runtime.block_on(join(plan));
-    runtime.shutdown_timeout(Duration::from_millis(500));
-    ended
+    crate::runtime::serve(join(plan))?
 }
 
 async fn join(plan: Plan) -> anyhow::Result<()> {
@@ -80,7 +74,8 @@ struct Joined {
     node: u64,
     chain: Chain,
     api: Client,
-    child: Child,
+    child: tokio::process::Child,
+    log: Log,
     agent: dstack_simulator::Running,
     /// Wallet and instance were adopted by this process: once, or two machines of one number would take turns.
     adopted: bool,
@@ -140,11 +135,18 @@ impl Joined {
         let api = Client::new(format!("http://{}", config.http).parse()?)?;
         tell(&endpoint, &info, &simulated, &dir, &config);
         variables.announce();
+        let (child, log) = child::spawn(
+            &child::program()?,
+            &flags,
+            &variables,
+            &dir.join("node.log"),
+        )?;
         Ok(Self {
             node,
             chain,
             api: api.with_timeout(STATUS_TIMEOUT),
-            child: Child::start(&flags, &variables, &dir)?,
+            child,
+            log,
             agent,
             adopted: false,
             funded: false,
@@ -159,8 +161,9 @@ impl Joined {
     async fn monitor(&mut self) -> anyhow::Result<()> {
         let node = self.node;
         loop {
-            if let Some(death) = self.child.died()? {
-                anyhow::bail!("Node {node} exited: {death}");
+            if let Some(status) = self.child.try_wait()? {
+                let (log, tail) = (self.log.path().display(), self.log.end(TAIL_LINES));
+                anyhow::bail!("Node {node} exited: {status}. Last lines of {log}:\n  {tail}");
             }
             // nobody answers while it begins
             if let Ok(status) = self.api.status().await {
@@ -235,7 +238,7 @@ impl Joined {
     }
 
     async fn stop(mut self) {
-        self.child.stop().await;
+        child::stop(vec![&mut self.child]).await;
         self.agent.stop().await;
     }
 }

@@ -1,12 +1,16 @@
-//! Starts a node as a child process of a supervisor (`up`, `--join`).
+//! Starts and stops a node as a child process of a supervisor (`up`, `--join`).
 
 use super::log::Log;
 use super::variables::Variables;
 use anyhow::Context;
+use rustix::process::{Pid, Signal, kill_process};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::time::Duration;
 use synod_node::Said;
 use tokio::process::{Child, Command};
+
+const STOP_WITHIN: Duration = Duration::from_secs(4);
 
 /// The path of the running `synod`.
 pub(crate) fn program() -> anyhow::Result<PathBuf> {
@@ -45,4 +49,20 @@ pub(crate) fn arguments(flags: &Said) -> Vec<String> {
         // With `=`, a value that starts with a dash is not taken for a flag.
         .chain(options.map(|(name, value)| format!("--{name}={value}")))
         .collect()
+}
+
+/// Sends SIGTERM to all, and SIGKILL to each that does not exit in time.
+pub(crate) async fn stop(children: Vec<&mut Child>) {
+    let ids = children.iter().filter_map(|child| child.id());
+    for pid in ids.filter_map(|id| Pid::from_raw(i32::try_from(id).ok()?)) {
+        // It may have exited already.
+        let _ = kill_process(pid, Signal::TERM);
+    }
+    for child in children {
+        let exited = tokio::time::timeout(STOP_WITHIN, child.wait()).await;
+        if exited.is_err() {
+            // Nothing more can be done if this fails too.
+            let _ = child.kill().await;
+        }
+    }
 }

@@ -1,16 +1,18 @@
 //! Flags and value readers that `up`, `devnet` and `bench` share.
 
+use crate::args::{typed_path, value};
 use anyhow::Context;
 use clap::{Arg, ArgMatches};
 use dstack_simulator::HostVersion;
 use std::path::PathBuf;
+use tempfile::TempDir;
 
 /// Separates the messages of one error, so that they line up after `synod: `.
 pub(crate) const NEXT_FAULT: &str = "\n       ";
 
 /// A flag that takes a value.
 pub(crate) fn flag(name: &'static str, value_name: &'static str, help: &'static str) -> Arg {
-    Arg::new(name).long(name).value_name(value_name).help(help)
+    value(name, value_name).help(help)
 }
 
 /// `--dev-chain`, which replaces the embedded chain.
@@ -58,11 +60,19 @@ pub(crate) fn port_number(args: &ArgMatches, name: &str, faults: &mut Vec<String
 
 /// Reads a path flag, and expands `~` unless the path exists exactly as written.
 pub(crate) fn path(args: &ArgMatches, name: &str) -> anyhow::Result<Option<PathBuf>> {
-    let home = crate::variable("HOME");
-    let text = args.get_one::<String>(name);
-    let path = text.map(|text| match std::path::Path::new(text).exists() {
-        true => Ok(text.into()),
-        false => synod_input::path(text, home.as_deref()),
-    });
+    let path = args.get_one::<String>(name).map(|text| typed_path(text));
     path.transpose().with_context(|| format!("--{name}"))
+}
+
+/// Creates the directory of `--data-dir`, or else a temporary one, which is deleted when its guard is dropped.
+pub(crate) fn data_dir(args: &ArgMatches) -> anyhow::Result<(PathBuf, Option<TempDir>)> {
+    let (dir, temporary) = match path(args, "data-dir")? {
+        Some(dir) => (dir, None),
+        None => {
+            let temporary = tempfile::Builder::new().prefix("synod-").tempdir()?;
+            (temporary.path().to_owned(), Some(temporary))
+        }
+    };
+    super::datadir::private_dir(&dir)?;
+    Ok((dir, temporary))
 }

@@ -10,11 +10,10 @@ mod supervisor;
 pub(crate) use crate::prompt::say;
 pub(crate) use plan::arguments;
 
-use crate::demo::simulation::flags;
-use crate::demo::simulation::flags::NEXT_FAULT;
+use crate::demo::simulation::flags::{self, NEXT_FAULT};
+use crate::demo::simulation::{chain_shown, stop_asked};
 use crate::progress::Progress;
 use crate::prompt::{self, Ended, Seat};
-use anyhow::Context;
 use clap::ArgMatches;
 use monitor::monitor;
 use plan::Plan;
@@ -22,34 +21,20 @@ use services::Services;
 use std::io::ErrorKind;
 use std::net::Ipv4Addr;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use supervisor::{SharedSupervisor, Supervisor};
 use tokio::sync::{Mutex, Notify};
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let plan = Plan::from(args, &crate::variable)?;
     plan.variables.warn();
-    let kept = flags::path(args, "data-dir")?;
-    let temporary = if kept.is_none() {
-        Some(tempfile::Builder::new().prefix("synod-").tempdir()?)
-    } else {
-        None
-    };
-    let dir = kept
-        .or_else(|| temporary.as_ref().map(|dir| dir.path().to_owned()))
-        .context("no data directory")?;
-    crate::demo::simulation::datadir::private_dir(&dir)?;
+    let (dir, temporary) = flags::data_dir(args)?;
     // the children are told to die with the thread that made them: this one, which lives as long as the process
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .worker_threads(2)
-        .build()?;
     let until = match temporary {
         Some(_) => " (deleted on exit; pass --data-dir DIR to keep it)",
         None => "",
     };
-    let ended = runtime.block_on(up(&plan, &dir, until, Progress::start(args)));
-    runtime.shutdown_timeout(Duration::from_millis(500));
+    let ended = crate::runtime::serve(up(&plan, &dir, until, Progress::start(args)))?;
     if ended.is_err()
         && let Some(temporary) = temporary
         && supervisor::home(&dir, 1).exists()
@@ -65,15 +50,12 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
 
 /// `until` says how long the directory stays.
 async fn up(plan: &Plan, dir: &Path, until: &str, progress: Progress) -> anyhow::Result<()> {
-    let mut stop = crate::demo::simulation::stop_asked()?;
+    let mut stop = stop_asked()?;
     let started = Instant::now();
     ports_free(plan)?;
     let services = Services::start(plan, dir, &progress).await?;
     let rpc = format!("http://127.0.0.1:{}", plan.rpc_port);
-    say(&crate::demo::simulation::chain_shown(
-        &rpc,
-        plan.other_chain,
-    ));
+    say(&chain_shown(&rpc, plan.other_chain));
     say(&format!("contract    {}", services.contract));
     say(&format!(
         "owners      export SYNOD_RPC={rpc} SYNOD_CONTRACT={}",

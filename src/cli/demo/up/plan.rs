@@ -1,11 +1,12 @@
 //! The command line of `synod up`, checked together with the node variables before anything starts.
 
+use crate::args::switch;
 use crate::demo::simulation::OWNERS;
 use crate::demo::simulation::flags;
 use crate::demo::simulation::flags::{NEXT_FAULT, flag};
 use crate::demo::simulation::variables::{Environment, NO_GOSSIP, Variables};
 use clap::parser::ValueSource;
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::{ArgMatches, Command};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -35,12 +36,6 @@ Examples:
   echo 'sell 2 30' | synod up                Run prompt commands, then stop";
 
 pub(crate) fn arguments(command: Command) -> Command {
-    let switch = |name: &'static str, help: &'static str| {
-        Arg::new(name)
-            .long(name)
-            .action(ArgAction::SetTrue)
-            .help(help)
-    };
     let data_dir =
         "Keep the chain and the nodes' data here [default: a temporary directory, deleted on exit]";
     let no_nodes = "Start only the chain and the simulator. Start the nodes yourself, with --config DIR/node.toml";

@@ -7,14 +7,11 @@ use crate::demo::simulation::log::Log;
 use crate::demo::simulation::variables::Variables;
 use crate::prompt::{Down, Hands};
 use anyhow::Context;
-use rustix::process::{Pid, Signal, kill_process};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 use synod_node::Said;
 use tokio::process::Child;
 use tokio::sync::Mutex;
 
-const STOP_WITHIN: Duration = Duration::from_secs(4);
 const TAIL_LINES: usize = 3;
 
 pub(crate) struct Supervisor {
@@ -143,32 +140,14 @@ impl Supervisor {
 
     /// SIGTERM, then a deadline, then SIGKILL.
     pub(crate) async fn stop(&mut self) {
-        let mut running: Vec<&mut Child> = self
+        let running = self
             .nodes
             .iter_mut()
             .filter_map(|node| match &mut node.state {
                 State::Runs(child) => Some(child),
                 State::Killed | State::Ended => None,
-            })
-            .collect();
-        for child in &running {
-            if let Some(pid) = child
-                .id()
-                .and_then(|id| Pid::from_raw(i32::try_from(id).ok()?))
-            {
-                // it may have ended by itself
-                let _ = kill_process(pid, Signal::TERM);
-            }
-        }
-        for child in &mut running {
-            if tokio::time::timeout(STOP_WITHIN, child.wait())
-                .await
-                .is_err()
-            {
-                // it is being killed; nothing to do about a failure
-                let _ = child.kill().await;
-            }
-        }
+            });
+        child::stop(running.collect()).await;
     }
 }
 

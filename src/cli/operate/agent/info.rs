@@ -1,9 +1,9 @@
 //! `synod agent info`: prints the agent's unsigned description of itself and this instance.
 
 use super::line;
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use crate::args::switch;
+use clap::{ArgMatches, Command};
 use serde_json::{Value, json};
-use std::fmt::Write as _;
 use std::io::Write;
 use synod_agent::{Agent, Info, Version, printable};
 
@@ -22,12 +22,10 @@ const MEASUREMENTS: [&str; 7] = [
 pub(super) fn command() -> Command {
     Command::new("info")
         .about("Show the agent's version, app id, instance id and measurements (not signed)")
-        .arg(
-            Arg::new("json")
-                .long("json")
-                .action(ArgAction::SetTrue)
-                .help("Print JSON, including the event log and the compose file"),
-        )
+        .arg(switch(
+            "json",
+            "Print JSON, including the event log and the compose file",
+        ))
 }
 
 pub(super) async fn run(
@@ -37,8 +35,11 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     let (version, info) = (agent.version().await?, agent.info().await?);
     if args.get_flag("json") {
-        let text = serde_json::to_string_pretty(&as_json(agent, &version, &info))?;
-        writeln!(out, "{}", ascii(&text))?;
+        write!(
+            out,
+            "{}",
+            crate::output::json(&as_json(agent, &version, &info))?
+        )?;
         return Ok(());
     }
     people(agent, &version, &info, out)
@@ -129,37 +130,4 @@ fn parsed(text: &str) -> Value {
 
 fn or_none(text: &str) -> String {
     if text.is_empty() { "none" } else { text }.to_owned()
-}
-
-/// JSON in ASCII: outside of it a terminal knows control characters too.
-pub(crate) fn ascii(json: &str) -> String {
-    let mut plain = String::with_capacity(json.len());
-    for letter in json.chars() {
-        if letter.is_ascii() && letter != '\u{7f}' {
-            plain.push(letter);
-            continue;
-        }
-        for unit in letter.encode_utf16(&mut [0; 2]) {
-            // a String takes everything
-            let _ = write!(plain, "\\u{unit:04x}");
-        }
-    }
-    plain
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn json_in_ascii_says_the_same() {
-        let value = json!({"a": "ü\u{9b}\u{7f}\u{1b}😀\n"});
-        let text = ascii(&serde_json::to_string_pretty(&value).unwrap());
-        assert!(
-            text.bytes()
-                .all(|byte| byte == b'\n' || (b' '..=b'~').contains(&byte)),
-            "{text}"
-        );
-        assert_eq!(serde_json::from_str::<Value>(&text).unwrap(), value);
-    }
 }

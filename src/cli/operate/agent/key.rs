@@ -1,8 +1,9 @@
 //! `synod agent key PATH`: prints a derived public key, and checks its signature chain against a given KMS root.
 //! The private key is printed only with `--show-private-key`.
 
-use super::{fixed, line, typed_hex};
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use super::line;
+use crate::args::{fixed, switch, typed_hex, value};
+use clap::{Arg, ArgMatches, Command};
 use std::io::Write;
 use synod_agent::{Agent, DerivedKey};
 use synod_attest::{keychain, keychain::KmsRoot};
@@ -14,32 +15,23 @@ pub(super) fn command() -> Command {
             "Derivation path. Any process with access to the socket can derive any path's key",
         ))
         .arg(
-            Arg::new("purpose")
-                .long("purpose")
-                .value_name("TEXT")
+            value("purpose", "TEXT")
                 .default_value("")
                 .help("Purpose that is signed with the public key. It does not change the key"),
         )
         .arg(
-            Arg::new("kms-root")
-                .long("kms-root")
-                .value_name("HEX")
+            value("kms-root", "HEX")
                 .value_parser(kms_root)
                 .help("Verify the chain against this KMS root (address or public key). Take it from the contract"),
         )
         .arg(
-            Arg::new("app-id")
-                .long("app-id")
-                .value_name("HEX")
+            value("app-id", "HEX")
                 .value_parser(fixed::<20>)
                 .requires("kms-root")
                 .help("App id that the chain must name [default: the one that the agent reports]"),
         )
         .arg(
-            Arg::new("show-private-key")
-                .long("show-private-key")
-                .action(ArgAction::SetTrue)
-                .help("Also print the private key. Anyone who sees it can sign with it"),
+            switch("show-private-key", "Also print the private key. Anyone who sees it can sign with it"),
         )
 }
 

@@ -8,13 +8,12 @@ mod key;
 mod quote;
 mod self_test;
 
-pub(crate) use info::ascii;
 pub(crate) use quote::report_data;
 
+use crate::args::{typed_path, value};
 use anyhow::Context;
-use clap::{Arg, ArgMatches, Command};
+use clap::{ArgMatches, Command};
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 use synod_agent::Agent;
 
@@ -34,20 +33,12 @@ pub(crate) fn command() -> Command {
         .after_help(EXAMPLES)
         .subcommand_required(true)
         .arg_required_else_help(true)
-        .arg(
-            Arg::new("dstack-socket")
-                .long("dstack-socket")
-                .value_name("PATH")
-                .global(true)
-                .help(
-                    "Guest agent socket [env: DSTACK_SOCKET, DSTACK_SIMULATOR_ENDPOINT] [default: \
+        .arg(value("dstack-socket", "PATH").global(true).help(
+            "Guest agent socket [env: DSTACK_SOCKET, DSTACK_SIMULATOR_ENDPOINT] [default: \
                      /var/run/dstack.sock and dstack's other standard paths]",
-                ),
-        )
+        ))
         .arg(
-            Arg::new("agent-wait")
-                .long("agent-wait")
-                .value_name("DURATION")
+            value("agent-wait", "DURATION")
                 .global(true)
                 .default_value(AGENT_WAIT_S)
                 .value_parser(seconds)
@@ -60,10 +51,7 @@ pub(crate) fn command() -> Command {
 }
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    runtime.block_on(async {
+    crate::runtime::block_on(async {
         let Some((name, args)) = args.subcommand() else {
             anyhow::bail!("unknown command. See synod agent --help");
         };
@@ -78,7 +66,7 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
             }
             _ => anyhow::bail!("unknown command. See synod agent --help"),
         }
-    })
+    })?
 }
 
 /// Finds the socket and waits for an answer; says on stderr what it waits for.
@@ -109,35 +97,10 @@ fn seconds(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Removes quotes and expands `~`, unless a file has exactly the typed name.
-pub(crate) fn typed_path(text: &str) -> Result<PathBuf, synod_input::Error> {
-    match Path::new(text).exists() {
-        true => Ok(text.into()),
-        false => synod_input::path(text, crate::variable("HOME").as_deref()),
-    }
-}
-
-/// Hex in either case, with or without `0x`.
-pub(crate) fn typed_hex(text: &str) -> Result<Vec<u8>, String> {
-    let text = synod_input::word(text);
-    hex::decode(text.strip_prefix("0x").unwrap_or(&text)).map_err(|why| format!("not hex: {why}"))
-}
-
-/// Exactly `N` bytes of hex.
-pub(crate) fn fixed<const N: usize>(text: &str) -> Result<[u8; N], String> {
-    let bytes = typed_hex(text)?;
-    let found = bytes.len();
-    <[u8; N]>::try_from(bytes).map_err(|_| {
-        format!(
-            "expected {N} bytes ({} hex digits), found {found} bytes",
-            2 * N
-        )
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::args::fixed;
 
     #[test]
     fn seconds_have_a_range_and_hex_a_length() {

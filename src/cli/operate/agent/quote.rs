@@ -3,9 +3,10 @@
 //!
 //! The report data is compared and RTMR3 is recomputed from the event log. Signatures are not checked.
 
-use super::{line, typed_hex, typed_path};
+use super::line;
+use crate::args::{typed_hex, typed_path, value};
 use anyhow::{Context, ensure};
-use clap::{Arg, ArgMatches, Command};
+use clap::{ArgMatches, Command};
 use rand_core::{OsRng, RngCore};
 use std::io::{self, Write};
 use synod_agent::{Agent, Quote, printable};
@@ -16,16 +17,12 @@ pub(super) fn command() -> Command {
     Command::new("quote")
         .about("Request a quote, and show its measurements. Its signatures are not verified")
         .arg(
-            Arg::new("report-data")
-                .long("report-data")
-                .value_name("HEX")
+            value("report-data", "HEX")
                 .value_parser(report_data)
                 .help("Up to 64 bytes, zero-padded [default: 64 random bytes]"),
         )
         .arg(
-            Arg::new("out")
-                .long("out")
-                .value_name("FILE")
+            value("out", "FILE")
                 .help("Write the binary quote to this file [default: hex to stdout]"),
         )
 }

@@ -279,7 +279,10 @@ impl Audit {
         }
         let key = "key_provider_id";
         let pinned: String = self.take(key).unwrap_or_default();
-        match (crate::kms::hex_bytes(&pinned).map(hex::encode), kms_id) {
+        match (
+            crate::args::typed_hex(&pinned).ok().map(hex::encode),
+            kms_id,
+        ) {
             (None, _) => self.error(key, "the value is not hex. Use the KMS's caPubkey"),
             (Some(found), Some(expected)) if found != expected => {
                 self.error(

@@ -48,10 +48,7 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let found = match synod_node::Options::resolve(&options::said(args), &crate::variable) {
         Err(Faults(faults)) => faults.iter().map(misconfigured).collect(),
         Ok(synod_node::Options { config, .. }) => {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()?;
-            runtime.block_on(examine(&config, Progress::start(args)))
+            crate::runtime::block_on(examine(&config, Progress::start(args)))?
         }
     };
     findings::tell(&found, args.get_flag("json"))
@@ -127,7 +124,6 @@ fn itself(running: Option<&Running>) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use synod_api::Client;
     use synod_api::types::Missing;
 
     #[test]

@@ -1,0 +1,41 @@
+//! Builders and parsers for command-line options that several commands share.
+
+use clap::{Arg, ArgAction};
+use std::path::{Path, PathBuf};
+
+/// An option without a value.
+pub(crate) fn switch(name: &'static str, help: &'static str) -> Arg {
+    let arg = Arg::new(name).long(name);
+    arg.action(ArgAction::SetTrue).help(help)
+}
+
+/// An option with a value.
+pub(crate) fn value(name: &'static str, value_name: &'static str) -> Arg {
+    Arg::new(name).long(name).value_name(value_name)
+}
+
+/// Removes quotes and expands `~`, unless a file has exactly the typed name.
+pub(crate) fn typed_path(text: &str) -> Result<PathBuf, synod_input::Error> {
+    match Path::new(text).exists() {
+        true => Ok(text.into()),
+        false => synod_input::path(text, crate::variable("HOME").as_deref()),
+    }
+}
+
+/// Hex in either case, with or without `0x`.
+pub(crate) fn typed_hex(text: &str) -> Result<Vec<u8>, String> {
+    let text = synod_input::word(text);
+    hex::decode(text.strip_prefix("0x").unwrap_or(&text)).map_err(|why| format!("not hex: {why}"))
+}
+
+/// Exactly `N` bytes of hex.
+pub(crate) fn fixed<const N: usize>(text: &str) -> Result<[u8; N], String> {
+    let bytes = typed_hex(text)?;
+    let found = bytes.len();
+    <[u8; N]>::try_from(bytes).map_err(|_| {
+        format!(
+            "expected {N} bytes ({} hex digits), found {found} bytes",
+            2 * N
+        )
+    })
+}
