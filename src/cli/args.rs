@@ -1,6 +1,7 @@
 //! Builders and parsers for command-line options that several commands share.
 
 use clap::{Arg, ArgAction};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 /// An option without a value.
@@ -38,4 +39,12 @@ pub(crate) fn fixed<const N: usize>(text: &str) -> Result<[u8; N], String> {
             2 * N
         )
     })
+}
+
+/// Reads a file, but at most one byte more than `len_max`, so that the caller can tell a file that is too long.
+pub(crate) fn read_file(path: &Path, len_max: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let file = std::fs::File::open(path)?;
+    file.take(len_max + 1).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }

@@ -21,10 +21,8 @@ mod verify;
 use clap::{ArgMatches, Command};
 #[cfg(feature = "demo")]
 use demo::{bench, devnet, up};
-#[cfg(feature = "operator")]
-use operate::completions;
 use operate::{agent, check, compose, doctor, explain, health, inspect, node};
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::process::ExitCode;
 
 /// Exit code of a refused configuration or start; see [`EXIT_CODES`].
@@ -79,8 +77,7 @@ pub fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(why) => {
-            // nothing more can be done when stderr is gone too
-            let _ = writeln!(std::io::stderr(), "synod: {}", output::told(&why));
+            output::warn(&format!("synod: {}", output::told(&why)));
             ExitCode::from(EXIT_REFUSED)
         }
     }
@@ -97,8 +94,7 @@ fn check_environment(matches: &ArgMatches) -> anyhow::Result<()> {
     }
     for (variable, _) in std::env::vars_os() {
         if let Some(warning) = options::unknown_variable(&variable.to_string_lossy()) {
-            // A closed stderr must not stop a node.
-            let _ = writeln!(std::io::stderr(), "warning: {warning}");
+            output::warn(&format!("warning: {warning}"));
         }
     }
     // A node that has a contract reports these errors together with all others, and so does `doctor`.
@@ -154,8 +150,7 @@ fn command() -> Command {
         .subcommand(agent::command())
         .subcommand(verify::command())
         .subcommand(compose::hash_command())
-        .subcommands(owners())
-        .subcommand(completions());
+        .subcommands(operator_commands());
     let template = help_template(&synod);
     synod.help_template(template)
 }
@@ -175,32 +170,20 @@ fn help_template(synod: &Command) -> String {
 }
 
 #[cfg(feature = "operator")]
-fn owners() -> [Command; 5] {
-    owner::commands()
+fn operator_commands() -> impl Iterator<Item = Command> {
+    let owners = owner::commands().into_iter();
+    owners.chain([operate::completions::command()])
 }
 
-#[cfg(feature = "operator")]
-fn completions() -> Command {
-    completions::command()
-}
-
+/// Placeholders that accept any arguments, so that `run` can say what is missing.
 #[cfg(not(feature = "operator"))]
-fn completions() -> Command {
-    absent("completions")
-}
-
-#[cfg(not(feature = "operator"))]
-fn owners() -> [Command; 5] {
-    ["contract", "leave", "recover", "request", "statement"].map(absent)
-}
-
-#[cfg(not(feature = "operator"))]
-fn absent(name: &'static str) -> Command {
+fn operator_commands() -> impl Iterator<Item = Command> {
     let anything = clap::Arg::new("rest")
         .num_args(..)
         .trailing_var_arg(true)
         .allow_hyphen_values(true);
-    Command::new(name).about(NOT_BUILT).arg(anything)
+    let names = "contract leave recover request statement completions".split(' ');
+    names.map(move |name| Command::new(name).about(NOT_BUILT).arg(anything.clone()))
 }
 
 fn run(matches: &ArgMatches) -> anyhow::Result<()> {
@@ -219,7 +202,7 @@ fn run(matches: &ArgMatches) -> anyhow::Result<()> {
             owner::run(name, args)
         }
         #[cfg(feature = "operator")]
-        Some(("completions", args)) => completions::run(args, command()),
+        Some(("completions", args)) => operate::completions::run(args, command()),
         #[cfg(not(feature = "operator"))]
         Some((
             name @ ("contract" | "leave" | "recover" | "request" | "statement" | "completions"),

@@ -48,6 +48,11 @@ pub(crate) fn write(text: &str) -> io::Result<()> {
     io::stdout().write_all(text.as_bytes())
 }
 
+/// Prints a line on stderr. A closed stderr does not fail the command.
+pub(crate) fn warn(line: &str) {
+    let _ = writeln!(io::stderr(), "{line}");
+}
+
 /// Somebody else's text for people: on one line, and every sign that is none of a text is shown as what it is.
 pub(crate) fn plain(text: &str) -> String {
     escape(text, TEXT_LEN_MAX)

@@ -5,14 +5,13 @@
 //! depends on a failed one is reported as skipped, never as passed.
 
 use crate::api;
-use crate::args::{switch, value};
+use crate::args::{read_file, switch, value};
 use crate::operate::findings;
 use crate::operate::findings::Finding;
 use crate::output;
 use crate::progress::Progress;
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgMatches, Command};
-use std::io::Read;
 use std::time::Instant;
 use synod_api::client::{Client, Error};
 use synod_api::types::Status;
@@ -95,9 +94,7 @@ pub(crate) fn secret(text: &str) -> anyhow::Result<String> {
         return Ok(text.to_owned());
     };
     let read = || {
-        let mut bytes = Vec::new();
-        let file = std::fs::File::open(expand(path)?)?;
-        file.take(TOKEN_LEN_MAX + 1).read_to_end(&mut bytes)?;
+        let bytes = read_file(&expand(path)?, TOKEN_LEN_MAX)?;
         ensure!(
             bytes.len() as u64 <= TOKEN_LEN_MAX,
             "the file is larger than {TOKEN_LEN_MAX} bytes"

@@ -9,7 +9,7 @@ use rustyline::config::Configurer;
 use rustyline::error::ReadlineError;
 use rustyline::history::MemHistory;
 use rustyline::{Config, Editor, ExternalPrinter};
-use std::io::{self, BufRead, Cursor, ErrorKind, IsTerminal, Read, Write};
+use std::io::{self, BufRead, Cursor, IsTerminal, Read, Write};
 use std::sync::mpsc::{Receiver as Asked, SyncSender, sync_channel};
 use tokio::sync::mpsc;
 
@@ -198,30 +198,17 @@ fn as_utf8<'a>(mut input: impl BufRead + 'a) -> io::Result<Box<dyn BufRead + 'a>
 /// One line, of which no more is kept than a command may have and one byte, so that too much shows.
 fn line(input: &mut impl BufRead) -> Typed {
     let mut line = Vec::new();
-    let mut some = false;
-    loop {
-        let chunk = match input.fill_buf() {
-            Ok(chunk) => chunk,
-            Err(why) if why.kind() == ErrorKind::Interrupted => continue,
-            Err(why) => return Typed::Broken(why.to_string()),
-        };
-        if chunk.is_empty() && !some {
-            return Typed::End;
+    let mut read = || {
+        let mut limited = input.by_ref().take(LINE_LEN_MAX as u64 + 1);
+        if limited.read_until(b'\n', &mut line)? == 0 {
+            return Ok(Typed::End);
         }
-        some = true;
-        let end = chunk.iter().position(|byte| *byte == b'\n');
-        let part = chunk.get(..end.unwrap_or(chunk.len())).unwrap_or(chunk);
-        let room = (LINE_LEN_MAX + 1).saturating_sub(line.len());
-        line.extend(part.iter().take(room));
-        let (used, over) = (
-            end.map_or(chunk.len(), |end| end + 1),
-            end.is_some() || chunk.is_empty(),
-        );
-        input.consume(used);
-        if over {
-            return Typed::Line(String::from_utf8_lossy(&line).into_owned());
+        if line.pop_if(|last| *last == b'\n').is_none() && line.len() > LINE_LEN_MAX {
+            input.skip_until(b'\n')?;
         }
-    }
+        Ok(Typed::Line(String::from_utf8_lossy(&line).into_owned()))
+    };
+    read().unwrap_or_else(|why: io::Error| Typed::Broken(why.to_string()))
 }
 
 #[cfg(test)]

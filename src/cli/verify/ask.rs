@@ -4,10 +4,10 @@
 //! and proxies are not used. A connection failure, an HTTP error or a response that is not JSON gives no verdict.
 
 use super::{options::Options, tls};
+use crate::args::{read_file, typed_path};
 use anyhow::{Context, anyhow, bail, ensure};
 use rand_core::{OsRng, RngCore};
 use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::{Duration, Instant};
@@ -47,7 +47,7 @@ impl FromStr for Target {
             };
             format!("{scheme}://{value}")
         } else {
-            return Ok(Self::File(crate::args::typed_path(text)?));
+            return Ok(Self::File(typed_path(text)?));
         };
         let url = Url::parse(&url).with_context(|| format!("{text:?} is not a valid URL"))?;
         let bare = url.path() == "/" && url.query().is_none() && url.fragment().is_none();
@@ -90,8 +90,9 @@ pub(super) async fn look(options: &Options) -> anyhow::Result<Seen> {
                 "{} is a directory. Pass the evidence file in it",
                 path.display()
             );
+            let bytes = read_file(path, DOCUMENT_MAX as u64);
             return Ok(Seen {
-                bytes: file(path).with_context(|| format!("cannot read {origin}"))?,
+                bytes: bytes.with_context(|| format!("cannot read {origin}"))?,
                 origin,
                 challenge: None,
                 tls_spki: None,
@@ -134,16 +135,6 @@ pub(super) async fn collateral(
     let source = synod_collateral::source(place);
     let endorsements = source.fetch(platform).await.context("--collateral")?;
     Ok(Some((endorsements, printable(&source.name()))))
-}
-
-/// One byte more than a document may have shows that it is too long.
-fn file(path: &Path) -> std::io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    let most = u64::try_from(DOCUMENT_MAX).map_or(u64::MAX, |most| most + 1);
-    std::fs::File::open(path)?
-        .take(most)
-        .read_to_end(&mut bytes)?;
-    Ok(bytes)
 }
 
 #[derive(Debug)]

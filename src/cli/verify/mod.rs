@@ -58,9 +58,8 @@ pub(crate) fn run(args: &ArgMatches) -> ExitCode {
     match look(args) {
         Ok(class) => ExitCode::from(class),
         Err(why) => {
-            // nothing more can be done when stderr is gone too
             let why = crate::output::told(&why);
-            let _ = writeln!(io::stderr(), "synod verify: no verdict: {why}");
+            crate::output::warn(&format!("synod verify: no verdict: {why}"));
             ExitCode::from(EXIT_NO_VERDICT)
         }
     }

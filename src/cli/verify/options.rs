@@ -1,11 +1,10 @@
 //! The options of `synod verify`. They are validated, and their files are read, before anything is contacted.
 
 use super::ask::Target;
-use crate::args::{fixed, switch, typed_path, value};
+use crate::args::{fixed, read_file, switch, typed_path, value};
 use crate::operate::agent::report_data;
 use anyhow::{Context, anyhow, ensure};
 use clap::{Arg, ArgMatches, Command, builder::ValueParser};
-use std::io::Read;
 use synod_attest::report_data::Nonce;
 use synod_attest::{Expected, Policy, date};
 use synod_collateral::Place;
@@ -177,12 +176,10 @@ fn compose(path: &str) -> anyhow::Result<String> {
 
 fn file(option: &str, path: &str, len_max: u64) -> anyhow::Result<Vec<u8>> {
     let context = || format!("cannot read {option} {path}");
-    let mut bytes = Vec::new();
-    let read = std::fs::File::open(typed_path(path).with_context(context)?)
-        .and_then(|file| file.take(len_max + 1).read_to_end(&mut bytes))
-        .with_context(context)?;
+    let bytes =
+        read_file(&typed_path(path).with_context(context)?, len_max).with_context(context)?;
     ensure!(
-        u64::try_from(read).is_ok_and(|read| read <= len_max),
+        bytes.len() as u64 <= len_max,
         "{option} {path} is larger than the limit of {len_max} bytes"
     );
     Ok(bytes)

@@ -1,6 +1,6 @@
 //! `synod agent info`: prints the agent's unsigned description of itself and this instance.
 
-use super::line;
+use super::{line, lines};
 use crate::args::switch;
 use clap::{ArgMatches, Command};
 use serde_json::{Value, json};
@@ -8,6 +8,8 @@ use std::io::Write;
 use synod_agent::{Agent, Info, Version, printable};
 
 const WORD: &str = "Reported by the agent. These values are not signed, so they are not evidence.";
+const NO_INSTANCE: &str =
+    "none (the compose file sets no_instance_id, so instances cannot be told apart)";
 /// What `tcb_info` holds besides event log and compose text, in the agent's order.
 const MEASUREMENTS: [&str; 7] = [
     "mrtd",
@@ -35,12 +37,8 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     let (version, info) = (agent.version().await?, agent.info().await?);
     if args.get_flag("json") {
-        write!(
-            out,
-            "{}",
-            crate::output::json(&as_json(agent, &version, &info))?
-        )?;
-        return Ok(());
+        let json = crate::output::json(&as_json(agent, &version, &info))?;
+        return Ok(out.write_all(json.as_bytes())?);
     }
     people(agent, &version, &info, out)
 }
@@ -53,57 +51,33 @@ fn people(
 ) -> anyhow::Result<()> {
     let tcb = parsed(&info.tcb_info);
     writeln!(out, "{WORD}")?;
-    line(out, "socket", agent.socket().display())?;
-    line(out, "server", or_none(&version.server))?;
-    line(
-        out,
-        "version",
-        format!("{} (rev {})", version.version, or_none(&version.rev)),
-    )?;
-    line(out, "app", or_none(&info.app_name))?;
-    line(out, "app id", format!("0x{}", hex::encode(info.app_id)))?;
-    line(
-        out,
-        "instance id",
-        match info.instance_id {
-            Some(id) => format!("0x{}", hex::encode(id)),
-            None => {
-                "none (the compose file sets no_instance_id, so instances cannot be told apart)"
-                    .to_owned()
-            }
-        },
-    )?;
-    line(out, "compose hash", hex::encode(info.compose_hash))?;
-    line(out, "key provider", printable(&info.key_provider_info))?;
+    let release = format!("{} (rev {})", version.version, or_none(&version.rev));
+    let instance = info.instance_id.map(|id| format!("0x{}", hex::encode(id)));
+    let fields: [(&str, &str); _] = [
+        ("socket", &agent.socket().display().to_string()),
+        ("server", &or_none(&version.server)),
+        ("version", &release),
+        ("app", &or_none(&info.app_name)),
+        ("app id", &format!("0x{}", hex::encode(info.app_id))),
+        ("instance id", instance.as_deref().unwrap_or(NO_INSTANCE)),
+        ("compose hash", &hex::encode(info.compose_hash)),
+        ("key provider", &printable(&info.key_provider_info)),
+    ];
+    lines(out, &fields)?;
+    let mut reported =
+        |name, value: Option<String>| line(out, name, value.as_deref().unwrap_or("not reported"));
     for name in MEASUREMENTS {
-        let value = tcb.get(name).and_then(Value::as_str);
-        line(
-            out,
-            name,
-            value.map_or_else(
-                || "not reported".to_owned(),
-                |text| or_none(&printable(text)),
-            ),
-        )?;
+        let value = tcb[name].as_str();
+        reported(name, value.map(|text| or_none(&printable(text))))?;
     }
-    line(
-        out,
-        "event log",
-        match tcb.get("event_log").and_then(Value::as_array) {
-            Some(events) => format!("{} events (--json shows them)", events.len()),
-            None => "not reported".to_owned(),
-        },
-    )?;
-    line(
-        out,
+    let size = |len, unit| format!("{len} {unit} (--json shows them)");
+    let (events, compose) = (tcb["event_log"].as_array(), tcb["app_compose"].as_str());
+    reported("event log", events.map(|all| size(all.len(), "events")))?;
+    reported(
         "compose file",
-        match tcb.get("app_compose").and_then(Value::as_str) {
-            Some(text) => format!("{} bytes (--json shows them)", text.len()),
-            None => "not reported".to_owned(),
-        },
+        compose.map(|text| size(text.len(), "bytes")),
     )?;
-    line(out, "vm config", printable(&info.vm_config))?;
-    Ok(())
+    Ok(line(out, "vm config", printable(&info.vm_config))?)
 }
 
 fn as_json(agent: &Agent, version: &Version, info: &Info) -> Value {

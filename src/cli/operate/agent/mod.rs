@@ -76,16 +76,20 @@ async fn connect(args: &ArgMatches) -> anyhow::Result<Agent> {
     let named = named.map(|path| typed_path(path)).transpose();
     let wait = args.get_one::<Duration>("agent-wait").copied();
     let socket = Agent::find(named.context("--dstack-socket")?, &crate::variable)?;
-    let said = |text: &str| {
-        // nothing more can be done when stderr is gone too
-        let _ = writeln!(io::stderr(), "synod: {text}");
-    };
+    let said = |text: &str| crate::output::warn(&format!("synod: {text}"));
     Ok(Agent::wait(&socket, wait.unwrap_or_default(), said).await?)
 }
 
 /// One fact on one line.
 fn line(out: &mut dyn Write, name: &str, value: impl std::fmt::Display) -> io::Result<()> {
     writeln!(out, "{name:<14} {value}")
+}
+
+/// A [`line`] for each name and value.
+fn lines(out: &mut dyn Write, fields: &[(&str, &str)]) -> anyhow::Result<()> {
+    Ok(fields
+        .iter()
+        .try_for_each(|(name, value)| line(out, name, value))?)
 }
 
 /// A duration of at most an hour.

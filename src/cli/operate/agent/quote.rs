@@ -3,7 +3,7 @@
 //!
 //! The report data is compared and RTMR3 is recomputed from the event log. Signatures are not checked.
 
-use super::line;
+use super::{line, lines};
 use crate::args::{typed_hex, typed_path, value};
 use anyhow::{Context, ensure};
 use clap::{ArgMatches, Command};
@@ -109,40 +109,26 @@ fn describe(read: &Reading, out: &mut dyn Write) -> anyhow::Result<()> {
     for (number, register) in quote.rtmr.iter().enumerate() {
         line(out, &format!("rtmr{number}"), hex::encode(register))?;
     }
-    line(
-        out,
-        "event log",
-        format!("{events} runtime events, recomputed; they replay to rtmr3"),
-    )?;
-    line(out, "app id", format!("0x{}", hex::encode(identity.app_id)))?;
-    let instance = identity.instance_id.map(hex::encode);
-    line(
-        out,
-        "instance id",
-        instance.map_or_else(|| "none".to_owned(), |id| format!("0x{id}")),
-    )?;
-    line(out, "compose hash", hex::encode(identity.compose_hash))?;
-    line(out, "key provider", printable(&identity.key_provider))?;
-    line(out, "mr_config_id", hex::encode(quote.mr_config_id))?;
-    line(
-        out,
-        "debug",
-        if quote.is_debug() {
-            "ON: the host can read this guest's memory"
-        } else {
-            "off"
-        },
-    )?;
-    line(
-        out,
-        "root",
-        format!(
-            "{} (SHA-256 of its certificate)",
-            hex::encode(quote.root_hash())
-        ),
-    )?;
-    line(out, "signatures", "NOT verified; use synod verify")?;
-    Ok(())
+    let replayed = format!("{events} runtime events, recomputed; they replay to rtmr3");
+    let hex_0x = |id| format!("0x{}", hex::encode(id));
+    let instance = identity.instance_id.map(hex_0x);
+    let debug = match quote.is_debug() {
+        true => "ON: the host can read this guest's memory",
+        false => "off",
+    };
+    let root = hex::encode(quote.root_hash());
+    let fields: [(&str, &str); _] = [
+        ("event log", &replayed),
+        ("app id", &hex_0x(identity.app_id)),
+        ("instance id", instance.as_deref().unwrap_or("none")),
+        ("compose hash", &hex::encode(identity.compose_hash)),
+        ("key provider", &printable(&identity.key_provider)),
+        ("mr_config_id", &hex::encode(quote.mr_config_id)),
+        ("debug", debug),
+        ("root", &format!("{root} (SHA-256 of its certificate)")),
+        ("signatures", "NOT verified; use synod verify"),
+    ];
+    lines(out, &fields)
 }
 
 /// 64 bytes that no quote was taken over before.
@@ -155,16 +141,10 @@ pub(super) fn random() -> anyhow::Result<[u8; 64]> {
 /// As the agent fills it up: zeros at the end.
 pub(crate) fn report_data(text: &str) -> Result<[u8; 64], String> {
     let given = typed_hex(text)?;
-    let mut padded = [0; 64];
-    match padded.get_mut(..given.len()) {
-        Some(start) => start.copy_from_slice(&given),
-        None => {
-            return Err(format!(
-                "report data has at most 64 bytes, found {}",
-                given.len()
-            ));
-        }
-    }
+    let (mut padded, len) = ([0; 64], given.len());
+    let start = padded.get_mut(..len);
+    let start = start.ok_or_else(|| format!("report data has at most 64 bytes, found {len}"))?;
+    start.copy_from_slice(&given);
     Ok(padded)
 }
 
