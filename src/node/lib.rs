@@ -7,6 +7,7 @@
 pub mod clock;
 mod compat;
 pub mod config;
+pub mod console;
 pub mod contract;
 pub mod datadir;
 pub mod driver;

@@ -34,18 +34,22 @@ export function roleOf(member) {
   if (member.muted) return role("Catching up", "info", "wait", true);
   if (!member.seated) return role("No vote yet", "info", "wait", true);
   if (state.status?.leader_token === id) return role("Leader", "ok", "leader", true);
-  return state.status?.leader_token === null ? role("No leader", "info", "vote", true) : role("Follower", "ok", "follower", true);
+  return state.status?.leader_token === null
+    ? role("No leader", "info", "vote", true)
+    : role("Follower", "ok", "follower", true);
 }
 
 /** The last applied index, if it is known. @param {Member} member */
 const appliedBy = member =>
-  state.statuses.get(member.token_id)?.log.applied ?? (["SELF", "ALIVE"].includes(member.state) ? member.applied : null);
+  state.statuses.get(member.token_id)?.log.applied ??
+  (["SELF", "ALIVE"].includes(member.state) ? member.applied : null);
 
 /** @param {Place} place @param {number} newest The highest applied index of any member. */
 function card({ member, id, role: { label, tone, icon: shape, up }, x, y }, newest) {
   const applied = appliedBy(member);
   const heard = member.last_heard_ms === null ? "never" : `${duration(member.last_heard_ms)} ago`;
-  const counter = state.lab && state.statuses.get(id)?.counter_value;
+  const own = state.statuses.get(id);
+  const counter = state.lab && own && !own.muted && own.counter_value;
   const trust = trustOf(member.evidence);
   /** @param {string} name @param {string} value */
   const fact = (name, value) => html("div", {}, html("dt", {}, name), html("dd", {}, value));
@@ -57,7 +61,7 @@ function card({ member, id, role: { label, tone, icon: shape, up }, x, y }, newe
       "dl",
       {},
       fact("Lag", applied === null ? "unknown" : plural(newest - applied, "entry", "entries")),
-      fact("Heartbeat", member.state === "SELF" ? "observer" : heard),
+      fact("Heartbeat", member.state === "SELF" ? "–" : heard),
     ),
     html(
       "footer",
@@ -73,14 +77,15 @@ function link(a, b) {
   const cut = state.lab?.partition?.some(side => side.includes(a.id) !== side.includes(b.id));
   const leads = a.role.label === "Leader" || b.role.label === "Leader";
   const kind = cut ? "cut" : !a.role.up || !b.role.up ? "broken" : leads ? "replicating" : "idle";
-  // The dashes move away from the leader.
+  // The dots move away from the leader.
   const [from, to] = b.role.label === "Leader" ? [b, a] : [a, b];
   /** @param {number} share */
   const percent = share => `${share * 100}%`;
-  const line = svg("line", { x1: percent(from.x), y1: percent(from.y), x2: percent(to.x), y2: percent(to.y) });
+  const ends = { x1: percent(from.x), y1: percent(from.y), x2: percent(to.x), y2: percent(to.y) };
+  const dots = kind === "replicating" && svg("line", { class: "dots", ...ends });
   const middle = { x: percent((a.x + b.x) / 2), y: percent((a.y + b.y) / 2) };
   const cross = cut && svg("svg", middle, svg("circle", { r: 11 }), svg("path", { d: "m-4-4 8 8m0-8-8 8" }));
-  return svg("g", { class: `link ${kind}` }, line, cross);
+  return svg("g", { class: `link ${kind}` }, svg("line", ends), dots, cross);
 }
 
 /** Positions on a ring, stretched to fill the unit square. @param {number} count */
@@ -99,7 +104,12 @@ function ring(count) {
 export function diagram() {
   const { members } = state;
   const positions = ring(members.length);
-  const places = members.map((member, index) => ({ member, id: member.token_id, role: roleOf(member), ...positions[index] }));
+  const places = members.map((member, index) => ({
+    member,
+    id: member.token_id,
+    role: roleOf(member),
+    ...positions[index],
+  }));
   const newest = Math.max(0, ...members.map(member => appliedBy(member) ?? 0));
   const hub = state.status?.leader_token ?? state.status?.token_id;
   const layout = members.length > RING_MAX ? "grid" : members.length > MESH_MAX ? "ring" : "mesh";

@@ -37,7 +37,7 @@ export class EventStream {
       const headers = { Accept: "text/event-stream", ...(this.#lastId && { "Last-Event-ID": this.#lastId }) };
       const { body } = await request(url, { headers, signal: this.#abort.signal });
       const reader = (body ?? noResponse()).pipeThrough(new TextDecoderStream()).getReader();
-      for (let rest = ""; ; ) {
+      for (let rest = ""; ;) {
         const { done, value } = await reader.read().catch(noResponse);
         if (done) return;
         clearTimeout(timer);

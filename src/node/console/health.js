@@ -1,6 +1,6 @@
 // Sums up the cluster in one sentence, and the members' attestation in one word. These functions have no side effects.
 
-import { capital, nodeList, shortHex, time } from "./format.js";
+import { capital, nodeList, plural, shortHex, time } from "./format.js";
 
 /** @import { Evidence, Member, Status, Tone } from "./types.js" */
 /** @typedef {typeof import("./state.js").state} State */
@@ -52,20 +52,29 @@ export function assess(state) {
     const detail = "The data below is out of date. The console reconnects by itself.";
     return health("unreachable", `${who} has been unreachable since ${time(unreachableSince)}.`, detail);
   }
-  if (lab && !statuses.size) return health("unavailable", "No node is running.", "Start or resume a majority of the nodes.");
+  if (lab && !statuses.size)
+    return health("unavailable", "No node is running.", "Start or resume a majority of the nodes.");
   if (!status) return health("starting", "Connecting…", "");
   const [node, summary] = [`node ${status.token_id}`, shortHex(capital(status.summary))];
   const remedy = status.missing[0]?.remedy ?? "";
   const detail = status.summary.includes(remedy) ? summary : `${summary} ${remedy}`;
   if (status.rejected_by.length && status.phase !== "serving") {
     const by = nodeList(status.rejected_by.map(rejection => rejection.token_id));
-    return health("rejected", `${capital(node)} is rejected by ${by}.`, "The Attestation view shows the check that failed.");
+    return health(
+      "rejected",
+      `${capital(node)} is rejected by ${by}.`,
+      "The Attestation view shows the check that failed.",
+    );
   }
   switch (status.phase) {
     case "serving":
       return assessServing(state, status);
     case "waiting_for_majority":
-      return health("unavailable", `No quorum: ${lab ? "no node can" : `${node} cannot`} commit writes.`, detail.replace(/^No quorum: /, ""));
+      return health(
+        "unavailable",
+        `No quorum: ${lab ? "no node can" : `${node} cannot`} commit writes.`,
+        detail.replace(/^No quorum: /, ""),
+      );
     case "read_only":
       return health("unavailable", `Writes are stalled at ${node}.`, detail);
     case "fenced":
@@ -89,11 +98,19 @@ function assessServing({ members, lab }, status) {
     return health("electing", "The cluster is electing a leader.", "Writes wait until the election ends.");
   }
   const up = members.length - silent.length - rejected.length;
-  const spare = up - those(member => !isSilent(member) && (member.muted || !member.seated)).length - status.required_votes;
-  const margin = spare > 0 ? `Writes commit, and can survive ${spare} more ${spare === 1 ? "failure" : "failures"}.` : "Writes commit, but one more failure would stop them.";
+  const spare =
+    up - those(member => !isSilent(member) && (member.muted || !member.seated)).length - status.required_votes;
+  const margin =
+    spare > 0
+      ? `Writes commit. The cluster can tolerate the loss of ${plural(spare, "node")}.`
+      : "Writes commit, but losing one more node would stop them.";
   const rest = `${up} of ${members.length} members ${up === 1 ? "is" : "are"} up, and node ${leader} leads.`;
   if (rejected.length) {
-    return health("rejected", `${are(rejected)} rejected; ${rest}`, `The Attestation view shows the check that failed. ${margin}`);
+    return health(
+      "rejected",
+      `${are(rejected)} rejected; ${rest}`,
+      `The Attestation view shows the check that failed. ${margin}`,
+    );
   }
   if (silent.length) {
     const running = silent.every(id => lab?.nodes.some(node => node.id === id && node.state === "running"));
@@ -104,7 +121,7 @@ function assessServing({ members, lab }, status) {
   const all = `${members.length === 1 ? "The only member is" : `All ${members.length} members are`} up, and node ${leader} leads`;
   const warning = warnings(status)[0] ?? status.missing[0]?.remedy;
   if (warning) return health("degraded", `${all}, but node ${status.token_id} needs attention.`, warning);
-  return health("healthy", `${all}.`, margin.replace(" more ", " "));
+  return health("healthy", `${all}.`, margin);
 }
 
 /** Only the exact title VERIFIED counts as verified. @param {Evidence} evidence */
@@ -118,8 +135,10 @@ export function trustOf({ standing, verdict }) {
 /** The weakest verdict among the members that take part, and what it means. @param {Member[]} members */
 export function clusterTrust(members) {
   const words = members.filter(member => !isRejected(member)).map(member => trustOf(member.evidence));
-  if (words.includes("UNATTESTED")) return ["UNATTESTED", "Nothing proves what these nodes run. Keys, quotes and credits prove nothing."];
-  if (words.includes("SIMULATED")) return ["SIMULATED", "No confidential hardware. Keys, quotes and credits prove nothing."];
+  if (words.includes("UNATTESTED"))
+    return ["UNATTESTED", "Nothing proves what these nodes run. Keys, quotes and credits prove nothing."];
+  if (words.includes("SIMULATED"))
+    return ["SIMULATED", "No confidential hardware. Keys, quotes and credits prove nothing."];
   if (words.length && words.every(word => word === "VERIFIED")) {
     return ["VERIFIED", "By this node's checks, every admitted member runs allowed code on genuine hardware."];
   }

@@ -41,7 +41,8 @@ export function parsePartner(text, members, self) {
   );
   const others = members.filter(member => member.token_id !== self).map(member => `node ${member.token_id}`);
   const choices = others.length ? `Enter ${others.join(" or ")}.` : "The cluster has no other member.";
-  if (matches.length !== 1) throw new Error(clean(text) ? `"${text.trim()}" does not name a member. ${choices}` : choices);
+  if (matches.length !== 1)
+    throw new Error(clean(text) ? `"${text.trim()}" does not name a member. ${choices}` : choices);
   if (matches[0].token_id === self) throw new Error(`Node ${self} cannot trade with itself. ${choices}`);
   return matches[0].token_id;
 }

@@ -63,8 +63,8 @@ async function offer() {
 /** @param {DOMStringMap} button */
 async function answer({ node, trade, action }) {
   try {
-    const { message } = await post(at(Number(node), `/trades/${trade}/${action}`));
-    report("answered", "ok", capital(message));
+    await post(at(Number(node), `/trades/${trade}/${action}`));
+    report("answered", "ok", `Node ${node} ${action === "cancel" ? "cancelled" : `${action}ed`} offer ${trade}.`);
     refresh();
   } catch (error) {
     reportFailure("answered", error);
@@ -85,7 +85,14 @@ function offerRow(trade) {
   const button = (action, node) =>
     html(
       "button",
-      { type: "button", class: action === "accept" && "primary", "data-key": action, "data-action": action, "data-node": node, "data-trade": trade.id },
+      {
+        type: "button",
+        class: action === "accept" && "primary",
+        "data-key": action,
+        "data-action": action,
+        "data-node": node,
+        "data-trade": trade.id,
+      },
       capital(action),
     );
   const cancellable = trade.status === "open" && (trade.proposer === state.home || IN_LAB);
@@ -93,8 +100,19 @@ function offerRow(trade) {
   return html(
     "li",
     { "data-key": trade.id },
-    html("div", {}, html("b", {}, tradeSentence(trade)), html("small", {}, trade.note && html("q", {}, html("bdi", {}, trade.note)), ` ${trade.id} · ${stage}`)),
-    html("div", { class: "actions" }, trade.asks_you && button("accept", trade.with), trade.asks_you && button("reject", trade.with), cancellable && button("cancel", trade.proposer)),
+    html(
+      "div",
+      {},
+      html("b", {}, tradeSentence(trade)),
+      html("small", {}, trade.note && html("q", {}, html("bdi", {}, trade.note)), ` ${trade.id} · ${stage}`),
+    ),
+    html(
+      "div",
+      { class: "actions" },
+      trade.asks_you && button("accept", trade.with),
+      trade.asks_you && button("reject", trade.with),
+      cancellable && button("cancel", trade.proposer),
+    ),
   );
 }
 
@@ -117,7 +135,14 @@ function historyRow({ index, timestamp }, ...[operation, amount, price, note, re
 function tradeRow(trade) {
   const pill = html("span", { class: `pill ${trade.status === "settled" ? "ok" : "warn"}` }, trade.status);
   const result = html("span", {}, pill, trade.reason && html("small", {}, ` ${trade.reason}`));
-  return historyRow(trade, `Node ${trade.payer} → node ${trade.payee}`, plural(trade.amount, "credit"), trade.price, trade.note, result);
+  return historyRow(
+    trade,
+    `Node ${trade.payer} → node ${trade.payee}`,
+    plural(trade.amount, "credit"),
+    trade.price,
+    trade.note,
+    result,
+  );
 }
 
 /** @param {Increment} increment */

@@ -14,7 +14,14 @@ import * as timeline from "./timeline.js";
 const { byId, field, html, show } = dom;
 const VIEWS = new Map(Object.entries({ overview, timeline, attestation, ledger }));
 const EXPERIMENTS = "/lab/experiments.js";
-const FAVICON_COLOURS = { ok: "1a9b57", warn: "e8a013", bad: "d92d32", info: "4666f0", rejected: "9340d9", neutral: "7a8194" };
+const FAVICON_COLOURS = {
+  ok: "1a9b57",
+  warn: "e8a013",
+  bad: "d92d32",
+  info: "4666f0",
+  rejected: "9340d9",
+  neutral: "7a8194",
+};
 
 /** What the experiment controls of `synod up` get from the console. */
 export const host = { dom, state, post, refresh, onChange };
@@ -45,7 +52,9 @@ function renderHealth() {
 
 function renderHome() {
   if (!state.lab) return show("who", state.home > 0 && `Node ${state.home}`);
-  const options = state.lab.nodes.map(({ id }) => html("option", { value: id, disabled: !state.statuses.has(id) }, `Act as node ${id}`));
+  const options = state.lab.nodes.map(({ id }) =>
+    html("option", { value: id, disabled: !state.statuses.has(id) }, `Act as node ${id}`),
+  );
   show("home", ...options);
   byId("home").hidden = false;
   field("home").value = String(state.statuses.has(state.selected) ? state.selected : state.home);
@@ -67,7 +76,10 @@ function initTheme() {
   const root = document.documentElement;
   // A browser that blocks site data throws on any access to localStorage. The choice then lasts until a reload.
   /** @param {() => void} access */
-  const withStorage = access => Promise.resolve().then(access).catch(() => {});
+  const withStorage = access =>
+    Promise.resolve()
+      .then(access)
+      .catch(() => {});
   void withStorage(() => (root.dataset.theme = localStorage.getItem("theme") ?? ""));
   byId("theme").addEventListener("click", () => {
     const system = matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light";

@@ -67,14 +67,16 @@ const row = (tone, when, ...content) =>
 
 /** @param {Status} status */
 function elections({ term, log_terms: terms }) {
-  const rows = terms.toReversed().map(entry =>
-    row(
-      entry.term === term ? "info" : "neutral",
-      `block ${number(entry.block)}`,
-      `Term ${entry.term}: node ${entry.leader} elected${entry.voted_muted.length ? " in a cold start" : ""}`,
-      html("code", { title: "The transaction that elected it" }, entry.tx),
-    ),
-  );
+  const rows = terms
+    .toReversed()
+    .map(entry =>
+      row(
+        entry.term === term ? "info" : "neutral",
+        `block ${number(entry.block)}`,
+        `Term ${entry.term}: node ${entry.leader} elected${entry.voted_muted.length ? " in a cold start" : ""}`,
+        html("code", { title: "The transaction that elected it" }, entry.tx),
+      ),
+    );
   const unlogged = term > (terms.at(-1)?.term ?? 0);
   return [unlogged && row("info", "", `Term ${term} has not started in the log yet`), ...rows];
 }
@@ -95,7 +97,6 @@ export function render() {
   const facts = [
     status.term > 0 && `term ${status.term}`,
     status.required_votes > 0 && `quorum ${status.required_votes}`,
-    `chain ${status.chain.chain_id}`,
     `as seen by node ${status.token_id}`,
   ];
   show("facts", facts.filter(Boolean).join(" · "));
@@ -105,11 +106,14 @@ export function render() {
   show("count-source", `at node ${home}`);
   show("latency-source", `at node ${status.token_id}`);
   renderCharts();
+  show("chain", `chain ${status.chain.chain_id}`);
   show("elections", ...elections(status));
   show("failures", ...failures(status));
   const trades = state.trades.slice(0, RECENT_TRADES_MAX);
   show(
     "recent-trades",
-    ...trades.map(trade => row(trade.status === "settled" ? "ok" : "neutral", time((trade.timestamp ?? 0) * 1000), tradeSentence(trade))),
+    ...trades.map(trade =>
+      row(trade.status === "settled" ? "ok" : "neutral", time((trade.timestamp ?? 0) * 1000), tradeSentence(trade)),
+    ),
   );
 }

@@ -1,7 +1,7 @@
 // Keeps the state current. Three loops poll the cluster, the ledger and the trace. The event stream of the home node
 // wakes them, so a change shows at once.
 
-import { ApiError, IN_LAB, at, forEachLimited, get, hasToken, ignoreFailure, repeat, setToken } from "./api.js";
+import { ApiError, IN_LAB, at, forEachLimited, get, hasToken, ignoreFailure, repeat } from "./api.js";
 import { EventStream } from "./events.js";
 import { memberProblem } from "./health.js";
 import { CHART_WINDOW_MS, ROWS_MAX, TRACE_EVENTS_MAX, changed, prepend, state } from "./state.js";
@@ -28,13 +28,8 @@ export function reconnect() {
   refresh();
 }
 
-export function signOut() {
-  setToken("");
-  Object.assign(state, { balances: null, offers: [], trades: [], increments: [], lines: [], trace: [] });
-  ledger.node = 0;
-  reconnect();
-  changed();
-}
+/** Reloading forgets the token, and everything that was read with it. */
+export const signOut = () => location.reload();
 
 export function startPolling() {
   wakers = [
@@ -49,11 +44,12 @@ export function startPolling() {
 
 /** @param {unknown} error */
 function noteLock(error) {
-  if (error instanceof ApiError && error.status === 401) state.locked = true;
+  if (error instanceof ApiError && error.status === 401 && !hasToken()) state.locked = true;
   ignoreFailure(error);
 }
 
 async function pollCluster() {
+  const sendsToken = hasToken();
   try {
     const statuses = await fetchStatuses();
     const home = statuses.has(state.selected) ? state.selected : Math.min(...statuses.keys());
@@ -65,7 +61,7 @@ async function pollCluster() {
       Object.assign(state, { home, lines: [] });
       reconnect();
     }
-    if (hasToken() && statuses.get(home)?.can_write === false) signOut();
+    if (sendsToken && statuses.get(home)?.can_write === false) signOut();
   } catch (error) {
     // A gateway in front of a stopped node responds with 502 or 504. Under `synod up` the next poll asks another node.
     const silent = IN_LAB ? [0] : [0, 502, 504];
@@ -116,7 +112,10 @@ function observe(status, members) {
 class Totals {
   #last = { node: 0, time: 0, values: [0] };
 
-  /** Returns null if it is too early, or the totals are of another node or process. @param {number} node @param {number[]} totals */
+  /**
+   * Returns null if it is too early, or the totals are of another node or process.
+   * @param {number} node @param {number[]} totals
+   */
   advance(node, totals) {
     const [last, time] = [this.#last, performance.now()];
     if (node === last.node && time - last.time < SAMPLE_MS) return null;
@@ -137,7 +136,10 @@ function addSample(samples, value) {
 /** How many trades and increments have been read, and from which node. */
 const ledger = { node: 0, trades: 0, increments: 0 };
 
-/** Reads the items from position `from`, or only the newest if there are too many. @param {string} url @param {number} from @param {string} total */
+/**
+ * Reads the items from position `from`, or only the newest if there are too many.
+ * @param {string} url @param {number} from @param {string} total
+ */
 async function newest(url, from, total) {
   /** @param {number} start */
   const page = start => get(`${url}?consistency=local&from=${start}&limit=${ROWS_MAX}`);
@@ -154,20 +156,25 @@ async function pollLedger() {
   const trades = await newest(at(node, "/trades"), resumes ? ledger.trades : 0, "total_trades");
   const log = await newest(at(node, "/log"), resumes ? ledger.increments : 0, "total_operations");
   const offers = IN_LAB ? await withAnswerers(trades.open, node) : trades.open;
-  // The user signed out meanwhile.
-  if (resumes && ledger.node !== node) return;
   Object.assign(state, {
     balances,
     offers: offers.slice(0, ROWS_MAX),
     trades: prepend(resumes ? state.trades : [], trades.trades),
     increments: prepend(resumes ? state.increments : [], log.operations),
   });
-  Object.assign(ledger, { node, trades: trades.next ?? trades.total_trades, increments: log.next ?? log.total_operations });
+  Object.assign(ledger, {
+    node,
+    trades: trades.next ?? trades.total_trades,
+    increments: log.next ?? log.total_operations,
+  });
   const delta = writes.advance(node, [trades.total_trades + log.total_operations]);
   if (delta) state.writeRates = addSample(state.writeRates, (delta.values[0] * 1000) / delta.ms);
 }
 
-/** Under `synod up` the user answers for every node, so ask each counterparty what it waits for. @param {Trade[]} offers @param {number} home */
+/**
+ * Under `synod up` the user answers for every node, so ask each counterparty what it waits for.
+ * @param {Trade[]} offers @param {number} home
+ */
 async function withAnswerers(offers, home) {
   const asking = new Set();
   for (const node of new Set(offers.map(offer => offer.with))) {

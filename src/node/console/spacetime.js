@@ -102,7 +102,11 @@ function arrow(from, to, label, style) {
     { class: style, transform: `translate(${from.x} ${from.y}) rotate(${angle.toFixed(1)})` },
     svg("path", { class: "target", d: `M0 0H${length.toFixed(0)}` }),
     svg("path", { class: "shaft", d: `M0 0H${(length - 4).toFixed(0)}` }),
-    svg("path", { class: "head", d: style === "lost" ? "m-7-3.5 7 7m0-7-7 7" : ARROWHEAD, transform: `translate(${length.toFixed(0)})` }),
+    svg("path", {
+      class: "head",
+      d: style === "lost" ? "m-7-3.5 7 7m0-7-7 7" : ARROWHEAD,
+      transform: `translate(${length.toFixed(0)})`,
+    }),
     fits && svg("text", { x: 10, y: -4 }, label),
   );
 }
@@ -141,7 +145,13 @@ export function draw(scene) {
   const shapes = [...points].map(([event, point]) => {
     const [label, tone] = markOf(event) ?? [];
     const emphasis = isSelected ? (isSelected(event) ? " selected" : " dimmed") : "";
-    const box = label && { x: point.x - markWidth(label) / 2, y: point.y - 10, width: markWidth(label), height: 20, rx: 10 };
+    const box = label && {
+      x: point.x - markWidth(label) / 2,
+      y: point.y - 10,
+      width: markWidth(label),
+      height: 20,
+      rx: 10,
+    };
     return svg(
       "g",
       {
@@ -157,14 +167,26 @@ export function draw(scene) {
     );
   });
   const pauses = breaks.map(({ x, ms }) =>
-    svg("g", { class: "pause" }, svg("rect", { x: x - 7, y: AXIS_HEIGHT, width: 14, height }), svg("text", { x, y: 15 }, `+${duration(ms)}`)),
+    svg(
+      "g",
+      { class: "pause" },
+      svg("rect", { x: x - 7, y: AXIS_HEIGHT, width: 14, height }),
+      svg("text", { x, y: 15 }, `+${duration(ms)}`),
+    ),
   );
-  const start = events.length > 0 && !(breaks[0]?.x < 90) && svg("text", { class: "start", x: 8, y: 15 }, time(events[0].time_us / 1000));
+  const start =
+    events.length > 0 &&
+    !(breaks[0]?.x < 90) &&
+    svg("text", { class: "start", x: 8, y: 15 }, time(events[0].time_us / 1000));
   return svg(
     "svg",
     { width, height, "aria-hidden": "true" },
     svg("g", {}, start, ...pauses),
-    svg("g", {}, ...lanes.map(node => svg("line", { class: "lane", x1: 0, x2: width, y1: laneY(node), y2: laneY(node) }))),
+    svg(
+      "g",
+      {},
+      ...lanes.map(node => svg("line", { class: "lane", x1: 0, x2: width, y1: laneY(node), y2: laneY(node) })),
+    ),
     svg("g", {}, ...shapes.filter(shape => shape.classList.contains("message"))),
     svg("g", {}, ...shapes.filter(shape => shape.classList.contains("mark"))),
   );

@@ -49,7 +49,13 @@ function navigate(press) {
   const events = visibleEvents();
   const index = events.findIndex(event => event.key === selection.key);
   const last = events.length - 1;
-  const targets = { ArrowLeft: index < 0 ? last : Math.max(0, index - 1), ArrowRight: Math.min(last, index + 1), Home: 0, End: last, Escape: -1 };
+  const targets = {
+    ArrowLeft: index < 0 ? last : Math.max(0, index - 1),
+    ArrowRight: Math.min(last, index + 1),
+    Home: 0,
+    End: last,
+    Escape: -1,
+  };
   const target = new Map(Object.entries(targets)).get(press.key);
   if (target === undefined || press.altKey || press.metaKey) return;
   press.preventDefault();
@@ -117,9 +123,15 @@ function tradeDetails(id, lanes) {
   const messages = new Map(events.filter(event => event.clock).map(event => [event.id, event]));
   const holds = events.filter(event => event.event === "held");
   const reasons = holds.map(held => {
-    const end = events.find(({ event, node, kind }) => event === "delivered" && node === held.node && kind === held.kind);
+    const end = events.find(
+      ({ event, node, kind }) => event === "delivered" && node === held.node && kind === held.kind,
+    );
     const how = end ? `for ${duration((end.time_us - held.time_us) / 1000)}` : "and has not delivered it";
-    return html("p", { class: "note warn" }, `Node ${held.node} held back ${held.kind} ${how}: ${whyHeld(held)} there.`);
+    return html(
+      "p",
+      { class: "note warn" },
+      `Node ${held.node} held back ${held.kind} ${how}: ${whyHeld(held)} there.`,
+    );
   });
   return [
     html(
@@ -142,7 +154,8 @@ function tradeDetails(id, lanes) {
 function renderSelection(lanes) {
   const event = allEvents().find(({ key }) => key === selection.key);
   if (selection.trade) return show("selection", ...tradeDetails(selection.trade, lanes), event && eventDetails(event));
-  const hint = "Select an arrow, a mark or a trade. Time runs to the right, and a grey band is a pause. A dashed arrow with a cross has not arrived.";
+  const hint =
+    "Select an arrow, a mark or a trade. Time runs to the right, and a grey band is a pause. A dashed arrow with a cross has not arrived.";
   show("selection", event ? eventDetails(event) : html("p", { class: "hint" }, hint));
 }
 
@@ -159,32 +172,59 @@ function renderTrades() {
   /** @type {Map<string, boolean>} Whether each trade was held back. */
   const trades = new Map();
   for (const { trade, event } of allEvents()) if (trade) trades.set(trade, trades.get(trade) || event === "held");
-  const rows = [...trades].slice(-ROWS_MAX).toReversed().map(([id, held]) => {
-    const attributes = { type: "button", "data-trade": id, "aria-pressed": String(id === selection.trade) };
-    return html("li", { "data-key": id }, html("button", attributes, `Trade ${id}`, held && html("span", { class: "pill warn" }, "held back")));
-  });
+  const rows = [...trades]
+    .slice(-ROWS_MAX)
+    .toReversed()
+    .map(([id, held]) => {
+      const attributes = { type: "button", "data-trade": id, "aria-pressed": String(id === selection.trade) };
+      return html(
+        "li",
+        { "data-key": id },
+        html("button", attributes, `Trade ${id}`, held && html("span", { class: "pill warn" }, "held back")),
+      );
+    });
   show("traced", ...rows);
 }
 
 export function render() {
   const events = visibleEvents();
-  const known = [...state.members.map(member => member.token_id), ...events.flatMap(({ node, peer }) => [node, peer ?? node])];
+  const known = [
+    ...state.members.map(member => member.token_id),
+    ...events.flatMap(({ node, peer }) => [node, peer ?? node]),
+  ];
   const lanes = [...new Set(known)].toSorted((a, b) => a - b);
   const names = lanes.map(id => {
     const member = state.members.find(({ token_id }) => token_id === id);
     const role = member ? roleOf(member) : { tone: "neutral", icon: "offline", label: "Left" };
-    return html("li", { class: role.tone }, icon(role.icon), html("b", {}, `Node ${id}`), html("small", {}, role.label));
+    return html(
+      "li",
+      { class: role.tone },
+      icon(role.icon),
+      html("b", {}, `Node ${id}`),
+      html("small", {}, role.label),
+    );
   });
   show("lane-names", ...names);
   renderDiagram(events, lanes);
-  const scope = IN_LAB ? "Kill the leader or make a trade to see messages." : `Node ${state.home}'s election and trade messages will appear here.`;
-  show("no-events", !events.length && (state.locked ? "Sign in to see messages." : `Recording. ${scope} Heartbeats are not shown.`));
+  const scope = IN_LAB
+    ? "Kill the leader or make a trade to see messages."
+    : `Node ${state.home}'s election and trade messages will appear here.`;
+  show(
+    "no-events",
+    !events.length && (state.locked ? "Sign in to see messages." : `Recording. ${scope} Heartbeats are not shown.`),
+  );
   show("freeze", frozen ? "Resume" : "Pause");
   byId("freeze").classList.toggle("primary", frozen !== null);
   byId("export").toggleAttribute("disabled", !allEvents().length);
   renderSelection(lanes);
   renderTrades();
   show("lines-source", state.home > 0 && `node ${state.home}`);
-  byId("lines").dataset.empty = state.statuses.get(state.home)?.can_write === false ? "Sign in to see this." : "Nothing yet.";
-  show("lines", ...state.lines.map(line => html("li", {}, html("small", {}, `${time(line.time)} `), line.text.replace(/^Node \d+: /, ""))));
+  byId("lines").dataset.empty =
+    state.statuses.get(state.home)?.can_write === false ? "Sign in to see this." : "Nothing yet.";
+  show(
+    "lines",
+    ...state.lines.map(line =>
+      html("li", {}, html("small", {}, `${time(line.time)} `), line.text.replace(/^Node \d+: /, "")),
+    ),
+  );
 }

@@ -35,10 +35,15 @@ export function whyHeld({ waits_for: missing = [] }) {
   return `it depends on ${list(messages)}, which had not been delivered`;
 }
 
-/** What happened, as a sentence without its subject. It contains no text that a user wrote. @param {TraceEvent} record */
+/**
+ * What happened, as a sentence without its subject. It contains no text that a user wrote.
+ * @param {TraceEvent} record
+ */
 export function describe(record) {
   const { event, kind, peer, term, trade, clock } = record;
-  const message = [kind, term !== undefined && `for term ${term}`, trade && `of trade ${trade}`, clock && vector(clock)].filter(Boolean).join(" ");
+  const message = [kind, term !== undefined && `for term ${term}`, trade && `of trade ${trade}`, clock && vector(clock)]
+    .filter(Boolean)
+    .join(" ");
   switch (event) {
     case "send":
       return `sent ${message} to ${peer === undefined ? "all members" : `node ${peer}`}`;

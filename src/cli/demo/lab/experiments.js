@@ -40,7 +40,12 @@ export function mount({ dom, state, post, refresh, onChange }) {
     "aside",
     { id: "lab", "aria-label": "Experiments" },
     html("h2", {}, "Experiments"),
-    html("div", { class: "actions" }, html("select", { id: "lab-node", "aria-label": "Node for the experiment" }), html("div", { id: "lab-process", class: "actions" })),
+    html(
+      "div",
+      { class: "actions" },
+      html("select", { id: "lab-node", "aria-label": "Node for the experiment" }),
+      html("div", { id: "lab-process", class: "actions" }),
+    ),
     html("div", { id: "lab-network", class: "actions" }),
     form,
     html("div", { id: "lab-status" }, html("b", { id: "lab-faults" }), html("output", { id: "lab-result" })),
@@ -60,16 +65,28 @@ export function mount({ dom, state, post, refresh, onChange }) {
   }
 
   /** @param {string[]} control */
-  const button = ([label, command]) => html("button", { type: "button", "data-command": command, title: command, disabled: !command }, label);
+  const button = ([label, command]) =>
+    html("button", { type: "button", "data-command": command, title: command, disabled: !command }, label);
 
   function render() {
     const { lab } = state;
     if (!lab) return;
     show("lab-node", ...lab.nodes.map(({ id }) => html("option", { value: id }, `Node ${id}`)));
     show("lab-process", ...nodeCommands(lab, Number(field("lab-node").value)).map(button));
-    show("lab-network", ...[["Lose 20%", "loss 20"], ["Delay 200 ms", "delay 200"], ["Heal", "heal"]].map(button));
+    show(
+      "lab-network",
+      ...[
+        ["Lose 20%", "loss 20"],
+        ["Delay 200 ms", "delay 200"],
+        ["Heal", "heal"],
+      ].map(button),
+    );
     const active = faults(lab);
-    report("lab-faults", active.length ? "warn" : "neutral", active.length ? `Network: ${active.join(", ")}` : "Network: no faults");
+    report(
+      "lab-faults",
+      active.length ? "warn" : "neutral",
+      active.length ? `Network: ${active.join(", ")}` : "Network: no faults",
+    );
   }
 
   const styles = html("link", { rel: "stylesheet", href: "/lab/experiments.css" });
