@@ -1,14 +1,11 @@
 //! The node's options on the command line and in the environment.
 
-mod table;
-
 use crate::output;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
 use std::io::Write;
-use synod_node::config::{self, variables};
-use synod_node::{Config, Faults, SOURCES, Said};
-use table::{GROUPS, Row};
+use synod_node::config::{self, OPTION_GROUPS, OptionSpec, option_specs};
+use synod_node::{Config, Faults, Said};
 
 /// Variables that other commands, the tests or CI read. So do all that start with `SYNOD_TEST_`.
 const OTHER_VARIABLES: &str = "KEY APP_ID BINARY CI COMPAT COST_SECONDS DEATHS FIGURES FLOOD HOSTILE IDLE_S KILLS \
@@ -17,23 +14,26 @@ const OTHER_VARIABLES: &str = "KEY APP_ID BINARY CI COMPAT COST_SECONDS DEATHS F
 
 /// Adds every node option to a command.
 pub(crate) fn settings(command: Command) -> Command {
-    let args = GROUPS
+    OPTION_GROUPS
         .iter()
-        .flat_map(|(heading, rows)| rows.iter().map(move |row| argument(heading, row)));
-    command.args(args)
+        .fold(command, |command, (heading, specs)| {
+            command.args(specs.iter().map(|spec| argument(heading, spec)))
+        })
 }
 
-fn argument(heading: &'static str, row: &Row) -> Arg {
-    let (name, value_name, _, description) = *row;
-    let default = default(row).map_or(String::new(), |it| format!(" [default: {it}]"));
-    let variables = variables(name).join(", ");
-    let help = format!("{description}{default} [env: {variables}]");
-    let arg = Arg::new(name).value_name(value_name).help(help);
-    if name == "token" {
+fn argument(heading: &'static str, spec: &OptionSpec) -> Arg {
+    let default = match spec.shown_default {
+        "" => String::new(),
+        default => format!(" [default: {default}]"),
+    };
+    let variables = spec.variables().join(", ");
+    let help = format!("{}{default} [env: {variables}]", spec.help);
+    let arg = Arg::new(spec.name).value_name(spec.value_name).help(help);
+    if spec.name == "token" {
         return arg.index(1);
     }
-    let arg = arg.long(name).help_heading(heading);
-    match value_name {
+    let arg = arg.long(spec.name).help_heading(heading);
+    match spec.value_name {
         "BOOL" => arg
             .num_args(0..=1)
             .require_equals(true)
@@ -42,21 +42,10 @@ fn argument(heading: &'static str, row: &Row) -> Arg {
     }
 }
 
-fn default((name, _, described, _): &Row) -> Option<&'static str> {
-    let listed = SOURCES.iter().find(|(known, ..)| known == name);
-    let listed = listed.and_then(|(_, _, default)| *default);
-    [Some(*described), listed]
-        .into_iter()
-        .flatten()
-        .find(|it| !it.is_empty())
-}
-
 /// The options of [`settings`] that the command line gives.
 pub(crate) fn said(args: &ArgMatches) -> Said {
-    let said = SOURCES
-        .iter()
-        .filter_map(|(name, _, _)| Some((*name, args.get_one::<String>(name)?.clone())));
-    Said(said.collect())
+    let value = |spec: &OptionSpec| Some((spec.name, args.get_one::<String>(spec.name)?.clone()));
+    Said(option_specs().filter_map(value).collect())
 }
 
 /// Rejects variables that are unreadable or that disagree, unless a flag overrides them.
@@ -65,10 +54,9 @@ pub(crate) fn check_environment(args: &ArgMatches) -> Result<(), Faults> {
         args.try_contains_id(name).unwrap_or(false)
             && args.value_source(name) == Some(ValueSource::CommandLine)
     };
-    let faults: Vec<_> = SOURCES
-        .iter()
-        .filter(|(name, ..)| !has_flag(name))
-        .filter_map(|(name, ..)| config::from_environment(name, &crate::variable).err())
+    let faults: Vec<_> = option_specs()
+        .filter(|spec| !has_flag(spec.name))
+        .filter_map(|spec| config::from_environment(spec.name, &crate::variable).err())
         .collect();
     match faults.is_empty() {
         true => Ok(()),
@@ -80,7 +68,7 @@ pub(crate) fn check_environment(args: &ArgMatches) -> Result<(), Faults> {
 pub(crate) fn unknown_variable(name: &str) -> Option<String> {
     let (prefix, rest) = name.split_once('_')?;
     let prefix = prefix.to_ascii_uppercase();
-    let known: Vec<String> = SOURCES.iter().flat_map(|(it, ..)| variables(it)).collect();
+    let known: Vec<String> = option_specs().flat_map(OptionSpec::variables).collect();
     let is_read_elsewhere = name.strip_prefix("SYNOD_").is_some_and(|rest| {
         rest.starts_with("TEST_") || OTHER_VARIABLES.split(' ').any(|other| other == rest)
     });
@@ -110,9 +98,9 @@ pub(crate) fn print(said: &Said) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
     for (name, value, origin) in &origins {
         // An empty default is derived from other options. The table says how.
-        let mut rows = table::GROUPS.iter().flat_map(|(_, rows)| *rows);
-        let row = rows.find(|row| row.0 == name && value.is_empty() && origin == "default");
-        let value = row.map_or(value.as_str(), |row| row.2);
+        let is_derived = value.is_empty() && origin == "default";
+        let spec = option_specs().find(|spec| is_derived && spec.name == name);
+        let value = spec.map_or(value.as_str(), |spec| spec.shown_default);
         writeln!(out, "{name:<27} {value:<46} {origin}")?;
     }
     if faults.0.is_empty() {
@@ -129,23 +117,19 @@ mod tests {
     const GENERATED: &str =
         "<!-- Generated below: DOCS=write cargo test --workspace --lib configuration_page -->\n";
 
-    fn rows() -> impl Iterator<Item = &'static Row> {
-        GROUPS.iter().flat_map(|(_, rows)| *rows)
-    }
-
     fn reference() -> String {
         let mut text = String::new();
-        for (heading, rows) in GROUPS {
+        for (heading, specs) in OPTION_GROUPS {
             text += &format!(
                 "\n## {heading}\n\n| Option | Variable | Default | Description |\n|---|---|---|---|\n"
             );
-            for row @ (name, value_name, _, description) in *rows {
-                let option = match *name {
-                    "token" => (*value_name).to_owned(),
-                    _ => format!("--{name}"),
+            for spec in *specs {
+                let option = match spec.name {
+                    "token" => spec.value_name.to_owned(),
+                    name => format!("--{name}"),
                 };
-                let (variables, default) =
-                    (variables(name).join("`, `"), default(row).unwrap_or(""));
+                let variables = spec.variables().join("`, `");
+                let (default, description) = (spec.shown_default, spec.help);
                 text += &format!("| `{option}` | `{variables}` | {default} | {description} |\n");
             }
         }
@@ -161,15 +145,6 @@ mod tests {
             Some("write") => std::fs::write(PAGE, expected).unwrap(),
             _ => assert_eq!(page, expected, "run this test with DOCS=write"),
         }
-    }
-
-    #[test]
-    fn the_table_describes_each_option_once() {
-        let mut described: Vec<&str> = rows().map(|(name, ..)| *name).collect();
-        let mut options: Vec<&str> = SOURCES.iter().map(|(name, ..)| *name).collect();
-        described.sort_unstable();
-        options.sort_unstable();
-        assert_eq!(described, options);
     }
 
     #[test]
@@ -200,8 +175,8 @@ mod tests {
             "message-retry-count",
             "message-retry-delay",
         ] {
-            let (_, _, default, _) = rows().find(|row| row.0 == name).unwrap();
-            let number = default.split(' ').next().unwrap();
+            let spec = option_specs().find(|spec| spec.name == name).unwrap();
+            let number = spec.shown_default.split(' ').next().unwrap();
             assert_eq!(resolve(&[(name, number)]), resolve(&[]), "{name}");
         }
     }

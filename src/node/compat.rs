@@ -1,6 +1,32 @@
 //! The paths and names of release 0.1.0. New code uses the modules that these point to.
 #![allow(missing_docs)]
 
+/// Name, environment variable and default of each option.
+pub const SOURCES: &[(&str, &str, Option<&str>)] = {
+    use crate::config::OPTION_GROUPS;
+    const LEN: usize = {
+        let (mut len, mut group) = (0, 0);
+        while group < OPTION_GROUPS.len() {
+            len += OPTION_GROUPS[group].1.len();
+            group += 1;
+        }
+        len
+    };
+    &{
+        let mut rows = [("", "", None); LEN];
+        let (mut row, mut group) = (0, 0);
+        while group < OPTION_GROUPS.len() {
+            let mut specs = OPTION_GROUPS[group].1;
+            while let [spec, rest @ ..] = specs {
+                rows[row] = (spec.name, spec.variable, spec.default);
+                (row, specs) = (row + 1, rest);
+            }
+            group += 1;
+        }
+        rows
+    }
+};
+
 pub mod admission {
     pub use crate::peers::admission::{Admissions, Change, Due, Shown, Standing};
     pub mod errand {

@@ -14,18 +14,27 @@ mod measured;
 mod network;
 mod options;
 mod resolver;
-pub(crate) mod simulator;
 mod sources;
+mod table;
+#[cfg(test)]
+mod tests;
 mod token;
 mod tuning;
 
-pub use token::TokenHash;
-
+#[doc(hidden)]
+pub use crate::compat::SOURCES;
+pub(crate) use development::{DEVELOPMENT_CHAIN, instance_id};
 pub use fault::{Fault, Faults};
 pub use options::Options;
-pub use sources::{from_environment, variables};
+pub use sources::from_environment;
+pub use table::{OPTION_GROUPS, OptionSpec, option_specs};
+pub use token::TokenHash;
 
-use crate::config::simulator::NodeName;
+pub(crate) mod simulator {
+    pub(crate) use super::DEVELOPMENT_CHAIN;
+}
+
+use development::NodeName;
 use forms::shown;
 use measured::Measured;
 use resolver::Resolver;
@@ -41,6 +50,9 @@ use synod_net::certificate::Certificate;
 use synod_net::endpoint::Gateways;
 use synod_net::paths::Transport;
 use synod_wire::{Address, ClusterId, Token, Wh};
+
+/// The largest integer that JavaScript reads exactly.
+const TOKEN_MAX: u64 = (1 << 53) - 1;
 
 /// What was said, by option name (`token`, `rpc`, …); nothing is believed yet.
 #[derive(Clone, Debug, Default)]
@@ -161,7 +173,7 @@ impl Config {
     pub fn explain(args: &Said, env: &dyn Fn(&str) -> Option<String>) -> (Vec<Origin>, Faults) {
         let mut r = Resolver::new(args, env);
         // only what was read on the way is wanted
-        let _ = r.config();
+        let _ = r.options();
         (r.origins, Faults(r.faults))
     }
 }
@@ -192,7 +204,7 @@ pub fn check_deployment(
     let mut resolver = Resolver::new(&args, &env);
     resolver.passed_on = Some(passed_on);
     // The result is incomplete without the host's values.
-    let _ = resolver.config();
+    let _ = resolver.options();
     match resolver.faults.is_empty() {
         true => Ok(resolver.origins),
         false => Err(Faults(resolver.faults)),
@@ -202,306 +214,108 @@ pub fn check_deployment(
 /// Name of an option, its value, where it comes from; a missing value is empty, and the origin says how to give it.
 pub type Origin = (String, String, String);
 
-/// Option, environment variable, default. [`variables`] lists all variables of an option.
-pub const SOURCES: &[(&str, &str, Option<&str>)] = &[
-    ("config", "SYNOD_CONFIG", Some("")),
-    ("token", "SYNOD_TOKEN", None),
-    ("rpc", "SYNOD_RPC", Some("http://127.0.0.1:8545")),
-    ("rpc-ca", "SYNOD_RPC_CA", Some("")),
-    ("rpc-hosts", "SYNOD_RPC_HOSTS", Some("")),
-    ("rpc-agree", "SYNOD_RPC_AGREE", Some("")),
-    ("stale-after", "SYNOD_STALE_AFTER", Some("")),
-    ("confirmations", "SYNOD_CONFIRMATIONS", Some("")),
-    ("gas-budget", "SYNOD_GAS_BUDGET", Some("0.1")),
-    ("webhook", "SYNOD_WEBHOOK", Some("")),
-    ("webhook-ca", "SYNOD_WEBHOOK_CA", Some("")),
-    ("contract", "SYNOD_CONTRACT", None),
-    ("chain-id", "SYNOD_CHAIN_ID", Some("31337")),
-    ("data-dir", "SYNOD_DATA_DIR", None),
-    ("dstack-socket", "DSTACK_SOCKET", Some("")),
-    ("node-name", "SYNOD_NODE_NAME", Some("")),
-    (
-        "insecure-unattested-peers",
-        "SYNOD_INSECURE_UNATTESTED_PEERS",
-        Some("false"),
-    ),
-    ("policy", "SYNOD_POLICY", Some("")),
-    (
-        "insecure-simulator-root",
-        "SYNOD_INSECURE_SIMULATOR_ROOT",
-        Some(""),
-    ),
-    ("collateral", "SYNOD_COLLATERAL", Some("")),
-    ("agent-wait", "SYNOD_AGENT_WAIT", Some("60")),
-    ("host", "DS_HOST", Some("127.0.0.1")),
-    ("gateway", "SYNOD_GATEWAY", Some("")),
-    ("advertise-url", "SYNOD_ADVERTISE_URL", Some("")),
-    ("http-host", "SYNOD_HTTP_HOST", Some("127.0.0.1")),
-    ("http-token", "SYNOD_HTTP_TOKEN", Some("")),
-    ("http-keys", "SYNOD_HTTP_KEYS", Some("")),
-    ("http-rate", "SYNOD_HTTP_RATE", Some("500")),
-    ("http-names", "SYNOD_HTTP_NAMES", Some("")),
-    ("http-tls", "SYNOD_HTTP_TLS", Some("")),
-    ("http-tls-cert", "SYNOD_HTTP_TLS_CERT", Some("")),
-    ("http-tls-key", "SYNOD_HTTP_TLS_KEY", Some("")),
-    ("http-port", "SYNOD_HTTP_PORT", Some("")),
-    ("link-port", "SYNOD_LINK_PORT", Some("")),
-    ("udp-port", "SYNOD_UDP_PORT", Some("")),
-    ("udp-port-base", "DS_UNICAST_PORT_BASE", Some("6000")),
-    ("transport", "SYNOD_TRANSPORT", Some("auto")),
-    ("multicast-group", "DS_MULTICAST_GROUP", Some("224.1.1.1")),
-    ("multicast-port", "DS_MULTICAST_PORT", Some("5007")),
-    ("interface", "SYNOD_INTERFACE", Some("127.0.0.1")),
-    ("peers", "SYNOD_PEERS", Some("")),
-    ("nodes", "SYNOD_NODES", Some("")),
-    ("profile", "SYNOD_PROFILE", Some("lan")),
-    ("heartbeat-interval", "DS_HEARTBEAT_INTERVAL", Some("")),
-    ("heartbeat-timeout", "DS_HEARTBEAT_TIMEOUT", Some("")),
-    ("election-timeout", "DS_ELECTION_TIMEOUT", Some("")),
-    ("preempt-after", "SYNOD_PREEMPT_AFTER", Some("30")),
-    ("no-preempt", "SYNOD_NO_PREEMPT", Some("false")),
-    ("rollback-tolerance", "SYNOD_ROLLBACK_TOLERANCE", Some("")),
-    ("multicast-retries", "DS_MULTICAST_RETRIES", Some("")),
-    ("trades", "SYNOD_TRADES", Some("auto")),
-    ("offer-ttl", "SYNOD_OFFER_TTL", Some("")),
-    ("message-retry-count", "DS_MESSAGE_RETRY_COUNT", Some("")),
-    ("message-retry-delay", "DS_MESSAGE_RETRY_DELAY", Some("")),
-    ("gossip-interval", "DS_GOSSIP_INTERVAL", Some("")),
-    ("initial-credits", "DS_INITIAL_CREDITS", Some("")),
-    ("snapshot-after", "SYNOD_SNAPSHOT_AFTER", Some("")),
-    ("log-level", "DS_LOG_LEVEL", Some("info")),
-    ("log-format", "SYNOD_LOG_FORMAT", Some("")),
-];
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    pub(super) fn said(pairs: &[(&'static str, &str)]) -> Said {
-        let least = [
-            ("token", "2"),
-            ("contract", "0x5fbdb2315678afecb367f032d93f642f64180aa3"),
-            ("data-dir", "d"),
-        ];
-        Said(
-            least
-                .iter()
-                .chain(pairs)
-                .map(|(name, text)| (*name, (*text).to_owned()))
-                .collect(),
-        )
-    }
-
-    pub(super) fn none(_: &str) -> Option<String> {
-        None
-    }
-
-    #[test]
-    fn nobody_takes_over_if_the_leader_is_to_stay() {
-        let after = |more: &[(&'static str, &str)]| {
-            let config = Config::resolve(&said(more), &none).expect("complete");
-            config.timing.preempt_after_ms
+impl Resolver<'_> {
+    /// Reads every option. `None` if a required value is missing or invalid.
+    #[expect(
+        clippy::too_many_lines,
+        reason = "one line to read each option, and one to store it"
+    )]
+    fn options(&mut self) -> Option<Options> {
+        self.read_measured();
+        let token: Option<u64> = self.number("token", 1..=TOKEN_MAX);
+        let chain_id = self.number("chain-id", 1..=u64::MAX);
+        let contract = self.parse::<Address>(
+            "contract",
+            "0x followed by 40 hex digits",
+            "copy the whole address of the membership contract",
+        );
+        let hosts = self.rpc_hosts();
+        let rpc = self.rpc(hosts.as_deref(), chain_id);
+        let rpc_agree = self.rpc_agree(rpc.as_deref(), hosts.as_deref());
+        let rpc_roots = self.roots("rpc-ca");
+        let stale_after = self.stale_after(chain_id);
+        let confirmations = self.confirmations(chain_id);
+        let gas_budget_wei = self.gas_budget();
+        let webhook = self.webhook(chain_id);
+        let webhook_roots = self.roots("webhook-ca");
+        let data_dir = self.value("data-dir").map(|v| PathBuf::from(v.text));
+        let gateways = self.gateways().with_advertised(self.advertise_url());
+        let host = self.host(&gateways);
+        let (http_token, has_token) = self.http_token();
+        let http_host = self.http_host(has_token, chain_id);
+        let http_keys = self.http_keys();
+        let http_rate = self.number("http-rate", 1..=1_000_000);
+        let interface = self.ip::<Ipv4Addr>("interface", "the IPv4 address of a network interface");
+        let transport = self.parse("transport", "auto, udp or link", "choose one of these");
+        let group = self.group();
+        let base = self.number("udp-port-base", 1..=65_535);
+        let by_id = |start: u64| Some(token?.saturating_add(start));
+        let http_port = self.port("http-port", by_id(8_080));
+        let udp_port = self.port("udp-port", base.and_then(by_id));
+        let link_port = self.port("link-port", udp_port.map(u64::from));
+        let timing = self.timing();
+        let rollback_tolerance = self.rollback_tolerance();
+        let dstack_socket = self.optional("dstack-socket").map(|v| v.text.into());
+        let agent_wait = self.milliseconds("agent-wait");
+        let node_name = self.node_name(chain_id);
+        let insecure_unattested_peers = self.insecure(chain_id);
+        let policy = self.appraisal(chain_id);
+        let collateral = self.collateral(&policy);
+        let http_names = self.http_names(&gateways);
+        let http_tls = self.http_tls();
+        let log_level = self.log_level();
+        let log_json = self.choice("log-format", [("json", true), ("text", false)]);
+        let trades = self.trades();
+        let initial_credit = self.initial_credit();
+        let snapshot_after_bytes = self.snapshot_after_bytes();
+        let peers = self.peers(base);
+        let expected = self.expected();
+        self.gossip_interval();
+        let mut notices = std::mem::take(&mut self.notices);
+        notices.extend(self.insecure_notices(insecure_unattested_peers, &policy));
+        let host = host?;
+        notices.extend(network::loopback_notice(http_host?, host, &gateways));
+        let config = Config {
+            token: Token(token?),
+            chain_id: chain_id?,
+            rpc: rpc?,
+            rpc_agree,
+            rpc_roots,
+            stale_after,
+            confirmations,
+            gas_budget_wei: gas_budget_wei?,
+            webhook,
+            webhook_roots,
+            contract: contract?,
+            data_dir: data_dir?,
+            dstack_socket,
+            node_name,
+            insecure_unattested_peers,
+            policy,
+            collateral,
+            agent_wait: Duration::from_millis(agent_wait?),
+            http: SocketAddr::new(http_host?, http_port?),
+            http_token,
+            http_keys,
+            http_rate: http_rate?,
+            http_names,
+            http_tls,
+            link: SocketAddrV4::new(host, link_port?),
+            gateways,
+            udp: SocketAddrV4::new(host, udp_port?),
+            transport: transport?,
+            group: group?,
+            interface: interface?,
+            timing,
+            trades,
+            initial_credit,
+            snapshot_after_bytes,
+            peers,
+            expected,
+            notices,
+            log_level: log_level?,
+            log_json,
         };
-        assert_eq!(after(&[]), Some(30_000));
-        assert_eq!(after(&[("preempt-after", "1.5")]), Some(1_500));
-        assert_eq!(after(&[("no-preempt", "true")]), None);
-        // what has no effect is read all the same
-        let wrong = said(&[("preempt-after", ""), ("no-preempt", "maybe")]);
-        let Faults(faults) = Config::resolve(&wrong, &none).expect_err("no such word");
-        assert_eq!(faults.len(), 1, "{faults:?}");
-    }
-
-    #[test]
-    fn ports_follow_the_token_as_in_the_prototype() {
-        let config = Config::resolve(&said(&[]), &none).expect("complete");
-        assert_eq!(config.http.to_string(), "127.0.0.1:8082");
-        assert_eq!(config.udp.to_string(), "127.0.0.1:6002");
-        assert_eq!(config.link.to_string(), "127.0.0.1:6002");
-    }
-
-    #[test]
-    fn all_faults_are_named_at_once_with_value_and_origin() {
-        let env = |name: &str| match name {
-            "DS_HEARTBEAT_INTERVAL" => Some("2,5".to_owned()),
-            "DS_MULTICAST_GROUP" => Some("10.0.0.1".to_owned()),
-            "DS_INITIAL_CREDITS" => Some("1e3".to_owned()),
-            _ => None,
-        };
-        let args = said(&[
-            ("contract", "0x12"),
-            ("rpc", "ftp://x"),
-            ("http-port", "70000"),
-            ("token", "zero"),
-        ]);
-        let text = Config::resolve(&args, &env)
-            .expect_err("faulty")
-            .to_string();
-        for part in [
-            "DS_HEARTBEAT_INTERVAL",
-            "2,5",
-            "DS_MULTICAST_GROUP",
-            "DS_INITIAL_CREDITS",
-            "1e3",
-            "--contract",
-            "0x12",
-            "--rpc",
-            "70000",
-            "zero",
-        ] {
-            assert!(text.contains(part), "{part} is missing in: {text}");
-        }
-    }
-
-    #[test]
-    fn a_wrong_entry_of_a_list_is_quoted_with_its_position_and_nothing_else_is() {
-        let list = "1:192.168.1.10,two:192.168.1.11,3:192.168.1.12:6003,1:192.168.1.13,4:nowhere";
-        let args = said(&[("peers", list), ("nodes", "1, 2,x")]);
-        let Faults(faults) = Config::resolve(&args, &none).expect_err("four wrong entries");
-        let told: Vec<(&str, &str)> = faults
-            .iter()
-            .map(|fault| (fault.origin.as_str(), fault.found.as_str()))
-            .collect();
-        let expected = [
-            ("--peers, entry 2 of 5", "two:192.168.1.11"),
-            ("--peers, entry 4 of 5", "1:192.168.1.13"),
-            ("--peers, entry 5 of 5", "4:nowhere"),
-            ("--nodes, entry 3 of 3", "x"),
-        ];
-        assert_eq!(told, expected);
-        let many: Vec<String> = (1..=65).map(|id| format!("{id}:10.0.0.1")).collect();
-        let text = Config::resolve(&said(&[("peers", &many.join(","))]), &none)
-            .expect_err("too many")
-            .to_string();
-        assert!(text.contains("at most 64") && text.contains("65"), "{text}");
-    }
-
-    #[test]
-    fn what_is_known_is_explained_beside_what_is_missing() {
-        let args = Said([("token", "2".to_owned())].into());
-        let (origins, Faults(faults)) = Config::explain(&args, &none);
-        let row = |name: &str| origins.iter().find(|(n, ..)| n == name).cloned();
-        let (_, value, origin) = row("token").expect("known");
-        assert_eq!(
-            (value.as_str(), origin.starts_with("N ")),
-            ("2", true),
-            "{origin}"
-        );
-        for (name, variable) in [
-            ("contract", "SYNOD_CONTRACT"),
-            ("data-dir", "SYNOD_DATA_DIR"),
-        ] {
-            let (_, value, origin) = row(name).expect("named");
-            assert!(value.is_empty() && origin.contains("missing"), "{origin}");
-            assert!(origin.contains(variable), "{origin}");
-        }
-        assert_eq!((origins.len(), faults.len()), (SOURCES.len(), 2));
-    }
-
-    #[test]
-    fn a_timeout_below_twice_the_interval_is_refused_with_both_values() {
-        let args = said(&[("heartbeat-interval", "1"), ("heartbeat-timeout", "1.5")]);
-        let text = Config::resolve(&args, &none)
-            .expect_err("contradiction")
-            .to_string();
-        assert!(
-            text.contains("1500 ms") && text.contains("1000 ms"),
-            "{text}"
-        );
-    }
-
-    #[test]
-    fn what_proves_nothing_is_for_development_chains_only() {
-        let both = [
-            ("node-name", "node2"),
-            ("insecure-unattested-peers", "true"),
-        ];
-        let config = Config::resolve(&said(&both), &none).expect("31337 is the default");
-        assert!(config.insecure_unattested_peers && config.node_name.is_some());
-        assert_eq!(config.notices.len(), 1, "{:?}", config.notices);
-
-        let elsewhere = [&both[..], &[("chain-id", "1")]].concat();
-        let Faults(faults) = Config::resolve(&said(&elsewhere), &none).expect_err("mainnet");
-        let origins: Vec<&str> = faults.iter().map(|fault| fault.origin.as_str()).collect();
-        assert_eq!(origins, ["--node-name", "--insecure-unattested-peers"]);
-
-        let wrong = [
-            ("node-name", "Node 2"),
-            ("insecure-unattested-peers", "maybe"),
-        ];
-        let Faults(faults) = Config::resolve(&said(&wrong), &none).expect_err("both malformed");
-        assert_eq!(faults.len(), 2, "{faults:?}");
-    }
-
-    #[test]
-    fn a_simulators_root_is_for_development_chains_and_a_wrong_policy_is_told_with_all_other_faults()
-     {
-        let root = "ab".repeat(32);
-        let config = Config::resolve(&said(&[("insecure-simulator-root", &root)]), &none);
-        let config = config.expect("31337 is the default");
-        assert_eq!(config.policy.insecure_simulator_root, Some([0xab; 32]));
-        let prefixed = format!("0x{root}");
-        let prefixed = Config::resolve(&said(&[("insecure-simulator-root", &prefixed)]), &none);
-        let prefixed = prefixed.expect("with the prefix it is the same");
-        assert_eq!(prefixed.policy, config.policy);
-        assert!(config.policy.same_as_own && config.policy.compose_hashes.is_empty());
-        assert_eq!(config.collateral.as_deref(), Some("agent"));
-        assert!(
-            config.notices[0].contains("SIMULATED"),
-            "{:?}",
-            config.notices
-        );
-        let production = Config::resolve(&said(&[]), &none).expect("complete");
-        assert_eq!(production.policy.insecure_simulator_root, None);
-        assert_eq!(production.collateral, None);
-
-        let wrong = [
-            ("insecure-simulator-root", "abcd"),
-            ("policy", "/nowhere/policy.toml"),
-            ("collateral", "ftp://x"),
-            ("chain-id", "1"),
-        ];
-        let Faults(faults) = Config::resolve(&said(&wrong), &none).expect_err("four");
-        let origins: Vec<&str> = faults.iter().map(|fault| fault.origin.as_str()).collect();
-        let (option, policy, collateral) =
-            ("--insecure-simulator-root", "--policy", "--collateral");
-        assert_eq!(origins, [policy, option, option, collateral]);
-
-        let dir = tempfile::tempdir().expect("a folder");
-        let file = dir.path().join("policy.toml");
-        std::fs::write(&file, format!("insecure_simulator_root = \"{root}\"")).expect("written");
-        let named = [
-            ("policy", file.to_str().expect("a path")),
-            ("chain-id", "1"),
-        ];
-        let Faults(faults) = Config::resolve(&said(&named), &none).expect_err("a production chain");
-        assert!(
-            faults.len() == 1 && faults[0].origin == policy,
-            "{faults:?}"
-        );
-        Config::resolve(&said(&named[..1]), &none).expect("a development chain");
-    }
-
-    #[test]
-    fn the_api_stays_on_loopback() {
-        let text = Config::resolve(&said(&[("http-host", "0.0.0.0")]), &none)
-            .expect_err("public")
-            .to_string();
-        assert!(
-            text.contains("0.0.0.0") && text.contains("loopback"),
-            "{text}"
-        );
-    }
-
-    #[test]
-    fn a_variable_of_the_prototype_keeps_its_unit_and_the_command_line_wins() {
-        let env = |name: &str| (name == "DS_HEARTBEAT_TIMEOUT").then(|| "0.6".to_owned());
-        let config = Config::resolve(&said(&[]), &env).expect("complete");
-        assert_eq!(
-            (config.timing.suspect_ms, config.timing.fail_ms),
-            (600, 1_200)
-        );
-        let config =
-            Config::resolve(&said(&[("heartbeat-timeout", "0.5")]), &env).expect("complete");
-        assert_eq!(config.timing.suspect_ms, 500);
+        Some(Options::new(config, rollback_tolerance))
     }
 }

@@ -21,5 +21,5 @@ mod sample;
 
 #[doc(hidden)]
 pub use compat::*;
-pub use config::{Config, Fault, Faults, Options, Origin, SOURCES, Said, check_measured};
+pub use config::{Config, Fault, Faults, Options, Origin, Said, check_measured};
 pub use run::{Inside, NodeError, run, run_around, run_with};

@@ -63,7 +63,7 @@ fn the_image_runs_the_binary_that_it_builds() {
         compose.contains("/synod@sha256:REPLACE-WITH-THE-DIGEST\""),
         "app-compose.yaml: expected the image by digest, as a literal"
     );
-    let config = read("src/node/config.rs");
+    let config = read("src/node/config/table.rs");
     let mut faults = Vec::new();
     for file in ["app-compose.yaml", "compose.yaml"] {
         let text = read(file);
@@ -83,7 +83,7 @@ fn the_image_runs_the_binary_that_it_builds() {
         faults.extend(unknown.map(|name| format!("{file}: {name}")));
     }
     none(
-        "compose texts set only variables that src/node/config.rs reads",
+        "compose texts set only variables that src/node/config/table.rs lists",
         &faults,
     );
 }

@@ -1,8 +1,8 @@
 //! What the chain may cost and how far it is believed, and who hears of trouble.
 
+use super::development::DEVELOPMENT_CHAIN;
 use super::forms::shown;
 use super::resolver::{Resolver, Value};
-use crate::config::simulator::DEVELOPMENT_CHAIN;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use synod_wire::Address;

@@ -1,7 +1,42 @@
 //! Options that exist for development on simulators, and are refused where something is at stake.
 
 use super::resolver::{Resolver, Value};
-use crate::config::simulator::{DEVELOPMENT_CHAIN, NodeName};
+use sha2::{Digest, Sha256};
+use synod_wire::Address;
+
+/// The only chain on which development options are allowed.
+pub const DEVELOPMENT_CHAIN: u64 = 31_337;
+const NAME_MAX: usize = 32;
+
+/// Tells nodes apart that share one guest agent: 1 to 32 of `a-z`, `0-9` and `-`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeName(String);
+
+impl std::str::FromStr for NodeName {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
+        let good = (1..=NAME_MAX).contains(&text.len()) && text.bytes().all(allowed);
+        good.then(|| Self(text.to_owned())).ok_or(())
+    }
+}
+
+/// The instance id in the key path, the quote and the contract: the agent's own, or with a node name the first 20 bytes
+/// of SHA-256(instance id ‖ 0 ‖ name).
+pub fn instance_id(of_agent: [u8; 20], name: Option<&NodeName>) -> Address {
+    let Some(NodeName(name)) = name else {
+        return Address(of_agent);
+    };
+    let hash = Sha256::new()
+        .chain_update(of_agent)
+        .chain_update([0])
+        .chain_update(name)
+        .finalize();
+    let mut id = [0; 20];
+    id.copy_from_slice(hash.split_at(20).0);
+    Address(id)
+}
 
 impl Resolver<'_> {
     pub(super) fn node_name(&mut self, chain_id: Option<u64>) -> Option<NodeName> {
@@ -38,6 +73,33 @@ impl Resolver<'_> {
                 "this development setting is allowed only on chain {DEVELOPMENT_CHAIN}, and the chain id is {id}"
             );
             self.reject(&value.origin, &problem, "remove it");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_makes_another_instance_and_no_name_leaves_the_agents() {
+        let agent = [7; 20];
+        let named = |name: &str| instance_id(agent, Some(&name.parse().expect("a name")));
+        assert_eq!(instance_id(agent, None), Address(agent));
+        assert_ne!(named("node1"), named("node2"));
+        // python3: hashlib.sha256(bytes([7])*20 + b"\0" + b"node1").hexdigest()[:40]
+        assert_eq!(named("node1").to_string(), NODE1);
+    }
+
+    const NODE1: &str = "0x1160c16d2e3d109d12923f17c03dfca8ad35e203";
+
+    #[test]
+    fn names_are_short_and_plain() {
+        for name in ["node1", "a", "0-9", &"x".repeat(32)] {
+            assert!(name.parse::<NodeName>().is_ok(), "{name}");
+        }
+        for name in ["", "Node1", "a b", "a/b", "ä", "a\0b", &"x".repeat(33)] {
+            assert!(name.parse::<NodeName>().is_err(), "{name:?}");
         }
     }
 }

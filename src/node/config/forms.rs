@@ -1,6 +1,5 @@
 //! Converts each option's text to one canonical form, so that `10s` and `10.0` are parsed and compared as equal.
 
-use super::fault::{Fault, shortened};
 use synod_input::{Error, boolean, duration, integer, list, path, value, word};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -24,56 +23,15 @@ pub(super) enum Form {
     /// `agent`, a URL or a [`Form::Path`].
     Collateral,
     /// Never altered, unless it is `file:` and a path.
-    Secret,
+    Verbatim,
 }
 
 impl Form {
-    pub(super) fn of(option: &str) -> Self {
-        match option {
-            "token"
-            | "chain-id"
-            | "rpc-agree"
-            | "confirmations"
-            | "http-rate"
-            | "http-port"
-            | "link-port"
-            | "udp-port"
-            | "udp-port-base"
-            | "multicast-port"
-            | "multicast-retries"
-            | "message-retry-count"
-            | "snapshot-after" => Self::Integer,
-            "stale-after"
-            | "agent-wait"
-            | "heartbeat-interval"
-            | "heartbeat-timeout"
-            | "election-timeout"
-            | "preempt-after"
-            | "offer-ttl"
-            | "message-retry-delay"
-            | "gossip-interval" => Self::Duration,
-            "insecure-unattested-peers" | "no-preempt" => Self::Boolean,
-            "node-name" | "http-tls" | "transport" | "profile" | "trades" | "log-level"
-            | "log-format" | "rollback-tolerance" => Self::Word,
-            "contract" | "insecure-simulator-root" => Self::Hex,
-            "host" | "http-host" | "interface" | "multicast-group" => Self::Ip,
-            "rpc-hosts" | "gateway" | "http-keys" | "http-names" | "peers" | "nodes" => Self::Words,
-            "rpc" => Self::Urls,
-            "data-dir" | "dstack-socket" | "policy" | "http-tls-cert" | "http-tls-key" => {
-                Self::Path
-            }
-            "config" | "rpc-ca" | "webhook-ca" => Self::PathOrContent,
-            "collateral" => Self::Collateral,
-            "http-token" => Self::Secret,
-            _ => Self::Text,
-        }
-    }
-
     /// `home` replaces a leading `~` in a path. A blank value becomes the empty string.
     pub(super) fn canonical(self, text: &str, home: Option<&str>) -> Result<String, Error> {
         Ok(match self {
             Self::PathOrContent if text.contains('\n') => synod_input::text(text.as_bytes())?,
-            Self::Secret => match value(text).split_once(':') {
+            Self::Verbatim => match value(text).split_once(':') {
                 Some((scheme, file)) if word(scheme) == "file" => {
                     format!("file:{}", path(file, home)?.display())
                 }
@@ -113,26 +71,8 @@ pub(super) fn ip(text: &str) -> String {
     }
 }
 
-/// The value as messages and `--print-config` show it. The path of a URL may hold an API key.
-pub(super) fn redacted(option: &str, text: &str) -> String {
-    match option {
-        _ if text.is_empty() => String::new(),
-        "rpc" | "webhook" | "advertise-url" => shown(text),
-        "http-token" => "(a secret)".to_owned(),
-        _ => text.to_owned(),
-    }
-}
-
 /// Scheme, host and port of each URL in a list.
 pub(super) fn shown(urls: &str) -> String {
     let shown = urls.split(',').map(synod_chain::shown);
     shown.collect::<Vec<_>>().join(",")
-}
-
-/// The fault for a value that has no canonical form.
-pub(super) fn unreadable(option: &str, origin: &str, text: &str, why: &Error) -> Fault {
-    let why = why.to_string();
-    let (cause, remedy) = why.split_once("; ").unwrap_or((&why, "correct the value"));
-    let text = shortened(&redacted(option, text));
-    Fault::other(origin, format!("{origin} is {text:?}: {cause}"), remedy)
 }

@@ -1,7 +1,7 @@
 //! Tests of the forms in which options may be written, and of checking a deployment before it starts.
 
 use super::tests::{none, said};
-use super::{Config, Fault, Faults, SOURCES, Said, check_deployment, measured_options, variables};
+use super::{Config, Fault, Faults, Said, check_deployment, measured_options, option_specs};
 use std::path::Path;
 
 const CONTRACT: &str = "0x5fbdb2315678afecb367f032d93f642f64180aa3";
@@ -92,8 +92,8 @@ fn an_unreadable_value_is_one_fault_that_names_the_cause() {
 
 #[test]
 fn every_option_is_read_from_each_of_its_variables() {
-    for (name, listed, _) in SOURCES {
-        let names = variables(name);
+    for spec in option_specs() {
+        let (name, listed, names) = (spec.name, spec.variable, spec.variables());
         assert!(names[0].starts_with("SYNOD_") && names.iter().any(|it| it == listed));
         for variable in &names {
             let pairs = [(variable.as_str(), "1")];
@@ -246,4 +246,12 @@ fn a_deployment_is_checked_without_the_hosts_values_and_the_guests_files() {
     }
     assert_eq!(check(&format!("{options}rpc-agree = 2\n"), &all), 0);
     assert_eq!(check(&format!("{options}rpc-agree = 3\n"), &all), 1);
+}
+
+#[test]
+fn option_names_and_variables_are_unique() {
+    let mut seen = std::collections::BTreeSet::new();
+    for name in option_specs().flat_map(|spec| spec.variables()) {
+        assert!(seen.insert(name.clone()), "{name}");
+    }
 }

@@ -11,9 +11,9 @@
 //! compose_hashes = ["…"]
 //! ```
 
-use super::fault::shortened;
+use super::fault::{Fault, shortened};
 use super::forms::Form;
-use super::{Fault, SOURCES};
+use super::table::{OptionSpec, Secret, option_specs};
 use std::collections::BTreeMap;
 use std::io::Read;
 use synod_attest::Policy;
@@ -67,12 +67,12 @@ impl Measured {
     fn add_all(&mut self, table: Table) -> Vec<Problem> {
         let mut spellings = BTreeMap::new();
         let mut add = |key: String, value: Value| -> Result<(), Problem> {
-            let name = option(&key)?;
-            if let Some(first) = spellings.insert(name, key.clone()) {
+            let option = option(&key)?;
+            if let Some(first) = spellings.insert(option.name, key.clone()) {
                 let problem = format!("{first:?} and {key:?} are the same option");
                 return Err((problem, "remove one of them".to_owned()));
             }
-            self.add(name, value)
+            self.add(option, value)
         };
         let entries = table.into_iter();
         entries
@@ -80,7 +80,8 @@ impl Measured {
             .collect()
     }
 
-    fn add(&mut self, name: &'static str, value: Value) -> Result<(), Problem> {
+    fn add(&mut self, option: &OptionSpec, value: Value) -> Result<(), Problem> {
+        let (name, form) = (option.name, option.form);
         let text = match value {
             Value::Table(table) if name == "policy" => {
                 let remedy = "see docs/policy.toml for every field";
@@ -89,23 +90,22 @@ impl Measured {
                 self.policy = Some(policy);
                 return Ok(());
             }
-            Value::Array(items) if [Form::Words, Form::Urls].contains(&Form::of(name)) => {
+            Value::Array(items) if [Form::Words, Form::Urls].contains(&form) => {
                 let items: Result<Vec<_>, _> =
-                    items.iter().map(|item| scalar(name, item)).collect();
+                    items.iter().map(|item| scalar(option, item)).collect();
                 format!("[{}]", items?.join(","))
             }
-            value => scalar(name, &value)?,
+            value => scalar(option, &value)?,
         };
         // Only the text itself is measured. A file on a volume may be left over from another deployment.
-        let names_file =
-            name == "policy" || Form::of(name) == Form::PathOrContent && !text.contains('\n');
+        let names_file = name == "policy" || form == Form::PathOrContent && !text.contains('\n');
         let (problem, remedy) = if self.inline && names_file {
             let remedy = match name {
                 "policy" => "write the policy in a [policy] table",
                 _ => "write the PEM text itself",
             };
             ("names a file, whose content is not measured", remedy)
-        } else if self.inline && Form::of(name).uses_home(&text) {
+        } else if self.inline && form.uses_home(&text) {
             (
                 "starts with ~, and HOME is not measured",
                 "write the full path",
@@ -156,38 +156,35 @@ fn syntax(text: &str, why: &toml::de::Error) -> Problem {
 }
 
 /// The option that a key names.
-fn option(key: &str) -> Result<&'static str, Problem> {
-    let names = || SOURCES.iter().map(|(name, ..)| *name);
+fn option(key: &str) -> Result<&'static OptionSpec, Problem> {
     let wanted = synod_input::key(key);
-    let (problem, remedy) = match names().find(|name| *name == wanted) {
-        Some("config") => (
+    let (problem, remedy) = match option_specs().find(|spec| spec.name == wanted) {
+        Some(spec) if spec.name == "config" => (
             "cannot be set in a configuration file",
             "remove it".to_owned(),
         ),
-        Some("http-token") => (
+        Some(spec) if spec.secret == Secret::Value => (
             "is a secret, and a measured file is public",
-            "set SYNOD_HTTP_TOKEN instead".to_owned(),
+            format!("set {} instead", spec.variable),
         ),
-        Some(name) => return Ok(name),
-        None => match synod_input::suggest(key, names()) {
-            Some(name) => (
-                "is not an option",
-                format!("write {name} if you meant that"),
-            ),
-            None => (
-                "is not an option",
-                "see synod node --help for the options".to_owned(),
-            ),
-        },
+        Some(spec) => return Ok(spec),
+        None => {
+            let remedy = match synod_input::suggest(key, option_specs().map(|spec| spec.name)) {
+                Some(name) => format!("write {name} if you meant that"),
+                None => "see synod node --help for the options".to_owned(),
+            };
+            ("is not an option", remedy)
+        }
     };
     Err((format!("{:?} {problem}", shortened(key)), remedy))
 }
 
 /// The value as a flag would give it.
-fn scalar(name: &str, value: &Value) -> Result<String, Problem> {
+fn scalar(option: &OptionSpec, value: &Value) -> Result<String, Problem> {
+    let (name, form) = (option.name, option.form);
     match value {
         Value::String(text) => Ok(text.clone()),
-        Value::Integer(_) if Form::of(name) == Form::Hex || name == "http-keys" => Err((
+        Value::Integer(_) if form == Form::Hex || name == "http-keys" => Err((
             format!("TOML reads {name} as a number"),
             QUOTE_ADDRESS.to_owned(),
         )),

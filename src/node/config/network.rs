@@ -1,14 +1,13 @@
 //! Where others are, and where this node is for them: endpoints of the chain, gateways, addresses, members.
 
+use super::development::DEVELOPMENT_CHAIN;
 use super::forms::{ip, shown};
 use super::measured;
 use super::resolver::{Resolver, Value};
-use crate::config::simulator::DEVELOPMENT_CHAIN;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use synod_chain::{Roots, SCHEMES};
-use synod_net::endpoint::ApiUrl;
-use synod_net::endpoint::Gateways;
+use synod_net::endpoint::{ApiUrl, Gateways};
 use synod_wire::Token;
 
 /// Endpoints of the chain that are asked, at most.
@@ -224,6 +223,14 @@ impl Resolver<'_> {
         };
         self.fault(&value, expected, remedy);
         None
+    }
+
+    /// `--http-names`, and the host of `--advertise-url`.
+    pub(super) fn http_names(&mut self, gateways: &Gateways) -> Vec<String> {
+        let listed = self.optional("http-names");
+        let listed = listed.iter().flat_map(|names| names.text.split(','));
+        let advertised = gateways.advertised().and_then(ApiUrl::domain);
+        listed.chain(advertised).map(str::to_owned).collect()
     }
 
     pub(super) fn group(&mut self) -> Option<SocketAddrV4> {

@@ -1,8 +1,8 @@
 //! All of a node's options. [`Config`] has public fields, so further options go here.
 
+use super::development::DEVELOPMENT_CHAIN;
 use super::resolver::Resolver;
 use super::{Config, Fault, Faults, Said};
-use crate::config::simulator::DEVELOPMENT_CHAIN;
 use synod_cluster::RollbackTolerance;
 
 const ROLLBACK_TOLERANCE: &str = "rollback-tolerance";
@@ -21,18 +21,22 @@ pub struct Options {
 
 impl Options {
     /// `args` win over `env`, and neither may contradict the `config` file. `env` is asked only for each option's
-    /// [`super::variables`], and for `HOME` if a path starts with `~`.
+    /// [`super::OptionSpec::variables`], and for `HOME` if a path starts with `~`.
     pub fn resolve(args: &Said, env: &dyn Fn(&str) -> Option<String>) -> Result<Self, Faults> {
         let mut resolver = Resolver::new(args, env);
-        let config = resolver.config();
-        let Some(config) = config.filter(|_| resolver.faults.is_empty()) else {
-            return Err(Faults(resolver.faults));
+        let options = resolver.options().filter(|_| resolver.faults.is_empty());
+        options.ok_or(Faults(resolver.faults))
+    }
+
+    pub(super) fn new(config: Config, rollback_tolerance: Option<RollbackTolerance>) -> Self {
+        let default = match config.chain_id {
+            DEVELOPMENT_CHAIN => RollbackTolerance::Disks(0),
+            _ => RollbackTolerance::Default,
         };
-        let mut options = Self::from(config);
-        if let Some(tolerance) = resolver.rollback_tolerance {
-            options.rollback_tolerance = tolerance;
+        Self {
+            config,
+            rollback_tolerance: rollback_tolerance.unwrap_or(default),
         }
-        Ok(options)
     }
 
     pub(super) fn into_config(self) -> Result<Config, Faults> {
@@ -54,28 +58,21 @@ impl Options {
 /// The other options get their defaults.
 impl From<Config> for Options {
     fn from(config: Config) -> Self {
-        let rollback_tolerance = match config.chain_id {
-            DEVELOPMENT_CHAIN => RollbackTolerance::Disks(0),
-            _ => RollbackTolerance::Default,
-        };
-        Self {
-            config,
-            rollback_tolerance,
-        }
+        Self::new(config, None)
     }
 }
 
 impl Resolver<'_> {
-    pub(super) fn read_rollback_tolerance(&mut self) {
+    pub(super) fn rollback_tolerance(&mut self) -> Option<RollbackTolerance> {
         let expected = format!("a number of disks from 0 to {STALE_DISKS_MAX}, or all");
         let remedy = "write 1 to survive one stale disk";
-        self.rollback_tolerance = self.convert(ROLLBACK_TOLERANCE, (&expected, remedy), |text| {
+        self.convert(ROLLBACK_TOLERANCE, (&expected, remedy), |text| {
             if text == "all" {
                 return Some(RollbackTolerance::All);
             }
             let disks = u32::try_from(synod_input::integer(text).ok()?).ok()?;
             (disks <= STALE_DISKS_MAX).then_some(RollbackTolerance::Disks(disks))
-        });
+        })
     }
 }
 

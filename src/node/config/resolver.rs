@@ -1,20 +1,14 @@
-//! Builds a [`Config`]. Each option is read once and recorded with its origin. An error never stops the others from
-//! being read.
+//! Reads options and converts them to typed values. Each option is read once and recorded with its origin. An error
+//! never stops the others from being read.
 
 use super::measured::Measured;
-use super::network::loopback_notice;
-use super::{Config, Fault, Origin, SOURCES, Said};
+use super::table::spec;
+use super::{Fault, Origin, Said};
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
-use synod_net::endpoint::ApiUrl;
-use synod_wire::{Address, Token};
 
-/// The largest integer that JavaScript reads exactly.
-const TOKEN_MAX: u64 = (1 << 53) - 1;
 const DAY_MS: u64 = 86_400_000;
 
 pub(super) struct Resolver<'a> {
@@ -24,8 +18,6 @@ pub(super) struct Resolver<'a> {
     pub(super) passed_on: Option<&'a BTreeSet<String>>,
     pub(super) measured: Measured,
     pub(super) notices: Vec<String>,
-    /// Set by [`Self::config`], if it is given.
-    pub(super) rollback_tolerance: Option<synod_cluster::RollbackTolerance>,
     pub faults: Vec<Fault>,
     pub origins: Vec<Origin>,
 }
@@ -44,7 +36,6 @@ impl<'a> Resolver<'a> {
             passed_on: None,
             measured: Measured::default(),
             notices: Vec::new(),
-            rollback_tolerance: None,
             faults: Vec::new(),
             origins: Vec::new(),
         }
@@ -55,118 +46,8 @@ impl<'a> Resolver<'a> {
         self.passed_on.is_none()
     }
 
-    #[expect(
-        clippy::too_many_lines,
-        reason = "one line to read each option, and one to store it"
-    )]
-    pub(super) fn config(&mut self) -> Option<Config> {
-        self.read_measured();
-        let token: Option<u64> = self.number("token", 1..=TOKEN_MAX);
-        let chain_id = self.number("chain-id", 1..=u64::MAX);
-        let contract = self.parse::<Address>(
-            "contract",
-            "0x followed by 40 hex digits",
-            "copy the whole address of the membership contract",
-        );
-        let hosts = self.rpc_hosts();
-        let rpc = self.rpc(hosts.as_deref(), chain_id);
-        let rpc_agree = self.rpc_agree(rpc.as_deref(), hosts.as_deref());
-        let rpc_roots = self.roots("rpc-ca");
-        let stale_after = self.stale_after(chain_id);
-        let confirmations = self.confirmations(chain_id);
-        let gas_budget_wei = self.gas_budget();
-        let webhook = self.webhook(chain_id);
-        let webhook_roots = self.roots("webhook-ca");
-        let data_dir = self.value("data-dir").map(|v| PathBuf::from(v.text));
-        let gateways = self.gateways().with_advertised(self.advertise_url());
-        let host = self.host(&gateways);
-        let (http_token, has_token) = self.http_token();
-        let http_host = self.http_host(has_token, chain_id);
-        let http_keys = self.http_keys();
-        let http_rate = self.number("http-rate", 1..=1_000_000);
-        let interface = self.ip::<Ipv4Addr>("interface", "the IPv4 address of a network interface");
-        let transport = self.parse("transport", "auto, udp or link", "choose one of these");
-        let group = self.group();
-        let base = self.number("udp-port-base", 1..=65_535);
-        let by_id = |start: u64| Some(token?.saturating_add(start));
-        let http_port = self.port("http-port", by_id(8_080));
-        let udp_port = self.port("udp-port", base.and_then(by_id));
-        let link_port = self.port("link-port", udp_port.map(u64::from));
-        let timing = self.timing();
-        self.read_rollback_tolerance();
-        let socket = self
-            .optional("dstack-socket")
-            .map(|v| PathBuf::from(v.text));
-        let agent_wait = self.milliseconds("agent-wait");
-        let node_name = self.node_name(chain_id);
-        let insecure_unattested_peers = self.insecure(chain_id);
-        let policy = self.appraisal(chain_id);
-        let collateral = self.collateral(&policy);
-        let mut http_names = self.http_names();
-        http_names.extend(
-            gateways
-                .advertised()
-                .and_then(ApiUrl::domain)
-                .map(str::to_owned),
-        );
-        let http_tls = self.http_tls();
-        let log_level = self.log_level();
-        let log_json = self.choice("log-format", [("json", true), ("text", false)]);
-        let trades = self.trades();
-        let initial_credit = self.initial_credit();
-        let snapshot_after_bytes = self.snapshot_after_bytes();
-        let peers = self.peers(base);
-        let expected = self.expected();
-        self.gossip_interval();
-        let mut notices = std::mem::take(&mut self.notices);
-        notices.extend(self.insecure_notices(insecure_unattested_peers, &policy));
-        let host = host?;
-        notices.extend(loopback_notice(http_host?, host, &gateways));
-        Some(Config {
-            token: Token(token?),
-            chain_id: chain_id?,
-            rpc: rpc?,
-            rpc_agree,
-            rpc_roots,
-            stale_after,
-            confirmations,
-            gas_budget_wei: gas_budget_wei?,
-            webhook,
-            webhook_roots,
-            contract: contract?,
-            data_dir: data_dir?,
-            dstack_socket: socket,
-            node_name,
-            insecure_unattested_peers,
-            policy,
-            collateral,
-            agent_wait: Duration::from_millis(agent_wait?),
-            http: SocketAddr::new(http_host?, http_port?),
-            http_token,
-            http_keys,
-            http_rate: http_rate?,
-            http_names,
-            http_tls,
-            link: SocketAddrV4::new(host, link_port?),
-            gateways,
-            udp: SocketAddrV4::new(host, udp_port?),
-            transport: transport?,
-            group: group?,
-            interface: interface?,
-            timing,
-            trades,
-            initial_credit,
-            snapshot_after_bytes,
-            peers,
-            expected,
-            notices,
-            log_level: log_level?,
-            log_json,
-        })
-    }
-
     /// Runs first, because the file limits what flags and variables may say.
-    fn read_measured(&mut self) {
+    pub(super) fn read_measured(&mut self) {
         let Some(file) = self.optional("config") else {
             return;
         };
@@ -178,12 +59,6 @@ impl<'a> Resolver<'a> {
         let (measured, faults) = Measured::read(&file.text);
         self.measured = measured;
         self.faults.extend(faults);
-    }
-
-    fn http_names(&mut self) -> Vec<String> {
-        let names = self.optional("http-names").map(|value| value.text);
-        let names = names.iter().flat_map(|names| names.split(','));
-        names.map(str::to_owned).collect()
     }
 
     /// Reports a value of the wrong form.
@@ -205,9 +80,8 @@ impl<'a> Resolver<'a> {
         (expected, remedy): (&str, &str),
         convert: impl FnOnce(&str) -> Option<T>,
     ) -> Option<T> {
-        let has_no_default = |row: &(&str, &str, Option<&str>)| row.0 == name && row.2 == Some("");
         // An empty preempt-after turns preemption off.
-        let value = match name == "preempt-after" || SOURCES.iter().any(has_no_default) {
+        let value = match name == "preempt-after" || spec(name).default == Some("") {
             true => self.optional(name)?,
             false => self.value(name)?,
         };
@@ -279,7 +153,7 @@ impl<'a> Resolver<'a> {
         })
     }
 
-    fn port(&mut self, name: &'static str, default: Option<u64>) -> Option<u16> {
+    pub(super) fn port(&mut self, name: &'static str, default: Option<u64>) -> Option<u16> {
         let faults = self.faults.len();
         let port = self.number::<u16>(name, 0..=65_535);
         if port.is_some() || self.faults.len() > faults {
@@ -295,7 +169,7 @@ impl<'a> Resolver<'a> {
         port
     }
 
-    fn log_level(&mut self) -> Option<String> {
+    pub(super) fn log_level(&mut self) -> Option<String> {
         let help = ("error, warn, info, debug or trace", "choose one of these");
         self.convert("log-level", help, |text| match text {
             "warning" => Some("warn".to_owned()),
@@ -307,7 +181,7 @@ impl<'a> Resolver<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::config::{Config, Said};
 
     fn notices(options: &[(&'static str, &str)], env: &[(&str, &str)]) -> Vec<String> {
         let least = [

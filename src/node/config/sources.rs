@@ -1,35 +1,23 @@
 //! Finds the value of an option in the configuration file, the flags, the environment or the defaults.
 
-use super::fault::shortened;
-use super::forms::{Form, redacted, unreadable};
+use super::fault::{Fault, shortened};
+use super::forms::shown;
 use super::resolver::{Resolver, Value};
-use super::{Fault, SOURCES};
+use super::table::{OptionSpec, Secret, option_specs, spec};
 use std::path::Path;
 
 type Env<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// The environment variables of an option: `SYNOD_<OPTION>`, then the name in [`SOURCES`] if that is another one.
-pub fn variables(option: &str) -> Vec<String> {
-    let Some((_, listed, _)) = SOURCES.iter().find(|(name, ..)| *name == option) else {
-        return Vec::new();
-    };
-    let regular = format!("SYNOD_{}", option.to_ascii_uppercase().replace('-', "_"));
-    let mut names = vec![regular, (*listed).to_owned()];
-    names.dedup();
-    names
-}
-
 /// The canonical value that the environment gives an option. It is an error if the value cannot be read, or if the
 /// option's two variables differ.
-pub fn from_environment(
-    option: &str,
-    env: &dyn Fn(&str) -> Option<String>,
-) -> Result<Option<String>, Fault> {
-    Ok(variable(option, env)?.map(|value| value.text))
+pub fn from_environment(option: &str, env: Env<'_>) -> Result<Option<String>, Fault> {
+    let known = option_specs().find(|spec| spec.name == option);
+    let value = known.map_or(Ok(None), |spec| variable(spec, env))?;
+    Ok(value.map(|value| value.text))
 }
 
-fn variable(option: &str, env: Env<'_>) -> Result<Option<Value>, Fault> {
-    let mut names = variables(option).into_iter().map(|name| {
+fn variable(option: &OptionSpec, env: Env<'_>) -> Result<Option<Value>, Fault> {
+    let mut names = option.variables().into_iter().map(|name| {
         let text = env(&name);
         text.map(|text| read(option, &text, name, env)).transpose()
     });
@@ -40,11 +28,12 @@ fn variable(option: &str, env: Env<'_>) -> Result<Option<Value>, Fault> {
     match (regular.filter(|it| !it.text.is_empty()), other) {
         (Some(a), Some(b)) if !b.text.is_empty() && a.text != b.text => {
             let problem = format!(
-                "{} is {:?} and {} is {:?}, but both set --{option}",
+                "{} is {:?} and {} is {:?}, but both set --{}",
                 a.origin,
                 shortened(&a.text),
                 b.origin,
-                shortened(&b.text)
+                shortened(&b.text),
+                option.name
             );
             Err(Fault::other(&a.origin, problem, "unset one of them"))
         }
@@ -52,23 +41,39 @@ fn variable(option: &str, env: Env<'_>) -> Result<Option<Value>, Fault> {
     }
 }
 
-fn read(option: &str, text: &str, origin: String, env: Env<'_>) -> Result<Value, Fault> {
+fn read(option: &OptionSpec, text: &str, origin: String, env: Env<'_>) -> Result<Value, Fault> {
     // Release 0.1.0 did not expand `~`, so a node's data may be in a directory that is really named `~`.
-    if option == "data-dir" && !text.is_empty() && Path::new(text).is_dir() {
+    if option.name == "data-dir" && !text.is_empty() && Path::new(text).is_dir() {
         let text = text.to_owned();
         return Ok(Value { text, origin });
     }
-    let form = Form::of(option);
+    let form = option.form;
     let home = form.uses_home(text).then(|| env("HOME")).flatten();
     match form.canonical(text, home.as_deref()) {
         // Only the empty string lifts the limit. An empty allow list must not allow every host.
-        Ok(hosts) if option == "rpc-hosts" && hosts.is_empty() && !text.is_empty() => {
+        Ok(hosts) if option.name == "rpc-hosts" && hosts.is_empty() && !text.is_empty() => {
             let problem = format!("{origin} lists no host");
             let remedy = "list the hosts of the RPC endpoints, or remove the option to allow any";
             Err(Fault::other(&origin, problem, remedy))
         }
         Ok(text) => Ok(Value { text, origin }),
-        Err(why) => Err(unreadable(option, &origin, text, &why)),
+        Err(why) => {
+            let why = why.to_string();
+            let (cause, remedy) = why.split_once("; ").unwrap_or((&why, "correct the value"));
+            let text = shortened(&redacted(option, text));
+            let problem = format!("{origin} is {text:?}: {cause}");
+            Err(Fault::other(&origin, problem, remedy))
+        }
+    }
+}
+
+/// The value as messages and `--print-config` show it.
+fn redacted(option: &OptionSpec, text: &str) -> String {
+    match option.secret {
+        _ if text.is_empty() => String::new(),
+        Secret::Nothing => text.to_owned(),
+        Secret::UrlPath => shown(text),
+        Secret::Value => "(a secret)".to_owned(),
     }
 }
 
@@ -82,8 +87,8 @@ fn flag(option: &str) -> String {
 impl Resolver<'_> {
     /// The canonical value and its origin. `None` after a fault, and for a value that only the host will know.
     pub(super) fn value(&mut self, name: &'static str) -> Option<Value> {
-        let (_, _, default) = *SOURCES.iter().find(|(known, ..)| *known == name)?;
-        let given = match self.given(name) {
+        let option = spec(name);
+        let given = match self.given(option) {
             Ok(given) => given,
             Err(fault) => {
                 let origin = format!("invalid: {}", fault.origin);
@@ -96,9 +101,9 @@ impl Resolver<'_> {
             return None;
         }
         // An empty data directory is the current one.
-        let may_be_empty = default.is_some() || name == "data-dir";
+        let may_be_empty = option.default.is_some() || name == "data-dir";
         let given = given.filter(|value| may_be_empty || !value.text.is_empty());
-        let default = default.map(|text| Value {
+        let default = option.default.map(|text| Value {
             text: text.to_owned(),
             origin: "default".to_owned(),
         });
@@ -106,7 +111,7 @@ impl Resolver<'_> {
             self.missing(name);
             return None;
         };
-        let text = redacted(name, &value.text);
+        let text = redacted(option, &value.text);
         self.origins
             .push((name.to_owned(), text, value.origin.clone()));
         Some(value)
@@ -119,28 +124,29 @@ impl Resolver<'_> {
     /// Whether a compose file passes the option on from the host, and its configuration does not fix it.
     pub(super) fn is_left_to_host(&self, name: &str) -> bool {
         let passed_on = |it: &String| self.passed_on.is_some_and(|names| names.contains(it));
-        !self.measured.values.contains_key(name) && variables(name).iter().any(passed_on)
+        !self.measured.values.contains_key(name) && spec(name).variables().iter().any(passed_on)
     }
 
     /// A flag wins over a variable. Neither may contradict the configuration file.
-    fn given(&mut self, name: &'static str) -> Result<Option<Value>, Fault> {
+    fn given(&mut self, option: &OptionSpec) -> Result<Option<Value>, Fault> {
+        let name = option.name;
         let outside = match self.args.0.get(name) {
-            Some(text) => Some(read(name, text, flag(name), self.env)?),
-            None => variable(name, self.env)?,
+            Some(text) => Some(read(option, text, flag(name), self.env)?),
+            None => variable(option, self.env)?,
         };
         let Some(text) = self.measured.values.get(name) else {
             return Ok(outside);
         };
         let origin = format!("{name} in {}", self.measured.path);
-        let fixed = read(name, text, origin, self.env)?;
-        if name != "data-dir" && Form::of(name).uses_home(text) {
+        let fixed = read(option, text, origin, self.env)?;
+        if name != "data-dir" && option.form.uses_home(text) {
             self.notices.push(format!(
                 "{} starts with ~, so HOME selects {}. Write the full path to fix it in the file.",
                 fixed.origin, fixed.text
             ));
         }
         if let Some(other) = outside.filter(|it| !it.text.is_empty() && it.text != fixed.text) {
-            let [found, fixed] = [&other, &fixed].map(|it| shortened(&redacted(name, &it.text)));
+            let [found, fixed] = [&other, &fixed].map(|it| shortened(&redacted(option, &it.text)));
             let values = match found == fixed {
                 true => "differs from".to_owned(),
                 false => format!("is {found:?}, which contradicts {fixed:?},"),
@@ -177,7 +183,7 @@ impl Resolver<'_> {
                 "pass --data-dir, or set SYNOD_DATA_DIR",
             ),
         };
-        let (flag, variables) = (flag(name), variables(name).join(" or "));
+        let (flag, variables) = (flag(name), spec(name).variables().join(" or "));
         let origin = format!("missing: pass {flag} or set {variables}");
         self.origins.push((name.to_owned(), String::new(), origin));
         // A configuration file with errors may well set this option.

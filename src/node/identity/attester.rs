@@ -7,6 +7,7 @@
 mod endorser;
 mod lane;
 mod refused;
+mod self_check;
 mod shelf;
 mod time;
 
@@ -16,8 +17,7 @@ pub use refused::{AttestError, ChallengeRefused};
 pub use shelf::Held;
 
 use crate::clock::{Clock, wall_seconds};
-use crate::config::Config;
-use crate::config::simulator;
+use crate::config::{Config, DEVELOPMENT_CHAIN};
 use crate::observe::metrics::Metrics;
 use endorser::Endorser;
 use lane::{Callers, Lane, NoPlace, Turn};
@@ -113,7 +113,7 @@ impl Attester {
 
     /// Raises the lower bound of [`Self::now_s`]. A development chain's time is set freely, so it is ignored.
     pub(crate) fn observe_block(&self, block: BlockRef) {
-        if self.config.chain_id != simulator::DEVELOPMENT_CHAIN {
+        if self.config.chain_id != DEVELOPMENT_CHAIN {
             self.chain_time.observe(block.time, self.clock.now_ms());
         }
     }
@@ -134,7 +134,7 @@ impl Attester {
 
     /// What is shown of this node's own verdict.
     pub fn shown(&self, verdict: &Verdict) -> String {
-        simulator::shown(verdict, &self.config)
+        self_check::shown(verdict, &self.config)
     }
 
     /// What this node makes of a document of its own.
@@ -371,7 +371,7 @@ impl Attester {
         now: u64,
     ) -> Result<Verdict, AttestError> {
         let (verdict, trouble) = self.judge_by(policy, document, now).await;
-        let Some((found, remedy)) = simulator::objection(&verdict, &self.config) else {
+        let Some((found, remedy)) = self_check::objection(&verdict, &self.config) else {
             return Ok(verdict);
         };
         if let Class::Refused(Reason::NoEndorsements { fmspc, remedy }) = verdict.class() {

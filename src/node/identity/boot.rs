@@ -7,8 +7,7 @@ mod patience;
 mod readiness;
 mod surroundings;
 
-use crate::config::Config;
-use crate::config::simulator;
+use crate::config::{self, Config};
 use crate::datadir::{DataDir, DataDirError};
 use crate::identity::adoption::Adoption;
 use crate::identity::attester::{AttestError, Attester, Subject};
@@ -171,7 +170,7 @@ pub async fn identify(
         let remedy = "remove no_instance_id from app-compose.json, because it gives all instances the same identity";
         unfit("an instance id of 20 bytes", "an empty one".to_owned(), remedy)
     })?;
-    let instance_id = simulator::instance(of_agent, config.node_name.as_ref());
+    let instance_id = config::instance_id(of_agent, config.node_name.as_ref());
     let app_id = Address(info.app_id);
     let compose = app_compose(&info.tcb_info).ok_or_else(|| {
         let remedy = "set public_tcbinfo in app-compose.json";

@@ -64,11 +64,10 @@ pub fn config_of(world: &World, id: u64) -> Result<Config> {
     let words = &world.node(id).args[2..];
     for pair in words.chunks(2) {
         let name = pair[0].trim_start_matches("--");
-        let known = synod_node::SOURCES
-            .iter()
-            .find(|(n, _, _)| *n == name)
+        let known = synod_node::config::option_specs()
+            .find(|spec| spec.name == name)
             .context("a known option")?;
-        said.insert(known.0, pair[1].clone());
+        said.insert(known.name, pair[1].clone());
     }
     Ok(Config::resolve(&Said(said), &|_| None)?)
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use synod_node::{Config, Faults, Options, SOURCES, Said};
+use synod_node::{Config, Faults, Options, Said};
 
 /// Looks up an environment variable by name.
 pub(crate) type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
@@ -41,8 +41,9 @@ impl Variables {
             home: env("HOME"),
             ..Self::default()
         };
-        for &(option, ..) in SOURCES {
-            for name in synod_node::config::variables(option) {
+        for spec in synod_node::config::option_specs() {
+            let option = spec.name;
+            for name in spec.variables() {
                 let value = env(&name).filter(|text| !synod_input::value(text).is_empty());
                 let Some(value) = value.filter(|_| !flags.0.contains_key(option)) else {
                     continue;

@@ -237,7 +237,8 @@ fn port_conflict(http_base: u16, udp_base: u16, rpc_port: u16, nodes: u64) -> Op
 #[cfg(test)]
 mod tests {
     use super::*;
-    use synod_node::{Config, SOURCES};
+    use synod_node::Config;
+    use synod_node::config::option_specs;
     use synod_wire::Wh;
 
     fn plan(words: &[&str], set: &[(&str, &str)]) -> Result<Plan, String> {
@@ -290,12 +291,10 @@ mod tests {
     #[test]
     fn the_defaults_in_the_help_are_those_of_the_node() {
         let args = arguments(Command::new("up")).get_matches_from(["up"]);
-        for (name, _, default) in SOURCES
-            .iter()
-            .filter(|(name, ..)| NODE_FLAGS.contains(name))
-        {
+        for spec in option_specs().filter(|spec| NODE_FLAGS.contains(&spec.name)) {
+            let name = spec.name;
             let shown = args.get_one::<String>(name).map_or("", String::as_str);
-            assert_eq!(Some(shown), *default, "--{name}");
+            assert_eq!(Some(shown), spec.default, "--{name}");
         }
     }
 

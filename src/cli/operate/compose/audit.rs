@@ -5,7 +5,7 @@
 //! dstack may act on it.
 
 use super::INIT;
-use super::docker::{self, PER_NODE};
+use super::docker;
 use super::unique::UniqueKeys;
 use anyhow::{Context, ensure};
 use serde::de::DeserializeOwned;
@@ -229,7 +229,8 @@ impl Audit {
         // dstack gives these to the root shell that runs Docker Compose, where BASH_ENV or COMPOSE_FILE would select other code
         let key = "allowed_envs";
         let allowed: BTreeSet<String> = self.take(key).unwrap_or_default();
-        for name in allowed.iter().filter(|it| !PER_NODE.contains(&it.as_str())) {
+        let per_node = docker::per_node();
+        for name in allowed.iter().filter(|it| !per_node.contains(it)) {
             self.error(
                 key,
                 format!("{name:?} is not a per-node setting of Synod, and the host could set it for the guest's boot script. Remove it"),

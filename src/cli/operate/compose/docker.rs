@@ -1,7 +1,7 @@
 //! Checks a Docker Compose file: nothing that decides what the node runs or trusts may be left to the host.
 //!
 //! The file has one service and only the keys that [`Service`] lists, so nothing is built, read from another file or mounted from
-//! the host. Values are literals. dstack does not measure variables, so only those in [`PER_NODE`] may be passed on, each under its
+//! the host. Values are literals. dstack does not measure variables, so only those in [`per_node`] may be passed on, each under its
 //! own name.
 
 use anyhow::{Context, bail, ensure};
@@ -9,20 +9,6 @@ use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use synod_node::Origin;
 
-/// Variables that differ between the nodes of a cluster and that the host may set.
-pub(super) const PER_NODE: [&str; 11] = [
-    "DS_HOST",
-    "SYNOD_ADVERTISE_URL",
-    "SYNOD_COLLATERAL",
-    "SYNOD_GATEWAY",
-    "SYNOD_HOST",
-    "SYNOD_HTTP_TOKEN",
-    "SYNOD_INTERFACE",
-    "SYNOD_PEERS",
-    "SYNOD_RPC",
-    "SYNOD_TOKEN",
-    "SYNOD_WEBHOOK",
-];
 /// The Dockerfile sets this variable, unless the compose file does.
 const IMAGE_DATA_DIR: (&str, &str) = ("SYNOD_DATA_DIR", "/data");
 /// The only path of the guest that the container may mount.
@@ -63,6 +49,13 @@ struct Service {
     cap_drop: Vec<String>,
     #[serde(default)]
     security_opt: Vec<String>,
+}
+
+/// Variables that differ between the nodes of a cluster and that the host may set.
+pub(super) fn per_node() -> Vec<String> {
+    let specs = synod_node::config::option_specs().filter(|spec| spec.host_may_set);
+    let names: BTreeSet<_> = specs.flat_map(|spec| spec.variables()).collect();
+    names.into_iter().collect()
 }
 
 /// Returns the variables that the file passes on to the node.
@@ -200,14 +193,14 @@ impl Service {
         }
         let mut open = BTreeSet::new();
         for (name, value) in &self.environment {
-            if passed_on(name, value) && PER_NODE.contains(&name.as_str()) {
+            if passed_on(name, value) && per_node().contains(name) {
                 open.insert(name.clone());
                 continue;
             }
             ensure!(
                 !value.replace("$$", "").contains('$'),
                 "{name} is {value:?}, which the host could set. Write a literal value. Only these may be passed on, under their own name: {}",
-                PER_NODE.join(", ")
+                per_node().join(", ")
             );
             if name == "SYNOD_CONFIG" {
                 synod_node::check_measured(value).context("SYNOD_CONFIG")?;

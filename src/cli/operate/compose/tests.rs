@@ -212,8 +212,8 @@ fn a_misspelt_variable_and_another_data_directory_get_warnings() {
 
 #[test]
 fn the_host_may_set_an_option_under_all_of_its_variables_or_none() {
-    for (option, ..) in synod_node::SOURCES {
-        let names = synod_node::config::variables(option);
+    for spec in synod_node::config::option_specs() {
+        let (option, names) = (&spec.name, spec.variables());
         let may_pass_on = |name: &&String| {
             let line = format!("    environment:\n      {name}: \"${{{name}}}\"\n");
             let (head, _) = TEXT.split_once("    environment:\n").expect("a service");

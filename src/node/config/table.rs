@@ -1,0 +1,229 @@
+//! The table of node options. `--help`, docs/configuration.md, the resolver and `synod compose` all read it.
+
+use super::forms::Form::{self, *};
+
+/// The options under their `--help` headings.
+#[rustfmt::skip]
+pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
+    ("Node", &[
+        option("token", "SYNOD_TOKEN", Integer, "N", "Token id of this node's membership NFT")
+            .required().host_may_set(),
+        option("config", "SYNOD_CONFIG", PathOrContent, "PATH",
+            "TOML file, or TOML text, whose options cannot be overridden"),
+        option("data-dir", "SYNOD_DATA_DIR", Path, "PATH", "Directory for this node's Raft log and wallet salt")
+            .required(),
+        option("log-level", "DS_LOG_LEVEL", Word, "LEVEL", "error, warn, info, debug or trace").default("info"),
+        option("log-format", "SYNOD_LOG_FORMAT", Word, "FORMAT", "text or json")
+            .described_default("text on a terminal, else json"),
+        option("webhook", "SYNOD_WEBHOOK", Text, "URL", "https:// URL that receives alerts")
+            .host_may_set().secret(Secret::UrlPath),
+        option("webhook-ca", "SYNOD_WEBHOOK_CA", PathOrContent, "PATH", "PEM root certificates for the webhook")
+            .described_default("built-in roots"),
+    ]),
+    ("Chain", &[
+        option("contract", "SYNOD_CONTRACT", Hex, "ADDRESS", "Address of the membership contract").required(),
+        option("chain-id", "SYNOD_CHAIN_ID", Integer, "ID", "Chain id that the endpoints must report").default("31337"),
+        option("rpc", "SYNOD_RPC", Urls, "URLS", "JSON-RPC endpoints, at most 8")
+            .default("http://127.0.0.1:8545").host_may_set().secret(Secret::UrlPath),
+        option("rpc-agree", "SYNOD_RPC_AGREE", Integer, "COUNT", "Endpoints that must give the same answer")
+            .described_default("a majority"),
+        option("rpc-hosts", "SYNOD_RPC_HOSTS", Words, "HOSTS", "Hosts that --rpc may name, over https:// only")
+            .described_default("any"),
+        option("rpc-ca", "SYNOD_RPC_CA", PathOrContent, "PATH", "PEM root certificates for the endpoints")
+            .described_default("built-in roots"),
+        option("confirmations", "SYNOD_CONFIRMATIONS", Integer, "BLOCKS",
+            "Blocks before a membership change takes effect").described_default("12 (chain 31337: 0)"),
+        option("stale-after", "SYNOD_STALE_AFTER", Duration, "SECONDS",
+            "Send no transactions while the newest block is older").described_default("300 (chain 31337: never)"),
+        option("gas-budget", "SYNOD_GAS_BUDGET", Text, "ETHER", "Most that transactions may cost per UTC day")
+            .default("0.1"),
+    ]),
+    ("HTTP API", &[
+        option("http-host", "SYNOD_HTTP_HOST", Ip, "IP",
+            "Listen address; on chain 31337, only loopback without --http-token").default("127.0.0.1"),
+        option("http-port", "SYNOD_HTTP_PORT", Integer, "PORT", "Listen port").described_default("8080 + N"),
+        option("http-token", "SYNOD_HTTP_TOKEN", Verbatim, "SECRET",
+            "Bearer token for writes: 32 to 512 characters, or file:PATH").host_may_set().secret(Secret::Value),
+        option("http-keys", "SYNOD_HTTP_KEYS", Words, "ADDRESSES",
+            "Accounts that may sign writes, besides the NFT's owner"),
+        option("http-rate", "SYNOD_HTTP_RATE", Integer, "COUNT",
+            "Requests per second per IP or key; also scales the connection limit").default("500"),
+        option("http-names", "SYNOD_HTTP_NAMES", Words, "HOSTS", "More names to accept in the Host header"),
+        option("http-tls", "SYNOD_HTTP_TLS", Word, "MODE",
+            "self: serve HTTPS with a certificate that is bound to the attestation"),
+        option("http-tls-cert", "SYNOD_HTTP_TLS_CERT", Path, "PATH",
+            "PEM certificate chain for HTTPS; reloaded within a minute"),
+        option("http-tls-key", "SYNOD_HTTP_TLS_KEY", Path, "PATH", "PEM private key of that certificate"),
+        option("advertise-url", "SYNOD_ADVERTISE_URL", Text, "URL", "API URL given to clients")
+            .described_default("from --gateway, --http-host or --host").host_may_set().secret(Secret::UrlPath),
+    ]),
+    ("Peer network", &[
+        option("host", "DS_HOST", Ip, "IP", "IPv4 address at which peers reach this node")
+            .default("127.0.0.1").host_may_set(),
+        option("transport", "SYNOD_TRANSPORT", Word, "MODE", "auto, udp, or link (TLS over TCP only, for gateways)")
+            .default("auto"),
+        option("gateway", "SYNOD_GATEWAY", Words, "DOMAINS",
+            "dstack gateways as DOMAIN[:PORT]; the first serves this node").host_may_set(),
+        option("udp-port", "SYNOD_UDP_PORT", Integer, "PORT", "UDP port for unicast messages")
+            .described_default("base + N"),
+        option("udp-port-base", "DS_UNICAST_PORT_BASE", Integer, "PORT", "Base of the default UDP ports")
+            .default("6000"),
+        option("link-port", "SYNOD_LINK_PORT", Integer, "PORT", "TCP port for TLS links between peers")
+            .described_default("the UDP port"),
+        option("multicast-group", "DS_MULTICAST_GROUP", Ip, "IP", "Group for discovery and heartbeats")
+            .default("224.1.1.1"),
+        option("multicast-port", "DS_MULTICAST_PORT", Integer, "PORT", "Port of that group").default("5007"),
+        option("interface", "SYNOD_INTERFACE", Ip, "IP", "Address of the interface used for multicast")
+            .default("127.0.0.1").host_may_set(),
+        option("peers", "SYNOD_PEERS", Words, "PEERS", "Peers that multicast does not reach, as ID:IP[:PORT]")
+            .host_may_set(),
+        option("nodes", "SYNOD_NODES", Words, "IDS", "Expected token ids; missing ones are reported at startup"),
+    ]),
+    ("Attestation", &[
+        option("dstack-socket", "DSTACK_SOCKET", Path, "PATH", "Socket of the guest agent")
+            .described_default("DSTACK_SIMULATOR_ENDPOINT, then dstack's paths"),
+        option("agent-wait", "SYNOD_AGENT_WAIT", Duration, "SECONDS", "How long to wait for the guest agent")
+            .default("60"),
+        option("policy", "SYNOD_POLICY", Path, "PATH", "Policy file that decides which peers to admit")
+            .described_default("same code, up-to-date hardware"),
+        option("collateral", "SYNOD_COLLATERAL", Collateral, "SOURCE", "PCCS or PCS URL, file, unix:PATH or agent")
+            .described_default("from the evidence (simulator: agent)").host_may_set(),
+    ]),
+    ("Failure detection and elections", &[
+        option("profile", "SYNOD_PROFILE", Word, "NAME",
+            "Timing defaults: lan (sub-second failover), or seed (slow enough to watch)").default("lan"),
+        option("heartbeat-interval", "DS_HEARTBEAT_INTERVAL", Duration, "SECONDS",
+            "Time between heartbeats; the same on all nodes").described_default("0.1 (seed: 2)"),
+        option("heartbeat-timeout", "DS_HEARTBEAT_TIMEOUT", Duration, "SECONDS",
+            "Silence until SUSPECTED; FAILED at twice this").described_default("0.4 (seed: 10)"),
+        option("election-timeout", "DS_ELECTION_TIMEOUT", Duration, "SECONDS",
+            "Wait for a higher id to answer an election").described_default("0.2 (seed: 5)"),
+        option("preempt-after", "SYNOD_PREEMPT_AFTER", Duration, "SECONDS",
+            "Healthy time before a higher id takes over as leader").default("30"),
+        option("no-preempt", "SYNOD_NO_PREEMPT", Boolean, "BOOL",
+            "Keep a healthy leader unless an election is requested").default("false"),
+        option("rollback-tolerance", "SYNOD_ROLLBACK_TOLERANCE", Word, "N|all",
+            "Stale disks that a cold start survives").described_default("1 (single voter, chain 31337: 0)"),
+        option("multicast-retries", "DS_MULTICAST_RETRIES", Integer, "COUNT",
+            "Copies of each JOIN and COORDINATOR message").described_default("3"),
+    ]),
+    ("Trades and the log", &[
+        option("trades", "SYNOD_TRADES", Word, "MODE", "auto accepts offers; ask waits for the owner").default("auto"),
+        option("offer-ttl", "SYNOD_OFFER_TTL", Duration, "SECONDS", "Lifetime of this node's offers, at most 600")
+            .described_default("30"),
+        option("message-retry-count", "DS_MESSAGE_RETRY_COUNT", Integer, "COUNT",
+            "Resends of an open offer before backing off").described_default("5"),
+        option("message-retry-delay", "DS_MESSAGE_RETRY_DELAY", Duration, "SECONDS", "Time between those resends")
+            .described_default("0.3"),
+        option("initial-credits", "DS_INITIAL_CREDITS", Text, "CREDITS",
+            "Each member's first balance; fixed at bootstrap").described_default("100"),
+        option("snapshot-after", "SYNOD_SNAPSHOT_AFTER", Integer, "KIB",
+            "Log growth between snapshots; fixed at bootstrap").described_default("8192"),
+        option("gossip-interval", "DS_GOSSIP_INTERVAL", Duration, "SECONDS", "No effect; accepted for compatibility"),
+    ]),
+    ("Development (chain 31337 only)", &[
+        option("insecure-simulator-root", "SYNOD_INSECURE_SIMULATOR_ROOT", Hex, "SHA256",
+            "Accept quotes under this simulator root, as SIMULATED"),
+        option("insecure-unattested-peers", "SYNOD_INSECURE_UNATTESTED_PEERS", Boolean, "BOOL",
+            "Admit UNATTESTED nodes, for dstack's own simulator").default("false"),
+        option("node-name", "SYNOD_NODE_NAME", Word, "NAME", "Distinguishes nodes that share one guest agent"),
+    ]),
+];
+
+/// Every node option, in the order of `--help`.
+pub fn option_specs() -> impl Iterator<Item = &'static OptionSpec> {
+    OPTION_GROUPS.iter().flat_map(|(_, specs)| *specs)
+}
+
+/// For names that are written in the code, not for user input.
+pub(super) fn spec(name: &str) -> &'static OptionSpec {
+    let found = option_specs().find(|spec| spec.name == name);
+    found.expect("the option is in the table")
+}
+
+/// One row of [`OPTION_GROUPS`].
+#[derive(Clone, Copy)]
+#[non_exhaustive]
+pub struct OptionSpec {
+    /// The flag without its dashes, and the key in a configuration file.
+    pub name: &'static str,
+    /// The placeholder in `--help`.
+    pub value_name: &'static str,
+    /// The description in `--help`.
+    pub help: &'static str,
+    /// The text that is parsed if nothing sets the option. `None` if the option is required.
+    pub default: Option<&'static str>,
+    /// The default as `--help` shows it. It may describe a value that the code chooses. Empty if there is none.
+    pub shown_default: &'static str,
+    /// Whether the host of a CVM may choose the value. Any other option must be measured in the compose file.
+    pub host_may_set: bool,
+    pub(crate) variable: &'static str,
+    pub(super) form: Form,
+    pub(super) secret: Secret,
+}
+
+/// The part of a value that messages and `--print-config` hide.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Secret {
+    Nothing,
+    /// The path and credentials of a URL, which may hold an API key.
+    UrlPath,
+    /// The option is also rejected in a configuration file, which is public.
+    Value,
+}
+
+/// An option that may be left out, must be measured and is not secret.
+const fn option(
+    name: &'static str,
+    variable: &'static str,
+    form: Form,
+    value_name: &'static str,
+    help: &'static str,
+) -> OptionSpec {
+    OptionSpec {
+        name,
+        value_name,
+        help,
+        default: Some(""),
+        shown_default: "",
+        host_may_set: false,
+        variable,
+        form,
+        secret: Secret::Nothing,
+    }
+}
+
+impl OptionSpec {
+    /// The environment variables: `SYNOD_<NAME>`, then the one in the table if that is another one.
+    pub fn variables(&self) -> Vec<String> {
+        let regular = format!("SYNOD_{}", self.name.to_ascii_uppercase().replace('-', "_"));
+        let mut names = vec![regular, self.variable.to_owned()];
+        names.dedup();
+        names
+    }
+
+    const fn required(mut self) -> Self {
+        self.default = None;
+        self
+    }
+
+    const fn default(mut self, text: &'static str) -> Self {
+        self.default = Some(text);
+        self.described_default(text)
+    }
+
+    const fn described_default(mut self, text: &'static str) -> Self {
+        self.shown_default = text;
+        self
+    }
+
+    const fn host_may_set(mut self) -> Self {
+        self.host_may_set = true;
+        self
+    }
+
+    const fn secret(mut self, secret: Secret) -> Self {
+        self.secret = secret;
+        self
+    }
+}
