@@ -188,7 +188,7 @@ pub mod post {
 
 pub mod renewal {
     use super::{attester::Attester, desk::Desk, facts::Board, metrics::Metrics};
-    use crate::identity::renewal::{self, Renewer};
+    use crate::identity::renewal::Renewer;
     pub use crate::identity::renewal::{Effect, Event, Renewal};
     use std::sync::Arc;
 
@@ -211,10 +211,10 @@ pub mod renewal {
             chain: keeper.chain,
             wallet: keeper.wallet,
             notifier: Arc::clone(&keeper.desk.notifier),
-            board: keeper.board,
+            status: keeper.board,
             metrics: keeper.metrics,
         };
-        renewal::keep(renewer, expires_at).await
+        renewer.run(expires_at).await
     }
 }
 

@@ -1,6 +1,8 @@
-//! The data directory: one node, one cluster, one process. What it holds besides the log is the salt of the
-//! wallet's path: any instance of an app can compute any key whose path it can guess, so
-//! the path holds 32 bytes that only this disk knows. Directory lost = new wallet = the owner adopts again.
+//! The data directory. It belongs to one node of one cluster, and one process locks it.
+//!
+//! Besides the log it holds the salt of the wallet's key path. Any instance of an app can derive a key whose path it can
+//! guess, so the path contains 32 bytes that only this disk knows. A node that loses the directory gets a new wallet,
+//! which the owner must adopt again.
 
 mod outbox;
 
@@ -23,46 +25,33 @@ pub struct DataDir {
 
 /// Why the directory cannot be used.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum DataDirError {
-    /// The file system refuses.
+    /// A file operation failed.
     #[error(
         "cannot use data directory {}: {path}: {why}; set --data-dir to a directory that this user can write to",
         dir.display()
     )]
     Io {
-        /// The directory.
         dir: PathBuf,
-        /// What was being opened.
         path: String,
-        /// What the system said.
         why: io::Error,
     },
-    /// Nothing can be written. Each start costs a registration, and this one would lead to no log.
+    /// The disk is full. This is checked first, because each start pays for a registration.
     #[error("cannot write to data directory {}: {why}; free at least {SPARE_LEN} bytes of disk space", dir.display())]
-    Full {
-        /// The directory.
-        dir: PathBuf,
-        /// What the system said.
-        why: io::Error,
-    },
-    /// Somebody else has it open.
+    Full { dir: PathBuf, why: io::Error },
+    /// Another process holds the lock.
     #[error(
         "data directory {} is in use by another process; stop that process, or use another --data-dir",
         dir.display()
     )]
-    Locked {
-        /// The directory.
-        dir: PathBuf,
-    },
-    /// Made for another node.
+    Locked { dir: PathBuf },
+    /// It belongs to another node, or has a file that this version cannot read.
     #[error("data directory {} does not belong to this node: expected {expected}, found {found}; use another \
         --data-dir", dir.display())]
     Foreign {
-        /// The directory.
         dir: PathBuf,
-        /// Us.
         expected: String,
-        /// What its marker says.
         found: String,
     },
 }
@@ -78,50 +67,43 @@ const SPENT: &str = "spent.json";
 const FOUNDING: &str = "founding";
 const REFILLING: &str = "refilling";
 const SPARE: &str = "spare";
-/// So much has to fit onto the disk at a start.
+/// Free space that a start needs, in bytes.
 const SPARE_LEN: usize = 1 << 20;
-/// A thousand wishes and more.
+/// Enough for more than a thousand trade requests.
 const OUTBOX_LEN_MAX: u64 = 1 << 20;
 /// The control socket's name in the data directory.
 pub const CONTROL: &str = "control.sock";
 const MARKER_LEN_MAX: u64 = 512;
-/// With the transactions that may still be mined.
+/// Includes the transactions that may still be mined.
 const SPENT_LEN_MAX: u64 = 32_768;
 
 impl DataDir {
-    /// Open, or make, and lock.
+    /// Opens or creates the directory, and locks it.
     pub fn open(dir: &Path, cluster: ClusterId, token: Token) -> Result<Self, DataDirError> {
-        let fail = |path: &str| {
-            let (dir, path) = (dir.to_owned(), path.to_owned());
-            move |why| DataDirError::Io { dir, path, why }
-        };
+        let fail = |name| move |why| io_error(dir, name, why);
         std::fs::create_dir_all(dir).map_err(fail("."))?;
         std::fs::set_permissions(dir, Permissions::from_mode(0o700)).map_err(fail("."))?;
-        let lock = private(OpenOptions::new().write(true).create(true).truncate(false))
-            .open(dir.join(LOCK))
-            .map_err(fail(LOCK))?;
-        flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|_| {
-            DataDirError::Locked {
-                dir: dir.to_owned(),
-            }
-        })?;
+        let lock = private().create(true).open(dir.join(LOCK));
+        let lock = lock.map_err(fail(LOCK))?;
+        if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
+            return Err(DataDirError::Locked { dir: dir.into() });
+        }
         let disk = Self {
             dir: dir.to_owned(),
             _lock: lock,
         };
-        disk.mark(cluster, token)?;
-        disk.has_room()?;
+        if !is_marked(dir, cluster, token)? {
+            disk.write(MARKER, marker(cluster, token).as_bytes())?;
+        }
+        check_space(
+            dir,
+            &dir.join(format!("{SPARE}.new")),
+            private().create(true).truncate(true),
+        )?;
         Ok(disk)
     }
 
-    fn has_room(&self) -> Result<(), DataDirError> {
-        let written = self.beside(SPARE, &vec![0; SPARE_LEN]).map(drop);
-        let removed = std::fs::remove_file(self.dir.join(format!("{SPARE}.new")));
-        let done = written.and(removed);
-        done.map_err(|why| full_or(self.io(SPARE, why)))
-    }
-
-    /// Where the log lives.
+    /// The directory of the replicated log.
     pub fn log_dir(&self) -> PathBuf {
         self.dir.join("log")
     }
@@ -129,13 +111,9 @@ impl DataDir {
     /// 32 random bytes, made at first use.
     pub fn wallet_salt(&self) -> Result<[u8; 32], DataDirError> {
         if let Some(bytes) = self.read(SALT, 33)? {
-            return bytes
-                .try_into()
-                .map_err(|found: Vec<u8>| DataDirError::Foreign {
-                    dir: self.dir.clone(),
-                    expected: format!("{SALT} of 32 bytes"),
-                    found: format!("{SALT} of {} bytes", found.len()),
-                });
+            let found = format!("{SALT} of {} bytes", bytes.len());
+            let foreign = |_| foreign(&self.dir, format!("{SALT} of 32 bytes"), found);
+            return bytes.try_into().map_err(foreign);
         }
         let mut salt = [0; 32];
         OsRng.fill_bytes(&mut salt);
@@ -143,70 +121,66 @@ impl DataDir {
         Ok(salt)
     }
 
-    /// The last entry of which people have been told.
+    /// The index of the last log entry that was reported to the user.
     pub fn told(&self) -> Option<u64> {
         let text = std::fs::read_to_string(self.dir.join(TOLD)).ok()?;
         text.trim().parse().ok()
     }
 
-    /// From now on [`Self::told`] is this, if the machine keeps its power: whoever hears something twice has lost nothing.
+    /// Sets [`Self::told`] without a sync. A power failure only causes repeated notifications.
     pub fn keep_told(&self, index: u64) {
         let (path, text) = (self.dir.join(TOLD), index.to_string());
-        // In its place, which no disk writes in halves: a file that takes the place of another one makes the file system write it out at once, and a trade waits.
+        // Overwrite in place, which is atomic for one sector. A rename would force a flush and delay trades.
         let in_place = || -> io::Result<()> {
             let file = OpenOptions::new().write(true).open(&path)?;
-            // digits of a longer number would stay
+            // Digits of a longer number would remain.
             match file.metadata()?.len() <= text.len() as u64 {
                 true => file.write_all_at(text.as_bytes(), 0),
                 false => Err(io::ErrorKind::InvalidData.into()),
             }
         };
-        let anew = |_| -> io::Result<()> {
-            let (_, beside) = self.beside(TOLD, text.as_bytes())?;
-            std::fs::rename(beside, &path)
-        };
-        if let Err(why) = in_place().or_else(anew) {
+        if let Err(why) = in_place().or_else(|_| self.write_unsynced(TOLD, text.as_bytes())) {
             tracing::debug!("cannot write {TOLD}: {why}");
         }
     }
 
-    /// The owner's signature under our adoption, if he signed instead of sending.
+    /// The owner's signature of this node's adoption, unless it was adopted by a transaction.
     pub fn adoption(&self) -> Result<Option<Vec<u8>>, DataDirError> {
         self.read(ADOPTION, ADOPTION_LEN_MAX)
     }
 
-    /// See [`Self::adoption`].
+    /// Durably sets [`Self::adoption`].
     pub fn keep_adoption(&self, signature: &[u8]) -> Result<(), DataDirError> {
         self.write(ADOPTION, signature)
     }
 
-    /// This node is here before the first election: until [`Self::end_founding`] an empty log means that there never was one.
+    /// Marks a node that registered before the first election, whose empty log is therefore not a lost one.
     pub fn begin_founding(&self) -> Result<(), DataDirError> {
         self.write(FOUNDING, b"no log was ever here\n")
     }
 
-    /// See [`Self::begin_founding`].
+    /// Whether the mark of [`Self::begin_founding`] is set.
     pub fn is_founding(&self) -> bool {
         self.dir.join(FOUNDING).exists()
     }
 
-    /// The log has its first entry.
+    /// Clears that mark when the log has its first entry.
     pub fn end_founding(&self) -> Result<(), DataDirError> {
         let ended = std::fs::remove_file(self.dir.join(FOUNDING));
         ended.map_err(|why| self.io(FOUNDING, why))
     }
 
-    /// This disk has lost the log that it held: until it is up to date again it is worth nothing to those who vote by disks.
+    /// Marks a disk that lost its log. It does not count in a cold start until it has caught up.
     pub fn begin_refilling(&self) -> Result<(), DataDirError> {
         self.write(REFILLING, b"the log was lost, and is not whole again\n")
     }
 
-    /// See [`Self::begin_refilling`].
+    /// Whether the mark of [`Self::begin_refilling`] is set.
     pub fn is_refilling(&self) -> bool {
         self.dir.join(REFILLING).exists()
     }
 
-    /// Everything is here again.
+    /// Clears that mark, if it is set.
     pub fn end_refilling(&self) -> Result<(), DataDirError> {
         match std::fs::remove_file(self.dir.join(REFILLING)) {
             Err(why) if why.kind() != io::ErrorKind::NotFound => Err(self.io(REFILLING, why)),
@@ -214,31 +188,23 @@ impl DataDir {
         }
     }
 
-    /// What was spent on gas, and on which day; nothing at first, and nothing that could not be read: a new day would forget it too.
+    /// Gas spending of the last recorded day. An unreadable file counts as none, as on a new day.
     pub fn spent(&self) -> Spent {
         let read = self.read(SPENT, SPENT_LEN_MAX).ok().flatten();
         read.and_then(|bytes| serde_json::from_slice(&bytes).ok())
             .unwrap_or_default()
     }
 
-    /// See [`Self::spent`]. Not synced, since elections would wait for it: only a machine that loses its power forgets it.
+    /// Sets [`Self::spent`] without a sync, which would delay elections. Only a power failure loses it.
     pub fn keep_spent(&self, spent: Spent) -> Result<(), DataDirError> {
         let bytes = serde_json::to_vec(&spent).map_err(|why| self.io(SPENT, why.into()))?;
-        self.beside(SPENT, &bytes)
-            .and_then(|(_, beside)| std::fs::rename(beside, self.dir.join(SPENT)))
-            .map_err(|why| self.io(SPENT, why))
+        let written = self.write_unsynced(SPENT, &bytes);
+        written.map_err(|why| self.io(SPENT, why))
     }
 
-    /// Where the prompt meets the node.
+    /// The path of the control socket.
     pub fn control_socket(&self) -> PathBuf {
         self.dir.join(CONTROL)
-    }
-
-    fn mark(&self, cluster: ClusterId, token: Token) -> Result<(), DataDirError> {
-        match marked(&self.dir, cluster, token)? {
-            true => Ok(()),
-            false => self.write(MARKER, marker(cluster, token).as_bytes()),
-        }
     }
 
     fn read(&self, name: &str, len_max: u64) -> Result<Option<Vec<u8>>, DataDirError> {
@@ -249,25 +215,29 @@ impl DataDir {
         self.put(name, bytes).map(drop)
     }
 
-    /// Whole or not at all: written beside, synced, renamed, directory synced. The file, to go on in it.
+    /// Replaces a file atomically and durably, and returns it for further writes.
     fn put(&self, name: &str, bytes: &[u8]) -> Result<File, DataDirError> {
         let put = || -> io::Result<File> {
-            let (file, beside) = self.beside(name, bytes)?;
+            let (file, temporary) = self.write_temporary(name, bytes)?;
             file.sync_all()?;
-            std::fs::rename(&beside, self.dir.join(name))?;
+            std::fs::rename(&temporary, self.dir.join(name))?;
             File::open(&self.dir)?.sync_all()?;
             Ok(file)
         };
         put().map_err(|why| self.io(name, why))
     }
 
-    /// Written, but neither synced nor in its place.
-    fn beside(&self, name: &str, bytes: &[u8]) -> io::Result<(File, PathBuf)> {
-        let beside = self.dir.join(format!("{name}.new"));
-        let mut options = OpenOptions::new();
-        let mut file = private(options.write(true).create(true).truncate(true)).open(&beside)?;
+    fn write_unsynced(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        let (_, temporary) = self.write_temporary(name, bytes)?;
+        std::fs::rename(temporary, self.dir.join(name))
+    }
+
+    /// Writes the temporary file for `name`, without a sync.
+    fn write_temporary(&self, name: &str, bytes: &[u8]) -> io::Result<(File, PathBuf)> {
+        let temporary = self.dir.join(format!("{name}.new"));
+        let mut file = private().create(true).truncate(true).open(&temporary)?;
         file.write_all(bytes)?;
-        Ok((file, beside))
+        Ok((file, temporary))
     }
 
     fn io(&self, name: &str, why: io::Error) -> DataDirError {
@@ -275,35 +245,36 @@ impl DataDir {
     }
 }
 
-/// What [`DataDir::open`] would refuse, for whoever only looks: nothing is locked, marked or left behind. A directory that is not there yet is
-/// judged by the one in which it would be made. Writes and removes as much as a start does.
+/// Runs the checks of [`DataDir::open`] without locking or leaving anything behind. If the directory does not exist,
+/// free space is tested in its nearest ancestor.
 pub fn examine(dir: &Path, cluster: ClusterId, token: Token) -> Result<(), DataDirError> {
-    marked(dir, cluster, token)?;
+    is_marked(dir, cluster, token)?;
     let there = dir.ancestors().find(|dir| dir.is_dir());
     let there = there.unwrap_or(Path::new("."));
     let spare = there.join(format!(".synod-{SPARE}-{}", std::process::id()));
-    let mut options = OpenOptions::new();
-    let written = private(options.write(true).create_new(true))
-        .open(&spare)
-        .and_then(|mut file| file.write_all(&vec![0; SPARE_LEN]));
-    // what could not be made cannot be removed
-    let removed = std::fs::remove_file(&spare);
-    written
-        .and(removed)
-        .map_err(|why| full_or(io_error(dir, SPARE, why)))
+    check_space(dir, &spare, private().create_new(true))
 }
 
-/// Does this directory belong to this node already? Another node's is an error.
-fn marked(dir: &Path, cluster: ClusterId, token: Token) -> Result<bool, DataDirError> {
+/// Writes and removes [`SPARE_LEN`] bytes.
+fn check_space(dir: &Path, spare: &Path, options: &OpenOptions) -> Result<(), DataDirError> {
+    let file = options.open(spare);
+    let written = file.and_then(|mut file| file.write_all(&vec![0; SPARE_LEN]));
+    match written.and(std::fs::remove_file(spare)) {
+        Err(why) if is_full(&why) => Err(DataDirError::Full {
+            dir: dir.into(),
+            why,
+        }),
+        result => result.map_err(|why| io_error(dir, SPARE, why)),
+    }
+}
+
+/// Whether the directory is marked as this node's. Another node's marker is an error.
+fn is_marked(dir: &Path, cluster: ClusterId, token: Token) -> Result<bool, DataDirError> {
     let expected = marker(cluster, token);
     match read(dir, MARKER, MARKER_LEN_MAX)? {
         None => Ok(false),
         Some(found) if found == expected.as_bytes() => Ok(true),
-        Some(found) => Err(DataDirError::Foreign {
-            dir: dir.to_owned(),
-            expected,
-            found: String::from_utf8_lossy(&found).into_owned(),
-        }),
+        Some(found) => Err(foreign(dir, expected, String::from_utf8_lossy(&found))),
     }
 }
 
@@ -313,35 +284,28 @@ fn marker(cluster: ClusterId, token: Token) -> String {
 
 fn read(dir: &Path, name: &str, len_max: u64) -> Result<Option<Vec<u8>>, DataDirError> {
     let mut bytes = Vec::new();
-    match File::open(dir.join(name)) {
-        Err(why) if why.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(why) => return Err(io_error(dir, name, why)),
-        Ok(file) => file
-            .take(len_max)
-            .read_to_end(&mut bytes)
-            .map_err(|why| io_error(dir, name, why))?,
-    };
-    Ok(Some(bytes))
-}
-
-fn io_error(dir: &Path, name: &str, why: io::Error) -> DataDirError {
-    DataDirError::Io {
-        dir: dir.to_owned(),
-        path: name.to_owned(),
-        why,
+    match File::open(dir.join(name)).and_then(|file| file.take(len_max).read_to_end(&mut bytes)) {
+        Ok(_) => Ok(Some(bytes)),
+        Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(why) => Err(io_error(dir, name, why)),
     }
 }
 
-/// A disk without room has an error of its own.
-fn full_or(why: DataDirError) -> DataDirError {
-    match why {
-        DataDirError::Io { dir, why, .. } if is_full(&why) => DataDirError::Full { dir, why },
-        other => other,
+fn io_error(dir: &Path, name: &str, why: io::Error) -> DataDirError {
+    let (dir, path) = (dir.to_owned(), name.to_owned());
+    DataDirError::Io { dir, path, why }
+}
+
+fn foreign(dir: &Path, expected: String, found: impl ToString) -> DataDirError {
+    DataDirError::Foreign {
+        dir: dir.to_owned(),
+        expected,
+        found: found.to_string(),
     }
 }
 
 impl DataDirError {
-    /// It goes on when somebody makes room.
+    /// Whether freeing disk space would help.
     pub fn is_full(&self) -> bool {
         match self {
             Self::Io { why, .. } => is_full(why),
@@ -356,8 +320,9 @@ fn is_full(why: &io::Error) -> bool {
     [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded].contains(&kind)
 }
 
-fn private(options: &mut OpenOptions) -> &mut OpenOptions {
-    options.mode(0o600)
+/// Options to write a file that only this user can read.
+fn private() -> OpenOptions {
+    OpenOptions::new().write(true).mode(0o600).clone()
 }
 
 #[cfg(test)]

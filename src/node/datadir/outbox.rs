@@ -1,11 +1,11 @@
-//! The durable outbox: this node's wishes to trade that the log has not decided. A file of JSON: a list, then a line for each change of it. The file has its
-//! length from the beginning, so a line costs one flush of the disk and changes nothing else there; when it is full a new one takes its place.
+//! The durable outbox: this node's trade requests that the log has not decided yet.
 //!
-//! A line outlives the process at once, and the machine's power when it is synced, which somebody does beside the driver: one sync for all lines so far. People
-//! are told of an offer after that, or when the log has decided it. What a power failure left of later lines ends with the first that is not whole: the rest of
-//! the file is zeros, which no JSON has.
+//! The file is a JSON list, then one line for each change. It is preallocated, so a line costs one flush and changes no
+//! metadata. A full file is replaced. A background task syncs many lines at once, and an offer is reported to the user
+//! only after that, or once the log has decided it. After a power failure, reading stops at the first incomplete line:
+//! the rest of the file is zeros, which are not valid JSON.
 
-use super::{DataDir, DataDirError, OUTBOX, OUTBOX_LEN_MAX};
+use super::{DataDir, DataDirError, OUTBOX, OUTBOX_LEN_MAX, foreign};
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
@@ -14,103 +14,98 @@ use std::sync::Arc;
 use synod_ledger::{Intent, News};
 use synod_wire::TradeId;
 
-/// Bytes of a new file: a thousand trades one after the other.
+/// Enough for about a thousand trades.
 const FILE_LEN: usize = 512 << 10;
-/// News that wait for the disk. Whoever waits for one more hears that nobody knows.
-const UNTOLD_MAX: usize = 4_096;
+/// Notifications that may wait for a sync. Further ones are dropped, and their clients see an unknown outcome.
+const HELD_MAX: usize = 4_096;
 
-/// See the head of this file.
+/// Each write of the list of requests gets the next version number.
 pub struct Outbox {
     disk: Arc<DataDir>,
-    /// The file, and where its next line begins; none = the next list makes a new one.
+    /// The file and the offset of its next line. `None` makes the next write create a new file.
     file: Option<(Arc<File>, usize)>,
-    /// What the file says.
-    said: Vec<Intent>,
-    /// Lists so far.
+    intents: Vec<Intent>,
+    /// The latest version.
     written: u64,
-    /// The newest list with something that was not in the one before: what only leaves the outbox is in the log.
+    /// The latest version that added a request. Removals need no sync, because the log has them.
     awaited: u64,
-    /// Up to this list the disk has all.
+    /// The latest version that is known to be on disk.
     synced: u64,
-    /// The list with which the file began.
+    /// The first version in the current file.
     since: u64,
-    /// With the list that each waits for, in this order.
-    untold: VecDeque<(u64, News)>,
+    /// Notifications in order, each with the version that it waits for.
+    held: VecDeque<(u64, News)>,
 }
 
-/// Lines that the disk may not have yet.
+/// Lines that may not be on disk yet.
 pub struct Unsynced {
     file: Arc<File>,
-    /// The newest list among them.
+    /// Their latest version.
     pub upto: u64,
 }
 
 impl Unsynced {
-    /// Blocks until the disk has them.
+    /// Blocks until they are on disk.
     pub fn sync(&self) -> io::Result<()> {
         self.file.sync_data()
     }
 }
 
 impl Outbox {
-    /// Of this data directory. Nothing is written before the first list.
+    /// Writes nothing yet.
     pub fn new(disk: Arc<DataDir>) -> Self {
         Self {
             disk,
             file: None,
-            said: Vec::new(),
+            intents: Vec::new(),
             written: 0,
             awaited: 0,
             synced: 0,
             since: 0,
-            untold: VecDeque::new(),
+            held: VecDeque::new(),
         }
     }
 
-    /// What an earlier boot left. Empty at first.
+    /// The requests that an earlier process left.
     pub fn read(&self) -> Result<Vec<Intent>, DataDirError> {
         let Some(bytes) = self.disk.read(OUTBOX, OUTBOX_LEN_MAX)? else {
             return Ok(Vec::new());
         };
-        // whoever wrote them may have died before the disk had them, and people may hear of them from now on
+        // That process may have died before its sync, and they can be reported from now on.
         let synced = File::open(self.disk.dir.join(OUTBOX)).and_then(|file| file.sync_data());
         synced.map_err(|why| self.disk.io(OUTBOX, why))?;
-        parse(&bytes).map_err(|why| DataDirError::Foreign {
-            dir: self.disk.dir.clone(),
-            expected: format!("{OUTBOX} in this version's format"),
-            found: why.to_string(),
-        })
+        let expected = format!("{OUTBOX} in this version's format");
+        parse(&bytes).map_err(|why| foreign(&self.disk.dir, expected, why))
     }
 
-    /// What it says now.
+    /// The current requests.
     pub fn said(&self) -> &[Intent] {
-        &self.said
+        &self.intents
     }
 
-    /// From now on the outbox says exactly this, whatever happens to this machine: a new file, which waits for the disk three times.
+    /// Durably replaces the requests with a new file, which takes three flushes.
     pub fn keep(&mut self, intents: &[Intent]) -> Result<(), DataDirError> {
-        // until all has gone well
-        self.doubt();
+        self.invalidate();
         let mut bytes = self.encode(&intents)?;
         let end = bytes.len();
         bytes.resize(end.max(FILE_LEN), 0);
         let file = tokio::task::block_in_place(|| self.disk.put(OUTBOX, &bytes))?;
         self.file = Some((Arc::new(file), end));
-        self.said = intents.to_vec();
+        self.intents = intents.to_vec();
         (self.since, self.synced) = (self.written, self.written);
         Ok(())
     }
 
-    /// Nobody knows what the disk has: the next list makes a new file, and people wait for it.
-    fn doubt(&mut self) {
+    /// The content on disk is unknown, so the next write creates a new file and notifications wait for it.
+    fn invalidate(&mut self) {
         self.file = None;
         self.written += 1;
         self.awaited = self.written;
     }
 
-    /// From now on the outbox says exactly this, whatever happens to this process; [`Self::unsynced`] says what is left to do.
+    /// Replaces the requests. They survive a crash at once, and a power failure after [`Unsynced::sync`].
     pub fn note(&mut self, intents: &[Intent]) -> Result<(), DataDirError> {
-        let (gone, new) = change(&self.said, intents);
+        let (gone, new) = change(&self.intents, intents);
         if self.file.is_some() && gone.is_empty() && new.is_empty() {
             return Ok(());
         }
@@ -123,7 +118,7 @@ impl Outbox {
             return self.keep(intents);
         }
         if let Err(why) = file.write_all_at(&line, start as u64) {
-            self.doubt();
+            self.invalidate();
             return Err(self.disk.io(OUTBOX, why));
         }
         self.file = Some((file, end));
@@ -131,16 +126,16 @@ impl Outbox {
         if !new.is_empty() {
             self.awaited = self.written;
         }
-        self.said = intents.to_vec();
+        self.intents = intents.to_vec();
         Ok(())
     }
 
-    /// Is there news that people hear when the disk has what it is about?
+    /// Whether any notification waits for a sync.
     pub fn is_awaited(&self) -> bool {
-        !self.untold.is_empty()
+        !self.held.is_empty()
     }
 
-    /// Wishes that the disk may not have yet; none = it has all.
+    /// `None` if every request is on disk.
     pub fn unsynced(&self) -> Option<Unsynced> {
         let (file, _) = self.file.as_ref()?;
         (self.synced < self.awaited).then(|| Unsynced {
@@ -149,58 +144,50 @@ impl Outbox {
         })
     }
 
-    /// Upon the end of [`Unsynced::sync`]. After an error nobody knows what the disk has of this file: [`Self::said`] has to be kept anew.
+    /// Takes the result of [`Unsynced::sync`]. After an error, [`Self::said`] must be written again.
     pub fn synced(&mut self, upto: u64, done: io::Result<()>) -> Result<(), DataDirError> {
         match done {
-            // the system names an error once: whoever syncs this file after that hears that all is well
+            // The kernel reports a write error once, so a later successful sync proves nothing.
             Ok(()) if self.file.is_none() => {}
             Ok(()) => self.synced = self.synced.max(upto),
-            // a newer file has them; a later sync of this one proves nothing, see above
+            // A newer file has these lines.
             Err(_) if upto < self.since => {}
             Err(why) => {
-                self.doubt();
+                self.invalidate();
                 return Err(self.disk.io(OUTBOX, why));
             }
         }
         Ok(())
     }
 
-    /// News that people may hear now; what says that an offer has left is held until the disk has its wish.
+    /// Returns the notification, unless it reports an offer whose request is not on disk yet.
     pub fn hold(&mut self, news: News) -> Option<News> {
         let tells = matches!(news, News::Offered { .. } | News::AskedBefore { .. });
         if !tells || self.synced >= self.awaited {
             return Some(news);
         }
-        if self.untold.len() < UNTOLD_MAX {
-            self.untold.push_back((self.awaited, news));
+        if self.held.len() < HELD_MAX {
+            self.held.push_back((self.awaited, news));
         }
         None
     }
 
-    /// The next of those that were held and need not be any more.
+    /// The next held notification whose request is on disk now.
     pub fn next_told(&mut self) -> Option<News> {
-        let (awaited, _) = self.untold.front()?;
+        let (awaited, _) = self.held.front()?;
         if *awaited > self.synced {
             return None;
         }
-        self.untold.pop_front().map(|(_, news)| news)
+        self.held.pop_front().map(|(_, news)| news)
     }
 
-    /// The log has decided this trade, and remembers it better than any disk: what was held about it.
+    /// Releases the held notifications about a trade that the log has decided.
     pub fn decided(&mut self, id: &TradeId) -> Vec<News> {
-        let mut told = Vec::new();
-        for (awaited, news) in std::mem::take(&mut self.untold) {
-            let about = match &news {
-                News::Offered { offer, .. } | News::AskedBefore { offer, .. } => Some(offer.id),
-                _ => None,
-            };
-            if about == Some(*id) {
-                told.push(news);
-            } else {
-                self.untold.push_back((awaited, news));
-            }
-        }
-        told
+        let (about, others) = std::mem::take(&mut self.held).into_iter().partition(|(_, news)| {
+            matches!(news, News::Offered { offer, .. } | News::AskedBefore { offer, .. } if offer.id == *id)
+        });
+        self.held = others;
+        about.into_iter().map(|(_, news)| news).collect()
     }
 
     fn encode(&self, line: &impl serde::Serialize) -> Result<Vec<u8>, DataDirError> {
@@ -210,7 +197,7 @@ impl Outbox {
     }
 }
 
-/// What makes the list after of the list before: places that go, and what follows behind those that stay.
+/// The difference between two lists: the positions to remove, and the requests to append.
 fn change<'a>(before: &[Intent], after: &'a [Intent]) -> (Vec<usize>, &'a [Intent]) {
     let (mut gone, mut rest) = (Vec::new(), after);
     for (place, intent) in before.iter().enumerate() {
@@ -224,7 +211,7 @@ fn change<'a>(before: &[Intent], after: &'a [Intent]) -> (Vec<usize>, &'a [Inten
 
 fn parse(bytes: &[u8]) -> Result<Vec<Intent>, serde_json::Error> {
     let mut lines = bytes.split(|byte| *byte == b'\n');
-    // alone, and without an end, in a file of an earlier version
+    // An earlier version wrote only this list, without a line break.
     let mut intents: Vec<Intent> = serde_json::from_slice(lines.next().unwrap_or_default())?;
     for line in lines {
         let Ok((gone, new)) = serde_json::from_slice::<(Vec<usize>, Vec<Intent>)>(line) else {

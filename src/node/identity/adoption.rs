@@ -1,5 +1,5 @@
-//! The owner's signature under the adoption of this wallet and instance. It came over HTTP, counts as long as the token's adoption number is the
-//! one that was signed, and is kept on disk: every boot registers with it.
+//! The owner's signature that adopts this node's wallet and instance. It arrives over HTTP, is stored on disk, and is
+//! valid until the token's adoption number changes.
 
 use crate::datadir::{DataDir, DataDirError};
 pub use crate::observe::status::Asked;
@@ -13,8 +13,8 @@ impl Asked {
         domain.adoption_digest(self.token, self.wallet, self.instance_id, self.number)
     }
 
-    /// What the owner's own key signed, as the contract reads it: hardware wallets end a signature with 0 or 1, the contract wants 27 or 28. None: that
-    /// key did not sign this, and if the owner is a contract only the chain knows.
+    /// The signature in the contract's form, if the owner's key made it. Hardware wallets end a signature with 0 or 1,
+    /// and the contract wants 27 or 28.
     pub(crate) fn by_key(&self, domain: &Domain, signature: &[u8]) -> Option<Vec<u8>> {
         let signed = signer(&self.digest(domain), signature) == Some(self.owner);
         let (last, rest) = signature.split_last().filter(|_| signed)?;
@@ -23,20 +23,20 @@ impl Asked {
     }
 }
 
-/// See the head of this file.
+/// The stored signature, if there is one.
 pub struct Adoption {
     disk: Arc<DataDir>,
     signature: Mutex<Option<Vec<u8>>>,
 }
 
 impl Adoption {
-    /// What the disk has.
+    /// Loads it from the data directory.
     pub fn open(disk: Arc<DataDir>) -> Result<Self, DataDirError> {
         let signature = Mutex::new(disk.adoption()?);
         Ok(Self { disk, signature })
     }
 
-    /// The signature, if it is the owner's under exactly this.
+    /// The stored signature, if it is the owner's and covers exactly `asked`.
     pub async fn signature(
         &self,
         chain: &Chain,
@@ -52,7 +52,7 @@ impl Adoption {
         Ok(signed.then_some(signature))
     }
 
-    /// From now on it is this one, whatever happens to the process.
+    /// Durably replaces the signature.
     pub fn keep(&self, signature: Vec<u8>) -> Result<(), DataDirError> {
         self.disk.keep_adoption(&signature)?;
         *self.lock() = Some(signature);
@@ -66,7 +66,7 @@ impl Adoption {
     }
 }
 
-/// By the owner's key, or by a contract that owns the token (EIP-1271).
+/// Whether the owner signed, with a key or as a contract (EIP-1271).
 pub async fn signed(chain: &Chain, asked: &Asked, signature: &[u8]) -> Result<bool, ChainError> {
     let digest = asked.digest(&chain.domain());
     chain.signed_by(asked.owner, digest, signature).await

@@ -1,12 +1,11 @@
-//! A registration ends; before it does, a new quote over a recent block keeps session, incarnation, seat and office.
+//! Decides when to renew the registration. A renewal keeps the session, the incarnation and any leadership.
 //!
-//! Rule: upon a third of the lifetime, renew; upon a failure, again after a growing, bounded pause; upon half of the
-//! lifetime and each halving of what is left, say when this node loses its vote and why; upon the end, say that it has.
-//! [`Renewal`] is told what time it is and what happened, and answers what to do; `renewal/keep.rs` does it.
+//! It starts after a third of the lifetime and is retried with backoff. A warning follows at half of the lifetime and at
+//! each further halving. [`Renewal`] does no I/O; `Renewer` carries out its effects.
 
-mod keep;
+mod renewer;
 
-pub use keep::{Renewer, keep};
+pub(crate) use renewer::Renewer;
 
 use crate::observe::messages::time_of_day;
 use std::collections::VecDeque;
@@ -28,14 +27,14 @@ pub enum Event {
         /// Unix seconds.
         until: u64,
     },
-    /// The renewal that was asked for did not come about.
+    /// The renewal failed.
     Failed {
-        /// Expected, found, from whom, remedy.
+        /// The cause and its remedy.
         why: String,
     },
     /// The contract says that this registration has ended: only a new boot helps.
     Ended {
-        /// In its words.
+        /// The contract's reason.
         why: String,
     },
 }
@@ -61,13 +60,13 @@ pub struct Renewal {
     since: u64,
     until: u64,
     /// A renewal is under way.
-    asked: bool,
+    in_flight: bool,
     next_try: u64,
     pause_s: u64,
-    /// Warnings said.
+    /// Warnings issued so far.
     warned: u32,
     expired: bool,
-    /// Of the last failure.
+    /// The cause of the last failure.
     why: Option<String>,
     effects: VecDeque<Effect>,
 }
@@ -75,19 +74,17 @@ pub struct Renewal {
 impl Renewal {
     /// Registered at `now`, until then; unix seconds.
     pub fn new(now: u64, until: u64) -> Self {
-        let mut renewal = Self {
+        Self {
             since: now,
             until,
-            asked: false,
-            next_try: 0,
+            in_flight: false,
+            next_try: now.saturating_add(until.saturating_sub(now) / 3),
             pause_s: PAUSE_MIN_S,
             warned: 0,
             expired: false,
             why: None,
             effects: VecDeque::new(),
-        };
-        renewal.begin(now, until);
-        renewal
+        }
     }
 
     /// The end of the registration, unix seconds.
@@ -101,21 +98,21 @@ impl Renewal {
             Event::Tick => {}
             Event::Renewed { until } => self.renewed(now, until),
             Event::Failed { why } => {
-                self.asked = false;
+                self.in_flight = false;
                 self.why = Some(why);
                 self.next_try = now.saturating_add(self.pause_s);
                 let longest = PAUSE_MAX_S.min(self.lifetime() / 20).max(PAUSE_MIN_S);
                 self.pause_s = self.pause_s.saturating_mul(2).min(longest);
             }
             Event::Ended { why } => {
-                self.asked = false;
+                self.in_flight = false;
                 self.next_try = u64::MAX;
                 self.effects.push_back(Effect::BootAnew(why));
             }
         }
         self.warn(now);
-        if !self.asked && now >= self.next_try {
-            self.asked = true;
+        if !self.in_flight && now >= self.next_try {
+            self.in_flight = true;
             self.effects.push_back(Effect::Renew);
         }
     }
@@ -125,17 +122,6 @@ impl Renewal {
         self.effects.pop_front()
     }
 
-    fn begin(&mut self, now: u64, until: u64) {
-        self.since = now;
-        self.until = until;
-        self.asked = false;
-        self.next_try = now.saturating_add(self.lifetime() / 3);
-        self.pause_s = PAUSE_MIN_S;
-        self.warned = 0;
-        self.expired = false;
-        self.why = None;
-    }
-
     fn renewed(&mut self, now: u64, until: u64) {
         if self.warned > 0 || self.expired {
             self.effects.push_back(Effect::Recovered(format!(
@@ -143,14 +129,18 @@ impl Renewal {
                 moment(until)
             )));
         }
-        self.begin(now, until);
+        let effects = std::mem::take(&mut self.effects);
+        *self = Self {
+            effects,
+            ..Self::new(now, until)
+        };
     }
 
     fn lifetime(&self) -> u64 {
         self.until.saturating_sub(self.since)
     }
 
-    /// The newest of what is due; who slept through three warnings hears one.
+    /// Issues only the latest warning that is due.
     fn warn(&mut self, now: u64) {
         if self.expired || self.until == 0 {
             return;
@@ -186,6 +176,6 @@ fn moment(unix_s: u64) -> String {
 }
 
 #[cfg(test)]
-mod story;
+mod chain_tests;
 #[cfg(test)]
 mod tests;

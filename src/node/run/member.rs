@@ -17,7 +17,6 @@ use crate::driver::watchdog;
 use crate::driver::{Driver, Ended, Sources};
 use crate::http::backend::NodeBackend;
 use crate::identity::boot::{BootError, Identity, Membership};
-use crate::identity::renewal;
 use crate::identity::renewal::Renewer;
 use crate::identity::tcb;
 use crate::observe::metrics::Metrics;
@@ -207,7 +206,7 @@ pub(crate) async fn live(
         chain: chain.clone(),
         wallet: Arc::clone(&wallet),
         notifier: Arc::clone(&desk.notifier),
-        board: Arc::clone(&board),
+        status: Arc::clone(&board),
         metrics: Arc::clone(&metrics),
     };
     let registered_until = membership
@@ -244,7 +243,7 @@ pub(crate) async fn live(
     let monitoring = tokio::spawn(monitor.run());
     let ending = report_sender.clone();
     let renewing = tokio::spawn(async move {
-        let why = renewal::keep(keeper, registered_until).await;
+        let why = keeper.run(registered_until).await;
         // a driver that has stopped needs no report
         let _ = ending.send(Report::BootAnew(why)).await;
     });

@@ -110,7 +110,7 @@ mod tests {
     }
 
     fn by(policy: &synod_attest::Policy) -> Verdict {
-        let file = include_str!("../../attest/testdata/simulated.json");
+        let file = include_str!("../../../attest/testdata/simulated.json");
         let file: serde_json::Value = serde_json::from_str(file).expect("JSON");
         let text = |name: &str| file[name].as_str().expect("a text").to_owned();
         let (log, compose) = (text("event_log"), text("app_compose"));

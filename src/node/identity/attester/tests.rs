@@ -67,7 +67,8 @@ async fn at_an_agent(
 
     let agent = Agent::new(&socket).unwrap();
     let info = agent.info().await.unwrap();
-    let instance_id = simulator::instance(info.instance_id.unwrap(), config.node_name.as_ref()).0;
+    let instance_id =
+        crate::config::instance_id(info.instance_id.unwrap(), config.node_name.as_ref()).0;
     let purpose = format!("{PURPOSE}:{}", hex::encode(instance_id));
     let derived = agent.key("synod/wallet", &purpose).await.unwrap();
     let tcb_info: serde_json::Value = serde_json::from_str(&info.tcb_info).unwrap();
@@ -208,7 +209,7 @@ async fn strangers_do_not_keep_a_node_from_its_own_quote() {
     }
     assert_eq!(
         served,
-        lane::STRANGERS_MAX,
+        challenge::QUEUED_MAX,
         "the others heard at once that it is full"
     );
 }
@@ -290,7 +291,10 @@ async fn a_node_name_excepts_the_instance_and_nothing_that_fails_beside_it() {
     let document = Document::parse(&json).unwrap();
     let mut rules = attester.policy().clone();
     rules.key_providers = vec!["another".to_owned()];
-    let why = attester.fit(&document, &rules, now()).await.unwrap_err();
+    let why = attester
+        .check_own(&document, &rules, now())
+        .await
+        .unwrap_err();
     let why = why.to_string();
     for name in ["instance id", "key provider"] {
         assert!(why.contains(&format!("{name} (expected ")), "{name}: {why}");

@@ -27,7 +27,7 @@ fn of_now() -> Expected {
 fn like(bed: &Bed, document: &Document) {
     let attester = &bed.attester;
     let configured = &attester.config.policy;
-    let rules = endorser::rules(configured, &attester.subject, document).unwrap();
+    let rules = effective_policy(configured, &attester.subject, document).unwrap();
     attester.policy.get_or_init(|| rules);
 }
 
@@ -96,12 +96,12 @@ async fn what_is_missing_is_told_in_the_words_of_this_very_question() {
     let document = Document::parse(&json).unwrap();
     let verdict = attester.appraise(&document, &of_now(), now()).await;
     // verified elsewhere: a younger revocation list than the one that our cache holds
-    let younger = endorser::Endorsed {
+    let younger = crate::identity::attester::collateral::Collateral {
         platform: synod_attest::quote::platform_id(&document.quote).unwrap(),
         endorsements: Arc::new(changed(|spec| spec.root_crl.window.issued += 1)),
     };
     let verdict = verdict.unwrap();
-    attester.endorser.judged(&younger, &verdict).unwrap();
+    attester.collateral.record(&younger, &verdict).unwrap();
     let why = attester.fitness().await.unwrap_err();
     assert!(why.may_pass(), "{why}");
     let text = why.to_string();

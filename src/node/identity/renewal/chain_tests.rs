@@ -1,5 +1,4 @@
-//! A registration that is renewed, then one that cannot be: a real contract, a real simulator, a chain that goes away and
-//! comes back.
+//! Renews a registration against a real contract and simulator, then lets it expire while the chain is down.
 
 use super::*;
 use crate::config::{Config, Said};
@@ -142,10 +141,10 @@ async fn it_is_renewed_in_time_and_without_a_chain_it_ends_with_warnings_at_the_
         chain: chain.clone(),
         wallet: Arc::clone(&identity.wallet),
         notifier: Arc::clone(&notifier),
-        board: Arc::clone(&board),
+        status: Arc::clone(&board),
         metrics: Arc::clone(&metrics),
     };
-    let keeping = tokio::spawn(keep(keeper, first.expires_at));
+    let keeping = tokio::spawn(keeper.run(first.expires_at));
 
     // it is renewed, and everything else stays
     let renewed = eventually("a renewal", async || {

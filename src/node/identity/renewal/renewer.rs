@@ -1,12 +1,11 @@
-//! Does what [`Renewal`] says: quotes, transactions, lines for people. Runs beside the driver; the driver learns of a new
-//! end as of everything else, by reading the chain.
+//! The background task that renews the registration. It takes the quotes and sends the transactions that [`Renewal`]
+//! asks for. The driver learns the new expiry from the chain.
 
 use super::{Effect, Event, Renewal};
 use crate::clock::wall_seconds;
 use crate::identity::attester::{AttestError, Attester};
 use crate::identity::boot::{block_for_quote, view_from};
-use crate::observe::alerts::Alert;
-use crate::observe::alerts::Notifier;
+use crate::observe::alerts::{Alert, Notifier};
 use crate::observe::metrics::Metrics;
 use crate::observe::status::SharedStatus;
 use futures_util::future::{BoxFuture, FutureExt, pending};
@@ -15,35 +14,24 @@ use std::time::Duration;
 use synod_chain::{Chain, ChainError, Wallet};
 use synod_wire::{ChainView, Incarnation, Member, Token};
 
-/// Between two looks at the clock. The machine counts seconds.
+/// [`Renewal`] counts whole seconds.
 const TICK: Duration = Duration::from_millis(500);
 
-/// Everything that renewing takes.
-pub struct Renewer {
-    /// Which token.
+pub(crate) struct Renewer {
     pub token: Token,
-    /// Of this boot.
     pub incarnation: Incarnation,
-    /// Makes the evidence.
     pub attester: Arc<Attester>,
-    /// The contract.
     pub chain: Chain,
-    /// Pays.
     pub wallet: Arc<Wallet>,
-    /// Hears the lines.
     pub notifier: Arc<Notifier>,
-    /// Shows the verdict; knows the newest block.
-    pub board: Arc<SharedStatus>,
-    /// Counts, and shows the end.
+    pub status: Arc<SharedStatus>,
     pub metrics: Arc<Metrics>,
 }
 
-/// Why a renewal did not come about.
 enum Failed {
-    /// It may next time.
-    Now(String),
-    /// Never for this boot.
-    ForGood(String),
+    Transient(String),
+    /// Only a restart helps.
+    Permanent(String),
 }
 
 impl From<ChainError> for Failed {
@@ -52,79 +40,80 @@ impl From<ChainError> for Failed {
             ChainError::Reverted { reason, .. }
                 if reason.starts_with("Expired") || reason.starts_with("IncarnationWrong") =>
             {
-                Self::ForGood(why.to_string())
+                Self::Permanent(why.to_string())
             }
-            _ => Self::Now(why.to_string()),
+            _ => Self::Transient(why.to_string()),
         }
     }
 }
 
 impl From<AttestError> for Failed {
     fn from(why: AttestError) -> Self {
-        Self::Now(why.to_string())
+        Self::Transient(why.to_string())
     }
 }
 
-/// A transaction is refused by an endpoint's estimate, which may lie: what the contract lists has not ended before its time.
-fn weighed(why: Failed, listed: Option<&Member>, now: u64) -> Failed {
+/// A revert comes from an endpoint's gas estimate, which may be wrong. It is not final while the contract lists the
+/// registration as valid.
+fn confirmed(why: Failed, listed: Option<&Member>, now: u64) -> Failed {
     match why {
-        Failed::ForGood(why) if listed.is_some_and(|member| member.expires_at > now) => {
-            Failed::Now(why)
+        Failed::Permanent(why) if listed.is_some_and(|member| member.expires_at > now) => {
+            Failed::Transient(why)
         }
         why => why,
     }
 }
 
-/// Keeps the registration of this boot alive. Ends only when a new boot is needed, and says why.
-pub async fn keep(keeper: Renewer, registered_until: u64) -> String {
-    let mut renewal = Renewal::new(keeper.now(), registered_until);
-    keeper.metrics.evidence_until(registered_until);
-    let mut under_way: Option<BoxFuture<'_, Event>> = None;
-    loop {
-        renewal.handle(keeper.now(), Event::Tick);
-        while let Some(effect) = renewal.poll() {
-            match effect {
-                Effect::Renew => under_way = Some(keeper.attempt(renewal.until()).boxed()),
-                Effect::Warn(text) | Effect::Expired(text) => {
-                    tracing::warn!("{}", keeper.line(&text));
-                    keeper.notifier.alert(Alert::AttestationExpires, &text);
-                    keeper.notifier.say(keeper.line(&text));
-                }
-                Effect::Recovered(text) => {
-                    tracing::info!("{}", keeper.line(&text));
-                    keeper.notifier.say(keeper.line(&text));
-                }
-                Effect::BootAnew(why) => {
-                    return format!(
-                        "the registration of token {} (incarnation {}) has ended and cannot be renewed ({why}); \
+impl Renewer {
+    /// Returns only when the node must restart, with the reason.
+    pub async fn run(self, registered_until: u64) -> String {
+        let mut renewal = Renewal::new(self.now(), registered_until);
+        self.metrics.evidence_until(registered_until);
+        let mut in_flight: Option<BoxFuture<'_, Event>> = None;
+        loop {
+            renewal.handle(self.now(), Event::Tick);
+            while let Some(effect) = renewal.poll() {
+                match effect {
+                    Effect::Renew => in_flight = Some(self.attempt(renewal.until()).boxed()),
+                    Effect::Warn(text) | Effect::Expired(text) => {
+                        tracing::warn!("{}", self.line(&text));
+                        self.notifier.alert(Alert::AttestationExpires, &text);
+                        self.notifier.say(self.line(&text));
+                    }
+                    Effect::Recovered(text) => {
+                        tracing::info!("{}", self.line(&text));
+                        self.notifier.say(self.line(&text));
+                    }
+                    Effect::BootAnew(why) => {
+                        return format!(
+                            "the registration of token {} (incarnation {}) has ended and cannot be renewed ({why}); \
                          restart this node to register again",
-                        keeper.token, keeper.incarnation
-                    );
+                            self.token, self.incarnation
+                        );
+                    }
                 }
             }
-        }
-        let attempt = async {
-            match under_way.as_mut() {
-                Some(attempt) => attempt.await,
-                None => pending().await,
-            }
-        };
-        tokio::select! {
-            () = tokio::time::sleep(TICK) => {}
-            event = attempt => {
-                under_way = None;
-                renewal.handle(keeper.now(), event);
+            let attempt = async {
+                match in_flight.as_mut() {
+                    Some(attempt) => attempt.await,
+                    None => pending().await,
+                }
+            };
+            tokio::select! {
+                () = tokio::time::sleep(TICK) => {}
+                event = attempt => {
+                    in_flight = None;
+                    renewal.handle(self.now(), event);
+                }
             }
         }
     }
-}
 
-impl Renewer {
     /// Expiry is judged by block time: whichever clock is ahead counts.
     fn now(&self) -> u64 {
         let block = self
-            .board
-            .update(|facts| facts.view.as_ref().map(|view| view.block.time));
+            .status
+            .update(|status| status.view.as_ref().map(|view| view.block.time));
         block.unwrap_or(0).max(wall_seconds() as u64)
     }
 
@@ -140,18 +129,18 @@ impl Renewer {
                 self.metrics.evidence_until(until);
                 Event::Renewed { until }
             }
-            Err(Failed::Now(why)) => {
+            Err(Failed::Transient(why)) => {
                 tracing::info!("cannot renew the registration: {why}");
                 Event::Failed { why }
             }
-            Err(Failed::ForGood(why)) => Event::Ended { why },
+            Err(Failed::Permanent(why)) => Event::Ended { why },
         }
     }
 
-    /// The new end.
+    /// Returns the new expiry.
     async fn renew(&self, until: u64) -> Result<u64, Failed> {
         let member = self.look(0).await?;
-        // a transaction whose answer was lost may be mined all the same
+        // A transaction may be mined although its receipt was lost.
         if member.expires_at > until && self.settle(&member) {
             return Ok(member.expires_at);
         }
@@ -159,40 +148,34 @@ impl Renewer {
         let lifetime = self.chain.max_lifetime_s().await?;
         let held = self.attester.for_block(block, lifetime).await?;
         if held.expires_at <= member.expires_at {
-            return Err(Failed::Now(format!(
+            return Err(Failed::Transient(format!(
                 "new evidence would not extend the registration: it expires at {}, and the new evidence at {}. The \
                  collateral or the policy's max_age_s sets this limit; give the node newer collateral",
                 member.expires_at, held.expires_at
             )));
         }
-        let sent = self
+        let (token, incarnation, hash) = (self.token, self.incarnation, held.hash);
+        let renew = self
             .chain
-            .renew(
-                &self.wallet,
-                self.token,
-                self.incarnation,
-                held.hash,
-                held.expires_at,
-            )
-            .await;
-        let sent = match sent {
+            .renew(&self.wallet, token, incarnation, hash, held.expires_at);
+        let sent = match renew.await {
             Ok(sent) => sent,
             Err(why) => {
                 // Without a view, nothing confirms that the registration has ended.
                 let Ok(view) = self.chain.view().await else {
-                    return Err(Failed::Now(why.to_string()));
+                    return Err(Failed::Transient(why.to_string()));
                 };
                 return match self.listed(&view) {
                     Some(member) if member.evidence_hash == held.hash && self.settle(member) => {
                         Ok(member.expires_at)
                     }
-                    listed => Err(weighed(why.into(), listed, self.now())),
+                    listed => Err(confirmed(why.into(), listed, self.now())),
                 };
             }
         };
         let member = self.look(sent.block).await?;
         if !self.settle(&member) {
-            return Err(Failed::Now(format!(
+            return Err(Failed::Transient(format!(
                 "expected evidence {} on the contract, found {}",
                 held.hash, member.evidence_hash
             )));
@@ -211,20 +194,20 @@ impl Renewer {
         match self.listed(&view).cloned() {
             Some(member) => Ok(member),
             // the driver sees the same and says who took over
-            None => Err(Failed::Now(format!(
+            None => Err(Failed::Transient(format!(
                 "token {} has no registration of incarnation {} any more",
                 self.token, self.incarnation
             ))),
         }
     }
 
-    /// The contract lists what this boot made: it is what others are shown from now on.
+    /// Serves the evidence that the contract lists from now on. False if it is not from this process.
     fn settle(&self, member: &Member) -> bool {
         let Some(held) = self.attester.adopt(member.evidence_hash) else {
             return false;
         };
         let shown = self.attester.shown(&held.verdict);
-        self.board.update(|facts| facts.attestation = shown);
+        self.status.update(|status| status.attestation = shown);
         tracing::info!(evidence = %held.hash, until = member.expires_at, "the registration is renewed");
         true
     }
@@ -242,8 +225,8 @@ mod tests {
             ..member(Token(1), 1)
         };
         let ends = |listed, now| {
-            let why = Failed::ForGood("Expired".to_owned());
-            matches!(weighed(why, listed, now), Failed::ForGood(_))
+            let why = Failed::Permanent("Expired".to_owned());
+            matches!(confirmed(why, listed, now), Failed::Permanent(_))
         };
         assert!(!ends(Some(&listed), 19));
         assert!(ends(Some(&listed), 20), "its time is over");

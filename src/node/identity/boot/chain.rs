@@ -1,31 +1,26 @@
-//! The chain at a node's start: waited for while it is away, refused when it is another one.
+//! Chain access during start-up. The node waits for an endpoint that is down, and refuses one of another chain.
 
-use super::surroundings::clock_off;
-use super::{BootError, LOOK_AGAIN};
+use super::clock_skew::clock_off;
+use super::{Context, RETRY_MIN, error::BootError};
 use crate::clock::wall_seconds;
 use crate::config::Config;
 use crate::contract::backoff::Backoff;
 use crate::observe::status::{Missing, Phase, SharedStatus, Trouble, waiting};
 use std::time::Duration;
 use synod_chain::{Chain, ChainError, ChainSettings, Pace};
-use synod_wire::ChainView;
+use synod_wire::{BlockRef, ChainView};
 use tokio::time::Instant;
 
-/// One call to the RPC endpoint.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a view may lag behind a receipt: more than one Ethereum block.
 const VIEW_LAG_MAX: Duration = Duration::from_secs(20);
 /// The longest pause between two attempts at a start. It keeps a node that waits for days within a free RPC plan.
 const PAUSE_MAX: Duration = Duration::from_secs(45);
-/// The same after a failed registration, which takes a quote and about 30 requests.
-const REGISTER_PAUSE_MAX: Duration = Duration::from_secs(240);
+/// How far below the newest block a quote is bound.
+const QUOTE_DEPTH: u64 = 2;
 
 pub(super) fn backoff() -> Backoff {
-    Backoff::new(LOOK_AGAIN, PAUSE_MAX)
-}
-
-pub(super) fn register_backoff() -> Backoff {
-    Backoff::new(LOOK_AGAIN, REGISTER_PAUSE_MAX)
+    Backoff::new(RETRY_MIN, PAUSE_MAX)
 }
 
 /// How a node with this configuration reaches its contract.
@@ -44,16 +39,16 @@ pub fn chain_settings(config: &Config) -> ChainSettings {
     }
 }
 
-/// The contract must be there, on the right chain. An endpoint that does not answer is waited for.
-pub async fn connect(config: &Config, board: &SharedStatus) -> Result<Chain, BootError> {
+/// Connects to the contract, and checks the chain id and the clock. Waits for endpoints that do not answer.
+pub async fn connect(config: &Config, status: &SharedStatus) -> Result<Chain, BootError> {
     let settings = chain_settings(config);
-    // what the only one says may be a wrong address or key: nobody should wait for that
+    // A bad answer from a single endpoint may mean a wrong URL or API key, which waiting does not fix.
     let several = config.rpc.contains(',');
     let not_yet = Trouble {
         aloud: "rpc_not_asked: the RPC endpoint has not answered yet",
         whole: "no response yet".to_owned(),
     };
-    board.update(|facts| facts.chain_trouble = Some(not_yet));
+    status.update(|status| status.chain_trouble = Some(not_yet));
     let backoff = backoff();
     loop {
         let there = async {
@@ -63,12 +58,12 @@ pub async fn connect(config: &Config, board: &SharedStatus) -> Result<Chain, Boo
         };
         match there.await {
             Ok((chain, block)) => {
-                board.update(|facts| facts.chain_trouble = None);
+                status.update(|status| status.chain_trouble = None);
                 let off = clock_off(block, wall_seconds() as u64, config.chain_id);
                 return off.map_or(Ok(chain), |found| Err(BootError::Clock { found }));
             }
-            Err(why) if is_away(&why) || several && may_pass(&why) => {
-                away(config, board, &why);
+            Err(why) if is_down(&why) || several && is_transient(&why) => {
+                Context { config, status }.show_chain_error(&why);
                 backoff.pause().await;
             }
             Err(other) => return Err(other.into()),
@@ -76,25 +71,11 @@ pub async fn connect(config: &Config, board: &SharedStatus) -> Result<Chain, Boo
     }
 }
 
-/// Repeats a read until the endpoints serve it. The contract was recognised, so a revert is an endpoint's fault too.
-pub(super) async fn read<T, F: Future<Output = Result<T, ChainError>>>(
-    config: &Config,
-    board: &SharedStatus,
-    read: impl Fn() -> F,
-) -> Result<T, ChainError> {
-    let backoff = backoff();
-    loop {
-        match read().await {
-            Err(why) if may_pass(&why) || matches!(why, ChainError::Reverted { .. }) => {
-                away(config, board, &why);
-            }
-            result => {
-                board.update(|facts| facts.chain_trouble = None);
-                return result;
-            }
-        }
-        backoff.pause().await;
-    }
+/// A quote that is bound to the newest block would become invalid if the chain reorganised that block.
+pub(crate) async fn block_for_quote(chain: &Chain) -> Result<BlockRef, ChainError> {
+    let head = chain.head().await?;
+    let number = head.number.saturating_sub(QUOTE_DEPTH);
+    Ok(chain.block(number).await?.unwrap_or(head))
 }
 
 /// A view that includes `block`, or the newest one after `VIEW_LAG_MAX`. A receipt can arrive before the endpoint
@@ -110,17 +91,16 @@ pub(crate) async fn view_from(chain: &Chain, block: u64) -> Result<ChainView, Ch
     }
 }
 
-/// An endpoint that is silent, or stands still.
-fn is_away(why: &ChainError) -> bool {
+fn is_down(why: &ChainError) -> bool {
     matches!(
         why,
         ChainError::Unavailable { .. } | ChainError::Stale { .. }
     )
 }
 
-/// What an endpoint that was the right one may say for a while: another one may answer, or the same one soon; and the next day has gas again.
-pub(super) fn may_pass(why: &ChainError) -> bool {
-    let nonsense = matches!(
+/// Whether a retry may succeed: an endpoint may recover, and the gas budget resets each day.
+pub(super) fn is_transient(why: &ChainError) -> bool {
+    let may_recover = matches!(
         why,
         ChainError::BadAnswer { .. }
             | ChainError::Refused { .. }
@@ -129,19 +109,42 @@ pub(super) fn may_pass(why: &ChainError) -> bool {
             | ChainError::TooExpensive { .. }
             | ChainError::OverBudget { .. }
     );
-    is_away(why) || nonsense
+    is_down(why) || may_recover
 }
 
-/// Shown until it answers.
-pub(super) fn away(config: &Config, board: &SharedStatus, why: &ChainError) {
-    let trouble = Trouble::from(why);
-    board.held_up(Phase::WaitingForChain, &trouble, |why| {
-        waiting(Missing {
-            what: "RPC endpoint",
-            expected: format!("a response from {}", config.rpc_shown()),
-            found: why.to_owned(),
-            remedy: "Start the chain, or correct --rpc.".to_owned(),
-        })
-    });
-    board.update(|facts| facts.chain_trouble = Some(trouble));
+impl Context<'_> {
+    /// Repeats a read until the endpoints serve it. The contract was recognised, so a revert is an endpoint's fault too.
+    pub(super) async fn read_chain<T, F: Future<Output = Result<T, ChainError>>>(
+        self,
+        read: impl Fn() -> F,
+    ) -> Result<T, ChainError> {
+        let backoff = backoff();
+        loop {
+            match read().await {
+                Err(why) if is_transient(&why) || matches!(why, ChainError::Reverted { .. }) => {
+                    self.show_chain_error(&why);
+                }
+                result => {
+                    self.status.update(|status| status.chain_trouble = None);
+                    return result;
+                }
+            }
+            backoff.pause().await;
+        }
+    }
+
+    pub(super) fn show_chain_error(self, why: &ChainError) {
+        let trouble = Trouble::from(why);
+        self.status
+            .held_up(Phase::WaitingForChain, &trouble, |why| {
+                waiting(Missing {
+                    what: "RPC endpoint",
+                    expected: format!("a response from {}", self.config.rpc_shown()),
+                    found: why.to_owned(),
+                    remedy: "Start the chain, or correct --rpc.".to_owned(),
+                })
+            });
+        self.status
+            .update(|status| status.chain_trouble = Some(trouble));
+    }
 }

@@ -1,30 +1,25 @@
-//! What a registration takes and a node cannot give itself: its adoption by the token's owner, and gas. What is missing is said with the command that
-//! brings it.
+//! Checks what a registration needs from the operator: adoption by the token's owner, and gas. If either is missing,
+//! the status gives the command that provides it.
 
-use super::{BootError, Identity};
-use crate::config::Config;
-use crate::config::advertised;
-use crate::config::simulator::DEVELOPMENT_CHAIN;
+use super::{Context, Identity, error::BootError};
+use crate::config::{Config, DEVELOPMENT_CHAIN, advertised};
 use crate::contract::gas::{ELECTIONS_LOW, first_wei};
 use crate::identity::adoption::{Adoption, Asked};
-use crate::observe::status::{Missing, Phase, SharedStatus};
+use crate::observe::status::{Missing, Phase};
 use synod_chain::{Chain, in_ether};
 
-/// Is everything there that a registration takes?
 pub(super) enum Ready {
     Yes {
-        /// Empty when he adopted by transaction.
+        /// Empty if the owner adopted by a transaction.
         owner_signature: Vec<u8>,
     },
     No(Phase, Missing),
 }
 
-/// Looks once.
-pub(super) async fn ready(
-    config: &Config,
+pub(super) async fn check(
+    Context { config, status }: Context<'_>,
     identity: &Identity,
     chain: &Chain,
-    board: &SharedStatus,
     adoption: &Adoption,
 ) -> Result<Ready, BootError> {
     let wallet = identity.wallet.address();
@@ -43,18 +38,14 @@ pub(super) async fn ready(
         instance_id: instance,
         number: state.adoption_number,
     };
-    board.update(|facts| facts.asked = Some(asked));
+    status.update(|status| status.asked = Some(asked));
     let mut owner_signature = Vec::new();
     if !state.adopted && owner != wallet {
-        match adoption.signature(chain, &asked).await? {
-            Some(signature) => owner_signature = signature,
-            None => {
-                return Ok(Ready::No(
-                    Phase::WaitingForAdoption,
-                    unadopted(config, &asked),
-                ));
-            }
-        }
+        let Some(signature) = adoption.signature(chain, &asked).await? else {
+            let missing = unadopted(config, &asked);
+            return Ok(Ready::No(Phase::WaitingForAdoption, missing));
+        };
+        owner_signature = signature;
     }
     let need = first_wei(chain).await?;
     if state.balance_wei < need {
@@ -72,18 +63,14 @@ pub(super) async fn ready(
         };
         return Ok(Ready::No(Phase::WaitingForGas, missing));
     }
-    board.update(|facts| facts.asked = None);
+    status.update(|status| status.asked = None);
     Ok(Ready::Yes { owner_signature })
 }
 
 fn unadopted(config: &Config, asked: &Asked) -> Missing {
-    let Asked {
-        token,
-        owner,
-        wallet,
-        instance_id,
-        ..
-    } = asked;
+    let (token, owner) = (asked.token, asked.owner);
+    let (wallet, instance_id) = (asked.wallet, asked.instance_id);
+    let node = advertised::own(config, Some(instance_id));
     Missing {
         what: "adoption by the token's owner",
         expected: format!("an adoption of wallet {wallet} of instance {instance_id}"),
@@ -92,14 +79,13 @@ fn unadopted(config: &Config, asked: &Asked) -> Missing {
             "As the owner {owner}, run: synod contract adopt {token} --wallet {wallet} --instance {instance_id} \
              {}; for a cold wallet add --print --node {}",
             place(config),
-            advertised::own(config, Some(*instance_id))
-                .as_deref()
-                .unwrap_or("URL")
+            node.as_deref().unwrap_or("URL")
         ),
     }
 }
 
-/// Where the contract is, as the owner's commands want it. On a real chain he asks an endpoint of his own: ours may have a secret in its path.
+/// The flags that point an owner's command at the contract. The URL of a production endpoint may hold an API key, so
+/// it is left out.
 pub fn place(config: &Config) -> String {
     let contract = config.contract;
     match config.chain_id {

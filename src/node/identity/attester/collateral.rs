@@ -1,41 +1,31 @@
-//! The hardware maker's word about the processors of this cluster, from where the operator said; and what this node's own
-//! lists hold because of what it is.
+//! Chooses the collateral against which a quote is verified.
 //!
-//! Rule: whoever has a source judges by it alone, and waits while it fails: evidence brings along the collateral that suits
-//! whoever shows it. Only without a source does that count. What this process has verified is never followed by something
-//! older, wherever it came from.
+//! A node with `--collateral` uses only that source and waits while it fails, because a peer would attach the collateral
+//! that suits it. Attached collateral counts only without a source. Nothing older than what was verified is accepted.
 //!
-//! Nothing is asked for the sake of a quote that does not carry the certificate of a root that counts. But a quote is asked
-//! for before its signatures are checked, and that certificate is public: whoever may show evidence can have our source
-//! asked for platforms that he invents. The cache bounds it: few requests at one time, few platforms, a pause after failure,
-//! and what was verified keeps its place.
+//! Collateral is fetched before the quote's signatures are checked, and trusted root certificates are public, so a peer
+//! can cause requests for invented platforms. The cache bounds them, and never evicts verified collateral for them.
 
-use super::{AttestError, Subject};
+use super::error::AttestError;
 use crate::config::Config;
 use std::path::Path;
 use std::sync::Arc;
-use synod_attest::{
-    Anchors, Document, Endorsements, Own, PlatformId, Policy, Reason, Verdict, quote,
-};
+use synod_attest::{Anchors, Document, Endorsements, PlatformId, Policy, Verdict, quote};
 use synod_collateral::{Cache, CollateralError, Floors, Place, PlaceRefused, source};
 
-/// Where this node gets collateral, if anywhere.
-pub struct Endorser {
+pub struct CollateralProvider {
     cache: Option<Cache>,
     floors: Arc<Floors>,
 }
 
-/// Collateral that counts for one quote.
-pub struct Endorsed {
-    /// Whose.
+pub struct Collateral {
     pub platform: PlatformId,
-    /// The collateral.
     pub endorsements: Arc<Endorsements>,
 }
 
-impl Endorser {
+impl CollateralProvider {
     /// `agent` is the guest agent's socket: a simulator has the collateral of its own root.
-    pub fn of(config: &Config, agent: &Path) -> Result<Self, PlaceRefused> {
+    pub fn new(config: &Config, agent: &Path) -> Result<Self, PlaceRefused> {
         let floors: Arc<Floors> = Arc::default();
         let cache = |place: Place| Cache::new(source(&place), Arc::clone(&floors));
         Ok(Self {
@@ -44,14 +34,13 @@ impl Endorser {
         })
     }
 
-    /// Collateral for the platform of this quote, from the source. `None`: there is no source, or this quote needs none,
-    /// because its root does not count or it does not say its platform.
-    pub async fn find(
+    /// `None` if there is no source, or if the quote has an untrusted root or names no platform.
+    pub async fn fetch(
         &self,
         bytes: &[u8],
         anchors: &Anchors,
         now: u64,
-    ) -> Result<Option<Endorsed>, CollateralError> {
+    ) -> Result<Option<Collateral>, CollateralError> {
         let counts = |root| anchors.find(&root).is_some();
         let (Some(cache), true, Ok(platform)) = (
             &self.cache,
@@ -60,26 +49,26 @@ impl Endorser {
         ) else {
             return Ok(None);
         };
-        Ok(Some(Endorsed {
+        Ok(Some(Collateral {
             platform,
             endorsements: cache.get(platform, now).await?,
         }))
     }
 
-    /// What this document brings along, if that counts here at all.
-    pub fn shown(&self, document: &Document) -> Option<Endorsed> {
+    /// The collateral in the document, if there is no source.
+    pub fn attached(&self, document: &Document) -> Option<Collateral> {
         let endorsements = document
             .endorsements
             .as_ref()
             .filter(|_| self.cache.is_none())?;
-        Some(Endorsed {
+        Some(Collateral {
             platform: quote::platform_id(&document.quote).ok()?,
             endorsements: Arc::new(endorsements.clone()),
         })
     }
 
-    /// The same rules, and for this platform nothing older than what was verified here before.
-    pub fn raised(&self, policy: &Policy, bytes: &[u8]) -> Policy {
+    /// The policy, changed to reject older collateral than was already verified for this quote's platform.
+    pub fn with_floor(&self, policy: &Policy, bytes: &[u8]) -> Policy {
         let mut policy = policy.clone();
         if let Ok(platform) = quote::platform_id(bytes) {
             let least = self.floors.evaluation_number(platform);
@@ -88,9 +77,9 @@ impl Endorser {
         policy
     }
 
-    /// A verdict was made with this collateral. If its signatures held, its numbers are the least that counts from here on;
-    /// if it would let somebody in, they have to be no lower than those of before, the revocation lists' too.
-    pub fn judged(&self, with: &Endorsed, verdict: &Verdict) -> Result<(), CollateralError> {
+    /// Raises the floors to collateral whose signatures verified. Fails if the verdict would admit a node on older
+    /// collateral or revocation lists than were seen before.
+    pub fn record(&self, with: &Collateral, verdict: &Verdict) -> Result<(), CollateralError> {
         let Some(platform) = verdict.platform() else {
             return Ok(());
         };
@@ -110,7 +99,7 @@ impl Endorser {
         Ok(())
     }
 
-    /// What an operator has to see to; `trouble` is what became of this very question.
+    /// The error for the operator. `trouble` is why the fetch failed.
     pub fn missing(
         &self,
         fmspc: &str,
@@ -138,14 +127,4 @@ pub(crate) fn collateral_place(
         other => other.parse(),
     });
     place.transpose()
-}
-
-/// The configured policy for this contract, with what this node itself is in the lists. A document that cannot be read adds
-/// nothing, and then the verdict on it says what is wrong.
-pub fn rules(policy: &Policy, subject: &Subject, document: &Document) -> Result<Policy, Reason> {
-    let mut policy = policy.clone();
-    policy.kms_root.get_or_insert(subject.kms_root.0);
-    let evidence = document.evidence();
-    let own = Own::of(&evidence)?;
-    Ok(policy.with_own(&own).with_own_image(&evidence))
 }
