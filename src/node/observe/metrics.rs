@@ -1,500 +1,281 @@
-//! What this node has counted: one set of numbers behind both `/metrics` (Prometheus text) and `/status`.
-//! Counters are cheap to raise from anywhere; gauges are shown as last told. Nothing decides by them.
+//! The node's metrics. `/metrics` and `/status` read the same numbers.
+//!
+//! Frames, attestation requests and renewals are counted here. Every other value belongs to another component, and is
+//! either reported with a `show` method or read from its source during a scrape. `export` lists all metrics.
 
-mod families;
+mod counters;
 #[cfg(test)]
-mod pages;
-mod progress;
-mod queues;
-mod requests;
-mod tcb;
+mod docs_tests;
+mod export;
 
-pub use queues::Queues;
-
-use crate::observe::status::Gas;
-use families::{by, by_way, raise};
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
-use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::gauge::ConstGauge;
+use crate::observe::status::{Gas, StatusSnapshot};
+use counters::{FrameCounters, LabelledCounters, Labels};
+use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
 use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
-use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use synod_api::types::Tcb;
+use synod_chain::Chain;
 use synod_net::links::{LinkStats, Links};
 use synod_net::paths::PeerPath;
 use synod_net::udp::{Tally, Udp, UdpStats};
 use synod_wire::message::Kind;
 
-/// Values that are shown as last told, not counted here.
+/// Values that other components own, as last reported with [`Metrics::show`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Shown {
-    /// The counter, as applied here.
+    /// The counter value applied on this node.
     pub counter_value: u64,
     /// The contract's election term.
     pub term: u64,
-    /// We are the leader in office.
+    /// This node is the leader.
     pub is_leader: bool,
-    /// We may not vote, sign or answer reads.
+    /// This node is recovering, and cannot vote, sign or serve reads.
     pub muted: bool,
     /// Active members in the contract.
     pub members: u64,
-    /// Elections that the engine began without being asked; more than 0 is a bug.
+    /// Elections that Raft started on its own timer. More than 0 is a bug.
     pub unasked_elections: u64,
-    /// The chain's newest block as read here.
+    /// The latest block number that this node has read.
     pub chain_block: u64,
     /// The last read of the chain succeeded.
     pub chain_reachable: bool,
-    /// Last index applied.
+    /// The last log index applied.
     pub applied_index: u64,
-    /// How often muted voters elected by their disks.
+    /// Elections in which restarted nodes voted using the log on their disk.
     pub cold_starts: u64,
-    /// How often owners went on although something of the log was lost.
+    /// Recoveries in which owners accepted data loss.
     pub recoveries: u64,
-    /// Nothing can be written here.
+    /// The disk is full.
     pub disk_full: bool,
-    /// This node takes no part in the log any more.
+    /// This node has stopped replicating.
     pub log_stopped: bool,
-    /// Trades that the log has decided.
+    /// Trades with a committed outcome.
     pub trades: u64,
-    /// Who listens to `/events`.
+    /// Clients connected to `/events`.
     pub listeners: u64,
-    /// What waits.
+    /// Queue lengths.
     pub queues: Queues,
-    /// The wallet, once it was looked at.
+    /// The wallet's funds, once they have been read.
     pub gas: Option<Gas>,
 }
 
-/// A copy for `/status`.
+/// Current lengths of the node's bounded queues.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Queues {
+    /// Increments waiting to be batched into a log entry.
+    pub increments: u64,
+    /// Log entries not yet synced to disk.
+    pub unsynced: u64,
+    /// Messages buffered for causal delivery.
+    pub held_back: u64,
+    /// Trades without a committed outcome.
+    pub undecided: u64,
+}
+
+/// A snapshot of the metrics, for `/status`. The maps hold only labels that have occurred.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counted {
-    /// Frames sent, by kind; kinds that occurred.
+    /// Frames sent, by kind.
     pub sent: BTreeMap<String, u64>,
     /// Frames received, by kind.
     pub received: BTreeMap<String, u64>,
-    /// The same by way, then kind.
+    /// Frames received, by path and then by kind. Every path is present.
     pub by_way: BTreeMap<String, BTreeMap<String, u64>>,
-    /// Datagrams refused, by reason.
+    /// Frames rejected, by reason.
     pub refused: BTreeMap<String, u64>,
-    /// Ballots and proposals that our own gates refused, by reason.
+    /// Raft messages rejected by fencing, by reason.
     pub gate_refusals: BTreeMap<String, u64>,
-    /// Entries of the log that did nothing, wholly or in part, by [`synod_counter::AlarmKind::name`].
+    /// Invalid log entries, by kind.
     pub alarms: BTreeMap<String, u64>,
-    /// Strangers' and members' challenges that got no quote, by reason.
+    /// Attestation requests that got no quote, by reason.
     pub attestations_refused: BTreeMap<String, u64>,
-    /// Renewals of the registration that were tried, by outcome.
+    /// Attempts to renew the registration, by outcome.
     pub renewals: BTreeMap<String, u64>,
-    /// End of the registration, unix seconds; 0 = nothing is registered.
+    /// Unix time at which the registration expires, or 0 before registration.
     pub evidence_until: u64,
-    /// The links.
+    /// Statistics of the peer links.
     pub links: LinkStats,
-    /// The datagram sockets.
+    /// Statistics of the UDP sockets.
     pub udp: UdpStats,
-    /// Gauges.
+    /// The reported values.
     pub shown: Shown,
 }
 
-/// The numbers of one node.
+/// The metrics of one node.
 pub struct Metrics {
-    numbers: Arc<Numbers>,
+    values: Arc<Values>,
     registry: Registry,
 }
 
 #[derive(Default)]
-struct Numbers {
-    sent: PerKind,
-    received: PerKind,
-    by_way: [PerKind; PeerPath::ALL.len()],
-    refused: Mutex<BTreeMap<&'static str, u64>>,
-    gate_refusals: Mutex<BTreeMap<&'static str, u64>>,
-    alarms: Mutex<BTreeMap<&'static str, u64>>,
-    attestations_refused: Mutex<BTreeMap<&'static str, u64>>,
-    renewals: Mutex<BTreeMap<&'static str, u64>>,
-    /// 0 = nothing is registered.
-    evidence_until: AtomicU64,
+struct Values {
+    sent: FrameCounters,
+    received: FrameCounters,
+    /// In the order of [`PeerPath::ALL`]. They share the family `arrived`.
+    by_path: [FrameCounters; PeerPath::ALL.len()],
+    arrived: Family<Labels, Counter>,
+    refused: LabelledCounters,
+    attestations_refused: LabelledCounters,
+    renewals: LabelledCounters,
+    evidence_until: Gauge<u64, AtomicU64>,
+    takes_writes: Gauge,
+    writes_stalled: Gauge,
+    gate_refusals: Mutex<Tally>,
+    alarms: Mutex<Tally>,
     shown: Mutex<Shown>,
     tcb: Mutex<Option<Tcb>>,
-    progress: progress::Progress,
     links: OnceLock<Links>,
     udp: OnceLock<Arc<Udp>>,
-    chain: OnceLock<synod_chain::Chain>,
+    chain: OnceLock<Chain>,
 }
-
-/// One atomic per kind of frame, in the order of [`Kind::ALL`].
-#[derive(Default)]
-struct PerKind([AtomicU64; Kind::ALL.len()]);
 
 impl Default for Metrics {
     fn default() -> Self {
-        let numbers = Arc::new(Numbers::default());
+        let arrived = Family::default();
+        let values = Arc::new(Values {
+            by_path: PeerPath::ALL.map(|path| FrameCounters::for_path(&arrived, path)),
+            arrived,
+            ..Values::default()
+        });
         let mut registry = Registry::with_prefix("synod");
-        registry.register_collector(Box::new(Arc::clone(&numbers)));
-        Self { numbers, registry }
+        registry.register_collector(Box::new(Arc::clone(&values)));
+        Self { values, registry }
     }
 }
 
 impl Metrics {
-    /// A frame went out.
+    /// Counts a sent frame.
     pub fn frame_sent(&self, kind: Kind) {
-        self.numbers.sent.raise(kind);
+        self.values.sent.inc(kind);
     }
 
-    /// A frame verified, and came this way.
-    pub fn frame_received(&self, kind: Kind, way: PeerPath) {
-        self.numbers.received.raise(kind);
-        let at = PeerPath::ALL.iter().position(|w| *w == way);
-        if let Some(kinds) = at.and_then(|at| self.numbers.by_way.get(at)) {
-            kinds.raise(kind);
+    /// Counts a received and verified frame.
+    pub fn frame_received(&self, kind: Kind, path: PeerPath) {
+        self.values.received.inc(kind);
+        if let Some(at) = PeerPath::ALL.iter().position(|known| *known == path) {
+            self.values.by_path[at].inc(kind);
         }
     }
 
-    /// A datagram was not read, see [`synod_wire::seal::Refused::label`].
+    /// Counts a rejected frame. Most reasons come from [`synod_wire::seal::Refused::label`].
     pub fn frame_refused(&self, reason: &'static str) {
-        raise(&self.numbers.refused, reason);
+        self.values.refused.inc_by("reason", reason, 1);
     }
 
-    /// The same for many at once.
+    /// Counts a batch of rejected frames.
     pub fn frames_refused(&self, tally: &Tally) {
-        let mut refused = lock(&self.numbers.refused);
-        for (reason, more) in tally {
-            let n = refused.entry(*reason).or_default();
-            *n = n.saturating_add(*more);
+        for (reason, count) in tally {
+            self.values.refused.inc_by("reason", reason, *count);
         }
     }
 
-    /// A stranger got no quote.
+    /// Counts an attestation request that got no quote.
     pub fn attestation_refused(&self, reason: &'static str) {
-        raise(&self.numbers.attestations_refused, reason);
+        self.values.attestations_refused.inc_by("reason", reason, 1);
     }
 
-    /// A renewal of the registration was tried.
+    /// Counts an attempt to renew the registration.
     pub fn renewal(&self, done: bool) {
-        raise(&self.numbers.renewals, if done { "done" } else { "failed" });
+        let outcome = if done { "done" } else { "failed" };
+        self.values.renewals.inc_by("outcome", outcome, 1);
     }
 
-    /// The registration ends then, unix seconds.
+    /// Reports the Unix time at which the registration expires.
     pub fn evidence_until(&self, until: u64) {
-        self.numbers.evidence_until.store(until, Ordering::Relaxed);
+        self.values.evidence_until.set(until);
     }
 
-    /// What the gate before the engine has refused so far, by reason.
+    /// Reports the totals of Raft messages rejected by fencing, by reason.
     pub fn show_gate(&self, refusals: BTreeMap<&'static str, u64>) {
-        *lock(&self.numbers.gate_refusals) = refusals;
+        *lock(&self.values.gate_refusals) = refusals;
     }
 
-    /// Entries of the log that did not fit, so far, by kind.
+    /// Reports the totals of invalid log entries, by kind.
     pub fn show_alarms(&self, alarms: &BTreeMap<&'static str, u64>) {
-        lock(&self.numbers.alarms).clone_from(alarms);
+        lock(&self.values.alarms).clone_from(alarms);
     }
 
-    /// Tell a gauge.
+    /// Updates the reported values.
     pub fn show(&self, change: impl FnOnce(&mut Shown)) {
-        change(&mut lock(&self.numbers.shown));
+        change(&mut lock(&self.values.shown));
     }
 
-    /// Count these links too; the first call counts.
+    pub(crate) fn show_progress(&self, status: &StatusSnapshot) {
+        self.values.takes_writes.set(status.takes_writes().into());
+        self.values.writes_stalled.set(status.is_stalled().into());
+    }
+
+    pub(crate) fn show_tcb(&self, tcb: Tcb) {
+        *lock(&self.values.tcb) = Some(tcb);
+    }
+
+    /// The result of the last TCB check.
+    pub(crate) fn tcb(&self) -> Option<Tcb> {
+        lock(&self.values.tcb).clone()
+    }
+
+    /// Exports the statistics of these links. Only the first call has an effect.
     pub fn follow_links(&self, links: Links) {
-        self.numbers.links.set(links).ok();
+        self.values.links.set(links).ok();
     }
 
-    /// Count these sockets too; the first call counts.
+    /// Exports the statistics of these sockets. Only the first call has an effect.
     pub fn follow_udp(&self, udp: Arc<Udp>) {
-        self.numbers.udp.set(udp).ok();
+        self.values.udp.set(udp).ok();
     }
 
-    /// A copy of everything.
+    /// Exports the request counts of this client. Only the first call has an effect.
+    pub fn follow_chain(&self, chain: &Chain) {
+        self.values.chain.set(chain.clone()).ok();
+    }
+
+    /// Takes a snapshot.
     pub fn counted(&self) -> Counted {
-        self.numbers.counted()
+        let values = &self.values;
+        let owned = |tally: &Mutex<Tally>| {
+            BTreeMap::from_iter(lock(tally).iter().map(|(k, n)| ((*k).to_owned(), *n)))
+        };
+        let paths = PeerPath::ALL.map(|path| path.name().to_owned());
+        let by_path = values.by_path.iter().map(FrameCounters::read);
+        Counted {
+            sent: values.sent.read(),
+            received: values.received.read(),
+            by_way: paths.into_iter().zip(by_path).collect(),
+            refused: values.refused.read(),
+            gate_refusals: owned(&values.gate_refusals),
+            alarms: owned(&values.alarms),
+            attestations_refused: values.attestations_refused.read(),
+            renewals: values.renewals.read(),
+            evidence_until: values.evidence_until.get(),
+            links: values.link_stats(),
+            udp: values.udp_stats(),
+            shown: *lock(&values.shown),
+        }
     }
 
-    /// Prometheus text (OpenMetrics 1.0).
+    /// Encodes all metrics as OpenMetrics 1.0 text.
     pub fn render(&self) -> String {
         let mut text = String::new();
-        // writing into a String has no way to fail
+        // Writing to a String cannot fail.
         prometheus_client::encoding::text::encode(&mut text, &self.registry).ok();
         text
     }
 }
 
-impl Numbers {
-    fn counted(&self) -> Counted {
-        let named = |map: &Mutex<BTreeMap<&'static str, u64>>| {
-            lock(map)
-                .iter()
-                .map(|(reason, n)| ((*reason).to_owned(), *n))
-                .collect()
-        };
-        Counted {
-            sent: self.sent.read(),
-            received: self.received.read(),
-            by_way: PeerPath::ALL
-                .iter()
-                .zip(&self.by_way)
-                .map(|(way, kinds)| (way.name().to_owned(), kinds.read()))
-                .collect(),
-            refused: named(&self.refused),
-            gate_refusals: named(&self.gate_refusals),
-            alarms: named(&self.alarms),
-            attestations_refused: named(&self.attestations_refused),
-            renewals: named(&self.renewals),
-            evidence_until: self.evidence_until.load(Ordering::Relaxed),
-            links: self.links.get().map(Links::stats).unwrap_or_default(),
-            udp: self.udp.get().map(|udp| udp.stats()).unwrap_or_default(),
-            shown: *lock(&self.shown),
-        }
-    }
-}
-
-impl PerKind {
-    fn raise(&self, kind: Kind) {
-        let at = Kind::ALL.iter().position(|k| *k == kind);
-        if let Some(n) = at.and_then(|at| self.0.get(at)) {
-            n.fetch_add(1, Ordering::Relaxed);
-        }
+impl Values {
+    fn link_stats(&self) -> LinkStats {
+        self.links.get().map(Links::stats).unwrap_or_default()
     }
 
-    fn read(&self) -> BTreeMap<String, u64> {
-        let all = Kind::ALL
-            .iter()
-            .zip(&self.0)
-            .map(|(k, n)| (k.name().to_owned(), n.load(Ordering::Relaxed)));
-        all.filter(|(_, n)| *n > 0).collect()
+    fn udp_stats(&self) -> UdpStats {
+        self.udp.get().map(|udp| udp.stats()).unwrap_or_default()
     }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-impl fmt::Debug for Numbers {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Numbers")
-    }
-}
-
-impl Collector for Numbers {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let now = self.counted();
-        for (name, help, label, values) in now.families() {
-            by(&mut encoder, name, help, label, &values)?;
-        }
-        by_way(&mut encoder, &now.by_way)?;
-        self.encode_requests(&mut encoder)?;
-        for (name, help, value) in now.counters() {
-            let metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-            ConstCounter::new(value).encode(metric)?;
-        }
-        let gauges = now.gauges().into_iter().chain(now.shown.queues.gauges());
-        let gauges = gauges.chain(now.evidence()).chain(now.gas());
-        let gauges = gauges.chain(self.progress_gauges());
-        for (name, help, value) in gauges.chain(self.tcb_gauges()) {
-            let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-            ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)).encode(metric)?;
-        }
-        Ok(())
-    }
-}
-
-type Named = (&'static str, &'static str, u64);
-type Family = (
-    &'static str,
-    &'static str,
-    &'static str,
-    BTreeMap<String, u64>,
-);
-
-impl Counted {
-    fn families(&self) -> [Family; 8] {
-        let links = self.links.refused.iter();
-        let links = links
-            .map(|(reason, n)| ((*reason).to_owned(), *n))
-            .collect();
-        [
-            ("frames_sent", "Frames sent", "kind", self.sent.clone()),
-            (
-                "frames_received",
-                "Frames received and verified",
-                "kind",
-                self.received.clone(),
-            ),
-            (
-                "frames_refused",
-                "Frames rejected",
-                "reason",
-                self.refused.clone(),
-            ),
-            (
-                "gate_refusals",
-                "Raft messages rejected by this node's fencing checks",
-                "reason",
-                self.gate_refusals.clone(),
-            ),
-            (
-                "alarms",
-                "Invalid log entries that this node applied as no-ops",
-                "kind",
-                self.alarms.clone(),
-            ),
-            (
-                "links_refused",
-                "Peer handshakes and link messages rejected",
-                "reason",
-                links,
-            ),
-            (
-                "attestation_refused",
-                "Attestation requests from clients and members that got no quote",
-                "reason",
-                self.attestations_refused.clone(),
-            ),
-            (
-                "evidence_renewals",
-                "Attempts to renew the registration",
-                "outcome",
-                self.renewals.clone(),
-            ),
-        ]
-    }
-
-    /// Absent before the registration: an end in 1970 would alarm somebody.
-    fn evidence(&self) -> Option<Named> {
-        let help =
-            "Unix time at which the registered evidence expires and this node loses its vote";
-        (self.evidence_until > 0).then_some((
-            "evidence_expires_timestamp_seconds",
-            help,
-            self.evidence_until,
-        ))
-    }
-
-    /// Absent until the wallet was looked at.
-    fn gas(&self) -> Option<Named> {
-        let help = "Elections that this node's wallet can pay for at the current gas price";
-        let left = self.shown.gas.map(|gas| gas.elections());
-        left.map(|left| ("gas_elections_left", help, left))
-    }
-
-    fn counters(&self) -> [Named; 11] {
-        let (links, udp) = (&self.links, &self.udp);
-        let unasked = self.shown.unasked_elections;
-        [
-            (
-                "links_accepted",
-                "Incoming peer links that completed the handshake",
-                links.accepted,
-            ),
-            (
-                "links_dialled",
-                "Outgoing peer links that completed the handshake",
-                links.dialled,
-            ),
-            (
-                "link_bytes_in",
-                "Bytes of link messages received",
-                links.bytes_in,
-            ),
-            (
-                "link_bytes_out",
-                "Bytes of link messages sent",
-                links.bytes_out,
-            ),
-            (
-                "datagrams_received",
-                "Datagrams that passed the packet filter and were queued",
-                udp.received,
-            ),
-            (
-                "datagrams_dropped",
-                "Datagrams dropped because the queue was full",
-                udp.dropped,
-            ),
-            ("datagrams_sent", "Datagrams sent", udp.sent),
-            (
-                "datagram_receive_errors",
-                "UDP receive errors",
-                udp.receive_errors,
-            ),
-            ("datagram_send_errors", "UDP send errors", udp.send_errors),
-            (
-                "engine_timer_elections",
-                "Elections that Raft started on its own timer; should stay 0",
-                unasked,
-            ),
-            (
-                "trades",
-                "Trades with a committed outcome",
-                self.shown.trades,
-            ),
-        ]
-    }
-
-    fn gauges(&self) -> [Named; 14] {
-        let (links, shown) = (&self.links, &self.shown);
-        let reachable = shown.chain_reachable.into();
-        [
-            ("links_open", "Open peer links", links.open),
-            (
-                "counter_value",
-                "Counter value applied on this node",
-                shown.counter_value,
-            ),
-            ("term", "Election term in the contract", shown.term),
-            (
-                "is_leader",
-                "1 while this node is the leader",
-                shown.is_leader.into(),
-            ),
-            (
-                "muted",
-                "1 while this node is recovering from a restart and cannot vote, sign or serve reads",
-                shown.muted.into(),
-            ),
-            ("members", "Active members in the contract", shown.members),
-            (
-                "chain_block",
-                "Latest block number that this node has read",
-                shown.chain_block,
-            ),
-            (
-                "chain_reachable",
-                "1 while the RPC endpoint is reachable",
-                reachable,
-            ),
-            (
-                "applied_index",
-                "Last log index applied",
-                shown.applied_index,
-            ),
-            (
-                "cold_starts",
-                "Elections in which restarted nodes voted using the log on their disk",
-                shown.cold_starts,
-            ),
-            (
-                "recoveries",
-                "Recoveries in which owners accepted data loss",
-                shown.recoveries,
-            ),
-            (
-                "disk_full",
-                "1 while the disk is full and this node is read-only",
-                shown.disk_full.into(),
-            ),
-            (
-                "log_stopped",
-                "1 if this node has stopped replicating because its disk failed or its log diverged",
-                shown.log_stopped.into(),
-            ),
-            (
-                "event_listeners",
-                "Clients connected to /events",
-                shown.listeners,
-            ),
-        ]
-    }
 }
 
 #[cfg(test)]
@@ -526,6 +307,9 @@ mod tests {
         metrics.renewal(true);
         metrics.attestation_refused("too_soon");
         assert_eq!(counted.sent, BTreeMap::from([("HEARTBEAT".to_owned(), 2)]));
+        assert_eq!(counted.by_way["link"], counted.received);
+        assert!(counted.by_way["unicast"].is_empty());
+        assert_eq!(counted.refused["not a frame"], 1);
         let text = metrics.render();
         for line in [
             "synod_frames_sent_total{kind=\"HEARTBEAT\"} 2",

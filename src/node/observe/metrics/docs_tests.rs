@@ -1,5 +1,5 @@
-//! What the pages say of metrics is what this code exports: `docs/metrics.md` has a row for each, and no query of the Grafana board or of the alert rules
-//! asks for a name or a label that does not exist. It would say "no data" for ever, and nobody would know why.
+//! Checks the docs against the exported metrics. `docs/metrics.md` has a row for each metric, and the Grafana dashboard
+//! and the alert rules use only names and labels that exist. A wrong name would show "no data" without any error.
 
 use super::*;
 use serde::Deserialize;
@@ -7,13 +7,13 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 
 const TABLE: &str = include_str!("../../../../docs/metrics.md");
-const BOARD: &str = include_str!("../../../../docs/grafana.json");
+const DASHBOARD: &str = include_str!("../../../../docs/grafana.json");
 const ALERTS: &str = include_str!("../../../../docs/alerts.yaml");
 
-/// What Prometheus adds by itself.
-const ITS_METRICS: [&str; 1] = ["up"];
-const ITS_LABELS: [&str; 2] = ["instance", "job"];
-/// Behind these stand labels.
+/// Names and labels that Prometheus adds.
+const BUILTIN_METRICS: [&str; 1] = ["up"];
+const BUILTIN_LABELS: [&str; 2] = ["instance", "job"];
+/// PromQL keywords that are followed by labels.
 const GROUPING: [&str; 6] = [
     "by",
     "without",
@@ -22,15 +22,15 @@ const GROUPING: [&str; 6] = [
     "group_left",
     "group_right",
 ];
-/// Words of the language that need no parenthesis behind them.
+/// PromQL keywords that need no parenthesis.
 const WORDS: [&str; 10] = [
     "and", "avg", "bool", "count", "max", "min", "offset", "or", "sum", "unless",
 ];
 
-/// All that this code can export, as rows of the table: name, kind, labels, meaning.
+/// Every metric as a row of the table: name, type, labels, meaning.
 fn exported() -> BTreeSet<String> {
     let metrics = Metrics::default();
-    // these are absent until they are known
+    // These are absent until they are known.
     metrics.show_tcb(Tcb {
         state: synod_api::types::TcbState::UpdatePending,
         deadline: Some(1),
@@ -38,16 +38,33 @@ fn exported() -> BTreeSet<String> {
     });
     metrics.evidence_until(1);
     metrics.show(|shown| shown.gas = Some(Gas::default()));
-    let families = metrics.counted().families();
-    let labels = |name: &str| match name {
-        "rpc_requests" => "`endpoint`, `method`, `outcome`".to_owned(),
-        "frames_arrived" => "`kind`, `way`".to_owned(),
-        _ => {
-            let family = families.iter().find(|(known, ..)| *known == name);
-            family.map_or("–".to_owned(), |(_, _, label, _)| format!("`{label}`"))
-        }
-    };
+    metrics.frame_sent(Kind::Heartbeat);
+    metrics.frame_received(Kind::Heartbeat, PeerPath::Link);
+    metrics.frame_refused("x");
+    metrics.attestation_refused("x");
+    metrics.renewal(true);
+    let tally = Tally::from([("x", 1)]);
+    metrics.show_alarms(&tally);
+    metrics.show_gate(tally.clone());
+    let links = export::links_refused(&LinkStats {
+        refused: tally,
+        ..LinkStats::default()
+    });
+    assert!(links.get(&vec![("reason", "x".to_owned())]).is_some());
     let text = metrics.render();
+    let labels = |name: &str| match name {
+        // These two have no series without a chain and links.
+        "rpc_requests" => "`endpoint`, `method`, `outcome`".to_owned(),
+        "links_refused" => "`reason`".to_owned(),
+        _ => match text.split_once(&format!("\nsynod_{name}_total{{")) {
+            Some((_, series)) => {
+                let pairs = series.split_once('}').expect("the end of the labels").0;
+                let pairs = pairs.split(',').filter_map(|pair| pair.split_once('='));
+                Vec::from_iter(pairs.map(|(label, _)| format!("`{label}`"))).join(", ")
+            }
+            None => "–".to_owned(),
+        },
+    };
     let mut lines = text.lines();
     let mut rows = BTreeSet::new();
     while let Some(line) = lines.next() {
@@ -92,7 +109,7 @@ fn words(query: &str) -> [BTreeSet<String>; 2] {
     [names, labels]
 }
 
-/// What no answer will ever have.
+/// The names and labels in a query that no node exports.
 fn unknown(query: &str) -> Vec<String> {
     let rows = exported();
     let quoted = |column: usize| {
@@ -102,8 +119,8 @@ fn unknown(query: &str) -> Vec<String> {
         cells.flat_map(|cell| cell.split('`').skip(1).step_by(2))
     };
     let known: [BTreeSet<&str>; 2] = [
-        quoted(1).chain(ITS_METRICS).collect(),
-        quoted(3).chain(ITS_LABELS).collect(),
+        quoted(1).chain(BUILTIN_METRICS).collect(),
+        quoted(3).chain(BUILTIN_LABELS).collect(),
     ];
     let [names, labels] = words(query);
     assert!(!names.is_empty(), "{query} asks for nothing");
@@ -192,8 +209,8 @@ fn every_alert_asks_for_what_there_is_and_says_what_to_do() {
 
 #[test]
 fn every_panel_of_the_board_asks_for_what_there_is() {
-    let board: Value = serde_json::from_str(BOARD).expect("a board of Grafana");
-    let panels = board["panels"].as_array().expect("panels");
+    let dashboard: Value = serde_json::from_str(DASHBOARD).expect("a board of Grafana");
+    let panels = dashboard["panels"].as_array().expect("panels");
     let mut ids = BTreeSet::new();
     for panel in panels {
         let title = panel["title"].as_str().expect("a title");

@@ -1,0 +1,140 @@
+//! The name, help text and value of every metric. Each one has a row in `docs/metrics.md`.
+//!
+//! The metrics are exported by a [`Collector`], because most values are read at scrape time, and because a registry
+//! would leave out the description of a family that has no series yet.
+
+use super::counters::Labels;
+use super::{Values, lock};
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::counter::{ConstCounter, Counter};
+use prometheus_client::metrics::{family::Family, gauge::ConstGauge};
+use std::fmt;
+use synod_api::types::TcbState;
+use synod_chain::Chain;
+use synod_net::links::LinkStats;
+use synod_net::udp::Tally;
+
+impl fmt::Debug for Values {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Values").finish_non_exhaustive()
+    }
+}
+
+impl Collector for Values {
+    #[rustfmt::skip]
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let (links, udp, shown) = (self.link_stats(), self.udp_stats(), *lock(&self.shown));
+        let mut put = |name: &str, metric: &dyn EncodeMetric, help: &str| {
+            metric.encode(encoder.encode_descriptor(name, help, None, metric.metric_type())?)
+        };
+        let (counter, queues) = (ConstCounter::<u64>::new, shown.queues);
+
+        put("frames_sent", &self.sent.family, "Frames sent")?;
+        put("frames_received", &self.received.family, "Frames received and verified")?;
+        put("frames_refused", &self.refused.family, "Frames rejected")?;
+        put("gate_refusals", &family("reason", &lock(&self.gate_refusals)),
+            "Raft messages rejected by this node's fencing checks")?;
+        put("alarms", &family("kind", &lock(&self.alarms)), "Invalid log entries that this node applied as no-ops")?;
+        put("links_refused", &links_refused(&links), "Peer handshakes and link messages rejected")?;
+        put("attestation_refused", &self.attestations_refused.family,
+            "Attestation requests from clients and members that got no quote")?;
+        put("evidence_renewals", &self.renewals.family, "Attempts to renew the registration")?;
+        put("frames_arrived", &self.arrived, "Frames received and verified, by transport")?;
+        put("rpc_requests", &rpc_requests(self.chain.get()), "JSON-RPC requests, including retries")?;
+
+        put("links_accepted", &counter(links.accepted), "Incoming peer links that completed the handshake")?;
+        put("links_dialled", &counter(links.dialled), "Outgoing peer links that completed the handshake")?;
+        put("link_bytes_in", &counter(links.bytes_in), "Bytes of link messages received")?;
+        put("link_bytes_out", &counter(links.bytes_out), "Bytes of link messages sent")?;
+        put("datagrams_received", &counter(udp.received), "Datagrams that passed the packet filter and were queued")?;
+        put("datagrams_dropped", &counter(udp.dropped), "Datagrams dropped because the queue was full")?;
+        put("datagrams_sent", &counter(udp.sent), "Datagrams sent")?;
+        put("datagram_receive_errors", &counter(udp.receive_errors), "UDP receive errors")?;
+        put("datagram_send_errors", &counter(udp.send_errors), "UDP send errors")?;
+        put("engine_timer_elections", &counter(shown.unasked_elections),
+            "Elections that Raft started on its own timer; should stay 0")?;
+        put("trades", &counter(shown.trades), "Trades with a committed outcome")?;
+
+        put("links_open", &gauge(links.open), "Open peer links")?;
+        put("counter_value", &gauge(shown.counter_value), "Counter value applied on this node")?;
+        put("term", &gauge(shown.term), "Election term in the contract")?;
+        put("is_leader", &gauge(shown.is_leader), "1 while this node is the leader")?;
+        put("muted", &gauge(shown.muted),
+            "1 while this node is recovering from a restart and cannot vote, sign or serve reads")?;
+        put("members", &gauge(shown.members), "Active members in the contract")?;
+        put("chain_block", &gauge(shown.chain_block), "Latest block number that this node has read")?;
+        put("chain_reachable", &gauge(shown.chain_reachable), "1 while the RPC endpoint is reachable")?;
+        put("applied_index", &gauge(shown.applied_index), "Last log index applied")?;
+        put("cold_starts", &gauge(shown.cold_starts),
+            "Elections in which restarted nodes voted using the log on their disk")?;
+        put("recoveries", &gauge(shown.recoveries), "Recoveries in which owners accepted data loss")?;
+        put("disk_full", &gauge(shown.disk_full), "1 while the disk is full and this node is read-only")?;
+        put("log_stopped", &gauge(shown.log_stopped),
+            "1 if this node has stopped replicating because its disk failed or its log diverged")?;
+        put("event_listeners", &gauge(shown.listeners), "Clients connected to /events")?;
+        put("increments_waiting", &gauge(queues.increments), "Increments waiting to be batched into a log entry")?;
+        put("entries_unsynced", &gauge(queues.unsynced), "Log entries not yet synced to disk")?;
+        put("messages_held_back", &gauge(queues.held_back), "Messages buffered for causal delivery")?;
+        put("trades_undecided", &gauge(queues.undecided),
+            "Trades delivered to this node whose outcome is not committed yet")?;
+        put("takes_writes", &self.takes_writes, "1 if this node is the leader and commits writes")?;
+        put("writes_stalled", &self.writes_stalled, "1 if this node does not see the cluster commit writes")?;
+
+        for (name, value, help) in self.optional_gauges() {
+            value.map_or(Ok(()), |value| put(name, &gauge(value), help))?;
+        }
+        Ok(())
+    }
+}
+
+impl Values {
+    /// Gauges that are absent until their value is known, because a zero would trigger alerts.
+    #[rustfmt::skip]
+    fn optional_gauges(&self) -> [(&'static str, Option<u64>, &'static str); 4] {
+        let tcb = lock(&self.tcb).clone().filter(|tcb| tcb.state != TcbState::Unknown);
+        let gas = lock(&self.shown).gas;
+        [
+            ("evidence_expires_timestamp_seconds", Some(self.evidence_until.get()).filter(|until| *until > 0),
+                "Unix time at which the registered evidence expires and this node loses its vote"),
+            ("gas_elections_left", gas.map(|gas| gas.elections()),
+                "Elections that this node's wallet can pay for at the current gas price"),
+            ("tcb_update_needed", tcb.as_ref().map(|tcb| tcb.needs_update().into()),
+                "1 if Intel's current or coming TCB level demotes this platform"),
+            ("tcb_deadline_timestamp_seconds", tcb.and_then(|tcb| tcb.deadline),
+                "Unix time at which the policy is expected to stop admitting this platform"),
+        ]
+    }
+}
+
+/// Saturates, because the library encodes integer gauges as `i64`.
+fn gauge(value: impl Into<u64>) -> ConstGauge {
+    ConstGauge::new(i64::try_from(value.into()).unwrap_or(i64::MAX))
+}
+
+/// A family with one label, from totals that another component keeps.
+fn family(label: &'static str, totals: &Tally) -> Family<Labels, Counter> {
+    let family = Family::<Labels, Counter>::default();
+    for (value, total) in totals {
+        let labels = vec![(label, (*value).to_owned())];
+        family.get_or_create(&labels).inc_by(*total);
+    }
+    family
+}
+
+pub(super) fn links_refused(links: &LinkStats) -> Family<Labels, Counter> {
+    family("reason", &links.refused)
+}
+
+fn rpc_requests(chain: Option<&Chain>) -> Family<Labels, Counter> {
+    let family = Family::<Labels, Counter>::default();
+    for requests in chain.map(Chain::requests).unwrap_or_default() {
+        let labels = vec![
+            ("endpoint", requests.endpoint.to_string()),
+            ("method", requests.method.to_owned()),
+            ("outcome", requests.outcome.to_owned()),
+        ];
+        family.get_or_create(&labels).inc_by(requests.count);
+    }
+    family
+}
