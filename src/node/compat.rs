@@ -230,6 +230,13 @@ pub mod udp {
 
 pub mod watcher {
     pub use crate::contract::watcher::{SHORT_MAX, Sight, Watcher, short_max};
+
+    #[doc(hidden)]
+    impl Watcher {
+        pub async fn follow(self, sights: tokio::sync::mpsc::Sender<Sight>) {
+            self.follow_from(None, Default::default(), sights).await;
+        }
+    }
 }
 
 pub mod ways {
@@ -237,5 +244,24 @@ pub mod ways {
 }
 
 pub mod webhook {
-    pub use crate::observe::webhook::{PAUSE, Webhook, keep};
+    use crate::observe::alerts::{Alert, Notifier, Topic};
+    pub use crate::observe::webhook::{PAUSE, Webhook};
+    use tokio::sync::{mpsc, oneshot};
+
+    pub async fn keep(
+        webhook: Webhook,
+        alerts: mpsc::Receiver<(Alert, String)>,
+        ends: oneshot::Receiver<()>,
+    ) {
+        crate::observe::webhook::deliver(webhook, alerts, ends).await;
+    }
+
+    impl Notifier {
+        pub(crate) fn alerts(&self) -> mpsc::Receiver<(Alert, String)> {
+            self.subscribe(|topic| match topic {
+                Topic::Alert(alert) => Some(alert),
+                _ => None,
+            })
+        }
+    }
 }

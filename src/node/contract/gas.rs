@@ -1,5 +1,5 @@
-//! What the wallet can still pay for, in elections. A node that cannot pay needs others for its own election, so below ten it says so, once,
-//! and again when there is enough. `Gauge` decides what to say; [`keep`] looks and says it.
+//! Monitors the wallet's balance, measured in elections. It reports once when the balance falls below
+//! [`ELECTIONS_LOW`], and once when it recovers. A node without gas needs another member to pay for its election.
 
 use crate::observe::alerts::Alert;
 use crate::observe::alerts::Notifier;
@@ -12,26 +12,26 @@ use synod_wire::Token;
 /// Elections that a wallet should be able to pay.
 pub const ELECTIONS_LOW: u64 = 10;
 /// Between two checks on a development chain, and on any chain until the first one succeeds.
-const LOOK_EVERY: Duration = Duration::from_secs(15);
+const INTERVAL: Duration = Duration::from_secs(15);
 /// Between two checks where requests are scarce. A check costs each endpoint up to four.
-const LOOK_FRUGALLY_EVERY: Duration = Duration::from_secs(300);
+const FRUGAL_INTERVAL: Duration = Duration::from_secs(300);
 
-/// What was said last.
+/// The state that was reported last.
 #[derive(Default)]
-struct Gauge {
+struct LowBalance {
     low: bool,
 }
 
-impl Gauge {
-    /// True: it is low now; false: it was, and is not any more; none: nothing new.
-    fn read(&mut self, gas: &Gas) -> Option<bool> {
+impl LowBalance {
+    /// Returns whether the balance is low, if that has changed.
+    fn update(&mut self, gas: &Gas) -> Option<bool> {
         let low = gas.elections() < ELECTIONS_LOW;
         let changed = low != std::mem::replace(&mut self.low, low);
         changed.then_some(low)
     }
 }
 
-/// What a wallet has to hold before its node registers: for that, and for [`ELECTIONS_LOW`] elections.
+/// The balance that a node needs before it registers: for the registration and [`ELECTIONS_LOW`] elections.
 pub async fn first_wei(chain: &Chain) -> Result<u128, ChainError> {
     let seats = chain.view().await?.seated_count;
     let prices = chain.prices(seats.max(1)).await?;
@@ -39,41 +39,32 @@ pub async fn first_wei(chain: &Chain) -> Result<u128, ChainError> {
     Ok(prices.registration_wei.saturating_add(elections))
 }
 
-/// Everything that this takes.
-pub struct GasMonitor {
-    /// Which node.
+/// What the monitor reads and where it reports.
+pub(crate) struct GasMonitor {
     pub token: Token,
-    /// The contract's chain.
     pub chain: Chain,
-    /// Whose gas.
     pub wallet: Arc<Wallet>,
-    /// Shows it.
     pub board: Arc<SharedStatus>,
-    /// Hears of it.
     pub notifier: Arc<Notifier>,
 }
 
 pub(crate) fn interval(frugal: bool) -> Duration {
-    if frugal {
-        LOOK_FRUGALLY_EVERY
-    } else {
-        LOOK_EVERY
-    }
+    if frugal { FRUGAL_INTERVAL } else { INTERVAL }
 }
 
-pub(crate) async fn keep_every(keeper: GasMonitor, interval: Duration) {
-    let mut gauge = Gauge::default();
-    let mut pause = LOOK_EVERY;
+pub(crate) async fn keep_every(monitor: GasMonitor, interval: Duration) {
+    let mut alarm = LowBalance::default();
+    let mut pause = INTERVAL;
     loop {
-        match keeper.look().await {
+        match monitor.read().await {
             Ok(gas) => {
                 pause = interval;
-                keeper.board.update(|facts| facts.gas = Some(gas));
-                if let Some(low) = gauge.read(&gas) {
-                    keeper.say(&gas, low);
+                monitor.board.update(|status| status.gas = Some(gas));
+                if let Some(low) = alarm.update(&gas) {
+                    monitor.report(&gas, low);
                 }
             }
-            // the watcher says that the chain is silent
+            // The watcher reports an unreachable chain.
             Err(why) => tracing::debug!("cannot read the wallet's balance: {why}"),
         }
         tokio::time::sleep(pause).await;
@@ -81,10 +72,10 @@ pub(crate) async fn keep_every(keeper: GasMonitor, interval: Duration) {
 }
 
 impl GasMonitor {
-    async fn look(&self) -> Result<Gas, ChainError> {
+    async fn read(&self) -> Result<Gas, ChainError> {
         let ballots = self
             .board
-            .update(|facts| facts.view.as_ref().map(|view| view.seated_count));
+            .look(|status| status.view.as_ref().map(|view| view.seated_count));
         let prices = self.chain.prices(ballots.unwrap_or(1)).await?;
         Ok(Gas {
             balance_wei: self.chain.balance_wei(self.wallet.address()).await?,
@@ -92,7 +83,7 @@ impl GasMonitor {
         })
     }
 
-    fn say(&self, gas: &Gas, low: bool) {
+    fn report(&self, gas: &Gas, low: bool) {
         let (wallet, holds) = (self.wallet.address(), in_ether(gas.balance_wei));
         let elections = gas.elections();
         let text = if low {
@@ -120,16 +111,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn low_gas_is_said_once_and_so_is_its_end() {
+    fn low_gas_and_its_end_are_reported_once() {
         let holds = |elections: u128| Gas {
             balance_wei: elections * 7 + 6,
             election_wei: 7,
         };
-        let mut gauge = Gauge::default();
-        assert_eq!(gauge.read(&holds(10)), None);
-        assert_eq!(gauge.read(&holds(9)), Some(true));
-        assert_eq!(gauge.read(&holds(0)), None);
-        assert_eq!(gauge.read(&holds(10)), Some(false));
+        let mut alarm = LowBalance::default();
+        assert_eq!(alarm.update(&holds(10)), None);
+        assert_eq!(alarm.update(&holds(9)), Some(true));
+        assert_eq!(alarm.update(&holds(0)), None);
+        assert_eq!(alarm.update(&holds(10)), Some(false));
         let free = Gas {
             balance_wei: 0,
             election_wei: 0,

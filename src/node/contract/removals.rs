@@ -1,48 +1,45 @@
-//! Members that the contract has stopped listing, and by which transaction: whoever trades with them reads why nothing comes of it. Nothing decides by it.
+//! Remembers which members the contract has removed, and by which transaction, to explain why a trade with one of them
+//! failed. It affects only messages.
 
 use std::collections::BTreeMap;
 use synod_chain::{Ending, Fate};
 use synod_ledger::{Decision, News};
 use synod_wire::{ChainView, Token};
 
-/// Members that are remembered; later ones go without a word.
-const KEPT_MAX: usize = 256;
+/// Further removals are not reported.
+const REMOVALS_MAX: usize = 256;
 
-/// Whoever went since this process began, until he is back.
+/// Members that were removed since this process started, and have not returned.
 #[derive(Default)]
-pub(crate) struct Removals(BTreeMap<Token, Parting>);
+pub(crate) struct Removals(BTreeMap<Token, Removal>);
 
-struct Parting {
-    /// The first one that was read without it.
+struct Removal {
+    /// The first block that was read without the member.
     block: u64,
-    /// None: not found, or not yet.
+    /// `None` until the transaction is found.
     ending: Option<Ending>,
 }
 
 impl Removals {
-    /// Upon a newer view of the contract.
+    /// Applies a newer view of the contract.
     pub(crate) fn follow(&mut self, before: &ChainView, now: &ChainView) {
         self.0.retain(|token, _| now.member(*token).is_none());
-        for token in gone(before, now) {
-            if self.0.len() < KEPT_MAX {
-                let block = now.block.number;
-                let parting = Parting {
-                    block,
-                    ending: None,
-                };
-                self.0.insert(token, parting);
+        for token in removed(before, now) {
+            if self.0.len() < REMOVALS_MAX {
+                let (block, ending) = (now.block.number, None);
+                self.0.insert(token, Removal { block, ending });
             }
         }
     }
 
-    /// Upon the transaction that ended a registration; none = it was not found. What people are told, unless the member is back already.
+    /// Records the result of the search for the transaction. Returns the message, unless the member has returned.
     pub(crate) fn learn(&mut self, token: Token, ending: Option<Ending>) -> Option<String> {
-        let parting = self.0.get_mut(&token)?;
-        parting.ending = ending;
-        Some(parting.words(token))
+        let removal = self.0.get_mut(&token)?;
+        removal.ending = ending;
+        Some(removal.message(token))
     }
 
-    /// What belongs behind the news that a trade came to nothing, if its other side is gone.
+    /// The explanation for a void or expired trade whose counterparty was removed.
     pub(crate) fn why(&self, me: Token, news: &News) -> Option<String> {
         let offer = match news {
             News::Void(offer) => offer,
@@ -51,12 +48,12 @@ impl Removals {
         };
         let proposer = offer.id.proposer;
         let other = if proposer == me { offer.with } else { proposer };
-        self.0.get(&other).map(|parting| parting.words(other))
+        self.0.get(&other).map(|removal| removal.message(other))
     }
 }
 
-impl Parting {
-    fn words(&self, token: Token) -> String {
+impl Removal {
+    fn message(&self, token: Token) -> String {
         let Some(Ending { tx, block, fate }) = self.ending else {
             return format!(
                 "Node {token} is no longer a member since block {}; the transaction is not known",
@@ -72,8 +69,8 @@ impl Parting {
     }
 }
 
-/// Whom the newer view lists no longer.
-pub(crate) fn gone<'a>(
+/// The members that are active in `before` and not in `now`.
+pub(crate) fn removed<'a>(
     before: &'a ChainView,
     now: &'a ChainView,
 ) -> impl Iterator<Item = Token> + 'a {
@@ -130,12 +127,12 @@ mod tests {
         let everybody = view(vec![member(ME, 1), member(SOLD, 1), member(Token(3), 1)]);
         let mut fewer = view(vec![member(ME, 1), member(Token(3), 1)]);
         fewer.block.number = 12;
-        let mut partings = Removals::default();
+        let mut removals = Removals::default();
         let theirs = News::Void(offer(SOLD, ME));
         let ours = decided(offer(ME, SOLD), Decision::Expired);
-        assert_eq!(partings.why(ME, &theirs), None, "it is there");
-        partings.follow(&everybody, &fewer);
-        let why = partings.why(ME, &theirs).expect("it is gone");
+        assert_eq!(removals.why(ME, &theirs), None, "it is there");
+        removals.follow(&everybody, &fewer);
+        let why = removals.why(ME, &theirs).expect("it is gone");
         assert!(
             why.contains("since block 12") && why.contains("not known"),
             "{why}"
@@ -145,22 +142,22 @@ mod tests {
             block: 11,
             fate: Fate::Transferred(Address([0x91; 20])),
         };
-        let told = partings.learn(SOLD, Some(ending));
+        let told = removals.learn(SOLD, Some(ending));
         let told = told.expect("it is still gone");
         for part in ["Node 2 ", &"ab".repeat(32), &"91".repeat(20), "block 11"] {
             assert!(told.contains(part), "{part} in {told}");
         }
         for news in [&theirs, &ours] {
-            assert_eq!(partings.why(ME, news).as_ref(), Some(&told));
+            assert_eq!(removals.why(ME, news).as_ref(), Some(&told));
         }
         for other in [
             News::Void(offer(Token(3), ME)),
             decided(offer(ME, SOLD), Decision::Settled),
         ] {
-            assert_eq!(partings.why(ME, &other), None, "{other:?}");
+            assert_eq!(removals.why(ME, &other), None, "{other:?}");
         }
-        partings.follow(&fewer, &everybody);
-        assert_eq!(partings.why(ME, &theirs), None, "it is back");
-        assert_eq!(partings.learn(SOLD, Some(ending)), None);
+        removals.follow(&fewer, &everybody);
+        assert_eq!(removals.why(ME, &theirs), None, "it is back");
+        assert_eq!(removals.learn(SOLD, Some(ending)), None);
     }
 }

@@ -10,7 +10,8 @@ mod schedule;
 pub(crate) use control::PollControl;
 pub(crate) use schedule::Reason;
 
-use crate::contract::removals::gone;
+use crate::clock::Clock;
+use crate::contract::removals::removed;
 use crate::observe::status::Trouble;
 use schedule::{Poll, Schedule, needs_newest_block};
 use std::sync::Arc;
@@ -21,11 +22,11 @@ use synod_counter::Gate;
 use synod_wire::{BlockRef, ChainView, Incarnation, Token};
 use tokio::sync::{Notify, mpsc};
 
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// However often we are asked: not more than this.
-const LOOK_AT_MOST_EVERY: Duration = Duration::from_millis(15);
-/// And at a block that we have passed by: a broken leader may name any.
-const LOOK_BACK_AT_MOST_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Shortest interval between polls, however many hints arrive.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(15);
+/// Shortest interval between reads of a past block, because a compromised leader may name any.
+const HISTORY_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Requests for the newest block, to an endpoint that confirms another's answer.
 const PROBE_REQUESTS: u64 = 2;
@@ -39,47 +40,47 @@ const DEFERRALS_MAX: u32 = 5;
 /// Between two attempts to get an orphaned registration into a block again.
 const RESEND_EVERY: Duration = Duration::from_secs(3);
 
-/// Members that go at once, and whose ends are looked for.
+/// Transactions that are searched for one pair of views.
 const ENDINGS_MAX: usize = 8;
-/// Views without somebody who was there, whose end is not looked for yet.
-const PARTINGS_MAX: usize = 16;
+/// Pairs of views that wait for that search.
+const REMOVALS_QUEUE_MAX: usize = 16;
 
-/// See [`Watcher::short_max`]: on chains whose blocks may have any age, and at least.
+/// The minimum of [`Watcher::short_max`], and its value on chains without a limit on block age.
 pub const SHORT_MAX: Duration = Duration::from_secs(30);
 
-/// See [`Watcher::short_max`]. An endpoint that only lags shows blocks that are at most `stale_after` old, since nothing else that it says counts. So it reaches
-/// what we read within that time; whoever does not is on another chain.
+/// Computes [`Watcher::short_max`]. An endpoint's blocks may be at most `stale_after` old, so one that only lags
+/// catches up within that time. One that does not is on another chain.
 pub fn short_max(stale_after: Option<Duration>) -> Duration {
     stale_after.unwrap_or_default().max(SHORT_MAX)
 }
 
-/// What was seen.
+/// An event from the watcher to the driver.
 pub enum Sight {
     /// The contract at a newer block.
     View(Box<ChainView>),
-    /// The contract at a block that we had passed by, or had not been there for.
+    /// The contract at a block that this node skipped, or that predates its start.
     Past(Box<ChainView>),
-    /// A member that the view before this lists no longer, and the transaction that ended it, if there is one.
+    /// A member was removed, by this transaction if one was found.
     Ended(Token, Option<Ending>),
-    /// The chain was reorganised: the block that we read last is gone, and so many of our transactions are sent again.
+    /// A reorganisation removed the block that was read last. This many transactions were sent again.
     Turned(BlockRef, usize),
-    /// The endpoint does not answer, or with nothing that counts; told at each look, since the reason may change.
+    /// The poll failed. It is sent for each poll, because the reason may change.
     Trouble(Trouble),
 }
 
-/// Whoever looks.
+/// The task that polls the contract.
 pub struct Watcher {
-    /// At this.
+    /// The contract's chain.
     pub chain: Chain,
-    /// Sends again what a reorganisation took back.
+    /// Resends the transactions that a reorganisation orphaned.
     pub wallet: Arc<Wallet>,
-    /// Names blocks that we have passed by.
+    /// Names the past blocks that fencing needs.
     pub gate: Arc<Gate>,
-    /// The driver wants a look now.
+    /// Asks for a poll now.
     pub driver: Arc<Notify>,
-    /// Blocks that have to follow before a token that came or went counts, and some more.
+    /// At least the number of blocks that must follow a membership change.
     pub confirmations: u64,
-    /// A chain that stays shorter than what we read for so long has never had the rest.
+    /// A chain that stays shorter than the last view for this long counts as reorganised.
     pub short_max: Duration,
 }
 
@@ -117,10 +118,10 @@ struct Position {
     /// Start of the period in which the endpoint could not show whether `seen` is on its chain.
     short_since: Option<Instant>,
     /// The driver was told of a failure and has had no current view since.
-    troubled: bool,
+    failed: bool,
     /// When orphaned transactions were last sent, while the registration is among them.
     resent: Option<Instant>,
-    looked_back: Option<Instant>,
+    past_read_at: Option<Instant>,
     /// Views dropped since the last ancestry check.
     deferrals: u32,
     /// Estimated requests of the current poll, to each endpoint.
@@ -129,7 +130,7 @@ struct Position {
 
 impl Position {
     fn concern(&self) -> Option<Reason> {
-        if self.troubled || self.short_since.is_some() {
+        if self.failed || self.short_since.is_some() {
             return Some(Reason::Endpoint);
         }
         self.resent.map(|_| Reason::Membership)
@@ -171,36 +172,31 @@ fn block_ms(before: BlockRef, now: BlockRef) -> Option<u64> {
     elapsed_ms.checked_div(now.number.saturating_sub(before.number))
 }
 
-fn ms_since(epoch: Instant) -> u64 {
-    u64::try_from(epoch.elapsed().as_millis()).unwrap_or(u64::MAX)
-}
-
 impl Watcher {
-    /// Polls every 250 ms until the receiver is gone.
-    pub async fn follow(self, sights: mpsc::Sender<Sight>) {
-        self.follow_from(None, Arc::default(), sights).await;
-    }
-
-    /// As [`Watcher::follow`], for a node that has read the chain before, and at the rate that `attention` sets.
+    /// Polls at the rate that `control` sets, until the receiver is dropped.
     pub(crate) async fn follow_from(
         self,
         own: Option<Registration>,
-        attention: Arc<PollControl>,
+        control: Arc<PollControl>,
         sights: mpsc::Sender<Sight>,
     ) {
         let mut at = Position {
             seen: own.map(|own| own.block),
             ..Position::default()
         };
-        let (parted, partings) = mpsc::channel(PARTINGS_MAX);
-        tokio::spawn(tell_endings(self.chain.clone(), partings, sights.clone()));
-        let epoch = Instant::now();
-        let mut schedule = attention.idle_ms.map(Schedule::new);
+        let (removal_sender, removals) = mpsc::channel(REMOVALS_QUEUE_MAX);
+        tokio::spawn(find_removal_transactions(
+            self.chain.clone(),
+            removals,
+            sights.clone(),
+        ));
+        let clock = Clock::start();
+        let mut schedule = control.idle_ms.map(Schedule::new);
         let mut reason = Some(Reason::Member);
         loop {
-            let started = ms_since(epoch);
-            let electing = *attention.concern.borrow() == Some(Reason::Election);
-            let polling = self.poll(&mut at, reason, &attention);
+            let started = clock.now_ms();
+            let electing = *control.concern.borrow() == Some(Reason::Election);
+            let polling = self.poll(&mut at, reason, &control);
             let news = if electing {
                 urgent(polling).await
             } else {
@@ -215,7 +211,7 @@ impl Watcher {
             }
             let mut progress = false;
             if let Some(view) = newest {
-                attention.confirm(view.block);
+                control.confirm(view.block);
                 at.resent = at
                     .resent
                     .filter(|_| own.is_some_and(|own| own.is_orphaned(&view)));
@@ -227,9 +223,9 @@ impl Watcher {
                     {
                         schedule.observe_block_time(ms);
                     }
-                    if gone(&before, &view).next().is_some() {
+                    if removed(&before, &view).next().is_some() {
                         // If the queue is full, the log says that the transaction is not known.
-                        let _ = parted.try_send((before, view));
+                        let _ = removal_sender.try_send((before, view));
                     }
                 }
             }
@@ -239,10 +235,10 @@ impl Watcher {
             }
             let requests = std::mem::take(&mut at.requests);
             let Some(schedule) = &mut schedule else {
-                self.wait_briefly(&attention).await;
+                self.wait_briefly(&control).await;
                 continue;
             };
-            let ended = ms_since(epoch);
+            let ended = clock.now_ms();
             schedule.record(Poll {
                 reason,
                 started,
@@ -250,18 +246,18 @@ impl Watcher {
                 requests,
                 progress,
             });
-            reason = self.wait(schedule, epoch, &attention, at.concern()).await;
+            reason = self.wait(schedule, clock, &control, at.concern()).await;
         }
     }
 
-    async fn wait_briefly(&self, attention: &PollControl) {
+    async fn wait_briefly(&self, control: &PollControl) {
         let behind = self.gate.behind();
-        tokio::time::sleep(LOOK_AT_MOST_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL_MIN).await;
         tokio::select! {
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
             () = self.driver.notified() => {}
             () = behind.notified() => {}
-            () = attention.unknown_peers.notified() => {}
+            () = control.unknown_peers.notified() => {}
         }
     }
 
@@ -269,14 +265,14 @@ impl Watcher {
     async fn wait(
         &self,
         schedule: &mut Schedule,
-        epoch: Instant,
-        attention: &PollControl,
+        clock: Clock,
+        control: &PollControl,
         own: Option<Reason>,
     ) -> Option<Reason> {
-        let (behind, mut concern) = (self.gate.behind(), attention.concern.subscribe());
-        tokio::time::sleep(LOOK_AT_MOST_EVERY).await;
+        let (behind, mut concern) = (self.gate.behind(), control.concern.subscribe());
+        tokio::time::sleep(POLL_INTERVAL_MIN).await;
         loop {
-            let now = ms_since(epoch);
+            let now = clock.now_ms();
             schedule.set_concern(now, own.max(*concern.borrow_and_update()));
             let (due, reason) = schedule.next(now);
             if due <= now {
@@ -287,9 +283,9 @@ impl Watcher {
                 _ = concern.changed() => continue,
                 () = self.driver.notified() => Reason::Member,
                 () = behind.notified() => Reason::Member,
-                () = attention.unknown_peers.notified() => Reason::UnknownPeer,
+                () = control.unknown_peers.notified() => Reason::UnknownPeer,
             };
-            schedule.hint(ms_since(epoch), hint);
+            schedule.hint(clock.now_ms(), hint);
         }
     }
 
@@ -298,21 +294,21 @@ impl Watcher {
         &self,
         at: &mut Position,
         reason: Option<Reason>,
-        attention: &PollControl,
+        control: &PollControl,
     ) -> Vec<Sight> {
         let mut past = Vec::new();
         if needs_newest_block(reason) {
-            past = self.look_at_refused_roster(at, attention).await;
+            past = self.read_rejected_membership(at, control).await;
         }
-        let mut news = match self.look(at, reason, attention).await {
+        let mut news = match self.read_newest(at, reason, control).await {
             Ok(news) => {
                 // An endpoint that lags has not recovered.
-                at.troubled &= at.short_since.is_some();
+                at.failed &= at.short_since.is_some();
                 news
             }
             Err(why) => {
                 // An outage is no reorganisation, and the endpoint may lag when it returns.
-                (at.troubled, at.short_since) = (true, None);
+                (at.failed, at.short_since) = (true, None);
                 vec![Sight::Trouble(Trouble::from(&why))]
             }
         };
@@ -325,22 +321,21 @@ impl Watcher {
 
     /// Reads the block of a membership that this node refused. A frugal node may have seen the change later than the
     /// leader did, so it also reads the block from which the confirmations count.
-    async fn look_at_refused_roster(
+    async fn read_rejected_membership(
         &self,
         at: &mut Position,
-        attention: &PollControl,
+        control: &PollControl,
     ) -> Vec<Sight> {
-        let rested = at
-            .looked_back
-            .is_none_or(|last| last.elapsed() >= LOOK_BACK_AT_MOST_EVERY);
+        let allowed = at
+            .past_read_at
+            .is_none_or(|last| last.elapsed() >= HISTORY_INTERVAL_MIN);
         // For a later block, the newest view is usually enough. If it is not, the leader is refused again.
         let passed = |number: &u64| at.seen.is_none_or(|seen| *number <= seen.number);
-        let Some(number) = self.gate.passed_by().filter(passed).filter(|_| rested) else {
+        let Some(number) = self.gate.passed_by().filter(passed).filter(|_| allowed) else {
             return Vec::new();
         };
-        at.looked_back = Some(Instant::now());
-        let depth =
-            Some(attention.confirmations).filter(|depth| *depth > 0 && attention.is_frugal());
+        at.past_read_at = Some(Instant::now());
+        let depth = Some(control.confirmations).filter(|depth| *depth > 0 && control.is_frugal());
         let mut past = Vec::new();
         for number in depth
             .map(|depth| number.saturating_sub(depth))
@@ -348,12 +343,12 @@ impl Watcher {
             .chain([number])
         {
             at.requests += VIEW_REQUESTS;
-            past.extend(self.look_back(number).await);
+            past.extend(self.read_past(number).await);
         }
         past
     }
 
-    async fn look_back(&self, number: u64) -> Option<Sight> {
+    async fn read_past(&self, number: u64) -> Option<Sight> {
         match self.chain.view_at(number).await {
             Ok(past) => past.map(|past| Sight::Past(Box::new(past))),
             Err(why) => {
@@ -370,7 +365,7 @@ impl Watcher {
             && self.confirmations > 0
         {
             let number = view.block.number.saturating_sub(self.confirmations);
-            if let Some(past) = self.look_back(number).await {
+            if let Some(past) = self.read_past(number).await {
                 news.insert(news.len() - 1, past);
             }
         }
@@ -385,20 +380,20 @@ impl Watcher {
     }
 
     /// Reads the contract at the newest block, and checks that this block descends from the last one.
-    async fn look(
+    async fn read_newest(
         &self,
         at: &mut Position,
         reason: Option<Reason>,
-        attention: &PollControl,
+        control: &PollControl,
     ) -> Result<Vec<Sight>, ChainError> {
-        let force = at.troubled || at.listed.is_none();
+        let force = at.failed || at.listed.is_none();
         // A routine poll almost always finds a new block, so it does not ask first.
         if reason.is_some() {
             at.requests += PROBE_REQUESTS;
             let newest = self.chain.head().await?;
             if !force && at.seen.is_some_and(|seen| seen.hash == newest.hash) {
                 at.short_since = None;
-                attention.confirm(newest);
+                control.confirm(newest);
                 return Ok(Vec::new());
             }
         }
@@ -417,7 +412,7 @@ impl Watcher {
         at.deferrals = 0;
         at.requests += ancestry_requests(distance);
         let ancestor = self.chain.ancestor(view.block, seen.number).await?;
-        let turned = match ancestor {
+        let reorganised = match ancestor {
             Some(hash) => {
                 at.short_since = None;
                 hash != seen.hash
@@ -425,7 +420,7 @@ impl Watcher {
             // The endpoint may only lag.
             None => at.short_since.get_or_insert_with(Instant::now).elapsed() > self.short_max,
         };
-        if turned {
+        if reorganised {
             let again = self.chain.send_again(&self.wallet).await?;
             return Ok(vec![Sight::Turned(seen, again), Sight::View(view)]);
         }
@@ -436,15 +431,15 @@ impl Watcher {
     }
 }
 
-/// By which transactions members went, from one view to the next. An endpoint that is slow with events, or never answers, keeps nobody from looking at the chain:
-/// whoever went may have led. Ends with the watcher.
-async fn tell_endings(
+/// Finds the transactions that removed members. It is a separate task, so that a slow event query cannot delay the
+/// polls of an election. It ends with the watcher.
+async fn find_removal_transactions(
     chain: Chain,
-    mut partings: mpsc::Receiver<(Box<ChainView>, Box<ChainView>)>,
+    mut removals: mpsc::Receiver<(Box<ChainView>, Box<ChainView>)>,
     sights: mpsc::Sender<Sight>,
 ) {
-    while let Some((before, now)) = partings.recv().await {
-        for token in gone(&before, &now).take(ENDINGS_MAX) {
+    while let Some((before, now)) = removals.recv().await {
+        for token in removed(&before, &now).take(ENDINGS_MAX) {
             let (after, upto) = (before.block.number, now.block.number);
             match chain.ending(token, after, upto).await {
                 Ok(ending) => {

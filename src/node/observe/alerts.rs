@@ -1,40 +1,41 @@
 //! Messages and alerts for the operator. Messages go to prompts and the event stream, and alerts go to the webhook.
 
+use crate::observe::lock;
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use synod_wire::Token;
 use tokio::sync::{broadcast, mpsc};
 
-/// Lines that a slow reader may be behind.
+/// How far a subscriber may fall behind.
 const LINES_MAX: usize = 512;
-/// Lines of this process that a late reader may still have.
-const KEPT_MAX: usize = 128;
+/// Recent messages that a new subscriber receives.
+const HISTORY_MAX: usize = 128;
 /// Alerts that wait for the webhook.
 const ALERTS_MAX: usize = 64;
 
-/// Trouble that an operator hears of wherever he is (`webhook`).
+/// A condition that is sent to the webhook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Alert {
-    /// The registration ends, and with it the vote.
+    /// The registration is about to expire, and with it this node's vote.
     AttestationExpires,
-    /// The wallet pays fewer elections than it should, or none today.
+    /// The wallet can pay for too few elections.
     GasLow,
-    /// Nothing can be written here until somebody makes room.
+    /// The disk is full.
     DiskFull,
-    /// A member is not heard any more.
+    /// A member has missed its heartbeats.
     Suspected(Token),
-    /// We led, and somebody else does, or nobody.
+    /// This node is no longer the leader.
     Deposed,
-    /// A member restarted with less than it had.
+    /// A member restarted with a shorter log.
     OlderDisk(Token),
-    /// A member's log is another one than that of the others.
+    /// A member's log has diverged.
     Diverged(Token),
-    /// An entry of the log did not fit and did nothing; who led then.
+    /// An invalid log entry was applied as a no-op. The token is the leader that wrote it.
     Alarm(Option<Token>),
 }
 
 impl Alert {
-    /// As told.
+    /// The `event` field of the webhook's body.
     pub fn name(self) -> &'static str {
         match self {
             Self::AttestationExpires => "attestation_expires",
@@ -48,7 +49,7 @@ impl Alert {
         }
     }
 
-    /// Whom it is about; none = ourselves.
+    /// The member concerned. `None` is this node.
     pub fn about(self) -> Option<Token> {
         match self {
             Self::Suspected(token) | Self::OlderDisk(token) | Self::Diverged(token) => Some(token),
@@ -93,89 +94,76 @@ impl Topic {
     }
 }
 
-/// The queue to the webhook.
-enum AlertQueue {
-    Alerts(mpsc::Sender<(Alert, String)>),
-    Topics(mpsc::Sender<(Topic, String)>),
-}
+/// Queues an alert for the subscriber. Returns false if the queue is full.
+type AlertSink = Box<dyn Fn(Topic, &str) -> bool + Send>;
 
 /// Delivers messages and alerts to their subscribers.
 pub struct Notifier {
     lines: broadcast::Sender<String>,
-    kept: Mutex<VecDeque<String>>,
-    alerts: Mutex<Option<AlertQueue>>,
+    history: Mutex<VecDeque<String>>,
+    alerts: Mutex<Option<AlertSink>>,
 }
 
 impl Default for Notifier {
     fn default() -> Self {
         Self {
             lines: broadcast::channel(LINES_MAX).0,
-            kept: Mutex::default(),
+            history: Mutex::default(),
             alerts: Mutex::default(),
         }
     }
 }
 
 impl Notifier {
-    /// A line for people, already prefixed.
+    /// Publishes a message that already has its `Node N:` prefix.
     pub fn say(&self, line: String) {
-        // held while the line is sent: who subscribes has each line once, among the kept or from the channel
-        let mut kept = self.kept();
-        if kept.len() == KEPT_MAX {
-            kept.pop_front();
+        // Sending under the lock gives a new subscriber each message exactly once.
+        let mut history = lock(&self.history);
+        if history.len() == HISTORY_MAX {
+            history.pop_front();
         }
-        kept.push_back(line.clone());
-        // nobody listens: the log has it too
+        history.push_back(line.clone());
+        // Without a subscriber, the message is still in the log.
         let _ = self.lines.send(line);
     }
 
-    /// The last lines of this process so far, and those from now on.
+    /// Returns the recent messages, and subscribes to later ones.
     pub fn lines(&self) -> (Vec<String>, broadcast::Receiver<String>) {
-        let kept = self.kept();
-        (kept.iter().cloned().collect(), self.lines.subscribe())
+        let history = lock(&self.history);
+        (history.iter().cloned().collect(), self.lines.subscribe())
     }
 
-    /// From now on alerts go there; those that find no room are dropped, since the log has them too.
-    pub fn alerts(&self) -> mpsc::Receiver<(Alert, String)> {
-        let (sender, alerts) = mpsc::channel(ALERTS_MAX);
-        *self.alert_queue() = Some(AlertQueue::Alerts(sender));
-        alerts
-    }
-
-    /// Like [`Self::alerts`], for every topic.
+    /// Subscribes to all alerts, and replaces the previous subscriber.
     pub(crate) fn topics(&self) -> mpsc::Receiver<(Topic, String)> {
-        let (sender, topics) = mpsc::channel(ALERTS_MAX);
-        *self.alert_queue() = Some(AlertQueue::Topics(sender));
-        topics
+        self.subscribe(Some)
     }
 
-    /// Tell whoever wants to hear of trouble.
+    /// Like [`Self::topics`], for the topics that `select` accepts.
+    pub(crate) fn subscribe<T: Send + 'static>(
+        &self,
+        select: fn(Topic) -> Option<T>,
+    ) -> mpsc::Receiver<(T, String)> {
+        let (sender, receiver) = mpsc::channel(ALERTS_MAX);
+        *lock(&self.alerts) = Some(Box::new(move |topic, text| {
+            select(topic).is_none_or(|topic| sender.try_send((topic, text.to_owned())).is_ok())
+        }));
+        receiver
+    }
+
+    /// Raises an alert. It is dropped if the webhook's queue is full.
     pub fn alert(&self, alert: Alert, text: &str) {
         self.raise(alert.into(), text);
     }
 
     pub(crate) fn raise(&self, topic: Topic, text: &str) {
-        let text = text.to_owned();
-        let dropped = match (&*self.alert_queue(), topic) {
-            (Some(AlertQueue::Topics(queue)), _) => queue.try_send((topic, text)).is_err(),
-            (Some(AlertQueue::Alerts(queue)), Topic::Alert(alert)) => {
-                queue.try_send((alert, text)).is_err()
-            }
-            (Some(AlertQueue::Alerts(_)) | None, _) => false,
-        };
-        if dropped {
+        if lock(&self.alerts)
+            .as_ref()
+            .is_some_and(|send| !send(topic, text))
+        {
             tracing::warn!(
                 alert = topic.name(),
                 "the webhook queue is full; alert dropped"
             );
         }
-    }
-
-    fn alert_queue(&self) -> MutexGuard<'_, Option<AlertQueue>> {
-        self.alerts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn kept(&self) -> MutexGuard<'_, VecDeque<String>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,38 +1,39 @@
-//! What happened here, for whoever listens (`GET /events`): server-sent events (WHATWG HTML, section 9.2) with numbers, of which the last ones are kept.
+//! The server-sent event stream of `GET /events` (WHATWG HTML, section 9.2).
 //!
-//! Rule: a listener is a place in that past and nothing else. Who names the event that he had last goes on behind it. Who reads more slowly than the past
-//! goes by has lost something: his stream ends, and he begins anew with `reset` and the newest of everything. Nothing waits for him.
-//! Strangers have the same past, with other words or none where somebody outside may have written them.
+//! Events are numbered and kept in a bounded history. A listener is only a position in that history, so it never blocks
+//! a publisher, and it can resume with `Last-Event-ID`. A listener that falls behind the history is disconnected. On
+//! reconnecting it gets `reset` and the current state. Unauthenticated listeners get no text that came from outside the
+//! node.
 
+use crate::observe::lock;
 use axum::body::Bytes;
 use serde::Serialize;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-/// Events that are kept.
-const KEPT_MAX: usize = 1_024;
-/// Their bytes together; the newest one is kept in any case.
-const KEPT_BYTES_MAX: usize = 1 << 20;
-/// Listeners over the network at one time: a quarter of the connections that there are.
+const HISTORY_MAX: usize = 1_024;
+/// The newest event is kept even if it is larger.
+const HISTORY_BYTES_MAX: usize = 1 << 20;
+/// Concurrent listeners over the network: a quarter of the server's connections.
 pub const LISTENERS_MAX: usize = 32;
-/// Listeners at the control socket, where readers of lines have places of their own.
+/// Concurrent listeners on the control socket. Subscribers to messages have a separate limit.
 pub const LISTENERS_HERE_MAX: usize = 4;
-/// After so long without an event a comment shows that the node is there, also to whatever stands between.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
-const COMMENT: &[u8] = b": still here\n\n";
-/// A browser comes back after so many milliseconds.
+/// An idle stream gets a comment at this interval, so that clients and proxies keep it open.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
+const KEEPALIVE: &[u8] = b": still here\n\n";
+/// The browser's reconnection delay, in milliseconds.
 const RETRY: &str = "retry: 1000\n\n";
 const RESET: &str = "event: reset\ndata: {}\n\n";
 
-/// Who reads.
+/// How far a client is trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reader {
-    /// Whoever may also write: the owner, the operator, on a development chain whoever is on this machine.
+    /// A client that may write: the owner, the operator, or any local client on a development chain.
     Own,
-    /// Anybody else. He is told nothing that somebody outside has written, such as the error of an RPC endpoint.
+    /// Any other client. It gets no text from outside the node, such as the error of an RPC endpoint.
     Stranger,
 }
 
@@ -49,7 +50,7 @@ pub enum Subject {
     Balances,
     /// One of `GET /trades`.
     Trade,
-    /// For people. It may quote anybody, so strangers are not told it.
+    /// A message for the operator. It may quote outside text, so only trusted clients get it.
     Line,
 }
 
@@ -65,8 +66,8 @@ impl Subject {
         }
     }
 
-    /// The newest one says all that those before it said.
-    fn is_whole(self) -> bool {
+    /// Whether an event supersedes all earlier ones of its subject.
+    fn is_snapshot(self) -> bool {
         match self {
             Self::State | Self::Members | Self::Counter | Self::Balances => true,
             Self::Trade | Self::Line => false,
@@ -74,245 +75,255 @@ impl Subject {
     }
 }
 
-/// The past, and who listens.
+/// The event history and its listeners.
 pub struct Events {
-    past: Mutex<Past>,
-    news: watch::Sender<()>,
-    afar: Arc<Semaphore>,
+    history: Mutex<History>,
+    updates: watch::Sender<()>,
+    remote: Arc<Semaphore>,
     here: Arc<Semaphore>,
 }
 
 #[derive(Default)]
-struct Past {
-    /// Without gaps; the newest has the number `last`.
-    kept: VecDeque<Kept>,
+struct History {
+    /// Consecutive events. The newest has the number `last`.
+    entries: VecDeque<Entry>,
     bytes: usize,
     last: u64,
-    /// Without their ids: for whoever was not there.
-    newest: BTreeMap<Subject, Said<String>>,
+    /// The latest snapshot of each subject, without an id, for new listeners.
+    newest: BTreeMap<Subject, Variants<String>>,
 }
 
-struct Kept {
+struct Entry {
     incarnation: u64,
-    text: Said<Bytes>,
+    text: Variants<Bytes>,
 }
 
-impl Kept {
-    /// In bytes: what is the same for everybody is there once.
+impl Entry {
+    /// In bytes. Equal variants share their memory.
     fn size(&self) -> usize {
-        let Said { own, aloud } = &self.text;
-        let apart = aloud.as_ref().filter(|aloud| *aloud != own);
-        own.len() + apart.map_or(0, Bytes::len)
+        let Variants { own, public } = &self.text;
+        let separate = public.as_ref().filter(|public| *public != own);
+        own.len() + separate.map_or(0, Bytes::len)
     }
 }
 
-/// One event in the words for each reader.
-struct Said<T> {
+/// One event, for each kind of reader.
+struct Variants<T> {
     own: T,
-    /// For strangers; none = they are not told it.
-    aloud: Option<T>,
+    /// For unauthenticated clients. `None` hides the event from them.
+    public: Option<T>,
 }
 
-impl<T> Said<T> {
+impl<T> Variants<T> {
     fn to(&self, reader: Reader) -> Option<&T> {
         match reader {
             Reader::Own => Some(&self.own),
-            Reader::Stranger => self.aloud.as_ref(),
+            Reader::Stranger => self.public.as_ref(),
         }
     }
 }
 
-/// What comes behind an event.
+/// What follows a listener's position.
 enum Next {
-    /// None: this reader is not told it.
+    /// `None` if the event is hidden from this reader.
     Event(Option<Bytes>),
     Nothing,
-    /// It is not known any more.
+    /// The next event has left the history.
     Lost,
 }
 
 impl Default for Events {
     fn default() -> Self {
         Self {
-            past: Mutex::default(),
-            news: watch::Sender::new(()),
-            afar: Arc::new(Semaphore::new(LISTENERS_MAX)),
+            history: Mutex::default(),
+            updates: watch::Sender::new(()),
+            remote: Arc::new(Semaphore::new(LISTENERS_MAX)),
             here: Arc::new(Semaphore::new(LISTENERS_HERE_MAX)),
         }
     }
 }
 
 impl Events {
-    /// An event of this incarnation, with this body as JSON. Strangers are told the same, or nothing if it is a line.
+    /// Publishes an event with a JSON body. Unauthenticated clients get it too, unless it is a [`Subject::Line`].
     pub fn tell(&self, incarnation: u64, subject: Subject, body: &impl Serialize) {
         let own = event(subject, body);
-        let aloud = (subject != Subject::Line).then(|| own.clone());
-        self.add(incarnation, subject, Said { own, aloud });
+        let public = (subject != Subject::Line).then(|| own.clone());
+        self.add(incarnation, subject, Variants { own, public });
     }
 
-    /// The same with a body of its own for strangers: what somebody outside has written is not in it.
-    pub fn tell_apart<T: Serialize>(&self, incarnation: u64, subject: Subject, own: &T, aloud: &T) {
-        let said = Said {
+    /// Publishes an event with a separate body for unauthenticated clients.
+    pub fn tell_apart<T: Serialize>(
+        &self,
+        incarnation: u64,
+        subject: Subject,
+        own: &T,
+        public: &T,
+    ) {
+        let text = Variants {
             own: event(subject, own),
-            aloud: Some(event(subject, aloud)),
+            public: Some(event(subject, public)),
         };
-        self.add(incarnation, subject, said);
+        self.add(incarnation, subject, text);
     }
 
-    fn add(&self, incarnation: u64, subject: Subject, said: Said<String>) {
-        self.past().add(incarnation, subject, said);
-        self.news.send_replace(());
+    fn add(&self, incarnation: u64, subject: Subject, text: Variants<String>) {
+        lock(&self.history).add(incarnation, subject, text);
+        self.updates.send_replace(());
     }
 
-    /// This is not answered now, so nobody is greeted with it.
+    /// Stops sending this subject's snapshot to new listeners.
     pub fn withdraw(&self, subject: Subject) {
-        self.past().newest.remove(&subject);
+        lock(&self.history).newest.remove(&subject);
     }
 
-    /// More has happened than can be told: everybody begins anew.
+    /// Clears the history and disconnects all listeners, after events were missed.
     pub fn forget(&self) {
         {
-            let mut past = self.past();
-            *past = Past {
-                // the number of what nobody was told
-                last: past.last + 1,
-                ..Past::default()
+            let mut history = lock(&self.history);
+            *history = History {
+                // Skip a number, so that every listener sees a gap.
+                last: history.last + 1,
+                ..History::default()
             };
         }
-        self.news.send_replace(());
+        self.updates.send_replace(());
     }
 
-    /// How many listen.
+    /// The number of listeners.
     pub fn listeners(&self) -> u64 {
-        self.news.receiver_count() as u64
+        self.updates.receiver_count() as u64
     }
 
-    /// From behind this event on, if it is kept; none: all places are taken. `here`: at the control socket.
+    /// Subscribes, after `last_id` if that event is in the history. `here` means the control socket. Returns `None` at
+    /// the limit of listeners.
     pub fn listen(
         self: &Arc<Self>,
         reader: Reader,
         here: bool,
         last_id: Option<&str>,
     ) -> Option<Listener> {
-        let places = if here { &self.here } else { &self.afar };
-        let place = Arc::clone(places).try_acquire_owned().ok()?;
-        let past = self.past();
-        let known = last_id.and_then(|id| past.number(id));
+        let slots = if here { &self.here } else { &self.remote };
+        let slot = Arc::clone(slots).try_acquire_owned().ok()?;
+        let history = lock(&self.history);
+        let known = last_id.and_then(|id| history.number(id));
         let greeting = match known {
             Some(_) => RETRY.to_owned(),
-            None => past.greeting(reader, last_id.is_some()),
+            None => history.greeting(reader, last_id.is_some()),
         };
         Some(Listener {
             reader,
             greeting: Some(greeting.into()),
-            seen: known.unwrap_or(past.last),
-            news: self.news.subscribe(),
+            seen: known.unwrap_or(history.last),
+            updates: self.updates.subscribe(),
             events: Arc::clone(self),
-            _place: place,
+            _slot: slot,
         })
-    }
-
-    /// The past is whole whoever panicked.
-    fn past(&self) -> MutexGuard<'_, Past> {
-        self.past.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Without its id.
+/// Encodes an event without its id.
 fn event(subject: Subject, body: &impl Serialize) -> String {
     let body = serde_json::to_string(body).expect("a type of the API has text for keys");
     format!("event: {}\ndata: {body}\n\n", subject.name())
 }
 
-impl Past {
-    fn add(&mut self, incarnation: u64, subject: Subject, said: Said<String>) {
+impl History {
+    fn add(&mut self, incarnation: u64, subject: Subject, text: Variants<String>) {
         self.last += 1;
-        let numbered = |said: &str| Bytes::from(format!("id: {incarnation}-{}\n{said}", self.last));
-        let own = numbered(&said.own);
-        let aloud = said.aloud.as_ref().map(|aloud| match *aloud == said.own {
-            true => own.clone(),
-            false => numbered(aloud),
-        });
-        let text = Said { own, aloud };
-        let kept = Kept { incarnation, text };
-        self.bytes += kept.size();
-        self.kept.push_back(kept);
-        while self.kept.len() > KEPT_MAX || self.bytes > KEPT_BYTES_MAX && self.kept.len() > 1 {
-            let oldest = self.kept.pop_front();
+        let numbered = |text: &str| Bytes::from(format!("id: {incarnation}-{}\n{text}", self.last));
+        let own = numbered(&text.own);
+        let public = text
+            .public
+            .as_ref()
+            .map(|public| match *public == text.own {
+                true => own.clone(),
+                false => numbered(public),
+            });
+        let entry = Entry {
+            incarnation,
+            text: Variants { own, public },
+        };
+        self.bytes += entry.size();
+        self.entries.push_back(entry);
+        while self.entries.len() > HISTORY_MAX
+            || self.bytes > HISTORY_BYTES_MAX && self.entries.len() > 1
+        {
+            let oldest = self.entries.pop_front();
             self.bytes -= oldest.map_or(0, |oldest| oldest.size());
         }
-        if subject.is_whole() {
-            self.newest.insert(subject, said);
+        if subject.is_snapshot() {
+            self.newest.insert(subject, text);
         }
     }
 
     fn after(&self, seen: u64, reader: Reader) -> Next {
         let missing = usize::try_from(self.last - seen).unwrap_or(usize::MAX);
-        match self.kept.len().checked_sub(missing) {
+        match self.entries.len().checked_sub(missing) {
             None => Next::Lost,
-            Some(at) => self.kept.get(at).map_or(Next::Nothing, |next| {
+            Some(at) => self.entries.get(at).map_or(Next::Nothing, |next| {
                 Next::Event(next.text.to(reader).cloned())
             }),
         }
     }
 
-    /// Of `<incarnation>-<number>`, if that event is kept. Before its registration a node has no incarnation that tells one boot from another.
+    /// Parses the id `<incarnation>-<number>` of an event in the history. Incarnation 0 is refused, because every boot
+    /// has it before registration.
     fn number(&self, id: &str) -> Option<u64> {
         let (incarnation, number) = id.split_once('-')?;
         let incarnation: u64 = incarnation.parse().ok().filter(|known| *known > 0)?;
         let number: u64 = number.parse().ok()?;
         let behind = usize::try_from(self.last.checked_sub(number)?).ok()?;
-        let kept = self.kept.iter().rev().nth(behind)?;
-        (kept.incarnation == incarnation).then_some(number)
+        let entry = self.entries.iter().rev().nth(behind)?;
+        (entry.incarnation == incarnation).then_some(number)
     }
 
-    /// The newest of everything. The id comes with the last of them: whoever is cut off before begins anew.
+    /// The latest snapshots. Only the last has an id, so a client that is cut off earlier starts again.
     fn greeting(&self, reader: Reader, is_lost: bool) -> String {
         let mut text = RETRY.to_owned();
         if is_lost {
             text.push_str(RESET);
         }
-        let newest = self.newest.values().filter_map(|said| said.to(reader));
+        let newest = self.newest.values().filter_map(|text| text.to(reader));
         let mut newest = newest.peekable();
-        while let Some(said) = newest.next() {
-            if let Some(kept) = self.kept.back().filter(|_| newest.peek().is_none()) {
-                // writing into a String has no way to fail
-                let _ = writeln!(text, "id: {}-{}", kept.incarnation, self.last);
+        while let Some(event) = newest.next() {
+            if let Some(entry) = self.entries.back().filter(|_| newest.peek().is_none()) {
+                // Writing to a String cannot fail.
+                let _ = writeln!(text, "id: {}-{}", entry.incarnation, self.last);
             }
-            text.push_str(said);
+            text.push_str(event);
         }
         text
     }
 }
 
-/// Somebody who listens, until this is dropped.
+/// A subscription. Dropping it frees its slot.
 pub struct Listener {
     reader: Reader,
     greeting: Option<Bytes>,
-    /// Number of the event that he had last.
+    /// The number of the last event that it passed.
     seen: u64,
-    news: watch::Receiver<()>,
+    updates: watch::Receiver<()>,
     events: Arc<Events>,
-    _place: OwnedSemaphorePermit,
+    _slot: OwnedSemaphorePermit,
 }
 
 impl Listener {
-    /// The next piece of his stream, at the latest after 15 s; none: he was too slow.
+    /// The next chunk of the stream, within 15 s. `None` if the listener has fallen behind the history.
     pub async fn next(&mut self) -> Option<Bytes> {
         if let Some(greeting) = self.greeting.take() {
             return Some(greeting);
         }
-        // what he is not told ends no silence
-        match tokio::time::timeout(SILENCE_MAX, self.event()).await {
+        // Hidden events do not postpone the keep-alive.
+        match tokio::time::timeout(KEEPALIVE_INTERVAL, self.event()).await {
             Ok(event) => event,
-            Err(_) => Some(Bytes::from_static(COMMENT)),
+            Err(_) => Some(Bytes::from_static(KEEPALIVE)),
         }
     }
 
-    /// Whoever gives up waiting for it has lost nothing.
+    /// Cancel-safe.
     async fn event(&mut self) -> Option<Bytes> {
         loop {
-            let next = self.events.past().after(self.seen, self.reader);
+            let next = lock(&self.events.history).after(self.seen, self.reader);
             match next {
                 Next::Event(text) => {
                     self.seen += 1;
@@ -322,8 +333,8 @@ impl Listener {
                 }
                 Next::Lost => return None,
                 Next::Nothing => {
-                    // the sender lives as long as `events`
-                    let _ = self.news.changed().await;
+                    // The sender lives as long as `events`.
+                    let _ = self.updates.changed().await;
                 }
             }
         }
@@ -351,7 +362,7 @@ mod tests {
         let mut text = String::new();
         loop {
             match listener.next().now_or_never() {
-                Some(Some(said)) => text.push_str(std::str::from_utf8(&said).unwrap()),
+                Some(Some(bytes)) => text.push_str(std::str::from_utf8(&bytes).unwrap()),
                 Some(None) => return (text, true),
                 None => return (text, false),
             }
@@ -417,23 +428,23 @@ mod tests {
         let events = events();
         let mut slow = events.listen(Reader::Own, false, None).unwrap();
         heard(&mut slow).await;
-        count(&events, 1..=KEPT_MAX as u64);
+        count(&events, 1..=HISTORY_MAX as u64);
         let (all, ended) = heard(&mut slow).await;
         assert!(!ended && all.contains("id: 7-1\n"));
-        count(&events, 1..=KEPT_MAX as u64 + 1);
+        count(&events, 1..=HISTORY_MAX as u64 + 1);
         assert_eq!(heard(&mut slow).await, (String::new(), true));
-        assert_eq!(events.past().kept.len(), KEPT_MAX);
+        assert_eq!(lock(&events.history).entries.len(), HISTORY_MAX);
 
-        let large = "x".repeat(KEPT_BYTES_MAX / 4);
+        let large = "x".repeat(HISTORY_BYTES_MAX / 4);
         for _ in 0..8 {
             events.tell(7, Subject::Line, &large);
         }
-        let bytes: usize = events.past().kept.iter().map(Kept::size).sum();
+        let bytes: usize = lock(&events.history).entries.iter().map(Entry::size).sum();
         assert!(
-            bytes == events.past().bytes && bytes <= KEPT_BYTES_MAX,
+            bytes == lock(&events.history).bytes && bytes <= HISTORY_BYTES_MAX,
             "{bytes}"
         );
-        assert_eq!(events.past().kept.len(), 3);
+        assert_eq!(lock(&events.history).entries.len(), 3);
 
         let mut there = events.listen(Reader::Own, false, None).unwrap();
         heard(&mut there).await;
@@ -462,17 +473,17 @@ mod tests {
             let mut own = events.listen(Reader::Own, false, id).unwrap();
             assert!(heard(&mut own).await.0.contains("theirs"), "{id:?}");
         }
-        let bytes: usize = events.past().kept.iter().map(Kept::size).sum();
-        assert_eq!(bytes, events.past().bytes);
+        let bytes: usize = lock(&events.history).entries.iter().map(Entry::size).sum();
+        assert_eq!(bytes, lock(&events.history).bytes);
     }
 
     #[test]
     fn places_are_bounded_and_given_back() {
         let events = events();
-        let afar: Vec<_> = (0..LISTENERS_MAX)
+        let remote: Vec<_> = (0..LISTENERS_MAX)
             .map(|_| events.listen(Reader::Own, false, None))
             .collect();
-        assert!(afar.iter().all(Option::is_some));
+        assert!(remote.iter().all(Option::is_some));
         assert!(events.listen(Reader::Own, false, None).is_none());
         let here: Vec<_> = (0..LISTENERS_HERE_MAX)
             .map(|_| events.listen(Reader::Own, true, None))
@@ -484,7 +495,7 @@ mod tests {
             events.listeners(),
             (LISTENERS_MAX + LISTENERS_HERE_MAX) as u64
         );
-        drop((afar, here));
+        drop((remote, here));
         assert_eq!(events.listeners(), 0);
         assert!(events.listen(Reader::Own, false, None).is_some());
     }

@@ -1,12 +1,12 @@
-//! The lines that users of the prototype watch for, each behind `Node N: `; where we know more (a term, a message's
-//! number) it stands behind the prototype's words. Ours stand beside them.
+//! The text of messages for the operator. Callers add the `Node N: ` prefix. Messages that the prototype also has begin
+//! with its exact words, because users search for them.
 
 use synod_cluster::{CallRefusal, Loss, Notice};
 use synod_ledger::{Decision, News, OFFER_TTL_MAX_MS, TradeRecord, Word};
 use synod_wire::trade::{Reply, Side};
 use synod_wire::{Offer, Token, TradeId, Wh};
 
-/// How loud a line is in the log.
+/// The log level of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Severity {
     /// Something is wrong.
@@ -17,7 +17,7 @@ pub enum Severity {
     Debug,
 }
 
-/// What a notice of the cluster says; `leader` is whom the highest term names.
+/// The message for a cluster notice. `leader` is the leader of the highest known term.
 #[expect(clippy::too_many_lines, reason = "a line for each notice")]
 pub fn of_cluster(leader: Option<Token>, notice: &Notice) -> (Severity, String) {
     use Severity::{Info, Warn};
@@ -104,17 +104,17 @@ pub fn of_cluster(leader: Option<Token>, notice: &Notice) -> (Severity, String) 
     }
 }
 
-/// Behind the state of a node that may not trade.
+/// Appended to the status of a node that may not trade.
 pub const CLOSED: &str = "; its trading session was closed because it was unreachable for too long. It will \
     restart to trade again once enough other nodes are healthy";
 /// After a full disk.
 pub const ROOM: &str = "disk space is available again; writes have resumed";
 
-/// What ends a silence of the chain in which nobody leads, and what works until then.
+/// The remedy when the chain is unreachable and there is no leader.
 pub const UNLED: &str = "Start the chain, or correct --rpc. Until then, no leader can be elected and this node is \
     read-only.";
 
-/// What a node is while its disk is full.
+/// The status of a node whose disk is full.
 pub fn full(why: &str) -> String {
     format!(
         "read-only because the disk is full ({why}). This node serves local reads and cannot be the leader. It \
@@ -122,18 +122,18 @@ pub fn full(why: &str) -> String {
     )
 }
 
-/// To an owner who accepts a loss that is none.
+/// The reply to `synod recover` when no recovery is pending.
 pub const NOTHING_LOST: &str = "no recovery is pending on this node. Run synod recover only on a restarted node \
     whose /status asks for it";
-/// To one whose word counts.
+/// The reply when the owner's consent lets this node vote.
 pub const LOSS_ACCEPTED: &str =
     "the owner accepted possible data loss; this node may vote until a leader is elected";
-/// When that is not enough.
+/// The reply when other owners must consent too.
 pub const LOSS_WAITS: &str = "the owner accepted possible data loss; waiting for the owners of a majority of nodes \
     to do the same. If no member has a log, every voter must be online before a new log starts. Remove a voter \
     that is permanently lost with synod contract deactivate";
 
-/// Why nobody is elected after a cold start, and what ends that.
+/// Why no leader is elected after a cold start, and the remedy.
 pub fn lost(loss: Loss) -> String {
     let what = match loss {
         Loss::NoLog => {
@@ -173,7 +173,7 @@ fn refusal(why: CallRefusal) -> &'static str {
     }
 }
 
-/// What the ledger tells; none = nothing for people.
+/// The message for a ledger notification, if it has one.
 pub fn of_ledger(me: Token, news: &News) -> Option<(Severity, String)> {
     use Severity::{Debug, Info, Warn};
     Some(match news {
@@ -214,7 +214,7 @@ pub fn of_ledger(me: Token, news: &News) -> Option<(Severity, String)> {
             Info,
             format!(
                 "trade {} is void: the session that offered it has ended",
-                undecided(me, offer)
+                describe(me, offer)
             ),
         ),
         News::Outdone { offer, by } => (
@@ -222,7 +222,7 @@ pub fn of_ledger(me: Token, news: &News) -> Option<(Severity, String)> {
             format!(
                 "trade {} refused: Node {} signed two offers with this id, and the other one ({} credits with Node \
                  {}) was committed",
-                undecided(me, offer),
+                describe(me, offer),
                 offer.id.proposer,
                 by.amount,
                 by.with
@@ -239,48 +239,28 @@ pub fn of_ledger(me: Token, news: &News) -> Option<(Severity, String)> {
 }
 
 fn decided(me: Token, record: &TradeRecord) -> (Severity, String) {
-    let offer = &record.offer;
-    match record.decision {
+    let (offer, amount) = (&record.offer, record.offer.amount);
+    let failure = match record.decision {
         Decision::Settled if offer.payer() == me => {
-            let before = Wh(record.payer_after.0.saturating_add(offer.amount.0));
-            (
-                Severity::Info,
-                format!(
-                    "SELL {} credits to Node {} [{before} -> {}]",
-                    offer.amount,
-                    offer.payee(),
-                    record.payer_after
-                ),
-            )
+            let (to, after) = (offer.payee(), record.payer_after);
+            let before = Wh(after.0.saturating_add(amount.0));
+            let text = format!("SELL {amount} credits to Node {to} [{before} -> {after}]");
+            return (Severity::Info, text);
         }
         Decision::Settled => {
-            let before = Wh(record.payee_after.0.saturating_sub(offer.amount.0));
-            (
-                Severity::Info,
-                format!(
-                    "BUY {} credits from Node {} [{before} -> {}]",
-                    offer.amount,
-                    offer.payer(),
-                    record.payee_after
-                ),
-            )
+            let (from, after) = (offer.payer(), record.payee_after);
+            let before = Wh(after.0.saturating_sub(amount.0));
+            let text = format!("BUY {amount} credits from Node {from} [{before} -> {after}]");
+            return (Severity::Info, text);
         }
-        Decision::Refused(why) => (
-            Severity::Warn,
-            format!("trade {} refused: {}", undecided(me, offer), why.reason()),
-        ),
-        Decision::Expired => (
-            Severity::Warn,
-            format!(
-                "trade {} expired: {}",
-                undecided(me, offer),
-                expired(record)
-            ),
-        ),
-    }
+        Decision::Refused(why) => format!("refused: {}", why.reason()),
+        Decision::Expired => format!("expired: {}", expired(record)),
+    };
+    let text = format!("trade {} {failure}", describe(me, offer));
+    (Severity::Warn, text)
 }
 
-/// Why an expired trade was not confirmed: before its time only what lives for too long ends so, and then a clock is wrong.
+/// Why a trade expired. One that expires early had too long a lifetime, which means that a clock is wrong.
 pub fn expired(record: &TradeRecord) -> String {
     let (offer, most_s) = (&record.offer, OFFER_TTL_MAX_MS / 1_000);
     match offer.expires_ms.saturating_sub(record.time_ms) / 1_000 {
@@ -293,19 +273,19 @@ pub fn expired(record: &TradeRecord) -> String {
     }
 }
 
-/// What its owner hears at once of an offer to somebody silent; the log's word comes later.
+/// The message for an offer to a member that is not responding.
 pub fn waits(me: Token, offer: &Offer, now_unix_ms: u64) -> (Severity, String) {
     let left_s = offer.expires_ms.saturating_sub(now_unix_ms).div_ceil(1_000);
     let text = format!(
         "trade {} is pending: Node {} is not responding. The offer expires at {} UTC ({left_s} s)",
-        undecided(me, offer),
+        describe(me, offer),
         offer.with,
         time_of_day(offer.expires_ms)
     );
     (Severity::Warn, text)
 }
 
-/// To the owner of whom the trade is offered to.
+/// The message for the recipient of an offer.
 fn asks(offer: &Offer) -> String {
     let (id, amount, from) = (offer.id, offer.amount, offer.id.proposer);
     let what = match offer.side {
@@ -314,7 +294,7 @@ fn asks(offer: &Offer) -> String {
     };
     let price = offer.terms.price;
     let price = price.map_or(", no price".to_owned(), |price| format!(" at {price}"));
-    // in quotes, which it cannot hold: no note passes for a price
+    // A note cannot contain quotes, so a quoted note cannot pass for a price.
     let note = Some(offer.terms.note).filter(|note| !note.as_str().is_empty());
     let note = note.map_or(String::new(), |note| format!(", note {note:?}"));
     format!(
@@ -323,14 +303,14 @@ fn asks(offer: &Offer) -> String {
     )
 }
 
-/// To whoever takes an offer back while the disk takes nothing.
+/// The reply to a cancellation that could not be written to disk.
 pub const CANCELLED_IN_MEMORY: &str = "the cancellation could not be written to disk (free some space if the disk \
     is full). The node keeps retrying. If it restarts before that succeeds, it will send the offer again";
-/// To whoever says something of a trade in a cluster of too many members.
+/// The reply to a trade decision in a cluster with too many trading members.
 pub const NO_ROOM_TO_SAY: &str =
     "the trade was not updated: the vector clock has no room for another trading member";
 
-/// That a word went out.
+/// The message for a decision that was sent.
 pub fn said(id: TradeId, word: Word) -> String {
     let what = match word {
         Word::Accept => "accepted",
@@ -347,8 +327,8 @@ pub(crate) fn time_of_day(unix_ms: u64) -> String {
     format!("{hours:02}:{minutes:02}:{:02}", seconds % 60)
 }
 
-/// As its owner typed it: `1-1-3 (sell 30 to Node 2)`.
-fn undecided(me: Token, offer: &Offer) -> String {
+/// Describes an offer: `1-1-3 (sell 30 to Node 2)`.
+fn describe(me: Token, offer: &Offer) -> String {
     let (id, amount) = (offer.id, offer.amount);
     if offer.id.proposer != me {
         return format!("{id} of Node {}", offer.id.proposer);

@@ -8,13 +8,14 @@ mod counters;
 mod docs_tests;
 mod export;
 
+use crate::observe::lock;
 use crate::observe::status::{Gas, StatusSnapshot};
 use counters::{FrameCounters, LabelledCounters, Labels};
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
 use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use synod_api::types::Tcb;
 use synod_chain::Chain;
 use synod_net::links::{LinkStats, Links};
@@ -272,10 +273,6 @@ impl Values {
     fn udp_stats(&self) -> UdpStats {
         self.udp.get().map(|udp| udp.stats()).unwrap_or_default()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

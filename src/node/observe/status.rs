@@ -1,24 +1,24 @@
-//! What this node knows about itself, for people: one place that the boot and the driver write and that
-//! the API reads. Nothing decides by it.
+//! The node's status snapshot. Startup and the driver write it, and the API reads it. No protocol decision depends on
+//! it.
 
-use crate::observe::messages;
+use crate::observe::{lock, messages};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use synod_chain::ChainError;
 use synod_cluster::{Health, RollbackTolerance};
 use synod_ledger::{CausalStats, Contradiction, OpenTrade};
 use synod_wire::message::Heartbeat;
 use synod_wire::{Address, ChainView, Clock, Incarnation, Token, TradeId, Wh};
 
-/// How far the life of this node has got.
+/// The node's lifecycle phase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Phase {
     /// No answer from the guest agent's socket.
     #[default]
     WaitingForAgent,
-    /// The guest agent's quotes cannot be judged yet: Intel's collateral for this platform is not there.
+    /// Intel's collateral for this platform is not available yet.
     WaitingForCollateral,
     /// No answer from the RPC endpoint.
     WaitingForChain,
@@ -26,15 +26,15 @@ pub enum Phase {
     WaitingForAdoption,
     /// The wallet cannot pay its registration.
     WaitingForGas,
-    /// `register` is on its way.
+    /// The `register` transaction is pending.
     Registering,
-    /// Registered, but muted, without a seat or not yet listed by the log: catching up with the leader in office.
+    /// Registered and catching up with the leader, but not a voter yet.
     Joining,
-    /// Everything a member may do.
+    /// Fully operational.
     Serving,
     /// Local reads are answered, but writes do not commit: the disk is full or stuck, or there is no working leader.
     ReadOnly,
-    /// The same, but too few others are there: nobody can be elected, and nothing written.
+    /// Read-only because there is no quorum.
     WaitingForMajority,
     /// A newer incarnation of this token runs, or its rights ended: this process stops.
     Fenced,
@@ -59,14 +59,14 @@ impl Phase {
     }
 }
 
-/// Something that must come from outside before the node can go on.
+/// An external condition that the node is waiting for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Missing {
-    /// What.
+    /// The condition.
     pub what: &'static str,
-    /// What it should be.
+    /// The required state.
     pub expected: String,
-    /// What it is.
+    /// The current state.
     pub found: String,
     /// What to do.
     pub remedy: String,
@@ -93,12 +93,12 @@ impl fmt::Display for Missing {
     }
 }
 
-/// Somebody outside who does not do his part.
+/// The failure of an external service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trouble {
-    /// For strangers: a code and our own words.
+    /// For unauthenticated clients: a code and a fixed text.
     pub aloud: &'static str,
-    /// For whoever runs this node: also what was said there.
+    /// For the operator: includes the service's own message.
     pub whole: String,
 }
 
@@ -111,27 +111,27 @@ impl From<&ChainError> for Trouble {
     }
 }
 
-/// What people are told of a phase: the sentence, and what is missing.
+/// A phase's summary, and the condition that it waits for.
 pub type Told = (String, Option<Missing>);
 
-/// What is said while something is missing.
+/// The summary of a phase that waits for `missing`.
 pub fn waiting(missing: Missing) -> Told {
     let summary = format!("{missing}. {}", missing.remedy);
     (summary, Some(missing))
 }
 
-/// What the detector says of one peer.
+/// The failure detector's view of one peer.
 #[derive(Clone, Debug)]
 pub struct PeerStatus {
     /// ALIVE, SUSPECTED, FAILED.
     pub health: Health,
-    /// Milliseconds since its last verified frame; none = never.
+    /// Milliseconds since its last verified frame, if there was one.
     pub age_ms: Option<u64>,
     /// Its last heartbeat.
     pub beat: Option<Heartbeat>,
 }
 
-/// What the ledger's machine has under way.
+/// The ledger's work in progress.
 #[derive(Clone, Debug, Default)]
 pub struct LedgerStatus {
     /// Causal messages delivered here, our own included.
@@ -140,17 +140,17 @@ pub struct LedgerStatus {
     pub buffered: u64,
     /// Undecided trades that were delivered here.
     pub open: Vec<OpenTrade>,
-    /// What our own undecided payments keep back.
+    /// The amount reserved for this node's undecided payments.
     pub reserved: Wh,
-    /// Of that, what each undecided trade keeps back: the log may have decided some since.
+    /// The reservation of each undecided trade. The log may have decided some since.
     pub promised: Vec<(TradeId, Wh)>,
     /// Counts since the start.
     pub stats: CausalStats,
-    /// Who has signed two different messages under one number.
+    /// Members that signed two different messages with one sequence number.
     pub contradictions: Vec<(Token, Contradiction)>,
 }
 
-/// The wallet and today's price.
+/// The wallet's balance and the current price of an election.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Gas {
     /// What the wallet holds.
@@ -163,36 +163,36 @@ impl Gas {
     /// How many elections the wallet pays.
     pub fn elections(&self) -> u64 {
         let paid = self.balance_wei.checked_div(self.election_wei);
-        // a chain without a price
+        // Gas is free on this chain.
         paid.map_or(u64::MAX, |paid| u64::try_from(paid).unwrap_or(u64::MAX))
     }
 }
 
-/// What the owner signs, or has signed.
+/// The adoption that a token's owner signs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Asked {
-    /// Which token.
+    /// The token.
     pub token: Token,
-    /// Who holds it.
+    /// The token's owner.
     pub owner: Address,
-    /// The node's.
+    /// The node's wallet.
     pub wallet: Address,
-    /// The node's.
+    /// The node's dstack instance id.
     pub instance_id: Address,
-    /// The token's, at this moment.
+    /// The token's current adoption number.
     pub number: u64,
 }
 
-/// The facts.
+/// The node's status at one moment.
 #[derive(Clone, Debug, Default)]
 pub struct StatusSnapshot {
-    /// How far we are.
+    /// The lifecycle phase.
     pub phase: Phase,
-    /// One sentence.
+    /// The status in one sentence.
     pub summary: String,
-    /// What we wait for.
+    /// The condition that the node is waiting for.
     pub missing: Option<Missing>,
-    /// The same two for strangers, if they repeat what somebody outside has said.
+    /// `summary` and `missing` for unauthenticated clients, if the originals quote an external service.
     pub aloud: Option<Told>,
     /// dstack instance id.
     pub instance_id: Option<Address>,
@@ -200,33 +200,33 @@ pub struct StatusSnapshot {
     pub wallet: Option<Address>,
     /// The guest agent's socket.
     pub socket: String,
-    /// Our registration.
+    /// The incarnation of this boot's registration.
     pub incarnation: Incarnation,
-    /// What the evidence of this node is worth, in words.
+    /// The verdict on this node's own evidence.
     pub attestation: String,
     /// The contract as last read.
     pub view: Option<ChainView>,
-    /// The wallet's, once it was looked at.
+    /// The wallet's funds, once they have been read.
     pub gas: Option<Gas>,
-    /// The adoption that we wait for.
+    /// The adoption that the node is waiting for.
     pub asked: Option<Asked>,
     /// Who held the token when this boot registered.
     pub registered_for: Option<Address>,
     /// Why the chain cannot be read now.
     pub chain_trouble: Option<Trouble>,
-    /// Whom the highest known term names.
+    /// The leader of the highest known term.
     pub leader: Option<Token>,
-    /// We are the leader in office.
+    /// This node is the leader.
     pub in_office: bool,
-    /// We are handing the office over: nothing new is written.
+    /// Writes are paused for a leadership transfer.
     pub pen_down: bool,
-    /// We may not vote, sign or answer reads.
+    /// This node is recovering, and cannot vote, sign or serve reads.
     pub muted: bool,
     /// Why nothing can be written on the disk.
     pub full: Option<String>,
     /// Peers by token.
     pub peers: BTreeMap<Token, PeerStatus>,
-    /// Unix time of the leader's last heartbeat (or of our own, when we lead).
+    /// Unix time of the leader's last heartbeat, which may be this node's own.
     pub leader_heard_at: Option<f64>,
     /// Trades under way.
     pub ledger: LedgerStatus,
@@ -262,7 +262,7 @@ impl StatusSnapshot {
         self.in_office && !self.pen_down && !self.is_stalled()
     }
 
-    /// What strangers are told: nothing that somebody outside has written.
+    /// Removes all text that came from an external service, for unauthenticated clients.
     pub fn for_strangers(mut self) -> Self {
         if let Some(told) = self.aloud.take() {
             (self.summary, self.missing) = told;
@@ -273,61 +273,59 @@ impl StatusSnapshot {
         self
     }
 
-    /// Wishes that have to be remembered are refused while they cannot be.
+    /// Fails while the disk is full, for requests that must be stored.
     pub fn writable(&self) -> Result<(), String> {
         let full = self.full.as_ref();
         full.map_or(Ok(()), |why| Err(messages::full(why)))
     }
 }
 
-/// Shared facts.
+/// The status, shared between tasks.
 #[derive(Default)]
 pub struct SharedStatus {
-    facts: Mutex<StatusSnapshot>,
+    snapshot: Mutex<StatusSnapshot>,
     rollback_tolerance: Mutex<RollbackTolerance>,
-    /// How often the driver has updated the facts.
+    /// How often the driver has published the status.
     publications: AtomicU64,
 }
 
 impl SharedStatus {
-    /// Change them.
+    /// Changes the status.
     pub fn update<R>(&self, change: impl FnOnce(&mut StatusSnapshot) -> R) -> R {
-        change(&mut self.lock())
+        change(&mut lock(&self.snapshot))
     }
 
-    /// Look at them; whoever changes them waits meanwhile.
+    /// Reads the status under its lock.
     pub fn look<R>(&self, look: impl FnOnce(&StatusSnapshot) -> R) -> R {
-        look(&self.lock())
+        look(&lock(&self.snapshot))
     }
 
-    /// A copy: dozens of pieces of memory, so nothing for what is asked thousands of times a second.
+    /// Clones the status. This allocates dozens of times, so hot paths use [`Self::look`].
     pub fn read(&self) -> StatusSnapshot {
         self.look(StatusSnapshot::clone)
     }
 
-    /// Next phase, with its sentence.
+    /// Enters a phase.
     pub fn enter(&self, phase: Phase, summary: impl Into<String>) {
         self.show(phase, (summary.into(), None), None);
     }
 
-    /// Waiting for something from outside.
+    /// Enters a phase that waits for an external condition.
     pub fn wait(&self, phase: Phase, missing: Missing) {
         self.show(phase, waiting(missing), None);
     }
 
-    /// Held up by somebody outside: `told` makes of his words, and of ours for strangers, what is said.
+    /// Enters a phase that a failing service blocks. `told` builds the summary from each of the failure's two texts.
     pub fn held_up(&self, phase: Phase, trouble: &Trouble, told: impl Fn(&str) -> Told) {
         self.show(phase, told(&trouble.whole), Some(told(trouble.aloud)));
     }
 
     pub(crate) fn show_rollback_tolerance(&self, tolerance: RollbackTolerance) {
-        let shown = self.rollback_tolerance.lock();
-        *shown.unwrap_or_else(PoisonError::into_inner) = tolerance;
+        *lock(&self.rollback_tolerance) = tolerance;
     }
 
     pub(crate) fn rollback_tolerance(&self) -> RollbackTolerance {
-        let shown = self.rollback_tolerance.lock();
-        *shown.unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.rollback_tolerance)
     }
 
     pub(crate) fn count_publication(&self) {
@@ -338,22 +336,17 @@ impl SharedStatus {
         self.publications.load(Ordering::Relaxed)
     }
 
-    /// In one step: whoever reads finds the phase with its reason.
+    /// Sets the phase and its reason atomically.
     fn show(&self, phase: Phase, (summary, missing): Told, aloud: Option<Told>) {
-        self.update(|facts| {
-            if facts.phase != phase || facts.summary != summary {
+        self.update(|snapshot| {
+            if snapshot.phase != phase || snapshot.summary != summary {
                 tracing::info!(phase = phase.name(), "{summary}");
             }
-            facts.phase = phase;
-            facts.summary = summary;
-            facts.missing = missing;
-            facts.aloud = aloud;
+            snapshot.phase = phase;
+            snapshot.summary = summary;
+            snapshot.missing = missing;
+            snapshot.aloud = aloud;
         });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, StatusSnapshot> {
-        // facts are for show: a panic elsewhere must not take the API with it
-        self.facts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -370,18 +363,18 @@ mod tests {
             code: -32_000,
             message: EVIL.to_owned(),
         };
-        let (board, trouble) = (SharedStatus::default(), Trouble::from(&why));
+        let (status, trouble) = (SharedStatus::default(), Trouble::from(&why));
         let missing = |why: &str| Missing {
             what: "RPC endpoint",
             expected: "answers".to_owned(),
             found: why.to_owned(),
             remedy: "start the chain".to_owned(),
         };
-        board.held_up(Phase::WaitingForChain, &trouble, |why| {
+        status.held_up(Phase::WaitingForChain, &trouble, |why| {
             waiting(missing(why))
         });
-        board.update(|facts| facts.chain_trouble = Some(trouble.clone()));
-        let (own, others) = (board.read(), board.read().for_strangers());
+        status.update(|snapshot| snapshot.chain_trouble = Some(trouble.clone()));
+        let (own, others) = (status.read(), status.read().for_strangers());
         assert!(own.summary.contains(EVIL) && own.sentence().contains(EVIL));
         assert_eq!(own.chain_trouble.as_ref(), Some(&trouble));
         assert!(!format!("{others:?}").contains(EVIL), "{others:?}");
@@ -389,7 +382,7 @@ mod tests {
             assert!(others.summary.contains(part), "{}", others.summary);
         }
         // what comes after it is ours again
-        board.enter(Phase::Registering, "registering");
-        assert_eq!(board.read().for_strangers().summary, "registering");
+        status.enter(Phase::Registering, "registering");
+        assert_eq!(status.read().for_strangers().summary, "registering");
     }
 }

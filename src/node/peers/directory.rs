@@ -1,10 +1,11 @@
-//! The address book: sessions as the contract lists them, addresses as verified frames show them. No
-//! address is believed because of a datagram that did not verify. Whoever is listed may say
-//! hello and ask for evidence; frames and links are for those whom `admission` lets in ([`PeerDirectory::admitted`]).
+//! The peer directory: each member's session key and endpoint from the contract, and its UDP address from verified
+//! frames.
+//!
+//! Any listed member may start a handshake and ask for evidence. Only admitted members get links, and only their frames
+//! are opened.
 
 use crate::identity::attester::{Asker, Attester};
-use crate::peers::admission::Admissions;
-use crate::peers::packet_filter::Members;
+use crate::peers::admission::{Admissions, participants};
 use futures_util::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, SocketAddrV4};
@@ -15,19 +16,19 @@ use synod_wire::seal::Sessions;
 use synod_wire::{ChainView, Hash, Incarnation, Member, SessionPublic, Token};
 
 #[derive(Default)]
-struct Pages {
+struct Table {
     members: BTreeMap<Token, Entry>,
     log_id: Option<Hash>,
     hints: BTreeMap<Token, SocketAddr>,
 }
 
-impl Pages {
+impl Table {
     fn follow(&mut self, gateways: &Gateways, view: &ChainView, replicas: &[Token]) {
         let members = &mut self.members;
         members.retain(|token, _| view.member(*token).is_some() || replicas.contains(token));
-        for m in taking_part(view, replicas) {
+        for m in participants(view, replicas) {
             let entry = members.entry(m.token).or_insert_with(|| Entry::new(m));
-            // a former one, too, may have registered again between two looks of ours
+            // A former member may also have registered again between two polls.
             if entry.incarnation != m.incarnation {
                 *entry = Entry::new(m);
             }
@@ -43,8 +44,8 @@ struct Entry {
     incarnation: Incarnation,
     session: SessionPublic,
     link: Option<Endpoint>,
-    udp: Option<Whereabouts>,
-    /// The contract lists it no longer, and it votes in the log until that has taken it out: it gets a link, and nothing else.
+    udp: Option<UdpAddress>,
+    /// Removed from the contract, but still a Raft voter. It keeps its link, and its frames are dropped.
     ended: bool,
 }
 
@@ -60,45 +61,44 @@ impl Entry {
     }
 }
 
-/// Whoever hears a datagram may say it again from an address of its own, and now and then comes first. So an address is left only when nothing has come from it
-/// for so long; by then the links carry what a member that moved has missed.
-const KEPT_MS: u64 = 2_000;
+/// A member's address changes only after this much silence from the old one, because anyone can replay a datagram from
+/// another address and arrive first. Links carry the frames of a member that has really moved.
+const ADDRESS_HOLD_MS: u64 = 2_000;
 
-/// Where a member's verified frames come from.
+/// The source address of a member's verified frames.
 #[derive(Clone, Copy, Debug)]
-struct Whereabouts {
+struct UdpAddress {
     address: SocketAddr,
-    heard_ms: u64,
+    last_seen_ms: u64,
 }
 
-impl Whereabouts {
-    /// After another frame, which came from here.
+impl UdpAddress {
+    /// The address after a verified frame from `from`.
     fn after(before: Option<Self>, now: u64, from: SocketAddr) -> Self {
         match before {
-            Some(kept) if kept.address != from && now < kept.heard_ms + KEPT_MS => kept,
+            Some(kept) if kept.address != from && now < kept.last_seen_ms + ADDRESS_HOLD_MS => kept,
             _ => Self {
                 address: from,
-                heard_ms: now,
+                last_seen_ms: now,
             },
         }
     }
 }
 
-/// Shared by frames, links and the driver.
+/// Shared by the packet filter, the links and the driver.
 pub struct PeerDirectory {
-    pages: RwLock<Pages>,
+    table: RwLock<Table>,
     gateways: Gateways,
     admissions: Arc<Admissions>,
     attester: Arc<Attester>,
 }
 
-/// The same book without those whose evidence does not hold: what frames are opened with.
+/// A view of the directory with only the admitted members.
 pub struct Admitted<'a>(&'a PeerDirectory);
 
 impl Sessions for Admitted<'_> {
     fn session(&self, token: Token) -> Option<(Incarnation, SessionPublic)> {
-        let ended = |entry: &Entry| entry.ended;
-        if self.0.read().members.get(&token).is_none_or(ended) {
+        if self.0.read().members.get(&token)?.ended {
             return None;
         }
         let found = self.0.session(token)?;
@@ -106,46 +106,35 @@ impl Sessions for Admitted<'_> {
     }
 }
 
-impl Members for Admitted<'_> {
+/// The sessions whose frames are accepted.
+pub(crate) trait AdmittedSessions: Sessions {
+    /// Whether this member is registered but not admitted.
+    fn keeps_out(&self, token: Token) -> bool;
+}
+
+impl AdmittedSessions for Admitted<'_> {
     fn keeps_out(&self, token: Token) -> bool {
         self.0.keeps_out(token)
     }
 }
 
-/// Active members, and former ones that the log has not taken out yet: a node that begins anew has to know them, or it could not lead.
-pub(crate) fn taking_part<'a>(
-    view: &'a ChainView,
-    replicas: &'a [Token],
-) -> impl Iterator<Item = &'a Member> {
-    let active = view.members.iter().filter(|m| m.active);
-    active.chain(former_replicas(view, replicas))
-}
-
-fn former_replicas<'a>(
-    view: &'a ChainView,
-    replicas: &'a [Token],
-) -> impl Iterator<Item = &'a Member> {
-    let former = view.former.iter();
-    former.filter(|m| replicas.contains(&m.token))
-}
-
 impl PeerDirectory {
-    /// Empty. Members whose endpoint is a name are dialled through these gateways only.
+    /// Members whose endpoint is a host name are dialled only through `gateways`.
     pub fn new(admissions: Arc<Admissions>, attester: Arc<Attester>, gateways: Gateways) -> Self {
         Self {
-            pages: RwLock::default(),
+            table: RwLock::default(),
             gateways,
             admissions,
             attester,
         }
     }
 
-    /// Only whom we admit.
+    /// The admitted members.
     pub fn admitted(&self) -> Admitted<'_> {
         Admitted(self)
     }
 
-    /// Listed in the contract, and not let in.
+    /// Whether this member is registered but not admitted.
     pub fn keeps_out(&self, token: Token) -> bool {
         self.session(token)
             .is_some_and(|(incarnation, _)| !self.admits(token, incarnation))
@@ -156,68 +145,68 @@ impl PeerDirectory {
             .admits(token, incarnation, self.attester.now_s())
     }
 
-    /// Where an operator says that members are (`--peers`): used until a frame of theirs has verified.
+    /// Sets the addresses from `--peers`. Each is used until a frame of that member verifies.
     pub fn hint(&self, peers: &BTreeMap<Token, SocketAddrV4>) {
         let hints = peers.iter().map(|(token, at)| (*token, (*at).into()));
         self.write().hints = hints.collect();
     }
 
-    /// Does this depend on the log's `replicas`, because the contract lists somebody no longer?
+    /// Whether the directory depends on `replicas`, which is the case after a removal from the contract.
     pub fn heeds(&self, view: &ChainView, replicas: &[Token]) -> bool {
-        let ended = || self.read().members.values().any(|entry| entry.ended);
-        former_replicas(view, replicas).next().is_some() || ended()
+        view.former.iter().any(|m| replicas.contains(&m.token))
+            || self.read().members.values().any(|entry| entry.ended)
     }
 
-    /// The contract was read, or the log has other `replicas`.
+    /// Updates the directory after a change of the contract or of the log's replicas.
     pub fn follow(&self, view: &ChainView, replicas: &[Token]) {
         self.attester.observe_block(view.block);
         self.admissions.follow(view, replicas);
         self.write().follow(&self.gateways, view, replicas);
     }
 
-    /// Members that the contract lists no longer, and that the log has not taken out yet.
+    /// Members that were removed from the contract, but not yet from the log.
     pub fn ended(&self) -> BTreeMap<Token, Incarnation> {
-        let pages = self.read();
-        let ended = pages.members.iter().filter(|(_, entry)| entry.ended);
+        let table = self.read();
+        let ended = table.members.iter().filter(|(_, entry)| entry.ended);
         ended
             .map(|(token, entry)| (*token, entry.incarnation))
             .collect()
     }
 
-    /// A frame of this member verified, and came from here; `now` in milliseconds of the node's clock.
+    /// Records the source of a verified frame. `now` is in monotonic milliseconds.
     pub fn learn(&self, now: u64, token: Token, from: SocketAddr) {
         if let Some(entry) = self.write().members.get_mut(&token) {
-            entry.udp = Some(Whereabouts::after(entry.udp, now, from));
+            entry.udp = Some(UdpAddress::after(entry.udp, now, from));
         }
     }
 
-    /// Where this member's unicast frames go: learnt, else said by the operator, else the endpoint in the contract
-    /// (UDP and link share a port number by default).
+    /// The member's unicast address: the learned one, else the one from `--peers`, else its endpoint in the contract.
+    /// UDP and links share a port number by default.
     pub fn udp(&self, token: Token) -> Option<SocketAddr> {
-        let pages = self.read();
-        let entry = pages.members.get(&token)?;
-        let hint = pages.hints.get(&token).copied();
+        let table = self.read();
+        let entry = table.members.get(&token)?;
+        let hint = table.hints.get(&token).copied();
         let link = match entry.link {
             Some(Endpoint::At(address)) => Some(address),
             Some(Endpoint::Named { .. }) | None => None,
         };
-        let learnt = entry.udp.map(|found| found.address);
-        learnt.or(hint).or(link)
+        let learned = entry.udp.map(|found| found.address);
+        learned.or(hint).or(link)
     }
 
-    /// The log's first entry is known.
+    /// Sets the log's id once its first entry is known.
     pub fn set_log_id(&self, log_id: Hash) {
         if self.read().log_id != Some(log_id) {
             self.write().log_id = Some(log_id);
         }
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, Pages> {
-        self.pages.read().unwrap_or_else(PoisonError::into_inner)
+    fn read(&self) -> RwLockReadGuard<'_, Table> {
+        self.table.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, Pages> {
-        self.pages.write().unwrap_or_else(PoisonError::into_inner)
+    fn write(&self) -> RwLockWriteGuard<'_, Table> {
+        self.table.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -232,8 +221,7 @@ impl Sessions for PeerDirectory {
 
 impl PeerResolver for PeerDirectory {
     fn endpoint(&self, token: Token) -> Option<Endpoint> {
-        let pages = self.read();
-        pages.members.get(&token)?.link.clone()
+        self.read().members.get(&token)?.link.clone()
     }
 
     fn log_id(&self) -> Option<Hash> {
@@ -253,7 +241,7 @@ impl PeerResolver for PeerDirectory {
         Box::pin(async move {
             match wanted {
                 Wanted::Registered(hash) => attester.held(hash).map(|held| held.bytes.clone()),
-                // a refusal is counted and said where quotes are taken
+                // The attester counts and logs refusals.
                 Wanted::Fresh(nonce) => attester.challenge(who, nonce).await.ok(),
             }
         })
@@ -267,10 +255,10 @@ mod tests {
 
     #[test]
     fn whoever_came_and_went_while_we_did_not_look_is_known_by_its_last_registration() {
-        let (mut pages, token) = (Pages::default(), Token(2));
+        let (mut table, token) = (Table::default(), Token(2));
         let mut follow = |view: &ChainView, replicas: &[Token]| {
-            pages.follow(&Gateways::default(), view, replicas);
-            let entry = pages.members.get(&token);
+            table.follow(&Gateways::default(), view, replicas);
+            let entry = table.members.get(&token);
             entry.map(|entry| (entry.incarnation, entry.ended))
         };
         let replicas = [Token(1), token];
@@ -294,7 +282,7 @@ mod tests {
             (3_800, other, own),
             (3_900, other, other),
         ] {
-            found = Some(Whereabouts::after(found, now, from));
+            found = Some(UdpAddress::after(found, now, from));
             assert_eq!(found.map(|f| f.address), Some(expected), "at {now}");
         }
     }

@@ -1,9 +1,9 @@
-//! Which heartbeat of a member is news, and which shows that it lives. Rule: one that comes after a later one proves nothing about now. It may have been late, or
-//! somebody on the path kept it back: it refutes no suspicion, and shows no address. Nor does anything else that a member says refute one.
+//! Decides which heartbeats prove that a member is alive.
 //!
-//! Numbers alone do not tell a recording that is played in its order: we may have restarted and know no number yet, or somebody on the path delivers ever later
-//! and saves up the rest. So a member's datagrams show life only near what it has said over a link of its own, where nobody else can speak. Our
-//! heartbeats name those whose word we want, as they name those who are not heard (`speak`), and then theirs come over the link too.
+//! Only the newest heartbeat counts. An older one, or any other frame, may have been held back by an attacker on the
+//! path. Sequence numbers alone do not reveal a recording that is replayed in order, for example after this node
+//! restarts. So UDP heartbeats count only if they are close to one that the member sent over its authenticated link.
+//! This node asks for such a heartbeat by listing the member as unheard in its own.
 
 mod interval;
 
@@ -15,93 +15,86 @@ use synod_net::links::LinkPeer;
 use synod_wire::message::Kind;
 use synod_wire::{Authentic, Incarnation, Message, Token};
 
-/// A word over the link is good for so long: then the next one is wanted.
-const WORD_GOOD_MS: u64 = 10 * 60_000;
-/// A member whose word is wanted is believed by its datagrams for so long: its link may be slow, or we may not be admitted there yet.
-const WORD_WITHIN_MS: u64 = 30_000;
-/// So many heartbeats a datagram may be behind the link: either may wait here while we are busy.
+/// A heartbeat over the link is valid for this long. Then another one is requested.
+const LINK_VALID_MS: u64 = 10 * 60_000;
+/// How long UDP heartbeats still count after that request. The link may be slow, or this node not admitted yet.
+const LINK_GRACE_MS: u64 = 30_000;
+/// How far a UDP heartbeat may lag behind the link. Either can wait in a queue while this node is busy.
 const BEHIND_MAX: u64 = 64;
 
-/// The newest heartbeat that each member said over a link of its own. Told by the links, asked by the driver. It may have been held back on its way, and is never of
-/// an earlier boot of ours.
+/// The newest heartbeat from each member over its own link. It may be delayed, but cannot predate this process.
 #[derive(Clone, Default)]
-pub(crate) struct LinkHeartbeats(Arc<Mutex<BTreeMap<Token, Word>>>);
+pub(crate) struct LinkHeartbeats(Arc<Mutex<BTreeMap<Token, LinkHeartbeat>>>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Word {
-    boot: Incarnation,
+pub(crate) struct LinkHeartbeat {
+    incarnation: Incarnation,
     number: u64,
     at: u64,
 }
 
 impl LinkHeartbeats {
-    /// A heartbeat of this member with this number came over its own link.
-    pub(crate) fn hear(&self, now: u64, from: LinkPeer, number: u64) {
-        let word = Word {
-            boot: from.incarnation,
+    pub(crate) fn record(&self, now: u64, from: LinkPeer, number: u64) {
+        let linked = LinkHeartbeat {
+            incarnation: from.incarnation,
             number,
             at: now,
         };
-        self.lock().insert(from.token, word);
+        self.lock().insert(from.token, linked);
     }
 
-    pub(crate) fn of(&self, author: Token, boot: Incarnation) -> Option<Word> {
-        let word = self.lock().get(&author).copied();
-        word.filter(|word| word.boot == boot)
+    pub(crate) fn newest(&self, author: Token, incarnation: Incarnation) -> Option<LinkHeartbeat> {
+        let linked = self.lock().get(&author).copied();
+        linked.filter(|linked| linked.incarnation == incarnation)
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Token, Word>> {
-        // words are whole whoever panicked
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Token, LinkHeartbeat>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Boot and number of a member's newest heartbeat, and when the first one of that boot came.
-struct Heard {
+/// A member's newest heartbeat, and the arrival of the first one of that incarnation.
+struct Peer {
     newest: (Incarnation, u64),
     since: u64,
     interval: Interval,
 }
 
-/// What we know of each member's heartbeats.
+/// The driver's record of each member's heartbeats.
 #[derive(Default)]
 pub(crate) struct Heartbeats {
-    heard: BTreeMap<Token, Heard>,
-    link_heartbeats: LinkHeartbeats,
+    peers: BTreeMap<Token, Peer>,
+    links: LinkHeartbeats,
 }
 
 impl Heartbeats {
-    /// Nobody was heard yet.
-    pub(crate) fn new(link_heartbeats: LinkHeartbeats) -> Self {
-        let heard = BTreeMap::new();
-        Self {
-            heard,
-            link_heartbeats,
-        }
+    pub(crate) fn new(links: LinkHeartbeats) -> Self {
+        let peers = BTreeMap::new();
+        Self { peers, links }
     }
 
-    /// Upon a heartbeat that verified: was there none later?
+    /// Records a verified heartbeat, and returns whether it is the newest.
     pub(crate) fn is_newest(
         &mut self,
         now: u64,
         author: Token,
-        boot: Incarnation,
+        incarnation: Incarnation,
         number: u64,
     ) -> bool {
-        let first = Heard {
-            newest: (boot, number),
+        let first = Peer {
+            newest: (incarnation, number),
             since: now,
             interval: Interval::default(),
         };
-        let heard = self.heard.entry(author).or_insert(first);
-        if boot > heard.newest.0 {
-            heard.since = now;
-            heard.interval = Interval::default();
+        let peer = self.peers.entry(author).or_insert(first);
+        if incarnation > peer.newest.0 {
+            peer.since = now;
+            peer.interval = Interval::default();
         }
-        let newer = (boot, number) >= heard.newest;
-        heard.newest = heard.newest.max((boot, number));
-        let word = self.link_heartbeats.of(author, boot);
-        newer && word.is_none_or(|word| number.saturating_add(BEHIND_MAX) >= word.number)
+        let newer = (incarnation, number) >= peer.newest;
+        peer.newest = peer.newest.max((incarnation, number));
+        let linked = self.links.newest(author, incarnation);
+        newer && linked.is_none_or(|linked| number.saturating_add(BEHIND_MAX) >= linked.number)
     }
 
     /// Records the arrival of a member's newest heartbeat. Returns its heartbeat interval, once per incarnation, if
@@ -113,16 +106,15 @@ impl Heartbeats {
         number: u64,
         timeout_ms: u64,
     ) -> Option<u64> {
-        let heard = self.heard.get_mut(&author)?;
-        heard.interval.arrived(now, number, timeout_ms)
+        let peer = self.peers.get_mut(&author)?;
+        peer.interval.arrived(now, number, timeout_ms)
     }
 
-    /// What the cluster's machine is told of a frame that was news. Only heartbeats come in a row in which a late one shows: whoever keeps back anything else is
-    /// not noticed, and could feign life with it when its author is dead.
+    /// The cluster event for a new frame. Only a trusted heartbeat proves liveness.
     pub(crate) fn event(&self, now: u64, frame: Authentic<Message>) -> Event {
-        let believed = |since: u64| now < since.saturating_add(WORD_WITHIN_MS);
+        let trusted = |since: u64| now < since.saturating_add(LINK_GRACE_MS);
         if frame.value().kind() == Kind::Heartbeat
-            && self.wanted_since(frame.from()).is_some_and(believed)
+            && self.wanted_since(frame.from()).is_some_and(trusted)
         {
             Event::Frame(frame)
         } else {
@@ -130,17 +122,17 @@ impl Heartbeats {
         }
     }
 
-    /// Shall this member's next heartbeat come over its link? Whoever was never heard says so by that.
+    /// Whether to ask this member for a heartbeat over its link. A member that was never heard is asked anyway.
     pub(crate) fn wants_link_heartbeat(&self, now: u64, author: Token) -> bool {
         let since = self.wanted_since(author);
         since.is_some_and(|since| now >= since)
     }
 
-    /// Since when, or from when on, this member's word is wanted.
+    /// The time from which a heartbeat over the link is needed.
     fn wanted_since(&self, author: Token) -> Option<u64> {
-        let heard = self.heard.get(&author)?;
-        let word = self.link_heartbeats.of(author, heard.newest.0);
-        Some(word.map_or(heard.since, |word| word.at.saturating_add(WORD_GOOD_MS)))
+        let peer = self.peers.get(&author)?;
+        let linked = self.links.newest(author, peer.newest.0);
+        Some(linked.map_or(peer.since, |linked| linked.at.saturating_add(LINK_VALID_MS)))
     }
 }
 
@@ -212,7 +204,7 @@ mod tests {
     #[test]
     fn only_a_heartbeat_of_a_higher_number_or_a_later_boot_is_news() {
         let mut beats = Heartbeats::default();
-        let heard = [
+        let peer = [
             (2, 1, 7, true),
             (2, 1, 9, true),
             (2, 1, 8, false),
@@ -221,9 +213,12 @@ mod tests {
             (2, 1, 10, false),
             (2, 2, 1, true),
         ];
-        for (token, boot, number, expected) in heard {
-            let newest = beats.is_newest(0, Token(token), Incarnation(boot), number);
-            assert_eq!(newest, expected, "{number} of boot {boot} of node {token}");
+        for (token, incarnation, number, expected) in peer {
+            let newest = beats.is_newest(0, Token(token), Incarnation(incarnation), number);
+            assert_eq!(
+                newest, expected,
+                "{number} of boot {incarnation} of node {token}"
+            );
         }
     }
 
@@ -232,9 +227,8 @@ mod tests {
     fn a_recording_of_an_hour_keeps_a_dead_member_alive_for_half_a_minute() {
         let (mut beats, beat) = (Heartbeats::default(), heartbeat());
         let (begun, recorded) = (5_000, 0..36_000_u64);
-        let believed =
-            recorded.filter(|n| lives(&mut beats, begun + n * BEAT_MS, &beat, 1_000 + n));
-        assert_eq!(believed.max(), Some(WORD_WITHIN_MS / BEAT_MS - 1));
+        let trusted = recorded.filter(|n| lives(&mut beats, begun + n * BEAT_MS, &beat, 1_000 + n));
+        assert_eq!(trusted.max(), Some(LINK_GRACE_MS / BEAT_MS - 1));
     }
 
     /// It said its number over the link, so what was recorded before is nothing; and what is saved up from then on ends with that word.
@@ -242,13 +236,13 @@ mod tests {
     fn whoever_delivers_heartbeats_ever_later_feigns_life_until_the_next_word_is_due() {
         let link_heartbeats = LinkHeartbeats::default();
         let (mut beats, beat) = (Heartbeats::new(link_heartbeats.clone()), heartbeat());
-        link_heartbeats.hear(0, PEER, 10_000);
+        link_heartbeats.record(0, PEER, 10_000);
         assert!(!lives(&mut beats, 0, &beat, 10_000 - BEHIND_MAX - 1));
         assert!(lives(&mut beats, 0, &beat, 10_000 - BEHIND_MAX));
         // one in the time of two, so that half of them are saved up
         let at = |n: u64| 2 * n * BEAT_MS;
         let late = (1..18_000).filter(|n| lives(&mut beats, at(*n), &beat, 10_000 + n));
-        let end = WORD_GOOD_MS + WORD_WITHIN_MS;
+        let end = LINK_VALID_MS + LINK_GRACE_MS;
         assert_eq!(late.max().map(at), Some(end - 2 * BEAT_MS));
     }
 
@@ -262,14 +256,14 @@ mod tests {
         );
         assert!(lives(&mut beats, 0, &beat, 0));
         assert!(beats.wants_link_heartbeat(0, PEER.token));
-        assert!(!lives(&mut beats, WORD_WITHIN_MS, &beat, 300));
+        assert!(!lives(&mut beats, LINK_GRACE_MS, &beat, 300));
         // the link was slow, and the datagram came first
-        let now = WORD_WITHIN_MS + BEAT_MS;
-        link_heartbeats.hear(now, PEER, 301);
+        let now = LINK_GRACE_MS + BEAT_MS;
+        link_heartbeats.record(now, PEER, 301);
         assert!(lives(&mut beats, now, &beat, 301));
-        assert!(!beats.wants_link_heartbeat(now + WORD_GOOD_MS - 1, PEER.token));
-        assert!(beats.wants_link_heartbeat(now + WORD_GOOD_MS, PEER.token));
-        assert!(lives(&mut beats, now + WORD_GOOD_MS, &beat, 6_301));
+        assert!(!beats.wants_link_heartbeat(now + LINK_VALID_MS - 1, PEER.token));
+        assert!(beats.wants_link_heartbeat(now + LINK_VALID_MS, PEER.token));
+        assert!(lives(&mut beats, now + LINK_VALID_MS, &beat, 6_301));
         // another boot has said nothing yet
         let later = Incarnation(2);
         assert!(beats.is_newest(now, PEER.token, later, 0));

@@ -1,13 +1,14 @@
-//! The first look at datagrams, on the threads of their sockets (`udp`). In the order of cost: length, magic, version, cluster, sender, addressee, replay; then the
-//! seal; then whether its sender may cause one more signature to be verified. Only what is left reaches the driver (`hearing`), as a frame whose seal is open.
+//! The packet filter, which runs on the threads of the UDP sockets so that a flood does not reach the driver.
 //!
-//! Nothing is believed here. A frame that the driver has verified tells two things: which numbers are used, and where a member is.
+//! The cheapest checks come first: length, magic, version, cluster, sender, recipient and replay, then decryption, then
+//! the sender's rate limit. The driver verifies the signature of what passes. Only verified frames update the replay
+//! windows and the known addresses.
 
 mod budgets;
 
 use crate::clock::Clock;
 use crate::observe::metrics::Metrics;
-use crate::peers::directory::PeerDirectory;
+use crate::peers::directory::{AdmittedSessions, PeerDirectory};
 pub(crate) use budgets::{Budgets, Topic};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,16 +20,10 @@ use synod_wire::seal::{Opener, Refused, Sessions, Windows};
 use synod_wire::{GroupKey, Incarnation, SessionPublic, Token};
 use tokio::sync::Notify;
 
-/// A frame that does not verify may make us read the chain this often, and no oftener.
-const STRANGER_LOOK_MS: u64 = 300;
+/// Shortest interval between the chain polls that unverified frames may cause.
+const POLL_INTERVAL_MIN_MS: u64 = 300;
 
-/// Whose frames are read.
-pub(crate) trait Members: Sessions {
-    /// Registered, and not let in.
-    fn keeps_out(&self, token: Token) -> bool;
-}
-
-/// The session that we replaced, if it still speaks.
+/// The previous session of this node's token, which may still be running.
 pub(crate) struct Former(pub(crate) Token, pub(crate) (Incarnation, SessionPublic));
 
 impl Sessions for Former {
@@ -37,30 +32,29 @@ impl Sessions for Former {
     }
 }
 
-/// What becomes of a frame that is not heard.
+/// How to handle a rejected frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Refusal {
-    /// It is counted under this; our own multicast, which comes back, is not.
+    /// The metric label. `None` for this node's own multicast, which is not counted.
     pub reason: Option<&'static str>,
-    /// The contract may know more than we do.
+    /// The sender may have a registration that this node has not seen.
     pub asks_chain: bool,
 }
 
-/// Told the time, in milliseconds.
+/// Has no clock: callers pass the time in milliseconds.
 pub(crate) struct PacketFilter {
     opener: Opener,
     group: Arc<GroupKey>,
     former: Option<(Incarnation, SessionPublic)>,
-    memory: Mutex<Memory>,
-    /// The second in which a refusal was last written down.
-    told_at: AtomicU64,
+    state: Mutex<State>,
+    logged_second: AtomicU64,
 }
 
 #[derive(Default)]
-struct Memory {
+struct State {
     windows: Arc<Windows>,
     budgets: Budgets,
-    look_at: u64,
+    next_poll_ms: u64,
 }
 
 impl PacketFilter {
@@ -74,138 +68,138 @@ impl PacketFilter {
             opener,
             group,
             former,
-            memory: Mutex::default(),
-            told_at: AtomicU64::default(),
+            state: Mutex::default(),
+            logged_second: AtomicU64::default(),
         }
     }
 
-    /// The frame in a datagram, if its signature is worth a look.
-    pub(crate) fn judge(
+    /// Returns the decrypted frame, if its signature should be verified.
+    pub(crate) fn check(
         &self,
-        members: &dyn Members,
+        members: &dyn AdmittedSessions,
         now: u64,
         datagram: &[u8],
         from: SocketAddr,
-        way: PeerPath,
+        path: PeerPath,
     ) -> Result<Vec<u8>, Refusal> {
         let weigh = |why: Refused| {
-            let refusal = self.weigh(members, now, &why, way);
+            let refusal = self.weigh(members, now, &why, path);
             if refusal.reason.is_some() {
-                self.tell(now, from, &why);
+                self.log_refusal(now, from, &why);
             }
             refusal
         };
         let windows = Arc::clone(&self.lock().windows);
         let (claim, topic) = match self.opener.glance(datagram, members, &windows) {
             Ok(claim) if claim.is_causal() => (claim, Topic::Trade),
-            Ok(claim) => (claim, Topic::Rest),
+            Ok(claim) => (claim, Topic::Other),
             Err(why) => {
-                let former = self.of_former(datagram, &why);
+                let former = self.former_claim(datagram, &why);
                 (former.ok_or_else(|| weigh(why))?, Topic::Former)
             }
         };
         let frame = claim.unseal(&self.group).map_err(weigh)?;
-        // what opens is of our app, or a recording of it: neither may keep us busy with signatures
-        let mut memory = self.lock();
-        let may = memory.budgets.spend(now, claim.author(), from, topic);
-        may.then_some(frame).ok_or(Refusal {
+        // A datagram that decrypts may still be a replay, or come from a compromised node.
+        let mut state = self.lock();
+        let allowed = state.budgets.spend(now, claim.author(), from, topic);
+        allowed.then_some(frame).ok_or(Refusal {
             reason: Some("too many"),
             asks_chain: false,
         })
     }
 
-    /// One example a second: a flood must not fill a disk with what is said about it.
-    fn tell(&self, now: u64, from: SocketAddr, why: &Refused) {
+    /// Logs one example a second, so that a flood cannot fill the disk.
+    fn log_refusal(&self, now: u64, from: SocketAddr, why: &Refused) {
         let second = now / 1_000;
-        if self.told_at.swap(second, Ordering::Relaxed) != second {
+        if self.logged_second.swap(second, Ordering::Relaxed) != second {
             tracing::debug!(%from, "datagram refused: {why}");
         }
     }
 
-    /// In our own name, of the process that we replaced? The driver says so, if that one signed it.
-    fn of_former<'a>(&self, datagram: &'a [u8], why: &Refused) -> Option<Claim<'a>> {
+    /// Recognises a datagram from this token's previous session. The driver reports it if the signature verifies.
+    fn former_claim<'a>(&self, datagram: &'a [u8], why: &Refused) -> Option<Claim<'a>> {
         let me = self.opener.me;
         let former = self.former.filter(|(incarnation, _)| {
             matches!(why, Refused::OtherIncarnation { token, found, .. } if *token == me && found == incarnation)
         })?;
-        let nobody = Opener {
+        let anonymous = Opener {
             me: Token(0),
             ..self.opener
         };
         let windows = Windows::default();
-        nobody.glance(datagram, &Former(me, former), &windows).ok()
+        anonymous
+            .glance(datagram, &Former(me, former), &windows)
+            .ok()
     }
 
-    /// What becomes of a frame that was refused, here or by the driver.
+    /// Classifies a frame that this filter or the driver rejected.
     pub(crate) fn weigh(
         &self,
-        members: &dyn Members,
+        members: &dyn AdmittedSessions,
         now: u64,
         why: &Refused,
-        way: PeerPath,
+        path: PeerPath,
     ) -> Refusal {
-        let (mut reason, mut is_news) = (why.label(), false);
+        let (mut reason, mut may_be_new) = (why.label(), false);
         match why {
             Refused::NotForMe { token, .. }
-                if *token == self.opener.me && way == PeerPath::Multicast =>
+                if *token == self.opener.me && path == PeerPath::Multicast =>
             {
                 return Refusal::default();
             }
             Refused::UnknownSender { token } if members.keeps_out(*token) => reason = "unattested",
-            Refused::UnknownSender { .. } => is_news = true,
+            Refused::UnknownSender { .. } => may_be_new = true,
             Refused::OtherIncarnation {
                 expected, found, ..
-            } => is_news = found > expected,
+            } => may_be_new = found > expected,
             _ => {}
         }
         Refusal {
             reason: Some(reason),
-            asks_chain: is_news && self.may_look(now),
+            asks_chain: may_be_new && self.may_poll(now),
         }
     }
 
-    /// A stranger's frame costs us a look at the chain now and then.
-    fn may_look(&self, now: u64) -> bool {
-        let mut memory = self.lock();
-        let due = now >= memory.look_at;
+    fn may_poll(&self, now: u64) -> bool {
+        let mut state = self.lock();
+        let due = now >= state.next_poll_ms;
         if due {
-            memory.look_at = now + STRANGER_LOOK_MS;
+            state.next_poll_ms = now + POLL_INTERVAL_MIN_MS;
         }
         due
     }
 
-    /// The driver has verified a frame, and these numbers are used.
+    /// Copies the driver's replay windows.
     pub(crate) fn follow(&self, windows: &Windows) {
         let windows = Arc::new(windows.clone());
         self.lock().windows = windows;
     }
 
-    /// A frame of this member verified, was news, and came from here.
+    /// Records the source of a new, verified frame.
     pub(crate) fn heard(&self, now: u64, author: Token, from: SocketAddr) {
         self.lock().budgets.heard(now, author, from);
     }
 
-    /// What is remembered is whole whoever panicked.
-    fn lock(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The porter at his door.
+/// Connects the filter to the UDP sockets.
 pub(crate) struct UdpFilter {
     pub filter: Arc<PacketFilter>,
     pub directory: Arc<PeerDirectory>,
     pub metrics: Arc<Metrics>,
     pub clock: Clock,
-    /// Whoever reads the chain.
+    /// Wakes the contract watcher.
     pub poll_chain: Arc<Notify>,
 }
 
 impl FirstLook for UdpFilter {
     fn look(&self, datagram: &[u8], from: SocketAddr, via: Via) -> Look {
         let (members, now) = (self.directory.admitted(), self.clock.now_ms());
-        let judged = self.filter.judge(&members, now, datagram, from, via.into());
-        match judged {
+        let checked = self.filter.check(&members, now, datagram, from, via.into());
+        match checked {
             Ok(frame) => Look::HandOn(frame),
             Err(refusal) => {
                 if refusal.asks_chain {

@@ -1,6 +1,5 @@
-//! Between the engine of the log and the links: the engine knows tokens, the links know sockets.
-//!
-//! Frames that come over links wait here for the driver, if their sender has a place and may cause one more signature to be verified (`porter/budgets`).
+//! Carries Raft RPCs over the peer links, and queues the frames that arrive on links for the driver. Each peer has a
+//! share of the queue and a rate limit.
 
 use crate::clock::Clock;
 use crate::observe::metrics::Metrics;
@@ -17,24 +16,23 @@ use synod_wire::message::Kind;
 use synod_wire::seal::{FRAME_LEN_MAX, Heading};
 use tokio::sync::mpsc;
 
-/// Frames that came over links and wait for the driver.
+/// Capacity of the queue to the driver.
 const FRAMES_MAX: usize = 1_024;
-/// Those of one member. Behind a gateway everybody's heartbeats come this way, and none may be kept out by a member that says too much.
-const FRAMES_OF_ONE: usize = 256;
-/// Parts of trades that one member may say or hand on in a second: each costs a signature or more. Twice what the busiest says that we measured, copies included
-/// (docs/benchmarks.md), and what a newcomer asks for beside it.
+/// One peer's share. Behind a gateway all heartbeats use this queue, so one peer must not fill it.
+const FRAMES_PER_PEER_MAX: usize = 256;
+/// Trade frames that one peer may send or relay in a second. This is twice the highest rate in docs/benchmarks.md,
+/// including retransmissions, plus a new member's catch-up.
 const TRADES_PER_S: u32 = 4_000;
-/// Everything else of one member: ten heartbeats a second, and some more in an election.
+/// Other frames of one peer: ten heartbeats a second, and some more in an election.
 const OTHERS_PER_S: u32 = 500;
 
-/// Carries the engine's requests out. Made before the links are: the engine opens first.
+/// Sends Raft RPCs. It exists before the links do, because the log opens first.
 #[derive(Default)]
 pub struct LinkTransport(OnceLock<Links>);
 
 impl LinkTransport {
-    /// Links are up.
+    /// Starts to use these links. Only the first call has an effect.
     pub fn connect(&self, links: Links) {
-        // set once per boot; a second call would be a bug and changes nothing
         let _ = self.0.set(links);
     }
 }
@@ -52,7 +50,7 @@ impl Courier for LinkTransport {
                 .ok_or_else(|| CourierError::unsent("peer connections are not started yet"))?;
             let answer = links.call(to, request, deadline).await;
             answer.map_err(|why| match why {
-                // a deadline may have passed while we dialled, too: then nobody knows
+                // The request may have been sent, so its outcome is unknown.
                 LinkError::Ended { .. } | LinkError::Deadline { .. } => {
                     CourierError::new(why.to_string())
                 }
@@ -63,7 +61,7 @@ impl Courier for LinkTransport {
     }
 }
 
-/// Frames on their way from the links to the driver.
+/// The queue of frames from the links to the driver.
 pub struct Inbox {
     queue: mpsc::Sender<Waiting>,
     places: Arc<Quota<Token>>,
@@ -73,14 +71,14 @@ pub struct Inbox {
     metrics: Arc<Metrics>,
 }
 
-/// One of them; its place is free again when this is dropped.
+/// A queued frame. Dropping it frees its slot.
 pub struct Waiting {
     pub(crate) frame: Vec<u8>,
     _place: Permit<Token>,
 }
 
 impl Inbox {
-    /// Empty, and what the driver reads. Both go by this clock.
+    /// Returns the inbox and the driver's end of it. `clock` must be the driver's clock.
     pub fn new(clock: Clock, metrics: Arc<Metrics>) -> (Self, mpsc::Receiver<Waiting>) {
         let (queue, driver) = mpsc::channel(FRAMES_MAX);
         let inbox = Self {
@@ -94,55 +92,51 @@ impl Inbox {
         (inbox, driver)
     }
 
-    /// Heartbeats that came over links of their authors, from now on.
     pub(crate) fn link_heartbeats(&self) -> LinkHeartbeats {
         self.link_heartbeats.clone()
     }
 
-    /// Without a place or a budget it is dropped and counted, as with UDP; whoever sent it sends again.
+    /// Drops and counts a frame that exceeds the peer's share or rate. As with UDP, the sender retransmits.
     fn put(&self, now: u64, from: LinkPeer, mut frame: Vec<u8>) {
         let heading = Heading::read(&frame);
         if let Some(beat) = heading.filter(|heading| heading.kind == Kind::Heartbeat)
             && (beat.sender, beat.incarnation) == (from.token, from.incarnation)
         {
-            self.link_heartbeats.hear(now, from, beat.sequence);
+            self.link_heartbeats.record(now, from, beat.sequence);
         }
         if frame.len() > FRAME_LEN_MAX {
-            // enough to be refused for its length
+            // Keep just enough for the driver to reject it as too long.
             frame.truncate(FRAME_LEN_MAX + 1);
             frame.shrink_to_fit();
         }
-        let Some(place) = self.places.take(from.token, FRAMES_OF_ONE) else {
+        let Some(place) = self.places.take(from.token, FRAMES_PER_PEER_MAX) else {
             return self.metrics.frame_refused("queue full");
         };
-        let (topic, most) = match heading.is_some_and(Heading::is_causal) {
+        let (topic, limit) = match heading.is_some_and(Heading::is_causal) {
             true => (Topic::Trade, TRADES_PER_S),
-            false => (Topic::Rest, OTHERS_PER_S),
+            false => (Topic::Other, OTHERS_PER_S),
         };
-        if !self.may_spend(now, from.token, topic, most) {
+        let mut budgets = self.budgets.lock().unwrap_or_else(PoisonError::into_inner);
+        let allowed = budgets.spend_by_link(now, from.token, topic, limit);
+        drop(budgets);
+        if !allowed {
             return self.metrics.frame_refused("too many by link");
         }
-        // a driver that has stopped hears nothing
+        // This fails only after the driver has stopped.
         let _ = self.queue.try_send(Waiting {
             frame,
             _place: place,
         });
     }
-
-    fn may_spend(&self, now: u64, peer: Token, topic: Topic, most: u32) -> bool {
-        // numbers are whole whoever panicked
-        let mut budgets = self.budgets.lock().unwrap_or_else(PoisonError::into_inner);
-        budgets.spend_by_link(now, peer, topic, most)
-    }
 }
 
-/// Answers what comes in over links.
+/// Handles incoming requests and frames.
 pub struct Service {
-    /// Its gate comes first.
+    /// Answers Raft RPCs, after its fencing checks.
     pub engine: Engine,
-    /// Frames go the same way as datagrams.
+    /// Queues frames for the driver.
     pub frames: Inbox,
-    /// Whose machine says that nobody listens at its port.
+    /// Receives the peers whose host refused a connection.
     pub refused: mpsc::Sender<LinkPeer>,
 }
 
@@ -161,7 +155,7 @@ impl LinkService for Service {
     }
 
     fn refused(&self, peer: LinkPeer) {
-        // a full queue drops: silence says the same a little later
+        // If the queue is full, the failure detector notices a little later.
         let _ = self.refused.try_send(peer);
     }
 }
@@ -205,14 +199,14 @@ mod tests {
             inbox.put(0, ONE, vec![1; 10 * FRAME_LEN_MAX]);
         }
         inbox.put(0, TWO, vec![2]);
-        for _ in 0..FRAMES_OF_ONE {
+        for _ in 0..FRAMES_PER_PEER_MAX {
             let long = driver.try_recv().unwrap().frame;
             assert_eq!(long.len(), FRAME_LEN_MAX + 1);
             assert!(long.capacity() < 2 * FRAME_LEN_MAX, "{}", long.capacity());
         }
         assert_eq!(driver.try_recv().unwrap().frame, [2_u8]);
         assert!(driver.try_recv().is_err());
-        let dropped = (2 * FRAMES_MAX - FRAMES_OF_ONE) as u64;
+        let dropped = (2 * FRAMES_MAX - FRAMES_PER_PEER_MAX) as u64;
         assert_eq!(metrics.counted().refused["queue full"], dropped);
         inbox.put(0, ONE, vec![1]);
         assert!(driver.try_recv().is_ok(), "there is room again");
@@ -251,9 +245,13 @@ mod tests {
             ..ONE
         };
         inbox.put(5, later, headed(ONE.token, Kind::Heartbeat));
-        assert!(link_heartbeats.of(ONE.token, BOOT).is_none());
+        assert!(link_heartbeats.newest(ONE.token, BOOT).is_none());
         inbox.put(5, ONE, headed(ONE.token, Kind::Heartbeat));
-        assert!(link_heartbeats.of(ONE.token, BOOT).is_some());
-        assert!(link_heartbeats.of(ONE.token, later.incarnation).is_none());
+        assert!(link_heartbeats.newest(ONE.token, BOOT).is_some());
+        assert!(
+            link_heartbeats
+                .newest(ONE.token, later.incarnation)
+                .is_none()
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! What the driver and the watcher share: reasons to poll the chain, and how recent the driver's view is.
+//! The state that the driver and the watcher share: reasons to poll the chain, and the age of the driver's view.
 
 use super::schedule::{IDLE_MS, Reason};
 use crate::config::Config;

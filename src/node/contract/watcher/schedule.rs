@@ -78,6 +78,7 @@ impl Lane {
     }
 }
 
+#[derive(Default)]
 pub(crate) struct Schedule {
     idle_ms: u64,
     /// Shortest block time seen. A chain that mines on demand has long pauses that say nothing about its speed.
@@ -95,12 +96,7 @@ impl Schedule {
     pub fn new(idle_ms: u64) -> Self {
         Self {
             idle_ms,
-            block_ms: None,
-            last_started: 0,
-            last_duration_ms: 0,
-            last_full: 0,
-            concern: None,
-            lanes: BTreeMap::new(),
+            ..Self::default()
         }
     }
 

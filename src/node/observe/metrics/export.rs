@@ -3,8 +3,9 @@
 //! The metrics are exported by a [`Collector`], because most values are read at scrape time, and because a registry
 //! would leave out the description of a family that has no series yet.
 
+use super::Values;
 use super::counters::Labels;
-use super::{Values, lock};
+use crate::observe::lock;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::{ConstCounter, Counter};

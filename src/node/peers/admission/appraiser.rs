@@ -1,6 +1,7 @@
-//! Fetches and judges the evidence that `admission` wants: over a connection of its own to the member, with its nonce's
-//! block confirmed by our own view of the chain, the key of that very connection, and collateral of our own if we have a
-//! source. What cannot be looked at is tried again; what does not hold is said, once, with expected and found.
+//! The background task that fetches and appraises the evidence of peers.
+//!
+//! Evidence comes over a separate connection and must bind that connection's TLS key. The block in its nonce is checked
+//! against this node's own RPC endpoint. Failures to fetch are retried, and each rejection is reported once.
 
 use super::{Admissions, Change, Due, Standing};
 use crate::clock::Clock;
@@ -19,54 +20,61 @@ use synod_wire::{Address, Hash, Token};
 use tokio::sync::mpsc;
 use tokio::task::{Id, JoinSet};
 
-/// Between two looks at what is due.
-const LOOK_EVERY: Duration = Duration::from_millis(40);
-/// Members whose evidence is judged at one time.
-const AT_ONCE: usize = 4;
+const POLL_INTERVAL: Duration = Duration::from_millis(40);
+const IN_FLIGHT_MAX: usize = 4;
 
-/// Everything that judging takes.
+/// What an appraisal needs.
 pub struct Appraiser {
-    /// Chain of the contract.
+    /// The contract's chain id.
     pub chain_id: u64,
-    /// The contract.
+    /// The contract's address.
     pub contract: Address,
-    /// Where blocks are confirmed.
+    /// Confirms the block in a quote's nonce.
     pub chain: Chain,
-    /// Where evidence is fetched.
+    /// Fetches evidence.
     pub links: Links,
     /// Has the policy, the anchors and the collateral.
     pub attester: Arc<Attester>,
 }
 
-/// Runs until whoever listens to the changes is gone.
+/// Appraises due evidence until the receiver of `changes` is dropped.
 pub async fn keep(
     admissions: Arc<Admissions>,
     appraiser: Arc<Appraiser>,
     clock: Clock,
     changes: mpsc::Sender<Change>,
 ) {
-    let mut under_way = UnderWay::default();
+    let mut in_flight = InFlight::default();
     loop {
         let (now_ms, now_s) = (clock.now_ms(), appraiser.attester.now_s());
         for due in admissions.due(now_ms, now_s) {
-            if under_way.has_room_for(due.member.token) {
+            if in_flight.has_room_for(due.member.token) {
                 admissions.asked(due.member.token, now_ms);
-                let (appraiser, whose) = (Arc::clone(&appraiser), due.clone());
-                under_way.begin(due, async move { appraiser.judge(&whose).await });
+                let (appraiser, subject) = (Arc::clone(&appraiser), due.clone());
+                in_flight.spawn(due, async move { appraiser.appraise(&subject).await });
             }
         }
-        let mut news = admissions.lapsed(now_s);
+        let mut pending = admissions.lapsed(now_s);
         tokio::select! {
-            () = tokio::time::sleep(LOOK_EVERY) => {}
-            Some((due, outcome)) = under_way.next() => {
-                let now_s = appraiser.attester.now_s();
-                if let Ok(verdict) = &outcome && !admissions.everybody {
-                    appraiser.notify_if_rejected(due.member.token, verdict);
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            Some((due, outcome)) = in_flight.next() => {
+                let (now_ms, now_s) = (clock.now_ms(), appraiser.attester.now_s());
+                let token = due.member.token;
+                match outcome {
+                    Ok(verdict) => {
+                        if !admissions.admit_all {
+                            appraiser.notify_if_rejected(token, &verdict);
+                        }
+                        pending.extend(admissions.judged(&due, &verdict, now_ms, now_s));
+                    }
+                    Err(why) => {
+                        tracing::debug!("cannot verify the evidence of node {token}: {why}");
+                        admissions.failed(&due, &why, now_ms);
+                    }
                 }
-                news.extend(conclude(&admissions, &due, outcome, clock.now_ms(), now_s));
             }
         }
-        for change in news {
+        for change in pending {
             if changes.send(change).await.is_err() {
                 return;
             }
@@ -74,30 +82,30 @@ pub async fn keep(
     }
 }
 
-/// Judgements that run at one time, each of another member.
+/// Running appraisals, at most one for each member.
 #[derive(Default)]
-struct UnderWay {
+struct InFlight {
     tasks: JoinSet<Result<Verdict, String>>,
-    /// By task: a judgement that panics does not say whose it was.
-    whose: BTreeMap<Id, Due>,
+    /// A task that panics returns only its id.
+    by_task: BTreeMap<Id, Due>,
 }
 
-impl UnderWay {
+impl InFlight {
     fn has_room_for(&self, token: Token) -> bool {
-        let begun = self.whose.values().any(|due| due.member.token == token);
-        !begun && self.tasks.len() < AT_ONCE
+        let running = self.by_task.values().any(|due| due.member.token == token);
+        !running && self.tasks.len() < IN_FLIGHT_MAX
     }
 
-    fn begin(
+    fn spawn(
         &mut self,
         due: Due,
-        judging: impl Future<Output = Result<Verdict, String>> + Send + 'static,
+        appraisal: impl Future<Output = Result<Verdict, String>> + Send + 'static,
     ) {
-        let task = self.tasks.spawn(judging);
-        self.whose.insert(task.id(), due);
+        let task = self.tasks.spawn(appraisal);
+        self.by_task.insert(task.id(), due);
     }
 
-    /// The next that ends; `None` if none runs.
+    /// The next appraisal to finish, or `None` if none is running.
     async fn next(&mut self) -> Option<(Due, Result<Verdict, String>)> {
         let (task, outcome) = match self.tasks.join_next_with_id().await? {
             Ok((task, outcome)) => (task, outcome),
@@ -106,27 +114,7 @@ impl UnderWay {
                 Err(format!("the verification task failed: {why}")),
             ),
         };
-        self.whose.remove(&task).map(|due| (due, outcome))
-    }
-}
-
-fn conclude(
-    admissions: &Admissions,
-    due: &Due,
-    outcome: Result<Verdict, String>,
-    now_ms: u64,
-    now_s: u64,
-) -> Option<Change> {
-    match outcome {
-        Ok(verdict) => admissions.judged(due, &verdict, now_ms, now_s),
-        Err(why) => {
-            tracing::debug!(
-                "cannot verify the evidence of node {}: {why}",
-                due.member.token
-            );
-            admissions.failed(due, &why, now_ms);
-            None
-        }
+        self.by_task.remove(&task).map(|due| (due, outcome))
     }
 }
 
@@ -145,7 +133,7 @@ impl Appraiser {
     }
 
     /// A verdict, or why there can be none now.
-    async fn judge(&self, due: &Due) -> Result<Verdict, String> {
+    async fn appraise(&self, due: &Due) -> Result<Verdict, String> {
         let member = &due.member;
         let now = self.attester.now_s();
         let wanted = if due.challenge {
@@ -173,7 +161,7 @@ impl Appraiser {
             Err(why) => return Ok(Verdict::unreadable(why)),
         };
         let (nonce, nonce_time) = match wanted {
-            Wanted::Registered(_) => self.confirmed(&document, member.token).await?,
+            Wanted::Registered(_) => self.confirm_nonce(&document, member.token).await?,
             Wanted::Fresh(nonce) => (Nonce::Challenge(nonce), now),
         };
         let expected = Expected {
@@ -187,34 +175,36 @@ impl Appraiser {
             tls_spki: Some(fetched.spki.0),
             nonce: Some(nonce),
             nonce_time: Some(nonce_time),
-            // the contract's own acts go by it; among peers it stops nobody
+            // The contract enforces the registration's expiry. Peers do not.
             registered_until: None,
         };
-        let judged = self.attester.appraise(&document, &expected, now).await;
-        judged.map_err(|why| {
-            // what members make of each other is for strangers, too
+        let verdict = self.attester.appraise(&document, &expected, now).await;
+        verdict.map_err(|why| {
+            // The returned reason is public, so the details go only to the log.
             tracing::debug!("cannot verify the evidence of node {}: {why}", member.token);
             why.aloud().to_owned()
         })
     }
 
-    /// The block that the evidence names, as our own endpoint shows it. A quote over another block than the chain's, or
-    /// over a challenge, answers nothing that we asked.
-    async fn confirmed(&self, document: &Document, token: Token) -> Result<(Nonce, u64), String> {
+    /// Reads the block that the evidence names from this node's endpoint, and returns the expected nonce and its time.
+    async fn confirm_nonce(
+        &self,
+        document: &Document,
+        token: Token,
+    ) -> Result<(Nonce, u64), String> {
         let Nonce::Block { number, .. } = document.statement.nonce else {
-            // compared with, and found different
-            let nothing = Nonce::Block {
+            // Registered evidence must quote a block, so this fails the nonce check.
+            let mismatch = Nonce::Block {
                 number: 0,
                 hash: [0; 32],
             };
-            return Ok((nothing, 0));
+            return Ok((mismatch, 0));
         };
         let block = self
             .chain
             .block(number)
             .await
             .map_err(|why| {
-                // as above
                 tracing::debug!("cannot read block {number} to verify the evidence of node {token}: {why}");
                 why.aloud().to_owned()
             })?
@@ -231,14 +221,10 @@ impl Appraiser {
     }
 }
 
-/// A change in words, for the log and the prompts.
+/// The message for the log and the prompt.
 pub fn line(change: &Change) -> String {
-    let Change {
-        token,
-        standing,
-        why,
-    } = change;
-    match standing {
+    let (token, why) = (change.token, &change.why);
+    match change.standing {
         Standing::Admitted => format!("node {token} is admitted: {why}"),
         Standing::Refused => format!(
             "node {token} is NOT admitted: {why}. It cannot connect, become a voter or trade until its evidence \
@@ -262,24 +248,24 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_judgement_that_panics_is_one_that_failed_and_keeps_its_place_from_nobody() {
-        let mut under_way = UnderWay::default();
-        under_way.begin(due(2), async { panic!("a fault of ours") });
-        assert!(!under_way.has_room_for(Token(2)), "one at a time");
-        let (whose, outcome) = under_way.next().await.expect("one ended");
-        assert_eq!(whose.member.token, Token(2));
+    async fn a_panic_fails_the_appraisal_and_frees_its_slot() {
+        let mut in_flight = InFlight::default();
+        in_flight.spawn(due(2), async { panic!("a fault of ours") });
+        assert!(!in_flight.has_room_for(Token(2)), "one at a time");
+        let (subject, outcome) = in_flight.next().await.expect("one ended");
+        assert_eq!(subject.member.token, Token(2));
         let why = outcome.expect_err("no verdict");
         assert!(why.starts_with("the verification task failed"), "{why}");
-        assert!(under_way.has_room_for(Token(2)) && under_way.next().await.is_none());
+        assert!(in_flight.has_room_for(Token(2)) && in_flight.next().await.is_none());
     }
 
     #[tokio::test]
-    async fn no_more_are_judged_at_one_time_than_there_are_places() {
-        let mut under_way = UnderWay::default();
-        for token in 0..AT_ONCE as u64 {
-            assert!(under_way.has_room_for(Token(token)));
-            under_way.begin(due(token), std::future::pending());
+    async fn concurrent_appraisals_are_limited() {
+        let mut in_flight = InFlight::default();
+        for token in 0..IN_FLIGHT_MAX as u64 {
+            assert!(in_flight.has_room_for(Token(token)));
+            in_flight.spawn(due(token), std::future::pending());
         }
-        assert!(!under_way.has_room_for(Token(99)));
+        assert!(!in_flight.has_room_for(Token(99)));
     }
 }

@@ -1,4 +1,4 @@
-//! Who is let in and when, told by hand: no clock, no socket, no quote.
+//! Tests of admission control, with scripted times and verdicts.
 
 use super::*;
 use crate::sample::{self, view};
@@ -16,11 +16,11 @@ fn member(token: Token, incarnation: u64, evidence: u8) -> Member {
 
 fn judge(a: &Admissions, until: Option<u64>, words: &str, now_s: u64) -> Option<Change> {
     let due = a.due(u64::MAX, now_s).pop().expect("something is due");
-    a.conclude(&due, judgement(until, words), 0, now_s)
+    a.conclude(&due, appraisal(until, words), 0, now_s)
 }
 
 /// On one comparison, which found these words.
-fn judgement(until: Option<u64>, words: &str) -> Judgement {
+fn appraisal(until: Option<u64>, words: &str) -> Appraisal {
     let check = Check {
         part: "guest",
         name: "compose hash",
@@ -28,9 +28,9 @@ fn judgement(until: Option<u64>, words: &str) -> Judgement {
         found: words.to_owned(),
         outcome: Outcome::Failed,
     };
-    Judgement {
+    Appraisal {
         until,
-        words: words.to_owned(),
+        summary: words.to_owned(),
         checks: vec![check],
     }
 }
@@ -63,7 +63,7 @@ fn a_refusal_is_told_once_and_looked_at_again_later() {
     let change = judge(&a, None, "REFUSED: compose hash", 5).expect("news");
     assert_eq!(change.standing, Standing::Refused);
     assert!(!admits(&a, 5));
-    assert!(a.due(REFUSED_AGAIN_MS - 1, 5).is_empty(), "not at once");
+    assert!(a.due(REFUSED_RETRY_MS - 1, 5).is_empty(), "not at once");
     assert_eq!(
         judge(&a, None, "REFUSED: compose hash", 6),
         None,
@@ -121,7 +121,7 @@ fn a_new_incarnation_and_a_refused_renewal_end_what_was_admitted_and_a_pending_r
         member: member(PEER, 1, 3),
         challenge: false,
     };
-    let of_late = judgement(Some(100), "VERIFIED");
+    let of_late = appraisal(Some(100), "VERIFIED");
     assert_eq!(a.conclude(&late, of_late, 0, 9), None);
     assert!(
         !a.admits(PEER, Incarnation(2), 9),

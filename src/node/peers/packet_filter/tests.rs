@@ -1,4 +1,4 @@
-//! The first look: each refusal by its name, before it costs anything; and who may cause how many checks.
+//! Tests of the packet filter: the reason for each rejection, and the rate limits.
 
 use super::budgets::{MEMBER_PER_S, STRANGER_PER_S, STRANGERS_PER_S};
 use super::*;
@@ -13,21 +13,21 @@ use synod_wire::{
 const ME: Token = Token(1);
 const ALICE: Token = Token(2);
 /// Registered, and not let in.
-const DOUBTED: Token = Token(3);
+const UNADMITTED: Token = Token(3);
 /// Which session of a member; the first one.
 const FIRST: Incarnation = Incarnation(1);
 
-struct Roll(BTreeMap<Token, (Incarnation, SessionPublic)>);
+struct Directory(BTreeMap<Token, (Incarnation, SessionPublic)>);
 
-impl Sessions for Roll {
+impl Sessions for Directory {
     fn session(&self, token: Token) -> Option<(Incarnation, SessionPublic)> {
         self.0.get(&token).copied()
     }
 }
 
-impl Members for Roll {
+impl AdmittedSessions for Directory {
     fn keeps_out(&self, token: Token) -> bool {
-        token == DOUBTED
+        token == UNADMITTED
     }
 }
 
@@ -44,18 +44,18 @@ fn group() -> GroupKey {
 }
 
 /// We run for the second time; the first session had the key 9.
-fn porter() -> (PacketFilter, Roll) {
+fn filter() -> (PacketFilter, Directory) {
     let opener = Opener {
         cluster: cluster(),
         me: ME,
     };
     let former = Some((FIRST, key(9).public()));
-    let roll = [
+    let directory = [
         (ME, (Incarnation(2), key(1).public())),
         (ALICE, (FIRST, key(2).public())),
     ];
-    let porter = PacketFilter::new(opener, Arc::new(group()), former);
-    (porter, Roll(roll.into()))
+    let filter = PacketFilter::new(opener, Arc::new(group()), former);
+    (filter, Directory(directory.into()))
 }
 
 /// A frame, and the same as its author sends it.
@@ -71,17 +71,17 @@ fn at(port: u16) -> SocketAddr {
 
 /// `Ok`, or the reason.
 fn verdict(
-    porter: &PacketFilter,
-    roll: &Roll,
+    filter: &PacketFilter,
+    directory: &Directory,
     datagram: &[u8],
 ) -> Result<Vec<u8>, Option<&'static str>> {
-    let judged = porter.judge(roll, 0, datagram, at(1), PeerPath::Unicast);
-    judged.map_err(|refusal| refusal.reason)
+    let checked = filter.check(directory, 0, datagram, at(1), PeerPath::Unicast);
+    checked.map_err(|refusal| refusal.reason)
 }
 
 #[test]
 fn what_a_header_or_the_seal_tells_has_its_reason_and_uses_up_no_check() {
-    let (porter, roll) = porter();
+    let (filter, directory) = filter();
     let [frame, datagram] = said(ALICE, FIRST, 2, &Message::Leave);
     let last = datagram.len() - 1;
     for (at, value, reason) in [
@@ -98,54 +98,63 @@ fn what_a_header_or_the_seal_tells_has_its_reason_and_uses_up_no_check() {
         let mut changed = datagram.clone();
         changed[at] = value;
         for _ in 0..=STRANGER_PER_S {
-            assert_eq!(verdict(&porter, &roll, &changed), Err(Some(reason)));
+            assert_eq!(verdict(&filter, &directory, &changed), Err(Some(reason)));
         }
     }
     let long = [&datagram[..], &[0; FRAME_LEN_MAX]].concat();
     let cut = &long[..=FRAME_LEN_MAX];
-    assert_eq!(verdict(&porter, &roll, cut), Err(Some("length")));
-    assert_eq!(verdict(&porter, &roll, &datagram), Ok(frame));
+    assert_eq!(verdict(&filter, &directory, cut), Err(Some("length")));
+    assert_eq!(verdict(&filter, &directory, &datagram), Ok(frame));
 }
 
 #[test]
 fn a_replay_is_refused_once_the_driver_has_verified_the_first() {
-    let (porter, roll) = porter();
+    let (filter, directory) = filter();
     let [frame, datagram] = said(ALICE, FIRST, 2, &Message::Leave);
-    assert_eq!(verdict(&porter, &roll, &datagram), Ok(frame.clone()));
+    assert_eq!(verdict(&filter, &directory, &datagram), Ok(frame.clone()));
     // it may have been forged
-    assert_eq!(verdict(&porter, &roll, &datagram), Ok(frame.clone()));
+    assert_eq!(verdict(&filter, &directory, &datagram), Ok(frame.clone()));
     let mut windows = Windows::default();
-    porter.opener.open(&frame, &roll, &mut windows).unwrap();
-    porter.follow(&windows);
-    assert_eq!(verdict(&porter, &roll, &datagram), Err(Some("replayed")));
+    filter
+        .opener
+        .open(&frame, &directory, &mut windows)
+        .unwrap();
+    filter.follow(&windows);
+    assert_eq!(
+        verdict(&filter, &directory, &datagram),
+        Err(Some("replayed"))
+    );
 }
 
 #[test]
 fn our_own_multicast_is_not_counted_and_our_name_from_elsewhere_is() {
-    let (porter, roll) = porter();
+    let (filter, directory) = filter();
     let [_, datagram] = said(ME, Incarnation(2), 1, &Message::Leave);
-    let back = porter.judge(&roll, 0, &datagram, at(1), PeerPath::Multicast);
+    let back = filter.check(&directory, 0, &datagram, at(1), PeerPath::Multicast);
     assert_eq!(back, Err(Refusal::default()));
-    assert_eq!(verdict(&porter, &roll, &datagram), Err(Some("not for me")));
+    assert_eq!(
+        verdict(&filter, &directory, &datagram),
+        Err(Some("not for me"))
+    );
 }
 
 #[test]
 fn the_process_that_we_replaced_is_handed_on_and_no_other_in_our_name() {
-    let (porter, roll) = porter();
+    let (filter, directory) = filter();
     let [frame, datagram] = said(ME, FIRST, 9, &Message::Leave);
-    assert_eq!(verdict(&porter, &roll, &datagram), Ok(frame));
+    assert_eq!(verdict(&filter, &directory, &datagram), Ok(frame));
     for (incarnation, by, reason) in [(1, 8, "seal"), (3, 9, "other incarnation")] {
         let [_, datagram] = said(ME, Incarnation(incarnation), by, &Message::Leave);
-        assert_eq!(verdict(&porter, &roll, &datagram), Err(Some(reason)));
+        assert_eq!(verdict(&filter, &directory, &datagram), Err(Some(reason)));
     }
 }
 
 #[test]
 fn recordings_of_the_process_that_we_replaced_take_no_checks_from_members() {
-    let (porter, roll) = porter();
+    let (filter, directory) = filter();
     let passes = |datagram: &[u8], port: u16| {
-        let judged = porter.judge(&roll, 0, datagram, at(port), PeerPath::Unicast);
-        judged.is_ok()
+        let checked = filter.check(&directory, 0, datagram, at(port), PeerPath::Unicast);
+        checked.is_ok()
     };
     let [_, recorded] = said(ME, FIRST, 9, &Message::Leave);
     let ports = (2..100).flat_map(|port| std::iter::repeat_n(port, STRANGER_PER_S as usize));
@@ -159,27 +168,27 @@ fn recordings_of_the_process_that_we_replaced_take_no_checks_from_members() {
 
 #[test]
 fn strangers_and_later_sessions_make_us_read_the_chain_now_and_then() {
-    let (porter, roll) = porter();
+    let (filter, directory) = filter();
     let [_, stranger] = said(Token(77), FIRST, 5, &Message::Leave);
     let [_, later] = said(ALICE, Incarnation(2), 5, &Message::Leave);
     let [_, earlier] = said(ALICE, Incarnation(0), 5, &Message::Leave);
-    let [_, doubted] = said(DOUBTED, FIRST, 5, &Message::Leave);
+    let [_, doubted] = said(UNADMITTED, FIRST, 5, &Message::Leave);
     for (now, datagram, expected) in [
         (0, &earlier, false),
         (0, &doubted, false),
         (0, &stranger, true),
-        (STRANGER_LOOK_MS - 1, &later, false),
-        (STRANGER_LOOK_MS, &later, true),
-        (STRANGER_LOOK_MS, &stranger, false),
+        (POLL_INTERVAL_MIN_MS - 1, &later, false),
+        (POLL_INTERVAL_MIN_MS, &later, true),
+        (POLL_INTERVAL_MIN_MS, &stranger, false),
     ] {
-        let judged = porter.judge(&roll, now, datagram, at(1), PeerPath::Multicast);
-        assert_eq!(judged.unwrap_err().asks_chain, expected, "at {now} ms");
+        let checked = filter.check(&directory, now, datagram, at(1), PeerPath::Multicast);
+        assert_eq!(checked.unwrap_err().asks_chain, expected, "at {now} ms");
     }
 }
 
 #[test]
 fn trades_of_one_port_leave_checks_for_beats_and_a_member_that_was_heard_has_more() {
-    let (porter, roll) = porter();
+    let (filter, directory) = filter();
     let offer = Offer {
         id: TradeId {
             proposer: ALICE,
@@ -201,14 +210,14 @@ fn trades_of_one_port_leave_checks_for_beats_and_a_member_that_was_heard_has_mor
     let [_, trade] = said(ALICE, FIRST, 2, &trade);
     let [_, beat] = said(ALICE, FIRST, 2, &Message::Leave);
     let passed = |datagram: &[u8]| {
-        let judged = (0..2 * MEMBER_PER_S).map(|_| verdict(&porter, &roll, datagram));
-        let (passed, refused): (Vec<_>, Vec<_>) = judged.partition(Result::is_ok);
+        let checked = (0..2 * MEMBER_PER_S).map(|_| verdict(&filter, &directory, datagram));
+        let (passed, refused): (Vec<_>, Vec<_>) = checked.partition(Result::is_ok);
         assert!(refused.iter().all(|why| *why == Err(Some("too many"))));
         passed.len()
     };
     assert_eq!(passed(&trade), STRANGER_PER_S as usize);
     assert_eq!(passed(&beat), STRANGER_PER_S as usize);
-    porter.heard(0, ALICE, at(1));
+    filter.heard(0, ALICE, at(1));
     assert_eq!(passed(&trade), MEMBER_PER_S as usize);
     assert_eq!(passed(&beat), MEMBER_PER_S as usize);
 }
