@@ -50,6 +50,12 @@ impl Hearsay {
         self.led.is_some() && self.news
     }
 
+    /// When [`Self::look`] is due again.
+    pub fn deadline(&self) -> Option<u64> {
+        let (_, since) = self.led.filter(|_| self.news)?;
+        Some(self.ask_at.min(since + ALONE_MS))
+    }
+
     /// Upon time. `others`: how many members there are but us.
     pub fn look(&mut self, now: u64, others: usize) -> Heard {
         let Some((leader, since)) = self.led.filter(|_| self.news) else {

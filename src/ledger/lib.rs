@@ -14,6 +14,7 @@ mod machine;
 mod outbox;
 mod plausible;
 mod proof;
+mod proposals;
 mod refusal;
 mod speak;
 mod trades;

@@ -2,7 +2,9 @@
 
 mod cold_winner;
 mod full_disk;
+mod idle;
 mod last_seat;
+mod lifecycle;
 mod lost_disk;
 mod muted_winner;
 mod old_signer;
@@ -13,6 +15,7 @@ mod unseated;
 use std::sync::Arc;
 use synod_cluster::Identity;
 use synod_wire::ballot::Domain;
+use synod_wire::message::{Heartbeat, Role};
 use synod_wire::seal::{Opener, Sealer, Sessions, Windows};
 use synod_wire::{
     Address, Anchor, Authentic, BlockRef, ChainView, ClusterId, Hash, Incarnation, LogPosition,
@@ -39,6 +42,21 @@ fn said(from: Token, message: &Message) -> Authentic<Message> {
     Opener { cluster, me }
         .open(&bytes, &OneKey, &mut Windows::default())
         .expect("what was sealed opens")
+}
+
+/// A heartbeat in term 1.
+fn heartbeat(from: Token, role: Role) -> Authentic<Message> {
+    let beat = Heartbeat {
+        role,
+        muted: false,
+        term: Term(1),
+        position: LogPosition::default(),
+        committed: 0,
+        applied: Anchor::default(),
+        http: String::new(),
+        unheard: Vec::new(),
+    };
+    said(from, &Message::Heartbeat(beat))
 }
 
 fn identity(token: Token, incarnation: u64, restarted: bool) -> Identity {

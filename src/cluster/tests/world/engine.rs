@@ -4,7 +4,7 @@
 use crate::storage::Hang;
 use crate::world::{Node, World};
 use std::collections::{BTreeMap, BTreeSet};
-use synod_cluster::{Cluster, EngineFacts, Mute};
+use synod_cluster::{Cluster, EngineFacts, Lifecycle, Mute};
 use synod_wire::{Anchor, Hash, Incarnation, LogPosition, Term, Token};
 
 /// A follower that hears its leader votes for nobody else.
@@ -426,11 +426,12 @@ impl World {
     fn claim(&self, token: Token) -> Option<Term> {
         let node = &self.nodes[&token];
         let cluster = node.cluster.as_ref()?;
-        if self.has_outdated_leadership(token) {
-            return None;
-        }
-        let leads_on = self.bugs.terms_are_not_compared && node.engine.leads;
-        cluster.won().or(leads_on.then(|| cluster.highest_term()))
+        let leads_on = self.bugs.terms_are_not_compared
+            && node.engine.leads
+            && !self.has_outdated_leadership(token);
+        // No simulated node rests, and only dead nodes are removed from the contract.
+        let claimed = Lifecycle::default().claimed_term(self.monotonic_ms(token), cluster);
+        claimed.or(leads_on.then(|| cluster.highest_term()))
     }
 }
 

@@ -4,7 +4,7 @@
 use crate::engine::Body;
 use crate::said::list;
 use crate::world::{Due, Node, World};
-use synod_cluster::{Cluster, Effect, Notice};
+use synod_cluster::{Cluster, Effect, Notice, seats_due};
 use synod_wire::{Incarnation, Message, Token};
 
 /// Between two `seat` transactions of one leader.
@@ -50,16 +50,8 @@ impl World {
             let rest = voters.iter().copied().filter(|t| t != former).collect();
             return self.write_voters(leader, rest);
         }
-        let Some(token) = node
-            .view
-            .iter()
-            .flat_map(|v| &v.members)
-            .find(|m| !m.seated)
-            .map(|m| m.token)
-        else {
-            return;
-        };
-        if voters.contains(&token) {
+        let Some(view) = &node.view else { return };
+        if let Some(&token) = seats_due(view, |token| voters.contains(&token), None).first() {
             if self.now >= node.seat_due {
                 let (incarnation, delay) = (node.incarnation, self.dice.between(10, 60));
                 self.node(leader).seat_due = self.now + SEAT_EVERY_MS;
@@ -67,6 +59,10 @@ impl World {
             }
             return;
         }
+        let mut newcomers = view.members.iter().filter(|m| !m.seated).map(|m| m.token);
+        let Some(token) = newcomers.find(|token| !voters.contains(token)) else {
+            return;
+        };
         let holds = node
             .engine
             .acks
