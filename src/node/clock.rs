@@ -35,3 +35,8 @@ pub fn wall_seconds() -> f64 {
         .duration_since(UNIX_EPOCH)
         .map_or(0.0, |d| d.as_secs_f64())
 }
+
+/// Unix milliseconds.
+pub(crate) fn wall_ms() -> u64 {
+    (wall_seconds() * 1_000.0) as u64
+}

@@ -74,10 +74,33 @@ pub mod courier {
 pub mod desk {
     pub use crate::driver::commands::{ASKS_MAX, Ask, CommandQueue as Desk, Progress, Reply};
     pub use crate::observe::alerts::Alert;
+    use synod_ledger::{News, TradeRecord};
     use tokio::sync::{broadcast, mpsc};
 
     #[doc(hidden)]
     impl Desk {
+        pub fn follow(&self, news: &News) {
+            if let News::Offered {
+                ticket: Some(ticket),
+                offer,
+            } = news
+                && let Some(client) = self.waiting().get_mut(ticket)
+            {
+                client.trade = Some(offer.id);
+            }
+        }
+
+        pub fn decided(&self, record: &TradeRecord) {
+            self.waiting().retain(|_, client| {
+                let is_decided = client.trade == Some(record.offer.id);
+                if is_decided {
+                    client.send(Progress::Offered(record.offer));
+                    client.send(Progress::Decided(*record));
+                }
+                !is_decided
+            });
+        }
+
         pub fn say(&self, line: String) {
             self.notifier.say(line);
         }
@@ -106,9 +129,7 @@ pub mod endpoint {
     pub use synod_net::endpoint::{Endpoint, Gateway, Gateways, may_dial};
 }
 
-pub mod errands {
-    pub use crate::driver::tasks::{BackgroundTasks as Errands, INITIAL_CREDIT, Report};
-}
+pub mod errands;
 
 pub mod events {
     pub use crate::observe::events::{

@@ -1,20 +1,20 @@
-//! Entries of the log that did not fit, such as an invented trade. They did nothing, and whoever applies them tells people once: somebody who led may be
-//! broken. `GET /proofs` has the entries themselves.
+//! Reports committed entries that were invalid, such as a forged trade. They have no effect, but their leader may be
+//! compromised. `GET /proofs` returns the entries.
 
 use std::collections::BTreeMap;
 use synod_counter::State;
 use synod_wire::Token;
 
-/// How far people know.
+/// Tracks which alarms were reported.
 #[derive(Default)]
 pub(crate) struct Alarms {
-    /// None: nobody has looked yet. What the disk had then was told by an earlier boot.
+    /// `None` before the first call. An earlier incarnation reported what was in the log then.
     known: Option<u64>,
     counted: BTreeMap<&'static str, u64>,
 }
 
 impl Alarms {
-    /// The newest one since the last look, and who led when it was written. A broken leader may write thousands, which are no other news.
+    /// The newest alarm since the last call, and its leader. A compromised leader may cause thousands.
     pub(crate) fn look(&mut self, state: &State) -> Option<(Option<Token>, String)> {
         let newest = state.alarms.back();
         let before = self.known.unwrap_or_default();
@@ -37,7 +37,7 @@ impl Alarms {
         Some((leader, text))
     }
 
-    /// By kind: those that the log still had at the first look, and all since. It keeps the newest 256: of more than that between two looks some are missed.
+    /// Counts by kind. The log keeps the newest 256, so more than that between two calls are undercounted.
     pub(crate) fn counted(&self) -> &BTreeMap<&'static str, u64> {
         &self.counted
     }

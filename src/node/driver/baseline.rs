@@ -1,89 +1,131 @@
-//! How far trades had got when somebody joins, or was away for so long that nobody has all that it missed. The leader says so in its answer to JOIN; the
-//! others do, too, in the name of no term and with their clocks alone, so that nobody need believe one member (`synod_ledger::Hearsay`).
+//! Exchanges the vector clock from which a member starts causal delivery, after it joins or has missed too much. The
+//! leader sends its clock in reply to JOIN. Followers do too, so that no single member has to be trusted
+//! ([`Hearsay`]).
 
-use crate::driver::Driver;
-use synod_counter::State;
-use synod_ledger::{Event, Heard, Hearsay};
+use crate::driver::outbound::{Network, Outbound};
+use std::collections::BTreeMap;
+use synod_cluster::Cluster;
+use synod_ledger::{Heard, Hearsay};
 use synod_wire::message::{Join, JoinResponse};
 use synod_wire::{Clock, LogPosition, Message, Term, Token};
 
-/// What a member says that does not lead.
-const NO_TERM: Term = Term(0);
+/// The term in a follower's answer, which carries only a clock.
+pub(super) const NO_TERM: Term = Term(0);
 
-impl Driver {
-    /// Somebody joins, and is answered when this loop sends.
-    pub(crate) fn hear_join(&mut self, from: Token, join: &Join) {
-        self.joiners.insert(from, join.nonce);
-    }
+pub(super) struct Baseline {
+    me: Token,
+    join: Join,
+    pub hearsay: Hearsay,
+    /// The nonces of unanswered JOINs.
+    joiners: BTreeMap<Token, [u8; 16]>,
+}
 
-    /// An answer to a JOIN. True: of a member that does not lead, so nobody else has to hear it.
-    pub(crate) fn hear_witness(&mut self, from: Token, answer: &JoinResponse) -> bool {
-        // an old recording is no answer
-        if answer.nonce == self.join.nonce {
-            let (clock, leader) = (answer.clock.clone(), self.cluster.leader());
-            // while we lead ourselves nobody has more to say than others
-            match leader == Some(from) || leader == Some(self.config.token) {
-                true => self.hear_baseline(from, clock),
-                false => self.hearsay.hear(from, clock),
-            }
+impl Baseline {
+    pub fn new(me: Token, join: Join) -> Self {
+        Self {
+            me,
+            join,
+            hearsay: Hearsay::default(),
+            joiners: BTreeMap::new(),
         }
-        answer.term == NO_TERM
     }
 
-    /// We miss more than anybody hands on: members say how far they are, as when we joined.
-    pub(crate) async fn ask_clocks(&mut self) {
+    pub fn deadline(&self) -> Option<u64> {
+        self.hearsay.deadline()
+    }
+
+    pub fn receive(&mut self, now: u64, from: Token, message: &Message, leader: Option<Token>) {
+        match message {
+            Message::Join(join) => drop(self.joiners.insert(from, join.nonce)),
+            Message::JoinResponse(answer) if answer.nonce == self.join.nonce => {
+                // While this node leads, any member's answer counts as the leader's.
+                match leader == Some(from) || leader == Some(self.me) {
+                    true => self.hearsay.hear_leader(now, from, answer.clock.clone()),
+                    false => self.hearsay.hear(from, answer.clock.clone()),
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Asks all members for their clocks again.
+    pub async fn restart(&mut self, now: u64, outbound: &mut Outbound<impl Network>) {
         if !self.hearsay.is_open() {
             self.hearsay = Hearsay::default();
-            self.send(None, Message::Join(self.join.clone())).await;
+            outbound
+                .send(now, None, &Message::Join(self.join.clone()))
+                .await;
         }
     }
 
-    /// The leader in office has answered.
-    pub(crate) fn hear_baseline(&mut self, leader: Token, clock: Clock) {
-        let now = self.clock.now_ms();
-        self.hearsay.hear_leader(now, leader, clock);
+    /// Returns a baseline once it is confirmed. Until then, it asks the members that have not answered.
+    pub async fn poll(&mut self, now: u64, outbound: &mut Outbound<impl Network>) -> Option<Clock> {
+        match self.hearsay.look(now, outbound.peers().len()) {
+            Heard::Nothing => {}
+            Heard::Baseline(clock) => return Some(clock),
+            Heard::TooFew(answered) => {
+                let (mut silent, join) =
+                    (outbound.peers().to_vec(), Message::Join(self.join.clone()));
+                silent.retain(|token| !answered.contains(token));
+                for token in silent {
+                    outbound.send(now, Some(token), &join).await;
+                }
+            }
+        }
+        None
     }
 
-    /// To whoever joined: what we have delivered, unless we lead and have said it, or are muted. While we are new here ourselves they wait.
-    pub(crate) async fn bear_witness(&mut self) {
-        if self.joiners.is_empty() {
-            return;
-        }
-        let is_listed = |state: &State| self.ledger.is_listed(&state.accounts);
-        if self.hearsay.is_open() || !self.engine.with_state(is_listed) {
-            return;
-        }
-        let joiners = std::mem::take(&mut self.joiners);
-        let (me, leader) = (self.config.token, self.cluster.leader());
-        let follows = leader.is_some_and(|leader| leader != me);
-        if !follows || !self.cluster.mute().may_speak() {
-            return;
-        }
-        for (to, nonce) in joiners {
+    /// Joining members wait while this node has no baseline itself.
+    pub fn can_answer(&self) -> bool {
+        !self.joiners.is_empty() && !self.hearsay.is_open()
+    }
+
+    /// The answers of a follower that has caught up. The leader's come from the election core.
+    pub fn answers(&mut self, cluster: &Cluster, clock: &Clock) -> Vec<(Token, Message)> {
+        let follows = cluster.leader().is_some_and(|leader| leader != self.me);
+        let answer = |(to, nonce)| {
             let answer = JoinResponse {
                 nonce,
                 term: NO_TERM,
                 position: LogPosition::default(),
                 members: Vec::new(),
-                // put in when it leaves
-                clock: Clock::default(),
+                clock: clock.clone(),
             };
-            self.send(Some(to), Message::JoinResponse(answer)).await;
-        }
+            (to, Message::JoinResponse(answer))
+        };
+        let joiners = std::mem::take(&mut self.joiners).into_iter();
+        let answered = joiners.filter(|_| follows && cluster.mute().may_speak());
+        answered.map(answer).collect()
     }
+}
 
-    /// Takes over what members bear out, or asks those who have said nothing.
-    pub(crate) async fn take_baseline(&mut self) {
-        let (now, others) = (self.clock.now_ms(), self.others());
-        match self.hearsay.look(now, others.len()) {
-            Heard::Nothing => {}
-            Heard::Baseline(clock) => self.tell_ledger(now, Event::Baseline(clock)),
-            Heard::TooFew(spoken) => {
-                for token in others.into_iter().filter(|token| !spoken.contains(token)) {
-                    let join = Message::Join(self.join.clone());
-                    self.send(Some(token), join).await;
-                }
-            }
-        }
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::driver::testing::{Fixture, ME, ONE, Sent, THREE, join, led_by};
+
+    #[tokio::test]
+    async fn a_followers_answer_confirms_the_leaders_clock() {
+        let node = Fixture::new();
+        let (election, mut outbound) = (node.election(&led_by(THREE)), node.outbound());
+        let mut follower = Baseline::new(ONE, join());
+        follower.receive(0, ME, &Message::Join(join()), Some(THREE));
+        assert!(follower.can_answer());
+        let answers = follower.answers(&election.cluster, &Clock::default());
+        let [(ME, answer)] = &answers[..] else {
+            panic!("{answers:?}");
+        };
+
+        let mut joiner = Baseline::new(ME, join());
+        joiner.receive(0, THREE, answer, Some(THREE));
+        assert_eq!(joiner.poll(0, &mut outbound).await, None);
+        assert_eq!(
+            outbound.network.take(),
+            [Sent::Unicast(ONE), Sent::Link(ONE)]
+        );
+        assert_eq!(joiner.deadline(), Some(300));
+        joiner.receive(10, ONE, answer, Some(THREE));
+        assert_eq!(joiner.poll(10, &mut outbound).await, Some(Clock::default()));
+        assert_eq!(joiner.deadline(), None);
     }
 }

@@ -1,35 +1,34 @@
-//! Between people and the driver: wishes go in by tickets, answers and the prototype's lines come out. The API and
-//! the prompt share it; it decides nothing.
+//! The queue from the API and the prompt to the driver. A trade order gets a ticket, by which its progress returns.
 
 use crate::driver::departure::Departure;
 use crate::observe::alerts::Notifier;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use synod_ledger::{Declined, News, TradeRecord, Wish, Word};
 use synod_wire::{Offer, TradeId};
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// Wishes that wait for the driver.
+/// Commands that may wait for the driver.
 pub const ASKS_MAX: usize = 256;
-/// Tickets that somebody waits for.
+/// Trade orders whose clients may wait at once.
 const TICKETS_MAX: usize = 4_096;
-/// News of one ticket: offered, decided.
+/// Unread updates of one order.
 const NEWS_MAX: usize = 4;
 
 /// Where the answer goes.
 pub type Reply = oneshot::Sender<Result<String, String>>;
 
-/// What people want of the driver.
+/// A command for the driver.
 pub enum Ask {
-    /// To trade; the ticket is in the answer.
+    /// A trade order.
     Trade {
         /// From [`CommandQueue::trade`].
         ticket: u64,
         /// What.
         wish: Wish,
     },
-    /// A word about a trade that the log has not decided.
+    /// Accepts, refuses or cancels an open trade.
     Say {
         /// Which.
         id: TradeId,
@@ -50,7 +49,7 @@ pub enum Ask {
     },
 }
 
-/// What became of a wish.
+/// The progress of a trade order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Progress {
     /// It is on its way.
@@ -63,43 +62,43 @@ pub enum Progress {
     Decided(TradeRecord),
 }
 
-/// See the head of this file.
+/// The sending end of the queue, and the state that commands share with the driver.
 pub struct CommandQueue {
     asks: mpsc::Sender<Ask>,
     pub(crate) notifier: Arc<Notifier>,
     quit: watch::Sender<bool>,
     released: watch::Sender<bool>,
-    leaving: AtomicBool,
+    pub(super) leaving: watch::Sender<bool>,
     pub(crate) departure: Departure,
     next: AtomicU64,
     waiting: Mutex<BTreeMap<u64, Waiting>>,
 }
 
-/// Somebody with a ticket.
-struct Waiting {
+/// A client that waits for its order.
+pub(crate) struct Waiting {
     progress: mpsc::Sender<Progress>,
-    /// As which his wish is on its way.
-    trade: Option<TradeId>,
+    /// Used only by `compat`.
+    pub trade: Option<TradeId>,
 }
 
 impl CommandQueue {
-    /// The desk, and the driver's end of it.
+    /// Returns the queue and the driver's end of it.
     pub fn new() -> (Self, mpsc::Receiver<Ask>) {
         let (asks, driver) = mpsc::channel(ASKS_MAX);
-        let desk = Self {
+        let queue = Self {
             asks,
             notifier: Arc::default(),
             quit: watch::channel(false).0,
             released: watch::channel(false).0,
-            leaving: AtomicBool::new(false),
+            leaving: watch::channel(false).0,
             departure: Departure::default(),
             next: AtomicU64::new(1),
             waiting: Mutex::default(),
         };
-        (desk, driver)
+        (queue, driver)
     }
 
-    /// Hands a wish to the driver; its progress comes through the receiver. None = the driver is busy or gone.
+    /// Submits a trade order. Returns `None` if the driver is overloaded or has stopped.
     pub fn trade(&self, wish: Wish) -> Option<mpsc::Receiver<Progress>> {
         let ticket = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, progress) = mpsc::channel(NEWS_MAX);
@@ -129,7 +128,7 @@ impl CommandQueue {
         self.ask(|reply| Ask::CallElection { reply }).await
     }
 
-    /// Hands a word about a trade to the driver and says whether it went out.
+    /// Accepts, refuses or cancels a trade, and says whether that was sent.
     pub async fn say_of(&self, id: TradeId, word: Word) -> Result<String, String> {
         self.ask(|reply| Ask::Say { id, word, reply }).await
     }
@@ -146,7 +145,7 @@ impl CommandQueue {
         answer.await.map_err(|_| gone(()))?
     }
 
-    /// The driver tells what became of wishes.
+    /// Passes an order's progress to its client.
     pub fn tell(&self, news: &News) {
         let (ticket, progress, last) = match news {
             News::Offered {
@@ -163,47 +162,21 @@ impl CommandQueue {
         };
         let mut waiting = self.waiting();
         if let Some(client) = waiting.get(&ticket) {
-            client.hear(progress);
+            client.send(progress);
         }
         if last {
             waiting.remove(&ticket);
         }
     }
 
-    /// An offer is on its way. Its client is not told yet (`disk/outbox.rs`), but may hear its end from the log: see [`Self::decided`].
-    pub fn follow(&self, news: &News) {
-        if let News::Offered {
-            ticket: Some(ticket),
-            offer,
-        } = news
-            && let Some(client) = self.waiting().get_mut(ticket)
-        {
-            client.trade = Some(offer.id);
-        }
-    }
-
-    /// The log has decided a trade, and whoever writes it tells its client, if he waits here: the driver has more to do before it comes to him, and then finds
-    /// him gone.
-    pub fn decided(&self, record: &TradeRecord) {
-        let mut waiting = self.waiting();
-        let mut clients = waiting.iter();
-        let ticket = clients.find(|(_, client)| client.trade == Some(record.offer.id));
-        let ticket = ticket.map(|(ticket, _)| *ticket);
-        if let Some(client) = ticket.and_then(|ticket| waiting.remove(&ticket)) {
-            // he may have heard it already, and it means the same twice
-            client.hear(Progress::Offered(record.offer));
-            client.hear(Progress::Decided(*record));
-        }
-    }
-
-    /// This node ends its own registration: that is no reason to stop before it has said goodbye.
+    /// Pauses writes, and keeps the node running after it has ended its own registration.
     pub fn leave(&self, leaving: bool) {
-        self.leaving.store(leaving, Ordering::Release);
+        self.leaving.send_replace(leaving);
     }
 
     /// See [`Self::leave`].
     pub fn is_leaving(&self) -> bool {
-        self.leaving.load(Ordering::Acquire)
+        *self.leaving.borrow()
     }
 
     /// The log can do without a node that leaves.
@@ -222,24 +195,24 @@ impl CommandQueue {
             .await;
     }
 
-    /// A person wants this node to stop.
+    /// Asks this node to stop.
     pub fn quit(&self) {
         self.quit.send_replace(true);
     }
 
-    /// Turns true when a person wants this node to stop.
+    /// Turns true after [`Self::quit`].
     pub fn quitting(&self) -> watch::Receiver<bool> {
         self.quit.subscribe()
     }
 
-    fn waiting(&self) -> MutexGuard<'_, BTreeMap<u64, Waiting>> {
+    pub(crate) fn waiting(&self) -> MutexGuard<'_, BTreeMap<u64, Waiting>> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Waiting {
-    fn hear(&self, progress: Progress) {
-        // nobody waits any more, or reads too slowly: the log says it all
+    pub fn send(&self, progress: Progress) {
+        // A client that has gone or reads too slowly finds the result in the log.
         let _ = self.progress.try_send(progress);
     }
 }

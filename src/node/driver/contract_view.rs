@@ -1,160 +1,136 @@
-//! What the driver makes of the contract: a newer view of it, one of yesterday, another chain, or silence.
+//! Holds the newest view of the membership contract, and reports an RPC endpoint that is unreachable, behind or on a
+//! reorganised chain.
 
-use crate::contract::watcher::{Reason, Sight};
-use crate::driver::Driver;
-use crate::observe::messages;
+use crate::driver::context::Context;
+use crate::observe::messages::Severity;
 use crate::observe::status::Trouble;
-use synod_cluster::Event;
-use synod_wire::{ChainView, Token};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use synod_wire::{ChainView, Incarnation, Token};
 
-/// After a reorganisation our registration has this long to get into a block again.
-const COMES_BACK_MS: u64 = 90_000;
+pub(super) struct ContractView {
+    cx: Arc<Context>,
+    pub view: ChainView,
+    /// The last incarnation seen of each other member, including those that have left.
+    incarnations: BTreeMap<Token, Incarnation>,
+}
 
-impl Driver {
-    /// Before each tick of the cluster: tells the watcher what this node is waiting for, and the cluster whether its
-    /// view is recent enough for an election.
-    pub(crate) fn attend(&mut self) {
-        if self.clock.now_ms() < self.cluster.deadline() {
-            return;
-        }
-        self.attention.set_concern(self.concern());
-        let outdated = self.attention.is_outdated(self.view.block.hash);
-        self.cluster.set_view_outdated(outdated);
-    }
-
-    fn concern(&self) -> Option<Reason> {
-        if self.cluster.expects_election() {
-            Some(Reason::Election)
-        } else if self.doubts_leader() {
-            Some(Reason::Suspicion)
-        } else {
-            self.awaits_membership().then_some(Reason::Membership)
+impl ContractView {
+    pub fn new(cx: Arc<Context>, view: ChainView) -> Self {
+        let incarnations = BTreeMap::new();
+        Self {
+            cx,
+            view,
+            incarnations,
         }
     }
 
-    /// True before the leader is suspected, so that the view is recent by the time an election starts.
-    fn doubts_leader(&self) -> bool {
-        let Some(leader) = self.cluster.leader() else {
-            return false;
-        };
-        if leader == self.config.token {
-            return !self.cluster.in_office();
-        }
-        let timing = &self.config.timing;
-        let late_ms = timing.heartbeat_ms.midpoint(timing.suspect_ms);
-        let mut peers = self.cluster.peers();
-        let late = peers.any(|(token, _, silent_ms, _)| token == leader && silent_ms >= late_ms);
-        late || !self.cluster.claims_its_quorum(leader)
-    }
-
-    /// Whether a registration, a seat or a removal is waiting for a transaction or for confirmations.
-    fn awaits_membership(&self) -> bool {
-        let own = self.view.member(self.config.token);
-        let registered = own.is_some_and(|m| m.incarnation == self.membership.incarnation);
-        let unseated = self.view.members.iter().any(|m| m.active && !m.seated);
-        let logged = self
-            .engine
-            .with_state(|state| state.members.as_ref().map(|m| m.roster_hash));
-        let unlogged = logged.is_some_and(|roster| roster != self.view.roster_hash());
-        !registered || unseated || unlogged || self.desk.is_leaving()
-    }
-
-    pub(crate) fn sight(&mut self, sight: Sight) {
-        match sight {
-            Sight::View(view) => self.see(*view),
-            Sight::Past(view) => self.gate.update(|standing| {
-                let (roster, tokens) = (view.roster_hash(), view.tokens_hash());
-                standing.rosters.see(roster, tokens, view.block.number);
-            }),
-            Sight::Ended(token, ending) => {
-                if let Some(text) = self.partings.learn(token, ending) {
-                    self.say(messages::Severity::Info, &text);
-                }
-            }
-            Sight::Turned(block, again) => self.turned(block.number, again),
-            Sight::Trouble(trouble) => {
-                let text = format!(
-                    "the chain is unreachable: {}. The current leader keeps working, but elections and \
-                     transactions are paused",
-                    trouble.whole
-                );
-                let now = self.clock.now_ms();
-                self.cluster.handle(now, Event::ChainSilent);
-                let before = self
-                    .board
-                    .update(|facts| facts.chain_trouble.replace(trouble));
-                if before.is_none() {
-                    self.say(messages::Severity::Warn, &text);
-                }
-            }
-        }
-    }
-
-    /// The contract was read.
-    pub(crate) fn see(&mut self, view: ChainView) {
-        // an endpoint that goes back shows yesterday's sessions
-        if view.block.number < self.view.block.number {
-            return self.lags(view.block.number);
-        }
-        self.board.update(|facts| facts.chain_trouble = None);
-        if !self.outlives(&view) {
-            return;
-        }
-        // before the book lets links to a new incarnation be made (trap T21)
-        for m in view.members.iter().filter(|m| m.token != self.config.token) {
-            // it may have left in between
-            let before = self.newest.insert(m.token, m.incarnation);
-            if before.is_some_and(|old| old < m.incarnation) {
-                self.engine.readmit(m.token);
-            }
-        }
-        self.book.follow(&view, &self.engine.view().replicas());
-        let same = |token: Token| {
-            let incarnation = |view: &ChainView| view.member(token).map(|m| m.incarnation);
-            incarnation(&view).is_some() && incarnation(&view) == incarnation(&self.view)
-        };
-        self.ways.keep(same);
-        self.post.keep(same);
-        let roster = view.roster_hash();
-        self.gate.update(|standing| {
-            let tokens = view.tokens_hash();
-            standing.rosters.see(roster, tokens, view.block.number);
+    /// Rejects a view of an earlier block, which would bring back old sessions.
+    pub fn accepts(&self, view: &ChainView) -> bool {
+        let (known, found) = (self.view.block.number, view.block.number);
+        self.cx.status.update(|status| {
+            // An endpoint that was unreachable and now lags has not recovered.
+            let lags = status.chain_trouble.is_some() && found < known;
+            status.chain_trouble = lags.then(|| Trouble {
+                aloud: "rpc_lags: the RPC endpoint shows an earlier block than before",
+                whole: format!(
+                    "RPC {} is behind: expected block {known} or later, found block {found}. The node ignores it \
+                     until it catches up",
+                    self.cx.config.rpc_shown()
+                ),
+            });
         });
-        self.partings.follow(&self.view, &view);
-        self.view = view.clone();
-        let now = self.clock.now_ms();
-        self.cluster.handle(now, Event::Chain(view));
-        self.stand();
+        found >= known
     }
 
-    /// Whoever was silent and now lags is not believed yet, and `/status` must not say that all is well.
-    fn lags(&self, found: u64) {
-        let (rpc, known) = (self.config.rpc_shown(), self.view.block.number);
-        self.board.update(|facts| {
-            if let Some(trouble) = &mut facts.chain_trouble {
-                *trouble = Trouble {
-                    aloud: "rpc_lags: the RPC endpoint shows an earlier block than before",
-                    whole: format!(
-                        "RPC {rpc} is behind: expected block {known} or later, found block {found}. The node \
-                         ignores it until it catches up"
-                    ),
-                };
-            }
-        });
+    /// Takes a newer view. Returns the members that have registered again.
+    pub fn advance(&mut self, view: ChainView) -> Vec<Token> {
+        let mut restarted = Vec::new();
+        for m in view
+            .members
+            .iter()
+            .filter(|m| m.token != self.cx.config.token)
+        {
+            let before = self.incarnations.insert(m.token, m.incarnation);
+            restarted.extend(before.filter(|old| *old < m.incarnation).map(|_| m.token));
+        }
+        self.view = view;
+        restarted
     }
 
-    /// The block that we read last is not on the chain any more. What only it showed has to be seen again; a registration of ours that was
-    /// in it is on its way once more.
-    fn turned(&mut self, block: u64, again: usize) {
-        self.gate.update(|standing| standing.rosters.forget());
-        let now = self.clock.now_ms();
-        self.turned_until = now + COMES_BACK_MS;
-        // the longer chain may have fewer blocks, and one that was shown once may never have been
-        self.view.block.number = 0;
-        self.cluster.handle(now, Event::ChainTurned);
+    /// Lets fencing accept the roster of this view, which may be of a past block.
+    pub fn confirm_roster(&self, view: &ChainView) {
+        let (roster, tokens, block) = (view.roster_hash(), view.tokens_hash(), view.block.number);
+        self.cx
+            .gate
+            .update(|standing| standing.rosters.see(roster, tokens, block));
+    }
+
+    pub fn unreachable(&self, trouble: Trouble) {
         let text = format!(
-            "the chain was reorganised: block {block} was replaced; resending {again} transaction(s) of this node"
+            "the chain is unreachable: {}. The current leader keeps working, but elections and transactions are \
+             paused",
+            trouble.whole
         );
-        self.say(messages::Severity::Warn, &text);
+        let before = self
+            .cx
+            .status
+            .update(|status| status.chain_trouble.replace(trouble));
+        if before.is_none() {
+            self.cx.say(Severity::Warn, &text);
+        }
+    }
+
+    /// The last block that was read is no longer on the chain, so every roster has to be seen again.
+    pub fn reorganised(&mut self, block: u64, resent: usize) {
+        self.cx.gate.update(|standing| standing.rosters.forget());
+        // The new chain may have fewer blocks.
+        self.view.block.number = 0;
+        let text = format!(
+            "the chain was reorganised: block {block} was replaced; resending {resent} transaction(s) of this node"
+        );
+        self.cx.say(Severity::Warn, &text);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::driver::testing::{Fixture, ONE, view};
+
+    fn at(block: u64) -> ChainView {
+        let mut view = view();
+        view.block.number = block;
+        view
+    }
+
+    #[test]
+    fn an_earlier_block_is_accepted_only_after_a_reorganisation() {
+        let node = Fixture::new();
+        let mut contract = ContractView::new(node.cx(), at(10));
+        let trouble = || node.cx.status.read().chain_trouble.map(|t| t.aloud);
+        assert!(!contract.accepts(&at(9)));
+        assert_eq!(trouble(), None);
+        for _ in 0..2 {
+            let (aloud, whole) = ("timeout", String::new());
+            contract.unreachable(Trouble { aloud, whole });
+        }
+        assert_eq!(node.lines_with("unreachable"), 1);
+        assert!(!contract.accepts(&at(9)));
+        assert!(trouble().unwrap().starts_with("rpc_lags"));
+        contract.reorganised(10, 0);
+        assert!(contract.accepts(&at(9)));
+        assert_eq!(trouble(), None);
+    }
+
+    #[test]
+    fn a_member_that_left_and_registered_again_counts_as_restarted() {
+        let mut contract = ContractView::new(Fixture::new().cx(), at(1));
+        let (mut left, mut back) = (at(2), at(3));
+        left.members.remove(0);
+        back.members[0].incarnation.0 += 1;
+        assert_eq!(contract.advance(at(1)), []);
+        assert_eq!(contract.advance(left), []);
+        assert_eq!(contract.advance(back), [ONE]);
     }
 }

@@ -1,73 +1,84 @@
-//! Datagrams and frames over links, before a machine hears of them: opened once, learnt from, or refused and counted.
+//! Verifies the frames that arrive over UDP and links, and counts those that it rejects.
 
-use crate::driver::Driver;
+use crate::driver::context::Context;
 use crate::observe::alerts::Alert;
-use crate::observe::messages;
-use crate::peers::packet_filter::Former;
+use crate::observe::messages::Severity;
+use crate::peers::directory::AdmittedSessions;
+use crate::peers::heartbeats::Heartbeats;
+use crate::peers::packet_filter::{Former, PacketFilter};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use synod_counter::Difference;
 use synod_net::paths::PeerPath;
-use synod_net::udp::Datagram;
 use synod_wire::seal::{Opener, Refused, Windows};
-use synod_wire::{Anchor, Incarnation, Message, Token};
+use synod_wire::{Authentic, Incarnation, Message, SessionPublic, Token};
 
-impl Driver {
-    /// What the porter has handed on.
-    pub(crate) fn hear_datagram(&mut self, datagram: &Datagram) {
-        self.hear(&datagram.bytes, datagram.via.into(), Some(datagram.from));
+pub(super) struct Inbound {
+    cx: Arc<Context>,
+    opener: Opener,
+    windows: Windows,
+    filter: Arc<PacketFilter>,
+    pub heartbeats: Heartbeats,
+    /// The session that this one replaced, until a warning has said that it still sends.
+    former: Option<(Incarnation, SessionPublic)>,
+}
+
+impl Inbound {
+    pub fn new(
+        cx: Arc<Context>,
+        filter: Arc<PacketFilter>,
+        heartbeats: Heartbeats,
+        former: Option<(Incarnation, SessionPublic)>,
+    ) -> Self {
+        let (cluster, me) = (cx.config.cluster(), cx.config.token);
+        Self {
+            cx,
+            opener: Opener { cluster, me },
+            windows: Windows::default(),
+            filter,
+            heartbeats,
+            former,
+        }
     }
 
-    /// A frame out of a datagram or over a link: the same checks for both.
-    pub(crate) fn hear(&mut self, bytes: &[u8], way: PeerPath, from: Option<SocketAddr>) {
-        let opened = self
-            .opener
-            .open(bytes, &self.book.admitted(), &mut self.windows);
-        match opened {
-            Ok(frame) => {
-                self.metrics.frame_received(frame.value().kind(), way);
-                // A causal frame may be said again by anybody, at any time and from anywhere: it proves neither that its
-                // author lives nor where.
-                if frame.value().clock().is_some() {
-                    return self.hear_trade(frame, bytes);
-                }
-                self.porter.follow(&self.windows);
-                let (now, author) = (self.clock.now_ms(), frame.from());
-                let (boot, number) = (frame.incarnation(), frame.sequence());
-                if matches!(frame.value(), Message::Heartbeat(_))
-                    && !self.beats.is_newest(now, author, boot, number)
-                {
-                    return;
-                }
-                self.ways.heard(now, author, way);
-                if let Some(address) = from {
-                    self.book.learn(now, author, address);
-                    self.porter.heard(now, author, address);
-                }
-                match frame.value() {
-                    Message::Heartbeat(beat) => {
-                        let misses_us = beat.unheard.contains(&self.config.token);
-                        self.ways.told(author, misses_us);
-                        self.compare(author, beat.applied);
-                        self.check_interval(now, author, number);
-                    }
-                    Message::CausalAsk(_) | Message::CausalBase { .. } => {
-                        return self.hear_trade(frame, bytes);
-                    }
-                    Message::Join(join) => self.hear_join(author, join),
-                    Message::JoinResponse(answer) if self.hear_witness(author, answer) => return,
-                    _ => {}
-                }
-                let event = self.beats.event(now, frame);
-                self.cluster.handle(now, event);
-            }
-            Err(why) => self.refuse(&why, bytes, way, from),
+    /// Every frame enters the driver here. Returns its message, unless it is invalid or an outdated heartbeat.
+    pub fn receive(
+        &mut self,
+        now: u64,
+        members: &impl AdmittedSessions,
+        bytes: &[u8],
+        path: PeerPath,
+        from: Option<SocketAddr>,
+    ) -> Option<Authentic<Message>> {
+        let opened = self.opener.open(bytes, members, &mut self.windows);
+        let frame = opened
+            .inspect_err(|why| {
+                self.count_refusal(now, members, why, path);
+                self.check_former(why, bytes, from);
+            })
+            .ok()?;
+        self.cx.metrics.frame_received(frame.value().kind(), path);
+        if is_causal(&frame) {
+            return Some(frame);
         }
+        self.filter.follow(&self.windows);
+        let (author, boot, number) = (frame.from(), frame.incarnation(), frame.sequence());
+        if matches!(frame.value(), Message::Heartbeat(_)) {
+            if !self.heartbeats.is_newest(now, author, boot, number) {
+                return None;
+            }
+            self.check_interval(now, author, number);
+        }
+        if let Some(address) = from {
+            self.filter.heard(now, author, address);
+        }
+        Some(frame)
     }
 
     /// Warns once per incarnation about a peer whose heartbeat interval is too long for this node's timeout.
     fn check_interval(&mut self, now: u64, author: Token, number: u64) {
-        let timeout_ms = self.config.timing.suspect_ms;
-        if let Some(interval_ms) = self.beats.too_slow(now, author, number, timeout_ms) {
+        let timeout_ms = self.cx.config.timing.suspect_ms;
+        if let Some(interval_ms) = self.heartbeats.too_slow(now, author, number, timeout_ms) {
             let (interval, timeout) = (interval_ms as f64 / 1e3, timeout_ms as f64 / 1e3);
             let text = format!(
                 "timing mismatch: node {author} sends a heartbeat every {interval:.2} s, but this node suspects a \
@@ -75,16 +86,14 @@ impl Driver {
                  Lower --heartbeat-interval on node {author}, or raise --heartbeat-timeout here to at least twice \
                  that interval. All nodes should use the same values"
             );
-            self.say(messages::Severity::Warn, &text);
+            self.cx.say(Severity::Warn, &text);
         }
     }
 
-    /// Equal logs have equal roots.
-    fn compare(&mut self, author: Token, applied: Anchor) {
-        let difference = self.engine.compare(author, applied.index, applied.root);
+    /// Reports that a heartbeat's Merkle root differs from this node's.
+    pub fn report_divergence(&self, difference: Difference) {
         let (who, text) = match difference {
-            None => return,
-            Some(Difference::Theirs(token, index)) => (
+            Difference::Theirs(token, index) => (
                 token,
                 format!(
                     "the log of node {token} differs from this node's log at entry {index}. If other nodes also \
@@ -94,8 +103,8 @@ impl Driver {
                      directory: it may hold writes that the other nodes lack"
                 ),
             ),
-            Some(Difference::Ours(index)) => (
-                self.config.token,
+            Difference::Ours(index) => (
+                self.cx.config.token,
                 format!(
                     "this node's log differs from the majority's at entry {index}, so it has stopped \
                      participating. First check that a quorum of the other nodes is healthy and has the log. Then \
@@ -104,51 +113,113 @@ impl Driver {
                 ),
             ),
         };
-        self.say(messages::Severity::Warn, &text);
-        self.desk.notifier.alert(Alert::Diverged(who), &text);
+        self.cx.say(Severity::Warn, &text);
+        self.cx.alert(Alert::Diverged(who), &text);
     }
 
-    fn refuse(&mut self, why: &Refused, bytes: &[u8], way: PeerPath, from: Option<SocketAddr>) {
-        let (members, now) = (self.book.admitted(), self.clock.now_ms());
-        let refusal = self.porter.weigh(&members, now, why, way);
+    fn count_refusal(
+        &self,
+        now: u64,
+        members: &impl AdmittedSessions,
+        why: &Refused,
+        path: PeerPath,
+    ) {
+        let refusal = self.filter.weigh(members, now, why, path);
         if let Some(reason) = refusal.reason {
-            self.metrics.frame_refused(reason);
+            self.cx.metrics.frame_refused(reason);
         }
         if refusal.asks_chain {
-            self.look.notify_one();
-        }
-        if let Refused::OtherIncarnation { token, found, .. } = why
-            && *token == self.config.token
-        {
-            self.hear_double(bytes, *found, from);
+            self.cx.polls.unknown_peers.notify_one();
         }
         tracing::debug!("{why}");
     }
 
-    /// A frame in our own name, of an earlier incarnation: is it really the process that we replaced?
-    fn hear_double(&mut self, bytes: &[u8], found: Incarnation, from: Option<SocketAddr>) {
-        let Some(former) = self.membership.former.filter(|(i, _)| *i == found) else {
+    /// Warns once if the frame was signed by the process that this one replaced.
+    fn check_former(&mut self, why: &Refused, bytes: &[u8], from: Option<SocketAddr>) {
+        let (me, ours) = (self.opener.me, self.cx.incarnation);
+        let (Refused::OtherIncarnation { token, found, .. }, Some(former)) = (why, self.former)
+        else {
             return;
         };
         let nobody = Opener {
             cluster: self.opener.cluster,
             me: Token(0),
         };
-        let (session, mut windows) = (Former(self.config.token, former), Windows::default());
-        if self.double_said || nobody.open(bytes, &session, &mut windows).is_err() {
+        let (session, mut windows) = (Former(me, former), Windows::default());
+        if (*token, *found) != (me, former.0) || nobody.open(bytes, &session, &mut windows).is_err()
+        {
             return;
         }
-        self.double_said = true;
-        let (ours, place) = (
-            self.membership.incarnation,
-            from.map_or("a link".to_owned(), |a| a.to_string()),
-        );
+        self.former = None;
+        let place = from.map_or("a link".to_owned(), |a| a.to_string());
         let text = format!(
-            "received messages from an older process of node {} (incarnation {found}) via {place}; this process is \
+            "received messages from an older process of node {me} (incarnation {found}) via {place}; this process is \
              incarnation {ours} and replaces it. If the older process is still running, it will stop by itself; \
-             otherwise its messages are being replayed",
-            self.config.token
+             otherwise its messages are being replayed"
         );
-        self.say(messages::Severity::Warn, &text);
+        self.cx.say(Severity::Warn, &text);
+    }
+}
+
+/// Anybody may repeat a causal frame at any time, so it shows neither that its author is alive nor where it is.
+pub(super) fn is_causal(frame: &Authentic<Message>) -> bool {
+    frame.value().clock().is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::driver::testing::{Fixture, ME, ONE, group, heartbeat, key};
+    use synod_wire::seal::{Sealer, Sessions};
+
+    /// Every token is in its second incarnation.
+    struct Restarted;
+
+    impl Sessions for Restarted {
+        fn session(&self, _: Token) -> Option<(Incarnation, SessionPublic)> {
+            Some((Incarnation(2), key().public()))
+        }
+    }
+
+    impl AdmittedSessions for Restarted {
+        fn keeps_out(&self, _: Token) -> bool {
+            false
+        }
+    }
+
+    /// Returns whether a frame is accepted.
+    fn receiver(node: &Fixture) -> impl FnMut(&[u8]) -> bool {
+        let cluster = node.cx.config.cluster();
+        let former = Some((Incarnation(1), key().public()));
+        let filter = PacketFilter::new(Opener { cluster, me: ME }, Arc::new(group()), former);
+        let mut inbound = Inbound::new(node.cx(), filter.into(), Heartbeats::default(), former);
+        move |bytes| {
+            let frame = inbound.receive(0, &Restarted, bytes, PeerPath::Link, None);
+            frame.is_some()
+        }
+    }
+
+    #[test]
+    fn replayed_damaged_and_overtaken_heartbeats_are_dropped() {
+        let node = Fixture::new();
+        let mut accepts = receiver(&node);
+        let mut sealer = Sealer::new(node.cx.config.cluster(), ONE, Incarnation(2));
+        let [first, second, mut third] = [(); 3].map(|()| sealer.seal(&key(), None, &heartbeat()));
+        *third.last_mut().unwrap() ^= 1;
+        assert!(accepts(&second));
+        assert!(!accepts(&second) && !accepts(&first) && !accepts(&third));
+        let refused = node.cx.metrics.counted().refused;
+        assert_eq!(refused.values().sum::<u64>(), 2, "{refused:?}");
+    }
+
+    #[test]
+    fn the_replaced_process_is_reported_once() {
+        let node = Fixture::new();
+        let mut accepts = receiver(&node);
+        let mut sealer = Sealer::new(node.cx.config.cluster(), ME, Incarnation(1));
+        for _ in 0..2 {
+            assert!(!accepts(&sealer.seal(&key(), None, &heartbeat())));
+        }
+        assert_eq!(node.lines_with("an older process"), 1);
     }
 }

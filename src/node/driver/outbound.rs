@@ -1,81 +1,193 @@
-//! What leaves the driver: each frame by every way that its receiver needs (`ways`). Datagrams are sealed; a link is TLS
-//! already, and also carries frames between members of different apps, who cannot open each other's seals.
+//! Signs outgoing messages and sends each over the paths that its receiver needs. Datagrams are encrypted with the group
+//! key. Links use TLS, so they also reach members of another app, which have another group key.
 
-use crate::driver::Driver;
-use synod_wire::{Anchor, Message, Token};
+use crate::driver::context::Context;
+use crate::peers::directory::PeerDirectory;
+use std::sync::Arc;
+use synod_net::paths::{PathSelector, PeerPath};
+use synod_net::send_queue::SendQueues;
+use synod_net::udp::Udp;
+use synod_wire::group::FrameKey;
+use synod_wire::message::Kind;
+use synod_wire::seal::Sealer;
+use synod_wire::{ChainView, GroupKey, Message, Token};
 
-impl Driver {
-    /// Sign and send, to one member or to all.
-    pub(crate) async fn send(&mut self, to: Option<Token>, mut message: Message) {
-        if self.outgoing.is_some() {
-            return; // nobody opens it
-        }
-        self.complete(&mut message);
-        let frame = self.sealer.seal(&self.identity.session, to, &message);
-        self.metrics.frame_sent(message.kind());
-        match to {
-            None => self.spread(&frame).await,
-            Some(token) => self.direct(token, &frame).await,
+/// A path is open for this many heartbeats after its last frame, so another is tried before a peer is suspected.
+const PATH_OPEN_HEARTBEATS: u64 = 3;
+
+/// Unreliable delivery to peers.
+pub(super) trait Network {
+    async fn multicast(&mut self, datagram: &[u8]);
+    async fn unicast(&mut self, to: Token, datagram: &[u8]);
+    fn link(&mut self, to: Token, frame: Vec<u8>);
+    /// Drops the queues of all other peers.
+    fn retain(&mut self, stays: impl Fn(Token) -> bool);
+}
+
+pub(crate) struct Sockets {
+    pub udp: Arc<Udp>,
+    pub queues: SendQueues,
+    pub directory: Arc<PeerDirectory>,
+}
+
+impl Network for Sockets {
+    async fn multicast(&mut self, datagram: &[u8]) {
+        self.udp.send_all(datagram).await;
+    }
+
+    async fn unicast(&mut self, to: Token, datagram: &[u8]) {
+        match self.directory.udp(to) {
+            Some(address) => self.udp.send_to(address, datagram).await,
+            None => tracing::debug!("the address of node {to} is not known yet"),
         }
     }
 
-    /// A signed frame of ours to all members.
-    pub(crate) async fn spread(&mut self, frame: &[u8]) {
-        if self.outgoing.is_some() {
-            return;
+    fn link(&mut self, to: Token, frame: Vec<u8>) {
+        self.queues.send(to, frame);
+    }
+
+    fn retain(&mut self, stays: impl Fn(Token) -> bool) {
+        self.queues.keep(stays);
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Route {
+    /// To every member.
+    All(Kind),
+    /// To one member.
+    One(Kind, Token),
+    /// A frame of any author that this member has asked for. It takes only the link.
+    Relay(Token),
+}
+
+pub(super) struct Outbound<N> {
+    cx: Arc<Context>,
+    pub network: N,
+    paths: PathSelector,
+    sealer: Sealer,
+    key: FrameKey,
+    /// The other active members.
+    peers: Vec<Token>,
+    /// The contract has removed this node, so no peer would accept its frames.
+    outgoing: bool,
+}
+
+impl<N: Network> Outbound<N> {
+    pub fn new(cx: Arc<Context>, network: N, group: &GroupKey, view: &ChainView) -> Self {
+        let config = &cx.config;
+        let open_ms = config.timing.heartbeat_ms * PATH_OPEN_HEARTBEATS;
+        let mut outbound = Self {
+            network,
+            paths: PathSelector::new(config.transport, open_ms),
+            sealer: Sealer::new(config.cluster(), config.token, cx.incarnation),
+            key: group.of(config.token, &cx.session.public()),
+            peers: Vec::new(),
+            outgoing: false,
+            cx,
+        };
+        outbound.follow(view, view, false);
+        outbound
+    }
+
+    pub fn peers(&self) -> &[Token] {
+        &self.peers
+    }
+
+    /// Takes a new view of the contract, and forgets the paths to incarnations that have ended.
+    pub fn follow(&mut self, before: &ChainView, view: &ChainView, outgoing: bool) {
+        let stays = |token: Token| {
+            let incarnation = |view: &ChainView| view.member(token).map(|m| m.incarnation);
+            incarnation(view).is_some() && incarnation(view) == incarnation(before)
+        };
+        self.paths.keep(stays);
+        self.network.retain(stays);
+        let me = self.cx.config.token;
+        let others = view.members.iter().filter(|m| m.active && m.token != me);
+        self.peers = others.map(|m| m.token).collect();
+        self.outgoing = outgoing;
+    }
+
+    /// Learns from a peer's current message which paths work.
+    pub fn heard(&mut self, now: u64, from: Token, path: PeerPath, message: &Message) {
+        self.paths.heard(now, from, path);
+        if let Message::Heartbeat(beat) = message {
+            let misses_us = beat.unheard.contains(&self.cx.config.token);
+            self.paths.told(from, misses_us);
         }
-        let now = self.clock.now_ms();
-        let datagram = self.seal.seal(frame);
-        self.udp.send_all(&datagram).await;
-        for token in self.others() {
-            if self.ways.needs_unicast(now, token)
-                && let Some(address) = self.book.udp(token)
-            {
-                self.udp.send_to(address, &datagram).await;
+    }
+
+    /// The peers that should send their heartbeats over the link: those whose datagrams are missing, and the `wanted`.
+    pub fn unheard(&self, now: u64, wanted: impl Fn(Token) -> bool) -> Vec<Token> {
+        let mut unheard = self.peers.clone();
+        unheard.retain(|token| !self.paths.hears(now, *token) || wanted(*token));
+        // The list may be truncated, and a peer that is not heard at all may be dead.
+        unheard.sort_by_key(|token| !self.paths.hears(now, *token));
+        unheard
+    }
+
+    /// Signs a message and sends it to one member or to all.
+    pub async fn send(&mut self, now: u64, to: Option<Token>, message: &Message) {
+        let (frame, kind) = (
+            self.sealer.seal(&self.cx.session, to, message),
+            message.kind(),
+        );
+        let route = to.map_or(Route::All(kind), |token| Route::One(kind, token));
+        self.transmit(now, route, &frame).await;
+    }
+
+    /// Every signed frame leaves the driver here.
+    pub async fn transmit(&mut self, now: u64, route: Route, frame: &[u8]) {
+        let (kind, to) = match route {
+            Route::Relay(to) => return self.network.link(to, frame.to_vec()),
+            Route::All(_) | Route::One(..) if self.outgoing => return,
+            Route::All(kind) => (kind, None),
+            Route::One(kind, to) => (kind, Some(to)),
+        };
+        self.cx.metrics.frame_sent(kind);
+        let datagram = self.key.seal(frame);
+        if to.is_none() {
+            self.network.multicast(&datagram).await;
+        }
+        for &token in to.as_ref().map_or(&self.peers[..], std::slice::from_ref) {
+            if to.is_some() || self.paths.needs_unicast(now, token) {
+                self.network.unicast(token, &datagram).await;
             }
-            if self.ways.needs_link(now, token) {
-                self.post.send(token, frame.to_vec());
+            if self.paths.needs_link(now, token) {
+                self.network.link(token, frame.to_vec());
             }
         }
     }
+}
 
-    /// A signed frame of ours to one member.
-    async fn direct(&mut self, token: Token, frame: &[u8]) {
-        match self.book.udp(token) {
-            Some(address) => self.udp.send_to(address, &self.seal.seal(frame)).await,
-            None => tracing::debug!("the address of node {token} is not known yet"),
-        }
-        if self.ways.needs_link(self.clock.now_ms(), token) {
-            self.post.send(token, frame.to_vec());
-        }
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::driver::testing::{Fixture, ONE, Sent, THREE, heartbeat, view};
+
+    #[tokio::test]
+    async fn a_broadcast_also_takes_unicast_and_the_link_to_a_peer_that_is_not_heard() {
+        let mut outbound = Fixture::new().outbound();
+        outbound.heard(0, ONE, PeerPath::Multicast, &heartbeat());
+        assert_eq!(outbound.unheard(10, |_| false), [THREE]);
+        assert_eq!(outbound.unheard(10, |_| true), [ONE, THREE]);
+        outbound.send(10, None, &Message::Leave).await;
+        let expected = [Sent::Multicast, Sent::Unicast(THREE), Sent::Link(THREE)];
+        assert_eq!(outbound.network.take(), expected);
+        outbound.send(10, Some(ONE), &Message::Leave).await;
+        assert_eq!(outbound.network.take(), [Sent::Unicast(ONE)]);
     }
 
-    /// What the pure machine leaves to the shell, because only the shell knows it.
-    fn complete(&self, message: &mut Message) {
-        match message {
-            Message::Heartbeat(beat) => {
-                let now = self.clock.now_ms();
-                let all = self.others().into_iter();
-                let (index, root) = self.engine.root();
-                beat.applied = Anchor { index, root };
-                let hears = |token: &Token| self.ways.hears(now, *token);
-                let wanted =
-                    |token: &Token| !hears(token) || self.beats.wants_link_heartbeat(now, *token);
-                beat.unheard = all.filter(wanted).collect();
-                // not all may fit, and whoever is not heard at all may be gone
-                beat.unheard.sort_by_key(|token| !hears(token));
-            }
-            Message::JoinResponse(answer) => answer.clock = self.ledger.clock().clone(),
-            _ => {}
-        }
-    }
-
-    /// Active members but us.
-    pub(crate) fn others(&self) -> Vec<Token> {
-        let active = self.view.members.iter().filter(|m| m.active);
-        active
-            .map(|m| m.token)
-            .filter(|token| *token != self.config.token)
-            .collect()
+    #[tokio::test]
+    async fn a_new_incarnation_starts_unheard_and_an_outgoing_node_only_relays() {
+        let mut outbound = Fixture::new().outbound();
+        outbound.heard(0, ONE, PeerPath::Multicast, &heartbeat());
+        let mut restarted = view();
+        restarted.members[0].incarnation.0 += 1;
+        outbound.follow(&view(), &restarted, true);
+        assert_eq!(outbound.unheard(10, |_| false), [ONE, THREE]);
+        outbound.send(10, None, &Message::Leave).await;
+        outbound.transmit(10, Route::Relay(ONE), b"frame").await;
+        assert_eq!(outbound.network.take(), [Sent::Link(ONE)]);
     }
 }

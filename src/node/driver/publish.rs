@@ -1,172 +1,160 @@
-//! What people are shown of the driver, twenty times a second at the most. Nothing decides by it.
+//! Publishes the status snapshot that the API, the metrics and the watchdog read. No protocol decision depends on it.
 
 use crate::clock::wall_seconds;
-use crate::driver::Driver;
-use crate::driver::stalls;
+use crate::driver::alarms::Alarms;
+use crate::driver::context::{Applied, Context};
+use crate::driver::quorum::Majority;
+use crate::driver::stalls::{self, Stalls};
 use crate::observe::alerts::Alert;
-use crate::observe::messages;
-use crate::observe::status::{LedgerStatus, Missing, PeerStatus, Phase};
-use std::collections::BTreeMap;
-use synod_cluster::{Health, Stall};
-use synod_wire::Token;
+use crate::observe::messages::{self, Severity};
+use crate::observe::status::{Missing, PeerStatus, Phase};
+use std::sync::Arc;
+use synod_cluster::{Cluster, Health, Stall};
+use synod_wire::{ChainView, Token};
 
-/// How often the facts for people are renewed.
+/// The least time between two routine publications.
 const PUBLISH_EVERY_MS: u64 = 50;
 
-impl Driver {
-    pub(crate) fn publish(&mut self) {
-        let now = self.clock.now_ms();
-        if now >= self.published_at + PUBLISH_EVERY_MS {
-            // what is shown in between, trade by trade, is no reason to look at the rest later
-            self.published_at = now;
-            self.keep_told();
-            self.watch_disk();
-            self.watch_alarms();
-            self.publish_now();
+/// The state that a publication describes.
+pub(super) struct Observed<'a> {
+    pub me: Token,
+    pub cluster: &'a Cluster,
+    pub view: &'a ChainView,
+    /// The contract has removed this node.
+    pub outgoing: bool,
+    pub writes_paused: bool,
+    /// Why the log cannot be written.
+    pub disk_full: Option<String>,
+    /// The log lists this node's trading session.
+    pub listed: bool,
+    /// The log has closed it.
+    pub closed: bool,
+}
+
+pub(super) struct Publisher {
+    cx: Arc<Context>,
+    next_at: u64,
+    /// The snapshot may be out of date.
+    postponed: bool,
+    majority: Majority,
+    stalls: Stalls,
+    alarms: Alarms,
+}
+
+impl Publisher {
+    pub fn new(cx: Arc<Context>) -> Self {
+        let fail_ms = cx.config.timing.fail_ms;
+        Self {
+            cx,
+            next_at: 0,
+            postponed: true,
+            majority: Majority::new(fail_ms),
+            stalls: Stalls::new(2 * fail_ms),
+            alarms: Alarms::default(),
         }
     }
 
-    /// A moment after people have heard it, for all trades of that moment: whoever dies in between tells them again.
-    pub(crate) fn keep_told(&mut self) {
-        if let Some(index) = self.told.take() {
-            self.disk.keep_told(index);
+    /// Call after anything has happened. A publication that is not due yet gets a deadline.
+    pub fn is_due(&mut self, now: u64) -> bool {
+        self.postponed = now < self.next_at;
+        if !self.postponed {
+            self.next_at = now + PUBLISH_EVERY_MS;
         }
+        !self.postponed
     }
 
-    /// A full disk is told once, and so is its end.
-    fn watch_disk(&self) {
-        let now = self.engine.view().full;
-        let before = self
-            .board
-            .update(|facts| std::mem::replace(&mut facts.full, now.clone()));
-        match (before, now) {
-            (None, Some(why)) => {
-                let text = messages::full(&why);
-                self.desk.notifier.alert(Alert::DiskFull, &text);
-                self.say(messages::Severity::Warn, &text);
-            }
-            (Some(_), None) => self.say(messages::Severity::Info, messages::ROOM),
-            (None, None) | (Some(_), Some(_)) => {}
-        }
+    pub fn deadline(&self) -> Option<u64> {
+        self.postponed.then_some(self.next_at)
     }
 
-    /// An invented trade moves nothing, and people should know whom they have elected.
-    fn watch_alarms(&mut self) {
-        let alarms = &mut self.alarms;
-        let news = self.engine.with_state(|state| alarms.look(state));
-        self.metrics.show_alarms(self.alarms.counted());
-        if let Some((leader, text)) = news {
-            self.desk.notifier.alert(Alert::Alarm(leader), &text);
-            self.say(messages::Severity::Warn, &text);
-        }
-    }
-
-    pub(crate) fn publish_now(&mut self) {
-        let muted = !self.cluster.mute().may_speak();
-        let (listed, closed) = self.engine.with_state(|state| {
-            let (ledger, accounts) = (&self.ledger, &state.accounts);
-            (ledger.is_listed(accounts), ledger.is_closed(accounts))
-        });
-        let full = self.without_room(muted);
-        let (phase, mut summary) = full.unwrap_or_else(|| self.sentence(muted, listed));
-        if closed && phase == Phase::Serving {
+    pub fn publish(&mut self, now: u64, node: &Observed, log: &impl Applied) {
+        self.report_disk(node.disk_full.as_ref());
+        self.report_alarms(log);
+        let cluster = node.cluster;
+        let muted = !cluster.mute().may_speak();
+        let (phase, mut summary) = node.full_disk(muted).unwrap_or_else(|| node.summary(muted));
+        if node.closed && phase == Phase::Serving {
             summary.push_str(messages::CLOSED);
         }
-        match self.waits_for(phase, muted) {
-            Some((stalled, missing)) if phase == Phase::Serving => {
-                self.board.wait(stalled, missing)
-            }
-            Some((_, missing)) => self.board.wait(phase, missing),
-            None => self.board.enter(phase, summary),
+        let waits_for = self.waits_for(now, node, phase, muted);
+        let status = &self.cx.status;
+        match waits_for {
+            Some((stalled, missing)) if phase == Phase::Serving => status.wait(stalled, missing),
+            Some((_, missing)) => status.wait(phase, missing),
+            None => status.enter(phase, summary),
         }
-        self.board.count_publication();
-        let tolerance = self.cluster.rollback_tolerance();
-        self.board.show_rollback_tolerance(tolerance);
-        let leader = self.cluster.leader();
-        let heard = if self.cluster.in_office() {
-            Some(wall_seconds())
-        } else {
-            self.cluster
-                .peers()
-                .find(|(token, _, age, _)| Some(*token) == leader && *age != u64::MAX)
-                .map(|(_, _, age, _)| wall_seconds() - age as f64 / 1_000.0)
-        };
-        self.board.update(|facts| {
-            facts.incarnation = self.membership.incarnation;
-            facts.view = Some(self.view.clone());
-            facts.leader = leader;
-            facts.in_office = self.cluster.in_office();
-            facts.pen_down = self.pen_down();
-            facts.muted = muted;
-            facts.peers = self.peers();
-            facts.leader_heard_at = heard.or(facts.leader_heard_at);
-        });
-        self.publish_trades();
-    }
-
-    /// The ledger's part alone: all that a trade changes, and a small part of the whole.
-    pub(crate) fn publish_trades(&self) {
-        let (reserved, promised) = self.engine.with_state(|state| {
-            let (ledger, accounts) = (&self.ledger, &state.accounts);
-            (
-                ledger.reserved(accounts),
-                ledger.promised(accounts).collect(),
-            )
-        });
-        let contradictions = self.ledger.contradictions();
-        let ledger = LedgerStatus {
-            clock: self.ledger.clock().clone(),
-            buffered: self.ledger.buffered() as u64,
-            open: self.ledger.open().collect(),
-            reserved,
-            promised,
-            stats: self.ledger.stats(),
-            contradictions: contradictions
-                .map(|(token, proof)| (token, proof.clone()))
-                .collect(),
-        };
-        self.board.update(|facts| facts.ledger = ledger);
-    }
-
-    /// Whom the contract has ended has more to say than that.
-    fn without_room(&self, muted: bool) -> Option<(Phase, String)> {
-        let why = self
-            .engine
-            .view()
-            .full
-            .filter(|_| self.outgoing.is_none())?;
-        if muted {
-            let text = format!("recovering, but cannot catch up because the disk is full ({why})");
-            return Some((Phase::Joining, text));
-        }
-        Some((Phase::ReadOnly, messages::full(&why)))
-    }
-
-    fn peers(&self) -> BTreeMap<Token, PeerStatus> {
-        let peers = self.cluster.peers().map(|(token, health, age, beat)| {
-            let fact = PeerStatus {
+        status.count_publication();
+        status.show_rollback_tolerance(cluster.rollback_tolerance());
+        let peers = cluster.peers().map(|(token, health, age, beat)| {
+            let peer = PeerStatus {
                 health,
                 age_ms: (age != u64::MAX).then_some(age),
                 beat: beat.cloned(),
             };
-            (token, fact)
+            (token, peer)
         });
-        peers.collect()
+        status.update(|status| {
+            status.incarnation = self.cx.incarnation;
+            status.view = Some(node.view.clone());
+            status.leader = cluster.leader();
+            status.in_office = cluster.in_office();
+            status.pen_down = node.writes_paused;
+            status.muted = muted;
+            status.peers = peers.collect();
+            let silent_ms = || status.peers.get(&status.leader?)?.age_ms;
+            if let Some(age_ms) = status.in_office.then_some(0).or_else(silent_ms) {
+                status.leader_heard_at = Some(wall_seconds() - age_ms as f64 / 1_000.0);
+            }
+        });
+    }
+
+    /// Reports once that the disk is full, and once that it has space again.
+    fn report_disk(&self, full: Option<&String>) {
+        let status = &self.cx.status;
+        let before = status.update(|status| std::mem::replace(&mut status.full, full.cloned()));
+        match (before, full) {
+            (None, Some(why)) => {
+                let text = messages::full(why);
+                self.cx.alert(Alert::DiskFull, &text);
+                self.cx.say(Severity::Warn, &text);
+            }
+            (Some(_), None) => self.cx.say(Severity::Info, messages::ROOM),
+            (None, None) | (Some(_), Some(_)) => {}
+        }
+    }
+
+    fn report_alarms(&mut self, log: &impl Applied) {
+        let newest = log.with_state(|state| self.alarms.look(state));
+        self.cx.metrics.show_alarms(self.alarms.counted());
+        if let Some((leader, text)) = newest {
+            self.cx.alert(Alert::Alarm(leader), &text);
+            self.cx.say(Severity::Warn, &text);
+        }
     }
 
     /// What keeps writes from committing, and the phase that this means for a node that would be serving.
-    fn waits_for(&mut self, phase: Phase, muted: bool) -> Option<(Phase, Missing)> {
+    fn waits_for(
+        &mut self,
+        now: u64,
+        node: &Observed,
+        phase: Phase,
+        muted: bool,
+    ) -> Option<(Phase, Missing)> {
+        let (cluster, view) = (node.cluster, node.view);
         // Before the first election, the summary names the founders that are missing.
-        let stall = self.cluster.stall();
-        let stall = stall.filter(|_| self.view.elected_block != 0 && !self.view.lacks_founders());
-        let lasting = self.stalls.lasting(self.clock.now_ms(), stall.clone());
+        let stall = cluster.stall();
+        let stall = stall.filter(|_| view.elected_block != 0 && !view.lacks_founders());
+        let lasting = self.stalls.lasting(now, stall.clone());
         let has_stepped_down =
-            self.cluster.won().is_some() && self.cluster.leader_gone() && !self.pen_down();
+            cluster.won().is_some() && cluster.leader_gone() && !node.writes_paused;
         let stall = if has_stepped_down { stall } else { lasting };
-        if let Some(missing) = self.lacking(muted) {
+        if let Some(missing) = self.majority.look(now, view, &node.failed_peers(), muted) {
             return Some((Phase::WaitingForMajority, missing));
         }
-        if let Some(missing) = self.unled().filter(|_| phase == Phase::Serving) {
+        if let Some(missing) = self
+            .missing_chain(cluster)
+            .filter(|_| phase == Phase::Serving)
+        {
             return Some((Phase::ReadOnly, missing));
         }
         // A node that is catching up receives a snapshot, or waits to be added to the log.
@@ -176,62 +164,62 @@ impl Driver {
             _ => false,
         };
         let (phase, mut missing) = stalls::explain(&stall.filter(is_worth_reporting)?);
-        if self.cluster.accepts_loss() {
+        if cluster.accepts_loss() {
             missing.remedy = messages::sentence(messages::LOSS_WAITS);
-        } else if let Some(loss) = self.cluster.loss() {
+        } else if let Some(loss) = cluster.loss() {
             missing.remedy = messages::sentence(&messages::lost(loss));
         }
         Some((phase, missing))
     }
 
-    /// Too few members are there, for people. Whoever is in office is followed by a majority, heard or not; whoever has no seat waits for
-    /// something else.
-    fn lacking(&mut self, muted: bool) -> Option<Missing> {
-        let me = self.view.member(self.config.token);
-        let counts = self.outgoing.is_none() && me.is_some_and(|m| m.seated);
-        let failed: Vec<Token> = self
-            .cluster
-            .peers()
-            .filter(|(_, health, ..)| *health == Health::Failed)
-            .filter(|_| counts && !self.cluster.in_office())
-            .map(|(token, ..)| token)
-            .collect();
-        let now = self.clock.now_ms();
-        self.majority.look(now, &self.view, &failed, muted)
-    }
-
-    /// Without the chain a leader goes on; without both nobody can be elected, and nothing written.
-    fn unled(&self) -> Option<Missing> {
-        let silent = self.board.update(|facts| facts.chain_trouble.is_some());
-        (silent && self.cluster.leader_gone()).then(|| Missing {
+    /// A leader continues without the chain, but none can be elected without it.
+    fn missing_chain(&self, cluster: &Cluster) -> Option<Missing> {
+        let silent = self.cx.status.look(|status| status.chain_trouble.is_some());
+        (silent && cluster.leader_gone()).then(|| Missing {
             what: "RPC endpoint",
-            expected: format!("a response from {}", self.config.rpc_shown()),
+            expected: format!("a response from {}", self.cx.config.rpc_shown()),
             found: "no usable response (see chain.why in /status), and there is no leader"
                 .to_owned(),
             remedy: messages::UNLED.to_owned(),
         })
     }
+}
 
-    /// `listed`: the log lists this session, so what it says in the ledger counts.
-    fn sentence(&self, muted: bool, listed: bool) -> (Phase, String) {
-        if self.outgoing.is_some() {
+impl Observed<'_> {
+    /// Empty at the leader, which has a quorum by definition, and at a node that waits for its seat.
+    fn failed_peers(&self) -> Vec<Token> {
+        let votes = !self.outgoing && self.view.member(self.me).is_some_and(|m| m.seated);
+        let counts = votes && !self.cluster.in_office();
+        let peers = self.cluster.peers();
+        let failed = peers.filter(|(_, health, ..)| counts && *health == Health::Failed);
+        failed.map(|(token, ..)| token).collect()
+    }
+
+    /// An outgoing node reports its removal instead.
+    fn full_disk(&self, muted: bool) -> Option<(Phase, String)> {
+        let why = self.disk_full.as_ref().filter(|_| !self.outgoing)?;
+        if muted {
+            let text = format!("recovering, but cannot catch up because the disk is full ({why})");
+            return Some((Phase::Joining, text));
+        }
+        Some((Phase::ReadOnly, messages::full(why)))
+    }
+
+    fn summary(&self, muted: bool) -> (Phase, String) {
+        if self.outgoing {
             let text = "the contract no longer lists this node; it only acts as a Raft voter until the other nodes \
                 remove it";
             return (Phase::Fenced, text.to_owned());
         }
         let term = self.cluster.highest_term();
         let born = self.view.elected_block != 0;
-        if self
-            .view
-            .member(self.config.token)
-            .is_some_and(|m| !m.seated)
-        {
+        if self.view.member(self.me).is_some_and(|m| !m.seated) {
             let text = "joining a running cluster: waiting for the leader to add this node to the log and make it \
                 a voter";
             return (Phase::Joining, text.to_owned());
         }
-        // before the log is born nobody is listed, and nobody waits for it
-        let phase = if muted || (born && !listed) {
+        // Before the bootstrap, the log lists no session.
+        let phase = if muted || (born && !self.listed) {
             Phase::Joining
         } else {
             Phase::Serving
@@ -248,7 +236,7 @@ impl Driver {
         }
         let text = match self.cluster.leader() {
             _ if self.cluster.in_office() => format!("leads term {term}"),
-            Some(leader) if leader == self.config.token => {
+            Some(leader) if leader == self.me => {
                 format!("elected for term {term}, becoming leader")
             }
             Some(leader) if self.cluster.leader_gone() => {
@@ -270,5 +258,51 @@ impl Driver {
             None => format!("no leader since term {term}: electing one"),
         };
         (phase, text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::driver::testing::{Fixture, ME, view};
+    use synod_counter::State;
+
+    #[test]
+    fn a_postponed_publication_has_a_deadline_and_an_idle_publisher_has_none() {
+        let mut publisher = Publisher::new(Fixture::new().cx());
+        assert!(publisher.is_due(100));
+        assert_eq!(publisher.deadline(), None);
+        assert!(!publisher.is_due(120));
+        assert_eq!(publisher.deadline(), Some(150));
+        assert!(publisher.is_due(150));
+        assert_eq!(publisher.deadline(), None);
+    }
+
+    #[test]
+    fn a_full_disk_is_reported_once_and_removal_takes_precedence() {
+        let node = Fixture::new();
+        let (election, view) = (node.election(&view()), view());
+        let mut publisher = Publisher::new(node.cx());
+        let mut phase = |full: bool, outgoing| {
+            let observed = Observed {
+                me: ME,
+                cluster: &election.cluster,
+                view: &view,
+                outgoing,
+                writes_paused: false,
+                disk_full: full.then(|| "quota".to_owned()),
+                listed: true,
+                closed: false,
+            };
+            publisher.publish(0, &observed, &State::default());
+            node.cx.status.read().phase
+        };
+        assert_eq!(phase(false, false), Phase::Serving);
+        assert_eq!(phase(true, false), Phase::ReadOnly);
+        assert_eq!(phase(true, true), Phase::Fenced);
+        assert_eq!(phase(false, false), Phase::Serving);
+        assert_eq!(node.lines_with("quota"), 1);
+        assert_eq!(node.lines_with(messages::ROOM), 1);
+        assert_eq!(node.cx.status.publications(), 4);
     }
 }

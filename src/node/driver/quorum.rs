@@ -1,7 +1,5 @@
-//! Whether enough members are heard to write and to elect, for people; the log and the elections count for themselves.
-//!
-//! Rule: it is said when it has lasted. An election, a restart or a moment without a processor silences a member too, and
-//! then nobody has anything to do.
+//! Explains a lost quorum in the status. It waits until the loss has lasted, because an election, a restart or a short
+//! pause also silences a member. Raft and the elections count their own quorums.
 
 use crate::observe::status::Missing;
 use synod_wire::{ChainView, Token};
@@ -9,23 +7,21 @@ use synod_wire::{ChainView, Token};
 const SPEAKS: &str = "Until then, this node serves only local reads, and writes are unavailable.";
 const MUTED: &str = "Until then, this restarted node serves no reads, and writes are unavailable.";
 
-/// See the head of this file.
 pub(crate) struct Majority {
-    patience_ms: u64,
+    delay_ms: u64,
     lost_at: Option<u64>,
 }
 
 impl Majority {
-    /// Nothing is said before it was missing for so long.
-    pub(crate) fn new(patience_ms: u64) -> Self {
+    /// Reports nothing until the quorum has been lost for `delay_ms`.
+    pub(crate) fn new(delay_ms: u64) -> Self {
         Self {
-            patience_ms,
+            delay_ms,
             lost_at: None,
         }
     }
 
-    /// Upon each look, at a node with a seat: who is missing, and what ends that. `failed` may name members without a seat, who are
-    /// not needed.
+    /// The missing voters and the remedy. `failed` may include members without a seat, which do not count.
     pub(crate) fn look(
         &mut self,
         now: u64,
@@ -41,13 +37,13 @@ impl Majority {
             .collect();
         let (seats, needed) = (view.seated_count, view.majority());
         let heard = seats.saturating_sub(gone.len() as u64);
-        // before the first election nothing is written, and founders are waited for in other words
+        // Before the first election, the summary names the missing founders.
         if view.elected_block == 0 || heard >= needed {
             self.lost_at = None;
             return None;
         }
         let lost_at = *self.lost_at.get_or_insert(now);
-        if now - lost_at < self.patience_ms {
+        if now - lost_at < self.delay_ms {
             return None;
         }
         let start = match needed - heard {

@@ -1,13 +1,12 @@
-//! Effects that take time: transactions, votes, log entries. Each kind runs at most once at a time, so a
-//! machine that asks every 20 ms asks for nothing twice; each ends by itself.
+//! Runs slow effects in the background: transactions, Raft elections and membership entries. At most one task of each
+//! kind runs at a time, so a core may repeat its request at every tick. The end of a task wakes the driver.
 
 mod election;
 
-use crate::clock::wall_seconds;
 use crate::config::Config;
 use crate::contract::backoff::Backoff;
 use crate::datadir::Unsynced;
-use crate::driver::commands::CommandQueue;
+use crate::driver::proposals::PROPOSE_DEADLINE;
 use crate::peers::directory::PeerDirectory;
 use std::collections::BTreeSet;
 use std::io;
@@ -15,19 +14,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use synod_chain::{Chain, Wallet, urgent};
-use synod_counter::{
-    Body, Committed, Engine, MemberKey, MembersStep, ProposeError, Recovery, RosterAt,
-};
-use synod_ledger::{Accounts, Settlement, TradeRecord};
-use synod_wire::{ChainView, Incarnation, Term, Token, TradeId, Wh};
+use synod_cluster::{roster_change, seats_due};
+use synod_counter::{Body, Engine, MemberKey, MembersStep, Recovery, RosterAt};
+use synod_wire::{ChainView, Incarnation, Term, Token, Wh};
 use tokio::sync::mpsc;
 
-/// What each member is credited once, unless the birth's winner was told otherwise: 100 credits, as in the prototype.
+/// The default for what each member is credited once: 100 credits, as in the prototype.
 pub const INITIAL_CREDIT: Wh = Wh(100_000);
-/// Bytes of entries between two snapshots of a log that is born without a wish.
-const SNAPSHOT_AFTER: u64 = 8 << 20;
+/// The default for the bytes of entries between two snapshots.
+pub(super) const SNAPSHOT_AFTER: u64 = 8 << 20;
 
-/// How an errand ended, for the driver.
+/// How a background task ended.
 pub enum Report {
     /// The `elect` transaction.
     Elected {
@@ -43,7 +40,7 @@ pub enum Report {
         /// What is missing, and the remedy.
         why: String,
     },
-    /// The contract has new seats: look.
+    /// The contract has new seats.
     Seated,
     /// This boot's registration has ended for good.
     BootAnew(String),
@@ -54,25 +51,26 @@ pub enum Report {
         /// What the disk said.
         done: io::Result<()>,
     },
-    /// Something else; the facts show what.
+    /// Any other task. The log shows its result.
     Done,
 }
 
-/// Runs errands.
-pub struct BackgroundTasks {
+pub(crate) struct BackgroundTasks {
     config: Arc<Config>,
     incarnation: Incarnation,
     chain: Chain,
     wallet: Arc<Wallet>,
     engine: Engine,
     reports: mpsc::Sender<Report>,
-    /// Terms whose certificates are on their way: the next one does not wait for the word that the last is mined.
+    /// Terms whose certificates are submitted. A later term does not wait for an earlier receipt.
     electing: Arc<Mutex<BTreeSet<Term>>>,
-    birthing: Arc<AtomicBool>,
-    seeking: Arc<AtomicBool>,
+    bootstrapping: Arc<AtomicBool>,
+    campaigning: Arc<AtomicBool>,
     starting: Arc<AtomicBool>,
     adopting: Arc<AtomicBool>,
     following: Arc<AtomicBool>,
+    /// The voters matched the roster, and the log has not changed since.
+    voters_steady: Arc<AtomicBool>,
     seating: Arc<AtomicBool>,
     /// The block of the last `seat` transaction, and when its receipt came.
     seated: Arc<Mutex<Option<(u64, Instant)>>>,
@@ -80,27 +78,17 @@ pub struct BackgroundTasks {
     seat_backoff: Arc<Backoff>,
     lookup_backoff: Arc<Backoff>,
     syncing: Arc<AtomicBool>,
-    entries: mpsc::Sender<Body>,
 }
 
-/// One log entry may take this long; then the machine asks again.
-const PROPOSE_DEADLINE: Duration = Duration::from_secs(2);
-/// Settlements that wait for the log. The ledger offers again what is not taken.
-const ENTRIES_MAX: usize = 1_024;
-/// So many of them go to the engine at once.
-const BATCH_MAX: usize = 128;
 /// After a seat that the contract refused.
 const SEAT_AGAIN: Duration = Duration::from_secs(1);
 const SEAT_AGAIN_MAX: Duration = Duration::from_secs(120);
 /// The longest pause after a leader failed to find its election.
 const LOOKUP_AGAIN_MAX: Duration = Duration::from_secs(10);
-/// How long a mined `seat` transaction may take to appear in the view. A false receipt delays seating no longer.
-const SEAT_VISIBLE_WITHIN: Duration = Duration::from_secs(15);
-/// Between two looks at the engine's members.
+/// Between two steps of a change of voters.
 const FOLLOW_EVERY: Duration = Duration::from_millis(50);
 
 impl BackgroundTasks {
-    /// Nothing is running. Whoever waits at the desk for the end of a trade that is written here hears it at once.
     pub fn new(
         config: Arc<Config>,
         incarnation: Incarnation,
@@ -108,11 +96,8 @@ impl BackgroundTasks {
         wallet: Arc<Wallet>,
         engine: Engine,
         reports: mpsc::Sender<Report>,
-        desk: Arc<CommandQueue>,
     ) -> Self {
         let flag = || Arc::new(AtomicBool::new(false));
-        let (entries, queue) = mpsc::channel(ENTRIES_MAX);
-        tokio::spawn(write_in_order(engine.clone(), desk, queue));
         Self {
             config,
             incarnation,
@@ -121,25 +106,25 @@ impl BackgroundTasks {
             engine,
             reports,
             electing: Arc::default(),
-            birthing: flag(),
-            seeking: flag(),
+            bootstrapping: flag(),
+            campaigning: flag(),
             starting: flag(),
             adopting: flag(),
             following: flag(),
+            voters_steady: flag(),
             seating: flag(),
             seated: Arc::default(),
             shortfall: Arc::default(),
             seat_backoff: Arc::new(Backoff::new(SEAT_AGAIN, SEAT_AGAIN_MAX)),
             lookup_backoff: Arc::new(Backoff::new(Duration::ZERO, LOOKUP_AGAIN_MAX)),
             syncing: flag(),
-            entries,
         }
     }
 
-    /// Initialise the log.
-    pub fn birth(&self, members: Vec<Token>) {
+    /// Initialises the log.
+    pub fn bootstrap(&self, members: Vec<Token>) {
         let engine = self.engine.clone();
-        self.run(&self.birthing, async move {
+        self.run(&self.bootstrapping, async move {
             if let Err(why) = engine.birth(&members).await {
                 tracing::warn!("cannot bootstrap the Raft log: {why}");
             }
@@ -147,10 +132,10 @@ impl BackgroundTasks {
         });
     }
 
-    /// Ask the engine's voters.
-    pub fn seek(&self) {
+    /// Starts a Raft election.
+    pub fn campaign(&self) {
         let engine = self.engine.clone();
-        self.run(&self.seeking, async move {
+        self.run(&self.campaigning, async move {
             if let Err(why) = engine.seek().await {
                 tracing::debug!("cannot start a Raft election: {why}");
             }
@@ -158,9 +143,9 @@ impl BackgroundTasks {
         });
     }
 
-    pub(crate) fn resign(&self) {
+    pub fn resign(&self) {
         let engine = self.engine.clone();
-        self.run(&self.seeking, async move {
+        self.run(&self.campaigning, async move {
             if let Err(why) = engine.resign().await {
                 tracing::debug!("cannot give up the Raft leadership: {why}");
             }
@@ -168,7 +153,7 @@ impl BackgroundTasks {
         });
     }
 
-    /// Write Genesis if there is none, then TermStart with the transaction that elected us.
+    /// Writes `Genesis` if there is none, then `TermStart` with the transaction that elected this node.
     pub fn start_term(
         &self,
         view: &ChainView,
@@ -232,49 +217,23 @@ impl BackgroundTasks {
         });
     }
 
-    /// The log's list of sessions follows the contract's. A token that came or went does so only `settled`: when the blocks that
-    /// have to follow are there.
-    pub fn adopt_roster(&self, view: &ChainView, settled: impl Fn(&RosterAt) -> bool) {
-        let roster_hash = view.roster_hash();
-        if self
-            .engine
-            .with_state(|state| state.members.as_ref().map(|m| m.roster_hash))
-            == Some(roster_hash)
-        {
-            return;
-        }
-        let newer = |state: &synod_counter::State| {
-            state
-                .members
-                .as_ref()
-                .is_some_and(|m| m.block.number > view.block.number)
-        };
-        if self.engine.with_state(newer) {
-            return;
-        }
-        let listed = |state: &synod_counter::State| {
-            let members = state.members.as_ref()?;
-            Some(
-                members
-                    .members
-                    .iter()
-                    .map(|m| m.token)
-                    .collect::<BTreeSet<_>>(),
-            )
-        };
-        let active = view.members.iter().filter(|m| m.active);
-        let active: BTreeSet<Token> = active.map(|m| m.token).collect();
-        let others = self.engine.with_state(listed);
-        let others = others.is_some_and(|known| known != active);
-        let asked = RosterAt {
-            roster: roster_hash,
-            // others may see a block later than we
+    /// Writes the contract's roster to the log, if it has changed and is confirmed.
+    pub fn adopt_roster(&self, view: &ChainView, is_confirmed: impl Fn(&RosterAt) -> bool) {
+        let change = self.engine.with_state(|state| {
+            let logged = state.members.as_ref().map(|logged| {
+                let tokens = logged.members.iter().map(|m| m.token);
+                (logged.roster_hash, logged.block.number, tokens)
+            });
+            roster_change(view, logged)
+        });
+        let change = change.map(|change| RosterAt {
+            roster: change.roster,
             block: view.block.number,
-            others: others.then(|| view.tokens_hash()),
-        };
-        if !settled(&asked) {
+            others: change.tokens,
+        });
+        let Some(roster_hash) = change.filter(is_confirmed).map(|change| change.roster) else {
             return;
-        }
+        };
         let members = view
             .members
             .iter()
@@ -304,11 +263,23 @@ impl BackgroundTasks {
         });
     }
 
-    /// The engine's voters follow the log's roster, a step at a time.
-    pub fn follow_members(&self) {
-        let engine = self.engine.clone();
+    /// Makes [`Self::change_voters`] compare the voters with the roster again.
+    pub fn log_changed(&self) {
+        self.voters_steady.store(false, Ordering::Release);
+    }
+
+    /// Takes one step that brings Raft's voters closer to the log's roster.
+    pub fn change_voters(&self) {
+        if self.voters_steady.load(Ordering::Acquire) {
+            return;
+        }
+        let (engine, steady) = (self.engine.clone(), Arc::clone(&self.voters_steady));
         self.run(&self.following, async move {
-            match engine.follow_members(PROPOSE_DEADLINE).await {
+            // Set before the step, so that a change of the log during it is not lost.
+            steady.store(true, Ordering::Release);
+            let step = engine.follow_members(PROPOSE_DEADLINE).await;
+            steady.fetch_and(matches!(step, Ok(MembersStep::Steady)), Ordering::AcqRel);
+            match step {
                 Ok(MembersStep::Steady) => {}
                 Ok(step) => tracing::debug!("changing the Raft voters: {step:?}"),
                 Err(why) => tracing::debug!("cannot change the Raft voters: {why}"),
@@ -318,22 +289,13 @@ impl BackgroundTasks {
         });
     }
 
-    /// Whoever votes in the log and is admitted gets its seat in the contract: it counts in quorums from there on.
-    pub fn seat(&self, view: &ChainView, book: &PeerDirectory) {
-        let voters = self.engine.view().voters;
-        // one whose registration has ended would have the whole list refused
-        let lasts = |expires_at: u64| expires_at > view.block.time;
-        let standing = view.members.iter();
-        let standing = standing.filter(|m| m.active && !m.seated && lasts(m.expires_at));
-        let due: Vec<Token> = standing
-            .map(|m| m.token)
-            .filter(|token| voters.contains(token) && !book.keeps_out(*token))
-            .collect();
-        // A view from before the last transaction would make this node pay for the same seats again.
-        let unseen = lock(&self.seated).is_some_and(|(block, mined)| {
-            view.block.number < block && mined.elapsed() < SEAT_VISIBLE_WITHIN
-        });
-        if due.is_empty() || unseen {
+    /// Gives admitted Raft voters their seats in the contract.
+    pub fn seat(&self, view: &ChainView, directory: &PeerDirectory) {
+        let qualifies =
+            |token| self.engine.view().voters.contains(&token) && !directory.keeps_out(token);
+        let last = lock(&self.seated).map(|(block, at)| (block, at.elapsed().as_millis() as u64));
+        let due = seats_due(view, qualifies, last);
+        if due.is_empty() {
             return;
         }
         let (seated, backoff) = (Arc::clone(&self.seated), Arc::clone(&self.seat_backoff));
@@ -354,7 +316,7 @@ impl BackgroundTasks {
         });
     }
 
-    /// The disk writes the outbox down while offers are on their way. What is noted meanwhile shares the next turn.
+    /// Syncs the outbox. Lines that are written meanwhile share the next sync.
     pub fn sync_outbox(&self, lines: Unsynced) {
         self.run(&self.syncing, async move {
             let upto = lines.upto;
@@ -366,38 +328,15 @@ impl BackgroundTasks {
         });
     }
 
-    /// Settlements enter the log in the order in which they come here. False: too many wait, and this one was not taken; a later one that is taken would overtake it.
-    #[must_use]
-    pub fn settle(&self, settlement: Settlement) -> bool {
-        self.write(Body::Settle(settlement))
-    }
-
-    /// An incarnation's messages beyond `last` are void. The ledger asks again while the log does not say so.
-    pub fn close_gap(&self, token: Token, incarnation: Incarnation, last: u64) {
-        self.write(Body::Close {
-            token,
-            incarnation,
-            last,
-        });
-    }
-
-    fn write(&self, entry: Body) -> bool {
-        let taken = self.entries.try_send(entry).is_ok();
-        if !taken {
-            tracing::debug!("the proposal queue is full; the entry will be retried");
-        }
-        taken
-    }
-
-    fn run(&self, busy: &Arc<AtomicBool>, errand: impl Future<Output = Report> + Send + 'static) {
+    fn run(&self, busy: &Arc<AtomicBool>, task: impl Future<Output = Report> + Send + 'static) {
         if busy.swap(true, Ordering::AcqRel) {
             return;
         }
         let (busy, reports) = (Arc::clone(busy), self.reports.clone());
         tokio::spawn(async move {
-            let report = errand.await;
+            let report = task.await;
             busy.store(false, Ordering::Release);
-            // a driver that has stopped needs no report
+            // A driver that has stopped needs no report.
             let _ = reports.send(report).await;
         });
     }
@@ -407,70 +346,3 @@ impl BackgroundTasks {
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
-
-/// One writer: what was confirmed first stands first. Several share a sync.
-async fn write_in_order(engine: Engine, desk: Arc<CommandQueue>, mut queue: mpsc::Receiver<Body>) {
-    let mut batch = Vec::new();
-    while queue.recv_many(&mut batch, BATCH_MAX).await > 0 {
-        let mut bodies = std::mem::take(&mut batch);
-        // What waits here for long is offered again, before anything new. Written again, it would take the log's time from trades that expire meanwhile.
-        // And the ledger may be a moment ahead of the clock that stamps entries: an expiry that is written too early accuses its leader. It comes again, too.
-        // So does the closing of a session that the log does not list yet; one that it lists no longer needs none.
-        engine.with_state(|state| {
-            let now_ms = ((wall_seconds() * 1_000.0) as u64).max(state.log_time_ms);
-            bodies.retain(|body| match body {
-                Body::Settle(settlement) => {
-                    let decided = state.accounts.decision(&settlement.offer.id);
-                    settlement.is_due(now_ms) && decided.is_none()
-                }
-                Body::Close {
-                    token, incarnation, ..
-                } => {
-                    let session = state.accounts.session(*token);
-                    session.is_some_and(|session| session.incarnation == *incarnation)
-                }
-                _ => true,
-            });
-        });
-        let names: Vec<String> = bodies.iter().map(name).collect();
-        let trades: Vec<Option<TradeId>> = bodies.iter().map(trade).collect();
-        let written = engine.propose_in_order(bodies, PROPOSE_DEADLINE).await;
-        let ended = engine.with_state(|state| ended(&trades, &written, &state.accounts));
-        ended.iter().for_each(|record| desk.decided(record));
-        for (name, outcome) in names.iter().zip(written) {
-            match outcome {
-                Ok(at) => tracing::debug!("entry {name} at {}: {:?}", at.index, at.outcome),
-                Err(why) => tracing::debug!("entry {name} failed: {why}"),
-            }
-        }
-    }
-}
-
-/// How the trades ended whose entries the engine has answered. One that breaks the state (credits from nowhere) stands there as decided, too, and stops the
-/// engine before anybody hears of it.
-fn ended(
-    trades: &[Option<TradeId>],
-    written: &[Result<Committed, ProposeError>],
-    accounts: &Accounts,
-) -> Vec<TradeRecord> {
-    let answered = trades.iter().zip(written).filter(|(_, done)| done.is_ok());
-    let decided = answered.filter_map(|(id, _)| accounts.decision(id.as_ref()?));
-    decided.copied().collect()
-}
-
-fn trade(body: &Body) -> Option<TradeId> {
-    match body {
-        Body::Settle(settlement) => Some(settlement.offer.id),
-        _ => None,
-    }
-}
-
-fn name(body: &Body) -> String {
-    match body {
-        Body::Settle(settlement) => format!("Settle {}", settlement.offer.id),
-        other => other.name().to_owned(),
-    }
-}
-
-#[cfg(test)]
-mod tests;

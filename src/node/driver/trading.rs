@@ -1,331 +1,391 @@
-//! The ledger's part of the driver: wishes and frames in, frames, entries and news out.
+//! Runs the ledger core: feeds it orders, frames and the applied state, and carries out its effects.
+//!
+//! A result reaches its client by one path. The log applies the settlement and wakes the driver, the ledger reports the
+//! decision, and [`Trading::notify`] passes it to the command queue. A client learns of an offer only once the outbox is
+//! on disk or the log has decided the trade.
 
-use crate::clock::wall_seconds;
-use crate::datadir::DataDirError;
-use crate::driver::commands::Ask;
-use crate::driver::{Driver, Ended};
+use crate::clock::wall_ms;
+use crate::contract::removals::Removals;
+use crate::datadir::{DataDirError, Outbox, Unsynced};
+use crate::driver::baseline::Baseline;
+use crate::driver::context::{Applied, Context};
+use crate::driver::outbound::{Network, Outbound, Route};
+use crate::driver::proposals::Proposals;
 use crate::observe::messages;
+use crate::observe::status::LedgerStatus;
 use rand_core::{OsRng, RngCore};
+use std::collections::BTreeMap;
 use std::io;
-use synod_cluster::{Event as ClusterEvent, Health};
-use synod_counter::State;
-use synod_ledger::{Effect, Event, Facts, Intent, News, Word};
-use synod_wire::{Authentic, Message, Offer, TradeId};
+use std::sync::Arc;
+use synod_cluster::{Cluster, Ended, Health};
+use synod_ledger::{Effect, Event, Facts, Identity, Intent, Ledger, News, Word};
+use synod_wire::message::Join;
+use synod_wire::{Message, Offer, Token, TradeId};
 
-/// Between two lines about one fault of one member.
+/// Between two log lines about the same fault of one member.
 const REFUSAL_AGAIN_MS: u64 = 10_000;
-/// Between two tries to write an outbox that found no room.
-const KEEP_AGAIN_MS: u64 = 250;
-/// People who wait for an offer to be on the disk wait for so long before it is synced. The log ends most trades sooner, and remembers them better: then the
-/// disk has one thing less to do while it writes that very log.
+/// Between two attempts to write the outbox to a full disk.
+const SAVE_AGAIN_MS: u64 = 250;
+/// A client waits this long before the outbox is synced. The log decides most trades sooner, which saves the sync.
 const SYNC_AFTER_MS: u64 = 10;
-
-/// While so few trades are undecided the end of ours is seen at once. More of them share a look, which costs as much as there are, and frames keep us awake.
+/// A follower reacts to each applied entry only up to this many open trades, because a tick scans them all.
 const AWAITED_MAX: usize = 16;
 
-/// An outbox that found no room on the disk. Until it is written nothing that we signed ourselves leaves, as if datagrams were lost; all else goes on,
-/// since whoever leads also settles the trades of others.
-pub(crate) struct Unkept {
-    intents: Vec<Intent>,
-    again_at: u64,
+/// This node's part in the cluster, as far as the ledger depends on it.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Role {
+    pub leader: Option<Token>,
+    pub accepts_writes: bool,
+    pub may_trade: bool,
 }
 
-impl Driver {
-    /// Somebody here may wait for the log to end what he has offered. Of what others offer, also to us, we hear a moment later: nobody has asked for it, and
-    /// whoever did needs the processor.
-    pub(crate) fn awaits_log(&self) -> bool {
-        let (me, undecided) = (self.config.token, || self.ledger.open());
-        undecided().take(AWAITED_MAX + 1).count() <= AWAITED_MAX
-            && undecided().any(|trade| trade.offer.id.proposer == me)
-    }
+pub(super) struct Trading {
+    cx: Arc<Context>,
+    ledger: Ledger,
+    pub baseline: Baseline,
+    pub removals: Removals,
+    proposals: Proposals,
+    outbox: Outbox,
+    /// The applied index and the role at the last tick.
+    ticked: (u64, Role),
+    /// The last entry that was reported, until the disk records it.
+    reported: Option<u64>,
+    /// An outbox that did not fit on the disk, and when to try again. Until it is saved, this node's trade frames are
+    /// dropped like lost datagrams. A leader still settles the trades of others.
+    unsaved: Option<(Vec<Intent>, u64)>,
+    sync_at: Option<u64>,
+    /// When each fault of each member may be logged again.
+    refusals: BTreeMap<(Token, &'static str), u64>,
+    /// The status snapshot is as new as the ledger.
+    published: bool,
+    /// Why this node cannot continue.
+    pub failure: Option<Ended>,
+}
 
-    /// Upon time, news in the log, or news of the office.
-    pub(crate) fn tick_ledger(&mut self, now: u64) {
-        let applied = self.engine.view().applied;
-        let stands = (
-            self.cluster.leader(),
-            self.cluster.in_office() && !self.pen_down(),
-            self.cluster.mute().may_speak() && self.outgoing.is_none(),
-        );
-        if now < self.ledger.deadline() && self.ledger_seen == (applied, stands) {
-            return;
-        }
-        self.ledger_seen = (applied, stands);
-        let (leader, in_office, may_speak) = stands;
-        let facts = Facts {
-            wall_ms: (wall_seconds() * 1_000.0) as u64,
-            log_time_ms: self.engine.with_state(|state| state.log_time_ms),
-            leader,
-            in_office,
-            may_speak,
-            dice: OsRng.next_u64(),
+impl Trading {
+    pub fn new(cx: Arc<Context>, join: Join, proposals: Proposals) -> Self {
+        let me = Identity {
+            token: cx.config.token,
+            incarnation: cx.incarnation,
+            cluster: cx.config.cluster(),
+            session: Arc::clone(&cx.session),
         };
-        self.tell_ledger(now, Event::Tick(facts));
-        self.check_rules();
+        Self {
+            ledger: Ledger::new(cx.config.trades.clone(), me),
+            baseline: Baseline::new(cx.config.token, join),
+            removals: Removals::default(),
+            proposals,
+            outbox: Outbox::new(Arc::clone(&cx.disk)),
+            ticked: Default::default(),
+            reported: None,
+            unsaved: None,
+            sync_at: None,
+            refusals: BTreeMap::new(),
+            published: false,
+            failure: None,
+            cx,
+        }
     }
 
-    /// A causal message, or a question about some.
-    pub(crate) fn hear_trade(&mut self, message: Authentic<Message>, bytes: &[u8]) {
-        let bytes = bytes.to_vec();
-        self.tell_ledger(self.clock.now_ms(), Event::Frame { message, bytes });
+    pub fn ledger(&self) -> &Ledger {
+        &self.ledger
     }
 
-    /// Wishes of an earlier boot.
-    pub(crate) fn restore_outbox(&mut self) {
-        if let Some(index) = self.disk.told() {
-            self.tell_ledger(self.clock.now_ms(), Event::Told(index));
+    pub fn closed_sessions(&self, log: &impl Applied) -> Option<Vec<Token>> {
+        log.with_state(|state| self.ledger.closed_sessions(&state.accounts))
+    }
+
+    pub fn deadline(&self) -> u64 {
+        let save_at = self.unsaved.as_ref().map(|(_, at)| *at);
+        let timers = [self.sync_at, save_at, self.baseline.deadline()];
+        timers
+            .into_iter()
+            .flatten()
+            .fold(self.ledger.deadline(), u64::min)
+    }
+
+    /// Whether a client of this node may be waiting for the next applied entry.
+    pub fn awaits_log(&self) -> bool {
+        let (me, open) = (self.cx.config.token, || self.ledger.open());
+        (self.ticked.1.accepts_writes || open().nth(AWAITED_MAX).is_none())
+            && open().any(|trade| trade.offer.id.proposer == me)
+    }
+
+    /// Restores the orders of an earlier incarnation.
+    pub fn restore(&mut self, now: u64, log: &impl Applied) {
+        if let Some(index) = self.cx.disk.told() {
+            self.handle(now, log, Event::Told(index));
         }
         match self.outbox.read() {
             Ok(intents) if intents.is_empty() => {}
-            Ok(intents) => self.tell_ledger(self.clock.now_ms(), Event::Restore(intents)),
-            Err(why) => self.ended = Some(Ended::Broken(why.to_string())),
+            Ok(intents) => self.handle(now, log, Event::Restore(intents)),
+            Err(why) => self.failure = Some(Ended::Broken(why.to_string())),
         }
     }
 
-    /// What a person wants.
-    pub(crate) async fn ask(&mut self, ask: Ask) {
-        let now = self.clock.now_ms();
-        match ask {
-            Ask::Trade { ticket, wish } => self.tell_ledger(now, Event::Wish { ticket, wish }),
-            Ask::Say { id, word, reply } => {
-                let answer = self.say_of(now, id, word).await;
-                // he may have gone
-                let _ = reply.send(answer);
-            }
-            Ask::CallElection { reply } if self.caller.is_some() => {
-                // he may have gone
-                let _ = reply.send(Err(
-                    "another election request is already in progress".to_owned()
-                ));
-            }
-            Ask::CallElection { reply } => {
-                self.cluster.handle(now, ClusterEvent::CallElection);
-                self.caller = Some(reply);
-            }
-            Ask::Recover { reply } => {
-                let answer = match self.cluster.accept_loss() {
-                    true => Ok(messages::LOSS_ACCEPTED.to_owned()),
-                    false => Err(messages::NOTHING_LOST.to_owned()),
-                };
-                if let Ok(text) = &answer {
-                    self.say(messages::Severity::Warn, text);
-                }
-                // he may have gone
-                let _ = reply.send(answer);
-            }
-        }
+    pub fn handle(&mut self, now: u64, log: &impl Applied, event: Event) {
+        self.published = false;
+        self.ledger.set_wall_clock(now, wall_ms());
+        log.with_state(|state| self.ledger.handle(now, &state.accounts, event));
     }
 
-    /// Answered when the disk knows it: whoever restarts this node right after the answer must not find the offer again that he took back.
-    async fn say_of(&mut self, now: u64, id: TradeId, word: Word) -> Result<String, String> {
-        let may = |driver: &Self| {
-            let may = |state: &State| driver.ledger.may_say(&state.accounts, id, word);
-            driver.engine.with_state(may)
+    /// Ticks the ledger if it is due, or if the log or the role has changed.
+    pub fn tick(&mut self, now: u64, log: &impl Applied, applied: u64, role: Role) {
+        if now < self.ledger.deadline() && self.ticked == (applied, role) {
+            return;
+        }
+        self.ticked = (applied, role);
+        let facts = Facts {
+            wall_ms: wall_ms(),
+            log_time_ms: log.with_state(|state| state.log_time_ms),
+            leader: role.leader,
+            in_office: role.accepts_writes,
+            may_speak: role.may_trade,
+            dice: OsRng.next_u64(),
         };
-        may(self).map_err(|why| why.to_string())?;
-        self.tell_ledger(now, Event::Say { id, word });
-        // only a clock without room keeps a word back
-        if may(self).is_ok() {
-            return Err(messages::NO_ROOM_TO_SAY.to_owned());
+        self.handle(now, log, Event::Tick(facts));
+        self.check_genesis(log);
+    }
+
+    /// Accepts, refuses or cancels a trade. Call [`Self::perform`] before [`Self::confirm`], so that a restart right after
+    /// the reply cannot bring a cancelled offer back.
+    pub fn decide(
+        &mut self,
+        now: u64,
+        log: &impl Applied,
+        id: TradeId,
+        word: Word,
+    ) -> Result<(), String> {
+        let check =
+            |ledger: &Ledger| log.with_state(|state| ledger.may_say(&state.accounts, id, word));
+        check(&self.ledger).map_err(|why| why.to_string())?;
+        self.handle(now, log, Event::Say { id, word });
+        // Only a full vector clock leaves the decision unsent.
+        match check(&self.ledger) {
+            Ok(()) => Err(messages::NO_ROOM_TO_SAY.to_owned()),
+            Err(_) => Ok(()),
         }
-        self.perform_trades().await;
-        match word == Word::Cancel && self.unkept.is_some() {
+    }
+
+    /// The reply to a decision.
+    pub fn confirm(&self, id: TradeId, word: Word) -> Result<String, String> {
+        match word == Word::Cancel && self.unsaved.is_some() {
             true => Err(messages::CANCELLED_IN_MEMORY.to_owned()),
             false => Ok(messages::said(id, word)),
         }
     }
 
-    pub(crate) fn tell_ledger(&mut self, now: u64, event: Event) {
-        let ledger = &mut self.ledger;
-        ledger.set_wall_clock(now, (wall_seconds() * 1_000.0) as u64);
-        self.engine
-            .with_state(|state| ledger.handle(now, &state.accounts, event));
+    /// Takes a baseline that enough members confirm, and tells joining members this node's clock.
+    pub async fn exchange_clocks(
+        &mut self,
+        now: u64,
+        log: &impl Applied,
+        cluster: &Cluster,
+        outbound: &mut Outbound<impl Network>,
+    ) {
+        if let Some(clock) = self.baseline.poll(now, outbound).await {
+            self.handle(now, log, Event::Baseline(clock));
+        }
+        if self.baseline.can_answer()
+            && log.with_state(|state| self.ledger.is_listed(&state.accounts))
+        {
+            for (to, answer) in self.baseline.answers(cluster, self.ledger.clock()) {
+                outbound.send(now, Some(to), &answer).await;
+            }
+        }
     }
 
-    /// In the order in which the machine wants it: what must be on the disk is there before it is said.
-    pub(crate) async fn perform_trades(&mut self) {
-        let now = self.clock.now_ms();
-        if let Some(due) = self.unkept.take_if(|unkept| now >= unkept.again_at) {
-            self.keep(due.intents);
+    /// Carries out the ledger's effects in order, so an offer is in the outbox before it is sent. Returns outbox lines
+    /// to sync in the background.
+    pub async fn perform(
+        &mut self,
+        now: u64,
+        log: &impl Applied,
+        cluster: &Cluster,
+        outbound: &mut Outbound<impl Network>,
+    ) -> Option<Unsynced> {
+        if let Some((intents, _)) = self.unsaved.take_if(|(_, at)| now >= *at) {
+            self.save(now, intents, Outbox::keep);
         }
-        let mut shown = false;
         let mut not_taken = Vec::new();
         while let Some(effect) = self.ledger.poll() {
             match effect {
-                Effect::Keep(intents) => self.keep(intents),
-                Effect::Note(intents) => {
-                    let noted = self.outbox.note(&intents);
-                    self.kept(noted, intents);
-                }
-                // said again when it is remembered
-                Effect::Spread { .. } | Effect::Relay { .. } if self.unkept.is_some() => {}
-                Effect::Told(index) => self.told = Some(index),
+                Effect::Keep(intents) => self.save(now, intents, Outbox::keep),
+                Effect::Note(intents) => self.save(now, intents, Outbox::note),
+                Effect::Told(index) => self.reported = Some(index),
+                // The ledger repeats them.
+                Effect::Spread { .. } | Effect::Relay { .. } if self.unsaved.is_some() => {}
                 Effect::Spread { kind, frame } => {
-                    self.metrics.frame_sent(kind);
-                    self.spread(&frame).await;
+                    outbound.transmit(now, Route::All(kind), &frame).await
                 }
                 Effect::Relay { to, frames } => {
                     for frame in frames {
-                        self.post.send(to, frame);
+                        outbound.transmit(now, Route::Relay(to), &frame).await;
                     }
                 }
-                Effect::Ask { to, range } => self.send(Some(to), Message::CausalAsk(range)).await,
-                Effect::AskClocks => self.ask_clocks().await,
+                Effect::Ask { to, range } => {
+                    outbound
+                        .send(now, Some(to), &Message::CausalAsk(range))
+                        .await
+                }
+                Effect::AskClocks => self.baseline.restart(now, outbound).await,
                 Effect::Base {
                     to,
                     incarnation,
                     first,
                 } => {
                     let base = Message::CausalBase { incarnation, first };
-                    self.send(Some(to), base).await;
+                    outbound.send(now, Some(to), &base).await;
                 }
                 Effect::Settle(settlement) => {
-                    let id = settlement.offer.id;
-                    // its client hears the end from whoever writes it
-                    if id.proposer == self.config.token {
-                        self.show_trades(&mut shown);
-                    }
-                    // none overtakes one that found no place
-                    if !not_taken.is_empty() || !self.errands.settle(settlement) {
-                        not_taken.push(id);
+                    // No settlement may overtake one that found the queue full.
+                    if !not_taken.is_empty() || !self.proposals.settle(settlement) {
+                        not_taken.push(settlement.offer.id);
                     }
                 }
                 Effect::Close {
                     token,
                     incarnation,
                     last,
-                } => self.errands.close_gap(token, incarnation, last),
-                Effect::News(news) if self.is_in_log(&news) => self.tell(&news, &mut shown),
+                } => self.proposals.close(token, incarnation, last),
                 Effect::News(news) => {
-                    self.desk.follow(&news);
-                    if let Some(news) = self.outbox.hold(news) {
-                        self.tell(&news, &mut shown);
+                    if let Some(news) = self.hold(log, news) {
+                        self.notify(now, log, cluster, &news);
                     }
                 }
             }
         }
         self.ledger.not_taken(now, &not_taken);
         while let Some(news) = self.outbox.next_told() {
-            self.tell(&news, &mut shown);
+            self.notify(now, log, cluster, &news);
         }
-        self.sync_outbox(now);
+        self.sync_due(now)
     }
 
-    /// Once somebody has waited for long enough.
-    fn sync_outbox(&mut self, now: u64) {
-        let lines = self.outbox.unsynced();
-        let Some(lines) = lines.filter(|_| self.outbox.is_awaited()) else {
-            self.sync_at = None;
-            return;
-        };
-        if now >= *self.sync_at.get_or_insert(now + SYNC_AFTER_MS) {
-            // what is noted while the disk works has a turn of its own
-            self.sync_at = None;
-            self.errands.sync_outbox(lines);
+    /// Returns the news unless it has to wait for the outbox. A trade that the log has decided needs no outbox.
+    fn hold(&mut self, log: &impl Applied, news: News) -> Option<News> {
+        let is_decided = |id| log.with_state(|state| state.accounts.decision(id).is_some());
+        match matches!(&news, News::AskedBefore { offer, .. } if is_decided(&offer.id)) {
+            true => Some(news),
+            false => self.outbox.hold(news),
         }
     }
 
-    /// Somebody asked again for what the log has decided: no disk of ours has to remember that.
-    fn is_in_log(&self, news: &News) -> bool {
-        let News::AskedBefore { offer, .. } = news else {
-            return false;
-        };
-        let decided = |state: &State| state.accounts.decision(&offer.id).is_some();
-        self.engine.with_state(decided)
+    fn sync_due(&mut self, now: u64) -> Option<Unsynced> {
+        let lines = self.outbox.unsynced().filter(|_| self.outbox.is_awaited());
+        let at = self.sync_at.unwrap_or(now + SYNC_AFTER_MS);
+        self.sync_at = (lines.is_some() && now < at).then_some(at);
+        lines.filter(|_| now >= at)
     }
 
-    /// Whoever hears of a trade may look in the same breath. `shown`: the facts are as new as the ledger already.
-    fn show_trades(&self, shown: &mut bool) {
-        if !std::mem::replace(shown, true) {
-            self.publish_trades();
-        }
-    }
-
-    /// People hear it, and before it what they had not heard yet of a trade that it ends. `shown`: see [`Self::show_trades`].
-    fn tell(&mut self, news: &News, shown: &mut bool) {
+    /// Notifies the client and the operator. A decision first releases what was held about its trade.
+    fn notify(&mut self, now: u64, log: &impl Applied, cluster: &Cluster, news: &News) {
         let held = match news {
             News::Decided { record, .. } => self.outbox.decided(&record.offer.id),
             _ => Vec::new(),
         };
-        if matches!(news, News::Offered { .. } | News::Decided { .. }) {
-            self.show_trades(shown);
+        // The client may read the status right away.
+        if matches!(news, News::Offered { .. } | News::Decided { .. }) && !self.published {
+            self.publish(log);
         }
+        let me = self.cx.config.token;
         for news in held.iter().chain([news]) {
-            self.desk.tell(news);
-            if let Some((loudness, mut text)) = messages::of_ledger(self.config.token, news)
-                && self.is_worth_saying(news)
+            self.cx.commands.tell(news);
+            if let Some((severity, mut text)) = messages::of_ledger(me, news)
+                && self.is_worth_logging(now, news)
             {
-                if let Some(why) = self.partings.why(self.config.token, news) {
+                if let Some(why) = self.removals.why(me, news) {
                     text = format!("{text}; {why}");
                 }
-                self.say(loudness, &text);
+                self.cx.say(severity, &text);
             }
             if let News::Offered { offer, .. } | News::OfferedAnew { offer, .. } = news {
-                self.say_if_it_waits(offer);
+                self.warn_if_unreachable(cluster, offer);
             }
         }
     }
 
-    fn keep(&mut self, intents: Vec<Intent>) {
-        let kept = self.outbox.keep(&intents);
-        self.kept(kept, intents);
+    /// Updates the ledger's part of the status snapshot.
+    pub fn publish(&mut self, log: &impl Applied) {
+        let ledger = &self.ledger;
+        let (reserved, promised) = log.with_state(|state| {
+            let promised = ledger.promised(&state.accounts).collect();
+            (ledger.reserved(&state.accounts), promised)
+        });
+        let contradictions = ledger.contradictions();
+        let ledger = LedgerStatus {
+            clock: ledger.clock().clone(),
+            buffered: ledger.buffered() as u64,
+            open: ledger.open().collect(),
+            reserved,
+            promised,
+            stats: ledger.stats(),
+            contradictions: contradictions
+                .map(|(t, proof)| (t, proof.clone()))
+                .collect(),
+        };
+        self.cx.status.update(|status| status.ledger = ledger);
+        self.published = true;
     }
 
-    /// Upon a list that the outbox took, or did not take.
-    fn kept(&mut self, kept: Result<(), DataDirError>, intents: Vec<Intent>) {
-        let again_at = self.clock.now_ms() + KEEP_AGAIN_MS;
-        self.unkept = kept.err().map(|why| {
+    /// Records how far trades were reported. After a crash before this, they are reported again.
+    pub fn save_reported(&mut self) {
+        if let Some(index) = self.reported.take() {
+            self.cx.disk.keep_told(index);
+        }
+    }
+
+    fn save(
+        &mut self,
+        now: u64,
+        intents: Vec<Intent>,
+        write: impl FnOnce(&mut Outbox, &[Intent]) -> Result<(), DataDirError>,
+    ) {
+        self.unsaved = write(&mut self.outbox, &intents).err().map(|why| {
             if !why.is_full() {
                 let text = format!("cannot save pending trades to the outbox: {why}");
-                self.ended = Some(Ended::Broken(text));
+                self.failure = Some(Ended::Broken(text));
             }
-            Unkept { intents, again_at }
+            (intents, now + SAVE_AGAIN_MS)
         });
     }
 
-    /// The disk has the outbox up to this list, or nobody knows what it has: then it is kept anew.
-    pub(crate) fn outbox_synced(&mut self, upto: u64, done: io::Result<()>) {
-        let Err(why) = self.outbox.synced(upto, done) else {
-            return;
-        };
-        let newer = self.unkept.take().map(|unkept| unkept.intents);
-        let intents = newer.unwrap_or_else(|| self.outbox.said().to_vec());
-        self.kept(Err(why), intents);
+    /// Takes the result of a sync. After a failure the file's content is unknown, so the outbox is written again.
+    pub fn synced(&mut self, now: u64, upto: u64, result: io::Result<()>) {
+        if let Err(why) = self.outbox.synced(upto, result) {
+            let newer = self.unsaved.take().map(|(intents, _)| intents);
+            let intents = newer.unwrap_or_else(|| self.outbox.said().to_vec());
+            self.save(now, intents, |_, _| Err(why));
+        }
     }
 
-    /// A member that is refused the same thing a thousand times a second is named once in a while; all are counted.
-    fn is_worth_saying(&mut self, news: &News) -> bool {
+    /// Limits the log lines about refused frames. The ledger counts them all.
+    fn is_worth_logging(&mut self, now: u64, news: &News) -> bool {
         let News::Refused { from, why } = news else {
             return true;
         };
-        let now = self.clock.now_ms();
-        let due = self.refusals_said.entry((*from, why.label())).or_default();
-        let says = now >= *due;
-        if says {
+        let due = self.refusals.entry((*from, why.label())).or_default();
+        let is_due = now >= *due;
+        if is_due {
             *due = now + REFUSAL_AGAIN_MS;
         }
-        says
+        is_due
     }
 
-    /// Whoever offers to a member that is not heard would wait without a word for the expiry.
-    fn say_if_it_waits(&self, offer: &Offer) {
-        let mut peers = self.cluster.peers();
-        let heard =
-            peers.any(|(token, health, ..)| token == offer.with && health != Health::Failed);
-        if !heard {
-            let now_unix_ms = (wall_seconds() * 1_000.0) as u64;
-            let (loudness, text) = messages::waits(self.config.token, offer, now_unix_ms);
-            self.say(loudness, &text);
+    /// Otherwise an offer to a failed member would expire without an explanation.
+    fn warn_if_unreachable(&self, cluster: &Cluster, offer: &Offer) {
+        let mut peers = cluster.peers();
+        if !peers.any(|(token, health, ..)| token == offer.with && health != Health::Failed) {
+            let (severity, text) = messages::waits(self.cx.config.token, offer, wall_ms());
+            self.cx.say(severity, &text);
         }
     }
 
-    /// Genesis fixes rules of the cluster: whoever was told other ones must not go on quietly.
-    fn check_rules(&mut self) {
-        let (credit, after) = (self.config.initial_credit, self.config.snapshot_after_bytes);
-        if credit.is_none() && after.is_none() {
-            return;
-        }
-        let Some((agreed, agreed_after)) = self.engine.with_state(|state| {
+    /// Stops a node whose options contradict the log's first entry.
+    fn check_genesis(&mut self, log: &impl Applied) {
+        let config = &self.cx.config;
+        let (credit, after) = (config.initial_credit, config.snapshot_after_bytes);
+        let Some((agreed, agreed_after)) = log.with_state(|state| {
             let rules = (state.accounts.initial_credit(), state.pace.after_bytes());
             state.log_id.map(|_| rules)
         }) else {
@@ -339,11 +399,14 @@ impl Driver {
         };
         if let Some(said) = credit.filter(|said| *said != agreed) {
             let option = "--initial-credits (DS_INITIAL_CREDITS)";
-            self.ended = other(option, agreed.to_string(), said.to_string());
+            self.failure = other(option, agreed.to_string(), said.to_string());
         } else if let Some(said) = after.filter(|said| *said != agreed_after) {
             let (agreed, said) = (agreed_after >> 10, said >> 10);
             let option = "--snapshot-after (SYNOD_SNAPSHOT_AFTER)";
-            self.ended = other(option, format!("{agreed} kilobytes"), said.to_string());
+            self.failure = other(option, format!("{agreed} kilobytes"), said.to_string());
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -16,27 +16,28 @@ const ALERT_AFTER_ROUNDS: u64 = 12;
 const REPEAT_EVERY_ROUNDS: u64 = 260;
 
 /// Runs until it is aborted.
-pub(crate) async fn run(board: Arc<SharedStatus>, notifier: Arc<Notifier>) {
+pub(crate) async fn run(status: Arc<SharedStatus>, notifier: Arc<Notifier>) {
     let (mut published, mut blocked_rounds, mut stalled_rounds) = (0, 0, 0);
     loop {
         tokio::time::sleep(ROUND).await;
-        let before = std::mem::replace(&mut published, board.publications());
+        let before = std::mem::replace(&mut published, status.publications());
         blocked_rounds = if before == published {
             blocked_rounds + 1
         } else {
             0
         };
         if blocked_rounds == BLOCKED_AFTER_ROUNDS {
-            board.update(|facts| facts.in_office = false);
-            board.wait(Phase::ReadOnly, stuck_disk("a blocked event loop"));
+            status.update(|snapshot| snapshot.in_office = false);
+            status.wait(Phase::ReadOnly, stuck_disk("a blocked event loop"));
         }
-        if let Some(summary) = board.look(|facts| facts.is_stalled().then(|| facts.summary.clone()))
+        if let Some(summary) =
+            status.look(|snapshot| snapshot.is_stalled().then(|| snapshot.summary.clone()))
         {
             stalled_rounds += 1;
             if stalled_rounds % REPEAT_EVERY_ROUNDS == ALERT_AFTER_ROUNDS {
                 notifier.raise(Topic::WritesStalled, &summary);
             }
-        } else if board.look(|facts| facts.phase == Phase::Serving)
+        } else if status.look(|snapshot| snapshot.phase == Phase::Serving)
             && std::mem::take(&mut stalled_rounds) >= ALERT_AFTER_ROUNDS
         {
             notifier.raise(Topic::WritesResumed, "writes are committed again");
@@ -50,25 +51,25 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_blocked_driver_stops_reporting_writes_and_raises_the_webhook() {
-        let (board, notifier) = (
+        let (status, notifier) = (
             Arc::new(SharedStatus::default()),
             Arc::new(Notifier::default()),
         );
         let mut topics = notifier.topics();
         let publish = || {
-            board.enter(Phase::Serving, "leads term 1");
-            board.update(|facts| facts.in_office = true);
-            board.count_publication();
+            status.enter(Phase::Serving, "leads term 1");
+            status.update(|snapshot| snapshot.in_office = true);
+            status.count_publication();
         };
-        tokio::spawn(run(Arc::clone(&board), notifier));
+        tokio::spawn(run(Arc::clone(&status), notifier));
         for _ in 0..100 {
             publish();
             tokio::time::sleep(ROUND).await;
         }
-        assert!(board.read().takes_writes() && topics.is_empty());
+        assert!(status.read().takes_writes() && topics.is_empty());
 
         assert_eq!(topics.recv().await.unwrap().0, Topic::WritesStalled);
-        assert!(!board.read().takes_writes());
+        assert!(!status.read().takes_writes());
         publish();
         assert_eq!(topics.recv().await.unwrap().0, Topic::WritesResumed);
     }

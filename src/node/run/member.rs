@@ -4,17 +4,12 @@ use crate::clock::Clock;
 use crate::config::Config;
 use crate::config::advertised;
 use crate::contract::gas;
-use crate::contract::removals::Removals;
 use crate::contract::watcher::{PollControl, Registration, Watcher, short_max};
-use crate::datadir::{DataDir, Outbox};
-use crate::driver::alarms::Alarms;
+use crate::datadir::DataDir;
 use crate::driver::commands::{Ask, CommandQueue};
-use crate::driver::probes::Probes;
-use crate::driver::quorum::Majority;
-use crate::driver::stalls::Stalls;
 use crate::driver::tasks::{BackgroundTasks, Report};
 use crate::driver::watchdog;
-use crate::driver::{Driver, Ended, Sources};
+use crate::driver::{Context, Driver, Ended, Setup, Sockets, Sources};
 use crate::http::backend::NodeBackend;
 use crate::identity::boot::{BootError, Identity, Membership};
 use crate::identity::renewal::Renewer;
@@ -32,20 +27,16 @@ use crate::peers::packet_filter::{PacketFilter, UdpFilter};
 use crate::peers::raft_transport::{Inbox, LinkTransport, Service};
 use crate::run::{Inside, NodeError};
 use rand_core::{OsRng, RngCore};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use synod_chain::Chain;
-use synod_cluster::{Cluster, RollbackTolerance};
+use synod_cluster::RollbackTolerance;
 use synod_counter::{Engine, Files, Gate};
-use synod_ledger::{Hearsay, Ledger};
 use synod_net::links::{LinkListener, LinkSettings, Links};
-use synod_net::paths::PathSelector;
 use synod_net::send_queue::SendQueues;
 use synod_net::udp::Udp;
 use synod_wire::ballot::Domain;
-use synod_wire::message::Join;
-use synod_wire::seal::{Opener, Sealer, Windows};
+use synod_wire::seal::Opener;
 use synod_wire::{Address, LogPosition};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -254,7 +245,6 @@ pub(crate) async fn live(
         wallet,
         engine.clone(),
         report_sender,
-        Arc::clone(&desk),
     );
     let opener = Opener {
         cluster: config.cluster(),
@@ -283,74 +273,37 @@ pub(crate) async fn live(
     metrics.follow_udp(Arc::clone(&udp));
     let lost = has_lost_log(&disk, &membership, held)?;
     let speaker = speaker(&config, &identity, &membership, held, lost);
-    let trader = synod_ledger::Identity {
-        token: config.token,
-        incarnation,
-        cluster: config.cluster(),
-        session: Arc::clone(&identity.session),
-    };
     let guarding = tokio::spawn(watchdog::run(
         Arc::clone(&board),
         Arc::clone(&desk.notifier),
     ));
-    let mut driver = Driver {
-        post: SendQueues::new(links.clone()),
-        // before anybody is suspected
-        ways: PathSelector::new(config.transport, config.timing.heartbeat_ms * 3),
-        outbox: Outbox::new(Arc::clone(&disk)),
-        disk,
-        desk,
-        ledger: Ledger::new(config.trades.clone(), trader),
-        join: Join {
-            nonce: speaker.nonce,
-            http: speaker.http.clone(),
-            held,
-        },
-        hearsay: Hearsay::default(),
-        joiners: BTreeMap::new(),
-        ledger_seen: (0, (None, false, false)),
-        told: None,
-        unkept: None,
-        sync_at: None,
-        beats: Heartbeats::new(firsthand),
-        refusals_said: BTreeMap::new(),
-        double_said: false,
-        turned_until: 0,
-        newest: BTreeMap::new(),
-        outgoing: None,
-        resting_until: 0,
-        // once more as long as it takes to call a member failed
-        majority: Majority::new(config.timing.fail_ms),
-        stalls: Stalls::new(2 * config.timing.fail_ms),
-        probes: Probes::default(),
-        alarms: Alarms::default(),
-        partings: Removals::default(),
-        led: false,
-        caller: None,
-        ended: None,
-        cluster: Cluster::new(config.timing.clone(), speaker, clock.now_ms()),
-        sealer: Sealer::new(config.cluster(), config.token, incarnation),
-        seal: identity.group.of(config.token, &identity.session.public()),
-        opener,
-        windows: Windows::default(),
-        porter,
-        view: membership.view.clone(),
-        published_at: 0,
+    let context = Context {
         config,
-        identity,
-        membership,
-        board,
+        incarnation,
+        session: Arc::clone(&identity.session),
+        disk,
+        status: board,
         metrics,
-        clock,
-        book,
-        engine,
+        commands: desk,
         gate,
-        udp,
-        errands,
-        look,
-        attention,
+        polls: attention,
     };
-    driver.cluster.set_rollback_tolerance(rollback_tolerance);
+    let sockets = Sockets {
+        udp,
+        queues: SendQueues::new(links.clone()),
+        directory: book,
+    };
+    let setup = Setup {
+        clock,
+        engine,
+        sockets,
+        filter: porter,
+        heartbeats: Heartbeats::new(firsthand),
+        tasks: errands,
+        me: speaker,
+        rollback_tolerance,
+    };
+    let driver = Driver::new(context, setup, &identity, membership);
     let ended = driver.run(sources).await;
     guarding.abort();
     watching.abort();

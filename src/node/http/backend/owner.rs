@@ -3,7 +3,6 @@
 use super::NodeBackend;
 use crate::driver::commands::CommandQueue;
 use crate::driver::departure::Turn;
-use crate::driver::fencing::outgoing_max;
 use crate::http::{AdoptionRefused, Boot};
 use crate::identity::adoption::signed;
 use crate::observe::status::{Phase, StatusSnapshot};
@@ -11,6 +10,7 @@ use futures_util::future::{BoxFuture, FutureExt, ready};
 use std::sync::Arc;
 use std::time::Duration;
 use synod_chain::{Chain, ChainError, Sent, Wallet, in_ether, transaction};
+use synod_cluster::removal_timeout;
 use synod_counter::Engine;
 use synod_wire::{Address, Hash, Token};
 use tokio::time::Instant;
@@ -109,7 +109,7 @@ impl NodeBackend {
             owner,
             tie,
             engine: self.late.get().map(|late| late.engine.clone()),
-            longest: outgoing_max(self.config.confirmations),
+            longest: removal_timeout(self.config.confirmations),
         };
         match self.desk.departure.begin(refund) {
             Turn::Conflict => {

@@ -1,14 +1,18 @@
-//! What the one writer of settlements writes, into a real log with one voter.
+//! Writes proposals to a real log with one voter.
 
 use super::*;
-use crate::driver::commands::{Ask, Progress};
+use crate::clock::wall_seconds;
+use crate::compat::errands::{ended, write_and_notify};
+use crate::driver::commands::{Ask, CommandQueue, Progress};
+use crate::driver::tasks::{INITIAL_CREDIT, SNAPSHOT_AFTER};
 use futures_util::future::BoxFuture;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Instant;
-use synod_counter::{Courier, CourierError, Gate, Mute, Settings};
+use synod_counter::{Courier, CourierError, Gate, MemberKey, Mute, ProposeError, Settings};
 use synod_ledger::{News, OFFER_TTL_MAX_MS, Wish};
 use synod_wire::trade::{Answer, Reply, Side};
-use synod_wire::{Address, BlockRef, ClusterId, Hash, Offer, SessionKey, Terms};
+use synod_wire::{Address, BlockRef, ClusterId, Hash, Offer, SessionKey, Term, Terms, TradeId, Wh};
 
 const ME: Token = Token(1);
 const OTHER: Token = Token(2);
@@ -106,19 +110,17 @@ fn unanswered(expires_ms: u64) -> Settlement {
 
 /// The log's last entry after it.
 async fn written(engine: &Engine, body: Body) -> u64 {
-    written_for(CommandQueue::new().0, engine, body).await
-}
-
-/// The same, while somebody may wait for it at this desk.
-async fn written_for(desk: impl Into<Arc<CommandQueue>>, engine: &Engine, body: Body) -> u64 {
-    let (entries, queue) = mpsc::channel(1);
-    entries.send(body).await.unwrap();
-    drop(entries);
-    write_in_order(engine.clone(), desk.into(), queue).await;
+    write_in_order(engine.clone(), queue_of(body)).await;
     engine.root().0
 }
 
-/// The driver may be busy, and has more to do than that. It tells the same a moment later.
+fn queue_of(body: Body) -> mpsc::Receiver<Body> {
+    let (entries, queue) = mpsc::channel(1);
+    entries.try_send(body).unwrap();
+    queue
+}
+
+/// The released `Errands` notifies clients itself.
 #[tokio::test(flavor = "multi_thread")]
 async fn whoever_waits_for_a_trade_at_the_leader_hears_its_end_once_without_the_driver() {
     let dir = tempfile::tempdir().unwrap();
@@ -141,7 +143,8 @@ async fn whoever_waits_for_a_trade_at_the_leader_hears_its_end_once_without_the_
     let ticket = Some(ticket);
     let offered = News::Offered { ticket, offer };
     desk.follow(&offered);
-    written_for(Arc::clone(&desk), &engine, Body::Settle(expired)).await;
+    let queue = queue_of(Body::Settle(expired));
+    write_and_notify(engine.clone(), Arc::clone(&desk), queue).await;
     let record = engine.with_state(|state| state.accounts.decision(&offer.id).copied());
     let record = record.unwrap();
     desk.tell(&offered);

@@ -1,0 +1,55 @@
+//! What the parts of the driver share: this node's identity, and the handles through which they report to the rest of
+//! the node. None of it needs a socket, a chain or Raft.
+
+use crate::config::Config;
+use crate::contract::watcher::PollControl;
+use crate::datadir::DataDir;
+use crate::driver::commands::CommandQueue;
+use crate::observe::alerts::Alert;
+use crate::observe::messages::Severity;
+use crate::observe::metrics::Metrics;
+use crate::observe::status::SharedStatus;
+use std::sync::Arc;
+use synod_counter::{Engine, Gate, State};
+use synod_wire::{Incarnation, SessionKey};
+
+pub(crate) struct Context {
+    pub config: Arc<Config>,
+    pub incarnation: Incarnation,
+    pub session: Arc<SessionKey>,
+    pub disk: Arc<DataDir>,
+    pub status: Arc<SharedStatus>,
+    pub metrics: Arc<Metrics>,
+    pub commands: Arc<CommandQueue>,
+    pub gate: Arc<Gate>,
+    pub polls: Arc<PollControl>,
+}
+
+impl Context {
+    /// Writes a line to the log and to every prompt.
+    pub fn say(&self, severity: Severity, text: &str) {
+        let line = format!("Node {}: {text}", self.config.token);
+        match severity {
+            Severity::Warn => tracing::warn!("{line}"),
+            Severity::Info => tracing::info!("{line}"),
+            Severity::Debug => return tracing::debug!("{line}"),
+        }
+        self.commands.notifier.say(line);
+    }
+
+    /// Calls the webhook.
+    pub fn alert(&self, alert: Alert, text: &str) {
+        self.commands.notifier.alert(alert, text);
+    }
+}
+
+/// Reads the applied state. Applying waits meanwhile, so `read` must do no I/O.
+pub(super) trait Applied {
+    fn with_state<R>(&self, read: impl FnOnce(&State) -> R) -> R;
+}
+
+impl Applied for Engine {
+    fn with_state<R>(&self, read: impl FnOnce(&State) -> R) -> R {
+        Engine::with_state(self, read)
+    }
+}

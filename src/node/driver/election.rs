@@ -1,0 +1,311 @@
+//! Runs the election core: feeds it events and Raft's state, keeps the log's fencing in step with it, and reports its
+//! notices.
+
+use crate::contract::watcher::Reason;
+use crate::driver::commands::Reply;
+use crate::driver::context::{Applied, Context};
+use crate::driver::trading;
+use crate::observe::alerts::Alert;
+use crate::observe::messages::{self, Severity};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use synod_cluster::{Cluster, Effect, Ended, EngineFacts, Event, Health, Lifecycle, Mute, Notice};
+use synod_counter::{Promise, Role, View};
+use synod_wire::{ChainView, Incarnation, Token};
+
+pub(super) struct Election {
+    cx: Arc<Context>,
+    pub cluster: Cluster,
+    pub lifecycle: Lifecycle,
+    /// Something has happened since the last tick.
+    pub needs_tick: bool,
+    /// The data directory still says that no log has existed.
+    founding: bool,
+    was_leader: bool,
+    /// The client that waits for the election that it requested.
+    caller: Option<Reply>,
+}
+
+impl Election {
+    pub fn new(cx: Arc<Context>, me: synod_cluster::Identity, now: u64) -> Self {
+        Self {
+            founding: me.founder,
+            cluster: Cluster::new(cx.config.timing.clone(), me, now),
+            lifecycle: Lifecycle::default(),
+            needs_tick: true,
+            was_leader: false,
+            caller: None,
+            cx,
+        }
+    }
+
+    pub fn deadline(&self, now: u64) -> u64 {
+        match self.needs_tick || self.lifecycle.is_outgoing() || self.writes_paused(now) {
+            true => self.cluster.deadline(),
+            false => self.cluster.idle_deadline(),
+        }
+    }
+
+    /// A leaving node pauses writes too, because another one is about to lead.
+    pub fn writes_paused(&self, now: u64) -> bool {
+        self.lifecycle.pauses_writes(now, &self.cluster) || self.cx.commands.is_leaving()
+    }
+
+    pub fn accepts_writes(&self, now: u64) -> bool {
+        self.cluster.in_office() && !self.writes_paused(now)
+    }
+
+    pub fn role(&self, now: u64) -> trading::Role {
+        trading::Role {
+            leader: self.cluster.leader(),
+            accepts_writes: self.accepts_writes(now),
+            may_trade: self.cluster.mute().may_speak() && !self.lifecycle.is_outgoing(),
+        }
+    }
+
+    /// Tells the watcher what this node waits for, and the core whether its view is recent enough for an election.
+    pub fn request_polls(&mut self, view: &ChainView, log: &impl Applied) {
+        let (cluster, polls) = (&mut self.cluster, &self.cx.polls);
+        let logged = log.with_state(|state| state.members.as_ref().map(|m| m.roster_hash));
+        polls.set_concern(if cluster.expects_election() {
+            Some(Reason::Election)
+        } else if cluster.doubts_leader() {
+            Some(Reason::Suspicion)
+        } else {
+            let waits = cluster.awaits_membership(logged) || self.cx.commands.is_leaving();
+            waits.then_some(Reason::Membership)
+        });
+        cluster.set_view_outdated(polls.is_outdated(view.block.hash));
+    }
+
+    pub fn tick(&mut self, now: u64, view: &ChainView, raft: &View, log: &impl Applied) {
+        let fail_ms = self.cx.config.timing.fail_ms;
+        let leads = raft.role == Role::Leader;
+        let acknowledged = raft.quorum_ack_age_ms.is_some_and(|age| age < fail_ms);
+        let facts = log.with_state(|state| EngineFacts {
+            position: raft.position,
+            appended: raft.appended,
+            committed: raft.committed,
+            applied: raft.applied,
+            born: raft.born,
+            leading: leads && acknowledged,
+            stalled: leads && !acknowledged,
+            stopped: raft.role == Role::Stopped,
+            append_age_ms: raft.append_age_ms,
+            voters: raft.electorate.clone(),
+            log_term: state.term.as_ref().map(|t| (t.term, t.leader)),
+            begun: state.term.as_ref().map(|t| (t.index, t.anchor)),
+            held_anchor: state.has_anchor(view.anchor).then_some(view.anchor),
+        });
+        self.cluster.handle(now, Event::Tick(facts));
+        self.needs_tick = false;
+    }
+
+    /// Updates the rules by which the log accepts Raft requests. `removed` returns the members that the contract has
+    /// removed and the log has not.
+    pub fn update_fencing(
+        &mut self,
+        now: u64,
+        view: &ChainView,
+        raft: &View,
+        removed: impl FnOnce() -> BTreeMap<Token, Incarnation>,
+    ) {
+        let (cluster, gate) = (&self.cluster, &self.cx.gate);
+        let is_disputed = |timeout| gate.is_disputed(&raft.voters, timeout);
+        if self.lifecycle.rest_if_disputed(now, cluster, is_disputed) {
+            let text = "the other nodes reject this leader's entries. Either its RPC endpoint shows a different \
+                membership than theirs, or its clock is ahead. Check both. Another node may take over as leader";
+            self.cx.say(Severity::Warn, text);
+        }
+        let inherits = self.lifecycle.inherits(cluster);
+        let mut ended = inherits.then(removed).unwrap_or_default();
+        ended.retain(|token, _| raft.needed.contains(token));
+        let active = || view.members.iter().filter(|m| m.active);
+        let committed = cluster.peers().filter_map(|(token, health, _, beat)| {
+            let beat = beat.filter(|beat| !beat.muted && health != Health::Failed)?;
+            Some((token, beat.committed))
+        });
+        let accepts_writes = self.accepts_writes(now);
+        gate.update(|standing| {
+            standing.term = cluster.highest_term();
+            standing.leader = cluster.leader();
+            standing.block = view.block.number;
+            standing.confirmations = self.cx.config.confirmations;
+            standing.incarnations = active().map(|m| (m.token, m.incarnation)).collect();
+            standing.ended = ended;
+            standing.seated = active().filter(|m| m.seated).map(|m| m.token).collect();
+            standing.committed = committed.collect();
+            standing.mute = match cluster.mute() {
+                Mute::Unmuted => synod_counter::Mute::Unmuted,
+                Mute::Muted { .. } => synod_counter::Mute::Muted,
+                Mute::ColdStart { .. } => synod_counter::Mute::ColdStart,
+            };
+            standing.accepts_loss = cluster.accepts_loss();
+            standing.pen_down = !accepts_writes;
+            standing.promise = cluster.promise().map(|p| Promise {
+                term: p.term,
+                until_ms: p.until_ms,
+            });
+        });
+    }
+
+    /// Follows up on changes of the log and the leader. Returns the end of an outgoing node that is no longer needed.
+    pub fn review(&mut self, now: u64, raft: &View) -> Option<Ended> {
+        let (cx, cluster) = (&self.cx, &self.cluster);
+        // From its first entry on, a missing log is a lost log.
+        if self.founding && raft.born {
+            match cx.disk.end_founding() {
+                Ok(()) => self.founding = false,
+                Err(why) => tracing::warn!("{why}"),
+            }
+        }
+        let (leaving, leads) = (
+            cx.commands.is_leaving(),
+            cluster.leader() == Some(cx.config.token),
+        );
+        if std::mem::replace(&mut self.was_leader, leads) && !leads && !leaving {
+            let successor = cluster
+                .leader()
+                .map_or("there is no leader".to_owned(), |leader| {
+                    format!("node {leader} is the leader")
+                });
+            let term = cluster.highest_term();
+            let text = format!("no longer the leader: in term {term}, {successor}");
+            cx.alert(Alert::Deposed, &text);
+        }
+        let (asked, blocks) = (raft.asked_age_ms, cx.config.confirmations);
+        let ended = self
+            .lifecycle
+            .removal(now, cluster, &raft.needed, asked, blocks)?;
+        // A node that leaves may still have to refund its owner, and then stops by itself.
+        if leaving {
+            cx.commands.release();
+        }
+        (!leaving).then_some(ended)
+    }
+
+    /// Ends this incarnation, whose trading session is closed, when a restart is safe and affordable.
+    pub fn restart(&self, now: u64, closed: &[Token], budget_wei: Option<u128>) -> Option<Ended> {
+        let gas = self.cx.status.look(|status| status.gas)?;
+        let restarts = !self.cx.commands.is_leaving()
+            && self.lifecycle.should_restart(now, &self.cluster, closed)
+            && synod_cluster::affords_restart(gas.election_wei, gas.balance_wei, budget_wei);
+        restarts.then(|| {
+            let why = "the cluster closed this node's trading session because the node was unreachable for too long";
+            self.cx.say(Severity::Warn, &format!("restarting: {why}"));
+            Ended::Anew(why.to_owned())
+        })
+    }
+
+    pub fn call(&mut self, now: u64, reply: Reply) {
+        if self.caller.is_some() {
+            let busy = "another election request is already in progress";
+            return drop(reply.send(Err(busy.to_owned())));
+        }
+        self.cluster.handle(now, Event::CallElection);
+        self.caller = Some(reply);
+    }
+
+    pub fn accept_loss(&mut self) -> Result<String, String> {
+        if !self.cluster.accept_loss() {
+            return Err(messages::NOTHING_LOST.to_owned());
+        }
+        self.cx.say(Severity::Warn, messages::LOSS_ACCEPTED);
+        Ok(messages::LOSS_ACCEPTED.to_owned())
+    }
+
+    /// The core's next effect. After the last one, a request for an election that no notice has answered is under way.
+    pub fn poll(&mut self) -> Option<Effect> {
+        let effect = self.cluster.poll();
+        if effect.is_none() && !self.cluster.is_calling() {
+            self.reply(Ok("an election is in progress"));
+        }
+        if matches!(effect, Some(Effect::Notice(Notice::Unmuted(_))))
+            && let Err(why) = self.cx.disk.end_refilling()
+        {
+            tracing::warn!("{why}");
+        }
+        effect
+    }
+
+    pub fn report(&mut self, notice: &Notice) {
+        let (severity, text) = messages::of_cluster(self.cluster.leader(), notice);
+        match notice {
+            Notice::Suspected(token) => self.cx.alert(Alert::Suspected(*token), &text),
+            Notice::OlderDisk { token, .. } => self.cx.alert(Alert::OlderDisk(*token), &text),
+            // A member falls silent when the contract ends its registration.
+            Notice::Failed(_) | Notice::Left(_) => self.cx.polls.ask(),
+            Notice::HandsOver { .. } => self.reply(Ok(&text)),
+            Notice::CallRefused(_) => self.reply(Err(&text)),
+            _ => {}
+        }
+        self.cx.say(severity, &text);
+    }
+
+    fn reply(&mut self, outcome: Result<&str, &str>) {
+        if let Some(caller) = self.caller.take() {
+            drop(caller.send(outcome.map(str::to_owned).map_err(str::to_owned)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::driver::testing::{Fixture, ME, ONE, THREE, led_by, view};
+    use futures_util::FutureExt;
+    use synod_counter::State;
+    use synod_wire::Term;
+    use tokio::sync::oneshot;
+
+    #[test]
+    fn fencing_follows_the_contract_and_a_deposed_leader_raises_an_alert() {
+        let (node, raft) = (Fixture::new(), View::default());
+        let mut alerts = node.cx.commands.notifier.alerts();
+        let mut election = node.election(&led_by(ME));
+        assert_eq!(election.review(0, &raft), None);
+        let mut next = led_by(THREE);
+        (next.term, next.members[0].seated) = (Term(2), false);
+        election.cluster.handle(10, Event::Chain(next.clone()));
+        election.tick(10, &next, &raft, &State::default());
+        election.update_fencing(10, &next, &raft, BTreeMap::new);
+        let standing = node.cx.gate.read(Clone::clone);
+        assert_eq!((standing.term, standing.leader), (Term(2), Some(THREE)));
+        assert_eq!(standing.seated, [ME, THREE].into());
+        assert!(standing.incarnations.contains_key(&ONE) && standing.pen_down);
+        assert_eq!(election.review(10, &raft), None);
+        assert_eq!(alerts.try_recv().unwrap().0, Alert::Deposed);
+        assert_eq!(election.deadline(10), 30, "the leader is not heard yet");
+    }
+
+    #[test]
+    fn a_removed_node_ends_but_one_that_leaves_is_only_released() {
+        let (node, raft, mut removed) = (Fixture::new(), View::default(), view());
+        removed.members.remove(1);
+        let mut election = node.election(&removed);
+        election
+            .lifecycle
+            .observe(0, &election.cluster, &removed)
+            .unwrap();
+        assert!(matches!(election.review(0, &raft), Some(Ended::Fenced(_))));
+        assert_eq!(node.cx.commands.released().now_or_never(), None);
+        node.cx.commands.leave(true);
+        assert!(election.writes_paused(0));
+        assert_eq!(election.review(0, &raft), None);
+        assert_eq!(node.cx.commands.released().now_or_never(), Some(()));
+    }
+
+    #[test]
+    fn a_second_election_request_is_refused_and_the_first_is_answered() {
+        let mut election = Fixture::new().election(&view());
+        let [mut first, mut second] = [(); 2].map(|()| {
+            let (reply, answer) = oneshot::channel();
+            election.call(0, reply);
+            answer
+        });
+        assert!(second.try_recv().unwrap().is_err());
+        assert!(first.try_recv().is_err(), "not answered yet");
+        while election.poll().is_some() {}
+        assert!(first.try_recv().unwrap().is_ok());
+    }
+}

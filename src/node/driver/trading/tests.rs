@@ -1,0 +1,133 @@
+//! Follows one order from the command queue to its result.
+
+use super::*;
+use crate::driver::commands::{Ask, Progress};
+use crate::driver::election::Election;
+use crate::driver::testing::{Fixture, ME, Recorder, Sent, THREE, join, key, led_by};
+use synod_counter::State;
+use synod_ledger::{Session, Settlement, Wish};
+use synod_wire::trade::{Answer, Reply, Side};
+use synod_wire::{Incarnation, Terms, Wh};
+use tokio::sync::mpsc;
+
+const FOLLOWER: Role = Role {
+    leader: Some(THREE),
+    accepts_writes: false,
+    may_trade: true,
+};
+
+struct Trader {
+    node: Fixture,
+    trading: Trading,
+    state: State,
+    election: Election,
+    outbound: Outbound<Recorder>,
+}
+
+impl Trader {
+    async fn new() -> Self {
+        let (node, mut state) = (Fixture::new(), State::default());
+        let session = Session {
+            incarnation: Incarnation(1),
+            key: key().public(),
+        };
+        state.accounts.genesis(node.cx.config.cluster(), Wh(100));
+        state
+            .accounts
+            .members([(ME, session), (THREE, session)].into_iter());
+        let mut trader = Self {
+            trading: Trading::new(node.cx(), join(), Proposals::new().0),
+            election: node.election(&led_by(THREE)),
+            outbound: node.outbound(),
+            node,
+            state,
+        };
+        trader.trading.tick(0, &trader.state, 1, FOLLOWER);
+        // The first write creates the outbox and syncs it. Later ones only append.
+        trader.trading.save(0, Vec::new(), Outbox::keep);
+        trader.perform(0).await;
+        trader
+    }
+
+    async fn perform(&mut self, now: u64) -> Option<Unsynced> {
+        let (state, cluster) = (&self.state, &self.election.cluster);
+        self.trading
+            .perform(now, state, cluster, &mut self.outbound)
+            .await
+    }
+
+    async fn sell(&mut self) -> (Offer, mpsc::Receiver<Progress>) {
+        let wish = Wish {
+            side: Side::Sell,
+            with: THREE,
+            amount: Wh(7),
+            terms: Terms::default(),
+        };
+        let client = self.node.cx.commands.trade(wish).unwrap();
+        let Ok(Ask::Trade { ticket, wish }) = self.node.asks.try_recv() else {
+            panic!("the order is queued");
+        };
+        self.trading
+            .handle(0, &self.state, Event::Wish { ticket, wish });
+        self.trading.tick(0, &self.state, 1, FOLLOWER);
+        assert!(self.perform(0).await.is_none());
+        (self.trading.ledger.open().next().unwrap().offer, client)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_offer_is_sent_at_once_but_confirmed_only_after_the_outbox_is_synced() {
+    let mut trader = Trader::new().await;
+    assert_eq!(trader.trading.deadline(), u64::MAX, "idle");
+    let (offer, mut client) = trader.sell().await;
+    assert!(trader.outbound.network.take().contains(&Sent::Multicast));
+    assert_eq!(trader.trading.deadline(), SYNC_AFTER_MS);
+    let lines = trader.perform(SYNC_AFTER_MS).await.unwrap();
+    assert!(client.try_recv().is_err());
+    trader.trading.synced(11, lines.upto, lines.sync());
+    trader.perform(11).await;
+    assert_eq!(client.try_recv(), Ok(Progress::Offered(offer)));
+    assert_eq!(trader.node.cx.status.read().ledger.reserved, Wh(7));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_applied_settlement_reaches_the_client_once_without_a_sync() {
+    let mut trader = Trader::new().await;
+    let (offer, mut client) = trader.sell().await;
+    assert!(trader.trading.awaits_log());
+    let cluster = trader.node.cx.config.cluster();
+    let answer = Answer::sign(cluster, &key(), &offer, Incarnation(1), Reply::Accepted);
+    let settlement = Settlement {
+        offer,
+        offered: offer.sign(cluster, &key()),
+        answer: Some(answer),
+    };
+    trader.state.accounts.settle(2, wall_ms(), &settlement);
+    let record = *trader.state.accounts.decision(&offer.id).unwrap();
+    trader.trading.tick(1, &trader.state, 2, FOLLOWER);
+    assert!(trader.perform(1).await.is_none());
+    assert_eq!(client.recv().await, Some(Progress::Offered(offer)));
+    assert_eq!(client.recv().await, Some(Progress::Decided(record)));
+    assert_eq!(client.recv().await, None);
+    assert!(trader.node.cx.status.read().ledger.open.is_empty());
+    assert!(!trader.trading.awaits_log() && trader.trading.sync_at.is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_disk_delays_the_confirmation_and_any_other_error_stops_the_node() {
+    let mut trader = Trader::new().await;
+    let (offer, mut client) = trader.sell().await;
+    let upto = trader.perform(10).await.unwrap().upto;
+    trader
+        .trading
+        .synced(20, upto, Err(io::ErrorKind::StorageFull.into()));
+    trader.perform(20).await;
+    assert!(client.try_recv().is_err() && trader.trading.failure.is_none());
+    assert_eq!(trader.trading.deadline(), 20 + SAVE_AGAIN_MS);
+    trader.perform(20 + SAVE_AGAIN_MS).await;
+    assert_eq!(client.try_recv(), Ok(Progress::Offered(offer)));
+    trader
+        .trading
+        .synced(300, u64::MAX, Err(io::Error::other("bad sector")));
+    assert!(matches!(trader.trading.failure, Some(Ended::Broken(_))));
+}
