@@ -12,8 +12,9 @@ use crate::output;
 use crate::progress::Progress;
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgMatches, Command};
+use serde::Deserialize;
 use std::time::Instant;
-use synod_api::client::{Client, Error};
+use synod_api::client::{Client, Error, Method};
 use synod_api::types::Status;
 
 /// More nodes than a cluster has that trades.
@@ -252,6 +253,17 @@ fn one_leader<'s, 'a>(seen: &'s [Seen<'a>]) -> (Result<&'s Seen<'a>, &'static st
     }
 }
 
+/// The fields of an increment's response that the check needs. It does not fail a node for lacking the others.
+#[derive(Deserialize)]
+struct Added {
+    new_value: u64,
+    index: u64,
+}
+
+async fn increment(node: &Seen<'_>) -> Result<Added, Error> {
+    node.api.call(Method::POST, "/increment", "").await
+}
+
 /// Why an increment failed, without the node's address if the node itself said so.
 fn reason(why: &Error) -> String {
     why.problem().map_or(why.to_string(), ToString::to_string)
@@ -264,7 +276,7 @@ async fn followers_refuse(seen: &[Seen<'_>], leader: u64) -> Finding {
     }
     let mut wrong = Vec::new();
     for node in &followers {
-        let found = match node.api.increment().await {
+        let found = match increment(node).await {
             Err(why) if why.problem().is_some_and(|problem| problem.status == 403) => continue,
             Err(why) => reason(&why),
             Ok(_) => "200 OK".to_owned(),
@@ -295,7 +307,7 @@ fn remedy_of_writes(wrong: &[String]) -> &'static str {
 
 /// One more, and everybody has it.
 async fn counted_everywhere(seen: &[Seen<'_>], leader: &Seen<'_>) -> [Finding; 2] {
-    let counted = leader.api.increment().await;
+    let counted = increment(leader).await;
     let began = Instant::now();
     let (value, index) = match counted {
         Ok(done) => (done.new_value, done.index),
