@@ -1,5 +1,6 @@
 //! The API over real sockets, spoken by hand: what a browser, a script and an attacker can send.
 
+mod access;
 mod attestation;
 mod control;
 mod encrypted;

@@ -9,7 +9,7 @@ fn key(seed: u8) -> SessionKey {
     SessionKey::from_bytes(&[seed; 32]).unwrap()
 }
 
-fn account(seed: u8) -> Address {
+pub(super) fn account(seed: u8) -> Address {
     key(seed).public().address().unwrap()
 }
 
@@ -18,7 +18,7 @@ fn now() -> u64 {
 }
 
 /// An increment, signed as it should be.
-fn increment() -> Request<'static> {
+pub(super) fn increment() -> Request<'static> {
     Request {
         token: Token(1),
         incarnation: Incarnation(3),
@@ -30,7 +30,7 @@ fn increment() -> Request<'static> {
     }
 }
 
-fn header(request: &Request<'_>, seed: u8, domain: &Domain) -> String {
+pub(super) fn header(request: &Request<'_>, seed: u8, domain: &Domain) -> String {
     let compact = key(seed).sign_compact(&domain.request_digest(request));
     let mut signature = [27; 65];
     signature[..64].copy_from_slice(&compact);
