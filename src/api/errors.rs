@@ -1,7 +1,7 @@
-//! Every refusal of the API, once: its code, its status, what it means and what to do. A problem (`http::problem`) is made of one of these and
-//! of nothing else; `GET /errors` and the command line read the same list.
+//! The error catalogue: the code, status, meaning and remedy of every API error. `Problem`, `GET /errors` and the
+//! command line all use it.
 //!
-//! Rule: programs compare codes, so a code never changes its meaning, and one that is gone is not given to something else.
+//! Programs compare codes, so a code never changes its meaning and is never reused.
 
 /// One kind of refusal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

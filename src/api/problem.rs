@@ -1,4 +1,4 @@
-//! Errors of the API: RFC 9457 `application/problem+json`, plus the prototype's `error` field. Each is one of the catalogue's.
+//! Error responses: RFC 9457 problem documents for the errors of the catalogue, plus the prototype's `error` field.
 
 use crate::errors::Fault;
 use axum::http::{HeaderValue, StatusCode, header};

@@ -1,5 +1,4 @@
-//! The JSON of the API, field by field. The prototype's names and shapes stay; fields are added, never
-//! renamed. Only these files know them: the node converts by hand.
+//! The JSON bodies of the API. They keep the prototype's names and shapes. Fields may be added, but never renamed.
 
 mod admission;
 mod checks;

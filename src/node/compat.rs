@@ -45,7 +45,7 @@ pub mod attester {
 }
 
 pub mod backend {
-    pub use crate::http::backend::NodeBackend;
+    pub use crate::http::NodeBackend;
 }
 
 pub mod book {

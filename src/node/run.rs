@@ -9,7 +9,7 @@ use crate::datadir::DataDir;
 use crate::driver::Ended;
 use crate::driver::commands::CommandQueue;
 use crate::http;
-use crate::http::backend::NodeBackend;
+use crate::http::NodeBackend;
 use crate::http::control;
 use crate::http::{Access, Callers};
 use crate::identity::adoption::Adoption;

@@ -1,4 +1,4 @@
-//! What `GET /events` says besides the bodies of other routes.
+//! The events of `GET /events` that are not the body of another route.
 
 use serde::{Deserialize, Serialize};
 

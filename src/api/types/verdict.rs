@@ -1,4 +1,4 @@
-//! A member's verdict, opened: every comparison that it stands on.
+//! The attestation verdict for a member, with every check.
 
 use super::MemberEvidence;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! The prototype's read-only views in their old shapes. What they say stands in `/status` and `/members` too.
+//! The prototype's read-only responses. `/status` and `/members` contain the same data.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,484 +1,230 @@
-//! What the API shows of this node: facts, log and counts, put together by hand. Shows, never decides: it starts
-//! increments and passes wishes, calls for elections and farewells on; the log and the machines decide.
+//! The interface between the released routes and a node, with its arguments and errors.
+//!
+//! Programs implement [`Backend`] themselves, so it gains no methods. A new route uses the `Node` extractor instead.
 
-mod admission;
-mod attestation;
-mod describe;
-mod evidence;
-mod increment;
-mod members;
-mod owner;
-mod readiness;
-mod telling;
-mod trades;
-
-use crate::clock::wall_seconds;
-use crate::config::Config;
-use crate::config::advertised;
-use crate::contract::gas::ELECTIONS_LOW;
-use crate::driver::commands::CommandQueue;
-use crate::http::{
-    AdoptionRefused, Backend, Boot, Increment, IncrementRefused, Reader, TradeRefused, Wanted,
-};
-use crate::identity::adoption::Adoption;
-use crate::identity::attester::{Attester, ChallengeRefused};
-use crate::observe::events::Events;
-use crate::observe::metrics::Metrics;
-use crate::observe::status::{SharedStatus, StatusSnapshot};
-use crate::peers::admission::Admissions;
-use describe::{missing, operation};
-use futures_util::future::{BoxFuture, FutureExt};
-use increment::{leader, peer_url};
-use std::collections::BTreeMap;
+use crate::identity::attester::ChallengeRefused;
+use crate::observe::events::{Events, Reader};
+use futures_util::future::BoxFuture;
+use std::any::Any;
 use std::net::IpAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 use synod_api::types;
 use synod_api::types::Consistency;
-use synod_chain::{Chain as ContractChain, Wallet, in_ether};
-use synod_counter::{Add, Engine, Gate, ProposeError, WriteKey};
 use synod_ledger::Word;
-use synod_net::links::Links;
-use synod_wire::{Address, Token, TradeId};
-use tokio::sync::{Semaphore, broadcast};
+use synod_wire::{Address, Incarnation, Token, TraceContext, TradeId, Wh};
+use tokio::sync::broadcast;
 
-/// An increment that is not applied by then is answered with "unknown".
-const INCREMENT_DEADLINE: Duration = Duration::from_secs(5);
-/// A read that is not fresh enough by then is refused.
-const READ_DEADLINE: Duration = Duration::from_secs(3);
-const RETRY_AFTER_S: u64 = 1;
-
-/// Parts that exist only after the registration.
-struct Late {
-    engine: Engine,
-    links: Links,
-    gate: Arc<Gate>,
-    admissions: Arc<Admissions>,
-}
-
-/// The API's view of one node.
-pub struct NodeBackend {
-    config: Arc<Config>,
-    board: Arc<SharedStatus>,
-    metrics: Arc<Metrics>,
-    desk: Arc<CommandQueue>,
-    adoption: Arc<Adoption>,
-    /// Whoever brings a signature is judged alone.
-    judging: Arc<Semaphore>,
-    chain: OnceLock<ContractChain>,
-    purse: OnceLock<Arc<Wallet>>,
-    attester: OnceLock<Arc<Attester>>,
-    late: OnceLock<Late>,
-    events: Arc<Events>,
-}
-
-impl NodeBackend {
-    /// Before the registration: phase, wallet and what is missing can be shown already.
-    pub fn new(
-        config: Arc<Config>,
-        board: Arc<SharedStatus>,
-        metrics: Arc<Metrics>,
-        desk: Arc<CommandQueue>,
-        adoption: Arc<Adoption>,
-    ) -> Self {
-        Self {
-            config,
-            board,
-            metrics,
-            desk,
-            adoption,
-            judging: Arc::new(Semaphore::new(1)),
-            chain: OnceLock::new(),
-            purse: OnceLock::new(),
-            attester: OnceLock::new(),
-            late: OnceLock::new(),
-            events: Arc::default(),
-        }
-    }
-
-    /// The contract answers: owners can be asked for.
-    pub fn follow(&self, chain: &ContractChain) {
-        // once per boot; a second call would change nothing
-        let _ = self.chain.set(chain.clone());
-    }
-
-    /// Who we are: from here on there is a wallet, which may hold something.
-    pub fn identify(&self, wallet: &Arc<Wallet>) {
-        // once per boot; a second call would change nothing
-        let _ = self.purse.set(Arc::clone(wallet));
-    }
-
-    /// Registered: the log can be shown and written.
-    pub fn connect(
-        &self,
-        engine: Engine,
-        links: Links,
-        gate: Arc<Gate>,
-        admissions: Arc<Admissions>,
-    ) {
-        self.metrics.follow_links(links.clone());
-        // once per boot; a second call would change nothing
-        let _ = self.late.set(Late {
-            engine,
-            links,
-            gate,
-            admissions,
-        });
-    }
-
-    fn instance(facts: &StatusSnapshot) -> String {
-        facts
-            .instance_id
-            .map(|id| hex::encode(id.0))
-            .unwrap_or_default()
-    }
-
-    fn chain(&self, facts: &StatusSnapshot) -> types::Chain {
-        types::Chain {
-            chain_id: self.config.chain_id,
-            contract: self.config.contract.to_string(),
-            rpc: self.config.rpc_shown(),
-            block: facts.view.as_ref().map(|view| view.block.number),
-            reachable: facts.chain_trouble.is_none(),
-            why: facts.chain_trouble.as_ref().map(|it| it.whole.clone()),
-            gas: facts.gas.map(|gas| types::Gas {
-                balance: in_ether(gas.balance_wei),
-                election: in_ether(gas.election_wei),
-                elections_left: gas.elections(),
-                low: gas.elections() < ELECTIONS_LOW,
-            }),
-        }
-    }
-}
-
-fn text_keys(counts: BTreeMap<&'static str, u64>) -> BTreeMap<String, u64> {
-    counts
-        .into_iter()
-        .map(|(reason, count)| (reason.to_owned(), count))
-        .collect()
-}
-
-impl Backend for NodeBackend {
-    fn status(&self, reader: Reader) -> types::Status {
-        let facts = self.facts_for(reader);
-        self.show(&facts);
-        let counted = self.metrics.counted();
-        let leader = leader(&facts);
-        let mut status = types::Status {
-            instance_id: Self::instance(&facts),
-            token_id: self.config.token.0,
-            wallet_address: facts
-                .wallet
-                .map(|wallet| wallet.to_string())
-                .unwrap_or_default(),
-            host_key_address: facts
-                .wallet
-                .map(|wallet| wallet.to_string())
-                .unwrap_or_default(),
-            is_leader: facts.in_office,
-            takes_writes: facts.takes_writes(),
-            current_leader: Address::ZERO.to_string(),
-            leader_token: leader.map(|token| token.0),
-            last_leader_heartbeat: facts.leader_heard_at,
-            incarnation: facts.incarnation.0,
-            muted: facts.muted,
-            phase: facts.phase.name().to_owned(),
-            summary: facts.summary.clone(),
-            missing: facts.missing.iter().map(missing).collect(),
-            chain: self.chain(&facts),
-            frames: types::Frames {
-                sent: counted.sent,
-                received: counted.received,
-                by_way: counted.by_way,
-                refused: counted.refused,
-            },
-            links: types::Links {
-                open: counted.links.open,
-                accepted: counted.links.accepted + counted.links.dialled,
-                refused: text_keys(counted.links.refused),
-            },
-            ledger: trades::causal(&facts.ledger.stats),
-            contradictions: facts
-                .ledger
-                .contradictions
-                .iter()
-                .map(|(t, _)| t.0)
-                .collect(),
-            attestation: facts.attestation.clone(),
-            ..types::Status::default()
-        };
-        if let Some(view) = &facts.view {
-            let own = view.members.iter().find(|m| m.token == self.config.token);
-            status.name = own.map(|m| m.name.clone()).unwrap_or_default();
-            status.total_active_nodes = view.members.iter().filter(|m| m.active).count() as u64;
-            status.required_votes = view.quorum();
-            status.term = view.term.0;
-            if let Some(leader) = leader.and_then(|token| view.member(token)) {
-                status.current_leader = leader.wallet.to_string();
-            }
-        }
-        if let Some(late) = self.late.get() {
-            late.describe(&mut status);
-        }
-        status.log.skipped = counted.alarms.values().sum();
-        status
-    }
-
-    fn admission(&self) -> types::AdmissionStatus {
-        self.admission_status()
-    }
-
-    fn members(&self) -> types::Members {
-        self.listed()
-    }
-
-    fn readiness(&self, reader: Reader) -> Vec<types::Part> {
-        self.parts(reader)
-    }
-
-    fn verdict(&self, token: Token) -> Option<types::MemberVerdict> {
-        self.opened(token)
-    }
-
-    fn readable(&self) -> Result<(), String> {
-        let late = self.late.get();
-        let refused = self.board.look(|facts| {
-            let reads = late.is_some() && !facts.muted && !facts.summary.is_empty();
-            // whoever is on this machine may read, and be a stranger
-            (!reads).then(|| facts.clone().for_strangers().summary)
-        });
-        match refused {
-            Some(why) if why.is_empty() => Err("this node is starting".to_owned()),
-            Some(why) => Err(why),
-            None => late.map_or(Ok(()), |late| late.engine.view().fault.map_or(Ok(()), Err)),
-        }
-    }
-
-    fn counter(&self) -> types::Counter {
-        let look = |facts: &StatusSnapshot| (Self::instance(facts), facts.in_office);
-        let (instance_id, is_leader) = self.board.look(look);
-        let (value, applied_index) = self.late.get().map_or((0, 0), |late| {
-            late.engine
-                .with_state(|state| (state.value, state.applied_index))
-        });
-        types::Counter {
-            value,
-            instance_id,
-            is_leader,
-            applied_index,
-            consistency: Consistency::Local,
-        }
-    }
-
-    fn log(&self, from: u64, limit: u32) -> types::LogPage {
-        let Some(late) = self.late.get() else {
-            return types::LogPage::default();
-        };
-        late.engine.with_state(|state| {
-            let total = state.operations_total;
-            let first = total.saturating_sub(state.operations.len() as u64);
-            let start = from.clamp(first, total);
-            let end = start.saturating_add(limit.into()).min(total);
-            let place = |position: u64| usize::try_from(position - first).unwrap_or(usize::MAX);
-            let kept = state.operations.range(place(start)..place(end));
-            types::LogPage {
-                operations: kept.map(operation).collect(),
-                total_operations: total,
-                first,
-                next: (end < total).then_some(end),
-                applied_index: state.applied_index,
-                consistency: Consistency::Local,
-            }
-        })
-    }
-
-    fn refresh(&self, wanted: Wanted) -> BoxFuture<'static, Result<(), String>> {
-        let engine = self.late.get().map(|late| late.engine.clone());
-        async move {
-            let engine = engine.ok_or("this node is starting")?;
-            let fresh = async {
-                if wanted.consistency == Consistency::Linearizable {
-                    engine.catch_up(wanted.traced, READ_DEADLINE).await?;
-                }
-                engine.applied(wanted.min_index, READ_DEADLINE).await
-            };
-            match tokio::time::timeout(READ_DEADLINE, fresh).await {
-                Ok(Ok(_)) => Ok(()),
-                Ok(Err(ProposeError::Unavailable { why } | ProposeError::Unknown { why })) => {
-                    Err(why)
-                }
-                Ok(Err(ProposeError::NotLeader { .. })) => {
-                    Err("the leader changed during the read".to_owned())
-                }
-                Err(_) => Err(format!(
-                    "the read timed out after {} s",
-                    READ_DEADLINE.as_secs()
-                )),
-            }
-        }
-        .boxed()
-    }
-
-    fn increment(
-        &self,
-        wish: Increment,
-    ) -> BoxFuture<'static, Result<(types::Incremented, bool), IncrementRefused>> {
-        let engine = match self.whom_to_ask(&wish) {
-            Ok(engine) => engine,
-            Err(refused) => return futures_util::future::ready(Err(refused)).boxed(),
-        };
-        let add = Add {
-            count: wish.count,
-            key: wish.key.as_deref().map(WriteKey::of),
-        };
-        async move {
-            let added = match wish.forward {
-                true => {
-                    let traced = wish.traced;
-                    engine.forward_traced(add, traced, INCREMENT_DEADLINE).await
-                }
-                false => engine.add(add, INCREMENT_DEADLINE).await,
-            };
-            increment::told(added)
-        }
-        .boxed()
-    }
-
-    fn balances(&self) -> types::Balances {
-        trades::balances(self, &self.board.read())
-    }
-
-    fn trades(&self, from: u64, limit: u32) -> types::TradesPage {
-        let late = self.late.get();
-        late.map_or_else(types::TradesPage::default, |late| {
-            trades::page(late, &self.board.read(), from, limit)
-        })
-    }
-
-    fn clock(&self) -> types::ClockView {
-        trades::clock(self, &self.board.read())
-    }
-
-    fn trade(
-        &self,
-        wish: types::TradeWish,
-    ) -> BoxFuture<'static, Result<(types::TradeEnd, bool), TradeRefused>> {
-        let facts = self.board.read();
-        if let Err(why) = self.readable().and_then(|()| facts.writable()) {
-            let refused = TradeRefused::Unavailable {
-                why,
-                retry_after_s: RETRY_AFTER_S,
-            };
-            return futures_util::future::ready(Err(refused)).boxed();
-        }
-        let known = trades::is_known(self, &facts, &wish);
-        if let Some(refused) = self.kept_out(&wish, &facts).filter(|_| !known) {
-            return futures_util::future::ready(Err(refused)).boxed();
-        }
-        let active = trades::active(self, &facts);
-        let engine = self.late.get().map(|late| late.engine.clone());
-        trades::trade(Arc::clone(&self.desk), engine, active, wish).boxed()
-    }
-
-    fn proofs(&self, from: u64, limit: u32) -> types::Proofs {
-        self.proofs_from(from, limit)
-    }
-
-    fn peers(&self) -> types::Peers {
-        let facts = self.board.read();
-        let url = |token: &Token| peer_url(&facts, *token, &self.config.gateways);
-        let peers: Vec<String> = facts.peers.keys().filter_map(url).collect();
-        types::Peers {
-            count: peers.len() as u64,
-            peers,
-            timestamp: wall_seconds(),
-            instance_id: Self::instance(&facts),
-        }
-    }
-
-    fn info(&self) -> types::Info {
-        let facts = self.board.read();
-        types::Info {
-            instance_id: Self::instance(&facts),
-            connection_url: advertised::own(&self.config, facts.instance_id).unwrap_or_default(),
-            contract_address: self.config.contract.to_string(),
-            rpc_url: self.config.rpc_shown(),
-            registered: facts.incarnation.0 > 0,
-            timestamp: wall_seconds(),
-        }
-    }
-
-    fn wallet_info(&self) -> types::WalletInfo {
-        let facts = self.board.read();
-        let instance = Self::instance(&facts);
-        let address = facts.wallet.map(|w| w.to_string()).unwrap_or_default();
-        types::WalletInfo {
-            kind: "dstack".to_owned(),
-            address: address.clone(),
-            key_path: format!("synod/wallet/{instance}/<salt>"),
-            key_purpose: format!(
-                "synod-v1:{}:{}:{instance}",
-                self.config.chain_id, self.config.contract
-            ),
-            socket: facts.socket.clone(),
-            host_key_address: address,
-            instance_id: instance,
-        }
-    }
-
+/// The operations behind the released routes. A method that returns no future answers from local state.
+pub trait Backend: Any + Send + Sync {
+    /// The whole state, as far as this reader may know it.
+    fn status(&self, reader: Reader) -> types::Status;
+    /// Who is a member.
+    fn members(&self) -> types::Members;
+    /// What this node's work needs, part by part, in the order of a start.
+    fn readiness(&self, reader: Reader) -> Vec<types::Part>;
+    /// What a member's evidence is worth here, with every comparison; none = nobody who is a member.
+    fn verdict(&self, token: Token) -> Option<types::MemberVerdict>;
+    /// May counter and log be shown? A restarted node is muted: its disk may be an older one.
+    fn readable(&self) -> Result<(), String>;
+    /// The counter, as applied here.
+    fn counter(&self) -> types::Counter;
+    /// Applied increments from position `from` on (0, or the `next` of the page before), `limit` at most.
+    fn log(&self, from: u64, limit: u32) -> types::LogPage;
+    /// Ends when a read may be answered as it is wanted, or says why not.
+    fn refresh(&self, wanted: Wanted) -> Pending<(), String>;
+    /// Add; the future ends when the entry is applied, or is refused. True: it had been added before, under the same key.
+    fn increment(&self, wish: Increment) -> Pending<(types::Incremented, bool), IncrementRefused>;
+    /// Everybody's credits, as applied here.
+    fn balances(&self) -> types::Balances;
+    /// Decided trades from position `from` on (as in [`Backend::log`]); undecided ones are in every page.
+    fn trades(&self, from: u64, limit: u32) -> types::TradesPage;
+    /// Causal messages delivered here.
+    fn clock(&self) -> types::ClockView;
+    /// Offer a trade. With `wait` the future ends when the log has decided or after [`TRADE_WAIT_MAX`], without it
+    /// when the offer is on its way. True: a wish of this name was offered before, and this is what became of it.
+    fn trade(&self, wish: types::TradeWish) -> Pending<(types::TradeEnd, bool), TradeRefused>;
+    /// The owner's word about an undecided trade; what became of it, in words.
+    fn say_of_trade(&self, id: TradeId, word: Word) -> Pending<String, String>;
+    /// What shows others that somebody was wrong: alarms from the entry `from` on, `limit` at most.
+    fn proofs(&self, from: u64, limit: u32) -> types::Proofs;
+    /// The prototype's `/peers`.
+    fn peers(&self) -> types::Peers;
+    /// The prototype's `/info`.
+    fn info(&self) -> types::Info;
+    /// The prototype's `/wallet-info`.
+    fn wallet_info(&self) -> types::WalletInfo;
+    /// What happens here.
+    fn events(&self) -> Arc<Events>;
+    /// Prometheus text.
+    fn metrics(&self) -> String;
+    /// An evidence document over a quote for this nonce, as JSON. `from` = none: somebody who may open the control socket.
     fn attestation(
         &self,
         from: Option<IpAddr>,
         nonce: [u8; 32],
-    ) -> BoxFuture<'static, Result<Vec<u8>, ChallengeRefused>> {
-        self.challenge(from, nonce)
-    }
+    ) -> Pending<Vec<u8>, ChallengeRefused>;
+    /// The registered evidence document; none before the registration.
+    fn evidence(&self) -> Option<types::EvidenceDocument>;
+    /// Who may sign for this node.
+    fn boot(&self) -> Boot;
+    /// The owner's signature under the adoption that this node waits for; what it did, in words.
+    fn adopt(&self, signature: Vec<u8>) -> Pending<String, AdoptionRefused>;
+    /// End the registration, then end the process; with `refund` the rest of the gas goes to the token's owner.
+    fn leave(&self, refund: bool) -> Pending<String, String>;
+    /// An election now; what became of it, in words.
+    fn call_election(&self) -> Pending<String, String>;
+    /// The owner accepts what a cold start lacks; what that is, in words.
+    fn recover(&self) -> Pending<String, String>;
 
-    fn evidence(&self) -> Option<types::EvidenceDocument> {
-        self.document()
-    }
+    /// Control socket only: the prototype's event lines, each without its newline: the last ones so far, and those from
+    /// now on.
+    fn lines(&self) -> (Vec<String>, broadcast::Receiver<String>);
+    /// Control socket only: leave the cluster and end the process.
+    fn quit(&self);
+}
 
-    fn boot(&self) -> Boot {
-        self.whose()
-    }
+/// A trade that is undecided by then is answered as it is. Shorter than the guard's limit for any answer.
+pub const TRADE_WAIT_MAX: Duration = Duration::from_secs(25);
 
-    fn adopt(&self, signature: Vec<u8>) -> BoxFuture<'static, Result<String, AdoptionRefused>> {
-        self.take_adoption(signature)
-    }
+pub(super) type Shared = Arc<dyn Backend>;
+/// The result of an operation that takes time.
+pub(super) type Pending<T, E> = BoxFuture<'static, Result<T, E>>;
 
-    fn leave(&self, refund: bool) -> BoxFuture<'static, Result<String, String>> {
-        self.say_goodbye(refund)
-    }
+/// Whose node this is, and which boot of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Boot {
+    /// The NFT.
+    pub token: Token,
+    /// 0 before it has registered.
+    pub incarnation: Incarnation,
+    /// Who holds the token, as the contract was read last.
+    pub owner: Option<Address>,
+}
 
-    fn events(&self) -> Arc<Events> {
-        Arc::clone(&self.events)
-    }
+/// What has to be applied before the answer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Wanted {
+    /// See [`Consistency`].
+    pub consistency: Consistency,
+    /// At least up to this entry; 0 = any.
+    pub min_index: u64,
+    /// The client's own name for the request, for the leader's log.
+    pub traced: Option<TraceContext>,
+}
 
-    fn metrics(&self) -> String {
-        self.show(&self.board.read());
-        self.metrics.render()
-    }
+/// What a client wants.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Increment {
+    /// By how much.
+    pub count: u32,
+    /// Asked again under this name, it is added once.
+    pub key: Option<String>,
+    /// A follower may pass it on to the leader.
+    pub forward: bool,
+    /// The client's own name for the request, for the leader's log.
+    pub traced: Option<TraceContext>,
+}
 
-    fn call_election(&self) -> BoxFuture<'static, Result<String, String>> {
-        let desk = Arc::clone(&self.desk);
-        async move { desk.call_election().await }.boxed()
-    }
+/// Whom to ask instead.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaderHint {
+    /// Its token.
+    pub token: u64,
+    /// Its wallet, 0x and 40 hex digits.
+    pub wallet: String,
+    /// Its API, when it has told us.
+    pub url: Option<String>,
+}
 
-    fn say_of_trade(&self, id: TradeId, word: Word) -> BoxFuture<'static, Result<String, String>> {
-        let desk = Arc::clone(&self.desk);
-        async move { desk.say_of(id, word).await }.boxed()
-    }
+/// Why nothing was added.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum IncrementRefused {
+    /// We are not the leader in office.
+    NotLeader {
+        /// Who is, if anybody.
+        leader: Option<LeaderHint>,
+    },
+    /// Not now: no quorum, muted, too busy.
+    Unavailable {
+        /// Why.
+        why: String,
+        /// When to try again.
+        retry_after_s: u64,
+    },
+    /// The key was used for another increment.
+    OtherBody {
+        /// By how much.
+        count: u32,
+    },
+    /// Proposed, but neither applied nor refused in time: it may still be committed.
+    Unknown {
+        /// Why.
+        why: String,
+    },
+}
 
-    fn recover(&self) -> BoxFuture<'static, Result<String, String>> {
-        let desk = Arc::clone(&self.desk);
-        async move { desk.recover().await }.boxed()
-    }
+/// Why a wish did not become a trade.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TradeRefused {
+    /// With oneself.
+    SelfTrade,
+    /// Of nothing.
+    NotPositive,
+    /// The other side is no member.
+    UnknownNode {
+        /// Its token.
+        with: u64,
+        /// Who is.
+        active: Vec<u64>,
+    },
+    /// Our own balance, less what is reserved, does not cover it.
+    Insufficient {
+        /// Wanted.
+        amount: Wh,
+        /// What is left.
+        available: Wh,
+    },
+    /// Not now: muted, not registered yet, too many undecided trades, stopping.
+    Unavailable {
+        /// Why.
+        why: String,
+        /// When to try again.
+        retry_after_s: u64,
+    },
+    /// Not by this boot of this node; the reason says what helps.
+    Barred {
+        /// Why.
+        why: String,
+    },
+    /// Its key was used for another wish.
+    OtherWish {
+        /// What that one became.
+        id: TradeId,
+    },
+    /// It was handed over, and nobody can say what became of it: it may still settle.
+    OutcomeUnknown {
+        /// Why.
+        why: String,
+    },
+}
 
-    fn lines(&self) -> (Vec<String>, broadcast::Receiver<String>) {
-        self.desk.notifier.lines()
-    }
-
-    fn quit(&self) {
-        self.desk.quit();
-    }
+/// Why nothing was adopted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AdoptionRefused {
+    /// This node does not wait for it.
+    NotAsked {
+        /// What it does instead.
+        phase: String,
+    },
+    /// Not the owner's, or under something else.
+    Wrong {
+        /// Expected, found, remedy.
+        why: String,
+    },
+    /// The contract, or the disk, cannot be asked now.
+    Unavailable {
+        /// Why.
+        why: String,
+    },
 }

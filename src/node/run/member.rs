@@ -10,7 +10,7 @@ use crate::driver::commands::{Ask, CommandQueue};
 use crate::driver::tasks::{BackgroundTasks, Report};
 use crate::driver::watchdog;
 use crate::driver::{Context, Driver, Ended, Setup, Sockets, Sources};
-use crate::http::backend::NodeBackend;
+use crate::http::NodeBackend;
 use crate::identity::boot::{BootError, Identity, Membership};
 use crate::identity::renewal::Renewer;
 use crate::identity::tcb;

@@ -1,8 +1,8 @@
 //! The catalogue and the API say the same: whatever is in it can happen, and whatever happens is in it (`Answer::problem` looks at each).
 
 use super::*;
-use crate::http::signed::{Claim, Signers, USED_MAX};
-use crate::http::wish::WISH_LEN_MAX;
+use crate::http::request::trade::REQUEST_LEN_MAX;
+use crate::http::server::signatures::{Signature, USED_MAX, Verifier};
 use axum::response::{IntoResponse, Response};
 use synod_wire::Wh;
 
@@ -30,8 +30,8 @@ async fn each_refusal_of_the_catalogue_happens() {
     of_trades(&api, &mut codes).await;
     of_strangers(&mut codes).await;
     codes.heard(&control::one_reader_too_many().await);
-    codes.heard(&read(server::not_encrypted().into_response()).await);
-    let never = guard::in_time(Duration::ZERO, std::future::pending()).await;
+    codes.heard(&read(server::connection::not_encrypted().into_response()).await);
+    let never = guard::with_timeout(Duration::ZERO, std::future::pending()).await;
     codes.heard(&read(never).await);
     codes.heard(&read(too_many_signatures().into_response()).await);
     codes.heard(&slow.await.unwrap());
@@ -69,7 +69,7 @@ async fn of_requests(api: &Api, codes: &mut Codes) {
     ] {
         codes.heard(&ask(api, line, &[header]).await);
     }
-    let too_long = format!("{SELL}{}", " ".repeat(WISH_LEN_MAX));
+    let too_long = format!("{SELL}{}", " ".repeat(REQUEST_LEN_MAX));
     for (path, body) in [
         ("/increment", "7"),
         ("/trades", "7"),
@@ -166,19 +166,19 @@ async fn of_strangers(codes: &mut Codes) {
 
 /// None is forgotten before its deadline, however many there are.
 fn too_many_signatures() -> Problem {
-    let signers = Signers::new(DOMAIN, BTreeSet::new(), Memory::new());
+    let verifier = Verifier::new(DOMAIN, BTreeSet::new(), Memory::new());
     let claim = |number: usize| {
         let text = format!(
             "deadline=9,nonce={number:064x},signature={}",
             "00".repeat(65)
         );
-        Claim::read(&text).unwrap()
+        Signature::read(&text).unwrap()
     };
     for number in 0..USED_MAX {
-        signers.use_once(1, &claim(number)).unwrap();
+        verifier.use_once(1, &claim(number)).unwrap();
     }
-    let refused = signers.use_once(1, &claim(USED_MAX)).unwrap_err();
-    signers.use_once(10, &claim(0)).unwrap();
+    let refused = verifier.use_once(1, &claim(USED_MAX)).unwrap_err();
+    verifier.use_once(10, &claim(0)).unwrap();
     refused
 }
 

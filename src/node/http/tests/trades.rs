@@ -1,7 +1,7 @@
 //! Trades, balances and the clock: shapes, every end of a trade, and every body that is none.
 
 use super::*;
-use crate::http::wish::{WISH_LEN_MAX, WISHES_MAX};
+use crate::http::request::trade::{BATCH_LEN_MAX, REQUEST_LEN_MAX};
 use synod_wire::terms::WishName;
 use synod_wire::trade::Side;
 use synod_wire::{Terms, Wh};
@@ -296,8 +296,8 @@ async fn a_body_that_is_no_wish_is_refused() {
 async fn a_wish_at_the_limit_is_read_and_one_beyond_it_is_not() {
     let api = api().await;
     let padded = |len: usize| format!("{SELL}{}", " ".repeat(len - SELL.len()));
-    assert_eq!(trade(&api, &padded(WISH_LEN_MAX)).await.status, 202);
-    trade(&api, &padded(WISH_LEN_MAX + 1)).await.problem(413);
+    assert_eq!(trade(&api, &padded(REQUEST_LEN_MAX)).await.status, 202);
+    trade(&api, &padded(REQUEST_LEN_MAX + 1)).await.problem(413);
     let deep = format!(r#"{{"type":"sell","with":2,"amount":{}"#, "[".repeat(900));
     trade(&api, &deep).await.problem(400);
     assert_eq!(api.memory.wishes().len(), 1);
@@ -348,16 +348,16 @@ async fn a_list_of_wishes_has_an_answer_for_each() {
         (&json!(200), &json!("1-1-3"))
     );
     api.memory.trade_is(TradeStatus::Refused, Some("Declined"));
-    let answer = trade(&api, &list(WISHES_MAX)).await.json();
+    let answer = trade(&api, &list(BATCH_LEN_MAX)).await.json();
     assert_eq!(answer["success"], false);
-    let last = &answer["trades"][WISHES_MAX - 1];
+    let last = &answer["trades"][BATCH_LEN_MAX - 1];
     assert_eq!(
         (&last["status"], &last["error"]),
         (&json!(409), &json!("Declined"))
     );
-    assert_eq!(api.memory.wishes().len(), 2 + WISHES_MAX);
-    trade(&api, &list(WISHES_MAX + 1)).await.problem(400);
-    assert_eq!(api.memory.wishes().len(), 2 + WISHES_MAX);
+    assert_eq!(api.memory.wishes().len(), 2 + BATCH_LEN_MAX);
+    trade(&api, &list(BATCH_LEN_MAX + 1)).await.problem(400);
+    assert_eq!(api.memory.wishes().len(), 2 + BATCH_LEN_MAX);
 }
 
 #[tokio::test]

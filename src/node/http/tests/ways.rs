@@ -15,7 +15,7 @@ fn is_bare(line: &str, headers: &[&str], body: &'static str) -> bool {
         let (name, value) = header.split_once(": ").unwrap();
         request = request.header(name, value);
     }
-    bare::is_bare(&request.body(Body::from(body)).unwrap())
+    server::fast_path::is_eligible(&request.body(Body::from(body)).unwrap())
 }
 
 /// Without the order of its lines, and without the time.

@@ -1,8 +1,8 @@
-//! What each route is for, what it takes, answers and refuses.
+//! The builders that rows of the route table use to describe their responses and errors.
 
 use super::parts::{self, of};
 use super::*;
-use schemars::SchemaGenerator;
+use schemars::JsonSchema;
 use synod_api::errors::*;
 
 const JSON: &str = "application/json";
@@ -25,18 +25,18 @@ pub(super) const EVERYWHERE: &[Fault] = &[
 /// What no described route refuses: another method, a dropped route, a port that has a certificate.
 pub(super) const NOWHERE: &[Fault] = &[WRONG_METHOD, DROPPED, TLS_EXPECTED];
 
-/// One method of one route.
-pub(super) struct Operation {
-    pub(super) method: &'static str,
-    pub(super) path: &'static str,
-    says: &'static str,
-    /// Names of `parts::parameters`.
-    pub(super) takes: &'static [&'static str],
+/// The OpenAPI description of a route, without what its row already says.
+#[derive(Default)]
+pub(crate) struct Operation {
+    summary: &'static str,
     /// Schema and example.
     pub(super) body: Option<Value>,
     pub(super) answers: Vec<Good>,
+    /// Schemas of the named types in `answers`.
+    pub(super) definitions: serde_json::Map<String, Value>,
     /// It has an `ETag`.
     pub(super) tagged: bool,
+    idempotent: bool,
     pub(super) refuses: &'static [Fault],
 }
 
@@ -45,28 +45,6 @@ pub(super) struct Good {
     pub(super) status: u16,
     pub(super) media: &'static str,
     schema: Value,
-}
-
-fn get(path: &'static str, says: &'static str, schema: Value) -> Operation {
-    Operation {
-        method: "get",
-        path,
-        says,
-        takes: &[],
-        body: None,
-        answers: vec![],
-        tagged: false,
-        refuses: &[],
-    }
-    .or(200, JSON, schema)
-}
-
-fn post(path: &'static str, says: &'static str, body: Option<Value>, schema: Value) -> Operation {
-    Operation {
-        method: "post",
-        body,
-        ..get(path, says, schema)
-    }
 }
 
 impl Operation {
@@ -79,23 +57,54 @@ impl Operation {
         self
     }
 
-    fn takes(self, takes: &'static [&'static str]) -> Self {
-        Self { takes, ..self }
+    fn schema_of<T: JsonSchema>(&mut self) -> Value {
+        let mut types = parts::types();
+        let schema = of::<T>(&mut types);
+        self.definitions.extend(types.take_definitions(true));
+        schema
     }
 
-    fn refuses(self, refuses: &'static [Fault]) -> Self {
+    fn or_json<T: JsonSchema>(mut self, status: u16) -> Self {
+        let schema = self.schema_of::<T>();
+        self.or(status, JSON, schema)
+    }
+
+    pub(crate) fn summary(self, summary: &'static str) -> Self {
+        Self { summary, ..self }
+    }
+
+    /// `body` has the fields `schema` and `example`.
+    pub(crate) fn body(mut self, body: Value) -> Self {
+        self.body = Some(body);
+        self
+    }
+
+    /// Errors besides those that every route can return.
+    pub(crate) fn errors(self, refuses: &'static [Fault]) -> Self {
         Self { refuses, ..self }
     }
 
-    fn tagged(self) -> Self {
-        Self {
-            tagged: true,
-            ..self
-        }
+    pub(crate) fn etag(mut self) -> Self {
+        self.tagged = true;
+        self
+    }
+
+    pub(crate) fn idempotent(mut self) -> Self {
+        self.idempotent = true;
+        self
+    }
+
+    /// Names of the path, query and header parameters.
+    pub(super) fn parameters(&self, route: &Route) -> Vec<&'static str> {
+        let mut names: Vec<&str> = route.path.split(['{', '}']).skip(1).step_by(2).collect();
+        names.extend(route.query);
+        names.extend(self.idempotent.then_some("Idempotency-Key"));
+        names.extend(self.tagged.then_some("If-None-Match"));
+        names
     }
 
     /// As OpenAPI says it.
-    pub(super) fn described(&self) -> Value {
+    pub(super) fn described(&self, route: &Route) -> Value {
         let mut responses = json!({});
         for good in &self.answers {
             let response = &mut responses[good.status.to_string()];
@@ -116,17 +125,21 @@ impl Operation {
             }
         }
         let codes: Vec<&str> = self.refuses.iter().map(|fault| fault.code).collect();
-        let mut described = json!({ "summary": self.says, "responses": responses });
+        let mut described = json!({ "summary": self.summary, "responses": responses });
         if !codes.is_empty() {
             described["x-refusals"] = json!(codes);
         }
-        let mut takes: Vec<String> = self.takes.iter().map(|name| (*name).to_owned()).collect();
-        if self.tagged {
-            takes.push("If-None-Match".to_owned());
-        }
+        let takes = self.parameters(route);
         if !takes.is_empty() {
-            let named =
-                |name: &String| json!({ "$ref": format!("#/components/parameters/{name}") });
+            let shared = parts::parameters();
+            let named = |name: &&str| match shared.get(name) {
+                Some(_) => json!({ "$ref": format!("#/components/parameters/{name}") }),
+                None => {
+                    let in_path = !route.query.contains(name);
+                    let place = if in_path { "path" } else { "query" };
+                    json!({ "in": place, "name": name, "required": in_path, "schema": { "type": "string" } })
+                }
+            };
             described["parameters"] = takes.iter().map(named).collect();
         }
         if let Some(body) = &self.body {
@@ -139,73 +152,64 @@ impl Operation {
     }
 }
 
-#[expect(clippy::too_many_lines, reason = "the API on two screens")]
-pub(super) fn all(types: &mut SchemaGenerator) -> Vec<Operation> {
-    const PAGE: &[&str] = &["from", "limit", "consistency", "min_index"];
-    const FRESH: &[&str] = &["consistency", "min_index"];
-    const STALE: &[Fault] = &[NOT_NOW, NOT_FRESH];
-    let offered = json!({ "anyOf": [of::<TradeEnd>(types), parts::trades_offered()] });
-    let done = parts::done;
-    vec![
-        get("/status", "Get the node's status", of::<FullStatus>(types)).tagged(),
-        get("/counter", "Read the counter", of::<Counter>(types))
-            .takes(FRESH)
-            .refuses(STALE)
-            .tagged(),
-        post(
-            "/increment",
-            "Increment the counter (leader only, unless forwarded)",
-            Some(parts::increment()),
-            of::<Incremented>(types),
-        )
-        .takes(&["forward", "Idempotency-Key"])
-        .refuses(&[
-            BAD_INCREMENT,
-            BAD_KEY,
-            NOT_LEADER,
-            KEY_USED,
-            NOT_NOW,
-            OUTCOME_UNKNOWN,
-        ]),
-        get(
-            "/members",
-            "List the members and their attestation status",
-            of::<Members>(types),
-        )
-        .tagged(),
-        get(
-            "/log",
-            "List applied increments, oldest first",
-            of::<LogPage>(types),
-        )
-        .takes(PAGE)
-        .refuses(STALE)
-        .tagged(),
-        get(
-            "/balances",
-            "List all members' balances",
-            of::<Balances>(types),
-        )
-        .takes(FRESH)
-        .refuses(STALE)
-        .tagged(),
-        get(
-            "/trades",
-            "List finished trades, oldest first, and pending trades",
-            of::<TradesPage>(types),
-        )
-        .takes(PAGE)
-        .refuses(STALE)
-        .tagged(),
-        post(
-            "/trades",
-            "Offer one or more trades",
-            Some(parts::wish()),
-            offered,
-        )
-        .or(202, JSON, of::<TradeEnd>(types))
-        .takes(&["Idempotency-Key"])
-        .refuses(&[
+/// The rows of the table that the document describes: all but the removed routes and those of the control socket.
+pub(super) fn all() -> Vec<(Route, Operation)> {
+    let rows = routes::all().into_iter();
+    let rows = rows.filter(|route| {
+        route.method.is_some() && route.permission != table::Permission::ControlSocket
+    });
+    let described = rows.map(|route| {
+        let describe = route
+            .operation
+            .unwrap_or_else(|| panic!("{} needs a description after =>", route.path));
+        (route, describe())
+    });
+    described.collect()
+}
+
+pub(crate) fn json<T: JsonSchema>() -> Operation {
+    Operation::default().or_json::<T>(200)
+}
+
+/// A read of replicated state.
+pub(crate) fn replicated<T: JsonSchema>() -> Operation {
+    json::<T>().errors(&[NOT_NOW, NOT_FRESH]).etag()
+}
+
+pub(crate) fn text(media: &'static str) -> Operation {
+    Operation::default().or(200, media, json!({ "type": "string" }))
+}
+
+pub(crate) fn object() -> Operation {
+    Operation::default().or(200, JSON, json!({ "type": "object" }))
+}
+
+/// `success` and `message`.
+pub(crate) fn message() -> Operation {
+    Operation::default().or(200, JSON, parts::done())
+}
+
+pub(crate) fn evidence() -> Operation {
+    Operation::default().or(200, JSON, parts::evidence())
+}
+
+pub(crate) fn readiness() -> Operation {
+    text(TEXT)
+        .or_json::<Vec<Part>>(200)
+        .or_json::<Vec<Part>>(503)
+        .or(503, "application/problem+json", parts::problem_ref())
+        .errors(&[NOT_READY])
+}
+
+pub(crate) fn trade_offer() -> Operation {
+    let mut operation = Operation::default();
+    let offered = json!({ "anyOf": [operation.schema_of::<TradeEnd>(), parts::trades_offered()] });
+    operation
+        .or(200, JSON, offered)
+        .or_json::<TradeEnd>(202)
+        .body(parts::wish())
+        .idempotent()
+        .errors(&[
             BAD_TRADE,
             BAD_AMOUNT,
             BAD_KEY,
@@ -218,137 +222,11 @@ pub(super) fn all(types: &mut SchemaGenerator) -> Vec<Operation> {
             KEY_USED,
             NOT_NOW,
             OUTCOME_UNKNOWN,
-        ]),
-        post(
-            "/trades/{id}/{word}",
-            "Accept, reject or cancel a pending trade",
-            None,
-            done(),
-        )
-        .takes(&["id", "word"])
-        .refuses(&[NO_ROUTE, NOTHING_SAID]),
-        get(
-            "/clock",
-            "Get the node's vector clock",
-            of::<ClockView>(types),
-        )
-        .takes(FRESH)
-        .refuses(STALE)
-        .tagged(),
-        get(
-            "/proofs",
-            "List proofs of misbehaviour by members",
-            of::<Proofs>(types),
-        )
-        .takes(&["from", "limit"])
-        .tagged(),
-        get(
-            "/peers",
-            "List the other members' API addresses",
-            of::<Peers>(types),
-        ),
-        get(
-            "/info",
-            "Get the node's address and contract",
-            of::<Info>(types),
-        ),
-        get(
-            "/wallet-info",
-            "Get the node's wallet address and key derivation path",
-            of::<WalletInfo>(types),
-        ),
-        get(
-            "/health",
-            "Liveness check in the prototype's format",
-            of::<Health>(types),
-        ),
-        text("/", "Web console", 200, "text/html"),
-        events(),
-        get(
-            "/members/{token}/verdict",
-            "Get the attestation verdict for a member, with every check",
-            of::<MemberVerdict>(types),
-        )
-        .takes(&["token"])
-        .refuses(&[NO_MEMBER]),
-        text("/livez", "Liveness check", 200, TEXT),
-        text("/readyz", "Readiness check", 200, TEXT)
-            .or(200, JSON, of::<Vec<Part>>(types))
-            .or(503, JSON, of::<Vec<Part>>(types))
-            .or(503, "application/problem+json", parts::problem_ref())
-            .takes(&["verbose"])
-            .refuses(&[NOT_READY]),
-        text(
-            "/metrics",
-            "Metrics in the OpenMetrics text format",
-            200,
-            "application/openmetrics-text",
-        ),
-        get(
-            "/attestation",
-            "Get fresh attestation evidence for a nonce",
-            parts::evidence(),
-        )
-        .takes(&["nonce"])
-        .refuses(&[TOO_MANY_QUOTES, NO_QUOTE]),
-        get(
-            "/evidence",
-            "Get the evidence document registered on chain",
-            parts::evidence(),
-        )
-        .refuses(&[NOT_REGISTERED])
-        .tagged(),
-        post(
-            "/adoption",
-            "Submit the owner's adoption signature",
-            Some(parts::adoption()),
-            done(),
-        )
-        .refuses(&[BAD_ADOPTION, NOT_THE_OWNER, NO_ADOPTION_AWAITED, NOT_NOW]),
-        post(
-            "/leave",
-            "Deactivate the node's registration and shut it down",
-            Some(parts::farewell()),
-            done(),
-        )
-        .refuses(&[BAD_FAREWELL, NOT_LEFT]),
-        post("/election", "Call an election", None, done()).refuses(&[NO_ELECTION]),
-        post(
-            "/recovery",
-            "Accept data loss after a cold start (owner only)",
-            None,
-            done(),
-        )
-        .refuses(&[NOTHING_TO_ACCEPT]),
-        get("/errors", "List all error codes", of::<Vec<Refusal>>(types)).tagged(),
-        get(
-            "/errors/{code}",
-            "Get the meaning and remedy of an error code",
-            of::<Refusal>(types),
-        )
-        .takes(&["code"])
-        .refuses(&[NO_ROUTE])
-        .tagged(),
-        get(
-            "/openapi.json",
-            "Get this OpenAPI document",
-            json!({ "type": "object" }),
-        )
-        .tagged(),
-    ]
-}
-
-/// Not JSON.
-fn text(path: &'static str, says: &'static str, status: u16, media: &'static str) -> Operation {
-    Operation {
-        answers: vec![],
-        ..get(path, says, Value::Null)
-    }
-    .or(status, media, json!({ "type": "string" }))
+        ])
 }
 
 /// The schema is that of each event, with its fields as the stream has them.
-fn events() -> Operation {
+pub(crate) fn event_stream() -> Operation {
     let text = json!({ "type": "string" });
     let kinds = [
         "state", "members", "counter", "balances", "trade", "line", "reset",
@@ -363,10 +241,7 @@ fn events() -> Operation {
         },
         "required": ["event", "data"],
     });
-    Operation {
-        answers: vec![],
-        ..get("/events", "Stream events (server-sent events)", Value::Null)
-    }
-    .or(200, "text/event-stream", event)
-    .refuses(&[TOO_MANY_READERS])
+    Operation::default()
+        .or(200, "text/event-stream", event)
+        .errors(&[TOO_MANY_READERS])
 }

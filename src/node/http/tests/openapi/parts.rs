@@ -2,9 +2,9 @@
 //! that reads them.
 
 use super::*;
-use crate::http::idempotency::KEY_LEN_MAX;
-use crate::http::paging::LIMIT_MAX;
-use crate::http::wish::WISHES_MAX;
+use crate::http::request::idempotency::KEY_LEN_MAX;
+use crate::http::request::paging::LIMIT_MAX;
+use crate::http::request::trade::BATCH_LEN_MAX;
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
 use synod_counter::COUNT_MAX;
@@ -206,7 +206,7 @@ pub(super) fn parameters() -> Value {
 }
 
 /// `POST /increment`.
-pub(super) fn increment() -> Value {
+pub(crate) fn increment() -> Value {
     let schema = json!({
         "type": "object", "additionalProperties": false,
         "properties": {
@@ -276,7 +276,7 @@ pub(super) fn wish() -> Value {
         one("amount", json!({ "anyOf": decimal(0.001, CREDITS) })),
         one("amount_wh", whole),
     ];
-    let list = json!({ "type": "array", "minItems": 1, "maxItems": WISHES_MAX, "items": { "anyOf": wishes } });
+    let list = json!({ "type": "array", "minItems": 1, "maxItems": BATCH_LEN_MAX, "items": { "anyOf": wishes } });
     let [credits, watt_hours] = wishes;
     json!({
         "schema": { "anyOf": [credits, watt_hours, list] },
@@ -307,7 +307,7 @@ pub(super) fn trades_offered() -> Value {
     })
 }
 
-pub(super) fn adoption() -> Value {
+pub(crate) fn adoption() -> Value {
     let schema = json!({
         "type": "object", "additionalProperties": false, "required": ["signature"],
         "properties": { "signature": { "type": "string", "pattern": "^(0x)?([0-9a-fA-F]{2})+$", "maxLength": 8_192 } },
@@ -315,7 +315,7 @@ pub(super) fn adoption() -> Value {
     json!({ "schema": schema, "example": { "signature": format!("0x{}", "01".repeat(65)) } })
 }
 
-pub(super) fn farewell() -> Value {
+pub(crate) fn leave() -> Value {
     let schema = json!({
         "type": "object", "additionalProperties": false,
         "properties": {

@@ -1,0 +1,108 @@
+//! The route table. It yields the routers, the access rules, the accepted query parameters, the health-check paths, the
+//! route lists in errors, and the OpenAPI document. Each submodule has the handlers for one subject.
+
+mod attestation;
+mod console;
+pub(super) mod counter;
+pub(super) mod events;
+mod health;
+mod leave;
+mod ledger;
+mod members;
+mod membership;
+mod metrics;
+mod node_backend;
+mod prelude;
+pub(super) mod reference;
+mod status;
+mod trades;
+
+#[cfg(test)]
+use {
+    super::tests::openapi::{operations::*, parts},
+    synod_api::{errors::*, types::*},
+};
+
+use crate::http::table::{Permission, Route, filter};
+use axum::http::Method;
+use axum::routing::{any, on};
+
+/// A row is `METHOD "path" Permission handler, query parameters => "summary", description;`.
+///
+/// A second path after `|` is shown in the route lists. The part after `=>` is compiled only in tests, where it
+/// generates `openapi.json`.
+macro_rules! routes {
+    ($($method:ident $path:literal $(| $listed:literal)? $permission:ident $handler:path $(, $query:expr)?
+        $(=> $summary:literal, $operation:expr)?;)*) => {
+        vec![$(Route {
+            $(listed_as: Some($listed),)?
+            $(query: $query,)?
+            $(#[cfg(test)] operation: Some(|| $operation.summary($summary)),)?
+            ..Route::row(Some(Method::$method), $path, Permission::$permission, on(filter(&Method::$method), $handler))
+        }),*]
+    };
+}
+
+const READ: &[&str] = &["consistency", "min_index"];
+const PAGED_READ: &[&str] = &["from", "limit", "consistency", "min_index"];
+
+pub(super) fn all() -> Vec<Route> {
+    let mut all = routes! {
+        GET "/" Public console::page => "Web console", text("text/html");
+        GET "/status" HealthCheck status::status => "Get the node's status", json::<FullStatus>().etag();
+        GET "/counter" Protected counter::read, READ => "Read the counter", replicated::<Counter>();
+        POST "/increment" Protected counter::increment, &["forward"]
+            => "Increment the counter (leader only, unless forwarded)",
+            json::<Incremented>().body(parts::increment()).idempotent()
+                .errors(&[BAD_INCREMENT, BAD_KEY, NOT_LEADER, KEY_USED, NOT_NOW, OUTCOME_UNKNOWN]);
+        GET "/members" Public members::list
+            => "List the members and their attestation status", json::<Members>().etag();
+        GET "/members/{token}/verdict" Public members::verdict
+            => "Get the attestation verdict for a member, with every check",
+            json::<MemberVerdict>().errors(&[NO_MEMBER]);
+        GET "/log" Protected counter::log, PAGED_READ
+            => "List applied increments, oldest first", replicated::<LogPage>();
+        GET "/balances" Protected ledger::balances, READ => "List all members' balances", replicated::<Balances>();
+        GET "/trades" Protected ledger::trades, PAGED_READ
+            => "List finished trades, oldest first, and pending trades", replicated::<TradesPage>();
+        POST "/trades" Protected trades::offer => "Offer one or more trades", trade_offer();
+        POST "/trades/{id}/{word}" | "/trades/{id}/accept|reject|cancel" Protected trades::decide
+            => "Accept, reject or cancel a pending trade", message().errors(&[NO_ROUTE, NOTHING_SAID]);
+        GET "/clock" Protected ledger::clock, READ => "Get the node's vector clock", replicated::<ClockView>();
+        GET "/proofs" Protected ledger::proofs, &["from", "limit"]
+            => "List proofs of misbehaviour by members", json::<Proofs>().etag();
+        GET "/peers" Protected members::peers => "List the other members' API addresses", json::<Peers>();
+        GET "/info" Protected status::info => "Get the node's address and contract", json::<Info>();
+        GET "/wallet-info" Protected status::wallet_info
+            => "Get the node's wallet address and key derivation path", json::<WalletInfo>();
+        GET "/health" HealthCheck health::health => "Liveness check in the prototype's format", json::<Health>();
+        GET "/livez" HealthCheck health::livez => "Liveness check", text("text/plain");
+        GET "/readyz" HealthCheck health::readyz, &["verbose"] => "Readiness check", readiness();
+        GET "/metrics" Protected metrics::metrics
+            => "Metrics in the OpenMetrics text format", text("application/openmetrics-text");
+        GET "/events" Protected events::stream => "Stream events (server-sent events)", event_stream();
+        GET "/attestation" Public attestation::challenge, &["nonce"]
+            => "Get fresh attestation evidence for a nonce", evidence().errors(&[TOO_MANY_QUOTES, NO_QUOTE]);
+        GET "/evidence" Public attestation::evidence
+            => "Get the evidence document registered on chain", evidence().errors(&[NOT_REGISTERED]).etag();
+        POST "/adoption" SelfSigned membership::adopt => "Submit the owner's adoption signature",
+            message().body(parts::adoption()).errors(&[BAD_ADOPTION, NOT_THE_OWNER, NO_ADOPTION_AWAITED, NOT_NOW]);
+        POST "/election" Protected membership::election => "Call an election", message().errors(&[NO_ELECTION]);
+        POST "/recovery" Owner membership::recover
+            => "Accept data loss after a cold start (owner only)", message().errors(&[NOTHING_TO_ACCEPT]);
+        POST "/leave" Protected leave::leave => "Deactivate the node's registration and shut it down",
+            message().body(parts::leave()).errors(&[BAD_FAREWELL, NOT_LEFT]);
+        GET "/errors" Public reference::error_codes => "List all error codes", json::<Vec<Refusal>>().etag();
+        GET "/errors/{code}" Public reference::error_code
+            => "Get the meaning and remedy of an error code", json::<Refusal>().errors(&[NO_ROUTE]).etag();
+        GET "/openapi.json" Public reference::openapi => "Get this OpenAPI document", object().etag();
+        GET "/control/lines" ControlSocket events::lines::<false>;
+        GET "/control/lines/all" ControlSocket events::lines::<true>;
+        POST "/control/quit" ControlSocket leave::quit;
+    };
+    all.extend(reference::REMOVED.map(|(path, instead)| {
+        let handler = any(move || async move { reference::removed(instead) });
+        Route::row(None, path, Permission::Protected, handler)
+    }));
+    all
+}

@@ -1,0 +1,78 @@
+//! `GET /evidence` returns the exact document whose SHA-256 the contract stores, with that hash as its `ETag`.
+//! `GET /attestation?nonce=…` returns a document with a fresh quote for the caller's nonce.
+
+use super::prelude::*;
+use crate::http::request::query::NONCE_USAGE;
+use crate::identity::attester::{Asker, ChallengeRefused};
+use std::net::IpAddr;
+use synod_api::errors::{BAD_QUERY, NO_QUOTE, NOT_REGISTERED, TOO_MANY_QUOTES};
+
+pub(super) async fn challenge(
+    State(backend): State<Shared>,
+    Extension(client): Extension<Client>,
+    uri: Uri,
+) -> Result<Response, Problem> {
+    let nonce = nonce(&uri)?;
+    let json = backend.attestation(client.address, nonce).await?;
+    let kind = [(header::CONTENT_TYPE, "application/json")];
+    Ok((kind, json).into_response())
+}
+
+fn nonce(uri: &Uri) -> Result<[u8; 32], Problem> {
+    let nonce = Parameters::of(uri)?.single("nonce", |text| {
+        let (text, mut nonce) = (synod_input::word(text), [0; 32]);
+        hex::decode_to_slice(text.strip_prefix("0x").unwrap_or(&text), &mut nonce)
+            .map(|()| nonce)
+            .map_err(|_| format!("not 32 bytes in hex. {NONCE_USAGE}"))
+    })?;
+    nonce.ok_or_else(|| {
+        Problem::of(&BAD_QUERY).detail(format!("The nonce is missing. {NONCE_USAGE}"))
+    })
+}
+
+impl From<ChallengeRefused> for Problem {
+    fn from(refused: ChallengeRefused) -> Self {
+        let fault = match &refused {
+            ChallengeRefused::TooSoon { .. }
+            | ChallengeRefused::Busy { .. }
+            | ChallengeRefused::HasOne { .. } => &TOO_MANY_QUOTES,
+            ChallengeRefused::Late { .. } | ChallengeRefused::Unavailable { .. } => &NO_QUOTE,
+        };
+        Self::of(fault)
+            .detail(refused.to_string())
+            .retry_after(refused.retry_after_s())
+    }
+}
+
+pub(super) async fn evidence(State(backend): State<Shared>) -> Result<Response, Problem> {
+    let document = backend.evidence().ok_or_else(|| {
+        Problem::of(&NOT_REGISTERED)
+            .detail("This node is starting and has not registered its evidence yet. GET /status shows what it is \
+                waiting for.")
+            .retry_after(1)
+    })?;
+    let tag = format!("\"{}\"", document.hash);
+    Ok(etag::tagged(tag, document.json))
+}
+
+impl NodeBackend {
+    pub(super) fn challenge(
+        &self,
+        from: Option<IpAddr>,
+        nonce: [u8; 32],
+    ) -> Pending<Vec<u8>, ChallengeRefused> {
+        let Some(attester) = self.attester.get().cloned() else {
+            return ready(Err(ChallengeRefused::not_yet())).boxed();
+        };
+        let who = from.map_or(Asker::Owner, Asker::Address);
+        async move { attester.challenge(who, nonce).await }.boxed()
+    }
+
+    pub(super) fn document(&self) -> Option<types::EvidenceDocument> {
+        let held = self.attester.get()?.current()?;
+        Some(types::EvidenceDocument {
+            hash: hex::encode(held.hash.0),
+            json: held.bytes.clone(),
+        })
+    }
+}

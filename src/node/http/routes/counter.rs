@@ -1,0 +1,332 @@
+//! The replicated counter: `GET /counter`, `GET /log` and `POST /increment`.
+//!
+//! Only the leader increments. A follower names the leader, or forwards the request if it has `?forward=true`. Every
+//! error except 504 means that nothing was added. After a 504, a retry with the same idempotency key adds at most once.
+
+use super::prelude::*;
+use crate::http::backend::{Increment, IncrementRefused, LeaderHint};
+use crate::http::node::{heard_leader, peer_url};
+use crate::http::request::trace;
+use synod_api::errors::{BAD_INCREMENT, KEY_USED, NOT_LEADER, OUTCOME_UNKNOWN};
+use synod_api::types::Consistency;
+use synod_counter::{Add, Added, COUNT_MAX, Engine, Operation, ProposeError, WriteKey, Written};
+
+/// An increment that is not applied by then is answered with "unknown".
+const INCREMENT_DEADLINE: Duration = Duration::from_secs(5);
+
+/// An election takes about so long.
+const ELECTION_S: u64 = 1;
+
+/// When keys are forgotten again is hours away; a client that asks each minute does no harm.
+const NO_ROOM_RETRY_AFTER_S: u64 = 60;
+
+pub(super) async fn read(
+    State(backend): State<Shared>,
+    ReadBarrier(consistency): ReadBarrier,
+) -> Response {
+    let mut body = backend.counter();
+    body.consistency = consistency;
+    etag::json(&body)
+}
+
+pub(super) async fn log(
+    State(backend): State<Shared>,
+    ReadBarrier(consistency): ReadBarrier,
+    Page(from, limit): Page,
+) -> Response {
+    let mut body = backend.log(from, limit);
+    body.consistency = consistency;
+    etag::json(&body)
+}
+
+pub(super) async fn increment(
+    State(backend): State<Shared>,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    let forward = Parameters::of(&uri)?.forward()?;
+    let (count, key) = read_increment(&body).map_err(|why| {
+        Problem::of(&BAD_INCREMENT).detail(format!(
+            r#"{why}. Send an empty body, or {{"count": N}} with N from 1 to {COUNT_MAX}."#
+        ))
+    })?;
+    let request = Increment {
+        count,
+        key: idempotency::key(&headers, key)?,
+        forward,
+        traced: trace::context(&headers),
+    };
+    respond(&backend, request).await
+}
+
+async fn respond(backend: &Shared, request: Increment) -> Result<Response, Problem> {
+    let (added, again) = backend.increment(request).await?;
+    Ok(idempotency::mark_hit(Json(added).into_response(), again))
+}
+
+/// Serves the fast path: a request without a body, key or parameters.
+pub(crate) async fn increment_by_one(backend: &Shared) -> Response {
+    let request = Increment {
+        count: 1,
+        key: None,
+        forward: false,
+        traced: None,
+    };
+    respond(backend, request).await.into_response()
+}
+
+/// The count and the idempotency key.
+fn read_increment(body: &[u8]) -> Result<(u32, Option<String>), String> {
+    let body = decode(body)?;
+    let fields = Object::parse(&body, &["count", "key"])?;
+    let count = match fields.get("count") {
+        None => 1,
+        Some(field) => match u32::try_from(field.integer()?) {
+            Ok(count @ 1..=COUNT_MAX) => count,
+            Ok(_) | Err(_) => return Err(field.invalid("out of range")),
+        },
+    };
+    let key = fields.non_null("key").map(Field::string).transpose()?;
+    Ok((count, key))
+}
+
+impl From<IncrementRefused> for Problem {
+    fn from(refused: IncrementRefused) -> Self {
+        match refused {
+            IncrementRefused::NotLeader { leader } => {
+                let detail = match &leader {
+                    Some(LeaderHint { token, url, .. }) => {
+                        let at = url.as_ref().map_or(String::new(), |url| format!(" at {url}"));
+                        format!("The leader is node {token}{at}. Send the request there, or add ?forward=true.")
+                    }
+                    None => "There is no leader while an election is in progress. Retry shortly.".to_owned(),
+                };
+                let refused = Self::of(&NOT_LEADER).detail(detail);
+                let refused = match leader {
+                    Some(_) => refused,
+                    None => refused.retry_after(ELECTION_S),
+                };
+                refused.with("leader", hint(leader))
+            }
+            IncrementRefused::Unavailable { why, retry_after_s } => not_now(why, retry_after_s),
+            IncrementRefused::OtherBody { count } => {
+                Self::of(&KEY_USED).detail(format!(
+                    "This key was already used to add {count}, and this request has a different count. Nothing was \
+                     added. Use a new key."
+                ))
+            }
+            IncrementRefused::Unknown { why } => {
+                Self::of(&OUTCOME_UNKNOWN).detail(format!(
+                    "{why}. The increment may still be committed. Retry with the same Idempotency-Key; if you sent \
+                     none, check /log first."
+                ))
+            }
+        }
+    }
+}
+
+fn hint(leader: Option<LeaderHint>) -> Value {
+    leader.map_or(
+        Value::Null,
+        |l| json!({ "token_id": l.token, "wallet_address": l.wallet, "url": l.url }),
+    )
+}
+impl NodeBackend {
+    pub(super) fn counter_value(&self) -> types::Counter {
+        let look = |snapshot: &StatusSnapshot| (instance_id(snapshot), snapshot.in_office);
+        let (instance_id, is_leader) = self.status.look(look);
+        let (value, applied_index) = self.with_state(|state| (state.value, state.applied_index));
+        types::Counter {
+            value,
+            instance_id,
+            is_leader,
+            applied_index,
+            consistency: Consistency::Local,
+        }
+    }
+
+    pub(super) fn log_page(&self, from: u64, limit: u32) -> types::LogPage {
+        self.with_state(|state| {
+            let total = state.operations_total;
+            let first = total.saturating_sub(state.operations.len() as u64);
+            let start = from.clamp(first, total);
+            let end = start.saturating_add(limit.into()).min(total);
+            let place = |position: u64| usize::try_from(position - first).unwrap_or(usize::MAX);
+            let kept = state.operations.range(place(start)..place(end));
+            types::LogPage {
+                operations: kept.map(operation).collect(),
+                total_operations: total,
+                first,
+                next: (end < total).then_some(end),
+                applied_index: state.applied_index,
+                consistency: Consistency::Local,
+            }
+        })
+    }
+
+    pub(super) fn propose_increment(
+        &self,
+        request: Increment,
+    ) -> Pending<(types::Incremented, bool), IncrementRefused> {
+        let engine = match self.engine_for(&request) {
+            Ok(engine) => engine,
+            Err(refused) => return ready(Err(refused)).boxed(),
+        };
+        let add = Add {
+            count: request.count,
+            key: request.key.as_deref().map(WriteKey::of),
+        };
+        async move {
+            let added = match request.forward {
+                true => {
+                    let traced = request.traced;
+                    engine.forward_traced(add, traced, INCREMENT_DEADLINE).await
+                }
+                false => engine.add(add, INCREMENT_DEADLINE).await,
+            };
+            outcome(added)
+        }
+        .boxed()
+    }
+
+    /// The engine that takes it, or why none does.
+    fn engine_for(&self, request: &Increment) -> Result<Engine, IncrementRefused> {
+        self.status.look(|snapshot| {
+            let Some(registered) = self.registered.get() else {
+                return Err(unavailable(&snapshot.summary));
+            };
+            let leads = snapshot.leader == Some(self.config.token);
+            let leader = heard_leader(snapshot);
+            let unwritable = snapshot.is_stalled();
+            if leader.is_none() && unwritable {
+                return Err(unavailable(&snapshot.summary));
+            }
+            if !leads && !request.forward {
+                let leader = leader.map(|leader| LeaderHint {
+                    token: leader.token.0,
+                    wallet: leader.wallet.to_string(),
+                    url: peer_url(snapshot, leader.token, &self.config.gateways),
+                });
+                return Err(IncrementRefused::NotLeader { leader });
+            }
+            if leads && snapshot.pen_down {
+                return Err(unavailable(
+                    "writes are paused while this node transfers leadership",
+                ));
+            }
+            if leads && let Err(why) = snapshot.writable() {
+                return Err(unavailable(&why));
+            }
+            if leads && unwritable {
+                return Err(unavailable(&snapshot.summary));
+            }
+            if leads && !snapshot.in_office {
+                return Err(unavailable(
+                    "this node was elected, but the first entry of its term is not committed yet",
+                ));
+            }
+            Ok(registered.engine.clone())
+        })
+    }
+}
+
+fn unavailable(why: &str) -> IncrementRefused {
+    IncrementRefused::Unavailable {
+        why: why.to_owned(),
+        retry_after_s: RETRY_AFTER_S,
+    }
+}
+
+/// True: it was added by an earlier request with the same key.
+fn outcome(
+    added: Result<Added, ProposeError>,
+) -> Result<(types::Incremented, bool), IncrementRefused> {
+    match added {
+        Ok(Added::Now(written)) => Ok((incremented(written), false)),
+        Ok(Added::Before(written)) => Ok((incremented(written), true)),
+        Ok(Added::OtherCount(count)) => Err(IncrementRefused::OtherBody { count }),
+        Ok(Added::NoRoom) => Err(IncrementRefused::Unavailable {
+            why: "the idempotency key table is full, and keys are kept for a day; retry later, or send the request \
+                without a key".to_owned(),
+            retry_after_s: NO_ROOM_RETRY_AFTER_S,
+        }),
+        Ok(Added::Full) => Err(unavailable("the counter has reached its maximum value")),
+        Err(ProposeError::NotLeader { .. }) => Err(IncrementRefused::NotLeader { leader: None }),
+        Err(ProposeError::Unavailable { why }) => Err(unavailable(&why)),
+        Err(ProposeError::Unknown { why }) => Err(IncrementRefused::Unknown { why }),
+    }
+}
+
+fn incremented(written: Written) -> types::Incremented {
+    types::Incremented {
+        success: true,
+        new_value: written.new_value,
+        operation_id: written.operation_id,
+        index: written.index,
+        term: written.term.0,
+    }
+}
+
+fn operation(operation: &Operation) -> types::Operation {
+    types::Operation {
+        timestamp: operation.timestamp_ms as f64 / 1_000.0,
+        operation: "increment".to_owned(),
+        new_value: operation.new_value,
+        count: operation.count,
+        leader: operation.leader.to_string(),
+        index: operation.index,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::node::leader;
+    use crate::observe::status::PeerStatus;
+    use crate::sample::{member, view};
+    use synod_cluster::Health;
+
+    /// It would take a million keys to see it from outside.
+    #[test]
+    fn whose_key_finds_no_room_is_told_to_come_back() {
+        let refused = outcome(Ok(Added::NoRoom));
+        assert!(matches!(
+            refused,
+            Err(IncrementRefused::Unavailable {
+                retry_after_s: NO_ROOM_RETRY_AFTER_S,
+                ..
+            })
+        ));
+    }
+
+    #[test]
+    fn clients_are_sent_to_a_leader_that_is_heard_and_to_no_dead_one() {
+        let third = Token(3);
+        let found = |health| {
+            let peer = PeerStatus {
+                health,
+                age_ms: Some(5),
+                beat: None,
+            };
+            let snapshot = StatusSnapshot {
+                leader: Some(third),
+                view: Some(view(vec![member(Token(1), 1), member(third, 1)])),
+                peers: [(third, peer)].into(),
+                ..StatusSnapshot::default()
+            };
+            let hint = heard_leader(&snapshot).map(|member| member.token.0);
+            let shown = leader(&snapshot).map(|leader| leader.0);
+            assert_eq!(hint, shown, "a refusal and /status say the same");
+            hint
+        };
+        assert_eq!(found(Health::Alive), Some(3));
+        assert_eq!(found(Health::Suspected), Some(3), "it may refute");
+        assert_eq!(found(Health::Failed), None);
+        let ours = StatusSnapshot {
+            leader: Some(third),
+            ..StatusSnapshot::default()
+        };
+        assert_eq!(leader(&ours), Some(third), "nobody hears himself");
+    }
+}

@@ -1,0 +1,222 @@
+//! Produces the events of `GET /events`. It polls the node, and publishes whatever differs from the previous poll.
+//! Values that advance on a healthy node, such as heartbeat ages and the applied index, do not cause an event.
+
+use super::LINE_LEN_MAX;
+use crate::http::node::leader;
+use crate::http::routes::ledger::{balance_sheet, trade_page};
+use crate::http::routes::prelude::*;
+use crate::observe::events::{Events, Subject};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use tokio::sync::broadcast;
+use tokio::sync::broadcast::error::TryRecvError;
+
+/// Between two looks while somebody listens: as often as the driver shows something new.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// The same while nobody does, so that whoever comes back finds what he has missed.
+const LOOK_SELDOM: Duration = Duration::from_millis(250);
+/// Trades that are told after one look; if more have changed, everybody begins anew.
+const TRADES_MAX: u32 = 500;
+
+/// What was told last.
+#[derive(Default)]
+struct Published {
+    state: Option<[types::StateEvent; 2]>,
+    members: Option<types::Members>,
+    counter: Option<types::Counter>,
+    balances: Option<types::Balances>,
+    /// Decided trades in the log; none = not looked at yet.
+    decided: Option<u64>,
+    /// Undecided ones, by id.
+    open: BTreeMap<String, types::Trade>,
+}
+
+impl NodeBackend {
+    /// Looks and tells until it is aborted.
+    pub async fn tell(self: Arc<Self>) {
+        let (_, mut lines) = self.commands.notifier.lines();
+        let mut told = Published::default();
+        loop {
+            let snapshot = self.status.read();
+            told.look(&self, &snapshot);
+            while let Some(said) = next_line(&mut lines) {
+                self.events
+                    .tell(snapshot.incarnation.0, Subject::Line, &said);
+            }
+            let pause = match self.events.listeners() {
+                0 => LOOK_SELDOM,
+                1.. => LOOK_EVERY,
+            };
+            tokio::time::sleep(pause).await;
+        }
+    }
+}
+
+impl Published {
+    fn look(&mut self, node: &NodeBackend, snapshot: &StatusSnapshot) {
+        let (events, incarnation) = (&*node.events, snapshot.incarnation.0);
+        // as their routes, which do not answer then
+        let readable = node.readable().is_ok();
+        if readable {
+            self.look_at_trades(node, snapshot);
+        }
+        let now = states(snapshot);
+        if self.state.as_ref() != Some(&now) {
+            let [own, aloud] = &now;
+            events.tell_apart(incarnation, Subject::State, own, aloud);
+            self.state = Some(now);
+        }
+        let now = node.member_list();
+        let (subject, mut still) = (Subject::Members, now.clone());
+        for member in &mut still.members {
+            (member.last_heard_ms, member.applied) = (None, 0);
+        }
+        news(events, incarnation, subject, &mut self.members, still, &now);
+        if !readable {
+            (self.counter, self.balances, self.decided) = (None, None, None);
+            self.open.clear();
+            events.withdraw(Subject::Counter);
+            return events.withdraw(Subject::Balances);
+        }
+        let now = node.counter();
+        let (subject, mut still) = (Subject::Counter, now.clone());
+        still.applied_index = 0;
+        news(events, incarnation, subject, &mut self.counter, still, &now);
+        let now = balance_sheet(node, snapshot);
+        let (subject, mut still) = (Subject::Balances, now.clone());
+        still.applied_index = 0;
+        news(
+            events,
+            incarnation,
+            subject,
+            &mut self.balances,
+            still,
+            &now,
+        );
+    }
+
+    fn look_at_trades(&mut self, node: &NodeBackend, snapshot: &StatusSnapshot) {
+        // what was decided before the first look is the past
+        let from = self.decided.unwrap_or(u64::MAX);
+        let page = trade_page(node, snapshot, from, TRADES_MAX);
+        let open = page.open.into_iter().map(|trade| (trade.id.clone(), trade));
+        let open: BTreeMap<String, types::Trade> = open.collect();
+        let is_news = |trade: &&types::Trade| self.open.get(&trade.id) != Some(*trade);
+        let changed = open.values().filter(is_news);
+        let news: Vec<&types::Trade> = changed.chain(&page.trades).collect();
+        if page.next.is_some() || news.len() > TRADES_MAX as usize {
+            node.events.forget();
+            *self = Self::default();
+        } else {
+            for trade in news {
+                let incarnation = snapshot.incarnation.0;
+                node.events.tell(incarnation, Subject::Trade, trade);
+            }
+        }
+        (self.decided, self.open) = (Some(page.total_trades), open);
+    }
+}
+
+/// Upon a difference between what is `still` the same and what it was `before`: the event, with all there is to say `now`.
+fn news<T: PartialEq + Serialize>(
+    events: &Events,
+    incarnation: u64,
+    subject: Subject,
+    before: &mut Option<T>,
+    still: T,
+    now: &T,
+) {
+    if before.as_ref() != Some(&still) {
+        events.tell(incarnation, subject, now);
+        *before = Some(still);
+    }
+}
+
+/// For whoever may write, and for strangers.
+fn states(snapshot: &StatusSnapshot) -> [types::StateEvent; 2] {
+    [state(snapshot), state(&snapshot.clone().for_strangers())]
+}
+
+fn state(snapshot: &StatusSnapshot) -> types::StateEvent {
+    types::StateEvent {
+        sentence: snapshot.sentence(),
+        remedy: snapshot
+            .missing
+            .as_ref()
+            .map(|missing| missing.remedy.clone()),
+        phase: snapshot.phase.name().to_owned(),
+        term: snapshot.view.as_ref().map_or(0, |view| view.term.0),
+        leader: leader(snapshot).map(|token| token.0),
+        takes_writes: snapshot.takes_writes(),
+    }
+}
+
+fn next_line(lines: &mut broadcast::Receiver<String>) -> Option<types::LineEvent> {
+    let text = match lines.try_recv() {
+        Ok(line) => line.chars().take(LINE_LEN_MAX).collect(),
+        Err(TryRecvError::Lagged(lost)) => {
+            format!("({lost} lines were dropped from this stream; see the node's log)")
+        }
+        Err(TryRecvError::Empty | TryRecvError::Closed) => return None,
+    };
+    Some(types::LineEvent { text })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::observe::status::{Missing, Phase, SharedStatus, Trouble, waiting};
+
+    #[test]
+    fn the_state_is_one_sentence_and_the_remedy_stands_beside_it() {
+        let missing = Missing {
+            what: "gas",
+            expected: "1 ether".to_owned(),
+            found: "none".to_owned(),
+            remedy: "send some".to_owned(),
+        };
+        let mut snapshot = StatusSnapshot {
+            phase: Phase::WaitingForGas,
+            summary: "Waiting for gas. Needed: 1 ether. Found: none. send some".to_owned(),
+            missing: Some(missing),
+            ..StatusSnapshot::default()
+        };
+        let told = state(&snapshot);
+        assert_eq!(
+            told.sentence,
+            "Waiting for gas. Needed: 1 ether. Found: none"
+        );
+        assert_eq!(told.remedy.as_deref(), Some("send some"));
+        (snapshot.missing, snapshot.summary) = (None, "leads term 4".to_owned());
+        (snapshot.in_office, snapshot.pen_down) = (true, true);
+        let told = state(&snapshot);
+        assert_eq!(
+            (told.sentence.as_str(), told.remedy),
+            ("leads term 4", None)
+        );
+        assert!(!told.takes_writes, "it hands its office over");
+    }
+
+    #[test]
+    fn strangers_hear_the_state_without_the_words_of_an_endpoint() {
+        let trouble = Trouble {
+            aloud: "rpc_refused: it answered with an error",
+            whole: "call 555-0100".to_owned(),
+        };
+        let shared = SharedStatus::default();
+        shared.held_up(Phase::WaitingForChain, &trouble, |why| {
+            waiting(Missing {
+                what: "RPC endpoint",
+                expected: "answers".to_owned(),
+                found: why.to_owned(),
+                remedy: format!("mend it: {why}"),
+            })
+        });
+        let [own, aloud] = states(&shared.read());
+        for (told, why) in [(own, trouble.whole.as_str()), (aloud, trouble.aloud)] {
+            let sentence = format!("Waiting for RPC endpoint. Needed: answers. Found: {why}");
+            assert_eq!(told.sentence, sentence);
+            assert_eq!(told.remedy, Some(format!("mend it: {why}")));
+        }
+    }
+}

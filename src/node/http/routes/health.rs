@@ -1,0 +1,290 @@
+//! Health checks. `/health` and `/livez` succeed whenever the process responds. `/readyz` runs the readiness checks in
+//! startup order, and names the first that fails. `/readyz?verbose` lists all of them.
+
+use super::prelude::*;
+use crate::contract::gas::ELECTIONS_LOW;
+use crate::http::node::heard_leader;
+use crate::observe::messages;
+use crate::observe::status::{Missing, Phase};
+use synod_api::errors::NOT_READY;
+use synod_api::types::Part;
+use synod_chain::in_ether;
+
+const ROOM: &str = "Free some disk space. The node resumes automatically.";
+
+const LOG: &str = "If the disk has failed, restart the node on a working disk. If its log has diverged, stop this \
+    node, move the `log` directory out of its data directory, and restart it (docs/operate.md). Keep that directory: \
+    it may hold writes that the other nodes lack.";
+
+pub(super) async fn health(State(backend): State<Shared>) -> Json<types::Health> {
+    let instance_id = backend.counter().instance_id;
+    Json(types::Health {
+        status: "healthy".to_owned(),
+        instance_id,
+        timestamp: crate::clock::wall_seconds(),
+    })
+}
+
+pub(super) async fn livez() -> &'static str {
+    "ok"
+}
+
+pub(super) async fn readyz(
+    State(backend): State<Shared>,
+    Extension(reader): Extension<Reader>,
+    uri: Uri,
+) -> Result<Response, Problem> {
+    let verbose = Parameters::of(&uri)?.all("verbose", |value| match value {
+        "" => Ok(true),
+        value => synod_input::boolean(value),
+    })?;
+    let parts = backend.readiness(reader);
+    let missing = parts.iter().find(|part| !part.ok);
+    if verbose.contains(&true) {
+        let status = match missing {
+            None => StatusCode::OK,
+            Some(_) => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        return Ok((status, Json(parts)).into_response());
+    }
+    match missing {
+        None => Ok("ok".into_response()),
+        Some(part) => {
+            let remedy = match part.remedy.as_str() {
+                "" => String::new(),
+                remedy => format!(". {remedy}"),
+            };
+            Err(Problem::of(&NOT_READY)
+                .detail(format!("{}: {}{remedy}", part.name, part.detail))
+                .with("part", part.name.as_str().into())
+                .retry_after(1))
+        }
+    }
+}
+
+impl NodeBackend {
+    pub(super) fn parts(&self, reader: Reader) -> Vec<Part> {
+        let fault = self.engine().and_then(|engine| engine.view().fault);
+        parts(&self.snapshot_for(reader), fault.as_deref())
+    }
+}
+
+/// `fault`: why the log's engine has stopped.
+fn parts(snapshot: &StatusSnapshot, fault: Option<&str>) -> Vec<Part> {
+    let (waits_for, starting) = waits_for(snapshot);
+    let mut held_up = false;
+    let judged = well(snapshot).into_iter().map(|part| {
+        let name = part.name.as_str();
+        let trouble = match (name, fault, &snapshot.full) {
+            ("log", Some(why), _) => Some((why.to_owned(), LOG.to_owned())),
+            ("disk", _, Some(why)) => Some((messages::full(why), ROOM.to_owned())),
+            _ if name == waits_for => {
+                held_up = starting;
+                Some(waiting(snapshot))
+            }
+            _ if held_up => Some((format!("waiting for {waits_for}"), String::new())),
+            // elections end by themselves; what keeps them from that is another part
+            ("leader", ..) if !is_led(snapshot) => Some((snapshot.summary.clone(), String::new())),
+            _ => None,
+        };
+        match trouble {
+            Some((detail, remedy)) => Part {
+                ok: false,
+                detail,
+                remedy,
+                ..part
+            },
+            None => part,
+        }
+    });
+    judged.collect()
+}
+
+/// The part that this phase waits for, and whether it is one of the start.
+fn waits_for(snapshot: &StatusSnapshot) -> (&'static str, bool) {
+    match snapshot.phase {
+        Phase::WaitingForChain => ("chain", true),
+        Phase::WaitingForAgent => ("agent", true),
+        Phase::WaitingForCollateral => ("evidence", true),
+        Phase::WaitingForAdoption => ("adoption", true),
+        Phase::WaitingForGas => ("gas", true),
+        Phase::Registering => ("registration", true),
+        Phase::Fenced => ("registration", false),
+        Phase::ReadOnly if snapshot.full.is_some() => ("disk", false),
+        Phase::ReadOnly => match snapshot.missing.as_ref().map(|missing| missing.what) {
+            Some(Missing::DISK) => ("disk", false),
+            Some(Missing::REPLICATION) => ("log", false),
+            Some(Missing::LOG_QUORUM) => ("majority", false),
+            Some(Missing::LEADER) => ("leader", false),
+            // There is no leader, and none can be elected without the chain.
+            _ => ("chain", false),
+        },
+        Phase::Joining => ("log", false),
+        Phase::WaitingForMajority => ("majority", false),
+        Phase::Serving => ("", false),
+    }
+}
+
+/// What is missing, and what brings it.
+fn waiting(snapshot: &StatusSnapshot) -> (String, String) {
+    match &snapshot.missing {
+        Some(missing) => (missing.to_string(), missing.remedy.clone()),
+        None => (snapshot.sentence(), String::new()),
+    }
+}
+
+fn is_led(snapshot: &StatusSnapshot) -> bool {
+    snapshot.in_office || heard_leader(snapshot).is_some()
+}
+
+/// Every part as it is when nothing is wrong with it.
+fn well(snapshot: &StatusSnapshot) -> [Part; 10] {
+    let part = |name: &str, detail: String| Part {
+        name: name.to_owned(),
+        ok: true,
+        detail,
+        remedy: String::new(),
+    };
+    let block = snapshot.view.as_ref().map(|view| view.block.number);
+    let chain = match (&snapshot.chain_trouble, block) {
+        // whoever leads goes on without it
+        (Some(trouble), _) => {
+            let why = &trouble.whole;
+            format!("unreachable, and needed for the next election: {why}")
+        }
+        (None, Some(block)) => format!("read at block {block}"),
+        (None, None) => "reachable".to_owned(),
+    };
+    let gas = snapshot.gas.map(|gas| {
+        let balance = in_ether(gas.balance_wei);
+        format!("{balance} ether, enough for {} elections", gas.elections())
+    });
+    let low = snapshot.gas.filter(|gas| gas.elections() < ELECTIONS_LOW);
+    let wallet = snapshot.wallet.map(|wallet| wallet.to_string());
+    let wallet = wallet.unwrap_or_default();
+    let seats = snapshot.view.as_ref().map_or(0, |view| view.seated_count);
+    let leader = snapshot
+        .leader
+        .map(|leader| format!("node {leader} is the leader"));
+    [
+        part("chain", chain),
+        part("agent", format!("reachable at {}", snapshot.socket)),
+        part("evidence", snapshot.attestation.clone()),
+        part("adoption", format!("the owner adopted wallet {wallet}")),
+        Part {
+            remedy: low.map_or_else(String::new, |_| {
+                format!("Gas is low. Add funds: synod contract fund {wallet}")
+            }),
+            ..part("gas", gas.unwrap_or_else(|| "sufficient".to_owned()))
+        },
+        part(
+            "registration",
+            format!("incarnation {}", snapshot.incarnation.0),
+        ),
+        part("disk", "has free space".to_owned()),
+        part(
+            "log",
+            "up to date; this node votes and serves reads".to_owned(),
+        ),
+        part(
+            "majority",
+            format!("a quorum of the {seats} voters is reachable"),
+        ),
+        part("leader", leader.unwrap_or_default()),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::observe::status::Trouble;
+
+    fn names(parts: &[Part]) -> Vec<&str> {
+        let failed = parts.iter().filter(|part| !part.ok);
+        failed.map(|part| part.name.as_str()).collect()
+    }
+
+    fn serving() -> StatusSnapshot {
+        StatusSnapshot {
+            phase: Phase::Serving,
+            summary: "leads term 3".to_owned(),
+            in_office: true,
+            ..StatusSnapshot::default()
+        }
+    }
+
+    #[test]
+    fn a_start_names_what_it_waits_for_first_and_what_waits_behind_it() {
+        let missing = Missing {
+            what: "gas",
+            expected: "0.1 ether".to_owned(),
+            found: "0 ether".to_owned(),
+            remedy: "send it there".to_owned(),
+        };
+        let snapshot = StatusSnapshot {
+            phase: Phase::WaitingForGas,
+            missing: Some(missing),
+            ..StatusSnapshot::default()
+        };
+        let parts = parts(&snapshot, None);
+        let behind = ["gas", "registration", "disk", "log", "majority", "leader"];
+        assert_eq!(names(&parts), behind);
+        let gas = parts.iter().find(|part| !part.ok).expect("gas");
+        assert_eq!(
+            gas.detail,
+            "Waiting for gas. Needed: 0.1 ether. Found: 0 ether"
+        );
+        assert_eq!(gas.remedy, "send it there");
+        assert_eq!(parts[5].detail, "waiting for gas");
+    }
+
+    #[test]
+    fn each_phase_of_a_node_that_does_not_work_names_a_part() {
+        for phase in [
+            Phase::WaitingForChain,
+            Phase::WaitingForAgent,
+            Phase::WaitingForCollateral,
+            Phase::WaitingForAdoption,
+            Phase::WaitingForGas,
+            Phase::Registering,
+            Phase::Fenced,
+            Phase::ReadOnly,
+            Phase::Joining,
+            Phase::WaitingForMajority,
+        ] {
+            let snapshot = StatusSnapshot { phase, ..serving() };
+            let (part, _) = waits_for(&snapshot);
+            assert_eq!(
+                names(&parts(&snapshot, None)).first(),
+                Some(&part),
+                "{phase:?}"
+            );
+        }
+        assert_eq!(names(&parts(&serving(), None)), [""; 0]);
+    }
+
+    #[test]
+    fn a_disk_a_log_and_a_leader_fail_by_themselves_and_a_silent_chain_does_not() {
+        let full = StatusSnapshot {
+            full: Some("no space left".to_owned()),
+            ..serving()
+        };
+        assert_eq!(names(&parts(&full, None)), ["disk"]);
+        assert_eq!(names(&parts(&serving(), Some("another log"))), ["log"]);
+        let vacant = StatusSnapshot {
+            in_office: false,
+            ..serving()
+        };
+        assert_eq!(names(&parts(&vacant, None)), ["leader"]);
+        let silent = StatusSnapshot {
+            chain_trouble: Some(Trouble {
+                aloud: "rpc_refused",
+                whole: "refused".to_owned(),
+            }),
+            ..serving()
+        };
+        let parts = parts(&silent, None);
+        assert_eq!(names(&parts), [""; 0]);
+        assert!(parts[0].detail.contains("refused"), "{}", parts[0].detail);
+    }
+}

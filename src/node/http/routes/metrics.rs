@@ -1,0 +1,60 @@
+//! `GET /metrics`, in the OpenMetrics text format.
+
+use super::prelude::*;
+use crate::observe::metrics::{Queues, Shown};
+use synod_counter::Engine;
+
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+pub(super) async fn metrics(State(backend): State<Shared>) -> impl IntoResponse {
+    ([(header::CONTENT_TYPE, OPEN_METRICS)], backend.metrics())
+}
+
+impl NodeBackend {
+    /// Metrics show what `/status` shows: told from the same facts at the same moment.
+    pub(super) fn update_metrics(&self, snapshot: &StatusSnapshot) {
+        let engine = self.engine();
+        if let Some(registered) = self.registered.get() {
+            self.metrics.show_gate(registered.gate.refusals());
+        }
+        let value = self.with_state(|state| state.value);
+        self.metrics.show_progress(snapshot);
+        self.metrics.show(|shown| {
+            shown.counter_value = value;
+            shown.term = snapshot.view.as_ref().map_or(0, |view| view.term.0);
+            shown.is_leader = snapshot.in_office;
+            shown.muted = snapshot.muted;
+            shown.members = snapshot.view.as_ref().map_or(0, |view| {
+                view.members.iter().filter(|m| m.active).count() as u64
+            });
+            shown.unasked_elections = engine.map_or(0, Engine::unasked_elections);
+            shown.chain_block = snapshot.view.as_ref().map_or(0, |view| view.block.number);
+            shown.chain_reachable = snapshot.chain_trouble.is_none();
+            shown.gas = snapshot.gas;
+            shown.listeners = self.events.listeners();
+            shown.applied_index = engine.map_or(0, |engine| engine.view().applied);
+            if let Some(registered) = self.registered.get() {
+                registered.measure(snapshot, shown);
+            }
+        });
+    }
+}
+
+impl Registered {
+    /// What only metrics show.
+    fn measure(&self, snapshot: &StatusSnapshot, shown: &mut Shown) {
+        self.engine.with_state(|state| {
+            shown.cold_starts = state.cold_starts;
+            shown.recoveries = state.recoveries;
+            shown.trades = state.accounts.trades().len() as u64;
+        });
+        shown.disk_full = snapshot.full.is_some();
+        shown.log_stopped = self.engine.view().fault.is_some();
+        shown.queues = Queues {
+            increments: self.engine.increments_waiting(),
+            unsynced: self.engine.entries_unsynced(),
+            held_back: snapshot.ledger.buffered,
+            undecided: snapshot.ledger.open.len() as u64,
+        };
+    }
+}

@@ -1,0 +1,274 @@
+//! `GET /status`, and the prototype's `/info` and `/wallet-info`: what this node knows about itself.
+
+use super::prelude::*;
+use crate::config::advertised;
+use crate::contract::gas::ELECTIONS_LOW;
+use crate::http::node::{leader, string_keys};
+use crate::observe::status::{Missing, Phase};
+use synod_api::types::{AdmissionStatus, Rejection};
+use synod_chain::in_ether;
+use synod_counter::TermRecord;
+use synod_ledger::CausalStats;
+use synod_net::links::Notice;
+use synod_wire::Address;
+
+const REMEDY: &str = "Run a compose file, dstack image and firmware that the other members' policy allows. See \
+    rejected_by in /status for the expected and actual values.";
+
+/// The tag is weak. It ignores counts of frames, blocks and heartbeats, which change on an idle node.
+pub(super) async fn status(
+    State(backend): State<Shared>,
+    Extension(reader): Extension<Reader>,
+    node: Result<Node, Problem>,
+) -> Response {
+    let full = types::FullStatus {
+        status: backend.status(reader),
+        admission: node
+            .map(|Node(node)| node.admission_status())
+            .unwrap_or_default(),
+    };
+    let mut stable = full.clone();
+    let status = &mut stable.status;
+    (status.last_leader_heartbeat, status.chain.block) = (None, None);
+    (status.frames, status.links, status.ledger) = Default::default();
+    etag::json_weak(&full, &stable)
+}
+
+pub(super) async fn info(State(backend): State<Shared>) -> Json<types::Info> {
+    Json(backend.info())
+}
+
+pub(super) async fn wallet_info(State(backend): State<Shared>) -> Json<types::WalletInfo> {
+    Json(backend.wallet_info())
+}
+
+impl NodeBackend {
+    pub(super) fn node_status(&self, reader: Reader) -> types::Status {
+        let snapshot = self.snapshot_for(reader);
+        self.update_metrics(&snapshot);
+        let counted = self.metrics.counted();
+        let leader = leader(&snapshot);
+        let wallet = snapshot.wallet.map(|w| w.to_string()).unwrap_or_default();
+        let contradictions = snapshot.ledger.contradictions.iter();
+        let mut status = types::Status {
+            instance_id: instance_id(&snapshot),
+            token_id: self.config.token.0,
+            wallet_address: wallet.clone(),
+            host_key_address: wallet,
+            is_leader: snapshot.in_office,
+            takes_writes: snapshot.takes_writes(),
+            current_leader: Address::ZERO.to_string(),
+            leader_token: leader.map(|token| token.0),
+            last_leader_heartbeat: snapshot.leader_heard_at,
+            incarnation: snapshot.incarnation.0,
+            muted: snapshot.muted,
+            phase: snapshot.phase.name().to_owned(),
+            summary: snapshot.summary.clone(),
+            missing: snapshot.missing.iter().map(missing).collect(),
+            chain: self.chain(&snapshot),
+            frames: types::Frames {
+                sent: counted.sent,
+                received: counted.received,
+                by_way: counted.by_way,
+                refused: counted.refused,
+            },
+            links: types::Links {
+                open: counted.links.open,
+                accepted: counted.links.accepted + counted.links.dialled,
+                refused: string_keys(counted.links.refused),
+            },
+            ledger: causal(&snapshot.ledger.stats),
+            contradictions: contradictions.map(|(token, _)| token.0).collect(),
+            attestation: snapshot.attestation.clone(),
+            ..types::Status::default()
+        };
+        if let Some(view) = &snapshot.view {
+            let own = view.members.iter().find(|m| m.token == self.config.token);
+            status.name = own.map(|m| m.name.clone()).unwrap_or_default();
+            status.total_active_nodes = view.members.iter().filter(|m| m.active).count() as u64;
+            status.required_votes = view.quorum();
+            status.term = view.term.0;
+            if let Some(leader) = leader.and_then(|token| view.member(token)) {
+                status.current_leader = leader.wallet.to_string();
+            }
+        }
+        if let Some(registered) = self.registered.get() {
+            registered.describe(&mut status);
+        }
+        status.log.skipped = counted.alarms.values().sum();
+        status
+    }
+
+    fn chain(&self, snapshot: &StatusSnapshot) -> types::Chain {
+        types::Chain {
+            chain_id: self.config.chain_id,
+            contract: self.config.contract.to_string(),
+            rpc: self.config.rpc_shown(),
+            block: snapshot.view.as_ref().map(|view| view.block.number),
+            reachable: snapshot.chain_trouble.is_none(),
+            why: snapshot.chain_trouble.as_ref().map(|it| it.whole.clone()),
+            gas: snapshot.gas.map(|gas| types::Gas {
+                balance: in_ether(gas.balance_wei),
+                election: in_ether(gas.election_wei),
+                elections_left: gas.elections(),
+                low: gas.elections() < ELECTIONS_LOW,
+            }),
+        }
+    }
+
+    /// What this reader may know.
+    pub(super) fn snapshot_for(&self, reader: Reader) -> StatusSnapshot {
+        let snapshot = self.status.read();
+        let mut snapshot = match reader {
+            Reader::Own => snapshot,
+            Reader::Stranger => snapshot.for_strangers(),
+        };
+        explain_rejection(&mut snapshot, &self.rejected_by());
+        snapshot
+    }
+
+    fn admission_status(&self) -> AdmissionStatus {
+        AdmissionStatus {
+            rejected_by: self.rejected_by(),
+            tcb: self.metrics.tcb(),
+            rollback_tolerance: self.status.rollback_tolerance().to_string(),
+        }
+    }
+
+    fn rejected_by(&self) -> Vec<Rejection> {
+        let registered = self.registered.get();
+        let notices = registered.map_or_else(Vec::new, |it| it.links.rejected_by());
+        let rejection = |(from, Notice([check, expected, found])): (Token, Notice)| Rejection {
+            token_id: from.0,
+            check,
+            expected,
+            found,
+        };
+        notices.into_iter().map(rejection).collect()
+    }
+
+    pub(super) fn node_info(&self) -> types::Info {
+        let snapshot = self.status.read();
+        types::Info {
+            instance_id: instance_id(&snapshot),
+            connection_url: advertised::own(&self.config, snapshot.instance_id).unwrap_or_default(),
+            contract_address: self.config.contract.to_string(),
+            rpc_url: self.config.rpc_shown(),
+            registered: snapshot.incarnation.0 > 0,
+            timestamp: wall_seconds(),
+        }
+    }
+
+    pub(super) fn wallet_details(&self) -> types::WalletInfo {
+        let snapshot = self.status.read();
+        let instance = instance_id(&snapshot);
+        let address = snapshot.wallet.map(|w| w.to_string()).unwrap_or_default();
+        types::WalletInfo {
+            kind: "dstack".to_owned(),
+            address: address.clone(),
+            key_path: format!("synod/wallet/{instance}/<salt>"),
+            key_purpose: format!(
+                "synod-v1:{}:{}:{instance}",
+                self.config.chain_id, self.config.contract
+            ),
+            socket: snapshot.socket.clone(),
+            host_key_address: address,
+            instance_id: instance,
+        }
+    }
+}
+
+impl Registered {
+    fn describe(&self, status: &mut types::Status) {
+        let view = self.engine.view();
+        status.unasked_elections = self.engine.unasked_elections();
+        status.gate_refusals = string_keys(self.gate.refusals());
+        status.log.position = types::Position {
+            raft_term: view.position.raft_term,
+            index: view.position.index,
+        };
+        status.log.begins = view.begins;
+        status.log.cut = view.cut;
+        status.log.fault.clone_from(&view.fault);
+        status.log.full.clone_from(&view.full);
+        status.log.committed = view.committed;
+        status.log.applied = view.applied;
+        status.log.role = format!("{:?}", view.role).to_lowercase();
+        self.engine.with_state(|state| {
+            status.counter_value = state.value;
+            status.log.root = state.tree.root().to_string();
+            status.log.log_id = state.log_id.map(|id| id.to_string());
+            status.log_term = state.term.as_ref().map(log_term);
+            status.log_terms = state
+                .terms
+                .iter()
+                .chain(state.term.as_ref())
+                .map(log_term)
+                .collect();
+            status.cold_starts = state.cold_starts;
+            status.recoveries = state.recoveries;
+            status.alarms = state.alarms.iter().map(ToString::to_string).collect();
+        });
+    }
+}
+
+/// Names the rejection as what a node is waiting for, if it cannot reach a quorum without the members that reject it.
+fn explain_rejection(snapshot: &mut StatusSnapshot, rejections: &[Rejection]) {
+    let (Some(first), Some(view)) = (rejections.first(), &snapshot.view) else {
+        return;
+    };
+    let rejects = |token: u64| rejections.iter().any(|it| it.token_id == token);
+    let voters = view.members.iter().filter(|m| m.active && m.seated);
+    let willing = voters.filter(|m| !rejects(m.token.0)).count() as u64;
+    let waits = matches!(snapshot.phase, Phase::Joining | Phase::WaitingForMajority);
+    if !waits || willing >= view.quorum() {
+        return;
+    }
+    let nodes = rejections.iter().map(|it| format!("node {}", it.token_id));
+    let missing = Missing {
+        what: "admission by the other members",
+        expected: "evidence that their policy allows".to_owned(),
+        found: format!(
+            "a rejection by {} (failed check: {})",
+            nodes.collect::<Vec<_>>().join(", "),
+            first.check
+        ),
+        remedy: REMEDY.to_owned(),
+    };
+    (snapshot.summary, snapshot.missing) = crate::observe::status::waiting(missing);
+}
+
+fn missing(missing: &Missing) -> types::Missing {
+    types::Missing {
+        what: missing.what.to_owned(),
+        expected: missing.expected.clone(),
+        found: missing.found.clone(),
+        remedy: missing.remedy.clone(),
+    }
+}
+
+fn log_term(record: &TermRecord) -> types::LogTerm {
+    types::LogTerm {
+        term: record.term.0,
+        leader: record.leader.0,
+        incarnation: record.incarnation.0,
+        tx: record.tx.to_string(),
+        block: record.block,
+        voted_muted: record.voted_muted.iter().map(|token| token.0).collect(),
+        recovered: record.recovered.iter().map(|token| token.0).collect(),
+    }
+}
+
+fn causal(stats: &CausalStats) -> types::Causal {
+    types::Causal {
+        delivered: stats.delivered,
+        duplicates: stats.duplicates,
+        held: stats.held,
+        dropped: stats.dropped,
+        asked: stats.asked,
+        relayed: stats.relayed,
+        void: stats.void,
+        skipped: stats.skipped,
+        refused: string_keys(stats.refused.clone()),
+    }
+}

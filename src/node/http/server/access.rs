@@ -1,0 +1,197 @@
+//! Authentication and authorization. A client presents the operator's bearer token, a signature, or nothing. The route's
+//! `Permission` says what is enough. Every admitted request counts against a rate limit, except on a development chain.
+
+use super::origin;
+use super::rate_limit::{Permit, RateLimiter, Subject};
+use super::signatures::{SCHEME, Signature, Verifier};
+use crate::config::TokenHash;
+use crate::http::backend::Shared;
+use crate::http::request::{Client, idempotency, is_read, single_header};
+use crate::http::table;
+use crate::http::table::{Permission, Route};
+use crate::observe::events::Reader;
+use axum::extract::Request;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, header};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use synod_api::errors::TOKEN_MISSING;
+use synod_api::problem::Problem;
+use synod_wire::Address;
+use synod_wire::ballot::Domain;
+
+/// Where requests can come from.
+#[derive(Clone, Debug)]
+pub enum Callers {
+    /// From this machine, but not from a page of somebody else: these are the node's names besides `localhost`.
+    Here(Vec<String>),
+    /// From anywhere. Browsers add no `Authorization` by themselves, so foreign pages can do no more than strangers.
+    Anywhere,
+}
+
+/// The access policy of the API.
+#[derive(Clone, Debug)]
+pub struct Access {
+    /// Where the API is reached from.
+    pub from: Callers,
+    /// Whoever is there may write: a development chain's nodes on one's own machine.
+    pub open: bool,
+    /// The operator's.
+    pub token: Option<TokenHash>,
+    /// What signatures are made for.
+    pub domain: Domain,
+    /// Accounts besides the owner's that may sign.
+    pub keys: BTreeSet<Address>,
+    /// Requests a second of one key or address.
+    pub rate: u32,
+}
+
+/// Enforces an [`Access`] policy.
+pub(super) struct Authorizer {
+    access: Access,
+    verifier: Verifier,
+    limiter: Arc<RateLimiter>,
+    public: Vec<Route>,
+}
+
+/// An admitted request. It counts as in progress until this is dropped.
+pub(super) struct Admitted {
+    _permit: Option<Permit>,
+    /// Must pass [`Authorizer::verify`] before the handler runs.
+    pub signature: Option<Signature>,
+    pub reader: Reader,
+}
+
+impl Admitted {
+    pub(super) const TRUSTED: Self = Self {
+        _permit: None,
+        signature: None,
+        reader: Reader::Own,
+    };
+}
+
+impl Authorizer {
+    pub(super) fn new(access: Access, routes: &[Route], backend: Shared) -> Self {
+        Self {
+            verifier: Verifier::new(access.domain, access.keys.clone(), backend),
+            limiter: Arc::new(RateLimiter::new(access.rate)),
+            public: routes.iter().filter(|r| r.is_public()).cloned().collect(),
+            access,
+        }
+    }
+
+    /// Checks everything that does not need the body. `permission` is `None` if no route has the path.
+    pub(super) fn admit<B>(
+        &self,
+        request: &Request<B>,
+        client: &Client,
+        permission: Option<Permission>,
+    ) -> Result<Admitted, Problem> {
+        let (access, headers) = (&self.access, request.headers());
+        if let Callers::Here(names) = &access.from {
+            origin::check(request, client, names)?;
+        }
+        // A signature is verified even where none is required.
+        if let Some(signature) = signature(headers) {
+            let signature = Signature::read(signature)?;
+            if headers.contains_key(idempotency::HEADER) {
+                return Err(idempotency::bad(
+                    "A signature does not cover the Idempotency-Key header. Put \"key\" in the body instead.",
+                ));
+            }
+            return self.limit(Subject::of(client.address), Some(signature));
+        }
+        if access.open {
+            return Ok(Admitted::TRUSTED);
+        }
+        let token = access.token.as_ref();
+        let is_operator = token.is_some_and(|token| token.shown(authorization(headers)));
+        if is_operator && permission != Some(Permission::Owner) {
+            return self.limit(Subject::Operator, None);
+        }
+        let reads = is_read(request.method());
+        if reads && client.is_local() && permission == Some(Permission::HealthCheck) {
+            return self.limit(Subject::HealthCheck, None);
+        }
+        // Rejected requests count too, which slows down the guessing of tokens.
+        let admitted = self.limit(Subject::of(client.address), None)?;
+        let here = matches!(access.from, Callers::Here(_));
+        let allowed = match permission {
+            Some(Permission::SelfSigned) => true,
+            Some(Permission::HealthCheck | Permission::Public) => reads,
+            Some(Permission::Protected | Permission::Owner) => reads && here,
+            Some(Permission::ControlSocket) => false,
+            None => reads && (here || self.is_below_public(request.uri().path())),
+        };
+        match allowed {
+            true => Ok(admitted),
+            false => Err(Problem::of(&TOKEN_MISSING).detail(self.expected())),
+        }
+    }
+
+    /// Verifies a signature over the whole request, and applies the rate limit of its key.
+    pub(super) fn verify(
+        &self,
+        signature: &Signature,
+        request: &Parts,
+        body: &[u8],
+        permission: Option<Permission>,
+    ) -> Result<Permit, Problem> {
+        let method = request.method.as_str();
+        let path = request.uri.path_and_query().map_or("", |it| it.as_str());
+        let signer = self.verifier.check(signature, method, path, body)?;
+        if permission == Some(Permission::Owner) {
+            self.verifier.is_owner(signer)?;
+        }
+        self.limiter.take(Subject::Key(signer))
+    }
+
+    /// A mistyped path below a public route, such as `/members/1`, gets 404 instead of 401.
+    fn is_below_public(&self, path: &str) -> bool {
+        let mut patterns = self.public.iter().filter_map(|r| r.path.split_once('{'));
+        patterns.any(|(prefix, _)| path.starts_with(prefix))
+    }
+
+    fn limit(&self, subject: Subject, signature: Option<Signature>) -> Result<Admitted, Problem> {
+        let reader = match signature.is_some() || subject == Subject::Operator {
+            true => Reader::Own,
+            false => Reader::Stranger,
+        };
+        Ok(Admitted {
+            _permit: Some(self.limiter.take(subject)?),
+            signature,
+            reader,
+        })
+    }
+
+    fn expected(&self) -> String {
+        let bearer = match self.access.token {
+            Some(_) => "Bearer with the operator's token, or ",
+            None => "",
+        };
+        let open = match self.access.from {
+            Callers::Here(_) => "everything can be read".to_owned(),
+            Callers::Anywhere => {
+                format!(
+                    "only these routes are available: {}",
+                    table::list(&self.public)
+                )
+            }
+        };
+        format!(
+            "Send an Authorization header: {bearer}{SCHEME} with a signature of the node's owner (see synod \
+             request). Without it, {open}."
+        )
+    }
+}
+
+/// The scheme and the credentials.
+fn authorization(headers: &HeaderMap) -> Option<(&str, &str)> {
+    single_header(headers, header::AUTHORIZATION)?.split_once(' ')
+}
+
+/// The credentials, if they are a signature.
+pub(super) fn signature(headers: &HeaderMap) -> Option<&str> {
+    let (scheme, credentials) = authorization(headers)?;
+    scheme.eq_ignore_ascii_case(SCHEME).then_some(credentials)
+}

@@ -1,0 +1,105 @@
+//! Serves connections beyond the limit. Each gets one response: the real one for a health check, otherwise 503.
+//! A new connection replaces the oldest, so clients that stay connected cannot keep a health check out.
+
+use super::{Listener, Served, handshake};
+use crate::http::request::{Client, is_read};
+use crate::http::server::guard::with_common_headers;
+use axum::extract::{Request, State};
+use axum::http::{HeaderValue, header};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use std::collections::VecDeque;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use synod_api::errors::NOT_NOW;
+use synod_api::problem::Problem;
+use tokio::task::AbortHandle;
+use tokio::time::Instant;
+
+/// Excess connections from this machine, and as many from elsewhere.
+const QUEUE_LEN_MAX: usize = 128;
+/// A connection has at least this long to send its request before a new one replaces it.
+const GRACE: Duration = Duration::from_millis(50);
+/// Interval between two warnings.
+const WARN_EVERY: Duration = Duration::from_secs(60);
+
+/// Excess connections, oldest first, with the time at which each was accepted.
+type Queue = VecDeque<(Instant, AbortHandle)>;
+
+pub(super) struct Overflow {
+    served: Served,
+    limit: usize,
+    /// Separate, so that remote clients cannot replace a local health check.
+    local: Queue,
+    remote: Queue,
+    warned_at: Option<Instant>,
+}
+
+impl Overflow {
+    /// `limit` is the number of regular connections.
+    pub(super) fn new(served: &Served, limit: usize) -> Self {
+        let layer = from_fn_with_state(Arc::clone(&served.health_paths), health_checks_only);
+        let served = Served {
+            router: served.router.clone().layer(layer),
+            fast_path: None,
+            ..served.clone()
+        };
+        Self {
+            served,
+            limit,
+            local: Queue::new(),
+            remote: Queue::new(),
+            warned_at: None,
+        }
+    }
+
+    /// Starts to serve the connection. This waits for at most [`GRACE`].
+    pub(super) async fn serve<D: Listener>(&mut self, stream: D::Stream, client: Client) {
+        self.warn(client.address);
+        let queue = match client.is_local() {
+            true => &mut self.local,
+            false => &mut self.remote,
+        };
+        queue.retain(|(_, task)| !task.is_finished());
+        if queue.len() >= QUEUE_LEN_MAX
+            && let Some((accepted, oldest)) = queue.pop_front()
+        {
+            tokio::time::sleep_until(accepted + GRACE).await;
+            oldest.abort();
+        }
+        let task = tokio::spawn(handshake::<D>(stream, client, self.served.clone()));
+        queue.push_back((Instant::now(), task.abort_handle()));
+    }
+
+    fn warn(&mut self, address: Option<IpAddr>) {
+        if self.warned_at.is_some_and(|at| at.elapsed() < WARN_EVERY) {
+            return;
+        }
+        self.warned_at = Some(Instant::now());
+        tracing::warn!(
+            from = address.map(tracing::field::display),
+            "too many API connections: the limit is {}, and half of that per address. Further connections get 503, \
+             except for health checks. Use fewer connections, or raise --http-rate",
+            self.limit
+        );
+    }
+}
+
+async fn health_checks_only(
+    State(paths): State<Arc<[&'static str]>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let mut response = if is_read(request.method()) && paths.contains(&request.uri().path()) {
+        next.run(request).await
+    } else {
+        let problem = Problem::of(&NOT_NOW).retry_after(1).detail(
+            "The node has too many open connections. Reuse or close some, or raise --http-rate on the node.",
+        );
+        with_common_headers(problem.into_response())
+    };
+    let close = HeaderValue::from_static("close");
+    response.headers_mut().insert(header::CONNECTION, close);
+    response
+}

@@ -1,0 +1,117 @@
+//! The middleware in front of every handler. It checks access, reads the body within its limits, verifies a signature,
+//! checks the query parameters, and limits the time for the response.
+
+use super::access::{Admitted, Authorizer};
+use crate::http::request::{Client, etag, query};
+use crate::http::table::Route;
+use axum::Extension;
+use axum::body::{Body, Bytes};
+use axum::extract::{Request, State};
+use axum::http::{HeaderValue, Method, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use std::sync::Arc;
+use std::time::Duration;
+use synod_api::errors::{BODY_REFUSED, BODY_TOO_SLOW, NO_ANSWER};
+use synod_api::problem::Problem;
+
+/// Longest request body.
+pub(crate) const BODY_LEN_MAX: usize = 64 << 10;
+/// A body must have arrived by then.
+pub(crate) const BODY_MAX: Duration = Duration::from_secs(5);
+/// An answer must exist by then; the node's own limits are shorter.
+pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(30);
+
+/// The rules of one path.
+pub(super) struct Guard {
+    /// `None` on the control socket, where the file mode controls access.
+    pub authorizer: Option<Arc<Authorizer>>,
+    /// Empty if no route has the path.
+    pub routes: Vec<Route>,
+}
+
+pub(super) async fn check(
+    State(guard): State<Arc<Guard>>,
+    Extension(client): Extension<Client>,
+    request: Request,
+    next: Next,
+) -> Response {
+    with_common_headers(guard.run(&client, request, next).await.into_response())
+}
+
+impl Guard {
+    async fn run(
+        &self,
+        client: &Client,
+        request: Request,
+        next: Next,
+    ) -> Result<Response, Problem> {
+        let route = self.route(request.method());
+        // An unsupported method gets the rule of the path's first route, and then 405.
+        let permission = route.or(self.routes.first()).map(|route| route.permission);
+        let admitted = match &self.authorizer {
+            Some(authorizer) => authorizer.admit(&request, client, permission)?,
+            None => Admitted::TRUSTED,
+        };
+        let (mut parts, body) = request.into_parts();
+        let body = read_body(body).await?;
+        let _permit = match self.authorizer.as_ref().zip(admitted.signature.as_ref()) {
+            Some((authorizer, signature)) => {
+                Some(authorizer.verify(signature, &parts, &body, permission)?)
+            }
+            None => None,
+        };
+        if let Some(route) = route {
+            query::check(&parts.method, &parts.uri, route.query)?;
+        }
+        parts.extensions.insert(admitted.reader);
+        let request = Request::from_parts(parts, Body::from(body));
+        Ok(with_timeout(ANSWER_MAX, etag::compare(request, next)).await)
+    }
+
+    fn route(&self, method: &Method) -> Option<&Route> {
+        let find = |method: &Method| {
+            self.routes
+                .iter()
+                .find(|route| route.method.as_ref() == Some(method))
+        };
+        find(method).or_else(|| find(&Method::GET).filter(|_| method == Method::HEAD))
+    }
+}
+
+/// Responds with 504 if `answer` takes too long.
+pub(crate) async fn with_timeout(
+    answer_max: Duration,
+    answer: impl Future<Output = Response>,
+) -> Response {
+    let answer = tokio::time::timeout(answer_max, answer).await;
+    answer.unwrap_or_else(|_| {
+        Problem::of(&NO_ANSWER)
+            .detail("The outcome is unknown. Check GET /status before you retry.")
+            .into_response()
+    })
+}
+
+pub(crate) fn with_common_headers(mut response: Response) -> Response {
+    let headers = response.headers_mut();
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    headers.insert(
+        header::X_CONTENT_TYPE_OPTIONS,
+        HeaderValue::from_static("nosniff"),
+    );
+    response
+}
+
+async fn read_body(body: Body) -> Result<Bytes, Problem> {
+    let reading = axum::body::to_bytes(body, BODY_LEN_MAX);
+    match tokio::time::timeout(BODY_MAX, reading).await {
+        Ok(Ok(bytes)) => Ok(bytes),
+        Ok(Err(_)) => Err(Problem::of(&BODY_REFUSED).detail(format!(
+            "The request body is incomplete or larger than {BODY_LEN_MAX} bytes."
+        ))),
+        Err(_) => Err(Problem::of(&BODY_TOO_SLOW).detail(format!(
+            "The request body did not arrive within {} s.",
+            BODY_MAX.as_secs()
+        ))),
+    }
+}
