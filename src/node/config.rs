@@ -30,10 +30,6 @@ pub use sources::from_environment;
 pub use table::{OPTION_GROUPS, OptionSpec, option_specs};
 pub use token::TokenHash;
 
-pub(crate) mod simulator {
-    pub(crate) use super::DEVELOPMENT_CHAIN;
-}
-
 use development::NodeName;
 use forms::shown;
 use measured::Measured;

@@ -118,9 +118,9 @@ impl Driver {
         cx: Context,
         setup: Setup,
         identity: &Identity,
-        membership: Membership,
+        membership: &Membership,
     ) -> Self {
-        let (cx, me, view) = (Arc::new(cx), setup.me, membership.view);
+        let (cx, me, view) = (Arc::new(cx), setup.me, membership.view.clone());
         let join = Join {
             nonce: me.nonce,
             http: me.http.clone(),

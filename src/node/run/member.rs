@@ -1,402 +1,284 @@
-//! A registered node: its log, its links, its loop. The engine starts only now, muted if it must be.
+//! A registered node: opens the log and the peer links, starts the background tasks, and runs the driver.
 
-use crate::clock::Clock;
-use crate::config::Config;
+mod background;
+
+use super::listeners::PeerSockets;
+use super::node::Node;
+use super::{Inside, NodeError};
 use crate::config::advertised;
-use crate::contract::gas;
-use crate::contract::watcher::{PollControl, Registration, Watcher, short_max};
-use crate::datadir::DataDir;
-use crate::driver::commands::{Ask, CommandQueue};
+use crate::contract::watcher::PollControl;
+use crate::driver::commands::Ask;
 use crate::driver::tasks::{BackgroundTasks, Report};
-use crate::driver::watchdog;
 use crate::driver::{Context, Driver, Ended, Setup, Sockets, Sources};
-use crate::http::NodeBackend;
-use crate::identity::boot::{BootError, Identity, Membership};
-use crate::identity::renewal::Renewer;
-use crate::identity::tcb;
-use crate::observe::metrics::Metrics;
-use crate::observe::status::SharedStatus;
-use crate::observe::webhook;
-use crate::observe::webhook::Webhook;
+use crate::identity::boot::{self, BootError, Identity, Membership};
 use crate::peers::admission::Admissions;
-use crate::peers::admission::appraiser;
-use crate::peers::admission::appraiser::Appraiser;
 use crate::peers::directory::PeerDirectory;
 use crate::peers::heartbeats::Heartbeats;
 use crate::peers::packet_filter::{PacketFilter, UdpFilter};
 use crate::peers::raft_transport::{Inbox, LinkTransport, Service};
-use crate::run::{Inside, NodeError};
+use background::Background;
 use rand_core::{OsRng, RngCore};
 use std::sync::Arc;
 use std::time::Duration;
 use synod_chain::Chain;
-use synod_cluster::RollbackTolerance;
 use synod_counter::{Engine, Files, Gate};
 use synod_net::links::{LinkListener, LinkSettings, Links};
 use synod_net::send_queue::SendQueues;
-use synod_net::udp::Udp;
-use synod_wire::ballot::Domain;
+use synod_net::udp::{Datagram, Udp};
+use synod_wire::LogPosition;
 use synod_wire::seal::Opener;
-use synod_wire::{Address, LogPosition};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::mpsc;
 
-/// Closed ports of members that links have met, and that wait for the loop.
+/// Capacity of the channel that reports peers' closed ports to the driver.
 const REFUSALS_MAX: usize = 256;
 const REPORTS_MAX: usize = 64;
-const SIGHTS_MAX: usize = 16;
-const CHANGES_MAX: usize = 64;
 
-/// What was ready before the registration.
-pub(crate) struct Parts {
-    pub config: Arc<Config>,
-    pub rollback_tolerance: RollbackTolerance,
-    pub disk: Arc<DataDir>,
-    pub links: LinkListener,
-    pub udp: Arc<Udp>,
-    pub board: Arc<SharedStatus>,
-    pub metrics: Arc<Metrics>,
-    pub clock: Clock,
-    pub desk: Arc<CommandQueue>,
-    pub asks: mpsc::Receiver<Ask>,
-    pub files: Files,
-    pub inside: Box<dyn FnOnce(Inside) + Send>,
-}
-
-/// Open the log, then the links, then run the loop until it ends.
-#[expect(
-    clippy::too_many_lines,
-    reason = "the order of a start, and one list of parts: best read in one piece"
-)]
-pub(crate) async fn live(
-    parts: Parts,
+pub(super) struct Member<'a> {
+    node: &'a Node,
     chain: Chain,
     identity: Arc<Identity>,
     membership: Membership,
-    backend: &NodeBackend,
-    stop: watch::Receiver<bool>,
-) -> Result<Ended, NodeError> {
-    let Parts {
-        config,
-        rollback_tolerance,
-        disk,
-        links: listener,
-        udp,
-        board,
-        metrics,
-        clock,
-        desk,
-        asks,
-        files,
-        inside,
-    } = parts;
-    for notice in &config.notices {
-        tracing::info!("{notice}");
+    polls: Arc<PollControl>,
+}
+
+struct Log {
+    engine: Engine,
+    gate: Arc<Gate>,
+    transport: Arc<LinkTransport>,
+}
+
+impl<'a> Member<'a> {
+    /// Connects to the chain, derives the keys and registers. This is the first step that spends gas.
+    pub async fn register(node: &'a Node) -> Result<Self, BootError> {
+        let (config, disk, status) = (&node.config, &node.disk, &node.status);
+        let chain = boot::connect(config, status).await?;
+        node.backend.follow(&chain);
+        node.metrics.follow_chain(&chain);
+        let identity = boot::identify(config, disk, &chain, status, node.tls.clone()).await?;
+        node.backend.attest(identity.attester.clone());
+        node.backend.identify(&identity.wallet);
+        let membership =
+            boot::register(config, &identity, &chain, disk, status, &node.adoption).await?;
+        Ok(Self {
+            node,
+            chain,
+            identity: Arc::new(identity),
+            membership,
+            polls: Arc::new(PollControl::new(config)),
+        })
     }
-    for token in &config.expected {
-        if membership.view.member(*token).is_none_or(|m| !m.active) {
-            tracing::warn!(
-                "--nodes names {token}, which is not an active member of the contract (yet)"
-            );
+
+    /// Runs until the driver ends.
+    pub async fn run(
+        self,
+        files: Files,
+        PeerSockets { links, udp }: PeerSockets,
+        asks: mpsc::Receiver<Ask>,
+        inside: impl FnOnce(Inside),
+    ) -> Result<Ended, NodeError> {
+        let node = self.node;
+        self.log_notices();
+        let (admissions, directory) = self.peer_directory();
+        let log = self.open_log(files).await?;
+        inside(Inside {
+            engine: log.engine.clone(),
+            identity: self.identity.clone(),
+        });
+        // Read before a link can append anything.
+        let held = log.engine.view().position;
+        let (inbox, frames) = Inbox::new(node.clock, node.metrics.clone());
+        let heartbeats = Heartbeats::new(inbox.link_heartbeats());
+        let (refusals, refused) = mpsc::channel(REFUSALS_MAX);
+        let service = Service {
+            engine: log.engine.clone(),
+            frames: inbox,
+            refused: refusals,
+        };
+        let links = self.open_links(links, &directory, service)?;
+        log.transport.connect(links.clone());
+        self.allow_reads(&log, &links, &admissions);
+
+        let (reporter, reports) = mpsc::channel(REPORTS_MAX);
+        let mut background = Background::new(&self);
+        let admitted = background.verify_peers(admissions, &links);
+        let sights = background.watch_contract(&log.gate, &links);
+        background.monitor_health();
+        background.renew_registration(reporter.clone());
+        let (filter, datagrams) = self.receive_udp(&udp, &directory);
+        let setup = Setup {
+            clock: node.clock,
+            me: self.cluster_identity(held)?,
+            tasks: self.driver_tasks(&log, reporter),
+            engine: log.engine,
+            sockets: Sockets {
+                udp,
+                queues: SendQueues::new(links.clone()),
+                directory,
+            },
+            filter,
+            heartbeats,
+            rollback_tolerance: node.rollback_tolerance,
+        };
+        let sources = Sources {
+            datagrams,
+            frames,
+            refused,
+            sights,
+            reports,
+            admitted,
+            asks,
+            stop: node.stop.clone(),
+        };
+        let ended = self.driver(setup, log.gate).run(sources).await;
+        // The webhook goes last, so that it can deliver the reason for the stop.
+        let drain_webhook = background.stop();
+        links.close_all();
+        drain_webhook.await;
+        Ok(ended)
+    }
+
+    fn log_notices(&self) {
+        let (config, view) = (&self.node.config, &self.membership.view);
+        for notice in &config.notices {
+            tracing::info!("{notice}");
+        }
+        for token in &config.expected {
+            if view.member(*token).is_none_or(|m| !m.active) {
+                tracing::warn!(
+                    "--nodes names {token}, which is not an active member of the contract (yet)"
+                );
+            }
         }
     }
-    let attester = Arc::clone(&identity.attester);
-    let admissions = Arc::new(Admissions::new(
-        config.token,
-        config.insecure_unattested_peers,
-    ));
-    let book = Arc::new(PeerDirectory::new(
-        Arc::clone(&admissions),
-        Arc::clone(&attester),
-        config.gateways.clone(),
-    ));
-    book.hint(&config.peers);
-    book.follow(&membership.view, &[]);
-    let courier = Arc::new(LinkTransport::default());
-    let (gate, engine) = open_log(
-        &config,
-        &disk,
-        files,
-        &membership,
-        clock,
-        courier.clone(),
-        identity.wallet.address(),
-    )
-    .await?;
-    inside(Inside {
-        engine: engine.clone(),
-        identity: Arc::clone(&identity),
-    });
-    // before any link brings more
-    let held = engine.view().position;
-    let me = LinkSettings {
-        cluster: config.cluster(),
-        me: config.token,
-        incarnation: membership.incarnation,
-        behind_gateway: !config.gateways.is_empty(),
-    };
-    let (inbox, frames) = Inbox::new(clock, Arc::clone(&metrics));
-    let firsthand = inbox.link_heartbeats();
-    let (refusals, refused) = mpsc::channel(REFUSALS_MAX);
-    let service = Service {
-        engine: engine.clone(),
-        frames: inbox,
-        refused: refusals,
-    };
-    let links = open_links(listener, me, &identity, Arc::clone(&book), service)?;
-    courier.connect(links.clone());
-    let wallet = Arc::clone(&identity.wallet);
-    // before anything can be read: what was on the disk may be old
-    board.update(|facts| facts.muted = membership.restarted);
-    backend.connect(
-        engine.clone(),
-        links.clone(),
-        Arc::clone(&gate),
-        Arc::clone(&admissions),
-    );
-    let registered = membership.view.member(config.token);
-    let owner = registered.map(|member| member.owner);
-    board.update(|facts| facts.registered_for = owner);
 
-    let (change_sender, admitted) = mpsc::channel(CHANGES_MAX);
-    let appraiser = Arc::new(Appraiser {
-        chain_id: config.chain_id,
-        contract: config.contract,
-        chain: chain.clone(),
-        links: links.clone(),
-        attester: Arc::clone(&attester),
-    });
-    let judging = tokio::spawn(appraiser::keep(admissions, appraiser, clock, change_sender));
-    let (report_sender, reports) = mpsc::channel(REPORTS_MAX);
-    let (sight_sender, sights) = mpsc::channel(SIGHTS_MAX);
-    let attention = Arc::new(PollControl::new(&config));
-    let look = Arc::clone(&attention.unknown_peers);
-    let hinting = tokio::spawn(Arc::clone(&attention).follow_handshakes(links.clone()));
-    let watcher = Watcher {
-        chain: chain.clone(),
-        wallet: Arc::clone(&wallet),
-        gate: Arc::clone(&gate),
-        driver: Arc::clone(&attention.members),
-        confirmations: match config.confirmations {
-            0 => 0,
-            blocks => blocks + 4,
-        },
-        short_max: short_max(config.stale_after),
-    };
-    let incarnation = membership.incarnation;
-    let registration = Registration {
-        token: config.token,
-        incarnation,
-        block: membership.view.block,
-    };
-    let watching =
-        tokio::spawn(watcher.follow_from(Some(registration), Arc::clone(&attention), sight_sender));
-    let keeper = Renewer {
-        token: config.token,
-        incarnation,
-        attester: Arc::clone(&attester),
-        chain: chain.clone(),
-        wallet: Arc::clone(&wallet),
-        notifier: Arc::clone(&desk.notifier),
-        status: Arc::clone(&board),
-        metrics: Arc::clone(&metrics),
-    };
-    let registered_until = membership
-        .view
-        .member(config.token)
-        .map_or(0, |m| m.expires_at);
-    let gauge = gas::GasMonitor {
-        token: config.token,
-        chain: chain.clone(),
-        wallet: Arc::clone(&wallet),
-        board: Arc::clone(&board),
-        notifier: Arc::clone(&desk.notifier),
-    };
-    let gauging = tokio::spawn(gas::keep_every(gauge, gas::interval(attention.is_frugal())));
-    let telling = config.webhook.clone().map(|url| {
-        let webhook = Webhook {
-            url,
+    fn peer_directory(&self) -> (Arc<Admissions>, Arc<PeerDirectory>) {
+        let (config, attester) = (&self.node.config, self.identity.attester.clone());
+        let admissions = Admissions::new(config.token, config.insecure_unattested_peers);
+        let admissions = Arc::new(admissions);
+        let directory = PeerDirectory::new(admissions.clone(), attester, config.gateways.clone());
+        directory.hint(&config.peers);
+        directory.follow(&self.membership.view, &[]);
+        (admissions, Arc::new(directory))
+    }
+
+    /// After a restart the disk may be stale, so Raft starts without a vote.
+    async fn open_log(&self, files: Files) -> Result<Log, NodeError> {
+        let config = &self.node.config;
+        let gate = Arc::new(Gate::since(config.token, self.node.clock.epoch()));
+        if self.membership.restarted {
+            gate.update(|standing| standing.mute = synod_counter::Mute::Muted);
+        }
+        let settings = synod_counter::Settings {
             token: config.token,
-            incarnation,
-            session: Arc::clone(&identity.session),
-            roots: config.webhook_roots.clone(),
-            pause: webhook::PAUSE,
+            cluster: config.cluster(),
+            wallet: self.identity.wallet.address(),
+            dir: self.node.disk.log_dir(),
+            heartbeat: Duration::from_millis(config.timing.engine_heartbeat_ms()),
+            lease: Duration::from_millis(config.timing.lease_ms()),
         };
-        let (end, ends) = oneshot::channel();
-        let telling = tokio::spawn(webhook::deliver(webhook, desk.notifier.topics(), ends));
-        (end, telling)
-    });
-    let monitor = tcb::Monitor {
-        config: Arc::clone(&config),
-        attester,
-        metrics: Arc::clone(&metrics),
-        notifier: Arc::clone(&desk.notifier),
-    };
-    let monitoring = tokio::spawn(monitor.run());
-    let ending = report_sender.clone();
-    let renewing = tokio::spawn(async move {
-        let why = keeper.run(registered_until).await;
-        // a driver that has stopped needs no report
-        let _ = ending.send(Report::BootAnew(why)).await;
-    });
-    let errands = BackgroundTasks::new(
-        Arc::clone(&config),
-        incarnation,
-        chain,
-        wallet,
-        engine.clone(),
-        report_sender,
-    );
-    let opener = Opener {
-        cluster: config.cluster(),
-        me: config.token,
-    };
-    let (group, former) = (Arc::clone(&identity.group), membership.former);
-    let porter = Arc::new(PacketFilter::new(opener, group, former));
-    let door = UdpFilter {
-        filter: Arc::clone(&porter),
-        directory: Arc::clone(&book),
-        metrics: Arc::clone(&metrics),
-        clock,
-        poll_chain: Arc::clone(&look),
-    };
-    udp.ignore_own();
-    let sources = Sources {
-        datagrams: udp.receive_what(Arc::new(door)),
-        frames,
-        refused,
-        sights,
-        reports,
-        admitted,
-        asks,
-        stop,
-    };
-    metrics.follow_udp(Arc::clone(&udp));
-    let lost = has_lost_log(&disk, &membership, held)?;
-    let speaker = speaker(&config, &identity, &membership, held, lost);
-    let guarding = tokio::spawn(watchdog::run(
-        Arc::clone(&board),
-        Arc::clone(&desk.notifier),
-    ));
-    let context = Context {
-        config,
-        incarnation,
-        session: Arc::clone(&identity.session),
-        disk,
-        status: board,
-        metrics,
-        commands: desk,
-        gate,
-        polls: attention,
-    };
-    let sockets = Sockets {
-        udp,
-        queues: SendQueues::new(links.clone()),
-        directory: book,
-    };
-    let setup = Setup {
-        clock,
-        engine,
-        sockets,
-        filter: porter,
-        heartbeats: Heartbeats::new(firsthand),
-        tasks: errands,
-        me: speaker,
-        rollback_tolerance,
-    };
-    let driver = Driver::new(context, setup, &identity, membership);
-    let ended = driver.run(sources).await;
-    guarding.abort();
-    watching.abort();
-    hinting.abort();
-    judging.abort();
-    renewing.abort();
-    gauging.abort();
-    monitoring.abort();
-    links.close_all();
-    if let Some((end, telling)) = telling {
-        drop(end);
-        // it ends by itself, and a panic in it is in the log
-        let _ = telling.await;
+        let transport = Arc::new(LinkTransport::default());
+        Ok(Log {
+            engine: Engine::on(files, settings, gate.clone(), transport.clone()).await?,
+            gate,
+            transport,
+        })
     }
-    Ok(ended)
-}
 
-async fn open_log(
-    config: &Config,
-    disk: &DataDir,
-    files: Files,
-    membership: &Membership,
-    clock: Clock,
-    courier: Arc<LinkTransport>,
-    wallet: Address,
-) -> Result<(Arc<Gate>, Engine), NodeError> {
-    let gate = Arc::new(Gate::since(config.token, clock.epoch()));
-    if membership.restarted {
-        gate.update(|standing| standing.mute = synod_counter::Mute::Muted);
+    fn open_links(
+        &self,
+        listener: LinkListener,
+        directory: &Arc<PeerDirectory>,
+        service: Service,
+    ) -> Result<Links, NodeError> {
+        let config = &self.node.config;
+        let settings = LinkSettings {
+            cluster: config.cluster(),
+            me: config.token,
+            incarnation: self.membership.incarnation,
+            behind_gateway: !config.gateways.is_empty(),
+        };
+        let (session, tls) = (self.identity.session.clone(), self.identity.tls.clone());
+        Ok(listener.start(settings, session, tls, directory.clone(), Arc::new(service))?)
     }
-    let lease = Duration::from_millis(config.timing.lease_ms());
-    let settings = synod_counter::Settings {
-        token: config.token,
-        cluster: config.cluster(),
-        wallet,
-        dir: disk.log_dir(),
-        heartbeat: Duration::from_millis(config.timing.engine_heartbeat_ms()),
-        lease,
-    };
-    let engine = Engine::on(files, settings, Arc::clone(&gate), courier).await?;
-    Ok((gate, engine))
-}
 
-/// Whoever was registered before held a log, unless it founded the cluster and none was born yet.
-fn has_lost_log(
-    disk: &DataDir,
-    membership: &Membership,
-    held: LogPosition,
-) -> Result<bool, BootError> {
-    let first = membership.incarnation.0 == 1 || membership.founder || !membership.restarted;
-    if !first && held == LogPosition::default() && !disk.is_refilling() {
-        disk.begin_refilling()?;
+    /// Attaches the log to the API. The status must say first that a restarted node is recovering.
+    fn allow_reads(&self, log: &Log, links: &Links, admissions: &Arc<Admissions>) {
+        let Node {
+            status, backend, ..
+        } = self.node;
+        status.update(|status| status.muted = self.membership.restarted);
+        let (engine, gate) = (log.engine.clone(), log.gate.clone());
+        backend.connect(engine, links.clone(), gate, admissions.clone());
+        let own = self.membership.view.member(self.node.config.token);
+        status.update(|status| status.registered_for = own.map(|member| member.owner));
     }
-    Ok(disk.is_refilling())
-}
 
-fn open_links(
-    listener: LinkListener,
-    me: LinkSettings,
-    identity: &Identity,
-    book: Arc<PeerDirectory>,
-    service: Service,
-) -> Result<Links, NodeError> {
-    let session = Arc::clone(&identity.session);
-    let tls = identity.tls.clone();
-    Ok(listener.start(me, session, tls, book, Arc::new(service))?)
-}
+    fn receive_udp(
+        &self,
+        udp: &Arc<Udp>,
+        directory: &Arc<PeerDirectory>,
+    ) -> (Arc<PacketFilter>, mpsc::Receiver<Datagram>) {
+        let node = self.node;
+        let (cluster, me) = (node.config.cluster(), node.config.token);
+        let (group, former) = (self.identity.group.clone(), self.membership.former);
+        let filter = Arc::new(PacketFilter::new(Opener { cluster, me }, group, former));
+        udp.ignore_own();
+        let datagrams = udp.receive_what(Arc::new(UdpFilter {
+            filter: filter.clone(),
+            directory: directory.clone(),
+            metrics: node.metrics.clone(),
+            clock: node.clock,
+            poll_chain: self.polls.unknown_peers.clone(),
+        }));
+        node.metrics.follow_udp(udp.clone());
+        (filter, datagrams)
+    }
 
-fn speaker(
-    config: &Config,
-    identity: &Identity,
-    membership: &Membership,
-    held: LogPosition,
-    lost: bool,
-) -> synod_cluster::Identity {
-    let mut nonce = [0; 16];
-    OsRng.fill_bytes(&mut nonce);
-    synod_cluster::Identity {
-        token: config.token,
-        incarnation: membership.incarnation,
-        registered_term: membership.term,
-        restarted: membership.restarted,
-        founder: membership.founder,
-        lost,
-        session: Arc::clone(&identity.session),
-        domain: Domain {
-            chain_id: config.chain_id,
-            contract: config.contract,
-        },
-        nonce,
-        http: advertised::short(
-            &advertised::own(config, Some(identity.instance_id)).unwrap_or_default(),
-        ),
-        held,
+    fn cluster_identity(&self, held: LogPosition) -> Result<synod_cluster::Identity, BootError> {
+        let (config, disk, membership) = (&self.node.config, &self.node.disk, &self.membership);
+        // A node that was registered before had a log, unless the cluster had none yet.
+        let first = membership.incarnation.0 == 1 || membership.founder || !membership.restarted;
+        if !first && held == LogPosition::default() && !disk.is_refilling() {
+            disk.begin_refilling()?;
+        }
+        let mut nonce = [0; 16];
+        OsRng.fill_bytes(&mut nonce);
+        let api = advertised::own(config, Some(self.identity.instance_id));
+        Ok(synod_cluster::Identity {
+            token: config.token,
+            incarnation: membership.incarnation,
+            registered_term: membership.term,
+            restarted: membership.restarted,
+            founder: membership.founder,
+            lost: disk.is_refilling(),
+            session: self.identity.session.clone(),
+            domain: self.chain.domain(),
+            nonce,
+            http: advertised::short(&api.unwrap_or_default()),
+            held,
+        })
+    }
+
+    fn driver_tasks(&self, log: &Log, reports: mpsc::Sender<Report>) -> BackgroundTasks {
+        let (config, incarnation) = (self.node.config.clone(), self.membership.incarnation);
+        let (chain, wallet) = (self.chain.clone(), self.identity.wallet.clone());
+        let engine = log.engine.clone();
+        BackgroundTasks::new(config, incarnation, chain, wallet, engine, reports)
+    }
+
+    fn driver(&self, setup: Setup, gate: Arc<Gate>) -> Driver {
+        let node = self.node;
+        let context = Context {
+            config: node.config.clone(),
+            incarnation: self.membership.incarnation,
+            session: self.identity.session.clone(),
+            disk: node.disk.clone(),
+            status: node.status.clone(),
+            metrics: node.metrics.clone(),
+            commands: node.commands.clone(),
+            gate,
+            polls: self.polls.clone(),
+        };
+        Driver::new(context, setup, &self.identity, &self.membership)
     }
 }

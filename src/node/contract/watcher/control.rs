@@ -2,7 +2,7 @@
 
 use super::schedule::{IDLE_MS, Reason};
 use crate::config::Config;
-use crate::config::simulator::DEVELOPMENT_CHAIN;
+use crate::config::DEVELOPMENT_CHAIN;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use synod_net::links::Links;

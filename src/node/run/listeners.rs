@@ -1,0 +1,68 @@
+//! Binds the node's ports. Every port that is taken is reported at once, as an error of the configuration.
+
+use crate::config::{Config, Fault, Faults};
+use std::sync::Arc;
+use synod_net::links::{LinkListener, Links};
+use synod_net::paths::Transport;
+use synod_net::udp::{Udp, UdpSettings};
+use tokio::net::TcpListener;
+
+pub(super) struct Listeners {
+    pub http: TcpListener,
+    pub peers: PeerSockets,
+}
+
+/// Nothing reads these before the node is registered.
+pub(super) struct PeerSockets {
+    pub links: LinkListener,
+    pub udp: Arc<Udp>,
+}
+
+impl Listeners {
+    /// Writes the API's bound address back, so that `--http-port 0` advertises the port that the system chose.
+    pub async fn bind(config: &mut Config) -> Result<Self, Faults> {
+        let mut faults = Vec::new();
+        let mut taken = |option: &str, address: String, why: String| {
+            faults.push(Fault {
+                origin: format!("--{option}"),
+                expected: String::new(),
+                found: format!("--{option}: cannot listen on {address}: {why}"),
+                remedy: format!("stop the process that uses it, or set another --{option}"),
+            });
+        };
+        let http = TcpListener::bind(config.http).await;
+        if let Ok(Ok(bound)) = http.as_ref().map(TcpListener::local_addr) {
+            config.http = bound;
+        }
+        let links = Links::bind(config.link.into());
+        let settings = UdpSettings {
+            group: config.group,
+            interface: config.interface,
+            unicast: config.udp,
+        };
+        let udp = match config.transport {
+            Transport::Link => Ok(Udp::unused()),
+            Transport::Auto | Transport::Udp => Udp::bind(settings),
+        };
+        if let Err(why) = &http {
+            taken("http-port", config.http.to_string(), why.to_string());
+        }
+        if let Err(why) = &links {
+            taken("link-port", config.link.to_string(), why.to_string());
+        }
+        if let Err(why) = &udp {
+            let both = format!("{} and multicast group {}", config.udp, config.group);
+            taken("udp-port or --multicast-port", both, why.to_string());
+        }
+        match (http, links, udp) {
+            (Ok(http), Ok(links), Ok(udp)) => Ok(Self {
+                http,
+                peers: PeerSockets {
+                    links,
+                    udp: Arc::new(udp),
+                },
+            }),
+            _ => Err(Faults(faults)),
+        }
+    }
+}

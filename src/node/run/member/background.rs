@@ -1,0 +1,156 @@
+//! The long-running tasks of a registered node. Those that feed the driver return the channel that it reads.
+
+use super::Member;
+use crate::contract::gas::{self, GasMonitor};
+use crate::contract::watcher::{Registration, Sight, Watcher, short_max};
+use crate::driver::tasks::Report;
+use crate::driver::watchdog;
+use crate::identity::renewal::Renewer;
+use crate::identity::tcb;
+use crate::observe::webhook::{self, Webhook};
+use crate::peers::admission::appraiser::{self, Appraiser};
+use crate::peers::admission::{Admissions, Change};
+use crate::run::tasks::Tasks;
+use std::sync::Arc;
+use synod_counter::Gate;
+use synod_net::links::Links;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
+
+const SIGHTS_MAX: usize = 16;
+const CHANGES_MAX: usize = 64;
+
+pub(super) struct Background<'a> {
+    member: &'a Member<'a>,
+    tasks: Tasks,
+    /// Dropping the sender tells the webhook's task to deliver what is queued and end.
+    webhook: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
+}
+
+impl<'a> Background<'a> {
+    /// Starts the webhook, so that it gets the alerts of all other tasks.
+    pub fn new(member: &'a Member<'a>) -> Self {
+        let (node, config) = (member.node, &member.node.config);
+        let webhook = config.webhook.clone().map(|url| {
+            let webhook = Webhook {
+                url,
+                token: config.token,
+                incarnation: member.membership.incarnation,
+                session: member.identity.session.clone(),
+                roots: config.webhook_roots.clone(),
+                pause: webhook::PAUSE,
+            };
+            let (alerts, (end, ends)) = (node.commands.notifier.topics(), oneshot::channel());
+            (end, tokio::spawn(webhook::deliver(webhook, alerts, ends)))
+        });
+        Self {
+            member,
+            tasks: Tasks::default(),
+            webhook,
+        }
+    }
+
+    pub fn verify_peers(
+        &mut self,
+        admissions: Arc<Admissions>,
+        links: &Links,
+    ) -> mpsc::Receiver<Change> {
+        let (member, node) = (self.member, self.member.node);
+        let appraiser = Arc::new(Appraiser {
+            chain_id: node.config.chain_id,
+            contract: node.config.contract,
+            chain: member.chain.clone(),
+            links: links.clone(),
+            attester: member.identity.attester.clone(),
+        });
+        let (sender, changes) = mpsc::channel(CHANGES_MAX);
+        let task = appraiser::keep(admissions, appraiser, node.clock, sender);
+        self.tasks.spawn(task);
+        changes
+    }
+
+    pub fn watch_contract(&mut self, gate: &Arc<Gate>, links: &Links) -> mpsc::Receiver<Sight> {
+        let (member, config, polls) = (self.member, &self.member.node.config, &self.member.polls);
+        let hints = polls.clone().follow_handshakes(links.clone());
+        self.tasks.spawn(hints);
+        let watcher = Watcher {
+            chain: member.chain.clone(),
+            wallet: member.identity.wallet.clone(),
+            gate: gate.clone(),
+            driver: polls.members.clone(),
+            confirmations: match config.confirmations {
+                0 => 0,
+                blocks => blocks + 4,
+            },
+            short_max: short_max(config.stale_after),
+        };
+        let own = Registration {
+            token: config.token,
+            incarnation: member.membership.incarnation,
+            block: member.membership.view.block,
+        };
+        let (sender, sights) = mpsc::channel(SIGHTS_MAX);
+        let task = watcher.follow_from(Some(own), polls.clone(), sender);
+        self.tasks.spawn(task);
+        sights
+    }
+
+    /// Warns of low gas, of a coming TCB update, and of a driver that hangs.
+    pub fn monitor_health(&mut self) {
+        let (member, node) = (self.member, self.member.node);
+        let notifier = || node.commands.notifier.clone();
+        let gas = GasMonitor {
+            token: node.config.token,
+            chain: member.chain.clone(),
+            wallet: member.identity.wallet.clone(),
+            board: node.status.clone(),
+            notifier: notifier(),
+        };
+        let interval = gas::interval(member.polls.is_frugal());
+        self.tasks.spawn(gas::keep_every(gas, interval));
+        let tcb = tcb::Monitor {
+            config: node.config.clone(),
+            attester: member.identity.attester.clone(),
+            metrics: node.metrics.clone(),
+            notifier: notifier(),
+        };
+        self.tasks.spawn(tcb.run());
+        let watchdog = watchdog::run(node.status.clone(), notifier());
+        self.tasks.spawn(watchdog);
+    }
+
+    /// Asks the driver for a restart if the registration expires.
+    pub fn renew_registration(&mut self, reports: mpsc::Sender<Report>) {
+        let (member, node) = (self.member, self.member.node);
+        let renewer = Renewer {
+            token: node.config.token,
+            incarnation: member.membership.incarnation,
+            attester: member.identity.attester.clone(),
+            chain: member.chain.clone(),
+            wallet: member.identity.wallet.clone(),
+            notifier: node.commands.notifier.clone(),
+            status: node.status.clone(),
+            metrics: node.metrics.clone(),
+        };
+        let own = member.membership.view.member(node.config.token);
+        let expires_at = own.map_or(0, |own| own.expires_at);
+        self.tasks.spawn(async move {
+            let why = renewer.run(expires_at).await;
+            // A driver that has stopped needs no report.
+            let _ = reports.send(Report::BootAnew(why)).await;
+        });
+    }
+
+    /// Aborts all tasks but the webhook's at once. The returned future lets that one deliver its last alerts.
+    pub fn stop(self) -> impl Future<Output = ()> + use<'a> {
+        drop(self.tasks);
+        let webhook = self.webhook;
+        async move {
+            if let Some((end, task)) = webhook {
+                drop(end);
+                // A panic in the task is already in the log.
+                let _ = task.await;
+            }
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! The parts of a node that exist before it is registered: its data directory, status and API.
+
+use super::NodeError;
+use super::listeners::Listeners;
+use super::tasks::Tasks;
+use crate::clock::Clock;
+use crate::config::{Config, DEVELOPMENT_CHAIN, Options};
+use crate::datadir::DataDir;
+use crate::driver::commands::{Ask, CommandQueue};
+use crate::http::{self, Access, Callers, NodeBackend, control};
+use crate::identity::adoption::Adoption;
+use crate::identity::boot::BootError;
+use crate::observe::metrics::Metrics;
+use crate::observe::status::SharedStatus;
+use std::sync::Arc;
+use synod_cluster::RollbackTolerance;
+use synod_net::tls::TlsIdentity;
+use synod_wire::ballot::Domain;
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, watch};
+
+pub(super) struct Node {
+    pub config: Arc<Config>,
+    pub rollback_tolerance: RollbackTolerance,
+    pub clock: Clock,
+    pub disk: Arc<DataDir>,
+    pub adoption: Arc<Adoption>,
+    pub status: Arc<SharedStatus>,
+    pub metrics: Arc<Metrics>,
+    pub commands: Arc<CommandQueue>,
+    pub backend: Arc<NodeBackend>,
+    pub tls: TlsIdentity,
+    /// Turns true when the caller or the prompt stops the node.
+    pub stop: watch::Receiver<bool>,
+}
+
+impl Node {
+    /// Locks the data directory and binds the ports. Also returns the receiving end of the command queue.
+    pub async fn open(
+        options: Options,
+        stop: watch::Receiver<bool>,
+    ) -> Result<(Self, Listeners, mpsc::Receiver<Ask>), NodeError> {
+        let (mut config, rollback_tolerance) = (options.config, options.rollback_tolerance);
+        let (commands, asks) = CommandQueue::new();
+        let stop = either(stop, commands.quitting());
+        let clock = Clock::start();
+        let disk = DataDir::open(&config.data_dir, config.cluster(), config.token);
+        let disk = Arc::new(disk.map_err(BootError::from)?);
+        let adoption = Arc::new(Adoption::open(disk.clone()).map_err(BootError::from)?);
+        let listeners = Listeners::bind(&mut config).await?;
+        let (config, commands) = (Arc::new(config), Arc::new(commands));
+        let (status, metrics) = (Arc::<SharedStatus>::default(), Arc::<Metrics>::default());
+        status.show_rollback_tolerance(rollback_tolerance);
+        let backend = NodeBackend::new(
+            config.clone(),
+            status.clone(),
+            metrics.clone(),
+            commands.clone(),
+            adoption.clone(),
+        );
+        let node = Self {
+            config,
+            rollback_tolerance,
+            clock,
+            disk,
+            adoption,
+            status,
+            metrics,
+            commands,
+            backend: Arc::new(backend),
+            tls: TlsIdentity::generate().map_err(BootError::keys)?,
+            stop,
+        };
+        Ok((node, listeners, asks))
+    }
+
+    /// Starts the control socket and the HTTP API, which show the progress of the start.
+    pub async fn serve_api(&self, listener: TcpListener) -> Result<Tasks, NodeError> {
+        let certificates = self.config.http_tls.as_ref().map(|it| it.show(&self.tls));
+        let certificates = certificates.transpose().map_err(BootError::keys)?;
+        let (mut tasks, backend) = (Tasks::default(), || self.backend.clone());
+        let socket = self.disk.control_socket();
+        tasks.add(&control::serve(&socket, backend(), self.stopped()).await?);
+        tasks.spawn(backend().tell());
+        let (access, stopped) = (access(&self.config), self.stopped());
+        tasks.spawn(http::serve(
+            listener,
+            certificates,
+            backend(),
+            access,
+            stopped,
+        ));
+        Ok(tasks)
+    }
+
+    pub fn stopped(&self) -> impl Future<Output = ()> + use<> {
+        stopped(self.stop.clone())
+    }
+}
+
+/// True as soon as one of the two is.
+fn either(one: watch::Receiver<bool>, two: watch::Receiver<bool>) -> watch::Receiver<bool> {
+    let (sender, both) = watch::channel(false);
+    tokio::spawn(async move {
+        tokio::select! {
+            () = stopped(one) => {}
+            () = stopped(two) => {}
+        }
+        sender.send_replace(true);
+        // Keep the channel open, because receivers would see its closing as another change.
+        sender.closed().await;
+    });
+    both
+}
+
+async fn stopped(mut stop: watch::Receiver<bool>) {
+    // A dropped sender also stops the node, because nothing else could.
+    let _ = stop.wait_for(|stop| *stop).await;
+}
+
+/// With a token, local clients need credentials too. Without one, they may write only on a development chain.
+fn access(config: &Config) -> Access {
+    let token = config.http_token.clone();
+    let from = match config.http.ip().is_loopback() && token.is_none() {
+        true => Callers::Here(config.http_names.clone()),
+        false => Callers::Anywhere,
+    };
+    Access {
+        from,
+        open: token.is_none() && config.chain_id == DEVELOPMENT_CHAIN,
+        token,
+        domain: Domain {
+            chain_id: config.chain_id,
+            contract: config.contract,
+        },
+        keys: config.http_keys.clone(),
+        rate: config.http_rate,
+    }
+}
