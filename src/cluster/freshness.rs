@@ -66,7 +66,7 @@ impl Cluster {
             health != Health::Failed && silent_ms.saturating_add(IDLE_TICK_MS) >= self.late_ms()
         };
         match has_leader && has_joined && !is_electing && !self.peers().any(is_late) {
-            true => self.heartbeat_due.min(self.ticked + IDLE_TICK_MS),
+            true => (self.ticked + IDLE_TICK_MS).clamp(self.deadline(), self.heartbeat_due),
             false => self.deadline(),
         }
     }

@@ -11,8 +11,8 @@ const LAST_HEARTBEAT_MS: u64 = 10_000;
 
 /// Ticks a leader whenever `deadline` says so. Returns its ticks until the peer falls silent, and the time at which it
 /// suspects the peer.
-fn run(deadline: fn(&Cluster) -> u64) -> (u64, u64) {
-    let mut cluster = Cluster::new(Settings::lan(), identity(ME, 1, false), 0);
+fn run(settings: Settings, deadline: fn(&Cluster) -> u64) -> (u64, u64) {
+    let mut cluster = Cluster::new(settings, identity(ME, 1, false), 0);
     cluster.handle(0, Event::Chain(elected(ME, 1, 0, &[(1, 1), (2, 1)])));
     let facts = EngineFacts {
         born: true,
@@ -42,7 +42,25 @@ fn run(deadline: fn(&Cluster) -> u64) -> (u64, u64) {
 
 #[test]
 fn a_steady_node_ticks_once_per_heartbeat_and_suspects_a_peer_no_later() {
-    let (busy, idle) = (run(Cluster::deadline), run(Cluster::idle_deadline));
+    let busy = run(Settings::lan(), Cluster::deadline);
+    let idle = run(Settings::lan(), Cluster::idle_deadline);
     assert!(busy.0 >= 500 && idle.0 <= 150, "{busy:?}, {idle:?}");
     assert_eq!(idle.1, busy.1);
+}
+
+/// The driver ticks only from `deadline` on, so it would spin after an earlier wake-up.
+#[test]
+fn the_idle_deadline_is_never_before_the_regular_one() {
+    let slow = Settings {
+        heartbeat_ms: 1_000,
+        suspect_ms: 3_000,
+        fail_ms: 6_000,
+        act_ms: 500,
+        ..Settings::lan()
+    };
+    run(slow, |cluster| {
+        let idle = cluster.idle_deadline();
+        assert!(idle >= cluster.deadline(), "{idle}");
+        idle
+    });
 }
