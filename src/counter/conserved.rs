@@ -1,46 +1,137 @@
-//! Credits that come from nowhere (a broken memory, a bug) stop the node before it answers anybody.
+//! Credits that come from nowhere (faulty memory, a bug) stop the node before it responds to anybody.
 
-use crate::alone::{ME, Nobody, SOON, gate, genesis, leads, members, settings};
-use crate::machine::write;
-use crate::{Add, Body, Engine};
+use crate::{Add, Command, Counter, application};
+use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use synod_ledger::Accounts;
-use synod_wire::{Address, Term, Wh};
+use synod_log::*;
+use synod_wire::{Address, BlockRef, ClusterId, Hash, Incarnation, SessionKey, Term, Token, Wh};
+
+const ME: Token = Token(1);
+const SOON: Duration = Duration::from_secs(5);
+const CLUSTER: ClusterId = ClusterId(Hash([1; 32]));
+
+struct Nobody;
+
+impl Transport for Nobody {
+    fn call(
+        &self,
+        _: Token,
+        _: Vec<u8>,
+        _: Duration,
+    ) -> BoxFuture<'static, Result<Vec<u8>, TransportError>> {
+        Box::pin(async { Err(TransportError::new("nobody there")) })
+    }
+}
+
+/// The counter, with a memory fault right after the first membership.
+#[derive(Default)]
+struct Faulty(Counter);
+
+impl StateMachine for Faulty {
+    const NAME: &'static str = "faulty";
+    const TAG: u8 = 7;
+    type Command = Command;
+    type Response = crate::Response;
+    type Snapshot = Counter;
+
+    fn apply(&mut self, context: &mut Context, command: Command) -> crate::Response {
+        self.0.apply(context, command)
+    }
+
+    fn observe(&mut self, context: &mut Context, event: Event) {
+        self.0.observe(context, event);
+        if !matches!(event, Event::Control(Control::Members { .. })) {
+            return;
+        }
+        let mut bytes = postcard::to_stdvec(&self.0.accounts).unwrap();
+        // The balance is a varint of three bytes: 100,000 becomes 100,001.
+        let place = bytes.windows(3).rposition(|w| w == [0xa0, 0x8d, 0x06]);
+        bytes[place.unwrap()] += 1;
+        self.0.accounts = postcard::from_bytes::<Accounts>(&bytes).unwrap();
+    }
+
+    fn snapshot(&self) -> Counter {
+        self.0.snapshot()
+    }
+
+    fn restore(snapshot: Counter) -> Result<Self, &'static str> {
+        Counter::restore(snapshot).map(Self)
+    }
+}
+
+async fn eventually(log: &Log, mut holds: impl AsyncFnMut() -> bool) {
+    let started = Instant::now();
+    while !holds().await {
+        assert!(started.elapsed() < SOON, "{:?}", log.status());
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+async fn lead_alone(dir: &std::path::Path) -> Log {
+    let fence = Arc::new(Fence::new(ME));
+    fence.update(|s| (s.term, s.leader, s.mute) = (Term(1), Some(ME), Mute::Unmuted));
+    let settings = Settings {
+        token: ME,
+        cluster: CLUSTER,
+        wallet: Address([1; 20]),
+        dir: dir.into(),
+        heartbeat: Duration::from_millis(50),
+        lease: Duration::from_millis(300),
+    };
+    let files = Files::open(dir.into(), CLUSTER, ME, application().with::<Faulty>()).await;
+    let log = files
+        .unwrap()
+        .start(settings, fence, Arc::new(Nobody))
+        .await
+        .unwrap();
+    log.claim(Some((Term(1), 1)));
+    log.bootstrap(&[ME]).await.unwrap();
+    log
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn credits_from_nowhere_stop_the_node_before_it_answers() {
     let dir = tempfile::TempDir::new().unwrap();
-    let engine = Engine::open(settings(dir.path()), gate(), Arc::new(Nobody));
-    let engine = engine.await.unwrap();
-    engine.claim(Some((Term(1), 1)));
-    engine.birth(&[ME]).await.unwrap();
-    leads(&engine).await.unwrap();
-    engine.propose(genesis(8 << 20), SOON).await.unwrap();
-    engine.propose(members(1), SOON).await.unwrap();
-    {
-        let mut state = write(&engine.0.out.state);
-        let bytes = postcard::to_stdvec(&state.accounts).unwrap();
-        // the balance, as a number of three bytes: 100,000 becomes 100,001
-        let (honest, forged) = ([0xa0, 0x8d, 0x06], [0xa1, 0x8d, 0x06]);
-        let place = bytes.windows(3).rposition(|w| w == honest).unwrap();
-        let mut more = bytes.clone();
-        more[place..place + 3].copy_from_slice(&forged);
-        let accounts: Accounts = postcard::from_bytes(&more).unwrap();
-        assert_eq!(accounts.balance(ME), Some(Wh(100_001)));
-        assert!(!accounts.is_conserved());
-        state.accounts = accounts;
-    }
-    // no trade, and no member: the next entry is the last one all the same
-    let increment = Body::Increment {
-        leader: Address([1; 20]),
-        adds: vec![Add::ONE],
+    let log = lead_alone(dir.path()).await.handle::<Faulty>();
+    let (cluster, block) = (CLUSTER, BlockRef::default());
+    let genesis = Control::Genesis {
+        cluster,
+        block,
+        members: vec![ME],
+        initial_credit: Wh(100_000),
+        snapshot_after_bytes: 8 << 20,
     };
-    let answer = engine.propose(increment, SOON).await;
-    assert!(answer.is_err(), "{answer:?}");
-    let started = Instant::now();
-    while engine.view().fault.is_none() {
-        assert!(started.elapsed() < SOON, "{:?}", engine.view());
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    eventually(&log, async || {
+        log.propose(genesis.clone(), SOON).await.is_ok()
+    })
+    .await;
+    let session = SessionKey::from_bytes(&[7; 32]).unwrap().public();
+    let members = vec![MemberKey {
+        token: ME,
+        incarnation: Incarnation(1),
+        seated: true,
+        session,
+    }];
+    let roster_hash = MemberKey::roster_hash(&members);
+    log.propose(
+        Control::Members {
+            block,
+            roster_hash,
+            members,
+        },
+        SOON,
+    )
+    .await
+    .unwrap();
+    let forged = log.read_local(|state| state.0.clone());
+    assert_eq!(forged.accounts.balance(ME), Some(Wh(100_001)));
+    assert!(Counter::restore(forged).is_err());
+
+    // The next entry is the last one, although it does not touch the accounts.
+    let (leader, adds) = (Address([1; 20]), vec![Add::ONE]);
+    let response = log.submit(Command::Increment { leader, adds }).await;
+    assert!(response.is_err(), "{response:?}");
+    eventually(&log, async || log.status().fault.is_some()).await;
 }

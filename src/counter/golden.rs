@@ -1,23 +1,20 @@
-//! The bytes of log records, snapshots and Raft RPCs, compared with those that release 9bb57b5 produced. Several of
-//! these types are openraft's, so an upgrade can change the formats without a change in this crate.
+//! The bytes of log records, snapshots and Raft RPCs, compared with those that release 9bb57b5 produced.
 
 mod samples;
 
-use crate::disk::FILE;
-use crate::machine::{Machine, Shown, read, write};
-use crate::request::{decode, encode};
-use crate::snapshot::{Snapshots, Text};
-use crate::state::Alarm;
-use crate::store::Store;
-use openraft::RaftLogReader as _;
-use openraft::storage::{IOFlushed, RaftLogStorage as _, RaftStateMachine as _};
+use crate::{Alarm, Counter};
 use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition};
 use samples::{CLUSTER, id};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
+use synod_log::format::rpc::{decode, encode};
+use synod_log::format::snapshot::{SnapshotBytes, SnapshotHeader};
+use synod_log::snapshot::Snapshots;
+use synod_log::storage::LogStore;
+use synod_log::storage::disk::{FILE, Owner};
+use synod_log::{State, StateMachine as _};
 use synod_wire::{Hash, Token};
 use tempfile::TempDir;
 
@@ -72,17 +69,30 @@ fn responses_keep_their_bytes() {
     assert_messages("response", &samples::responses());
 }
 
-fn open(dir: &Path) -> Store {
-    Store::open(dir, CLUSTER, Token(1)).unwrap()
+fn state() -> State {
+    State::default().with::<Counter>()
+}
+
+fn open(dir: &Path) -> LogStore {
+    let (cluster, token, layout) = (CLUSTER, Token(1), state().layout());
+    LogStore::open(
+        dir,
+        &Owner {
+            cluster,
+            token,
+            layout,
+        },
+    )
+    .unwrap()
 }
 
 #[tokio::test]
 async fn the_log_store_writes_the_released_rows() {
     let dir = TempDir::new().unwrap();
-    let (mut store, entries) = (open(dir.path()), samples::entries());
-    store.append(entries, IOFlushed::noop()).await.unwrap();
-    store.save_committed(Some(id(4))).await.unwrap();
-    store.save_vote(&samples::leader_vote()).await.unwrap();
+    let (store, entries) = (open(dir.path()), samples::entries());
+    store.append(entries, Box::new(drop)).await.unwrap();
+    store.save_committed(Some(id(4)));
+    store.save_vote(samples::leader_vote()).await.unwrap();
     store.purge(id(0)).await.unwrap();
     store.close().await;
     drop(store);
@@ -115,46 +125,65 @@ async fn the_log_store_reads_the_released_rows() {
     tables.commit().unwrap();
     drop(file);
 
-    let mut store = open(dir.path());
-    let entries = store.try_get_log_entries(1..).await.unwrap();
+    let store = open(dir.path());
+    let entries = store.entries(1..u64::MAX).await.unwrap();
     assert_eq!(entries, samples::entries()[1..]);
-    let vote = store.read_vote().await.unwrap();
+    let vote = store.vote();
     assert_eq!(vote, Some(samples::leader_vote()));
     assert_eq!(store.committed(), Some(id(4)));
     assert_eq!(store.purged(), Some(id(0)));
 }
 
 /// Nodes compare the hashes of their snapshots, so the same entries must give the same bytes in every release.
-#[tokio::test]
-async fn applied_entries_give_the_released_snapshot() {
+#[test]
+fn applied_entries_give_the_released_snapshot() {
     let dir = TempDir::new().unwrap();
-    let snapshots = Arc::new(Snapshots::open(dir.path()).unwrap());
-    let shown = Shown::default();
-    let state = Arc::clone(&shown.state);
-    let mut machine = Machine::new(shown, open(dir.path()), Arc::clone(&snapshots));
-    let entries = samples::entries().into_iter().map(|e| Ok((e, None)));
-    let applied = machine.apply(futures_util::stream::iter(entries));
-    applied.await.unwrap();
-    let (last, voters) = machine.applied_state().await.unwrap();
-    assert_eq!(read(&state).alarms, [], "every sample takes effect");
+    let snapshots = Snapshots::open(dir.path()).unwrap();
+    let (mut state, entries) = (state(), samples::entries());
+    for (index, entry) in (1..).zip(&entries) {
+        state.apply(index, &entry.payload).unwrap();
+    }
+    assert_eq!(
+        state.get::<Counter>().alarms,
+        [],
+        "every sample takes effect"
+    );
     let alarms = samples::alarm_kinds().map(|kind| Alarm {
         index: 5,
         entry: "Settle".to_owned(),
         kind,
         bytes: vec![1, 2],
     });
-    write(&state).alarms.extend(alarms);
-    let mut state = read(&state).clone();
+    state.get_mut::<Counter>().alarms.extend(alarms);
+    let last = entries.last().map(|entry| entry.log_id);
+    let header = SnapshotHeader {
+        last,
+        chain: Hash([8; 32]),
+        voters_id: last,
+        voters: samples::joint_voters(),
+    };
 
-    let text = Text::new(Text::encode(last, Hash([8; 32]), &voters, &state));
-    let head = text.decode().unwrap().head();
-    snapshots.write(&text, head).unwrap();
+    let text = SnapshotBytes::new(state.encode(&header));
+    snapshots.write(&text, header.clone()).unwrap();
     let written = std::fs::read(snapshots.path()).unwrap();
     assert_golden("snapshot", &[("file".to_owned(), written)].into());
 
     std::fs::write(snapshots.path(), &golden("snapshot")["file"]).unwrap();
-    let released = snapshots.read().unwrap().unwrap().decode().unwrap();
-    state.pace.wrote(text.bytes.len());
-    assert_eq!((released.last, released.chain), (last, Hash([8; 32])));
-    assert_eq!((released.voters, released.state), (voters, state));
+    let (found, released) = state.decode(&snapshots.read().unwrap().unwrap()).unwrap();
+    state.log.schedule.wrote(text.bytes.len());
+    assert_eq!((found, &released.log), (header, &state.log));
+    assert_eq!(*released.get::<Counter>(), *state.get::<Counter>());
+}
+
+/// A node of that release refuses every other tag, and a follower must not be able to forward these commands.
+#[test]
+fn released_commands_are_valid_only_under_their_own_tags() {
+    let state = state();
+    for proposal in samples::bodies() {
+        assert_eq!(state.validate(&samples::entry(1, &proposal)), Ok(()));
+        if let synod_log::Proposal::Command(command) = proposal {
+            let batch = postcard::to_stdvec(&(Counter::TAG, vec![command])).unwrap();
+            assert!(state.validate(&synod_log::Entry::new(1, &batch)).is_err());
+        }
+    }
 }

@@ -1,8 +1,7 @@
-//! Writes that clients may ask for again. A key is remembered for a day of log time, and never less: when there is no room
-//! left, writes with new keys are refused instead.
+//! Idempotency keys. A key is remembered for a day of log time and never evicted early. When the table is full, writes
+//! with new keys are refused.
 
-use super::records::Written;
-use crate::entry::WriteKey;
+use crate::increment::{Add, Added, WriteKey, Written};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,6 +25,21 @@ impl Keys {
             |entry: &mut (u64, WriteKey)| entry.0.saturating_add(KEY_TTL_MS) <= log_time_ms;
         while let Some((_, key)) = self.order.pop_front_if(is_old) {
             self.known.remove(&key);
+        }
+    }
+
+    /// The result that an increment would have at this time, if its key already determines it.
+    pub(crate) fn recall(&self, add: &Add, time_ms: u64) -> Option<Added> {
+        // Only entries expire keys, so refusing every write would keep the table full for ever.
+        self.known(add)
+            .filter(|added| *added != Added::NoRoom || !self.will_have_room(time_ms))
+    }
+
+    pub(crate) fn known(&self, add: &Add) -> Option<Added> {
+        match self.find(add.key.as_ref()?) {
+            Some(known) if known.count == add.count => Some(Added::Before(*known)),
+            Some(known) => Some(Added::OtherCount(known.count)),
+            None => (!self.has_room()).then_some(Added::NoRoom),
         }
     }
 

@@ -1,8 +1,9 @@
-//! Rows of entries, and what each of them did.
+//! Sequences of entries, and what applying each of them does. They use the released `State`, which applies an entry to
+//! both the log's state and the counter.
 
-use super::*;
-use crate::entry::{MemberKey, Recovery, WriteKey};
-use synod_ledger::WrongTrade;
+use crate::state::ALARMS_LEN_MAX;
+use crate::*;
+use synod_ledger::{Settlement, WrongTrade};
 use synod_wire::trade::{Answer, Reply, Side, TradeRefusal};
 use synod_wire::{
     Address, Anchor, BlockRef, ClusterId, Hash, Incarnation, Offer, SessionKey, Term, Token,
@@ -11,7 +12,7 @@ use synod_wire::{
 
 const CLUSTER: ClusterId = ClusterId(Hash([9; 32]));
 
-pub(super) fn genesis() -> Body {
+fn genesis() -> Body {
     let block = BlockRef {
         number: 1,
         ..BlockRef::default()
@@ -25,7 +26,7 @@ pub(super) fn genesis() -> Body {
     }
 }
 
-pub(super) fn start(term: u64, leader: u64, muted: &[u64]) -> Body {
+fn start(term: u64, leader: u64, muted: &[u64]) -> Body {
     Body::TermStart {
         term: Term(term),
         leader: Token(leader),

@@ -1,36 +1,71 @@
-//! What lies on the disk of a log: the newest snapshot, and the entries behind it.
+//! Opens a log's directory, checks that its snapshot and entries belong together, and starts the log on them.
 
-use crate::damage;
-use crate::disk::{FILE, OpenError};
-use crate::raft::outside;
+use crate::application::Application;
+use crate::fencing::Fence;
+use crate::format::types::log_index;
+use crate::raft::{Log, Settings, Transport};
 use crate::snapshot::Snapshots;
-use crate::store::Store;
+use crate::storage::disk::{FILE, Owner};
+use crate::storage::{LogStore, OpenError, told};
+use futures_util::future::BoxFuture;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use synod_wire::{ClusterId, Token};
 
-/// Snapshot and entries of one disk, open and compared with their checksums; [`crate::Engine::on`] goes on from them.
+/// The snapshot and entries of one directory, open and verified.
 pub struct Files {
-    pub(crate) store: Store,
-    pub(crate) snapshots: Arc<Snapshots>,
+    store: LogStore,
+    snapshots: Arc<Snapshots>,
+    application: Application,
 }
 
 impl Files {
-    /// Opens or makes them in `dir`, on a thread that may block. Refuses what is damaged, of another format, or another node's.
-    pub async fn open(dir: PathBuf, cluster: ClusterId, token: Token) -> Result<Self, OpenError> {
+    /// Opens or creates the files in `dir`. It refuses a log that is damaged, has another format, or belongs to another
+    /// node or application.
+    pub async fn open(
+        dir: PathBuf,
+        cluster: ClusterId,
+        token: Token,
+        application: Application,
+    ) -> Result<Self, OpenError> {
         let opening = tokio::task::spawn_blocking(move || {
-            let store = || Store::open(&dir, cluster, token);
-            Self::of(&dir, Snapshots::open(&dir), store)
+            let layout = application.state.layout();
+            let store = || {
+                LogStore::open(
+                    &dir,
+                    &Owner {
+                        cluster,
+                        token,
+                        layout,
+                    },
+                )
+            };
+            Self::of(&dir, Snapshots::open(&dir), store, application)
         });
         let opened = opening.await;
         opened.map_err(|why| OpenError::Engine(why.to_string()))?
     }
 
-    /// The snapshot first: who finds it damaged touches nothing. `dir` is for people.
+    /// Restores the snapshot, applies the entries up to the saved commit index, and starts Raft as a follower.
+    pub fn start(
+        self,
+        settings: Settings,
+        fence: Arc<Fence>,
+        transport: Arc<dyn Transport>,
+    ) -> BoxFuture<'static, Result<Log, OpenError>> {
+        let Application { state, batchers } = self.application;
+        let storage = (self.store, self.snapshots);
+        Box::pin(Log::start(
+            storage, state, batchers, settings, fence, transport,
+        ))
+    }
+
+    /// The snapshot is checked first, so that a damaged one leaves the directory untouched. `dir` is for messages.
     pub(crate) fn of(
         dir: &Path,
         snapshots: Result<Snapshots, String>,
-        store: impl FnOnce() -> Result<Store, OpenError>,
+        store: impl FnOnce() -> Result<LogStore, OpenError>,
+        application: Application,
     ) -> Result<Self, OpenError> {
         let damaged = |what: String| OpenError::Damaged {
             path: dir.join("snapshot"),
@@ -38,35 +73,43 @@ impl Files {
         };
         let snapshots = snapshots.map_err(damaged)?;
         let store = store()?;
+        // The store has just confirmed that the directory belongs to this application.
+        if let Some(snapshot) = snapshots.read().map_err(|why| damaged(why.to_string()))? {
+            application.state.decode(&snapshot).map_err(damaged)?;
+        }
         let last = snapshots.last().map(|(id, _)| id);
         if store.purged() > last {
             return Err(damaged(format!(
                 "the log starts after entry {}, but the snapshot ends at entry {}",
-                outside(store.purged()),
-                outside(last)
+                log_index(store.purged()),
+                log_index(last)
             )));
         }
         // no entry and no snapshot comes before its leader's vote is on the disk; a new file would pass for a log that lags a little
-        if last.is_some() && !store.has_vote() {
+        if last.is_some() && store.vote().is_none() {
             return Err(OpenError::Damaged {
                 path: dir.join(FILE),
                 what: format!(
                     "the log file is missing or empty, although there is a snapshot at entry {}",
-                    outside(last)
+                    log_index(last)
                 ),
             });
         }
         if let Some((last, hash)) = snapshots.last() {
             let held = store.at(last.index);
-            let held = held.map_err(|why| damage::told(&dir.join(FILE), why.into()))?;
+            let held = held.map_err(|why| told(&dir.join(FILE), why.into()))?;
             if let Some((id, found)) = held.filter(|held| *held != (last, hash)) {
                 return Err(damaged(format!(
                     "the snapshot and the log come from different disks: at entry {}, expected {last} with hash {hash}, found {id} with hash {found}",
-                    outside(Some(last))
+                    log_index(Some(last))
                 )));
             }
         }
         let snapshots = Arc::new(snapshots);
-        Ok(Self { store, snapshots })
+        Ok(Self {
+            store,
+            snapshots,
+            application,
+        })
     }
 }

@@ -1,45 +1,75 @@
-//! What the node holds of the replicated log. The engine never campaigns on its own, never takes an office back
-//! after a restart and writes only while the gate says that this node holds the office.
+//! Runs Raft. This is the only module that uses openraft.
+//!
+//! Raft never starts an election by itself, never resumes leadership after a restart, and accepts writes only while
+//! the fence says that the contract has elected this node.
+//!
+//! Public methods that call into openraft return boxed futures. The body of an `async fn` would be compiled again in
+//! every crate that awaits it, together with the generic code of openraft that it uses.
 
-use crate::backfill;
-use crate::barrier::Barrier;
-use crate::clerk::{self, WAITING_LEN_MAX, Waiting};
-use crate::compaction::Compaction;
-use crate::disk::OpenError;
-use crate::files::Files;
-use crate::gate::{Gate, Mute, Peer, lock};
-use crate::install::Incoming;
-use crate::lease;
-use crate::machine::{Machine, Shown, read};
-use crate::network::{Courier, Outbound, Wires};
-use crate::peers::{Peers, TIMEOUT_MAX};
-use crate::propose::Stamp;
-use crate::raft::{LogId, Raft, RaftEntry, Types, Vote, Voters};
-use crate::reads::Confirmations;
-use crate::roots::{Difference, Roots};
+mod apply;
+mod backfill;
+mod barrier;
+mod batcher;
+mod changes;
+mod compaction;
+mod election;
+mod error;
+mod inbound;
+mod install;
+mod lease;
+mod log_store;
+mod membership;
+mod network;
+mod pacing;
+mod peers;
+mod propose;
+mod reads;
+mod status;
+#[cfg(test)]
+mod tests;
+mod types;
+
+pub use batcher::{Batchable, Recalled, WAITING_LEN_MAX, Writer};
+pub(crate) use batcher::{StartBatcher, start_batcher};
+pub use changes::Changes;
+pub use error::{LogError, ProposeError};
+pub use membership::MembersStep;
+pub use network::{Transport, TransportError};
+pub use propose::{Committed, PROPOSE_LEN_MAX};
+pub use status::{Role, Status};
+
+use crate::fencing::{Fence, Mute};
+use crate::format::types::LogId;
+use crate::machines::State;
+use crate::merkle::leaves::NoProof;
+use crate::merkle::proof::Proof;
+use crate::merkle::roots::Difference;
 use crate::snapshot::Snapshots;
-use crate::state::State;
-use crate::view::{Sight, View, millis};
-use openraft::entry::RaftEntry as _;
-use openraft::errors::{InitializeError, RaftError};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-use openraft::{Config, EmptyNode, SnapshotPolicy, StepDownPolicy};
-use std::collections::BTreeMap;
+use crate::storage::{LogStore, OpenError};
+use crate::util::{lock, millis, read};
+use apply::{Applied, Applier};
+use futures_util::future::BoxFuture;
+use log_store::RaftStore;
+use network::{Network, Outbound};
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::{Config, Raft, RaftMetrics, SnapshotPolicy, StepDownPolicy};
+use peers::TIMEOUT_MAX;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-use synod_wire::{Address, ClusterId, Hash, Term, Token};
-use tokio::sync::{mpsc, watch};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use synod_wire::{Address, ClusterId, Hash, Token};
+use tokio::sync::watch;
+use types::Types;
 
-/// How to open a log.
+/// The settings of a log.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// Whose log.
     pub token: Token,
     /// Of which cluster.
     pub cluster: ClusterId,
-    /// Our wallet: the author of our increments.
+    /// This node's wallet, which a batch may name as its author.
     pub wallet: Address,
     /// The directory; made when missing.
     pub dir: PathBuf,
@@ -50,241 +80,121 @@ pub struct Settings {
     pub lease: Duration,
 }
 
-/// The engine cannot do that.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum EngineError {
-    /// Only the node that the highest known term names may do this, after it claimed the office.
-    #[error("this node is not the elected leader, so it cannot bootstrap a log or request votes")]
-    NotInOffice,
-    /// There is a log, or a vote.
-    #[error("the log is already bootstrapped: {0}")]
-    AlreadyBorn(String),
-    /// A voter set without us.
-    #[error("the first voter set must contain this node")]
-    NotAMember,
-    /// It takes no part any more.
-    #[error("Raft has stopped: {0}")]
-    Stopped(String),
-}
-
-/// The replicated log. Clones are one engine.
+/// A running replicated log. Clones refer to the same log.
 #[derive(Clone)]
-pub struct Engine(pub(crate) Arc<Inner>);
+pub struct Log(Arc<Inner>);
 
 pub(crate) struct Inner {
-    pub token: Token,
-    pub cluster: ClusterId,
-    pub raft: Raft,
-    pub out: Arc<Outbound>,
-    pub last_append: Mutex<Option<Instant>>,
-    /// As [`View::asked_age_ms`].
-    pub last_asked: Mutex<Option<Instant>>,
+    token: Token,
+    cluster: ClusterId,
+    raft: Raft<Types, Applier>,
+    out: Arc<Outbound>,
+    last_append: Mutex<Option<Instant>>,
+    /// As [`Status::asked_age_ms`].
+    last_asked: Mutex<Option<Instant>>,
     /// When the last append of the current Raft leader arrived.
-    pub lease_renewed: Mutex<Option<Instant>>,
-    /// An election lasts at most this long.
-    campaign: Duration,
-    /// Who answered within this time is there.
-    pub lease: Duration,
-    /// Held while an entry is handed over, so that log order is time order.
-    pub stamp: tokio::sync::Mutex<Stamp>,
-    pub applied: watch::Receiver<u64>,
-    /// Increments that wait for an entry.
-    pub adds: mpsc::Sender<Waiting>,
-    pub confirmations: Confirmations,
-    pub snapshots: Arc<Snapshots>,
-    /// A snapshot that is on its way to us.
-    pub incoming: Mutex<Option<Incoming>>,
-    roots: Arc<Mutex<Roots>>,
-    pub closed: watch::Sender<bool>,
+    lease_renewed: Mutex<Option<Instant>>,
+    /// Held while entries are handed to Raft, so that log order is time order.
+    stamp: tokio::sync::Mutex<propose::Stamp>,
+    batchers: Vec<Box<dyn batcher::Queue>>,
+    confirmations: reads::Confirmations,
+    /// The snapshot that is being received.
+    incoming: Mutex<Option<install::Incoming>>,
+    closed: watch::Sender<bool>,
 }
 
-impl Engine {
-    /// Opens the newest snapshot and the log behind it, applies that up to the saved commit index and waits for appends. Leads nobody.
-    pub async fn open(
+impl Log {
+    pub(crate) async fn start(
+        (store, snapshots): (LogStore, Arc<Snapshots>),
+        schema: State,
+        batchers: Vec<StartBatcher>,
         settings: Settings,
-        gate: Arc<Gate>,
-        courier: Arc<dyn Courier>,
-    ) -> Result<Self, OpenError> {
-        let files = Files::open(settings.dir.clone(), settings.cluster, settings.token).await?;
-        Self::on(files, settings, gate, courier).await
-    }
-
-    /// The same on files that are open.
-    pub async fn on(
-        files: Files,
-        settings: Settings,
-        gate: Arc<Gate>,
-        courier: Arc<dyn Courier>,
+        fence: Arc<Fence>,
+        transport: Arc<dyn Transport>,
     ) -> Result<Self, OpenError> {
         let refused = |e: &dyn std::fmt::Display| OpenError::Engine(e.to_string());
         let config = Arc::new(config(&settings).validate().map_err(|e| refused(&e))?);
-        gate.update(|standing| standing.lease_ms = millis(settings.lease));
-        let Files {
-            mut store,
-            snapshots,
-        } = files;
+        fence.update(|state| state.lease_ms = millis(settings.lease));
         if let Some((last, hash)) = snapshots.last() {
-            store
-                .go_on_from(last, hash)
-                .await
-                .map_err(|e| refused(&e))?;
+            let resumed = store.go_on_from(last, hash).await;
+            resumed.map_err(|e| refused(&e))?;
         }
-        // up to here whoever opens the log is told that the disk is full
-        store.room().be_patient();
-        let shown = Shown::default();
-        let (state, roots) = (Arc::clone(&shown.state), Arc::clone(&shown.roots));
-        let applied = shown.applied.subscribe();
-        let log_id = Arc::clone(&shown.log_id);
-        let events = shown.events.clone();
-        let machine = Machine::new(shown, store.clone(), Arc::clone(&snapshots));
+        // Until here, a full disk is an error for the caller.
+        store.space().be_patient();
+        let applied = Applied::new(schema);
+        let applier = Applier::new(Arc::clone(&applied), store.clone(), Arc::clone(&snapshots));
         let out = Arc::new(Outbound {
-            courier,
-            gate,
+            transport,
+            fence,
             store: store.clone(),
-            snapshots: Arc::clone(&snapshots),
-            state,
-            log_id,
-            office: Mutex::new(None),
-            fault: Mutex::new(None),
-            events,
-            asked_until: Mutex::new(None),
-            unasked: AtomicU64::new(0),
+            snapshots,
+            applied,
+            office: Mutex::default(),
+            fault: Mutex::default(),
+            asked_until: Mutex::default(),
+            unasked: 0.into(),
             round: Mutex::default(),
-            barrier: Barrier::default(),
-            peers: Peers::default(),
+            barrier: barrier::Barrier::default(),
+            peers: peers::Peers::default(),
             heartbeat: settings.heartbeat.max(Duration::from_millis(1)),
             lease: settings.lease,
             readmitting: Mutex::default(),
         });
-        let wires = Wires(Arc::clone(&out));
-        let raft = Raft::new(settings.token.0, config, wires, store, machine).await;
+        let network = Network(Arc::clone(&out));
+        let raft = Raft::new(settings.token.0, config, network, RaftStore(store), applier).await;
         let raft = raft.map_err(|e| refused(&e))?;
-        let (adds, waiting) = mpsc::channel(WAITING_LEN_MAX);
-        let engine = Self(Arc::new(Inner {
-            adds,
-            confirmations: Confirmations::default(),
-            snapshots,
-            incoming: Mutex::default(),
-            roots,
+        let inner = Arc::new_cyclic(|weak| Inner {
             token: settings.token,
             cluster: settings.cluster,
             raft,
             out,
-            last_append: Mutex::new(None),
-            last_asked: Mutex::new(None),
-            lease_renewed: Mutex::new(None),
-            campaign: settings.lease * 2 + TIMEOUT_MAX,
-            lease: settings.lease,
+            last_append: Mutex::default(),
+            last_asked: Mutex::default(),
+            lease_renewed: Mutex::default(),
             stamp: tokio::sync::Mutex::default(),
-            applied,
-            closed: watch::channel(false).0,
-        }));
-        engine.spawn_tasks(settings.wallet, waiting);
-        Ok(engine)
+            batchers: Vec::from_iter(
+                batchers
+                    .iter()
+                    .map(|start| start(weak.clone(), settings.wallet)),
+            ),
+            confirmations: reads::Confirmations::default(),
+            incoming: Mutex::default(),
+            closed: watch::Sender::default(),
+        });
+        // Each task ends when the log is closed or dropped.
+        let weak = || Arc::downgrade(&inner);
+        tokio::spawn(compaction::run(weak()));
+        tokio::spawn(lease::send_heartbeats(weak(), inner.out.heartbeat));
+        tokio::spawn(backfill::serve(weak()));
+        Ok(Self(inner))
     }
 
-    /// Each task ends when the engine is closed or dropped.
-    fn spawn_tasks(&self, wallet: Address, waiting: mpsc::Receiver<Waiting>) {
-        let engine = || Arc::downgrade(&self.0);
-        tokio::spawn(let_go(engine()));
-        tokio::spawn(clerk::serve(engine(), wallet, waiting));
-        tokio::spawn(lease::send_heartbeats(engine(), self.0.out.heartbeat));
-        tokio::spawn(backfill::serve(engine()));
-    }
-
-    /// With ages as of now.
-    pub fn view(&self) -> View {
-        self.0.look()
-    }
-
-    /// Upon the first election, its winner – nobody else ever – makes the log. The engine campaigns at once.
-    pub async fn birth(&self, members: &[Token]) -> Result<(), EngineError> {
-        self.0.in_office()?;
-        if !members.contains(&self.0.token) {
-            return Err(EngineError::NotAMember);
-        }
-        let voters: BTreeMap<u64, EmptyNode> =
-            members.iter().map(|t| (t.0, EmptyNode::new())).collect();
-        self.0.ask();
-        match self.0.raft.initialize(voters.clone()).await {
-            Ok(()) => Ok(()),
-            Err(RaftError::APIError(InitializeError::NotAllowed(why)))
-                if why.last_log_id.is_none() =>
-            {
-                self.begin_after(why.vote, voters).await
-            }
-            Err(RaftError::APIError(InitializeError::NotAllowed(why))) => {
-                Err(EngineError::AlreadyBorn(why.to_string()))
-            }
-            Err(RaftError::APIError(InitializeError::NotInMembers(_))) => {
-                Err(EngineError::NotAMember)
-            }
-            Err(RaftError::Fatal(why)) => Err(EngineError::Stopped(why.to_string())),
-        }
-    }
-
-    /// The winner before us died between our vote for it and its first append, and the engine makes no log where there is a vote. So we
-    /// write that append for it: its first entry holds the voters and nothing else, and was the same whoever made it. The vote stays, and nobody votes
-    /// twice in that Raft term. Whoever had more than that entry would outrank us in the ballots.
-    async fn begin_after(
-        &self,
-        mut vote: Vote,
-        voters: BTreeMap<u64, EmptyNode>,
-    ) -> Result<(), EngineError> {
-        vote.committed = true;
-        let names = voters.keys().copied().collect();
-        let voters = Voters::new(vec![names], voters);
-        let voters = voters.map_err(|why| EngineError::AlreadyBorn(why.to_string()))?;
-        let nowhere = LogId {
-            leader_id: 0.into(),
-            index: 0,
-        };
-        let first = RaftEntry::new_membership(nowhere, voters);
-        let append = AppendEntriesRequest {
-            vote,
-            prev_log_id: None,
-            entries: vec![first],
-            leader_commit: None,
-        };
-        match self.0.raft.append_entries(append).await {
-            Ok(AppendEntriesResponse::Success) => Ok(()),
-            Ok(other) => Err(EngineError::AlreadyBorn(format!("{other:?}"))),
-            Err(why) => Err(EngineError::Stopped(why.to_string())),
-        }
-    }
-
-    /// Asks for votes once, pre-vote first; says nothing about the result. Repeat it until won or overtaken.
-    pub async fn seek(&self) -> Result<(), EngineError> {
-        self.0.in_office()?;
-        self.0.ask();
-        self.0
-            .campaign()
-            .await
-            .map_err(|e| EngineError::Stopped(e.to_string()))
-    }
-
-    /// Term and newest block that our requests name from now on; `None` = we send none.
-    pub fn claim(&self, office: Option<(Term, u64)>) {
-        *lock(&self.0.out.office) = office;
-    }
-
-    /// Look at what the log says.
+    /// Reads the applied state. No entry is applied while `look` runs.
     pub fn with_state<R>(&self, look: impl FnOnce(&State) -> R) -> R {
-        look(&read(&self.0.out.state))
+        look(&read(&self.0.out.applied.state))
     }
 
-    /// How much is applied here, and the root of the tree over it.
+    /// The applied index, and the Merkle root at that index.
     pub fn root(&self) -> (u64, Hash) {
-        self.with_state(|state| (state.applied_index, state.tree.root()))
+        self.with_state(|state| (state.log.applied_index, state.log.tree.root()))
     }
 
-    /// A member says what the root of its log is. Whoever differs from the majority is wrong: if it is we, this engine stops.
+    /// Proves that an entry is included under [`Log::root`]. The first proof of a process reads all leaves.
+    pub async fn prove(&self, index: u64) -> Result<Proof, NoProof> {
+        let ((size, root), snapshots) = (self.root(), Arc::clone(&self.0.out.snapshots));
+        let proving =
+            tokio::task::spawn_blocking(move || snapshots.leaves.prove(index, size, root));
+        let proven = proving.await;
+        proven.unwrap_or_else(|why| Err(NoProof::Disk(why.to_string())))
+    }
+
+    /// A member says what the root of its log is. Whoever differs from the majority is wrong: if it is we, this log stops.
     pub fn compare(&self, from: Token, index: u64, root: Hash) -> Option<Difference> {
-        let voters = self.view().voters;
+        let voters = self.status().voters;
         if !voters.contains(&from) || self.fault().is_some() {
             return None;
         }
-        let difference = lock(&self.0.roots).hear(from, index, root, &voters);
+        let difference = lock(&self.0.out.applied.roots).hear(from, index, root, &voters);
         if let Some(Difference::Ours(index)) = difference {
             self.0.stop_taking_part(format!(
                 "this node's log differs from the majority's at entry {index}. Stop this node, move the folder `log` out of its data directory, and start it again. Keep that folder: it may hold writes that the other nodes lack"
@@ -293,14 +203,9 @@ impl Engine {
         difference
     }
 
-    /// Why this engine takes no part any more; what it has applied may be wrong.
+    /// Why this log takes no part any more; what it has applied may be wrong.
     pub fn fault(&self) -> Option<String> {
         lock(&self.0.out.fault).clone()
-    }
-
-    /// Upon a request that came over a link, the answer to send back; it may be a refusal.
-    pub async fn answer(&self, from: Peer, request: &[u8]) -> Vec<u8> {
-        crate::answer::answer(&self.0, from, request).await
     }
 
     /// A member came back with a new incarnation: its disk may be older than what it acknowledged. Only the leader's
@@ -320,7 +225,7 @@ impl Engine {
         });
     }
 
-    /// Votes that the engine wanted to send without birth or seek; they were held back. Must stay 0.
+    /// Votes that Raft wanted to send without birth or seek; they were held back. Must stay 0.
     pub fn unasked_elections(&self) -> u64 {
         self.0.out.unasked.load(Ordering::Relaxed)
     }
@@ -330,16 +235,23 @@ impl Engine {
         self.0.out.store.flushes()
     }
 
-    /// Stops the engine, flushes and lets go of the file.
-    pub async fn close(&self) {
-        self.claim(None);
-        self.0.out.store.room().give_up();
-        self.0.closed.send_replace(true);
-        if let Err(why) = self.0.raft.shutdown().await {
-            tracing::warn!(%why, "Raft did not shut down cleanly");
-        }
-        self.0.snapshots.idle().await;
-        self.0.out.store.close().await;
+    /// The number of entries that are not durable yet.
+    pub fn entries_unsynced(&self) -> u64 {
+        self.0.out.store.unsynced()
+    }
+
+    /// Stops Raft, flushes the log and releases its file.
+    pub fn close(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            self.claim(None);
+            self.0.out.store.space().give_up();
+            self.0.closed.send_replace(true);
+            if let Err(why) = self.0.raft.shutdown().await {
+                tracing::warn!(%why, "Raft did not shut down cleanly");
+            }
+            self.0.out.snapshots.idle().await;
+            self.0.out.store.close().await;
+        })
     }
 }
 
@@ -360,10 +272,10 @@ fn config(settings: &Settings) -> Config {
         enable_leader_restore: Some(false),
         // it would hand over without the contract
         removed_leader_step_down: StepDownPolicy::Never,
-        // one member at a time, see `Engine::readmit`
+        // one member at a time, see `Log::readmit`
         allow_log_reversion: Some(false),
         max_payload_entries: 256,
-        // `let_go` says what may go
+        // `compaction` decides what is purged
         max_in_snapshot_log_to_keep: u64::MAX,
         ..Config::default()
     }
@@ -371,93 +283,31 @@ fn config(settings: &Settings) -> Config {
 
 impl Inner {
     /// The highest id known to be committed, whether or not it is applied.
-    pub fn committed(&self) -> Option<LogId> {
-        let metrics = self.raft.metrics();
-        let known = openraft::async_runtime::watch::WatchReceiver::borrow_watched(&metrics);
-        known.local_committed.max(self.out.store.committed())
+    fn committed(&self) -> Option<LogId> {
+        let known = self.raft.metrics().borrow_watched().local_committed;
+        known.map(LogId::from).max(self.out.store.committed())
     }
 
-    pub fn in_office(&self) -> Result<(), EngineError> {
+    /// Succeeds if the contract has elected this node, and it has claimed that term and is able to lead.
+    fn ensure_elected(&self) -> Result<(), LogError> {
         let claimed = lock(&self.out.office).map(|(term, _)| term);
-        // our own engine grants its own vote without asking the gate: a muted one must not even ask
-        let may_vote = self.out.gate.read(|standing| standing.mute != Mute::Muted);
-        let has_room = self.out.store.room().full().is_none();
-        if may_vote && has_room && claimed.is_some() && claimed == self.out.gate.office() {
+        // Raft grants its own vote without passing the fence, so a recovering node must not even ask.
+        let may_vote = self.out.fence.read(|state| state.mute != Mute::Muted);
+        let has_space = self.out.store.space().full().is_none();
+        if may_vote && has_space && claimed.is_some() && claimed == self.out.fence.office() {
             Ok(())
         } else {
-            Err(EngineError::NotInOffice)
+            Err(LogError::NotInOffice)
         }
     }
 
-    fn ask(&self) {
-        *lock(&self.out.asked_until) = Some(Instant::now() + self.campaign);
-    }
-
-    pub fn stop_taking_part(&self, why: String) {
+    fn stop_taking_part(&self, why: String) {
         lock(&self.out.fault).get_or_insert(why);
         *lock(&self.out.office) = None;
-        self.out.events.send_replace(());
+        self.out.applied.events.send_replace(());
     }
 
-    /// The engine's own view of itself.
-    pub fn metrics(&self) -> openraft::RaftMetrics<Types> {
-        openraft::async_runtime::watch::WatchReceiver::borrow_watched(&self.raft.metrics()).clone()
-    }
-
-    pub fn look(&self) -> View {
-        let sight = Sight {
-            durable: *self.out.store.durable().borrow(),
-            purged: self.out.store.purged(),
-            cut: self.out.store.cut(),
-            applied: *self.applied.borrow(),
-            last_append: *lock(&self.last_append),
-            last_asked: *lock(&self.last_asked),
-            fault: lock(&self.out.fault).clone(),
-            full: self.out.store.room().full(),
-        };
-        let metrics = self.raft.metrics();
-        let metrics = openraft::async_runtime::watch::WatchReceiver::borrow_watched(&metrics);
-        View::of(&metrics, sight, &self.out.peers)
+    fn metrics(&self) -> RaftMetrics<Types> {
+        self.raft.metrics().borrow_watched().clone()
     }
 }
-
-/// Upon a new snapshot lets old entries go; until the engine is closed or dropped. Its metrics change a dozen times for each entry, so they wake nobody while
-/// there is nothing to let go.
-async fn let_go(engine: Weak<Inner>) {
-    let Some((mut metrics, mut snapshots, mut closed)) = engine
-        .upgrade()
-        .map(|e| (e.raft.metrics(), e.snapshots.news(), e.closed.subscribe()))
-    else {
-        return;
-    };
-    let mut written = *snapshots.borrow_and_update();
-    let mut compaction = Compaction::since(written);
-    loop {
-        let changed = openraft::async_runtime::watch::WatchReceiver::changed(&mut metrics);
-        let more = tokio::select! {
-            changed = changed, if compaction.is_behind(written) => changed.is_ok(),
-            changed = snapshots.changed() => changed.is_ok(),
-            _ = closed.changed() => false,
-        };
-        let Some(engine) = engine.upgrade().filter(|_| more) else {
-            return;
-        };
-        written = *snapshots.borrow_and_update();
-        compaction.go_on(&engine, written).await;
-    }
-}
-
-/// Unix milliseconds: what entries are stamped with and what stamps are compared to.
-pub(crate) fn wall_ms() -> u64 {
-    let since = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// What the engine's types are called inside, for the compiler's sake.
-const _: fn() = || {
-    fn send_sync<T: Send + Sync>() {}
-    send_sync::<Engine>();
-    send_sync::<openraft::RaftMetrics<Types>>();
-};

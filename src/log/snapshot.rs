@@ -1,16 +1,13 @@
-//! The state at one place of the log as one text, the same on every node, so that its hash can be compared. It is written down after so many bytes of
-//! entries, and takes the place of the entries before it: on this disk, and for members that need entries which nobody has any more.
+//! The snapshot file. A snapshot replaces the entries before it, on this disk and for members that need compacted
+//! entries. This module stores its bytes with a checksum, and decodes only the header.
 
-use crate::compaction::Written;
-use crate::folder::{Directory, Folder};
-use crate::gate::lock;
-use crate::leaves::Leaves;
-use crate::raft::{LogId, Types, outside};
-use crate::state::State;
-use openraft::SnapshotMeta;
-use openraft::alias::{SnapshotMetaOf, StoredMembershipOf};
-use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
+pub mod schedule;
+
+use crate::format::snapshot::{SnapshotBytes, SnapshotHeader, SnapshotId};
+use crate::format::types::LogId;
+use crate::merkle::leaves::Leaves;
+use crate::storage::folder::{Directory, Folder};
+use crate::util::lock;
 use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -18,149 +15,26 @@ use std::sync::{Arc, Mutex};
 use synod_wire::Hash;
 use tokio::sync::{OwnedMutexGuard, watch};
 
-/// 2: the state has the log's charter.
-const VERSION: u8 = 2;
 const FILE: &str = "snapshot";
-/// Members may ask for so many of the newest.
+/// The number of recent snapshots that this node can confirm to others.
 const SAID_LEN_MAX: usize = 8;
-/// An entry costs this much besides its own bytes: its hash, its id, its place in the file.
-const ENTRY_BYTES: u64 = 64;
-/// Whoever gives birth to a log cannot make all others write all the time.
-const AFTER_BYTES_MIN: u64 = 1 << 10;
-/// Whoever comes after so many bytes of entries gets a state that has them: some three hundred trades, which would be six hundred signatures to check.
-const NEWCOMER_BYTES: u64 = 64 << 10;
 
-/// When the state is written down next. A function of the log, like the state that it is part of, so that all nodes write at the same places.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pace {
-    /// As Genesis says; 0 before.
-    after_bytes: u64,
-    since_bytes: u64,
-    /// Length of the newest snapshot.
-    written_bytes: u64,
+/// The newest snapshots on disk, by their last entries; 0 = none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SnapshotIndexes {
+    pub last_but_one: u64,
+    pub last: u64,
 }
 
-impl Pace {
-    /// Another entry of so many bytes.
-    pub(crate) fn applied(&mut self, len: u64) {
-        self.since_bytes = self.since_bytes.saturating_add(len + ENTRY_BYTES);
-    }
-
-    /// At least so many bytes of entries lie between two snapshots.
-    pub fn after_bytes(&self) -> u64 {
-        self.after_bytes
-    }
-
-    pub(crate) fn set(&mut self, after_bytes: u64) {
-        self.after_bytes = after_bytes.max(AFTER_BYTES_MIN);
-    }
-
-    /// Somebody is listed for the first time, who has nothing of the log. What he would have to judge anew the others have judged: it is written down now.
-    /// Each token makes all write once at most.
-    pub(crate) fn newcomer(&mut self) {
-        if self.since_bytes >= NEWCOMER_BYTES {
-            self.since_bytes = u64::MAX;
-        }
-    }
-
-    /// Before the state is encoded, so that all nodes write the same bytes.
-    pub(crate) fn restart(&mut self) {
-        self.since_bytes = 0;
-    }
-
-    pub(crate) fn wrote(&mut self, len: usize) {
-        self.written_bytes = len as u64;
-    }
-
-    /// A large state is written as seldom as it is large: it costs no more than the log itself.
-    pub(crate) fn is_due(&self) -> bool {
-        self.after_bytes != 0 && self.since_bytes >= self.after_bytes.max(self.written_bytes)
-    }
-}
-
-/// Says of a snapshot what members compare.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct About {
-    /// The last entry in it; outside's index.
-    pub index: u64,
-    /// Bytes.
-    pub len: u64,
-    /// SHA-256 of the text.
-    pub hash: Hash,
-}
-
-/// The bytes of a snapshot.
-#[derive(Clone)]
-pub struct Text {
-    pub bytes: Vec<u8>,
-    pub hash: Hash,
-}
-
-/// What a snapshot says.
-#[derive(Serialize, Deserialize)]
-pub struct Content {
-    pub last: Option<LogId>,
-    /// Of the last entry: the next append names it.
-    pub chain: Hash,
-    pub voters: StoredMembershipOf<Types>,
-    pub state: State,
-}
-
-impl Content {
-    pub fn head(&self) -> Head {
-        let meta = SnapshotMeta {
-            last_log_id: self.last,
-            last_membership: self.voters.clone(),
+impl SnapshotIndexes {
+    /// Another one is there.
+    pub fn and(self, last: u64) -> Self {
+        let last_but_one = if last == self.last {
+            self.last_but_one
+        } else {
+            self.last
         };
-        Head {
-            meta,
-            chain: self.chain,
-        }
-    }
-}
-
-impl Text {
-    pub fn new(bytes: Vec<u8>) -> Self {
-        let hash = Hash(Sha256::digest(&bytes).into());
-        Self { bytes, hash }
-    }
-
-    /// The bytes of a snapshot.
-    pub fn encode(
-        last: Option<LogId>,
-        chain: Hash,
-        voters: &StoredMembershipOf<Types>,
-        state: &State,
-    ) -> Vec<u8> {
-        let parts = (last, chain, voters, state);
-        let bytes = postcard::to_extend(&parts, vec![VERSION]);
-        bytes.expect("writing to memory does not fail")
-    }
-
-    /// Of our own disk, or of a text that was vouched for (`install`).
-    pub fn decode(&self) -> Result<Content, String> {
-        let Some((&VERSION, rest)) = self.bytes.split_first() else {
-            let found = self.bytes.first();
-            return Err(format!(
-                "snapshot format {VERSION} expected, found {found:?}"
-            ));
-        };
-        let (mut content, more) =
-            postcard::take_from_bytes::<Content>(rest).map_err(|why| why.to_string())?;
-        if !more.is_empty() {
-            return Err(format!("{} trailing bytes", more.len()));
-        }
-        content.state.pace.wrote(self.bytes.len());
-        content.state.let_terms_go();
-        Ok(content)
-    }
-
-    pub fn about(&self, last: Option<LogId>) -> About {
-        About {
-            index: outside(last),
-            len: self.bytes.len() as u64,
-            hash: self.hash,
-        }
+        Self { last_but_one, last }
     }
 }
 
@@ -173,20 +47,13 @@ pub struct Snapshots {
     kept: Mutex<Kept>,
     /// Whoever writes holds it.
     turn: Arc<tokio::sync::Mutex<()>>,
-    news: watch::Sender<Written>,
-}
-
-/// What the engine and the log have to know of a snapshot.
-#[derive(Clone)]
-pub struct Head {
-    pub meta: SnapshotMetaOf<Types>,
-    pub chain: Hash,
+    news: watch::Sender<SnapshotIndexes>,
 }
 
 #[derive(Default)]
 struct Kept {
-    newest: Option<(About, Head)>,
-    said: VecDeque<About>,
+    newest: Option<(SnapshotId, SnapshotHeader)>,
+    said: VecDeque<SnapshotId>,
 }
 
 impl Snapshots {
@@ -203,15 +70,11 @@ impl Snapshots {
             path: dir.join(FILE),
             kept: Mutex::default(),
             turn: Arc::default(),
-            news: watch::channel(Written::default()).0,
+            news: watch::channel(SnapshotIndexes::default()).0,
         };
         if let Some(text) = snapshots.read().map_err(|why| why.to_string())? {
-            let content = text.decode()?;
-            let about = text.about(content.last);
-            snapshots
-                .news
-                .send_modify(|written| *written = written.and(about.index));
-            snapshots.keep(about, content.head());
+            let (_, header, _) = text.split()?;
+            snapshots.keep(text.about(header.last), header);
         }
         Ok(snapshots)
     }
@@ -221,7 +84,7 @@ impl Snapshots {
     }
 
     /// Told when another one is on disk.
-    pub fn news(&self) -> watch::Receiver<Written> {
+    pub fn news(&self) -> watch::Receiver<SnapshotIndexes> {
         self.news.subscribe()
     }
 
@@ -239,25 +102,24 @@ impl Snapshots {
     pub fn last(&self) -> Option<(LogId, Hash)> {
         let kept = lock(&self.kept);
         let (_, newest) = kept.newest.as_ref()?;
-        newest.meta.last_log_id.map(|last| (last, newest.chain))
+        newest.last.map(|last| (last, newest.chain))
     }
 
-    /// Of this text, if it is the newest.
-    pub fn meta(&self, text: &Text) -> Option<SnapshotMetaOf<Types>> {
+    pub fn is_newest(&self, text: &SnapshotBytes) -> bool {
         let kept = lock(&self.kept);
-        let newest = kept.newest.as_ref();
-        let (_, newest) = newest.filter(|(about, _)| about.hash == text.hash)?;
-        Some(newest.meta.clone())
+        kept.newest
+            .as_ref()
+            .is_some_and(|(about, _)| about.hash == text.hash)
     }
 
     /// What this node computed at that place, if it was lately.
-    pub fn said(&self, index: u64) -> Option<About> {
+    pub fn said(&self, index: u64) -> Option<SnapshotId> {
         let kept = lock(&self.kept);
         kept.said.iter().find(|said| said.index == index).copied()
     }
 
     /// Of the newest one on disk; its checksum was compared.
-    pub fn read(&self) -> io::Result<Option<Text>> {
+    pub fn read(&self) -> io::Result<Option<SnapshotBytes>> {
         let Some(mut file) = self.folder.read(FILE, 0)? else {
             return Ok(None);
         };
@@ -265,7 +127,7 @@ impl Snapshots {
         let mut bytes = Vec::new();
         file.read_exact(&mut hash)?;
         file.read_to_end(&mut bytes)?;
-        let text = Text::new(bytes);
+        let text = SnapshotBytes::new(bytes);
         if text.hash != Hash(hash) {
             let why = format!("checksum {} expected, found {}", Hash(hash), text.hash);
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
@@ -274,8 +136,8 @@ impl Snapshots {
     }
 
     /// Whole or not at all: written beside, synced, renamed, directory synced.
-    pub fn write(&self, text: &Text, newest: Head) -> io::Result<()> {
-        let about = text.about(newest.meta.last_log_id);
+    pub fn write(&self, text: &SnapshotBytes, newest: SnapshotHeader) -> io::Result<()> {
+        let about = text.about(newest.last);
         let beside = format!("{FILE}.new");
         if let Err(why) = self.put(&beside, text) {
             // half of it would keep all the room that the log has left; the first error is the one to tell
@@ -285,12 +147,10 @@ impl Snapshots {
         self.folder.rename(&beside, FILE)?;
         self.folder.sync()?;
         self.keep(about, newest);
-        self.news
-            .send_modify(|written| *written = written.and(about.index));
         Ok(())
     }
 
-    fn put(&self, name: &str, text: &Text) -> io::Result<()> {
+    fn put(&self, name: &str, text: &SnapshotBytes) -> io::Result<()> {
         let page = self.folder.open(name)?;
         // the power may have failed while another one was written
         page.clear()?;
@@ -300,7 +160,7 @@ impl Snapshots {
     }
 
     /// Before it is on disk: others may ask for it at once.
-    pub fn say(&self, about: About) {
+    pub fn say(&self, about: SnapshotId) {
         let mut kept = lock(&self.kept);
         kept.said.retain(|said| said.index != about.index);
         if kept.said.len() == SAID_LEN_MAX {
@@ -309,35 +169,37 @@ impl Snapshots {
         kept.said.push_back(about);
     }
 
-    fn keep(&self, about: About, newest: Head) {
+    fn keep(&self, about: SnapshotId, newest: SnapshotHeader) {
         self.say(about);
         lock(&self.kept).newest = Some((about, newest));
+        self.news
+            .send_modify(|written| *written = written.and(about.index));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entry::{Add, Body, Entry};
-    use openraft::StoredMembership;
-    use synod_wire::Address;
+    use crate::machines::State;
+    use crate::tests::{Tally, id};
     use tempfile::TempDir;
 
-    fn text(value: u8) -> (Text, Head) {
-        let mut state = State::default();
-        let body = Body::Increment {
-            leader: Address([value; 20]),
-            adds: vec![Add::ONE],
+    fn text() -> (SnapshotBytes, SnapshotHeader) {
+        let header = SnapshotHeader {
+            last: Some(id(1, 0)),
+            ..SnapshotHeader::default()
         };
-        state.apply(1, &Entry { time_ms: 1, body });
-        let last = LogId {
-            leader_id: 1.into(),
-            index: 0,
-        };
-        let voters = StoredMembership::default();
-        let text = Text::new(Text::encode(Some(last), Hash::ZERO, &voters, &state));
-        let newest = text.decode().unwrap().head();
-        (text, newest)
+        let bytes = State::default().with::<Tally>().encode(&header);
+        (SnapshotBytes::new(bytes), header)
+    }
+
+    #[test]
+    fn the_last_but_one_is_known_however_seldom_somebody_looks() {
+        let written = [300, 600, 600, 900]
+            .into_iter()
+            .fold(SnapshotIndexes::default(), SnapshotIndexes::and);
+        let (last_but_one, last) = (600, 900);
+        assert_eq!(written, SnapshotIndexes { last_but_one, last });
     }
 
     #[test]
@@ -345,14 +207,15 @@ mod tests {
         let dir = TempDir::new().unwrap();
         let snapshots = Snapshots::open(dir.path()).unwrap();
         assert!(snapshots.read().unwrap().is_none());
-        let (text, newest) = text(1);
-        let meta = newest.meta.clone();
+        let (text, newest) = text();
+        let last = newest.last;
         snapshots.write(&text, newest).unwrap();
         std::fs::write(dir.path().join("snapshot.new"), b"half a").unwrap();
         let again = Snapshots::open(dir.path()).unwrap();
         assert_eq!(again.read().unwrap().unwrap().bytes, text.bytes);
-        assert_eq!(again.meta(&text), Some(meta));
-        assert_eq!(again.said(1), Some(text.about(text.decode().unwrap().last)));
+        assert!(again.is_newest(&text));
+        assert_eq!(again.last().map(|(id, _)| id), last);
+        assert_eq!(again.said(1), Some(text.about(last)));
         assert_eq!(again.said(2), None);
     }
 
@@ -362,7 +225,7 @@ mod tests {
         let snapshots = Snapshots::open(dir.path()).unwrap();
         let beside = dir.path().join("snapshot.new");
         std::os::unix::fs::symlink("/dev/full", &beside).unwrap();
-        let (text, newest) = text(1);
+        let (text, newest) = text();
         assert!(snapshots.write(&text, newest.clone()).is_err());
         assert!(!beside.exists() && snapshots.last().is_none());
         snapshots.write(&text, newest).unwrap();
@@ -371,7 +234,7 @@ mod tests {
     #[test]
     fn a_flipped_bit_is_refused_with_both_checksums() {
         let dir = TempDir::new().unwrap();
-        let (text, newest) = text(1);
+        let (text, newest) = text();
         let snapshots = Snapshots::open(dir.path()).unwrap();
         snapshots.write(&text, newest).unwrap();
         let whole = std::fs::read(snapshots.path()).unwrap();
@@ -384,34 +247,5 @@ mod tests {
         }
         std::fs::write(snapshots.path(), &whole[..20]).unwrap();
         assert!(Snapshots::open(dir.path()).is_err(), "cut");
-    }
-
-    #[test]
-    fn a_large_state_is_written_as_seldom_as_it_is_large() {
-        let mut pace = Pace::default();
-        pace.applied(1_024);
-        assert!(!pace.is_due(), "nobody has said how often");
-        pace.set(1);
-        assert_eq!((pace.is_due(), pace.after_bytes()), (true, AFTER_BYTES_MIN));
-        pace.wrote(1_100);
-        assert!(!pace.is_due());
-        pace.applied(0);
-        assert!(pace.is_due());
-    }
-
-    #[test]
-    fn a_newcomer_gets_a_state_that_has_all_but_a_few_entries() {
-        let mut pace = Pace::default();
-        pace.set(8 << 20);
-        pace.wrote(100 << 20);
-        pace.applied(NEWCOMER_BYTES - ENTRY_BYTES - 1);
-        pace.newcomer();
-        assert!(!pace.is_due(), "a few entries are sooner sent than a state");
-        pace.applied(1);
-        assert!(!pace.is_due(), "nobody came");
-        pace.newcomer();
-        assert!(pace.is_due());
-        pace.restart();
-        assert!(!pace.is_due(), "once");
     }
 }

@@ -1,23 +1,26 @@
-//! The engine's log store. New entries are readable at once from memory and acknowledged after the fsync.
-//! What is committed is never cut.
+//! The log store. A new entry can be read from memory at once, and is acknowledged after the fsync. Committed entries
+//! are never truncated.
 
+mod damage;
+pub mod disk;
+pub mod folder;
+pub mod space;
 mod tail;
 
-use crate::disk::{Disk, Found, OpenError, Order};
-use crate::gate::lock;
-use crate::raft::{LogId, RaftEntry, Types, Vote, outside};
-use crate::record::Record;
-use crate::room::Room;
-use openraft::entry::RaftEntry as _;
-use openraft::storage::{IOFlushed, RaftLogStorage};
-use openraft::{LogState, OptionalSend, RaftLogReader};
-use std::fmt::Debug;
+pub use damage::{OpenError, told};
+
+use crate::format::extend;
+use crate::format::record::Record;
+use crate::format::types::{LogEntry, LogId, Vote, log_index};
+use crate::util::lock;
+use disk::{Disk, Flushed, Owner, Recovered, WriteOp};
+use space::DiskSpace;
 use std::io;
-use std::ops::{Bound, RangeBounds};
+use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use synod_wire::{ClusterId, Hash, Token};
+use synod_wire::Hash;
 use tail::{TAIL_LEN, Tail};
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::spawn_blocking;
@@ -55,17 +58,17 @@ struct Inner {
 
 /// Cheap to clone; all clones are one log.
 #[derive(Clone)]
-pub struct Store(Arc<Inner>);
+pub struct LogStore(Arc<Inner>);
 
-impl Store {
+impl LogStore {
     /// Opens or makes the log in `dir`.
-    pub fn open(dir: &Path, cluster: ClusterId, token: Token) -> Result<Self, OpenError> {
-        Self::with(|durable| Disk::open(dir, cluster, token, durable))
+    pub fn open(dir: &Path, owner: &Owner) -> Result<Self, OpenError> {
+        Self::with(|durable| Disk::open(dir, owner, durable))
     }
 
     /// `open` is told what to call after each flush.
     pub fn with(
-        open: impl FnOnce(Durable) -> Result<(Disk, Found), OpenError>,
+        open: impl FnOnce(Durable) -> Result<(Disk, Recovered), OpenError>,
     ) -> Result<Self, OpenError> {
         let shared = Arc::new(Mutex::new(Shared::default()));
         let (sender, durable) = watch::channel(None);
@@ -75,7 +78,7 @@ impl Store {
             let sender = sender.clone();
             open(Box::new(move |id| {
                 flushes.fetch_add(1, Ordering::Relaxed);
-                lock(&shared).tail.forget_old(outside(id));
+                lock(&shared).tail.forget_old(log_index(id));
                 sender.send_replace(id);
             }))?
         };
@@ -116,23 +119,28 @@ impl Store {
 
     /// Entries that are not on disk yet: they wait for it.
     pub fn unsynced(&self) -> u64 {
-        let last = outside(lock(&self.0.shared).last);
-        last.saturating_sub(outside(*self.0.durable.borrow()))
+        let last = log_index(lock(&self.0.shared).last);
+        last.saturating_sub(log_index(*self.0.durable.borrow()))
     }
 
     /// On the disk that this log is on.
-    pub fn room(&self) -> &Arc<Room> {
-        &self.0.disk.room
+    pub fn space(&self) -> &Arc<DiskSpace> {
+        &self.0.disk.space
     }
 
-    /// The highest id that the engine called committed.
+    /// The highest id that Raft called committed.
     pub fn committed(&self) -> Option<LogId> {
         lock(&self.0.shared).committed
     }
 
-    /// Has this file ever followed a leader, or voted for one?
-    pub fn has_vote(&self) -> bool {
-        lock(&self.0.shared).vote.is_some()
+    /// `None` if this node has never voted for or followed a leader.
+    pub fn vote(&self) -> Option<Vote> {
+        lock(&self.0.shared).vote
+    }
+
+    /// The last entry, durable or not.
+    pub fn last(&self) -> Option<LogId> {
+        lock(&self.0.shared).last
     }
 
     /// The last entry that is gone; a snapshot holds what it did.
@@ -149,7 +157,7 @@ impl Store {
 
     /// At a start: an installation may have ended between the snapshot and the log. What is left of entries that the snapshot does not know goes, however high
     /// their terms were.
-    pub async fn go_on_from(&mut self, last: LogId, hash: Hash) -> io::Result<()> {
+    pub async fn go_on_from(&self, last: LogId, hash: Hash) -> io::Result<()> {
         self.continue_at(last, hash);
         match self.id_at(last.index).await? {
             // `Files` has seen that it is the same one
@@ -158,7 +166,7 @@ impl Store {
         }
     }
 
-    /// Id and chain hash of the entry at an engine index. It may block on the disk; tasks use [`Self::id_at`].
+    /// The id and chain hash of the entry at a Raft index. It may block on the disk, so tasks use [`Self::id_at`].
     pub fn at(&self, index: u64) -> io::Result<Option<(LogId, Hash)>> {
         if let Some(found) = self.edge_at(index) {
             return Ok(Some(found));
@@ -169,13 +177,15 @@ impl Store {
 
     /// As [`Self::at`], without blocking the thread.
     pub async fn id_at(&self, index: u64) -> io::Result<Option<(LogId, Hash)>> {
-        if let Some(found) = self.edge_at(index) {
-            return Ok(Some(found));
+        match self.edge_at(index) {
+            Some(found) => Ok(Some(found)),
+            None => Ok(self.record(index).await?.map(|r| (r.id, r.hash))),
         }
-        let mut found = self
-            .fetch(index, index.saturating_add(1), usize::MAX)
-            .await?;
-        Ok(found.pop().map(|r| (r.id, r.hash)))
+    }
+
+    async fn record(&self, index: u64) -> io::Result<Option<Record>> {
+        let end = index.saturating_add(1);
+        Ok(self.fetch(index, end, usize::MAX).await?.pop())
     }
 
     /// The last purged entry and the last entry are known without a read.
@@ -188,17 +198,15 @@ impl Store {
         edges.find(|(id, _)| id.index == index)
     }
 
-    /// What stands where this entry would stand: (same id, same bytes); `None` = nothing.
-    pub async fn holds(&self, entry: &RaftEntry) -> io::Result<Option<(bool, bool)>> {
-        let index = entry.index();
-        let found = self
-            .fetch(index, index.saturating_add(1), usize::MAX)
-            .await?;
-        let Some(own) = found.last() else {
-            return Ok(None);
-        };
-        let bytes = postcard::to_stdvec(entry).map_err(io::Error::other)?;
-        Ok(Some((own.id == entry.log_id(), *own.bytes == *bytes)))
+    /// Whether the stored entry at this index has (the same id, the same bytes). `None` if there is none.
+    pub async fn holds(&self, entry: &LogEntry) -> io::Result<Option<(bool, bool)>> {
+        let own = self.record(entry.log_id.index).await?;
+        Ok(own.map(|own| {
+            (
+                own.id == entry.log_id,
+                *own.bytes == *extend(Vec::new(), entry),
+            )
+        }))
     }
 
     /// Flush and let go of the file.
@@ -224,7 +232,7 @@ impl Store {
     /// The index below which the range must be read from the disk, and the records from there on.
     fn in_memory(&self, start: u64, end: u64) -> (u64, Vec<Record>) {
         let s = lock(&self.0.shared);
-        let end = end.min(outside(s.last));
+        let end = end.min(log_index(s.last));
         let split = s.tail.first().unwrap_or(end).clamp(start.min(end), end);
         (split, s.tail.range(split..end))
     }
@@ -244,73 +252,15 @@ impl Store {
         reading.await.map_err(io::Error::other)?
     }
 
-    fn append_records(
-        &self,
-        entries: impl IntoIterator<Item = RaftEntry>,
-    ) -> io::Result<Vec<Record>> {
-        let mut s = lock(&self.0.shared);
-        let mut records = Vec::new();
-        for entry in entries {
-            let bytes: Arc<[u8]> = postcard::to_stdvec(&entry)
-                .map_err(io::Error::other)?
-                .into();
-            let record = Record::new(s.last_hash, entry.log_id(), bytes);
-            (s.last, s.last_hash) = (Some(record.id), record.hash);
-            s.tail.insert(record.clone());
-            records.push(record);
-        }
-        Ok(records)
-    }
-}
-
-async fn answered(answer: oneshot::Receiver<io::Result<()>>) -> io::Result<()> {
-    answer
-        .await
-        .map_err(|_| io::Error::other("the log writer has stopped"))?
-}
-
-fn decode(records: Vec<Record>) -> io::Result<Vec<RaftEntry>> {
-    let one = |r: Record| {
-        postcard::from_bytes(&r.bytes).map_err(|e| {
-            io::Error::other(format!(
-                "cannot read entry {} from this node's disk: {e}",
-                r.id.index
-            ))
-        })
-    };
-    records.into_iter().map(one).collect()
-}
-
-impl RaftLogReader<Types> for Store {
-    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
-        &mut self,
-        range: RB,
-    ) -> Result<Vec<RaftEntry>, io::Error> {
-        let start = match range.start_bound() {
-            Bound::Included(i) => *i,
-            Bound::Excluded(i) => i.saturating_add(1),
-            Bound::Unbounded => 0,
-        };
-        let end = match range.end_bound() {
-            Bound::Included(i) => i.saturating_add(1),
-            Bound::Excluded(i) => *i,
-            Bound::Unbounded => u64::MAX,
-        };
-        decode(self.fetch(start, end, usize::MAX).await?)
+    pub async fn entries(&self, indexes: Range<u64>) -> io::Result<Vec<LogEntry>> {
+        decode(self.fetch(indexes.start, indexes.end, usize::MAX).await?)
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(lock(&self.0.shared).vote)
-    }
-
-    async fn limited_get_log_entries(
-        &mut self,
-        start: u64,
-        end: u64,
-    ) -> Result<Vec<RaftEntry>, io::Error> {
+    /// As many of these entries as one append request should carry, and at least one.
+    pub async fn first_entries(&self, indexes: Range<u64>) -> io::Result<Vec<LogEntry>> {
         let mut bytes = 0;
-        let end = end.min(start.saturating_add(TAIL_LEN));
-        let mut records = self.fetch(start, end, CHUNK_BYTES_MAX).await?;
+        let end = indexes.end.min(indexes.start.saturating_add(TAIL_LEN));
+        let mut records = self.fetch(indexes.start, end, CHUNK_BYTES_MAX).await?;
         let fits = records.iter().take_while(|r| {
             bytes += r.bytes.len();
             bytes <= CHUNK_BYTES_MAX
@@ -319,60 +269,48 @@ impl RaftLogReader<Types> for Store {
         records.truncate(keep);
         decode(records)
     }
-}
 
-impl RaftLogStorage<Types> for Store {
-    type LogReader = Self;
-
-    async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
-        let s = lock(&self.0.shared);
-        Ok(LogState {
-            last_purged_log_id: s.purged.map(|(id, _)| id),
-            last_log_id: s.last,
-        })
+    /// Queues an operation and waits until it is durable.
+    async fn write(&self, operation: impl FnOnce(Flushed) -> WriteOp) -> io::Result<()> {
+        let (done, flushed) = oneshot::channel();
+        // If the caller has gone, nobody relies on the result.
+        let done = Box::new(|result| drop(done.send(result)));
+        self.0.disk.order(operation(done)).await?;
+        let stopped = |_| io::Error::other("the log writer has stopped");
+        flushed.await.map_err(stopped)?
     }
 
-    async fn get_log_reader(&mut self) -> Self {
-        self.clone()
-    }
-
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        let (done, answer) = oneshot::channel();
-        self.0.disk.order(Order::Vote { vote: *vote, done }).await?;
-        answered(answer).await?;
-        lock(&self.0.shared).vote = Some(*vote);
+    pub async fn save_vote(&self, vote: Vote) -> io::Result<()> {
+        self.write(|done| WriteOp::Vote { vote, done }).await?;
+        lock(&self.0.shared).vote = Some(vote);
         Ok(())
     }
 
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
+    pub fn save_committed(&self, committed: Option<LogId>) {
         let mut s = lock(&self.0.shared);
         if committed > s.committed {
             s.committed = committed;
             self.0.disk.commit(committed);
         }
-        Ok(())
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        Ok(self.committed())
+    /// Returns once the entries can be read. `done` is called when they are durable.
+    pub async fn append(&self, entries: Vec<LogEntry>, done: Flushed) -> io::Result<()> {
+        let records = {
+            let mut s = lock(&self.0.shared);
+            let chain = |entry: LogEntry| {
+                let bytes = extend(Vec::new(), &entry).into();
+                let record = Record::new(s.last_hash, entry.log_id, bytes);
+                (s.last, s.last_hash) = (Some(record.id), record.hash);
+                s.tail.insert(record.clone());
+                record
+            };
+            entries.into_iter().map(chain).collect()
+        };
+        self.0.disk.order(WriteOp::Append { records, done }).await
     }
 
-    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> Result<(), io::Error>
-    where
-        I: IntoIterator<Item = RaftEntry> + OptionalSend,
-        I::IntoIter: OptionalSend,
-    {
-        let records = self.append_records(entries)?;
-        self.0
-            .disk
-            .order(Order::Append {
-                records,
-                done: callback,
-            })
-            .await
-    }
-
-    async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
+    pub async fn truncate_after(&self, last: Option<LogId>) -> io::Result<()> {
         if last >= lock(&self.0.shared).last {
             return Ok(());
         }
@@ -385,35 +323,29 @@ impl RaftLogStorage<Types> for Store {
             if s.committed > last {
                 let message = format!(
                     "refused to truncate after {}: {} is committed (requested under vote {:?})",
-                    outside(last),
-                    outside(s.committed),
-                    s.vote.map(|v| (v.leader_id.term, v.leader_id.voted_for)),
+                    log_index(last),
+                    log_index(s.committed),
+                    s.vote.map(|v| (v.term, v.voted_for)),
                 );
                 tracing::error!("{message}");
                 return Err(io::Error::other(message));
             }
-            let from = last.map_or(0, |id| id.index.saturating_add(1));
-            let to = s.last.map_or(0, |id| id.index.saturating_add(1));
-            self.0
-                .cut
-                .fetch_add(to.saturating_sub(from), Ordering::Relaxed);
+            let from = log_index(last);
+            let cut = log_index(s.last).saturating_sub(from);
+            self.0.cut.fetch_add(cut, Ordering::Relaxed);
             s.tail.keep(..from);
             (s.last, s.last_hash) = (last, hash.unwrap_or(Hash::ZERO));
         }
-        let (done, answer) = oneshot::channel();
-        self.0
-            .disk
-            .order(Order::Truncate { after: last, done })
-            .await?;
-        answered(answer).await
+        self.write(|done| WriteOp::Truncate { after: last, done })
+            .await
     }
 
-    async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
+    pub async fn purge(&self, upto: LogId) -> io::Result<()> {
         let held = self.id_at(upto.index).await?.filter(|(id, _)| *id == upto);
         let hash = {
             let mut s = lock(&self.0.shared);
             let installed = s.installed.filter(|(id, _)| *id == upto);
-            // only the engine's own tests purge what was neither here nor in a snapshot
+            // only Raft's own tests purge what was neither here nor in a snapshot
             let hash = installed.or(held).map_or(Hash::ZERO, |(_, hash)| hash);
             s.tail.keep(upto.index.saturating_add(1)..);
             s.purged = s.purged.max(Some((upto, hash)));
@@ -423,8 +355,18 @@ impl RaftLogStorage<Types> for Store {
             }
             hash
         };
-        let (done, answer) = oneshot::channel();
-        self.0.disk.order(Order::Purge { upto, hash, done }).await?;
-        answered(answer).await
+        self.write(|done| WriteOp::Purge { upto, hash, done }).await
     }
+}
+
+fn decode(records: Vec<Record>) -> io::Result<Vec<LogEntry>> {
+    let one = |r: Record| {
+        postcard::from_bytes(&r.bytes).map_err(|e| {
+            io::Error::other(format!(
+                "cannot read entry {} from this node's disk: {e}",
+                r.id.index
+            ))
+        })
+    };
+    records.into_iter().map(one).collect()
 }

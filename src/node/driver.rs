@@ -48,8 +48,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use synod_chain::Wallet;
 use synod_cluster::{Effect, Event, Notice, RollbackTolerance, leader_confirmations};
-use synod_counter::{Engine, Recovery, View};
+use synod_counter::Replica;
 use synod_ledger::Event as LedgerEvent;
+use synod_log::{Recovery, Status};
 use synod_net::links::LinkPeer;
 use synod_net::paths::PeerPath;
 use synod_net::udp::Datagram;
@@ -67,7 +68,7 @@ const LEAVE_COPIES_MAX: u32 = 3;
 pub struct Driver {
     cx: Arc<Context>,
     clock: Clock,
-    engine: Engine,
+    log: Replica,
     directory: Arc<PeerDirectory>,
     wallet: Arc<Wallet>,
     contract: ContractView,
@@ -84,7 +85,7 @@ pub struct Driver {
 /// What a driver needs beside its [`Context`].
 pub(crate) struct Setup {
     pub clock: Clock,
-    pub engine: Engine,
+    pub log: Replica,
     pub sockets: Sockets,
     pub filter: Arc<PacketFilter>,
     pub heartbeats: Heartbeats,
@@ -127,14 +128,14 @@ impl Driver {
             held: me.held,
         };
         let (proposals, queue) = Proposals::new();
-        tokio::spawn(proposals::write_in_order(setup.engine.clone(), queue));
+        tokio::spawn(proposals::write_in_order(setup.log.clone(), queue));
         let mut election = Election::new(cx.clone(), me, setup.clock.now_ms());
         election
             .cluster
             .set_rollback_tolerance(setup.rollback_tolerance);
         Self {
             clock: setup.clock,
-            engine: setup.engine,
+            log: setup.log,
             directory: Arc::clone(&setup.sockets.directory),
             wallet: Arc::clone(&identity.wallet),
             election,
@@ -157,12 +158,10 @@ impl Driver {
 
     /// Runs until this incarnation ends.
     pub async fn run(mut self, mut from: Sources) -> Ended {
-        let (mut log, mut leaving) = (
-            self.engine.subscribe(),
-            self.cx.commands.leaving.subscribe(),
-        );
+        let (mut changes, mut leaving) =
+            (self.log.subscribe(), self.cx.commands.leaving.subscribe());
         self.on_view(self.contract.view.clone());
-        self.trading.restore(self.clock.now_ms(), &self.engine);
+        self.trading.restore(self.clock.now_ms(), &self.log);
         let mut datagrams = Vec::new();
         let ended = loop {
             if let Some(ended) = self.trading.failure.take().or(self.ended.take()) {
@@ -190,9 +189,9 @@ impl Driver {
                 Some(report) = from.reports.recv() => self.on_report(report),
                 Some(change) = from.admitted.recv() => self.on_admission(&change),
                 Some(ask) = from.asks.recv() => self.on_command(ask).await,
-                () = log.changed(), if follows_log => {
+                () = changes.changed(), if follows_log => {
                     self.tasks.log_changed();
-                    self.tick_trading(self.engine.view().applied);
+                    self.tick_trading(self.log.status().applied);
                 }
                 Ok(()) = leaving.changed() => {}
                 changed = from.stop.changed() => {
@@ -215,8 +214,8 @@ impl Driver {
             self.send(None, Message::Leave).await;
         }
         self.trading.save_reported();
-        self.engine.claim(None);
-        self.engine.close().await;
+        self.log.claim(None);
+        self.log.close().await;
         ended
     }
 
@@ -239,11 +238,11 @@ impl Driver {
             let (message, bytes) = (frame, bytes.to_vec());
             return self
                 .trading
-                .handle(now, &self.engine, LedgerEvent::Frame { message, bytes });
+                .handle(now, &self.log, LedgerEvent::Frame { message, bytes });
         }
         if let Message::Heartbeat(beat) = message
             && let Some(difference) =
-                self.engine
+                self.log
                     .compare(author, beat.applied.index, beat.applied.root)
         {
             self.inbound.report_divergence(difference);
@@ -290,9 +289,9 @@ impl Driver {
         self.trading.removals.follow(&self.contract.view, &view);
         // Raft must forget a restarted member's progress before the directory allows links to it.
         for token in self.contract.advance(view.clone()) {
-            self.engine.readmit(token);
+            self.log.readmit(token);
         }
-        let raft = self.engine.view();
+        let raft = self.log.status();
         self.directory.follow(&view, &raft.replicas());
         self.contract.confirm_roster(&view);
         self.tell_cluster(Event::Chain(view));
@@ -329,7 +328,7 @@ impl Driver {
 
     /// A reply is dropped if its client has gone.
     async fn on_command(&mut self, ask: Ask) {
-        let (now, log) = (self.clock.now_ms(), &self.engine);
+        let (now, log) = (self.clock.now_ms(), &self.log);
         match ask {
             Ask::Trade { ticket, wish } => {
                 self.trading
@@ -346,17 +345,16 @@ impl Driver {
     }
 
     fn tick(&mut self) {
-        let (now, raft, view) = (self.clock.now_ms(), self.engine.view(), &self.contract.view);
+        let (now, raft, view) = (self.clock.now_ms(), self.log.status(), &self.contract.view);
         if now >= self.election.cluster.deadline() {
-            self.election.request_polls(view, &self.engine);
-            self.probes
-                .poll(now, &mut self.election.cluster, &self.engine);
-            self.election.tick(now, view, &raft, &self.engine);
+            self.election.request_polls(view, &self.log);
+            self.probes.poll(now, &mut self.election.cluster, &self.log);
+            self.election.tick(now, view, &raft, &self.log);
         }
         self.update_log(&raft);
         self.ended = self.election.review(now, &raft).or(self.ended.take());
         if self.ended.is_none()
-            && let Some(closed) = self.trading.closed_sessions(&self.engine)
+            && let Some(closed) = self.trading.closed_sessions(&self.log)
         {
             self.ended = self
                 .election
@@ -370,26 +368,25 @@ impl Driver {
     }
 
     /// Tells the log which Raft requests it may accept and send.
-    fn update_log(&mut self, raft: &View) {
+    fn update_log(&mut self, raft: &Status) {
         let (now, view) = (self.clock.now_ms(), &self.contract.view);
         self.election
             .update_fencing(now, view, raft, || self.directory.ended());
         let cluster = &self.election.cluster;
         let term = self.election.lifecycle.claimed_term(now, cluster);
-        self.engine
+        self.log
             .require_votes(cluster.highest_term(), cluster.required_votes());
-        self.engine
-            .claim(term.map(|term| (term, view.block.number)));
+        self.log.claim(term.map(|term| (term, view.block.number)));
     }
 
     fn tick_trading(&mut self, applied: u64) {
         let now = self.clock.now_ms();
         self.trading
-            .tick(now, &self.engine, applied, self.election.role(now));
+            .tick(now, &self.log, applied, self.election.role(now));
     }
 
     async fn perform_trading(&mut self) {
-        let (now, log, cluster) = (self.clock.now_ms(), &self.engine, &self.election.cluster);
+        let (now, log, cluster) = (self.clock.now_ms(), &self.log, &self.election.cluster);
         if let Some(lines) = self
             .trading
             .perform(now, log, cluster, &mut self.outbound)
@@ -403,7 +400,7 @@ impl Driver {
         while let Some(effect) = self.election.poll() {
             self.perform_election(effect).await;
         }
-        let (now, log, cluster) = (self.clock.now_ms(), &self.engine, &self.election.cluster);
+        let (now, log, cluster) = (self.clock.now_ms(), &self.log, &self.election.cluster);
         self.trading
             .exchange_clocks(now, log, cluster, &mut self.outbound)
             .await;
@@ -422,7 +419,7 @@ impl Driver {
         } else if election.lifecycle.restores_seats(now, &election.cluster) {
             self.tasks.seat(view, &self.directory);
         }
-        if let Some(log_id) = self.engine.with_state(|state| state.log_id) {
+        if let Some(log_id) = self.log.read_local(|state| state.log.log_id) {
             self.directory.set_log_id(log_id);
         }
     }
@@ -464,7 +461,7 @@ impl Driver {
         let now = self.clock.now_ms();
         match &mut message {
             Message::Heartbeat(beat) => {
-                let (index, root) = self.engine.root();
+                let (index, root) = self.log.root();
                 beat.applied = Anchor { index, root };
                 let wanted = |token| self.inbound.heartbeats.wants_link_heartbeat(now, token);
                 beat.unheard = self.outbound.unheard(now, wanted);
@@ -477,7 +474,7 @@ impl Driver {
 
     fn publish(&mut self) {
         let (now, ledger) = (self.clock.now_ms(), self.trading.ledger());
-        let (listed, closed) = self.engine.with_state(|state| {
+        let (listed, closed) = self.log.read_local(|state| {
             (
                 ledger.is_listed(&state.accounts),
                 ledger.is_closed(&state.accounts),
@@ -489,11 +486,11 @@ impl Driver {
             view: &self.contract.view,
             outgoing: self.election.lifecycle.is_outgoing(),
             writes_paused: self.election.writes_paused(now),
-            disk_full: self.engine.view().full,
+            disk_full: self.log.status().full,
             listed,
             closed,
         };
-        self.publisher.publish(now, &observed, &self.engine);
-        self.trading.publish(&self.engine);
+        self.publisher.publish(now, &observed, &self.log);
+        self.trading.publish(&self.log);
     }
 }

@@ -1,15 +1,14 @@
 //! The values behind the golden bytes: every variant that is stored or sent. Neighbouring fields have different
 //! values, so that a change of their order is noticed.
 
-use crate::entry::{Add, Body, Entry, MemberKey, Recovery, WriteKey};
-use crate::install::Piece;
-use crate::raft::{LogId, RaftEntry, Vote, Voters};
-use crate::request::{Answer, Ask, Request};
-use crate::snapshot::About;
-use crate::state::{Added, AlarmKind, Written};
-use openraft::EntryPayload;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
+use crate::{Add, Added, AlarmKind, Command, Counter, WriteKey, Written};
 use synod_ledger::{Settlement, WrongTrade};
+use synod_log::format::rpc::{
+    AppendRequest, AppendResponse, Chunk, Request, Response, Rest, Rpc, VoteRequest, VoteResponse,
+};
+use synod_log::format::snapshot::SnapshotId;
+use synod_log::format::types::{LogEntry, LogId, Membership, Vote};
+use synod_log::{Control, Entry, MemberKey, Payload, Proposal, Recovery, StateMachine as _};
 use synod_wire::terms::WishName;
 use synod_wire::trade::{self, Reply, Side, TradeRefusal};
 use synod_wire::{
@@ -17,7 +16,14 @@ use synod_wire::{
     TraceContext, TradeId, Wh,
 };
 
+type Body = Proposal<Command>;
+
 pub const CLUSTER: ClusterId = ClusterId(Hash([0xc1; 32]));
+const CANDIDATE: Vote = Vote {
+    term: 301,
+    voted_for: 2,
+    committed: false,
+};
 const TIME_MS: u64 = 1_800_000_000_000;
 const INCARNATION: Incarnation = Incarnation(4);
 const BLOCK: BlockRef = BlockRef {
@@ -25,18 +31,21 @@ const BLOCK: BlockRef = BlockRef {
     hash: Hash([0xb1; 32]),
     time: 1_799_999_990,
 };
-const ABOUT: About = About {
+const ABOUT: SnapshotId = SnapshotId {
     index: 900,
     len: 70_000,
     hash: Hash([0xab; 32]),
 };
 
 pub fn id(index: u64) -> LogId {
-    openraft::testing::log_id::<crate::raft::Types>(300, 2, index)
+    LogId { term: 300, index }
 }
 
 pub fn leader_vote() -> Vote {
-    Vote::new_committed(301, 2)
+    Vote {
+        committed: true,
+        ..CANDIDATE
+    }
 }
 
 fn key(token: Token) -> SessionKey {
@@ -71,11 +80,11 @@ fn settle(offer: Offer, reply: Option<Reply>) -> Body {
         let key = key(offer.speaker(reply));
         trade::Answer::sign(CLUSTER, &key, &offer, INCARNATION, reply)
     };
-    Body::Settle(Settlement {
+    Proposal::Command(Command::Settle(Settlement {
         offered: offer.sign(CLUSTER, &key(offer.id.proposer)),
         answer: reply.map(answer),
         offer,
-    })
+    }))
 }
 
 fn trades() -> Vec<Body> {
@@ -111,21 +120,23 @@ fn trades() -> Vec<Body> {
     trades
 }
 
-fn bodies() -> Vec<Body> {
+pub fn bodies() -> Vec<Body> {
     let members = [(1, true), (2, true), (3, false)].map(|(token, seated)| MemberKey {
         token: Token(token),
         incarnation: INCARNATION,
         seated,
         session: key(Token(token)).public(),
     });
-    let term_start = |term, voted_muted, recovery| Body::TermStart {
-        term: Term(term),
-        leader: Token(2),
-        incarnation: INCARNATION,
-        tx: Hash([0x7a; 32]),
-        block: 490 + term,
-        voted_muted,
-        recovery,
+    let term_start = |term, voted_muted, recovery| {
+        Proposal::Control(Control::TermStart {
+            term: Term(term),
+            leader: Token(2),
+            incarnation: INCARNATION,
+            tx: Hash([0x7a; 32]),
+            block: 490 + term,
+            voted_muted,
+            recovery,
+        })
     };
     let recovery = Recovery {
         by: vec![Token(1), Token(2)],
@@ -135,46 +146,66 @@ fn bodies() -> Vec<Body> {
         },
     };
     let mut bodies = vec![
-        Body::Genesis {
+        Proposal::Control(Control::Genesis {
             cluster: CLUSTER,
             block: BLOCK,
             members: vec![Token(1), Token(2)],
             initial_credit: Wh(100_000),
             snapshot_after_bytes: 8 << 20,
-        },
+        }),
         term_start(6, Vec::new(), None),
-        Body::Members {
+        Proposal::Control(Control::Members {
             block: BLOCK,
             roster_hash: MemberKey::roster_hash(&members),
             members: members.to_vec(),
-        },
+        }),
         term_start(7, vec![Token(1)], Some(recovery)),
-        Body::Increment {
+        Proposal::Command(Command::Increment {
             leader: Address([0xad; 20]),
             adds: vec![Add::ONE, keyed_add()],
-        },
-        Body::Close {
+        }),
+        Proposal::Command(Command::Close {
             token: Token(3),
             incarnation: INCARNATION,
             last: 12,
-        },
+        }),
     ];
     bodies.extend(trades());
     bodies
 }
 
-/// A log from its start. It ends with a joint configuration that has a learner.
-pub fn entries() -> Vec<RaftEntry> {
-    let voters = |sets: &[&[u64]], learners: &[u64]| {
-        let sets = sets.iter().map(|set| set.iter().copied().collect());
-        let voters = Voters::new_with_defaults(sets.collect(), learners.iter().copied());
-        EntryPayload::Membership(voters)
+pub fn entry(time_ms: u64, body: &Body) -> Entry {
+    let body = match body {
+        Proposal::Control(control) => postcard::to_stdvec(control).ok(),
+        Proposal::Command(command) => (Counter::LEGACY.unwrap().encode)(command),
+        _ => None,
     };
-    let normal = |(time_ms, body)| EntryPayload::Normal(Entry { time_ms, body });
-    let mut payloads = vec![voters(&[&[1, 2]], &[]), EntryPayload::Blank];
+    Entry::new(time_ms, &body.unwrap())
+}
+
+fn rest(value: &impl serde::Serialize) -> Rest {
+    Rest(postcard::to_stdvec(value).unwrap())
+}
+
+/// A joint configuration that has a learner.
+pub fn joint_voters() -> Membership {
+    Membership {
+        sets: vec![[1, 2].into(), [1, 2, 3].into()],
+        nodes: [1, 2, 3, 4].into(),
+    }
+}
+
+/// A log from its start.
+pub fn entries() -> Vec<LogEntry> {
+    let (sets, nodes) = (vec![[1, 2].into()], [1, 2].into());
+    let normal = |(time_ms, body)| Payload::Normal(entry(time_ms, &body));
+    let mut payloads = vec![
+        Payload::Membership(Membership { sets, nodes }),
+        Payload::Blank,
+    ];
     payloads.extend((TIME_MS..).zip(bodies()).map(normal));
-    payloads.push(voters(&[&[1, 2], &[1, 2, 3]], &[4]));
-    let entry = |(index, payload)| RaftEntry {
+    payloads.push(Payload::Membership(joint_voters()));
+    let entry = |(index, payload)| LogEntry {
         log_id: id(index),
         payload,
     };
@@ -210,51 +241,64 @@ pub fn alarm_kinds() -> impl Iterator<Item = AlarmKind> {
 pub fn requests() -> Vec<(&'static str, Request)> {
     let trace = "00-0102030405060708090a0b0c0d0e0f10-1112131415161718-01";
     let trace: TraceContext = trace.parse().unwrap();
-    let vote = |last_log_id| VoteRequest::new(Vote::new(301, 2), last_log_id);
+    let vote = |last_log_id| VoteRequest {
+        vote: CANDIDATE,
+        last_log_id,
+        leadership_transfer: false,
+    };
     let append = |prev_log_id, entries, leader_commit| {
-        Ask::Append(AppendEntriesRequest {
+        Rpc::Append(AppendRequest {
             vote: leader_vote(),
             prev_log_id,
             entries,
             leader_commit,
         })
     };
-    let piece = Piece {
+    let piece = Chunk {
         vote: leader_vote(),
         about: ABOUT,
         offset: 4_096,
         bytes: vec![1, 2, 3],
     };
     let asks = [
-        ("pre-vote", Ask::PreVote(vote(None))),
-        ("vote", Ask::Vote(vote(Some(id(17))))),
+        ("pre-vote", Rpc::PreVote(vote(None))),
+        ("vote", Rpc::Vote(vote(Some(id(17))))),
         ("append", append(None, entries(), None)),
         ("heartbeat", append(Some(id(17)), Vec::new(), Some(id(16)))),
-        ("snapshot", Ask::Snapshot(piece)),
-        ("transfer", Ask::Transfer),
-        ("read", Ask::Read),
-        ("add", Ask::Add(keyed_add())),
-        ("snapshot-at", Ask::SnapshotAt(900)),
-        ("leaves", Ask::Leaves(129)),
-        ("add-traced", Ask::AddTraced(Add::ONE, trace)),
-        ("read-traced", Ask::ReadTraced(vec![trace])),
+        ("snapshot", Rpc::Snapshot(piece)),
+        ("transfer", Rpc::Transfer),
+        ("read", Rpc::Read),
+        ("add", Rpc::LegacyWrite(rest(&keyed_add()))),
+        ("snapshot-at", Rpc::SnapshotAt(900)),
+        ("leaves", Rpc::Leaves(129)),
+        (
+            "add-traced",
+            Rpc::LegacyWriteTraced(rest(&(Add::ONE, trace))),
+        ),
+        ("read-traced", Rpc::ReadTraced(vec![trace])),
     ];
-    let request = |(name, ask)| {
+    let request = |(name, rpc)| {
         let request = Request {
             term: Term(7),
             block: 501,
             log_id: (name != "pre-vote").then_some(Hash([0x1d; 32])),
             prev_hash: (name == "heartbeat").then_some(Hash([0x9e; 32])),
-            ask,
+            rpc,
         };
         (name, request)
     };
     asks.map(request).into()
 }
 
-pub fn responses() -> Vec<(&'static str, Answer)> {
-    use AppendEntriesResponse::{Conflict, HigherVote, PartialSuccess, Success};
-    let vote = |last, granted| Answer::Vote(VoteResponse::new(Vote::new(301, 2), last, granted));
+pub fn responses() -> Vec<(&'static str, Response)> {
+    use AppendResponse::{Conflict, HigherVote, PartialSuccess, Success};
+    let vote = |last_log_id, vote_granted| {
+        Response::Vote(VoteResponse {
+            vote: CANDIDATE,
+            vote_granted,
+            last_log_id,
+        })
+    };
     let written = Written {
         count: 200,
         new_value: 1_201,
@@ -262,7 +306,7 @@ pub fn responses() -> Vec<(&'static str, Answer)> {
         index: 44,
         term: Term(7),
     };
-    let refused = |deposed| Answer::Refused {
+    let refused = |deposed| Response::Refused {
         reason: "deposed".to_owned(),
         why: "a later term began".to_owned(),
         deposed,
@@ -271,22 +315,31 @@ pub fn responses() -> Vec<(&'static str, Answer)> {
     vec![
         ("vote-granted", vote(Some(id(17)), true)),
         ("vote-denied", vote(None, false)),
-        ("append-success", Answer::Append(Success)),
-        ("append-partial", Answer::Append(partial)),
-        ("append-conflict", Answer::Append(Conflict)),
-        ("append-higher", Answer::Append(HigherVote(leader_vote()))),
-        ("read", Answer::Read(900)),
-        ("added-now", Answer::Added(Added::Now(written))),
-        ("added-before", Answer::Added(Added::Before(written))),
-        ("added-other-count", Answer::Added(Added::OtherCount(5))),
-        ("added-no-room", Answer::Added(Added::NoRoom)),
-        ("added-full", Answer::Added(Added::Full)),
-        ("piece", Answer::Piece),
-        ("installed", Answer::Installed(leader_vote())),
-        ("snapshot-at", Answer::SnapshotAt(Some(ABOUT))),
-        ("snapshot-at-none", Answer::SnapshotAt(None)),
+        ("append-success", Response::Append(Success)),
+        ("append-partial", Response::Append(partial)),
+        ("append-conflict", Response::Append(Conflict)),
+        ("append-higher", Response::Append(HigherVote(leader_vote()))),
+        ("read", Response::Read(900)),
+        ("added-now", Response::Written(rest(&Added::Now(written)))),
+        (
+            "added-before",
+            Response::Written(rest(&Added::Before(written))),
+        ),
+        (
+            "added-other-count",
+            Response::Written(rest(&Added::OtherCount(5))),
+        ),
+        ("added-no-room", Response::Written(rest(&Added::NoRoom))),
+        ("added-full", Response::Written(rest(&Added::Full))),
+        ("piece", Response::Chunk),
+        ("installed", Response::Installed(leader_vote())),
+        ("snapshot-at", Response::SnapshotAt(Some(ABOUT))),
+        ("snapshot-at-none", Response::SnapshotAt(None)),
         ("refused", refused(None)),
         ("refused-deposed", refused(Some((Term(8), 502)))),
-        ("leaves", Answer::Leaves(vec![Hash([0x1e; 32]), Hash::ZERO])),
+        (
+            "leaves",
+            Response::Leaves(vec![Hash([0x1e; 32]), Hash::ZERO]),
+        ),
     ]
 }

@@ -1,12 +1,12 @@
-//! What a leader calls committed is not judged again: a majority judged it when it was new, and of yesterday's rosters and clocks nobody can say any more
-//! what was right. But the leader alone says so, and one whose TEE is broken would say it of what it has just written: a roster with keys of its own, which
-//! then sign everybody's trades, or a time in a hundred years. Rule: it is believed as far as a majority of the voters can have it.
+//! Limits how far a leader's commit index is believed. Committed entries are not checked again, because nobody can
+//! confirm an old membership or time. A compromised leader could exploit that by calling its own new entry committed,
+//! such as a membership with its own keys. So the index counts only as far as a majority of the voters can have it.
 
-use super::{Mute, Standing};
+use super::{FenceState, Mute};
 use std::collections::BTreeSet;
 use synod_wire::Token;
 
-impl Standing {
+impl FenceState {
     /// The highest index that may be committed in each of these voter sets. Whoever is not heard, or is muted, may have more than we know: so a member that
     /// comes back late gets the log from a leader that has only its word to offer. `own`: who we are, and what is committed here.
     pub(crate) fn committed_at_most(

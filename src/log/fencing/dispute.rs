@@ -1,7 +1,8 @@
-//! A leader whose endpoint shows another chain writes a roster that no honest member takes, and one whose clock is ahead writes entries that nobody takes
-//! yet: heartbeats pass, and the log stands still. Here it notices.
+//! Detects that followers keep refusing this leader's entries. That happens when its RPC endpoint shows another chain,
+//! or when its clock is ahead. Heartbeats still pass, so nobody else notices that the log stands still.
 
-use super::{Gate, lock};
+use super::Fence;
+use crate::util::lock;
 use std::time::{Duration, Instant};
 use synod_wire::Token;
 
@@ -13,7 +14,7 @@ pub(crate) fn is_about_entries(reason: &str) -> bool {
     reason.starts_with("unconfirmed") || reason == "clock_ahead"
 }
 
-impl Gate {
+impl Fence {
     /// Do so many of the `voters` refuse what we write, and for so long, that the others are no majority? One broken member is not enough.
     pub fn is_disputed(&self, voters: &[Token], patience: Duration) -> bool {
         let disputed = lock(&self.disputed);

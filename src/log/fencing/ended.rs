@@ -1,22 +1,22 @@
-//! Handles the entries of a leader whose registration has ended. If most voters are sold at once, that leader may hold
-//! an entry that no remaining member has. The next leader therefore accepts the entries that it still holds.
+//! Accepts entries from a leader whose registration has ended. If most voters are sold at once, that leader may hold an
+//! entry that no remaining member has, and the next leader needs it.
 //!
-//! It may not know that it was sold, if its RPC endpoint is silent, and write on for its clients. That must not keep it in office: no heartbeat of it passes, and
-//! half of the time nothing at all. Then its lease ends, and whoever is to lead asks the others for their votes.
+//! The old leader may not know that it was sold, and go on writing. Its heartbeats are therefore always refused, and
+//! its entries half of the time, so that its lease expires and the next leader can ask for votes.
 
-use super::{Head, Kind, Now, Peer, Standing};
+use super::{FenceState, Now, Peer, RequestHead, RequestKind};
 
 /// So long its entries pass, and so long they do not, or for so many leases if that is longer: one has to end, and a vote to follow.
 const TURN_MS_MIN: u64 = 1_000;
 const TURN_LEASES: u64 = 2;
 
-impl Standing {
+impl FenceState {
     /// Does this request bring us what we are to lead with?
-    pub(super) fn inherits(&self, now: Now, from: Peer, head: &Head) -> bool {
+    pub(super) fn inherits(&self, now: Now, from: Peer, head: &RequestHead) -> bool {
         let ended = self.ended.get(&from.token) == Some(&from.incarnation);
         let turn_ms = TURN_MS_MIN.max(self.lease_ms.saturating_mul(TURN_LEASES));
         let its_turn = now.mono_ms / turn_ms % 2 == 1;
-        let brings = head.kind == Kind::Append && head.brings_entries;
+        let brings = head.kind == RequestKind::Append && head.brings_entries;
         ended && its_turn && brings && head.term < self.term
     }
 }

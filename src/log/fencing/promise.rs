@@ -1,20 +1,20 @@
 //! Keeps this node's log from getting ahead of the log of a candidate that it signed a ballot for.
 
-use super::{Head, Now, Refusal, Standing};
+use super::{FenceState, Now, Refusal, RequestHead};
 use synod_wire::Term;
 
-/// See the head of this file.
+/// See the module's documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Promise {
     /// The term that was signed for.
     pub term: Term,
-    /// The node's monotonic clock (see [`super::Gate::since`]).
+    /// The node's monotonic clock (see [`super::Fence::since`]).
     pub until_ms: u64,
 }
 
-impl Standing {
+impl FenceState {
     /// Nothing of an earlier term passes until it is decided.
-    pub(super) fn keeps_promise(&self, now: Now, head: &Head) -> Result<(), Refusal> {
+    pub(super) fn keeps_promise(&self, now: Now, head: &RequestHead) -> Result<(), Refusal> {
         match self.promise {
             Some(promise) if now.mono_ms < promise.until_ms && head.term < promise.term => {
                 Err(Refusal::Resting {

@@ -1,5 +1,5 @@
-//! Which rosters our own view of the chain has shown, and since when it has listed the same tokens. A reorganisation may take back who came or went, so
-//! that counts later than a new session of somebody who stays.
+//! The memberships that this node has seen on the chain, and for how many blocks. A reorganisation can undo a join or a
+//! removal, so those need confirmations. A new session of an existing member does not.
 
 use super::RosterAt;
 use std::collections::VecDeque;
@@ -8,7 +8,7 @@ use synod_wire::Hash;
 /// So many are kept, the newest.
 pub const ROSTERS_MAX: usize = 64;
 
-/// See the head of this file.
+/// See the module's documentation.
 #[derive(Clone, Debug, Default)]
 pub struct Rosters {
     /// Each once, the newest last.

@@ -1,4 +1,4 @@
-//! Each refusal has its row.
+//! One case for each refusal.
 
 use super::rosters::ROSTERS_MAX;
 use super::*;
@@ -8,8 +8,8 @@ const NOW: Now = Now {
     wall_ms: 5_000_000,
 };
 
-fn standing() -> Standing {
-    Standing {
+fn standing() -> FenceState {
+    FenceState {
         term: Term(5),
         leader: Some(Token(1)),
         block: 50,
@@ -27,8 +27,8 @@ fn standing() -> Standing {
     }
 }
 
-fn head(kind: Kind, term: u64) -> Head {
-    Head {
+fn head(kind: RequestKind, term: u64) -> RequestHead {
+    RequestHead {
         kind,
         brings_entries: true,
         term: Term(term),
@@ -40,7 +40,7 @@ fn head(kind: Kind, term: u64) -> Head {
     }
 }
 
-/// The first voter set of a log, as the gate sees it.
+/// The first voter set of a log, as the fence sees it.
 fn change(sets: &[&[u64]]) -> VoterSets {
     let set = |ids: &&[u64]| ids.iter().map(|id| Token(*id)).collect();
     let sets: Vec<BTreeSet<Token>> = sets.iter().map(set).collect();
@@ -60,16 +60,19 @@ fn peer(token: u64, incarnation: u64) -> Peer {
 }
 
 /// One row: what differs from a good request, and what is answered.
-fn verdict(change: impl Fn(&mut Standing, &mut Head, &mut Peer)) -> &'static str {
-    let (mut s, mut h, mut p) = (standing(), head(Kind::Append, 5), peer(1, 3));
+fn verdict(change: impl Fn(&mut FenceState, &mut RequestHead, &mut Peer)) -> &'static str {
+    let (mut s, mut h, mut p) = (standing(), head(RequestKind::Append, 5), peer(1, 3));
     change(&mut s, &mut h, &mut p);
-    match judge(&s, NOW, p, &h, Some(Hash([8; 32]))) {
+    match check_request(&s, NOW, p, &h, Some(Hash([8; 32]))) {
         Ok(()) => "passes",
         Err(refusal) => refusal.reason(),
     }
 }
 
-type Row = (&'static str, fn(&mut Standing, &mut Head, &mut Peer));
+type Row = (
+    &'static str,
+    fn(&mut FenceState, &mut RequestHead, &mut Peer),
+);
 
 fn check(table: &[Row]) {
     for (row, (expected, change)) in table.iter().enumerate() {
@@ -81,7 +84,7 @@ fn check(table: &[Row]) {
 fn each_thing_that_is_wrong_is_refused_by_its_name() {
     let table: &[Row] = &[
         ("passes", |_, _, _| {}),
-        ("passes", |_, h, _| h.kind = Kind::Vote),
+        ("passes", |_, h, _| h.kind = RequestKind::Vote),
         ("passes", |_, h, _| h.log_id = Some(Hash([8; 32]))),
         ("foreign_log", |_, h, _| h.log_id = Some(Hash([7; 32]))),
         ("stale_incarnation", |_, _, p| {
@@ -96,14 +99,14 @@ fn each_thing_that_is_wrong_is_refused_by_its_name() {
         ("not_elected", |_, _, p| *p = peer(2, 1)),
         ("not_elected", |s, _, _| s.leader = None),
         ("muted", |s, h, _| {
-            (s.mute, h.kind) = (Mute::Muted, Kind::Vote)
+            (s.mute, h.kind) = (Mute::Muted, RequestKind::Vote)
         }),
         ("muted", |s, h, _| {
-            (s.mute, h.kind) = (Mute::Muted, Kind::PreVote)
+            (s.mute, h.kind) = (Mute::Muted, RequestKind::PreVote)
         }),
         ("passes", |s, _, _| s.mute = Mute::Muted),
         ("passes", |s, h, _| {
-            (s.mute, h.kind) = (Mute::ColdStart, Kind::Vote)
+            (s.mute, h.kind) = (Mute::ColdStart, RequestKind::Vote)
         }),
         ("resting", |s, _, _| {
             s.promise = Some(Promise {
@@ -116,7 +119,7 @@ fn each_thing_that_is_wrong_is_refused_by_its_name() {
                 term: Term(6),
                 until_ms: 1_001,
             });
-            h.kind = Kind::Vote;
+            h.kind = RequestKind::Vote;
         }),
         ("passes", |s, _, _| {
             s.promise = Some(Promise {
@@ -138,8 +141,8 @@ fn each_thing_that_is_wrong_is_refused_by_its_name() {
         ("passes", |_, h, _| h.rosters = vec![at(1, 0)]),
         ("passes", |_, h, _| h.newest_time_ms = Some(5_060_000)),
         ("clock_ahead", |_, h, _| h.newest_time_ms = Some(5_060_001)),
-        ("unsupported", |_, h, _| h.kind = Kind::Transfer),
-        ("unsupported", |_, h, _| h.kind = Kind::Transfer),
+        ("unsupported", |_, h, _| h.kind = RequestKind::Transfer),
+        ("unsupported", |_, h, _| h.kind = RequestKind::Transfer),
     ];
     check(table);
 }
@@ -225,17 +228,17 @@ fn a_voter_set_leaves_out_nobody_who_is_seated_and_votes() {
 
 #[test]
 fn a_gate_that_was_told_nothing_refuses_everything() {
-    let gate = Gate::new(Token(2));
+    let fence = Fence::new(Token(2));
     for kind in [
-        Kind::PreVote,
-        Kind::Vote,
-        Kind::Append,
-        Kind::Snapshot,
-        Kind::Transfer,
+        RequestKind::PreVote,
+        RequestKind::Vote,
+        RequestKind::Append,
+        RequestKind::Snapshot,
+        RequestKind::Transfer,
     ] {
-        assert!(gate.check(0, peer(1, 1), &head(kind, 0), None).is_err());
+        assert!(fence.check(0, peer(1, 1), &head(kind, 0), None).is_err());
     }
-    assert_eq!(gate.office(), None);
+    assert_eq!(fence.office(), None);
 }
 
 fn seen(all: &[u8]) -> Rosters {
@@ -259,17 +262,17 @@ fn at(roster: u8, block: u64) -> RosterAt {
 /// The contract may change twice between two looks of ours: what the leader saw in between has to be looked up.
 #[test]
 fn a_roster_that_we_never_saw_is_refused_once_its_block_is_known_to_be_read() {
-    let gate = Gate::new(Token(2));
-    gate.update(|s| *s = standing());
-    let mut named = head(Kind::Append, 5);
+    let fence = Fence::new(Token(2));
+    fence.update(|s| *s = standing());
+    let mut named = head(RequestKind::Append, 5);
     named.rosters = vec![at(2, 49)];
-    assert_eq!(gate.passed_by(), None);
-    let refused = gate.check(1_000, peer(1, 3), &named, None);
+    assert_eq!(fence.passed_by(), None);
+    let refused = fence.check(1_000, peer(1, 3), &named, None);
     assert_eq!(refused, Err(Refusal::Unconfirmed(at(2, 49))));
-    assert_eq!(gate.passed_by(), Some(49), "that is where to look");
-    assert_eq!(gate.passed_by(), None, "once");
-    gate.update(|s| s.rosters.see(Hash([2; 32]), Hash::ZERO, 0));
-    assert_eq!(gate.check(1_000, peer(1, 3), &named, None), Ok(()));
+    assert_eq!(fence.passed_by(), Some(49), "that is where to look");
+    assert_eq!(fence.passed_by(), None, "once");
+    fence.update(|s| s.rosters.see(Hash([2; 32]), Hash::ZERO, 0));
+    assert_eq!(fence.check(1_000, peer(1, 3), &named, None), Ok(()));
 }
 
 #[test]
@@ -341,7 +344,7 @@ fn a_leader_is_believed_as_far_as_a_majority_can_have_it() {
     // we are 2 and have 7; 1 leads
     let most = |mute, others: &[(u64, u64)], sets: &[&[u64]]| {
         let committed = others.iter().map(|(token, index)| (Token(*token), *index));
-        let standing = Standing {
+        let standing = FenceState {
             mute,
             committed: committed.collect(),
             ..standing()
@@ -371,27 +374,27 @@ fn a_leader_is_believed_as_far_as_a_majority_can_have_it() {
 /// Else one broken member could send a healthy leader to rest for ever.
 #[test]
 fn a_roster_is_disputed_by_as_many_as_can_stop_it_and_not_by_one_of_three() {
-    let gate = Gate::new(Token(1));
+    let fence = Fence::new(Token(1));
     let voters = [Token(1), Token(2), Token(3)];
-    let disputed = || gate.is_disputed(&voters, std::time::Duration::ZERO);
+    let disputed = || fence.is_disputed(&voters, std::time::Duration::ZERO);
     assert!(!disputed());
-    gate.dispute(Token(3), true);
-    gate.dispute(Token(9), true);
+    fence.dispute(Token(3), true);
+    fence.dispute(Token(9), true);
     assert!(!disputed(), "one voter, and somebody who is none");
-    gate.dispute(Token(2), true);
+    fence.dispute(Token(2), true);
     assert!(disputed());
     assert!(
-        !gate.is_disputed(&voters, std::time::Duration::from_secs(60)),
+        !fence.is_disputed(&voters, std::time::Duration::from_secs(60)),
         "not for long"
     );
-    gate.dispute(Token(2), false);
+    fence.dispute(Token(2), false);
     assert!(!disputed(), "one of them takes what we write");
 }
 
 /// All but us were sold: only what their leader wrote passes, in the term that it held, and nothing that would keep its lease alive.
 #[test]
 fn of_an_ended_leader_entries_pass_and_nothing_else() {
-    fn ended(s: &mut Standing, h: &mut Head, p: &mut Peer) {
+    fn ended(s: &mut FenceState, h: &mut RequestHead, p: &mut Peer) {
         *p = peer(9, 1);
         s.ended = BTreeMap::from([(p.token, p.incarnation)]);
         h.term = Term(4);
@@ -408,7 +411,7 @@ fn of_an_ended_leader_entries_pass_and_nothing_else() {
         }),
         ("stale_incarnation", |s, h, p| {
             ended(s, h, p);
-            h.kind = Kind::Vote;
+            h.kind = RequestKind::Vote;
         }),
         ("stale_incarnation", |s, h, p| {
             ended(s, h, p);
@@ -433,14 +436,14 @@ fn of_an_ended_leader_entries_pass_and_nothing_else() {
     ];
     check(table);
 
-    let (mut s, mut h, mut p) = (standing(), head(Kind::Append, 5), peer(1, 3));
+    let (mut s, mut h, mut p) = (standing(), head(RequestKind::Append, 5), peer(1, 3));
     ended(&mut s, &mut h, &mut p);
-    let passes = |mono_ms: u64| judge(&s, Now { mono_ms, ..NOW }, p, &h, None).is_ok();
+    let passes = |mono_ms: u64| check_request(&s, Now { mono_ms, ..NOW }, p, &h, None).is_ok();
     let found = [1_999, 2_000, 2_999, 3_000].map(passes);
     let why = "one that writes on would keep its lease for ever";
     assert_eq!(found, [true, false, false, true], "{why}");
     s.lease_ms = 2_100;
-    let passes = |mono_ms: u64| judge(&s, Now { mono_ms, ..NOW }, p, &h, None).is_ok();
+    let passes = |mono_ms: u64| check_request(&s, Now { mono_ms, ..NOW }, p, &h, None).is_ok();
     let found = [8_399, 8_400, 11_000, 12_599, 12_600].map(passes);
     assert_eq!(found, [true, false, false, false, true], "{why}");
 }

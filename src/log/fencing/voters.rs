@@ -1,11 +1,10 @@
-//! Changes of the engine's voter set, as the gate judges them: a leader whose RPC endpoint lies, or a
-//! broken one, can neither add strangers nor shrink a quorum, because a majority compares each set with what it
-//! sees itself. What is committed (`commits.rs`), or held already, was judged by whoever made it so.
+//! Checks changes of Raft's voter set against this node's own view of the chain, so that a faulty leader can neither
+//! add a non-member nor shrink the quorum.
 //!
-//! The log's own roster counts beside the view: the engine follows the roster of the log, the chain may have moved on
-//! since, and an entry that all followers refuse for ever would block the log behind it.
+//! The log's own membership counts too. Raft's voters follow it, the chain may have changed since, and an entry that
+//! every follower refuses for ever would block the log.
 
-use super::{Refusal, Standing};
+use super::{FenceState, Refusal};
 use std::collections::BTreeSet;
 use synod_wire::Token;
 
@@ -42,7 +41,7 @@ impl Before {
 /// One change that is neither committed nor held here.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VoterSets {
-    /// Where it stands in the log; outside's index.
+    /// Where it stands in the log; counted from 1.
     pub index: u64,
     /// Its voters; two sets = on the way from the first to the second.
     pub sets: Vec<BTreeSet<Token>>,
@@ -53,7 +52,7 @@ pub struct VoterSets {
 }
 
 impl VoterSets {
-    pub(super) fn judge(&self, standing: &Standing) -> Result<(), Refusal> {
+    pub(super) fn check_request(&self, standing: &FenceState) -> Result<(), Refusal> {
         let active = |token: &Token| standing.incarnations.contains_key(token);
         let refused = |token: &Token, named| {
             Err(Refusal::UnconfirmedVoters {

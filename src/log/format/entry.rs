@@ -1,58 +1,25 @@
-//! What can stand in the log, and its canonical bytes: a version byte, then postcard. One entry has one
-//! encoding; bytes that decode but would encode differently are refused, so a hash names one text.
+//! The encoding of an entry: a version byte, the leader's time, and a body whose first byte is a tag. Tags 0 to 2 are
+//! the log's own [`Control`] entries, and every other tag belongs to a state machine.
+//!
+//! An entry has exactly one encoding, so that its hash identifies it. Bytes that decode but would encode differently
+//! are rejected.
 
+use super::extend;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 use sha2::{Digest, Sha256};
 use std::fmt;
-use synod_ledger::Settlement;
-use synod_wire::{
-    Address, Anchor, BlockRef, ClusterId, Hash, Incarnation, SessionPublic, Term, Token, Wh,
-};
+use synod_wire::{Anchor, BlockRef, ClusterId, Hash, Incarnation, SessionPublic, Term, Token, Wh};
 
-/// No entry is longer.
+/// The largest encoded entry, in bytes.
 pub const ENTRY_LEN_MAX: usize = 64 * 1024;
+/// The most client writes that share an entry.
+pub const BATCH_LEN_MAX: usize = 1_024;
+/// The lowest tag that a state machine may use.
+pub const FIRST_MACHINE_TAG: u8 = 3;
 
 const VERSION: u8 = 4;
 
-/// One entry holds so many increments at most.
-pub const ADDS_LEN_MAX: usize = 1_024;
-/// One increment adds at most this.
-pub const COUNT_MAX: u32 = 1_000_000;
-
-/// What a client names a write by, so that it may ask again: the first half of SHA-256("synod/write/v1" ‖ 0 ‖ the client's text).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct WriteKey(pub [u8; 16]);
-
-impl WriteKey {
-    /// Of an `Idempotency-Key`.
-    pub fn of(text: &str) -> Self {
-        let digest = Sha256::new()
-            .chain_update(b"synod/write/v1\0")
-            .chain_update(text);
-        let digest: [u8; 32] = digest.finalize().into();
-        let (half, _) = digest.split_first_chunk().expect("32 is more than 16");
-        Self(*half)
-    }
-}
-
-/// One client's increment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Add {
-    /// By how much, 1 to [`COUNT_MAX`].
-    pub count: u32,
-    /// Asked again under the same key, it takes effect once.
-    pub key: Option<WriteKey>,
-}
-
-impl Add {
-    /// By one, and asked once.
-    pub const ONE: Self = Self {
-        count: 1,
-        key: None,
-    };
-}
-
-/// One member's key as the log knows it.
+/// A member and its session key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberKey {
     /// Whose.
@@ -85,10 +52,11 @@ pub struct Recovery {
     pub let_go: Anchor,
 }
 
-/// What an entry says. The place of a variant is its number on disk.
+/// An entry that the log applies itself. The position of a variant is its tag.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Body {
-    /// The birth of this log; its hash is the log id.
+#[non_exhaustive]
+pub enum Control {
+    /// Bootstraps the log. Its hash is the log id.
     Genesis {
         /// Chain and contract.
         cluster: ClusterId,
@@ -96,12 +64,12 @@ pub enum Body {
         block: BlockRef,
         /// Tokens seated there.
         members: Vec<Token>,
-        /// What every member is credited once, chosen by the winner of the birth; a rule of the cluster from here on.
+        /// The credit that each member receives once. The log only passes it on to the state machines.
         initial_credit: Wh,
-        /// After so many bytes of entries every node writes the state down and lets go of old entries; chosen and kept like the credit.
+        /// Every node takes a snapshot after this many bytes of entries.
         snapshot_after_bytes: u64,
     },
-    /// A leader takes the office; the first committed one of a term fixes its leader for ever.
+    /// Begins a term. The first one that is committed for a term fixes its leader.
     TermStart {
         /// The contract's term.
         term: Term,
@@ -127,47 +95,6 @@ pub enum Body {
         /// Ascending by token.
         members: Vec<MemberKey>,
     },
-    /// The counter goes up, for one client or for many that asked at the same time.
-    Increment {
-        /// Wallet of the leader that took it.
-        leader: Address,
-        /// One to [`ADDS_LEN_MAX`], in this order.
-        adds: Vec<Add>,
-    },
-    /// Decides a trade: settled, refused or expired (`synod_ledger::accounts`).
-    Settle(Settlement),
-    /// No message of this incarnation beyond `last` counts any more.
-    Close {
-        /// Whose.
-        token: Token,
-        /// Which registration's.
-        incarnation: Incarnation,
-        /// Its last message that stands.
-        last: u64,
-    },
-}
-
-impl Body {
-    /// The variant's name, for people.
-    pub fn name(&self) -> &'static str {
-        match self {
-            Self::Genesis { .. } => "Genesis",
-            Self::TermStart { .. } => "TermStart",
-            Self::Members { .. } => "Members",
-            Self::Increment { .. } => "Increment",
-            Self::Settle(_) => "Settle",
-            Self::Close { .. } => "Close",
-        }
-    }
-}
-
-/// One entry.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
-    /// The leader's clock, unix milliseconds. Log time is the highest seen so far and never goes back.
-    pub time_ms: u64,
-    /// What it says.
-    pub body: Body,
 }
 
 /// The bytes are no entry of this version.
@@ -193,235 +120,104 @@ pub enum BadEntry {
     NotCanonical,
 }
 
+impl From<postcard::Error> for BadEntry {
+    fn from(why: postcard::Error) -> Self {
+        Self::Postcard(why.to_string())
+    }
+}
+
+/// An entry. It is encoded once, and those bytes are stored, sent and hashed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    bytes: Vec<u8>,
+    time_ms: u64,
+    body_start: usize,
+    control: Option<Box<Control>>,
+}
+
 impl Entry {
-    /// Canonical bytes.
-    pub fn encode(&self) -> Vec<u8> {
-        let parts = (self.time_ms, &self.body);
-        postcard::to_extend(&parts, vec![VERSION]).expect("writing to memory does not fail")
+    /// Stamps an encoded body, which starts with its tag.
+    pub fn new(time_ms: u64, body: &[u8]) -> Self {
+        let mut bytes = extend(Vec::with_capacity(16 + body.len()), &(VERSION, time_ms));
+        let body_start = bytes.len();
+        bytes.extend_from_slice(body);
+        let is_control = body.first().is_some_and(|tag| *tag < FIRST_MACHINE_TAG);
+        let control = is_control
+            .then(|| postcard::from_bytes(body).ok())
+            .flatten();
+        Self {
+            bytes,
+            time_ms,
+            body_start,
+            control,
+        }
     }
 
-    /// From bytes of anybody.
-    pub fn decode(bytes: &[u8]) -> Result<Self, BadEntry> {
+    /// Parses untrusted bytes. The body of a state machine's entry is checked by [`crate::State::validate`].
+    pub fn parse(bytes: &[u8]) -> Result<Self, BadEntry> {
         if bytes.len() > ENTRY_LEN_MAX {
             return Err(BadEntry::TooLong { found: bytes.len() });
         }
         let Some((&VERSION, rest)) = bytes.split_first() else {
-            return Err(BadEntry::Version {
-                found: bytes.first().copied(),
-            });
+            let found = bytes.first().copied();
+            return Err(BadEntry::Version { found });
         };
-        let (time_ms, body) = postcard::from_bytes::<(u64, Body)>(rest)
-            .map_err(|e| BadEntry::Postcard(e.to_string()))?;
-        let entry = Self { time_ms, body };
-        if entry.encode() == bytes {
-            Ok(entry)
-        } else {
-            Err(BadEntry::NotCanonical)
+        let (time_ms, body) = postcard::take_from_bytes(rest)?;
+        let is_canonical = postcard::from_bytes::<u8>(body)? >= FIRST_MACHINE_TAG
+            || extend(Vec::new(), &postcard::from_bytes::<Control>(body)?) == body;
+        let entry = Self::new(time_ms, body);
+        // The time can be encoded with redundant bytes.
+        match is_canonical && entry.bytes.len() == bytes.len() {
+            true => Ok(entry),
+            false => Err(BadEntry::NotCanonical),
         }
     }
 
-    /// SHA-256 of the canonical bytes. That of Genesis is the log id.
+    /// The canonical encoding.
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// The leader's clock, in Unix milliseconds.
+    pub fn time_ms(&self) -> u64 {
+        self.time_ms
+    }
+
+    /// The tag and what follows it.
+    pub fn body(&self) -> &[u8] {
+        &self.bytes[self.body_start..]
+    }
+
+    /// The first byte of the body.
+    pub fn tag(&self) -> u8 {
+        self.bytes[self.body_start]
+    }
+
+    /// `None` for an entry of a state machine.
+    pub fn control(&self) -> Option<&Control> {
+        self.control.as_deref()
+    }
+
+    /// SHA-256 of the canonical encoding.
     pub fn hash(&self) -> Hash {
-        Hash(Sha256::digest(self.encode()).into())
+        Hash(Sha256::digest(&self.bytes).into())
     }
 }
 
 impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.body.name())
+        write!(f, "entry with tag {}", self.tag())
     }
 }
 
-// Inside the engine's own records an entry is its canonical bytes, so the rules above hold there too.
 impl Serialize for Entry {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(&self.encode())
+        serializer.serialize_bytes(&self.bytes)
     }
 }
 
 impl<'de> Deserialize<'de> for Entry {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let bytes = <Vec<u8>>::deserialize(deserializer)?;
-        Self::decode(&bytes).map_err(D::Error::custom)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use synod_wire::trade::{Answer, Reply, Side, Signature, TradeRefusal};
-    use synod_wire::{Offer, TradeId};
-
-    fn settlement(reply: Option<Reply>) -> Settlement {
-        let id = TradeId {
-            proposer: Token(1),
-            incarnation: Incarnation(2),
-            sequence: 3,
-        };
-        let offer = Offer {
-            id,
-            side: Side::Buy,
-            with: Token(300),
-            amount: Wh(2_500),
-            expires_ms: 1_700_000_030_000,
-            first: None,
-            terms: synod_wire::Terms::default(),
-        };
-        Settlement {
-            offer,
-            offered: Signature([6; 64]),
-            answer: reply.map(|reply| Answer {
-                incarnation: Incarnation(1),
-                reply,
-                signature: Signature([7; 64]),
-            }),
-        }
-    }
-
-    fn all() -> Vec<Entry> {
-        let block = BlockRef {
-            number: 7,
-            hash: Hash([1; 32]),
-            time: 9,
-        };
-        let bodies = [
-            Body::Genesis {
-                cluster: ClusterId(Hash([2; 32])),
-                block,
-                members: vec![Token(1), Token(300)],
-                initial_credit: Wh(100_000),
-                snapshot_after_bytes: 8 << 20,
-            },
-            Body::TermStart {
-                term: Term(4),
-                leader: Token(2),
-                incarnation: Incarnation(1),
-                tx: Hash([3; 32]),
-                block: 8,
-                voted_muted: vec![Token(3)],
-                recovery: Some(Recovery {
-                    by: vec![Token(3)],
-                    let_go: Anchor {
-                        index: 5,
-                        root: Hash([9; 32]),
-                    },
-                }),
-            },
-            Body::Members {
-                block,
-                roster_hash: Hash([4; 32]),
-                members: vec![MemberKey {
-                    token: Token(1),
-                    incarnation: Incarnation(2),
-                    seated: true,
-                    session: SessionPublic([2; 33]),
-                }],
-            },
-            Body::Increment {
-                leader: Address([5; 20]),
-                adds: vec![
-                    Add::ONE,
-                    Add {
-                        count: 300,
-                        key: Some(WriteKey([8; 16])),
-                    },
-                ],
-            },
-            Body::Settle(settlement(Some(Reply::Refused(TradeRefusal::Busy)))),
-            Body::Close {
-                token: Token(300),
-                incarnation: Incarnation(2),
-                last: 17,
-            },
-            Body::Settle(settlement(Some(Reply::Accepted))),
-            Body::Settle(settlement(None)),
-        ];
-        bodies
-            .into_iter()
-            .map(|body| Entry {
-                time_ms: 1_700_000_000_000,
-                body,
-            })
-            .collect()
-    }
-
-    #[test]
-    fn what_was_written_is_what_is_read() {
-        for entry in all() {
-            assert_eq!(Entry::decode(&entry.encode()), Ok(entry));
-        }
-    }
-
-    #[test]
-    fn the_numbers_of_the_variants_on_disk_are_fixed() {
-        let numbers: Vec<u8> = all()
-            .iter()
-            .map(|e| postcard::to_stdvec(&e.body).unwrap()[0])
-            .collect();
-        assert_eq!(numbers, [0, 1, 2, 3, 4, 5, 4, 4]);
-        let unknown = [&[VERSION, 0][..], &[6], &[0; 40]].concat();
-        assert!(matches!(
-            Entry::decode(&unknown),
-            Err(BadEntry::Postcard(_))
-        ));
-    }
-
-    /// The bytes of one entry of each kind, hashed: a change of the format has to come here and say so.
-    #[test]
-    fn the_bytes_of_every_kind_of_entry_are_these() {
-        let all: Vec<u8> = all().iter().flat_map(Entry::encode).collect();
-        let hash = Hash(Sha256::digest(&all).into());
-        let expected = "0x958f5b7af67513dd6e80eaed23950a465aa025b3ee5a1d28a8f3213f74fe8e03";
-        assert_eq!((all.len(), hash.to_string().as_str()), (752, expected));
-    }
-
-    #[test]
-    fn an_entry_of_the_format_before_is_refused_by_its_number() {
-        for entry in all() {
-            let mut bytes = entry.encode();
-            bytes[0] = 3;
-            let why = Entry::decode(&bytes).unwrap_err();
-            assert_eq!(why, BadEntry::Version { found: Some(3) });
-            assert_eq!(why.to_string(), "entry format 4 expected, found Some(3)");
-        }
-    }
-
-    #[test]
-    fn cut_or_longer_or_foreign_bytes_are_refused() {
-        for entry in all() {
-            let bytes = entry.encode();
-            for cut in 0..bytes.len() {
-                assert!(Entry::decode(&bytes[..cut]).is_err(), "cut at {cut}");
-            }
-            let longer = [&bytes[..], &[0]].concat();
-            assert_eq!(Entry::decode(&longer), Err(BadEntry::NotCanonical));
-            let mut other = bytes.clone();
-            other[0] = 5;
-            assert_eq!(
-                Entry::decode(&other),
-                Err(BadEntry::Version { found: Some(5) })
-            );
-        }
-        assert_eq!(
-            Entry::decode(&vec![VERSION; ENTRY_LEN_MAX + 1]),
-            Err(BadEntry::TooLong {
-                found: ENTRY_LEN_MAX + 1
-            })
-        );
-    }
-
-    #[test]
-    fn a_number_said_in_a_longer_way_is_refused() {
-        let entry = Entry {
-            time_ms: 1,
-            body: Body::Increment {
-                leader: Address([5; 20]),
-                adds: vec![Add::ONE],
-            },
-        };
-        let mut bytes = entry.encode();
-        assert_eq!(bytes[1], 1);
-        bytes.splice(1..2, [0x81, 0x00]); // the same number as a two-byte varint
-        assert_eq!(Entry::decode(&bytes), Err(BadEntry::NotCanonical));
+        Self::parse(<&[u8]>::deserialize(deserializer)?).map_err(D::Error::custom)
     }
 }

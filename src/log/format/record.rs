@@ -1,12 +1,15 @@
-//! One entry as it is kept, and the chain hash beside it: SHA-256("synod/entry/v1" ‖ 0 ‖ hash before ‖ the entry's bytes with its log id). The engine compares
-//! ids, not contents, and the file's own checksums are looked at only after a crash, so whatever is read is compared here.
+//! A stored entry with its chain hash: SHA-256("synod/entry/v1" ‖ 0 ‖ previous hash ‖ the entry's bytes with its log
+//! id).
+//!
+//! Raft compares log ids, not contents, and redb verifies its checksums only after a crash. So every record that is
+//! read is checked against this hash.
 
-use crate::raft::{LogId, outside};
+use super::types::{LogId, log_index};
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
 use synod_wire::Hash;
 
-/// Its id, the engine's canonical bytes, the chain hash up to and including it.
+/// Its id, Raft's canonical bytes, the chain hash up to and including it.
 #[derive(Clone)]
 pub struct Record {
     pub id: LogId,
@@ -21,7 +24,7 @@ impl Record {
         Self { id, bytes, hash }
     }
 
-    /// From the file: chain hash, then the engine's bytes.
+    /// From the file: chain hash, then Raft's bytes.
     pub fn parse(value: &[u8]) -> Result<Self, String> {
         let (hash, bytes) = value
             .split_first_chunk::<32>()
@@ -40,7 +43,7 @@ impl Record {
         if found == self.hash {
             return Ok(());
         }
-        let index = outside(Some(self.id));
+        let index = log_index(Some(self.id));
         Err(format!(
             "entry {index}: expected the chain hash {}, found {found}",
             self.hash

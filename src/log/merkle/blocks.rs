@@ -1,8 +1,7 @@
-//! Roots over whole blocks of the log's leaves, so that a proof hashes some thousand of these and of those, and not every leaf. Of 10⁶ entries a proof hashes 3,000.
-//!
-//! Their number has an end: where it is reached two neighbours become one, and blocks are twice as long from then on.
+//! A cache of the roots over blocks of leaves, so that a proof does not hash every leaf: about 3,000 hashes for 10⁶
+//! entries. When the cache is full, neighbouring blocks are merged.
 
-use crate::tree::{Tree, above};
+use super::tree::{Tree, above};
 use std::ops::Range;
 use synod_wire::Hash;
 
@@ -11,7 +10,7 @@ const LEN_MIN: u64 = 1 << 10;
 /// Roots that are kept, 128 KiB; even.
 const ROOTS_LEN_MAX: usize = 1 << 12;
 
-/// See the head of this file.
+/// See the module's documentation.
 pub struct Blocks {
     len: u64,
     /// From the first leaf on, without a gap.

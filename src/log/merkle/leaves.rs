@@ -1,14 +1,13 @@
-//! The leaf of every entry since the first, for ever: 32 bytes each, the newest in memory, the others in one file in their order. With them a node proves that an
-//! entry stands in the log when its bytes are long gone. They are read, written and sent in pieces, and durable when something relies on them: before a snapshot
-//! lets the entries go, and before all that came from others count as complete.
+//! Stores the 32-byte leaf of every entry for ever, so that inclusion can be proved after compaction. The newest leaves
+//! are in memory, and the others in one file. The file is synced before compaction and after a backfill.
 //!
-//! Whoever came by a snapshot lacks those before it: a mark beside the file says so until they are there (`backfill`), and nothing is proven meanwhile.
+//! A node that installed a snapshot lacks the earlier leaves. A marker file records that until they are fetched, and
+//! the node gives no proofs meanwhile.
 
-use crate::blocks::Blocks;
-use crate::engine::Engine;
-use crate::folder::Folder;
-use crate::gate::lock;
-use crate::proof::Proof;
+use super::blocks::Blocks;
+use super::proof::Proof;
+use crate::storage::folder::Folder;
+use crate::util::lock;
 use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::ops::Range;
@@ -16,7 +15,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use synod_wire::Hash;
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 
 const FILE: &str = "leaves";
 const MARK: &str = "leaves.missing";
@@ -43,18 +41,7 @@ pub enum NoProof {
     Disk(String),
 }
 
-impl Engine {
-    /// Proves that an entry stands in the log whose newest root is [`Engine::root`]. The first proof of a process reads all leaves.
-    pub async fn prove(&self, index: u64) -> Result<Proof, NoProof> {
-        let (size, root) = self.root();
-        let snapshots = Arc::clone(&self.0.snapshots);
-        let proving = spawn_blocking(move || snapshots.leaves.prove(index, size, root));
-        let proven = proving.await;
-        proven.unwrap_or_else(|why| Err(NoProof::Disk(why.to_string())))
-    }
-}
-
-/// See the head of this file.
+/// See the module's documentation.
 pub struct Leaves {
     folder: Arc<dyn Folder>,
     /// For people.
@@ -190,7 +177,8 @@ impl Leaves {
         Ok(true)
     }
 
-    fn prove(&self, index: u64, size: u64, root: Hash) -> Result<Proof, NoProof> {
+    /// Proves entry `index` against the root of the first `size` entries.
+    pub fn prove(&self, index: u64, size: u64, root: Hash) -> Result<Proof, NoProof> {
         if !(1..=size).contains(&index) {
             let applied = size;
             return Err(NoProof::NotApplied { index, applied });
@@ -272,8 +260,8 @@ fn to_usize(len: u64) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::folder::{Directory, Page};
-    use crate::tree::Tree;
+    use crate::merkle::tree::Tree;
+    use crate::storage::folder::{Directory, Page};
     use std::sync::atomic::{AtomicU64, Ordering};
     use tempfile::TempDir;
 

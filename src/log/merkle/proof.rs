@@ -1,7 +1,6 @@
-//! Shows that an entry stands in the log: from its leaf, its place and this path anybody computes the tree's root (RFC 9162 section 2.1.3). It knows no file and
-//! no node, so that whoever verifies needs neither.
+//! Inclusion proofs (RFC 9162, section 2.1.3). Verifying one needs no file and no node.
 
-use crate::tree::above;
+use super::tree::above;
 use std::ops::Range;
 use synod_wire::Hash;
 
@@ -70,7 +69,7 @@ impl Proof {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tree::Tree;
+    use crate::merkle::tree::Tree;
     use std::convert::Infallible;
 
     /// MTH of RFC 9162 section 2.1.1, as it stands there.

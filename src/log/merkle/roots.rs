@@ -1,5 +1,5 @@
-//! Whose log is another one? Every member says in its heartbeats how much it has applied and the tree's root over that. Equal logs have equal roots, so
-//! a difference is a fault of somebody's disk, memory or program, and the majority is right.
+//! Detects divergence. Each member's heartbeats carry its applied index and Merkle root. Different roots at one index
+//! mean a faulty disk, memory or program, and the majority is taken to be right.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use synod_wire::{Hash, Token};

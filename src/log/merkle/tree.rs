@@ -1,11 +1,10 @@
-//! The tree over everything that was applied, as RFC 6962 section 2.1 has it: one root says what a log is, and receipts will hang on it. Only
-//! the right edge is kept: the roots of the perfect trees that it consists of, the largest first.
+//! The Merkle tree of RFC 6962, section 2.1. Only the right edge is kept: the roots of its perfect subtrees, largest
+//! first.
 //!
-//! A leaf is the entry's place in the log (u64, big-endian), one byte for its kind and its canonical bytes: 0 the engine's blank entry, 1 an entry of
-//! ours, 2 the engine's voters.
+//! A leaf is the entry's index (u64, big-endian), one byte for its kind, and its canonical bytes. The kinds are 0 for a
+//! blank entry, 1 for a normal entry and 2 for a Raft configuration.
 
-use crate::entry::Entry;
-use crate::raft::Voters;
+use crate::format::types::{Membership, Payload};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use synod_wire::Hash;
@@ -94,38 +93,23 @@ pub fn above(left: Hash, right: Hash) -> Hash {
     )
 }
 
-/// What stands at a place of the log.
-#[derive(Clone, Copy)]
-pub enum Leaf<'a> {
-    /// The engine's, without content.
-    Blank,
-    /// Ours.
-    Entry(&'a Entry),
-    /// The engine's voters: for each set their number and ids, then all that take the log.
-    Voters(&'a Voters),
-}
-
 impl Tree {
-    /// What was applied at `index`; the length of its bytes.
-    pub fn applied(&mut self, index: u64, leaf: Leaf) -> u64 {
-        let (kind, bytes) = match leaf {
-            Leaf::Blank => (0, Vec::new()),
-            Leaf::Entry(entry) => (ENTRY, entry.encode()),
-            Leaf::Voters(voters) => (2, of_voters(voters)),
+    /// Appends the leaf of the entry at `index`, and returns the length of the entry's bytes.
+    pub(crate) fn applied(&mut self, index: u64, payload: &Payload) -> u64 {
+        let (kind, bytes): (u8, &[u8]) = match payload {
+            Payload::Blank => (0, &[]),
+            Payload::Normal(entry) => (ENTRY, entry.as_bytes()),
+            Payload::Membership(voters) => (2, &of_voters(voters)),
         };
-        self.push(&[&index.to_be_bytes(), &[kind], &bytes]);
+        self.push(&[&index.to_be_bytes(), &[kind], bytes]);
         bytes.len() as u64
     }
 }
 
-fn of_voters(voters: &Voters) -> Vec<u8> {
-    let sets = voters
-        .get_joint_config()
-        .iter()
-        .map(|set| set.iter().copied().collect());
-    let all: Vec<u64> = voters.nodes().map(|(id, _)| *id).collect();
+/// The size and ids of each voter set, and then of all nodes.
+fn of_voters(voters: &Membership) -> Vec<u8> {
     let mut bytes = Vec::new();
-    for set in sets.chain([all]) {
+    for set in voters.sets.iter().chain([&voters.nodes]) {
         bytes.extend((set.len() as u64).to_be_bytes());
         set.iter().for_each(|id| bytes.extend(id.to_be_bytes()));
     }

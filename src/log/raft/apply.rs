@@ -1,146 +1,135 @@
-//! Applies committed entries to the state, which is kept in memory: at a start it is the newest snapshot, and then the log behind it up to the saved commit
-//! index. Every so many bytes of entries it is written down (`snapshot`).
+//! Applies committed entries to the state, and takes and installs snapshots. The state is kept in memory. A restart
+//! loads the newest snapshot and replays the log up to the saved commit index.
 
-use crate::gate::lock;
-use crate::raft::{LogId, RaftEntry, Types, outside};
-use crate::roots::Roots;
-use crate::snapshot::{Head, Snapshots, Text};
-use crate::state::{Added, Outcome, State};
-use crate::store::Store;
-use crate::tree::Leaf;
+use super::types::{RaftLogId, Reply, Types};
+use crate::format::entry::BadEntry;
+use crate::format::snapshot::{SnapshotBytes, SnapshotHeader};
+use crate::format::types::{LogEntry, Payload, log_index};
+use crate::machines::{Responses, State};
+use crate::merkle::roots::Roots;
+use crate::snapshot::Snapshots;
+use crate::state::Outcome;
+use crate::storage::LogStore;
+use crate::util::{lock, read, write};
 use futures_util::{Stream, TryStreamExt};
 use openraft::alias::{SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
-use openraft::entry::RaftEntry as _;
 use openraft::storage::{EntryResponder, RaftStateMachine};
-use openraft::{
-    EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StoredMembership,
-};
+use openraft::{OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StoredMembership};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, OnceLock, RwLock};
 use synod_wire::Hash;
 use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-/// What the engine drives.
-pub struct Machine {
-    state: Arc<RwLock<State>>,
-    roots: Arc<Mutex<Roots>>,
-    applied: watch::Sender<u64>,
-    events: watch::Sender<()>,
-    last: Option<LogId>,
-    membership: StoredMembershipOf<Types>,
-    store: Store,
+/// What the applier shares with the rest of the log.
+#[derive(Default)]
+pub struct Applied {
+    /// Only the applier writes it.
+    pub state: RwLock<State>,
+    /// The same state machines without entries. It validates entries and decodes snapshots without the lock.
+    pub schema: State,
+    pub roots: Mutex<Roots>,
+    pub index: watch::Sender<u64>,
+    /// Wakes [`crate::Changes`].
+    pub events: watch::Sender<()>,
+    /// A copy of the state's log id, which can be read while entries are applied.
+    pub log_id: OnceLock<Hash>,
+}
+
+impl Applied {
+    pub fn new(schema: State) -> Arc<Self> {
+        let state = RwLock::new(schema.empty());
+        Arc::new(Self {
+            state,
+            schema,
+            ..Self::default()
+        })
+    }
+
+    fn publish(&self, index: u64, log_id: Option<Hash>, notify: bool) {
+        if let Some(log_id) = log_id {
+            self.log_id.get_or_init(|| log_id);
+        }
+        self.index.send_replace(index);
+        if notify {
+            self.events.send_replace(());
+        }
+    }
+}
+
+/// openraft's state machine.
+pub struct Applier {
+    shared: Arc<Applied>,
+    /// The last applied entry and the voters. The chain hash is filled in for each snapshot.
+    header: SnapshotHeader,
+    store: LogStore,
     snapshots: Arc<Snapshots>,
-    log_id: Arc<OnceLock<Hash>>,
     writing: Option<JoinHandle<()>>,
 }
 
-/// What others see of it.
-#[derive(Default)]
-pub struct Shown {
-    pub state: Arc<RwLock<State>>,
-    pub roots: Arc<Mutex<Roots>>,
-    pub applied: watch::Sender<u64>,
-    pub events: watch::Sender<()>,
-    pub log_id: Arc<OnceLock<Hash>>,
-}
-
-/// Look at what the log says; also while it is written down, which takes long when it is much.
-pub fn read(state: &RwLock<State>) -> RwLockReadGuard<'_, State> {
-    // whoever panicked while he changed it has stopped the engine
-    state.read().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// The machine alone changes it.
-pub fn write(state: &RwLock<State>) -> RwLockWriteGuard<'_, State> {
-    state.write().unwrap_or_else(PoisonError::into_inner)
-}
-
-impl Machine {
-    /// Empty; `shown` says how far it is.
-    pub fn new(shown: Shown, store: Store, snapshots: Arc<Snapshots>) -> Self {
+impl Applier {
+    pub fn new(shared: Arc<Applied>, store: LogStore, snapshots: Arc<Snapshots>) -> Self {
         Self {
-            state: shown.state,
-            roots: shown.roots,
-            applied: shown.applied,
-            events: shown.events,
-            last: None,
-            membership: StoredMembership::default(),
+            shared,
+            header: SnapshotHeader::default(),
             store,
             snapshots,
-            log_id: shown.log_id,
             writing: None,
         }
     }
 
-    fn take(&mut self, entry: &RaftEntry) -> Outcome {
-        let id = entry.log_id();
-        let index = outside(Some(id));
-        let (outcome, root, log_id) = {
-            let mut state = write(&self.state);
-            let outcome = match &entry.payload {
-                EntryPayload::Normal(entry) => state.apply(index, entry),
-                EntryPayload::Blank => {
-                    state.skip(index, Leaf::Blank);
-                    Outcome::Engine
-                }
-                EntryPayload::Membership(members) => {
-                    state.skip(index, Leaf::Voters(members));
-                    self.membership = StoredMembership::new(Some(id), members.clone());
-                    Outcome::Engine
-                }
-            };
-            // whoever sees the root can have its leaves
-            self.snapshots.leaves.push(index, state.tree.last());
-            (outcome, state.tree.root(), state.log_id)
-        };
-        self.learn_log_id(log_id);
-        lock(&self.roots).applied(index, root);
-        self.last = Some(id);
-        self.applied.send_replace(index);
-        // A counter overflow raises an alarm.
-        if !matches!(&outcome, Outcome::Incremented(added) if !added.contains(&Added::Full)) {
-            self.events.send_replace(());
+    fn apply_one(&mut self, entry: LogEntry) -> Result<Outcome<Responses>, BadEntry> {
+        let id = Some(entry.log_id);
+        let index = log_index(id);
+        let mut state = write(&self.shared.state);
+        let (outcome, notify) = state.apply(index, &entry.payload)?;
+        // The leaf has to be there before anybody sees the new root.
+        self.snapshots.leaves.push(index, state.log.tree.last());
+        let (root, log_id) = (state.log.tree.root(), state.log.log_id);
+        drop(state);
+        lock(&self.shared.roots).applied(index, root);
+        self.header.last = id;
+        if let Payload::Membership(voters) = entry.payload {
+            (self.header.voters_id, self.header.voters) = (id, voters);
         }
-        if let Outcome::Refused(alarm) = &outcome {
-            tracing::warn!(%alarm, "a committed entry was invalid; check the node that proposed it");
+        self.shared.publish(index, log_id, notify);
+        if let Outcome::Rejected(violation, _) = &outcome {
+            tracing::warn!(
+                index,
+                ?violation,
+                "a committed entry was invalid; check the node that proposed it"
+            );
         }
-        outcome
+        Ok(outcome)
     }
 
-    /// The state as it is now; hashing and the disk go on beside us, one at a time.
-    async fn write_down(&mut self) -> io::Result<()> {
+    /// Encodes the state. Hashing and writing it continue in the background, one snapshot at a time.
+    async fn take_snapshot(&mut self) -> io::Result<()> {
         self.finish_writing().await;
-        let last = self.last;
         let snapshots = Arc::clone(&self.snapshots);
-        // first: whoever sees that the state is no longer due to be written can wait for the end of it
+        // The turn comes first, so that a task which sees that no snapshot is due can wait for this one.
         let turn = snapshots.turn().await;
-        write(&self.state).pace.restart();
-        let (state, store) = (Arc::clone(&self.state), self.store.clone());
-        let voters = self.membership.clone();
-        // links, clients and the node's timers share this thread, and a large state takes long; nobody changes it until we go on
+        write(&self.shared.state).log.schedule.restart();
+        let (shared, store) = (Arc::clone(&self.shared), self.store.clone());
+        let mut header = self.header.clone();
+        // A large state takes long to encode, and links, clients and timers share this thread.
         let encoding = spawn_blocking(move || -> io::Result<_> {
-            let held = last.map(|id| store.at(id.index)).transpose()?;
-            let held = held.flatten().filter(|(id, _)| Some(*id) == last);
-            // only the engine's own tests apply what is not in the log
-            let chain = held.map_or(Hash::ZERO, |(_, hash)| hash);
-            let bytes = Text::encode(last, chain, &voters, &read(&state));
-            Ok((chain, bytes))
+            let held = header.last.map(|id| store.at(id.index)).transpose()?;
+            let held = held.flatten().filter(|(id, _)| Some(*id) == header.last);
+            // Only openraft's test suite applies entries that are not in the log.
+            header.chain = held.map_or(Hash::ZERO, |(_, hash)| hash);
+            let bytes = read(&shared.state).encode(&header);
+            Ok((header, bytes))
         });
-        let (chain, bytes) = encoding.await.map_err(io::Error::other)??;
-        write(&self.state).pace.wrote(bytes.len());
-        let meta = SnapshotMeta {
-            last_log_id: last,
-            last_membership: self.membership.clone(),
-        };
-        let newest = Head { meta, chain };
+        let (header, bytes) = encoding.await.map_err(io::Error::other)??;
+        write(&self.shared.state).log.schedule.wrote(bytes.len());
         self.writing = Some(spawn_blocking(move || {
-            let text = Text::new(bytes);
-            snapshots.say(text.about(last));
+            let text = SnapshotBytes::new(bytes);
+            snapshots.say(text.about(header.last));
             let written = snapshots.leaves.flush();
-            let written = written.and_then(|()| snapshots.write(&text, newest));
+            let written = written.and_then(|()| snapshots.write(&text, header));
             drop(turn);
             if let Err(why) = written {
                 let path = snapshots.path();
@@ -150,22 +139,15 @@ impl Machine {
         Ok(())
     }
 
-    fn learn_log_id(&self, log_id: Option<Hash>) {
-        if let Some(log_id) = log_id {
-            // the first word counts: a log has one birth
-            let _ = self.log_id.set(log_id);
-        }
-    }
-
     async fn finish_writing(&mut self) {
         if let Some(writing) = self.writing.take() {
-            // it has said what went wrong
+            // The task has logged its own error.
             let _ = writing.await;
         }
     }
 }
 
-/// Between two snapshots, so that memory does not grow with the way from one to the next.
+/// Moves Merkle leaves to the disk between snapshots, so that memory stays bounded.
 async fn put_leaves_away(snapshots: Arc<Snapshots>) {
     let putting = spawn_blocking(move || snapshots.leaves.put_away());
     if let Err(why) = putting.await.map_err(io::Error::other).flatten() {
@@ -173,71 +155,80 @@ async fn put_leaves_away(snapshots: Arc<Snapshots>) {
     }
 }
 
-/// Says which snapshot there is.
+pub fn meta(header: SnapshotHeader) -> SnapshotMetaOf<Types> {
+    SnapshotMeta {
+        last_log_id: header.last.map(Into::into),
+        last_membership: StoredMembership::new(
+            header.voters_id.map(Into::into),
+            header.voters.into(),
+        ),
+    }
+}
+
+/// Gives openraft the snapshot that is already on disk.
 pub struct Builder(Arc<Snapshots>);
 
 impl RaftSnapshotBuilder<Types> for Builder {
-    type SnapshotData = Text;
+    type SnapshotData = SnapshotBytes;
 
-    async fn build_snapshot(&mut self) -> Result<SnapshotOf<Types, Text>, io::Error> {
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, SnapshotBytes>> {
         let newest = newest(Arc::clone(&self.0)).await?;
         newest.ok_or_else(|| io::Error::other("there is no snapshot"))
     }
 }
 
-async fn newest(snapshots: Arc<Snapshots>) -> io::Result<Option<SnapshotOf<Types, Text>>> {
-    // what is renamed and not yet synced may still be undone
+async fn newest(snapshots: Arc<Snapshots>) -> io::Result<Option<SnapshotOf<Types, SnapshotBytes>>> {
+    // A rename that is not synced yet can still be undone.
     snapshots.idle().await;
-    let read = spawn_blocking(move || -> io::Result<_> {
-        let Some(text) = snapshots.read()? else {
-            return Ok(None);
-        };
-        let meta = match snapshots.meta(&text) {
-            Some(meta) => meta,
-            // the next one has taken its place meanwhile
-            None => text.decode().map_err(io::Error::other)?.head().meta,
-        };
-        Ok(Some(Snapshot {
-            meta,
-            snapshot: text,
-        }))
-    });
-    read.await.map_err(io::Error::other)?
+    let reading = spawn_blocking(move || snapshots.read());
+    let Some(snapshot) = reading.await.map_err(io::Error::other)?? else {
+        return Ok(None);
+    };
+    let (_, header, _) = snapshot.split().map_err(io::Error::other)?;
+    let meta = meta(header);
+    Ok(Some(Snapshot { meta, snapshot }))
 }
 
-impl RaftStateMachine<Types> for Machine {
-    type SnapshotData = Text;
+impl RaftStateMachine<Types> for Applier {
+    type SnapshotData = SnapshotBytes;
     type SnapshotBuilder = Builder;
 
     async fn applied_state(
         &mut self,
-    ) -> Result<(Option<LogId>, StoredMembershipOf<Types>), io::Error> {
-        Ok((self.last, self.membership.clone()))
+    ) -> io::Result<(Option<RaftLogId>, StoredMembershipOf<Types>)> {
+        let meta = meta(self.header.clone());
+        Ok((meta.last_log_id, meta.last_membership))
     }
 
-    async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
-            // what must not be there (credits from nowhere, a bug) stops the engine before anybody is answered
-            let taken = catch_unwind(AssertUnwindSafe(|| self.take(&entry)));
-            let outcome = taken.map_err(|_| {
-                let index = outside(Some(entry.log_id()));
-                io::Error::other(format!(
-                    "applying entry {index} violated an invariant; see the node's log output"
-                ))
-            })?;
+            let index = log_index(Some(entry.log_id));
+            // A broken invariant stops Raft before any client gets a response.
+            let outcome = catch_unwind(AssertUnwindSafe(|| self.apply_one(entry.into())))
+                .map_err(|_| {
+                    format!(
+                        "applying entry {index} violated an invariant; see the node's log output"
+                    )
+                })
+                .and_then(|applied| {
+                    applied.map_err(|why| format!("cannot apply entry {index}: {why}"))
+                })
+                .map_err(io::Error::other)?;
             if let Some(responder) = responder {
-                responder.send(outcome);
+                responder.send(Reply {
+                    outcome: Some(outcome),
+                });
             }
-            let is_due = read(&self.state).pace.is_due();
+            let is_due = read(&self.shared.state).log.schedule.is_due();
             if is_due {
-                self.write_down().await?;
+                self.take_snapshot().await?;
             } else if self.snapshots.leaves.has_a_piece() {
                 put_leaves_away(Arc::clone(&self.snapshots)).await;
             }
-            // thousands may come at once, each with signatures to check, and links and clients share this thread
+            // Thousands of entries may arrive at once, and links and clients share this thread.
             consume_budget().await;
         }
         Ok(())
@@ -249,8 +240,8 @@ impl RaftStateMachine<Types> for Machine {
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {
         if force {
-            // an error is one of the builder, too
-            let _ = self.write_down().await;
+            // The builder reports a missing snapshot.
+            let _ = self.take_snapshot().await;
             self.finish_writing().await;
         }
         let any = force || self.snapshots.last().is_some();
@@ -259,41 +250,40 @@ impl RaftStateMachine<Types> for Machine {
 
     async fn install_snapshot(
         &mut self,
-        meta: &SnapshotMetaOf<Types>,
-        text: Text,
-    ) -> Result<(), io::Error> {
+        _: &SnapshotMetaOf<Types>,
+        text: SnapshotBytes,
+    ) -> io::Result<()> {
         self.finish_writing().await;
-        let (snapshots, meta) = (Arc::clone(&self.snapshots), meta.clone());
-        let room = Arc::clone(self.store.room());
+        let (snapshots, shared) = (Arc::clone(&self.snapshots), Arc::clone(&self.shared));
+        let space = Arc::clone(self.store.space());
         let turn = snapshots.turn().await;
         let installing = spawn_blocking(move || -> io::Result<_> {
-            let content = text.decode().map_err(io::Error::other)?;
-            // the engine takes an error here for the end
-            room.patiently(|| snapshots.leaves.flush())?;
-            if snapshots.meta(&text).as_ref() != Some(&meta) {
-                // others wrote it, and have the leaves before it
-                room.patiently(|| snapshots.leaves.miss(outside(content.last)))?;
-                room.patiently(|| snapshots.write(&text, content.head()))?;
+            let (header, state) = shared.schema.decode(&text).map_err(io::Error::other)?;
+            // An error here stops Raft, so these writes wait for disk space.
+            space.patiently(|| snapshots.leaves.flush())?;
+            if !snapshots.is_newest(&text) {
+                // It came from the leader, so the earlier leaves are missing.
+                space.patiently(|| snapshots.leaves.miss(log_index(header.last)))?;
+                space.patiently(|| snapshots.write(&text, header.clone()))?;
             }
             drop(turn);
-            Ok(content)
+            Ok((header, state))
         });
-        let content = installing.await.map_err(io::Error::other)??;
-        let index = outside(content.last);
-        let log_id = content.state.log_id;
-        self.learn_log_id(log_id);
-        if let Some(last) = content.last {
-            self.store.continue_at(last, content.chain);
+        let (header, state) = installing.await.map_err(io::Error::other)??;
+        let (index, log_id) = (log_index(header.last), state.log.log_id);
+        if let Some(last) = header.last {
+            self.store.continue_at(last, header.chain);
         }
-        lock(&self.roots).installed(index, content.state.tree.root());
-        *write(&self.state) = content.state;
-        (self.last, self.membership) = (content.last, content.voters);
-        self.applied.send_replace(index);
-        self.events.send_replace(());
+        lock(&self.shared.roots).installed(index, state.log.tree.root());
+        *write(&self.shared.state) = state;
+        self.header = header;
+        self.shared.publish(index, log_id, true);
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<Types, Text>>, io::Error> {
+    async fn get_current_snapshot(
+        &mut self,
+    ) -> io::Result<Option<SnapshotOf<Types, SnapshotBytes>>> {
         self.finish_writing().await;
         newest(Arc::clone(&self.snapshots)).await
     }
@@ -302,10 +292,10 @@ impl RaftStateMachine<Types> for Machine {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::{Tally, open_store};
     use futures_util::FutureExt as _;
     use std::pin::pin;
     use std::sync::mpsc;
-    use synod_wire::{ClusterId, Token};
     use tempfile::TempDir;
 
     /// With one thread for tasks, and one beside it that is busy until we let it go.
@@ -315,18 +305,17 @@ mod tests {
         let runtime = runtime.max_blocking_threads(1).build().unwrap();
         runtime.block_on(async {
             let dir = TempDir::new().unwrap();
-            let store = Store::open(dir.path(), ClusterId(Hash([1; 32])), Token(1)).unwrap();
+            let store = open_store(dir.path());
             let snapshots = Arc::new(Snapshots::open(dir.path()).unwrap());
-            let shown = Shown::default();
-            let state = Arc::clone(&shown.state);
-            let mut machine = Machine::new(shown, store, Arc::clone(&snapshots));
+            let shared = Applied::new(State::default().with::<Tally>());
+            let mut machine = Applier::new(Arc::clone(&shared), store, Arc::clone(&snapshots));
             let (let_go, told) = mpsc::channel();
             let busy = spawn_blocking(move || told.recv());
             {
-                let mut writing = pin!(machine.write_down());
+                let mut writing = pin!(machine.take_snapshot());
                 let done = writing.as_mut().now_or_never();
                 assert!(done.is_none(), "it was written down by this thread");
-                assert_eq!(read(&state).applied_index, 0);
+                assert_eq!(read(&shared.state).log.applied_index, 0);
                 let_go.send(()).unwrap();
                 writing.await.unwrap();
             }

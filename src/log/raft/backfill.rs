@@ -1,14 +1,14 @@
-//! Whoever came by a snapshot lacks the leaves before it. It serves at once; beside that it asks one member after the other for all of them, and keeps those that
-//! make its own root, which is part of the state that most members vouched for. One piece at a time is in memory; after a crash it begins anew.
+//! Fetches the Merkle leaves that precede an installed snapshot, while the node serves. It asks one member after
+//! another, and keeps the leaves only if they give its own root. After a crash it starts again.
 
-use crate::engine::Inner;
-use crate::gate::Refusal;
-use crate::leaves::{Leaves, PIECE_LEN};
-use crate::machine::read;
-use crate::network::Unanswered;
-use crate::pacing::Pacer;
-use crate::request::{Answer, Ask};
-use crate::tree::Tree;
+use super::Inner;
+use super::network::CallError;
+use super::pacing::Pacer;
+use crate::fencing::Refusal;
+use crate::format::rpc::{Response, Rpc};
+use crate::merkle::leaves::{Leaves, PIECE_LEN};
+use crate::merkle::tree::Tree;
+use crate::util::read;
 use std::io;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -23,28 +23,28 @@ const SHORT_PIECES_MAX: u64 = 16;
 const AGAIN_MIN: Duration = Duration::from_millis(100);
 const AGAIN_MAX: Duration = Duration::from_secs(60);
 
-/// Upon missing leaves gets them, until the engine is closed or dropped.
-pub async fn serve(engine: Weak<Inner>) {
-    let Some(mut closed) = engine.upgrade().map(|e| e.closed.subscribe()) else {
+/// Upon missing leaves gets them, until the log is closed or dropped.
+pub async fn serve(log: Weak<Inner>) {
+    let Some(mut closed) = log.upgrade().map(|e| e.closed.subscribe()) else {
         return;
     };
     tokio::select! {
-        () = fill(engine) => {}
+        () = fill(log) => {}
         _ = closed.wait_for(|closed| *closed) => {}
     }
 }
 
-async fn fill(engine: Weak<Inner>) {
-    let Some(mut missing) = engine.upgrade().map(|e| e.snapshots.leaves.missing()) else {
+async fn fill(log: Weak<Inner>) {
+    let Some(mut missing) = log.upgrade().map(|e| e.out.snapshots.leaves.missing()) else {
         return;
     };
     let mut again = AGAIN_MIN;
     while missing.wait_for(|index| *index > 0).await.is_ok() {
-        let Some(engine) = engine.upgrade() else {
+        let Some(log) = log.upgrade() else {
             return;
         };
-        let is_whole = engine.ask_for_leaves().await;
-        drop(engine);
+        let is_whole = log.ask_for_leaves().await;
+        drop(log);
         if is_whole {
             again = AGAIN_MIN;
         } else {
@@ -56,18 +56,18 @@ async fn fill(engine: Weak<Inner>) {
 
 impl Inner {
     /// For another member: at most `count` leaves from `first` on.
-    pub async fn give_leaves(&self, first: u64, count: u64) -> Result<Answer, Refusal> {
-        let snapshots = Arc::clone(&self.snapshots);
+    pub async fn give_leaves(&self, first: u64, count: u64) -> Result<Response, Refusal> {
+        let snapshots = Arc::clone(&self.out.snapshots);
         let reading = spawn_blocking(move || snapshots.leaves.give(first, count));
         let given = reading.await.map_err(io::Error::other).flatten();
         given
-            .map(Answer::Leaves)
+            .map(Response::Leaves)
             .map_err(|why| Refusal::NotDone(why.to_string()))
     }
 
     /// True: somebody had all of them.
     async fn ask_for_leaves(&self) -> bool {
-        let (mut others, leader) = self.out.gate.read(|s| {
+        let (mut others, leader) = self.out.fence.read(|s| {
             let members: Vec<Token> = s.incarnations.keys().copied().collect();
             (members, s.leader)
         });
@@ -91,8 +91,8 @@ impl Inner {
     /// From the first entry to the newest that is applied here; how many.
     async fn leaves_of(&self, from: Token) -> Result<u64, String> {
         let (size, root) = {
-            let state = read(&self.out.state);
-            (state.applied_index, state.tree.root())
+            let state = read(&self.out.applied.state);
+            (state.log.applied_index, state.log.tree.root())
         };
         let (mut tree, mut short, mut pacer) = (Tree::default(), 0, Pacer::default());
         while tree.size() < size {
@@ -131,31 +131,31 @@ impl Inner {
 
     /// At least one.
     async fn ask_piece(&self, from: Token, first: u64, count: u64) -> Result<Vec<Hash>, String> {
-        let office = self.out.gate.read(|s| (s.term, s.block));
-        let ask = Ask::LeavesUpTo { first, count };
-        let mut asked = self.out.call(from, office, None, ask, PIECE_WITHIN).await;
-        if matches!(asked, Err(Unanswered::Refused(_))) {
+        let office = self.out.fence.read(|s| (s.term, s.block));
+        let rpc = Rpc::LeavesUpTo { first, count };
+        let mut asked = self.out.call(from, office, None, rpc, PIECE_WITHIN).await;
+        if matches!(asked, Err(CallError::Refused(_))) {
             // An older node knows only the request without a limit.
-            let ask = Ask::Leaves(first);
-            asked = self.out.call(from, office, None, ask, PIECE_WITHIN).await;
+            let rpc = Rpc::Leaves(first);
+            asked = self.out.call(from, office, None, rpc, PIECE_WITHIN).await;
         }
         match asked {
-            Ok(Answer::Leaves(leaves)) if !leaves.is_empty() => Ok(leaves),
+            Ok(Response::Leaves(leaves)) if !leaves.is_empty() => Ok(leaves),
             Ok(_) => Err(format!("the peer has no leaves from entry {first} on")),
             Err(why) => Err(why.into_reason()),
         }
     }
 
-    /// One writes at a time, and nobody any more once the engine is closed: another may have the directory then.
+    /// One writes at a time, and nobody any more once the log is closed: another may have the directory then.
     async fn on_disk<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Leaves) -> io::Result<T> + Send + 'static,
     ) -> Result<T, String> {
-        let turn = self.snapshots.turn().await;
+        let turn = self.out.snapshots.turn().await;
         if *self.closed.borrow() {
             return Err("Raft has stopped".to_owned());
         }
-        let snapshots = Arc::clone(&self.snapshots);
+        let snapshots = Arc::clone(&self.out.snapshots);
         let working = spawn_blocking(move || {
             let done = work(&snapshots.leaves);
             drop(turn);
@@ -169,10 +169,10 @@ impl Inner {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Engine;
-    use crate::alone::{ME, SOON, gate, genesis, leads, members, settings};
-    use crate::network::{Courier, CourierError};
-    use crate::request::{Request, decode, encode};
+    use crate::format::rpc::{Request, decode, encode};
+    use crate::tests::alone::{ME, SOON, fence, leads, members, settings};
+    use crate::tests::{genesis, world::open};
+    use crate::{Transport, TransportError};
     use futures_util::future::{BoxFuture, ready};
     use std::sync::atomic::{AtomicU64, Ordering};
     use synod_wire::{Incarnation, Term};
@@ -184,25 +184,25 @@ mod tests {
         farthest: AtomicU64,
     }
 
-    impl Courier for Crumbs {
+    impl Transport for Crumbs {
         fn call(
             &self,
             _: Token,
             request: Vec<u8>,
             _: Duration,
-        ) -> BoxFuture<'static, Result<Vec<u8>, CourierError>> {
-            let answer = match decode::<Request>(&request).unwrap().ask {
-                Ask::Leaves(first) => {
+        ) -> BoxFuture<'static, Result<Vec<u8>, TransportError>> {
+            let answer = match decode::<Request>(&request).unwrap().rpc {
+                Rpc::Leaves(first) => {
                     self.begun
                         .fetch_add(u64::from(first == 1), Ordering::SeqCst);
                     self.farthest.fetch_max(first, Ordering::SeqCst);
-                    Ok(encode(&Answer::Leaves(vec![Hash::ZERO])))
+                    Ok(encode(&Response::Leaves(vec![Hash::ZERO])))
                 }
-                Ask::LeavesUpTo { .. } => {
+                Rpc::LeavesUpTo { .. } => {
                     let unknown = Refusal::Malformed("unknown request".to_owned());
-                    Ok(encode(&Answer::refused(&unknown)))
+                    Ok(encode(&Response::from(&unknown)))
                 }
-                _ => Err(CourierError::new("nobody there")),
+                _ => Err(TransportError::new("nobody there")),
             };
             Box::pin(ready(answer))
         }
@@ -210,29 +210,32 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn whoever_gives_crumbs_is_not_asked_for_the_whole_log() {
-        let (dir, gate) = (tempfile::TempDir::new().unwrap(), gate());
-        gate.update(|s| {
+        let (dir, fence) = (tempfile::TempDir::new().unwrap(), fence());
+        fence.update(|s| {
             s.incarnations.insert(Token(2), Incarnation(1));
         });
         let crumbs = Arc::<Crumbs>::default();
-        let engine = Engine::open(settings(dir.path()), gate, crumbs.clone());
-        let engine = engine.await.unwrap();
-        engine.claim(Some((Term(1), 1)));
-        engine.birth(&[ME]).await.unwrap();
-        leads(&engine).await.unwrap();
-        engine.propose(genesis(8 << 20), SOON).await.unwrap();
-        for done in engine.propose_in_order(vec![members(1); 50], SOON).await {
+        let log = open(settings(dir.path()), fence, crumbs.clone());
+        let log = log.await.unwrap();
+        log.claim(Some((Term(1), 1)));
+        log.bootstrap(&[ME]).await.unwrap();
+        leads(&log).await.unwrap();
+        log.propose(genesis(8 << 20), SOON).await.unwrap();
+        for done in log
+            .propose_in_order(vec![members(1).into(); 50], SOON)
+            .await
+        {
             done.unwrap();
         }
-        let (size, _) = engine.root();
+        let (size, _) = log.root();
         assert!(size > 2 * SHORT_PIECES_MAX, "{size}");
-        engine.0.snapshots.leaves.miss(size).unwrap();
+        log.0.out.snapshots.leaves.miss(size).unwrap();
         let started = Instant::now();
         while crumbs.begun.load(Ordering::SeqCst) < 2 {
             assert!(started.elapsed() < SOON, "it never gave up");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         assert_eq!(crumbs.farthest.load(Ordering::SeqCst), SHORT_PIECES_MAX);
-        engine.close().await;
+        log.close().await;
     }
 }

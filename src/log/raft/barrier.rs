@@ -4,9 +4,8 @@
 //! answers of all peers are held back until each required voter has accepted this Raft term. That applies to appends
 //! too, because the winner may still be Raft's leader from an earlier term and need no vote.
 
-use crate::engine::Engine;
-use crate::request::{Answer, Ask};
-use openraft::raft::AppendEntriesResponse;
+use super::Log;
+use crate::format::rpc::{AppendResponse, Response, Rpc};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use synod_wire::{Term, Token};
@@ -23,9 +22,9 @@ struct State {
     accepted: BTreeSet<Token>,
 }
 
-impl Engine {
+impl Log {
     /// This node leads only once each of `voters` has accepted it, even if a majority has. Call it before
-    /// [`Engine::claim`] for `term`, and with an empty set once the term has begun.
+    /// [`Log::claim`] for `term`, and with an empty set once the term has begun.
     pub fn require_votes(&self, term: Term, mut voters: BTreeSet<Token>) {
         voters.remove(&self.0.token);
         self.0.out.barrier.require(term, voters);
@@ -48,19 +47,19 @@ impl Barrier {
     }
 
     /// The Raft term for which this request seeks acceptance, if it does.
-    pub fn raft_term_of(ask: &Ask) -> Option<u64> {
-        match ask {
-            Ask::Vote(request) => Some(request.vote.leader_id.term),
-            Ask::Append(request) => Some(request.vote.leader_id.term),
+    pub fn raft_term_of(rpc: &Rpc) -> Option<u64> {
+        match rpc {
+            Rpc::Vote(request) => Some(request.vote.term),
+            Rpc::Append(request) => Some(request.vote.term),
             _ => None,
         }
     }
 
     /// A refusal is never held back, because it carries the Raft term that the next attempt has to exceed.
-    pub fn is_acceptance(answer: &Answer) -> bool {
+    pub fn is_acceptance(answer: &Response) -> bool {
         match answer {
-            Answer::Vote(response) => response.vote_granted,
-            Answer::Append(response) => !matches!(response, AppendEntriesResponse::HigherVote(_)),
+            Response::Vote(response) => response.vote_granted,
+            Response::Append(response) => !matches!(response, AppendResponse::HigherVote(_)),
             _ => false,
         }
     }

@@ -1,182 +1,366 @@
-//! Many clients, few entries. Increments that wait are written together, as one entry with one fsync on each disk: while one is on its
-//! way the next one gathers, so a busy leader writes larger entries and not more of them.
+//! Batches client writes and forwards them from followers to the leader. One entry is in flight at a time while the next
+//! one fills, so a busy leader writes larger entries instead of more.
 
-mod regulars;
+mod linger;
 
-use crate::engine::{Engine, Inner, wall_ms};
-use crate::entry::{ADDS_LEN_MAX, Add, Body};
-use crate::machine::read;
-use crate::propose::{ProposeError, unavailable, unknown};
-use crate::request::{Answer, Ask};
-use crate::state::{Added, Outcome};
-use regulars::{BACK_WITHIN, Regulars};
+use super::error::{ProposeError, unavailable, unknown};
+use super::{Inner, Log};
+use crate::fencing::Refusal;
+use crate::format::entry::{BATCH_LEN_MAX, ENTRY_LEN_MAX};
+use crate::format::rpc::{Response, Rest, Rpc, decode_exact};
+use crate::format::{encoded_len, extend};
+use crate::machines::encode_commands;
+use crate::state::Outcome;
+use crate::state_machine::{Message, StateMachine};
+use futures_util::future::BoxFuture;
+use linger::{BACK_WITHIN, Linger};
+use std::any::Any;
 use std::sync::Weak;
 use std::time::Duration;
-use synod_wire::{Address, TraceContext};
+use synod_wire::{Address, Token, TraceContext};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-/// Increments that wait for a place in an entry; more are refused at once.
+/// Writes of one kind that may wait for an entry. More are refused at once.
 pub const WAITING_LEN_MAX: usize = 16_384;
-/// An entry that is not applied by then has an unknown end.
+/// Bytes of writes in one entry. The rest is for its version, time, tag and length.
+const BATCH_BYTES_MAX: usize = ENTRY_LEN_MAX - 64;
+/// An entry that is not applied within this time has an unknown outcome.
 const ENTRY_WITHIN: Duration = Duration::from_secs(5);
+/// The leader responds to a forwarded read or write within this time.
+pub const FORWARDED_WITHIN: Duration = Duration::from_secs(4);
 
-/// One client waits.
-pub(crate) struct Waiting {
-    add: Add,
-    told: oneshot::Sender<Result<Added, ProposeError>>,
+type CommandOf<W> = <<W as Batchable>::Machine as StateMachine>::Command;
+type ResponseOf<W> = <<W as Batchable>::Machine as StateMachine>::Response;
+
+/// A kind of client write with its own queue. The commands of every state machine already are one. Implement it only
+/// for writes that are packed into a command, or that can be answered from the state.
+pub trait Batchable: Message {
+    /// The state machine that applies the batches.
+    type Machine: StateMachine;
+    /// The response to one write.
+    type Response: Message;
+    /// Identifies a forwarded write, and is unique within a log. `None` selects the RPCs that predate tags.
+    const TAG: Option<u8>;
+    /// The write's name in log lines, with its article.
+    const NOUN: &'static str;
+
+    /// Rejects a write that would invalidate the entry which it shares with others.
+    fn validate(&self) -> Result<(), &'static str>;
+
+    /// An upper bound on the bytes that this write adds to an entry.
+    fn len_max(&self) -> usize {
+        encoded_len(self)
+    }
+
+    /// The commands of one entry.
+    fn pack(leader: Address, batch: Vec<Self>) -> Vec<CommandOf<Self>>;
+
+    /// One response for each write, or the reason why none took effect.
+    fn unpack(responses: Vec<ResponseOf<Self>>) -> Result<Vec<Self::Response>, String>;
+
+    /// The response, if the applied state already determines it. Then no entry is written.
+    fn recall(&self, _log: &Log) -> Option<Recalled<Self::Response>> {
+        None
+    }
 }
 
-impl Engine {
-    /// Adds at the leader in office, and waits until it is applied here.
-    pub async fn add(&self, add: Add, deadline: Duration) -> Result<Added, ProposeError> {
-        self.0.add(add, deadline).await
+/// A response that needs no new entry.
+#[non_exhaustive]
+pub enum Recalled<R> {
+    /// The write took effect earlier.
+    Duplicate(R),
+    /// The write would be refused.
+    Refused(R),
+}
+
+struct Waiting<W: Batchable> {
+    write: W,
+    reply: oneshot::Sender<Result<W::Response, ProposeError>>,
+}
+
+/// Submits writes of one kind.
+pub struct Writer<W: Batchable> {
+    log: Log,
+    queue: mpsc::Sender<Waiting<W>>,
+}
+
+impl<W: Batchable> Clone for Writer<W> {
+    fn clone(&self) -> Self {
+        let (log, queue) = (self.log.clone(), self.queue.clone());
+        Self { log, queue }
+    }
+}
+
+impl Log {
+    /// Panics if `W` is not part of this log's [`crate::Application`].
+    pub fn writer<W: Batchable>(&self) -> Writer<W> {
+        let mut queues = self.0.batchers.iter();
+        let queue =
+            queues.find_map(|queue| (&**queue as &dyn Any).downcast_ref::<mpsc::Sender<_>>());
+        let queue = queue.expect("the application has this batcher").clone();
+        Writer {
+            log: self.clone(),
+            queue,
+        }
+    }
+}
+
+impl<W: Batchable> Writer<W> {
+    pub(crate) fn log(&self) -> &Log {
+        &self.log
     }
 
-    /// Increments that wait for a place in an entry, at most [`WAITING_LEN_MAX`].
-    pub fn increments_waiting(&self) -> u64 {
-        let adds = &self.0.adds;
-        (adds.max_capacity() - adds.capacity()) as u64
+    /// The number of queued writes, at most [`WAITING_LEN_MAX`].
+    pub fn waiting(&self) -> u64 {
+        (self.queue.max_capacity() - self.queue.capacity()) as u64
     }
 
-    /// The same from any member: the leader in office is asked over the link.
-    pub async fn forward(&self, add: Add, deadline: Duration) -> Result<Added, ProposeError> {
-        self.forward_traced(add, None, deadline).await
-    }
-
-    /// The same, and the leader's log has the client's name for it.
-    pub async fn forward_traced(
+    /// Submits a write on any node. A follower forwards it, and the leader logs `traced`.
+    pub async fn submit(
         &self,
-        add: Add,
+        write: W,
         traced: Option<TraceContext>,
         deadline: Duration,
-    ) -> Result<Added, ProposeError> {
-        if self.0.in_office().is_ok() {
-            return self.add(add, deadline).await;
+    ) -> Result<W::Response, ProposeError> {
+        if self.log.0.ensure_elected().is_ok() {
+            return self.submit_as_leader(write, deadline).await;
         }
-        let ask = traced.map_or(Ask::Add(add), |context| Ask::AddTraced(add, context));
-        // boxed, or each increment at the leader carried the room for it
-        match Box::pin(self.0.out.ask_leader(ask, deadline)).await {
-            Ok(Answer::Added(added)) => Ok(added),
-            Ok(_) => Err(unknown("the leader sent an unexpected response")),
-            Err(why) => Err(why),
-        }
-    }
-}
-
-impl Inner {
-    /// A leader that hands over writes nothing more, and one that was elected writes its TermStart first.
-    fn holds_the_pen(&self) -> Result<(), ProposeError> {
-        match self.out.gate.read(|standing| standing.pen_down) {
-            false => Ok(()),
-            true => Err(unavailable("writes are paused during a leadership change")),
-        }
+        let body = extend(Vec::new(), &write);
+        let response = self.log.0.forward(W::TAG, body, traced, deadline).await?;
+        decode_exact(&response)
+            .map_err(|why| unknown(format!("the leader sent a malformed response: {why}")))
     }
 
-    pub async fn add(&self, add: Add, deadline: Duration) -> Result<Added, ProposeError> {
-        self.in_office().map_err(|_| {
-            let leader = self.look().engine_leader;
-            ProposeError::NotLeader { leader }
-        })?;
-        self.holds_the_pen()?;
-        // only a key is remembered, and whoever looks at the state waits while a full entry is applied
-        let known = add
-            .key
-            .and_then(|_| read(&self.out.state).answer(&add, wall_ms()));
-        if let Some(answer) = known {
-            // what we have applied may have been decided by a majority that goes on without us; boxed, or each increment carried the room for it
-            let confirmed = Box::pin(self.confirmed(None, deadline)).await;
-            return confirmed.map(|_| answer).map_err(|why| match answer {
-                // "not added" would be a lie
-                Added::Before(_) => unknown(&why.to_string()),
-                _ => why,
-            });
+    /// Submits a write without forwarding, and waits until it is applied on this node.
+    pub async fn submit_as_leader(
+        &self,
+        write: W,
+        deadline: Duration,
+    ) -> Result<W::Response, ProposeError> {
+        let log = &self.log.0;
+        log.ensure_elected().map_err(|_| log.not_leader())?;
+        log.accepts_writes()?;
+        write.validate().map_err(unavailable)?;
+        if write.len_max() > BATCH_BYTES_MAX {
+            return Err(unavailable(format!(
+                "{} has at most {BATCH_BYTES_MAX} bytes",
+                W::NOUN
+            )));
         }
-        let (told, answer) = oneshot::channel();
-        match self.adds.try_send(Waiting { add, told }) {
-            Ok(()) => {}
-            Err(TrySendError::Full(_)) => {
-                return Err(unavailable(&format!(
-                    "the queue is full with {WAITING_LEN_MAX} increments"
-                )));
-            }
-            Err(TrySendError::Closed(_)) => return Err(unavailable("Raft has stopped")),
+        if let Some(recalled) = write.recall(&self.log) {
+            // A new leader may have replaced this one, so the state counts only after a quorum's confirmation.
+            return match (log.read_index(None, deadline).await, recalled) {
+                (Ok(_), Recalled::Duplicate(response) | Recalled::Refused(response)) => {
+                    Ok(response)
+                }
+                // "Not written" would be false.
+                (Err(why), Recalled::Duplicate(_)) => Err(unknown(why.to_string())),
+                (Err(why), Recalled::Refused(_)) => Err(why),
+            };
         }
-        let told = async {
+        let (reply, response) = oneshot::channel();
+        self.queue
+            .try_send(Waiting { write, reply })
+            .map_err(|why| match why {
+                TrySendError::Full(_) => {
+                    unavailable(format!("the queue is full with {WAITING_LEN_MAX} writes"))
+                }
+                TrySendError::Closed(_) => unavailable("Raft has stopped"),
+            })?;
+        let response = async {
             tokio::select! {
                 biased;
-                answer = answer => answer.unwrap_or_else(|_| Err(unknown("Raft stopped"))),
-                // the others may have it, and another leader knows it by its key
-                why = self.out.store.room().ends() => Err(unknown(&why)),
+                response = response => response.unwrap_or_else(|_| Err(unknown("Raft stopped"))),
+                // This disk is full, but the followers may have the entry.
+                why = log.out.store.space().ends() => Err(unknown(why)),
             }
         };
         let late = |_| Err(unknown("no quorum responded before the deadline"));
-        tokio::time::timeout(deadline, told)
+        tokio::time::timeout(deadline, response)
             .await
             .unwrap_or_else(late)
     }
 }
 
-/// Writes what waits until the engine is gone.
-pub(crate) async fn serve(
-    engine: Weak<Inner>,
-    leader: Address,
-    mut queue: mpsc::Receiver<Waiting>,
-) {
-    let mut regulars = Regulars::default();
-    while let Some(mut together) = gather(&mut queue, regulars.awaited()).await {
-        // nobody waits for an answer any more, and nothing was written: it need not be
-        together.retain(|waiting| !waiting.told.is_closed());
-        if together.is_empty() {
-            continue;
+impl Inner {
+    /// Writes are paused while a leader hands over, and until a new leader has written its TermStart.
+    fn accepts_writes(&self) -> Result<(), ProposeError> {
+        match self.out.fence.read(|state| state.pen_down) {
+            false => Ok(()),
+            true => Err(unavailable("writes are paused during a leadership change")),
         }
-        let Some(engine) = engine.upgrade() else {
-            return;
+    }
+
+    /// Sends an encoded write to the leader, and returns the encoded response.
+    fn forward(
+        &self,
+        tag: Option<u8>,
+        body: Vec<u8>,
+        traced: Option<TraceContext>,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Result<Vec<u8>, ProposeError>> {
+        let body = Rest(traced.iter().fold(body, extend));
+        let rpc = match (tag, traced.is_some()) {
+            (Some(tag), is_traced) => Rpc::Write {
+                tag,
+                is_traced,
+                body,
+            },
+            (None, false) => Rpc::LegacyWrite(body),
+            (None, true) => Rpc::LegacyWriteTraced(body),
         };
-        let adds = together.iter().map(|waiting| waiting.add).collect();
-        let added = write(Engine(engine), leader, adds).await;
-        // before anybody is told: who is back at once would count twice
-        regulars.served(together.len(), queue.len());
-        tell(together, added);
+        Box::pin(async move {
+            match self.out.call_leader(rpc, deadline).await {
+                Ok(Response::Written(response)) => Ok(response.0),
+                Ok(_) => Err(unknown("the leader sent an unexpected response")),
+                Err(why) => Err(why.into_write_error()),
+            }
+        })
     }
 }
 
-/// What waits and fits into an entry: one at least, and `awaited` if they come soon. None: the engine is gone.
-async fn gather(queue: &mut mpsc::Receiver<Waiting>, awaited: usize) -> Option<Vec<Waiting>> {
-    let (until, mut together) = (Instant::now() + BACK_WITHIN, Vec::new());
-    queue.recv_many(&mut together, ADDS_LEN_MAX).await;
-    while together.len() < awaited {
-        let room = ADDS_LEN_MAX - together.len();
-        let Ok(1..) = timeout_at(until, queue.recv_many(&mut together, room)).await else {
+impl Log {
+    /// Serves a write that a follower has forwarded.
+    pub(super) async fn serve_write(
+        &self,
+        from: Token,
+        tag: Option<u8>,
+        is_traced: bool,
+        body: Rest,
+    ) -> Result<Response, Refusal> {
+        let queue = self.0.batchers.iter().find(|queue| queue.tag() == tag);
+        let queue = queue
+            .ok_or_else(|| Refusal::Malformed("no state machine takes this write".to_owned()))?;
+        let serving = queue
+            .serve(self, from, is_traced, &body.0)
+            .map_err(Refusal::Malformed)?;
+        Ok(Response::Written(Rest(serving.await?)))
+    }
+}
+
+type Serving = BoxFuture<'static, Result<Vec<u8>, ProposeError>>;
+
+/// The queue of a batcher, as a trait object.
+pub trait Queue: Any + Send + Sync {
+    fn tag(&self) -> Option<u8>;
+    /// Decodes and validates a forwarded write. The future submits it.
+    fn serve(
+        &self,
+        log: &Log,
+        from: Token,
+        is_traced: bool,
+        body: &[u8],
+    ) -> Result<Serving, String>;
+}
+
+impl<W: Batchable> Queue for mpsc::Sender<Waiting<W>> {
+    fn tag(&self) -> Option<u8> {
+        W::TAG
+    }
+
+    fn serve(
+        &self,
+        log: &Log,
+        from: Token,
+        is_traced: bool,
+        body: &[u8],
+    ) -> Result<Serving, String> {
+        let write: W = if is_traced {
+            let (write, context): (W, TraceContext) = decode_exact(body)?;
+            let (trace_id, parent_id) = (context.trace(), context.parent());
+            tracing::debug!(%from, trace_id, parent_id, "serving {} forwarded by a peer", W::NOUN);
+            write
+        } else {
+            decode_exact(body)?
+        };
+        write.validate()?;
+        let (log, queue) = (log.clone(), self.clone());
+        Ok(Box::pin(async move {
+            let response = Writer { log, queue }
+                .submit_as_leader(write, FORWARDED_WITHIN)
+                .await?;
+            Ok(extend(Vec::new(), &response))
+        }))
+    }
+}
+
+pub(crate) type StartBatcher = fn(Weak<Inner>, Address) -> Box<dyn Queue>;
+
+pub(crate) fn start_batcher<W: Batchable>(log: Weak<Inner>, wallet: Address) -> Box<dyn Queue> {
+    let (sender, queue) = mpsc::channel(WAITING_LEN_MAX);
+    tokio::spawn(run::<W>(log, wallet, queue));
+    Box::new(sender)
+}
+
+/// Writes batches until the log is dropped.
+async fn run<W: Batchable>(
+    log: Weak<Inner>,
+    wallet: Address,
+    mut queue: mpsc::Receiver<Waiting<W>>,
+) {
+    let (mut linger, mut waiting) = (Linger::default(), Vec::new());
+    while gather(&mut queue, &mut waiting, linger.awaited()).await {
+        // A write whose client has gone need not be written.
+        waiting.retain(|waiting| !waiting.reply.is_closed());
+        let mut bytes = 0;
+        let fitting = waiting.iter().take_while(|waiting| {
+            bytes += waiting.write.len_max();
+            bytes <= BATCH_BYTES_MAX
+        });
+        let len = fitting.count();
+        if len == 0 {
+            continue;
+        }
+        let Some(log) = log.upgrade().map(Log) else {
+            return;
+        };
+        let (batch, replies): (Vec<_>, Vec<_>) =
+            waiting.drain(..len).map(|w| (w.write, w.reply)).unzip();
+        let mut responses = write_batch(log, wallet, batch).await.map(Vec::into_iter);
+        // This precedes the replies, or a client that returns at once would count twice.
+        linger.served(len, queue.len());
+        for reply in replies {
+            let response = match &mut responses {
+                Ok(responses) => Ok(responses.next().expect("one response for each write")),
+                Err(why) => Err(why.clone()),
+            };
+            let _ = reply.send(response);
+        }
+    }
+}
+
+/// Fills `batch` with at least one write, and with `awaited` writes if they arrive soon. Returns `false` at the end.
+async fn gather<T>(queue: &mut mpsc::Receiver<T>, batch: &mut Vec<T>, awaited: usize) -> bool {
+    // Writes that did not fit into the last entry go first.
+    if !batch.is_empty() {
+        return true;
+    }
+    let until = Instant::now() + BACK_WITHIN;
+    queue.recv_many(batch, BATCH_LEN_MAX).await;
+    while batch.len() < awaited {
+        let room = BATCH_LEN_MAX - batch.len();
+        let Ok(1..) = timeout_at(until, queue.recv_many(batch, room)).await else {
             break;
         };
     }
-    (!together.is_empty()).then_some(together)
+    !batch.is_empty()
 }
 
-async fn write(
-    engine: Engine,
-    leader: Address,
-    adds: Vec<Add>,
-) -> Result<Vec<Added>, ProposeError> {
-    engine.0.holds_the_pen()?;
-    let entry = Body::Increment { leader, adds };
-    match engine.propose(entry, ENTRY_WITHIN).await?.outcome {
-        Outcome::Incremented(added) => Ok(added),
-        Outcome::Refused(alarm) => Err(unavailable(&alarm.to_string())),
-        other => unreachable!("an increment is applied as one or refused, found {other:?}"),
-    }
-}
-
-fn tell(together: Vec<Waiting>, added: Result<Vec<Added>, ProposeError>) {
-    let mut added = added.map(Vec::into_iter);
-    for waiting in together {
-        let answer = match &mut added {
-            Ok(added) => Ok(added.next().expect("one answer for each increment")),
-            Err(why) => Err(why.clone()),
-        };
-        // whoever has gone asks again under its key, or does not care
-        let _ = waiting.told.send(answer);
+async fn write_batch<W: Batchable>(
+    log: Log,
+    wallet: Address,
+    batch: Vec<W>,
+) -> Result<Vec<W::Response>, ProposeError> {
+    log.0.accepts_writes()?;
+    let body = encode_commands::<W::Machine>(&W::pack(wallet, batch));
+    let result = log.append(vec![body], ENTRY_WITHIN).await.pop();
+    match result.expect("one entry has one result")?.outcome {
+        Outcome::Applied(responses) => W::unpack(responses.of::<W::Machine>()).map_err(unavailable),
+        Outcome::Rejected(why, _) => {
+            Err(unavailable(format!("the log ignored the entry: {why:?}")))
+        }
+        other => unreachable!("commands are applied or rejected, found {other:?}"),
     }
 }

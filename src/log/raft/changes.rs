@@ -1,7 +1,7 @@
 //! Change notifications, so that the node does not have to poll the log.
 
-use crate::engine::Engine;
-use crate::raft::Types;
+use super::Log;
+use super::types::Types;
 use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::metrics::RaftServerMetrics;
@@ -16,22 +16,23 @@ pub struct Changes {
     server: Option<WatchReceiverOf<Types, RaftServerMetrics<Types>>>,
 }
 
-impl Engine {
+impl Log {
     /// Subscribes to changes after this call.
     pub fn subscribe(&self) -> Changes {
         let mut server = self.0.raft.server_metrics();
         server.borrow_and_update();
         Changes {
-            events: self.0.out.events.subscribe(),
-            disk_full: self.0.out.store.room().subscribe(),
+            events: self.0.out.applied.events.subscribe(),
+            disk_full: self.0.out.store.space().subscribe(),
             server: Some(server),
         }
     }
 }
 
 impl Changes {
-    /// Waits for an applied entry other than a plain increment, an installed snapshot, a fault, a disk that becomes
-    /// full or free, or a change of Raft's role, vote, leader or voters. Several changes may share one wake-up.
+    /// Waits for an applied entry, an installed snapshot, a fault, a disk that becomes full or free, or a change of
+    /// Raft's role, vote, leader or voters. Commands count only if they call [`crate::Context::notify`]. Several
+    /// changes may share one wake-up.
     ///
     /// It is cancel-safe. It returns once when Raft stops, and then stays pending.
     pub async fn changed(&mut self) {

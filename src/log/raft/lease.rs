@@ -4,9 +4,10 @@
 //! The lease affects only liveness: a leader without one refuses writes early, and a node with one refuses votes.
 //! Reads never rely on it.
 
-use crate::engine::Inner;
-use crate::gate::lock;
-use crate::raft::{Types, Vote};
+use super::Inner;
+use super::types::Types;
+use crate::format::types::Vote;
+use crate::util::lock;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::Fatal;
@@ -17,14 +18,14 @@ use std::time::{Duration, Instant};
 /// A node id that no token has.
 const NOBODY: u64 = u64::MAX;
 
-/// Sends heartbeats while this node leads, until the engine is closed or dropped.
-pub async fn send_heartbeats(engine: Weak<Inner>, interval: Duration) {
+/// Sends heartbeats while this node leads, until the log is closed or dropped.
+pub async fn send_heartbeats(log: Weak<Inner>, interval: Duration) {
     loop {
         tokio::time::sleep(interval).await;
-        let Some(engine) = engine.upgrade().filter(|engine| !*engine.closed.borrow()) else {
+        let Some(log) = log.upgrade().filter(|log| !*log.closed.borrow()) else {
             return;
         };
-        if engine.leads() && engine.raft.trigger().heartbeat().await.is_err() {
+        if log.leads() && log.raft.trigger().heartbeat().await.is_err() {
             return;
         }
     }
@@ -43,12 +44,12 @@ impl Inner {
         let sets = metrics.membership_config.membership().get_joint_config();
         let peers = &self.out.peers;
         metrics.state == ServerState::Leader
-            && peers.has_lease(self.token.0, sets, self.lease, Instant::now())
+            && peers.has_lease(self.token.0, sets, self.out.lease, Instant::now())
     }
 
     /// An append with this vote arrived.
     pub fn renew_lease(&self, vote: Vote) {
-        if vote.leader_id.term >= self.raft.metrics().borrow_watched().current_term {
+        if vote.term >= self.raft.metrics().borrow_watched().current_term {
             *lock(&self.lease_renewed) = Some(Instant::now());
         }
     }
@@ -56,7 +57,7 @@ impl Inner {
     /// Whether this node's own lease or its leader's is still running.
     fn is_leased(&self) -> bool {
         let renewed = *lock(&self.lease_renewed);
-        renewed.is_some_and(|at| at.elapsed() < self.lease) || self.holds_lease()
+        renewed.is_some_and(|at| at.elapsed() < self.out.lease) || self.holds_lease()
     }
 
     /// Starts a pre-vote unless a lease is running. A plain election by a stale node would depose a healthy leader.

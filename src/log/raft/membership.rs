@@ -1,14 +1,15 @@
-//! The engine's voters follow the roster that the log has adopted. The leader's loop asks for one step at a time; each
-//! step is one change of the engine's membership, or a reason to wait. What a leader before us left half done is
-//! finished first; whoever is promoted holds the log and answers; we never remove ourselves.
+//! Makes Raft's voters follow the membership that the log has adopted, one configuration change at a time. A change
+//! that an earlier leader began is finished first. Only a learner that has caught up is promoted, and a leader never
+//! removes itself.
 //!
-//! `next` is the rule and knows no engine; `follow_members` looks, asks it and does what it says.
+//! `next` is the rule, and is pure. `follow_members` carries it out.
 
-use crate::engine::{Engine, EngineError, Inner};
-use crate::gate::lock;
-use crate::machine::read;
-use crate::raft::{LogId, Types};
-use crate::request::VOTERS_MAX;
+use super::error::{LogError, stopped};
+use super::types::{RaftLogId, RaftMembership, Types};
+use super::{Inner, Log};
+use crate::fencing::VOTERS_MAX;
+use crate::util::{lock, read};
+use futures_util::future::BoxFuture;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::Precondition;
 use openraft::{ChangeMembers, EmptyNode, RaftMetrics};
@@ -19,7 +20,7 @@ use synod_wire::Token;
 /// A learner that lacks at most so many entries has caught up.
 const LAG_MAX: u64 = 64;
 
-/// What a call of [`Engine::follow_members`] did.
+/// What a call of [`Log::follow_members`] did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MembersStep {
     /// Nothing is left to do.
@@ -60,7 +61,7 @@ fn next(scene: &Scene) -> (MembersStep, Option<Change>) {
         return (MembersStep::Waiting(Token(id)), None);
     }
     if let [from, .., to] = &scene.sets[..] {
-        // the engine goes to the last set, whatever else is asked of it
+        // Raft goes to the last set, whatever else is asked of it
         let finish = Some(ChangeMembers::AddVoterIds(BTreeSet::new()));
         let step = match to.difference(from).next() {
             Some(id) => MembersStep::Promoted(Token(*id)),
@@ -102,32 +103,36 @@ fn next(scene: &Scene) -> (MembersStep, Option<Change>) {
     (step, None)
 }
 
-impl Engine {
-    /// One step of the engine's voters towards the last applied `Members` entry: every member listed there votes in
+impl Log {
+    /// One step of Raft's voters towards the last applied `Members` entry: every member listed there votes in
     /// the log, seated or not. For the leader in office, once its TermStart is applied; call it again and again.
-    pub async fn follow_members(&self, deadline: Duration) -> Result<MembersStep, EngineError> {
-        let engine = &self.0;
-        engine.in_office()?;
-        let leader = engine
-            .raft
-            .as_leader()
-            .map_err(|_| EngineError::NotInOffice)?;
-        let Some(listed) = engine.listed() else {
-            return Ok(MembersStep::Waiting(engine.token));
+    pub fn follow_members(
+        &self,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Result<MembersStep, LogError>> {
+        Box::pin(self.step_membership(deadline))
+    }
+
+    async fn step_membership(&self, deadline: Duration) -> Result<MembersStep, LogError> {
+        let log = &self.0;
+        log.ensure_elected()?;
+        let leader = log.raft.as_leader().map_err(|_| LogError::NotInOffice)?;
+        let Some(listed) = log.listed() else {
+            return Ok(MembersStep::Waiting(log.token));
         };
-        let metrics = engine.metrics();
-        let (step, change) = next(&engine.scene(&metrics, listed));
+        let metrics = log.metrics();
+        let (step, change) = next(&log.scene(&metrics, listed));
         let (Some(change), Some(about)) = (change, step.about()) else {
             return Ok(step);
         };
-        if !engine.holds_lease() {
+        if !log.holds_lease() {
             return Ok(MembersStep::Waiting(about));
         }
-        if matches!(step, MembersStep::Learning(_)) && !engine.make_way(deadline).await {
+        if matches!(step, MembersStep::Learning(_)) && !log.make_way(deadline).await {
             return Ok(MembersStep::Waiting(about));
         }
         if let ChangeMembers::RemoveNodes(gone) = &change {
-            engine.see_off(gone).await;
+            log.see_off(gone).await;
         }
         // nothing happens if anything has changed since we looked
         let unless_changed = [
@@ -139,9 +144,7 @@ impl Engine {
             },
         ];
         // who loses his vote stays a learner for one more step: that is how he hears that he may go
-        let changing = engine
-            .raft
-            .change_membership_if(change, true, unless_changed);
+        let changing = log.raft.change_membership_if(change, true, unless_changed);
         match tokio::time::timeout(deadline, changing).await {
             Ok(Ok(_)) => Ok(step),
             // it may still be committed; the next call sees what became of it
@@ -152,7 +155,7 @@ impl Engine {
                 | ClientWriteError::ForwardToLeader(_)
                 | ClientWriteError::LogEntryDiscarded(_),
             ))) => Ok(MembersStep::Waiting(about)),
-            Ok(Err(RaftError::Fatal(why))) => Err(EngineError::Stopped(why.to_string())),
+            Ok(Err(RaftError::Fatal(why))) => Err(stopped(why)),
         }
     }
 }
@@ -173,9 +176,13 @@ impl Inner {
     /// The roster in force, once everything before our own TermStart is applied: an older one would undo steps.
     fn listed(&self) -> Option<BTreeSet<u64>> {
         let office = lock(&self.out.office).map(|(term, _)| term);
-        let state = read(&self.out.state);
-        let started = state.term.as_ref().filter(|term| term.leader == self.token);
-        let members = state.members.as_ref()?;
+        let state = read(&self.out.applied.state);
+        let started = state
+            .log
+            .term
+            .as_ref()
+            .filter(|term| term.leader == self.token);
+        let members = state.log.members.as_ref()?;
         (started?.term == office?).then(|| members.members.iter().map(|m| m.token.0).collect())
     }
 
@@ -204,7 +211,7 @@ impl Inner {
         let pending = (metrics.membership_config.log_id()
             != metrics.committed_membership_config.log_id())
         .then(|| {
-            let ids = |m: &crate::raft::Voters| {
+            let ids = |m: &RaftMembership| {
                 let voters: BTreeSet<(u64, bool)> = m
                     .nodes()
                     .map(|(id, _)| (*id, m.get_joint_config().iter().all(|s| s.contains(id))))
@@ -237,7 +244,11 @@ impl Inner {
     fn is_ready(&self, metrics: &RaftMetrics<Types>, id: u64) -> bool {
         let last = metrics.last_log_index.unwrap_or(0);
         matched(metrics, id).is_some_and(|id| last.saturating_sub(id.index) <= LAG_MAX)
-            && has_answered(metrics, id, self.lease + 2 * self.out.peers.round_trip(id))
+            && has_answered(
+                metrics,
+                id,
+                self.out.lease + 2 * self.out.peers.round_trip(id),
+            )
     }
 }
 
@@ -249,7 +260,7 @@ fn has_answered(metrics: &RaftMetrics<Types>, id: u64, within: Duration) -> bool
 }
 
 /// Up to which entry this member has what we have, as far as we know; we lead.
-pub fn matched(metrics: &RaftMetrics<Types>, id: u64) -> Option<LogId> {
+pub fn matched(metrics: &RaftMetrics<Types>, id: u64) -> Option<RaftLogId> {
     let replication = metrics.replication.as_ref();
     replication.and_then(|r| r.get(&id).copied().flatten())
 }

@@ -1,20 +1,23 @@
-//! The engine's requests on their way out. They name the office that the node claims; without a claim none leaves.
-//! Counts votes that nobody asked for: the contract decides who is elected, so there must be none.
+//! Sends Raft's requests to peers. Each request names the term that this node has claimed, and none is sent without a
+//! claim. Vote requests that the node did not ask for are blocked and counted.
 
 mod append;
 mod snapshot;
 
-use crate::barrier::Barrier;
-use crate::entry::ENTRY_LEN_MAX;
-use crate::gate::{Gate, is_about_entries, lock};
-use crate::pacing::Pacer;
-use crate::peers::Peers;
-use crate::propose::{ProposeError, unavailable, unknown};
-use crate::raft::{Types, Vote};
-use crate::request::{Answer, Ask, Request, decode, encode};
-use crate::snapshot::{Snapshots, Text};
-use crate::state::State;
-use crate::store::Store;
+use super::Log;
+use super::apply::Applied;
+use super::barrier::Barrier;
+use super::error::{ProposeError, unavailable, unknown};
+use super::pacing::Pacer;
+use super::peers::Peers;
+use super::types::{RaftVote, Types};
+use crate::fencing::{Fence, is_about_entries};
+use crate::format::entry::ENTRY_LEN_MAX;
+use crate::format::rpc::{AppendRequest, Request, Response, Rpc, decode, encode};
+use crate::format::snapshot::SnapshotBytes;
+use crate::snapshot::Snapshots;
+use crate::storage::LogStore;
+use crate::util::lock;
 use futures_util::future::BoxFuture;
 use openraft::alias::SnapshotOf;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -26,7 +29,7 @@ use openraft::raft::{
 use openraft::{EmptyNode, OptionalSend};
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, RwLock};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use synod_wire::{Hash, Term, Token};
 
@@ -35,27 +38,27 @@ const BACKOFF: Duration = Duration::from_millis(50);
 /// The slowest link that chunk timeouts allow for: 128 kbit/s.
 const BYTES_PER_MS_MIN: usize = 16;
 
-/// Carries bytes to a member over its link.
-pub trait Courier: Send + Sync + 'static {
+/// Carries requests to a member over an authenticated link.
+pub trait Transport: Send + Sync + 'static {
     /// One request, one answer, or an error at the deadline.
     fn call(
         &self,
         to: Token,
         request: Vec<u8>,
         deadline: Duration,
-    ) -> BoxFuture<'static, Result<Vec<u8>, CourierError>>;
+    ) -> BoxFuture<'static, Result<Vec<u8>, TransportError>>;
 }
 
 /// A request did not get its answer.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{why}")]
-pub struct CourierError {
+pub struct TransportError {
     why: String,
     /// The request may have arrived.
     left: bool,
 }
 
-impl CourierError {
+impl TransportError {
     /// In words. Nobody knows whether the request arrived.
     pub fn new(why: impl Into<String>) -> Self {
         let (why, left) = (why.into(), true);
@@ -71,19 +74,15 @@ impl CourierError {
 
 /// What all outgoing links of one engine share.
 pub struct Outbound {
-    pub courier: Arc<dyn Courier>,
-    pub gate: Arc<Gate>,
-    pub store: Store,
+    pub transport: Arc<dyn Transport>,
+    pub fence: Arc<Fence>,
+    pub store: LogStore,
     pub snapshots: Arc<Snapshots>,
-    pub state: Arc<RwLock<State>>,
-    /// Which log, once known; beside the state, which is busy while much is applied.
-    pub log_id: Arc<OnceLock<Hash>>,
+    pub applied: Arc<Applied>,
     /// Term and block that our requests name.
     pub office: Mutex<Option<(Term, u64)>>,
     /// Why we stopped taking part.
     pub fault: Mutex<Option<String>>,
-    /// Wakes [`crate::Changes`].
-    pub events: tokio::sync::watch::Sender<()>,
     /// Votes sent before this instant were asked for.
     pub asked_until: Mutex<Option<Instant>>,
     pub unasked: AtomicU64,
@@ -93,11 +92,11 @@ pub struct Outbound {
     /// As in [`crate::Settings`].
     pub heartbeat: Duration,
     pub lease: Duration,
-    /// One for each [`crate::Engine::readmit`] that the engine has not heard of yet.
+    /// One for each [`crate::Log::readmit`] that Raft has not heard of yet.
     pub readmitting: Mutex<Vec<Token>>,
 }
 
-/// Our newest election in the engine. It is asked for again and again, and would begin the next one while votes are on their way; answers to a pre-vote
+/// Our newest election in Raft. It is asked for again and again, and would begin the next one while votes are on their way; answers to a pre-vote
 /// wait for no disk, so they come first, and the votes count no more. Far apart or on slow disks that may go on and on.
 #[derive(Default)]
 pub struct Round {
@@ -120,7 +119,7 @@ impl Round {
 }
 
 impl Outbound {
-    /// Is the engine's election one that birth or seek asked for?
+    /// Is Raft's election one that birth or seek asked for?
     fn asked(&self) -> bool {
         let asked = lock(&self.asked_until).is_some_and(|until| Instant::now() < until);
         if !asked {
@@ -143,41 +142,41 @@ impl Outbound {
         self.peers.timeout(to.0) + Duration::from_millis(transfer_ms as u64)
     }
 
-    async fn send(&self, to: Token, mut ask: Ask, ttl: Duration) -> Result<Answer, Unanswered> {
+    async fn send(&self, to: Token, mut rpc: Rpc, ttl: Duration) -> Result<Response, CallError> {
         // without room nobody leads: the others elect when they hear nothing
         let stopped = lock(&self.fault).clone();
-        if let Some(why) = stopped.or_else(|| self.store.room().full()) {
-            return Err(Unanswered::Refused(why));
+        if let Some(why) = stopped.or_else(|| self.store.space().full()) {
+            return Err(CallError::Refused(why));
         }
         let Some(office) = *lock(&self.office) else {
             let why = "this node is not the leader, so it sends no Raft requests";
-            return Err(Unanswered::Refused(why.to_owned()));
+            return Err(CallError::Refused(why.to_owned()));
         };
         // a heartbeat to a member that lacks what is gone here names nothing: the member has what it has
-        if let Ask::Append(append) = &mut ask
+        if let Rpc::Append(append) = &mut rpc
             && append.entries.is_empty()
             && append.prev_log_id < self.store.purged()
         {
             append.prev_log_id = None;
         }
-        let prev_hash = match &ask {
-            Ask::Append(AppendEntriesRequest {
+        let prev_hash = match &rpc {
+            Rpc::Append(AppendRequest {
                 prev_log_id: Some(prev),
                 ..
             }) => {
                 let at = tokio::time::timeout(ttl, self.store.id_at(prev.index)).await;
                 let at = at.map_err(std::io::Error::from).flatten();
-                let at = at.map_err(|why| Unanswered::Refused(why.to_string()))?;
+                let at = at.map_err(|why| CallError::Refused(why.to_string()))?;
                 at.filter(|(id, _)| id == prev).map(|(_, hash)| hash)
             }
             _ => None,
         };
-        let writes = matches!(&ask, Ask::Append(append) if !append.entries.is_empty());
-        let is_small = !writes && !matches!(&ask, Ask::Snapshot(_));
-        let (raft_term, sent) = (Barrier::raft_term_of(&ask), Instant::now());
-        let answer = self.call(to, office, prev_hash, ask, ttl).await?;
+        let writes = matches!(&rpc, Rpc::Append(append) if !append.entries.is_empty());
+        let is_small = !writes && !matches!(&rpc, Rpc::Snapshot(_));
+        let (raft_term, sent) = (Barrier::raft_term_of(&rpc), Instant::now());
+        let answer = self.call(to, office, prev_hash, rpc, ttl).await?;
         if writes {
-            self.gate.dispute(to, false);
+            self.fence.dispute(to, false);
         }
         if is_small {
             self.peers.sample(to.0, sent.elapsed(), Instant::now());
@@ -186,27 +185,19 @@ impl Outbound {
             && !self.barrier.pass(to, office.0, raft_term, ttl).await
         {
             let why = "a voter that this cold start needs has not answered";
-            return Err(Unanswered::Refused(why.to_owned()));
+            return Err(CallError::Refused(why.to_owned()));
         }
         Ok(answer)
     }
 
-    /// As a member, of whoever leads by the highest term known here.
-    pub async fn ask_leader(&self, ask: Ask, ttl: Duration) -> Result<Answer, ProposeError> {
+    /// Sends a request to the leader of the highest known term.
+    pub async fn call_leader(&self, rpc: Rpc, ttl: Duration) -> Result<Response, CallError> {
         if let Some(why) = lock(&self.fault).clone() {
-            return Err(unavailable(&why));
+            return Err(CallError::Unsent(why));
         }
-        let (term, leader, block) = self.gate.read(|s| (s.term, s.leader, s.block));
-        let Some(leader) = leader else {
-            return Err(unavailable("there is no leader"));
-        };
-        let writes = matches!(ask, Ask::Add(_) | Ask::AddTraced(..));
-        let answer = self.call(leader, (term, block), None, ask, ttl).await;
-        answer.map_err(|why| match why {
-            Unanswered::Refused(why) | Unanswered::Unsent(why) => unavailable(&why),
-            Unanswered::Lost(why) if writes => unknown(&why),
-            Unanswered::Lost(why) => unavailable(&why),
-        })
+        let (term, leader, block) = self.fence.read(|s| (s.term, s.leader, s.block));
+        let leader = leader.ok_or_else(|| CallError::Unsent("there is no leader".to_owned()))?;
+        self.call(leader, (term, block), None, rpc, ttl).await
     }
 
     /// One request to one member, in our own name.
@@ -215,50 +206,67 @@ impl Outbound {
         to: Token,
         (term, block): (Term, u64),
         prev_hash: Option<Hash>,
-        ask: Ask,
+        rpc: Rpc,
         ttl: Duration,
-    ) -> Result<Answer, Unanswered> {
+    ) -> Result<Response, CallError> {
         let request = Request {
             term,
             block,
-            log_id: self.log_id.get().copied(),
+            log_id: self.applied.log_id.get().copied(),
             prev_hash,
-            ask,
+            rpc,
         };
         let bytes = self
-            .courier
+            .transport
             .call(to, encode(&request), ttl)
             .await
             .map_err(|e| match e.left {
-                true => Unanswered::Lost(e.why),
-                false => Unanswered::Unsent(e.why),
+                true => CallError::Lost(e.why),
+                false => CallError::Unsent(e.why),
             })?;
-        let nonsense = |e| Unanswered::Lost(format!("token {to} sent a malformed response: {e}"));
-        let answer = decode::<Answer>(&bytes).map_err(nonsense)?;
-        if let Answer::Refused {
+        let nonsense = |e| CallError::Lost(format!("token {to} sent a malformed response: {e}"));
+        let answer = decode::<Response>(&bytes).map_err(nonsense)?;
+        if let Response::Refused {
             reason,
             why,
             deposed,
         } = &answer
         {
             if let Some((term, _)) = deposed {
-                self.gate.heard(*term);
+                self.fence.heard(*term);
             }
             if is_about_entries(reason) {
-                self.gate.dispute(to, true);
+                self.fence.dispute(to, true);
             }
             let said = format!("token {to} refused ({reason}): {why}");
             return Err(match reason.as_str() {
-                "unknown" => Unanswered::Lost(said),
-                _ => Unanswered::Refused(said),
+                "unknown" => CallError::Lost(said),
+                _ => CallError::Refused(said),
             });
         }
         Ok(answer)
     }
 }
 
-/// Why there is no answer to go on with.
-pub enum Unanswered {
+impl Log {
+    /// Whether the peer responds over its link in time. A refusal is a response too.
+    pub async fn reaches(&self, peer: Token, deadline: Duration) -> bool {
+        let out = &self.0.out;
+        let (term, block) = out.fence.read(|state| (state.term, state.block));
+        let request = Request {
+            term,
+            block,
+            log_id: out.applied.log_id.get().copied(),
+            prev_hash: None,
+            rpc: Rpc::SnapshotAt(0),
+        };
+        let response = out.transport.call(peer, encode(&request), deadline);
+        response.await.is_ok()
+    }
+}
+
+/// Why a call has no usable response.
+pub enum CallError {
     /// Nothing was done.
     Refused(String),
     /// Nobody knows whether it was done.
@@ -267,7 +275,15 @@ pub enum Unanswered {
     Unsent(String),
 }
 
-impl Unanswered {
+impl CallError {
+    /// A write whose request may have arrived has an unknown outcome.
+    pub fn into_write_error(self) -> ProposeError {
+        match self {
+            Self::Refused(why) | Self::Unsent(why) => unavailable(why),
+            Self::Lost(why) => unknown(why),
+        }
+    }
+
     pub fn into_reason(self) -> String {
         match self {
             Self::Refused(why) | Self::Lost(why) | Self::Unsent(why) => why,
@@ -275,14 +291,14 @@ impl Unanswered {
     }
 }
 
-/// Makes links for the engine.
-pub struct Wires(pub Arc<Outbound>);
+/// Makes links for Raft.
+pub struct Network(pub Arc<Outbound>);
 
-impl RaftNetworkFactory<Types> for Wires {
-    type Network = Wire;
+impl RaftNetworkFactory<Types> for Network {
+    type Network = Connection;
 
-    async fn new_client(&mut self, target: u64, _node: &EmptyNode) -> Wire {
-        Wire {
+    async fn new_client(&mut self, target: u64, _node: &EmptyNode) -> Connection {
+        Connection {
             out: Arc::clone(&self.0),
             to: Token(target),
             state_again: snapshot::STATE_AGAIN_MIN,
@@ -292,7 +308,7 @@ impl RaftNetworkFactory<Types> for Wires {
 }
 
 /// To one peer.
-pub struct Wire {
+pub struct Connection {
     out: Arc<Outbound>,
     to: Token,
     /// After a snapshot that was not taken.
@@ -304,18 +320,18 @@ fn unreachable(why: String) -> RPCError<Types> {
     RPCError::Unreachable(Unreachable::from_string(why))
 }
 
-impl Wire {
-    async fn ask_vote(&self, ask: Ask) -> Result<VoteResponse<Types>, RPCError<Types>> {
+impl Connection {
+    async fn ask_vote(&self, rpc: Rpc) -> Result<VoteResponse<Types>, RPCError<Types>> {
         if !self.out.asked() {
             return Err(unreachable("this election was not requested".to_owned()));
         }
         let timeout = self.out.peers.timeout(self.to.0);
-        match self.out.send(self.to, ask, timeout).await {
+        match self.out.send(self.to, rpc, timeout).await {
             // A late pre-vote must not raise the Raft term of a node that has been replaced meanwhile.
             Ok(_) if lock(&self.out.office).is_none() => Err(unreachable(
                 "this node is no longer the elected leader".to_owned(),
             )),
-            Ok(Answer::Vote(answer)) => Ok(answer),
+            Ok(Response::Vote(answer)) => Ok(answer.into()),
             Ok(_) => Err(unreachable(format!(
                 "token {} sent an unexpected response to a vote request",
                 self.to
@@ -325,8 +341,8 @@ impl Wire {
     }
 }
 
-impl RaftNetworkV2<Types> for Wire {
-    type SnapshotData = Text;
+impl RaftNetworkV2<Types> for Connection {
+    type SnapshotData = SnapshotBytes;
 
     async fn append_entries(
         &mut self,
@@ -334,10 +350,12 @@ impl RaftNetworkV2<Types> for Wire {
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         let response = match rpc.entries.is_empty() {
-            true => self.send_heartbeat(rpc).await,
-            false => self.send_entries(rpc).await,
+            true => self.send_heartbeat(rpc.into()).await,
+            false => self.send_entries(rpc.into()).await,
         };
-        response.map_err(|why| unreachable(why.into_reason()))
+        response
+            .map(Into::into)
+            .map_err(|why| unreachable(why.into_reason()))
     }
 
     async fn vote(
@@ -346,7 +364,7 @@ impl RaftNetworkV2<Types> for Wire {
         _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         lock(&self.out.round).begin(rpc.vote.leader_id.term);
-        self.ask_vote(Ask::Vote(rpc)).await
+        self.ask_vote(Rpc::Vote(rpc.into())).await
     }
 
     async fn pre_vote(
@@ -360,7 +378,7 @@ impl RaftNetworkV2<Types> for Wire {
         if lock(&self.out.round).is_spoilt_by(raft_term, time) {
             return Err(unreachable("a vote is in progress".to_owned()));
         }
-        let answer = self.ask_vote(Ask::PreVote(rpc)).await?;
+        let answer = self.ask_vote(Rpc::PreVote(rpc.into())).await?;
         if answer.vote_granted {
             lock(&self.out.round).begin(raft_term);
         }
@@ -369,14 +387,14 @@ impl RaftNetworkV2<Types> for Wire {
 
     async fn full_snapshot(
         &mut self,
-        vote: Vote,
-        snapshot: SnapshotOf<Types, Text>,
+        vote: RaftVote,
+        snapshot: SnapshotOf<Types, SnapshotBytes>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = self.send_state(vote, snapshot) => sent.map(SnapshotResponse::new).map_err(|why| {
+            sent = self.send_state(vote.into(), snapshot) => sent.map(|vote| SnapshotResponse::new(vote.into())).map_err(|why| {
                 StreamingError::Unreachable(Unreachable::from_string(why))
             }),
         }

@@ -1,6 +1,6 @@
 //! Measured round trips and acknowledgements of each peer. Timeouts and the leader's lease follow them.
 
-use crate::gate::lock;
+use crate::util::lock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};

@@ -1,16 +1,18 @@
-//! Entries on their way into the log. Only the office writes. Entries that are
-//! proposed together are handed to the engine back to back, so that they share an fsync.
+//! Stamps entries with the leader's time and hands them to Raft. Entries that are proposed together share an fsync.
 
 #[cfg(test)]
 mod tests;
 
-use crate::engine::{Engine, Inner, wall_ms};
-use crate::entry::{Body, ENTRY_LEN_MAX, Entry};
-use crate::gate::lock;
-use crate::machine::read;
-use crate::raft::Types;
+use super::error::{ProposeError, unavailable, unknown};
+use super::types::Types;
+use super::{Inner, Log};
+use crate::format::entry::{BadEntry, ENTRY_LEN_MAX, Entry};
+use crate::machines::Responses;
 use crate::state::Outcome;
+use crate::util::{lock, read, wall_ms};
+use futures_util::future::BoxFuture;
 use openraft::alias::CommittedLeaderIdOf;
+use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, ForwardReason};
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
@@ -24,39 +26,21 @@ const LEASE_RETRY: Duration = Duration::from_millis(5);
 /// So many entries are proposed together at most.
 pub const PROPOSE_LEN_MAX: usize = 256;
 
-/// A written entry.
+/// An entry that is committed and applied on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Committed {
-    /// Where it stands.
+#[non_exhaustive]
+pub struct Committed<R> {
+    /// Its index.
     pub index: u64,
     /// What applying it did.
-    pub outcome: Outcome,
+    pub outcome: Outcome<R>,
 }
 
-/// An entry was not written, or nobody knows.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ProposeError {
-    /// Somebody else leads. Nothing was written.
-    #[error("this node is not the leader; it follows {leader:?}")]
-    NotLeader {
-        /// Whom the engine follows.
-        leader: Option<Token>,
-    },
-    /// No quorum answers. Nothing was written.
-    #[error("not written: {why}")]
-    Unavailable {
-        /// In words.
-        why: String,
-    },
-    /// It may still be committed; look at the log before trying again.
-    #[error("outcome unknown, it may still be committed: {why}")]
-    Unknown {
-        /// In words.
-        why: String,
-    },
-}
+/// The encoded body of an entry, or the reason why it has none.
+type Body = Result<Vec<u8>, BadEntry>;
+type Results<E> = Vec<Result<Committed<Responses>, E>>;
 
-/// What the engine will say about an entry that it was handed.
+/// What Raft will say about an entry that it was handed.
 type Pending = openraft::alias::OneshotReceiverOf<Types, ClientWriteResult<Types>>;
 
 /// The newest time that we gave to an entry, in the office that we hold. What an earlier one of ours wrote is in the log, or nowhere: a clock that was wrong
@@ -91,28 +75,32 @@ impl From<ProposeError> for Unwritten {
     }
 }
 
-impl Engine {
-    /// Entries in this log that the disk has not synced yet.
-    pub fn entries_unsynced(&self) -> u64 {
-        self.0.out.store.unsynced()
-    }
-
-    /// Writes an entry and waits until it is applied here.
-    pub async fn propose(&self, body: Body, deadline: Duration) -> Result<Committed, ProposeError> {
-        let mut results = self.propose_in_order(vec![body], deadline).await;
-        results.pop().expect("one entry has one result")
-    }
-
-    /// Writes entries back to back and waits once for all of them. Those that are written stand in the log in this
-    /// order (others may stand between them); each has its own result, in this order too.
-    pub async fn propose_in_order(
+impl Log {
+    /// As [`crate::Handle::propose_in_order`].
+    pub(crate) fn append(
         &self,
         bodies: Vec<Body>,
         deadline: Duration,
-    ) -> Vec<Result<Committed, ProposeError>> {
+    ) -> BoxFuture<'_, Results<ProposeError>> {
+        Box::pin(self.0.append(bodies, deadline))
+    }
+}
+
+impl Inner {
+    pub(super) fn not_leader(&self) -> ProposeError {
+        let leader = self
+            .raft
+            .metrics()
+            .borrow_watched()
+            .current_leader
+            .map(Token);
+        ProposeError::NotLeader { leader }
+    }
+
+    async fn append(&self, bodies: Vec<Body>, deadline: Duration) -> Results<ProposeError> {
         let until = Instant::now() + deadline;
         loop {
-            let results = self.0.write_all(&bodies, until).await;
+            let results = self.write_all(&bodies, until).await;
             let is_lease = |r: &Result<_, Unwritten>| matches!(r, Err(Unwritten::Lease));
             // only when nothing at all was written: else the order would break
             let again = !results.is_empty() && results.iter().all(is_lease);
@@ -127,14 +115,8 @@ impl Engine {
             return results.into_iter().map(|r| r.map_err(told)).collect();
         }
     }
-}
 
-impl Inner {
-    async fn write_all(
-        &self,
-        bodies: &[Body],
-        until: Instant,
-    ) -> Vec<Result<Committed, Unwritten>> {
+    async fn write_all(&self, bodies: &[Body], until: Instant) -> Results<Unwritten> {
         let handed_over = self.hand_over_all(bodies, until).await;
         let mut results = Vec::with_capacity(handed_over.len());
         for pending in handed_over {
@@ -166,7 +148,7 @@ impl Inner {
             handed_over.push(if place < PROPOSE_LEN_MAX {
                 self.hand_over(&mut stamp, body, until).await
             } else {
-                Err(unavailable(&format!(
+                Err(unavailable(format!(
                     "at most {PROPOSE_LEN_MAX} entries are proposed together, found {}",
                     bodies.len()
                 ))
@@ -183,35 +165,29 @@ impl Inner {
         until: Instant,
     ) -> Result<Pending, Unwritten> {
         let not_leader = |leader| ProposeError::NotLeader { leader };
-        self.in_office()
-            .map_err(|_| not_leader(self.look().engine_leader))?;
+        self.ensure_elected().map_err(|_| self.not_leader())?;
         let leader = self
             .raft
             .as_leader()
             .map_err(|to| not_leader(to.leader_id.map(Token)))?;
         let office = lock(&self.out.office).map(|(term, _)| term);
-        let earliest = stamp.earliest(office, read(&self.out.state).log_time_ms);
-        let entry = Entry {
-            time_ms: wall_ms().max(earliest),
-            body: body.clone(),
-        };
-        let found = entry.encode().len();
+        let earliest = stamp.earliest(office, read(&self.out.applied.state).log.log_time_ms);
+        let body = body.as_ref().map_err(|why| unavailable(why.to_string()))?;
+        let entry = Entry::new(wall_ms().max(earliest), body);
+        let found = entry.as_bytes().len();
         if found > ENTRY_LEN_MAX {
-            return Err(unavailable(&format!(
-                "a {} entry of {found} bytes, at most {ENTRY_LEN_MAX} are written",
-                body.name()
-            ))
-            .into());
+            let why = format!("the entry has {found} bytes, at most {ENTRY_LEN_MAX} are written");
+            return Err(unavailable(why).into());
         }
         if !self.holds_lease() && self.leads() {
             return Err(Unwritten::Lease);
         }
-        stamp.newest_ms = entry.time_ms;
+        stamp.newest_ms = entry.time_ms();
         let office = leader.to_committed_leader_id();
         Ok(self.write_in(office, entry, until).await?)
     }
 
-    /// Only in this office of the engine: one that was lost and won again meanwhile may have another log.
+    /// Only in this office of Raft: one that was lost and won again meanwhile may have another log.
     async fn write_in(
         &self,
         office: CommittedLeaderIdOf<Types>,
@@ -226,17 +202,17 @@ impl Inner {
             .responder(responder);
         match timeout_at(until, write).await {
             Ok(Ok(())) => Ok(answer),
-            Ok(Err(why)) => Err(unavailable(&why.to_string())),
+            Ok(Err(why)) => Err(unavailable(why.to_string())),
             Err(_) => Err(unknown("Raft accepted no more entries before the deadline")),
         }
     }
 }
 
-fn written(answer: ClientWriteResult<Types>) -> Result<Committed, Unwritten> {
+fn written(answer: ClientWriteResult<Types>) -> Result<Committed<Responses>, Unwritten> {
     match answer {
         Ok(done) => Ok(Committed {
             index: done.log_id.index.saturating_add(1),
-            outcome: done.data,
+            outcome: done.data.outcome.expect("the applier sets it"),
         }),
         Err(ClientWriteError::ForwardToLeader(to)) if to.reason == ForwardReason::LeaseExpired => {
             Err(Unwritten::Lease)
@@ -246,20 +222,8 @@ fn written(answer: ClientWriteResult<Types>) -> Result<Committed, Unwritten> {
         }
         .into()),
         Err(ClientWriteError::LogEntryDiscarded(to)) => {
-            Err(unknown(&format!("the leader changed: {to}")).into())
+            Err(unknown(format!("the leader changed: {to}")).into())
         }
-        Err(other) => Err(unavailable(&other.to_string()).into()),
-    }
-}
-
-pub(crate) fn unknown(why: &str) -> ProposeError {
-    ProposeError::Unknown {
-        why: why.to_owned(),
-    }
-}
-
-pub(crate) fn unavailable(why: &str) -> ProposeError {
-    ProposeError::Unavailable {
-        why: why.to_owned(),
+        Err(other) => Err(unavailable(other.to_string()).into()),
     }
 }

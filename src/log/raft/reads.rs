@@ -2,10 +2,11 @@
 //! This uses ReadIndex and never a lease, because a host can stop the clock. Reads that arrive during a confirmation
 //! share the next one.
 
-use crate::engine::{Engine, Inner};
-use crate::gate::lock;
-use crate::propose::{ProposeError, unavailable};
-use crate::request::{Answer, Ask};
+use super::error::{ProposeError, unavailable};
+use super::{Inner, Log};
+use crate::format::rpc::{Response, Rpc, TRACED_MAX};
+use crate::util::lock;
+use futures_util::future::BoxFuture;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::{LinearizerOption, ReadPolicy};
 use std::time::Duration;
@@ -14,8 +15,6 @@ use tokio::sync::Mutex;
 
 /// A follower stops waiting for a leader that has sent no append for this long.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(1);
-/// Readers whose names one confirmation brings to the leader; the others are answered without a line in its log.
-pub const TRACED_MAX: usize = 64;
 
 /// The newest confirmation, and the next one.
 #[derive(Default)]
@@ -51,43 +50,51 @@ impl Confirmations {
     }
 }
 
-impl Engine {
-    /// Waits until everything that was acknowledged anywhere before this call is applied here; the index up to which it is. Any member may ask. If a leader has to be
-    /// asked, its log has the client's name for it.
-    pub async fn catch_up(
+impl Log {
+    /// Waits until this node has applied every write that was acknowledged before the call, and returns the applied
+    /// index. A follower asks the leader, which logs `traced`.
+    pub async fn read_barrier(
         &self,
         traced: Option<TraceContext>,
         deadline: Duration,
     ) -> Result<u64, ProposeError> {
-        let index = self.0.confirmed(traced, deadline).await?;
-        self.applied(index, deadline).await
+        let index = self.0.read_index(traced, deadline).await?;
+        self.wait_applied(index, deadline).await
     }
 
     /// Waits until this index is applied here; the index that is.
-    pub async fn applied(&self, index: u64, deadline: Duration) -> Result<u64, ProposeError> {
-        let mut applied = self.0.applied.clone();
+    pub async fn wait_applied(&self, index: u64, deadline: Duration) -> Result<u64, ProposeError> {
+        let mut applied = self.0.out.applied.index.subscribe();
         let waited = tokio::time::timeout(deadline, applied.wait_for(|now| *now >= index)).await;
         match waited {
             Ok(Ok(now)) => Ok(*now),
             Ok(Err(_)) => Err(unavailable("Raft has stopped")),
-            Err(_) => Err(unavailable(&format!(
+            Err(_) => Err(unavailable(format!(
                 "this node did not apply entry {index} within {} ms; it has applied entry {}",
                 deadline.as_millis(),
-                *self.0.applied.borrow()
+                *self.0.out.applied.index.borrow()
             ))),
         }
     }
 }
 
 impl Inner {
-    /// The index that a read has to have applied, confirmed after this call began.
-    pub async fn confirmed(
+    /// The index that a read has to wait for, confirmed by a quorum after this call began.
+    pub(super) fn read_index(
+        &self,
+        traced: Option<TraceContext>,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Result<u64, ProposeError>> {
+        Box::pin(self.share_confirmation(traced, deadline))
+    }
+
+    async fn share_confirmation(
         &self,
         traced: Option<TraceContext>,
         deadline: Duration,
     ) -> Result<u64, ProposeError> {
         let late = || {
-            unavailable(&format!(
+            unavailable(format!(
                 "no quorum confirmed the leader within {} ms",
                 deadline.as_millis()
             ))
@@ -115,27 +122,27 @@ impl Inner {
         traced: Vec<TraceContext>,
         deadline: Duration,
     ) -> Result<u64, ProposeError> {
-        if self.in_office().is_ok() {
-            return self.read_index().await;
+        if self.ensure_elected().is_ok() {
+            return self.confirm_leadership().await;
         }
-        let ask = match traced.is_empty() {
-            true => Ask::Read,
-            false => Ask::ReadTraced(traced),
+        let rpc = match traced.is_empty() {
+            true => Rpc::Read,
+            false => Rpc::ReadTraced(traced),
         };
         let answer = tokio::select! {
-            answer = self.out.ask_leader(ask, deadline) => answer?,
+            answer = self.out.call_leader(rpc, deadline) => answer.map_err(|why| unavailable(why.into_reason()))?,
             // The reads that wait behind this one can then ask the next leader.
             () = self.leader_lost() => return Err(unavailable("the leader stopped responding")),
         };
         match answer {
-            Answer::Read(index) => Ok(index),
+            Response::Read(index) => Ok(index),
             _ => Err(unavailable("the leader sent an unexpected response")),
         }
     }
 
     /// Returns when the current leader has gone silent or has been replaced.
     async fn leader_lost(&self) {
-        let term = || self.out.gate.read(|standing| standing.term);
+        let term = || self.out.fence.read(|standing| standing.term);
         let asked_in = term();
         loop {
             tokio::time::sleep(LEADER_SILENCE_MAX).await;
@@ -146,7 +153,7 @@ impl Inner {
         }
     }
 
-    async fn read_index(&self) -> Result<u64, ProposeError> {
+    async fn confirm_leadership(&self) -> Result<u64, ProposeError> {
         let option = LinearizerOption::from(ReadPolicy::ReadIndex);
         let option = option.with_wait_timeout(self.out.two_rounds());
         match self.raft.ensure_linearizable(option).await {
@@ -156,7 +163,7 @@ impl Inner {
                     leader: to.leader_id.map(Token),
                 })
             }
-            Err(other) => Err(unavailable(&other.to_string())),
+            Err(other) => Err(unavailable(other.to_string())),
         }
     }
 }

@@ -1,14 +1,16 @@
-//! What the node may know about its engine at a glance.
+//! The status of the log: its indexes, Raft's role and voters, and any fault.
 
-use crate::peers::Peers;
-use crate::raft::{LogId, Types, outside, position};
-use crate::request::voter_sets;
-use openraft::{Instant as _, RaftMetrics, ServerState};
+use super::Log;
+use crate::format::types::{LogId, Membership, log_index};
+use crate::util::{lock, millis};
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::{Instant as _, ServerState};
 use std::collections::BTreeSet;
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use synod_wire::{LogPosition, Token};
 
-/// What the engine is at the moment. It says nothing about the office: the contract and the log do.
+/// What Raft is at the moment. It says nothing about the office: the contract and the log do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
     /// Not in the voter set, or not born.
@@ -18,15 +20,15 @@ pub enum Role {
     Follower,
     /// Asks for votes.
     Candidate,
-    /// Leads the engine.
+    /// Leads Raft.
     Leader,
-    /// Takes no part: for good as [`View::fault`] says, or for now as [`View::full`] says.
+    /// Takes no part: for good as [`Status::fault`] says, or for now as [`Status::full`] says.
     Stopped,
 }
 
-/// One look at the engine. Indexes start at 1; 0 = nothing yet.
+/// One look at Raft. Indexes start at 1; 0 = nothing yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct View {
+pub struct Status {
     /// Last durable log id.
     pub position: LogPosition,
     /// The last entry, durable or not.
@@ -39,17 +41,17 @@ pub struct View {
     pub committed: u64,
     /// Highest index applied to the state.
     pub applied: u64,
-    /// What the engine is.
+    /// What Raft is.
     pub role: Role,
-    /// The engine's own term.
+    /// Raft's own term.
     pub raft_term: u64,
-    /// Whom the engine follows.
+    /// Whom Raft follows.
     pub engine_leader: Option<Token>,
     /// Leader: since a quorum acknowledged.
     pub quorum_ack_age_ms: Option<u64>,
     /// Is there anything in the log?
     pub born: bool,
-    /// Since the gate admitted an append.
+    /// Since the fence admitted an append.
     pub append_age_ms: Option<u64>,
     /// Since somebody who leads, or is to lead, needed this voter.
     pub asked_age_ms: Option<u64>,
@@ -61,41 +63,48 @@ pub struct View {
     pub electorate: Vec<BTreeSet<Token>>,
     /// Whose vote a leader may still need: who stands in any half of the committed voter set, or of the newest one.
     pub needed: BTreeSet<Token>,
-    /// Why this engine takes no part any more (another content under the same id, a broken disk).
+    /// Why this log takes no part any more (another content under the same id, a broken disk).
     pub fault: Option<String>,
     /// Why it takes no part now: the disk is full. What it has applied stays right, and it goes on when there is room.
     pub full: Option<String>,
 }
 
-/// What a view is made of, beside the engine's metrics.
-pub struct Sight {
-    pub durable: Option<LogId>,
-    pub purged: Option<LogId>,
-    pub cut: u64,
-    pub applied: u64,
-    pub last_append: Option<Instant>,
-    pub last_asked: Option<Instant>,
-    pub fault: Option<String>,
-    pub full: Option<String>,
-}
-
-impl View {
+impl Status {
     /// Everybody to whom a leader sends the log, voter or not. Ascending.
     pub fn replicas(&self) -> Vec<Token> {
         let mut all = self.needed.clone();
         all.extend(&self.learners);
         all.into_iter().collect()
     }
+}
 
-    pub(crate) fn of(metrics: &RaftMetrics<Types>, sight: Sight, peers: &Peers) -> Self {
-        let stopped = metrics
-            .running_state
-            .as_ref()
-            .err()
-            .map(ToString::to_string);
-        let fault = sight.fault.or(stopped);
+impl Log {
+    /// The current status.
+    pub fn status(&self) -> Status {
+        let (out, store) = (&self.0.out, &self.0.out.store);
+        let age_ms = |at: &Mutex<Option<Instant>>| lock(at).map(|at| millis(at.elapsed()));
+        let durable = *store.durable().borrow();
+        let local = Status {
+            position: durable.map_or_else(LogPosition::default, position),
+            begins: log_index(store.purged()) + 1,
+            cut: store.cut(),
+            applied: *out.applied.index.borrow(),
+            append_age_ms: age_ms(&self.0.last_append),
+            asked_age_ms: age_ms(&self.0.last_asked),
+            fault: self.fault(),
+            full: store.space().full(),
+            ..Status::default()
+        };
+        self.with_metrics(local)
+    }
+
+    fn with_metrics(&self, local: Status) -> Status {
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let stopped = metrics.running_state.as_ref().err();
+        let fault = local.fault.or(stopped.map(ToString::to_string));
         let role = match metrics.state {
-            _ if fault.is_some() || sight.full.is_some() => Role::Stopped,
+            _ if fault.is_some() || local.full.is_some() => Role::Stopped,
             ServerState::Learner => Role::Learner,
             ServerState::Follower => Role::Follower,
             ServerState::Candidate => Role::Candidate,
@@ -119,19 +128,19 @@ impl View {
         // openraft dates an acknowledgement by its request, which makes a distant quorum look silent.
         let acknowledged = metrics.last_quorum_acked.map(|sent| {
             let sets = newest.get_joint_config();
-            let arrived = peers.quorum_acknowledged(metrics.id, sets, Instant::now());
+            let arrived = self
+                .0
+                .out
+                .peers
+                .quorum_acknowledged(metrics.id, sets, Instant::now());
             let age = arrived.map_or(Duration::MAX, |at| at.elapsed());
             millis(age.min(sent.elapsed()))
         });
-        Self {
-            position: position(sight.durable),
+        Status {
             appended: metrics
                 .last_log_index
                 .map_or(0, |last| last.saturating_add(1)),
-            begins: outside(sight.purged) + 1,
-            cut: sight.cut,
-            committed: outside(metrics.local_committed),
-            applied: sight.applied,
+            committed: log_index(metrics.local_committed),
             role,
             raft_term: metrics.current_term,
             engine_leader: metrics.current_leader.map(Token),
@@ -141,18 +150,19 @@ impl View {
                 acknowledged
             },
             born: metrics.last_log_index.is_some(),
-            append_age_ms: sight.last_append.map(|at| millis(at.elapsed())),
-            asked_age_ms: sight.last_asked.map(|at| millis(at.elapsed())),
             voters: voters.into_iter().map(Token).collect(),
             learners: learners.into_iter().map(Token).collect(),
-            electorate: voter_sets(newest),
+            electorate: Membership::from(newest).voter_sets(),
             needed: needed.map(Token).collect(),
             fault,
-            full: sight.full,
+            ..local
         }
     }
 }
 
-pub fn millis(age: Duration) -> u64 {
-    u64::try_from(age.as_millis()).unwrap_or(u64::MAX)
+fn position(id: LogId) -> LogPosition {
+    LogPosition {
+        raft_term: id.term,
+        index: log_index(Some(id)),
+    }
 }

@@ -1,29 +1,85 @@
-//! How many terms stay in the state. The newest do, since the contract names one of the last two as the log's anchor; and of those before them the ones that owners let
-//! begin although something was lost.
+//! Applies `TermStart` entries and bounds the list of terms. The newest terms are kept, because the contract's anchor
+//! names one of the last two. Older terms are kept only if they began with a recovery.
 //!
-//! Of the others falls away what only their `TermStart` said: when it was written, and who voted muted. Their leaders and transactions stand in the contract's history
-//! for ever (`LeaderElected`), their leaves in the tree; whoever wants to prove such an entry later keeps its bytes. The counts of cold starts and recoveries stay.
+//! The leader of a dropped term is still in the contract's `LeaderElected` events, and its leaf is still in the Merkle
+//! tree.
 
-use super::{State, TermRecord};
+use super::LogState;
+use super::records::{TermRecord, Violation};
+use crate::format::entry::{Control, Entry};
 use synod_wire::Anchor;
 
 /// Of the newest terms, and of older ones with a loss: each at most so many. An election every six minutes fills a day.
 const TERMS_LEN_MAX: usize = 256;
 
-impl State {
+impl LogState {
     /// Is this place, which the contract keeps, one of this log?
     pub fn has_anchor(&self, anchor: Anchor) -> bool {
         let mut terms = self.term.iter().chain(self.terms.iter().rev());
         self.let_go == Some(anchor) || terms.any(|term| term.anchor == anchor)
     }
 
-    pub(super) fn begin_term(&mut self, record: TermRecord) {
+    /// Returns whether this is the first TermStart of its term.
+    pub(super) fn start_term(&mut self, entry: &Entry) -> Result<bool, Violation> {
+        let Some(Control::TermStart {
+            term,
+            leader,
+            incarnation,
+            tx,
+            block,
+            voted_muted,
+            recovery,
+        }) = entry.control()
+        else {
+            unreachable!("apply matched TermStart");
+        };
+        if let Some(known) = &self.term {
+            if *term < known.term {
+                return Err(Violation::TermWentBack);
+            }
+            if *term == known.term {
+                let same = known.leader == *leader && known.incarnation == *incarnation;
+                return if same {
+                    Ok(false)
+                } else {
+                    Err(Violation::SecondLeader)
+                };
+            }
+        }
+        if !voted_muted.is_empty() {
+            self.cold_starts += 1;
+        }
+        let let_go = recovery.as_ref().map(|r| r.let_go);
+        let recovery = recovery.as_ref().filter(|r| !r.by.is_empty());
+        if let Some(recovery) = recovery {
+            self.recoveries += 1;
+            self.let_go = Some(recovery.let_go);
+        }
+        let index = self.applied_index;
+        let record = TermRecord {
+            term: *term,
+            leader: *leader,
+            incarnation: *incarnation,
+            tx: *tx,
+            block: *block,
+            index,
+            anchor: Anchor {
+                index: self.let_go.map_or(0, |a| a.index).saturating_add(index),
+                root: self.tree.root(),
+            },
+            voted_muted: voted_muted.clone(),
+            recovered: recovery.map_or_else(Vec::new, |r| r.by.clone()),
+            let_go,
+            time_ms: entry.time_ms(),
+            author: None,
+        };
         self.terms.extend(self.term.replace(record));
-        self.let_terms_go();
+        self.trim_terms();
+        Ok(true)
     }
 
     /// Also upon a state that was written before there was a limit: the next one has to have the same bytes everywhere.
-    pub(crate) fn let_terms_go(&mut self) {
+    pub(crate) fn trim_terms(&mut self) {
         let mut older = self.terms.len().saturating_sub(TERMS_LEN_MAX);
         self.terms.retain(|term| {
             let is_old = older > 0;
@@ -38,33 +94,35 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entry::{Body, Entry, Recovery};
-    use crate::state::tests::{genesis, start};
+    use crate::format::entry::Recovery;
+    use crate::format::types::Payload;
+    use crate::tests::{entry, genesis, start};
     use synod_wire::{Hash, Token};
 
     const MANY: u64 = 3 * TERMS_LEN_MAX as u64;
 
     /// A log in which a term begins at each entry from the second one on, and all of them. `lost`: in these something was.
-    fn grown(terms: u64, lost: impl Fn(u64) -> bool) -> (State, Vec<TermRecord>) {
-        let (mut state, mut all) = (State::default(), Vec::new());
+    fn grown(terms: u64, lost: impl Fn(u64) -> bool) -> (LogState, Vec<TermRecord>) {
+        let (mut state, mut all) = (LogState::default(), Vec::new());
         for index in 1..=terms + 1 {
             let mut body = match index {
-                1 => genesis(),
-                _ => start(index, 1, &[1]),
+                1 => genesis(8 << 20),
+                _ => start(index, &[1]),
             };
-            if let (Body::TermStart { recovery, .. }, true) = (&mut body, lost(index)) {
+            if let (Control::TermStart { recovery, .. }, true) = (&mut body, lost(index)) {
                 let by = vec![Token(1)];
                 let let_go = Anchor::default();
                 *recovery = Some(Recovery { by, let_go });
             }
-            let time_ms = index;
-            state.apply(index, &Entry { time_ms, body });
+            let entry = entry(index, body.into());
+            state.record(index, &Payload::Normal(entry.clone()));
+            state.apply::<()>(&entry).unwrap();
             all.extend(state.term.clone());
         }
         (state, all)
     }
 
-    fn kept(state: &State) -> Vec<u64> {
+    fn kept(state: &LogState) -> Vec<u64> {
         state.terms.iter().map(|term| term.term.0).collect()
     }
 
@@ -101,12 +159,12 @@ mod tests {
         let (state, mut all) = grown(MANY, |term| term % 3 == 0);
         let newest = all.pop();
         assert_eq!(newest, state.term);
-        let mut old = State {
+        let mut old = LogState {
             terms: all,
             ..state.clone()
         };
         assert!(old.terms.len() > state.terms.len());
-        old.let_terms_go();
+        old.trim_terms();
         assert_eq!(old, state);
     }
 }

@@ -1,10 +1,63 @@
-//! A log whose pages are not what was written. redb compares their checksums only after a crash, and takes what does not hold together for a bug of its own:
-//! it panics. Here all of them are compared at each start, the one of the vote too, and whoever starts is told which file it is.
+//! Errors of opening a log, and detection of damaged pages. redb verifies its checksums only after a crash, and panics
+//! on inconsistent pages. So every page is verified at each start, and the error names the file.
 
-use crate::disk::OpenError;
+use crate::format::LOG_FORMAT;
 use redb::{Database, Error};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use synod_wire::{ClusterId, Token};
+
+/// The log cannot be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    /// Another cluster's or another token's directory.
+    #[error(
+        "{path} belongs to token {found_token} of cluster {found_cluster}, but this node is token {token} of cluster {cluster}. Give it its own directory"
+    )]
+    Foreign {
+        /// The file.
+        path: PathBuf,
+        /// Ours.
+        cluster: ClusterId,
+        /// Ours.
+        token: Token,
+        /// What the file says.
+        found_cluster: ClusterId,
+        /// What the file says.
+        found_token: Token,
+    },
+    /// Another format.
+    #[error(
+        "{path} was written by another version of Synod: expected log format {LOG_FORMAT}, found {found:?}. Run the version that wrote it"
+    )]
+    Format {
+        /// The file.
+        path: PathBuf,
+        /// What stood there.
+        found: Vec<u8>,
+    },
+    /// The file says something that no log says.
+    #[error(
+        "{path}: {what}: the file is damaged. Move only the folder `log` out of the data directory, and restart the node. Keep that folder until `synod health --without` on another node confirms that the others have all its data"
+    )]
+    Damaged {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong.
+        what: String,
+    },
+    /// The disk failed, or the log belongs to a program with other state machines.
+    #[error("{path}: {why}")]
+    Disk {
+        /// The file.
+        path: PathBuf,
+        /// What it said.
+        why: String,
+    },
+    /// Raft.
+    #[error("Raft cannot start: {0}")]
+    Engine(String),
+}
 
 /// What redb says of this file.
 pub fn told(path: &Path, why: Error) -> OpenError {

@@ -1,16 +1,16 @@
-//! One file, one writer thread. The thread drains its queue into one transaction and answers after the fsync
-//! (group commit): many entries, one flush. The commit index is written at rest, and now and then: it may be a moment
-//! older than the truth, never newer than the log in the file.
+//! The log's redb file. One writer thread puts all queued operations into one transaction (group commit). The stored
+//! commit index may lag, but is never ahead of the stored entries.
 
 mod writer;
 
-use crate::damage;
-use crate::gate::lock;
-use crate::raft::{LogId, Types, Vote};
-use crate::record::Record;
-use crate::room::{self, Room};
-use openraft::storage::IOFlushed;
+use super::damage::{self, OpenError};
+use super::space::{self, DiskSpace};
+use crate::format::LOG_FORMAT;
+use crate::format::record::Record;
+use crate::format::types::{LogId, Vote};
+use crate::util::lock;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
+use serde::de::DeserializeOwned;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -23,87 +23,55 @@ use writer::{Noted, Thread, Writer};
 
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
-/// 4: the hash of the last entry that is gone stands beside its id.
-const FORMAT: u8 = 4;
 /// In the folder of a log.
 pub const FILE: &str = "log.redb";
-/// Orders that wait; more than this and the engine's task waits for the disk.
+/// Orders that wait; more than this and Raft's task waits for the disk.
 const QUEUE_LEN_MAX: usize = 1024;
 /// Pause before a full queue is tried again.
 const QUEUE_RETRY: Duration = Duration::from_millis(5);
 
-/// The log cannot be opened.
-#[derive(Debug, thiserror::Error)]
-pub enum OpenError {
-    /// Another cluster's or another token's directory.
-    #[error(
-        "{path} belongs to token {found_token} of cluster {found_cluster}, but this node is token {token} of cluster {cluster}. Give it its own directory"
-    )]
-    Foreign {
-        /// The file.
-        path: PathBuf,
-        /// Ours.
-        cluster: ClusterId,
-        /// Ours.
-        token: Token,
-        /// What the file says.
-        found_cluster: ClusterId,
-        /// What the file says.
-        found_token: Token,
-    },
-    /// Another format.
-    #[error(
-        "{path} was written by another version of Synod: expected log format {FORMAT}, found {found:?}. Run the version that wrote it"
-    )]
-    Format {
-        /// The file.
-        path: PathBuf,
-        /// What stood there.
-        found: Vec<u8>,
-    },
-    /// The file says something that no log says.
-    #[error(
-        "{path}: {what}: the file is damaged. Move only the folder `log` out of the data directory, and restart the node. Keep that folder until `synod health --without` on another node confirms that the others have all its data"
-    )]
-    Damaged {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong.
-        what: String,
-    },
-    /// The disk.
-    #[error("{path}: {why}")]
-    Disk {
-        /// The file.
-        path: PathBuf,
-        /// What it said.
-        why: String,
-    },
-    /// The engine.
-    #[error("Raft cannot start: {0}")]
-    Engine(String),
+/// The identity that a log file is bound to.
+pub struct Owner {
+    pub cluster: ClusterId,
+    pub token: Token,
+    /// As [`crate::State::layout`].
+    pub layout: String,
 }
 
-/// What the writer is told.
-pub enum Order {
+impl Owner {
+    /// The layout follows the format's version, so a release that knows no layouts refuses the file too.
+    fn format(&self) -> Vec<u8> {
+        [&[LOG_FORMAT], self.layout.as_bytes()].concat()
+    }
+
+    fn id(&self) -> Vec<u8> {
+        [&self.cluster.0.0[..], &self.token.0.to_be_bytes()].concat()
+    }
+}
+
+/// Called on the writer's thread when an operation is durable or has failed.
+pub type Flushed = Box<dyn FnOnce(io::Result<()>) + Send>;
+
+/// An operation for the writer thread.
+pub enum WriteOp {
     Append {
         records: Vec<Record>,
-        done: IOFlushed<Types>,
+        done: Flushed,
     },
     Vote {
         vote: Vote,
-        done: oneshot::Sender<io::Result<()>>,
+        done: Flushed,
     },
-    /// Everything behind this index goes; `None` = everything.
+    /// Removes the entries after this one, or all.
     Truncate {
         after: Option<LogId>,
-        done: oneshot::Sender<io::Result<()>>,
+        done: Flushed,
     },
+    /// Removes the entries up to this one. The next entry's chain continues from `hash`.
     Purge {
         upto: LogId,
-        /// Its chain hash: the entry behind it continues there.
         hash: Hash,
-        done: oneshot::Sender<io::Result<()>>,
+        done: Flushed,
     },
     Close {
         done: oneshot::Sender<()>,
@@ -112,7 +80,7 @@ pub enum Order {
 
 /// What the file said when it was opened.
 #[derive(Default)]
-pub struct Found {
+pub struct Recovered {
     pub vote: Option<Vote>,
     pub committed: Option<LogId>,
     pub purged: Option<(LogId, Hash)>,
@@ -122,9 +90,9 @@ pub struct Found {
 /// Handle on the file; the writer thread holds the other one.
 pub struct Disk {
     /// Where the file is.
-    pub room: Arc<Room>,
+    pub space: Arc<DiskSpace>,
     reader: RwLock<Option<Arc<Database>>>,
-    orders: SyncSender<Order>,
+    orders: SyncSender<WriteOp>,
     /// For the writer.
     committed: Arc<Mutex<Option<LogId>>>,
     /// After `orders`: fields are dropped in order, and the writer ends with its queue.
@@ -135,32 +103,30 @@ impl Disk {
     /// Opens or makes the file. `durable` is called with the last id that is on disk, after each flush.
     pub fn open(
         dir: &Path,
-        cluster: ClusterId,
-        token: Token,
+        owner: &Owner,
         durable: impl Fn(Option<LogId>) + Send + 'static,
-    ) -> Result<(Self, Found), OpenError> {
+    ) -> Result<(Self, Recovered), OpenError> {
         let path = dir.join(FILE);
         let told = |why: redb::Error| damage::told(&path, why);
         std::fs::create_dir_all(dir).map_err(|why| told(why.into()))?;
         if !path.exists() {
-            make(dir, &path, &owner(cluster, token)).map_err(told)?;
+            make(dir, &path, owner).map_err(told)?;
         }
         damage::named(&path, || {
-            let (db, room) = room::open(&path).map_err(told)?;
-            Self::on(db, room, path.clone(), cluster, token, durable)
+            let (db, space) = space::open(&path).map_err(told)?;
+            Self::on(db, space, path.clone(), owner, durable)
         })
     }
 
     /// In this database, whatever it is made of and has room for.
     pub fn on(
         mut db: Database,
-        room: Arc<Room>,
+        space: Arc<DiskSpace>,
         path: PathBuf,
-        cluster: ClusterId,
-        token: Token,
+        owner: &Owner,
         durable: impl Fn(Option<LogId>) + Send + 'static,
-    ) -> Result<(Self, Found), OpenError> {
-        check_owner(&db, &path, cluster, token)?;
+    ) -> Result<(Self, Recovered), OpenError> {
+        check_owner(&db, &path, owner)?;
         let found = read_all(&db, &path)?;
         damage::check_pages(&mut db, &path)?;
         let db = Arc::new(db);
@@ -182,7 +148,7 @@ impl Disk {
         })?;
         Ok((
             Self {
-                room,
+                space,
                 reader: RwLock::new(Some(db)),
                 orders,
                 committed,
@@ -194,7 +160,7 @@ impl Disk {
 
     /// Queues an order. A full queue suspends the calling task, never its thread. A writer that is gone answers by
     /// dropping the order.
-    pub async fn order(&self, mut order: Order) -> io::Result<()> {
+    pub async fn order(&self, mut order: WriteOp) -> io::Result<()> {
         loop {
             order = match self.orders.try_send(order) {
                 Ok(()) => return Ok(()),
@@ -223,7 +189,7 @@ impl Disk {
     /// Flush, stop the writer, let go of the file.
     pub async fn close(&self) {
         let (done, closed) = oneshot::channel();
-        if self.order(Order::Close { done }).await.is_ok() {
+        if self.order(WriteOp::Close { done }).await.is_ok() {
             let _ = closed.await;
         }
         // when nobody reads any more
@@ -235,43 +201,51 @@ impl Disk {
 /// Whoever lets go without [`Disk::close`] waits for what was ordered, but not for room; then the file can be opened again.
 impl Drop for Disk {
     fn drop(&mut self) {
-        self.room.give_up();
+        self.space.give_up();
     }
 }
 
 /// A file that was never whole would be refused for ever: it gets its name when it is.
-fn make(dir: &Path, path: &Path, owner: &[u8]) -> Result<(), redb::Error> {
+fn make(dir: &Path, path: &Path, owner: &Owner) -> Result<(), redb::Error> {
     let beside = dir.join(format!("{FILE}.new"));
     if beside.exists() {
         std::fs::remove_file(&beside)?;
     }
-    claim_file(&room::open(&beside)?.0, owner)?;
+    claim_file(&space::open(&beside)?.0, owner)?;
     std::fs::rename(&beside, path)?;
     Ok(std::fs::File::open(dir)?.sync_all()?)
 }
 
-fn owner(cluster: ClusterId, token: Token) -> Vec<u8> {
-    [&cluster.0.0[..], &token.0.to_be_bytes()].concat()
-}
-
-fn check_owner(
-    db: &Database,
-    path: &Path,
-    cluster: ClusterId,
-    token: Token,
-) -> Result<(), OpenError> {
-    let owner = owner(cluster, token);
-    let claimed = claim_file(db, &owner).map_err(|why| damage::told(path, why))?;
+fn check_owner(db: &Database, path: &Path, owner: &Owner) -> Result<(), OpenError> {
+    let claimed = claim_file(db, owner).map_err(|why| damage::told(path, why))?;
     let Some((format, found)) = claimed else {
         return Ok(());
     };
-    if format != [FORMAT] {
+    let Some((&LOG_FORMAT, layout)) = format.split_first() else {
+        let path = path.to_owned();
         return Err(OpenError::Format {
-            path: path.to_owned(),
+            path,
             found: format,
         });
+    };
+    if layout != owner.layout.as_bytes() {
+        let describe = |layout: &str| match layout {
+            "" => "only the built-in application".to_owned(),
+            _ => format!("the state machines {layout}"),
+        };
+        let (found, own) = (
+            describe(&String::from_utf8_lossy(layout)),
+            describe(&owner.layout),
+        );
+        let why = format!(
+            "the log was written by a program that runs {found}, but this program runs {own}. Start the program that wrote it, or use another data directory"
+        );
+        return Err(OpenError::Disk {
+            path: path.to_owned(),
+            why,
+        });
     }
-    if found == owner {
+    if found == owner.id() {
         return Ok(());
     }
     let damaged = || OpenError::Damaged {
@@ -282,8 +256,8 @@ fn check_owner(
     let found_token = u64::from_be_bytes(found_token.try_into().map_err(|_| damaged())?);
     Err(OpenError::Foreign {
         path: path.to_owned(),
-        cluster,
-        token,
+        cluster: owner.cluster,
+        token: owner.token,
         found_cluster: ClusterId(Hash(*found_cluster)),
         found_token: Token(found_token),
     })
@@ -293,7 +267,7 @@ fn check_owner(
 type Claim = (Vec<u8>, Vec<u8>);
 
 /// Writes format and owner into a new file; answers what an old one says.
-fn claim_file(db: &Database, owner: &[u8]) -> Result<Option<Claim>, redb::Error> {
+fn claim_file(db: &Database, owner: &Owner) -> Result<Option<Claim>, redb::Error> {
     let txn = db.begin_write()?;
     let found = {
         let mut meta = txn.open_table(META)?;
@@ -301,8 +275,8 @@ fn claim_file(db: &Database, owner: &[u8]) -> Result<Option<Claim>, redb::Error>
         let format = meta.get("format")?.map(|v| v.value().to_vec());
         let old = meta.get("owner")?.map(|v| v.value().to_vec());
         if format.is_none() && old.is_none() {
-            meta.insert("format", &[FORMAT][..])?;
-            meta.insert("owner", owner)?;
+            meta.insert("format", owner.format().as_slice())?;
+            meta.insert("owner", owner.id().as_slice())?;
             None
         } else {
             Some((format.unwrap_or_default(), old.unwrap_or_default()))
@@ -312,8 +286,8 @@ fn claim_file(db: &Database, owner: &[u8]) -> Result<Option<Claim>, redb::Error>
     Ok(found)
 }
 
-fn read_all(db: &Database, path: &Path) -> Result<Found, OpenError> {
-    let read = || -> Result<(Found, Option<String>), redb::Error> {
+fn read_all(db: &Database, path: &Path) -> Result<Recovered, OpenError> {
+    let read = || -> Result<(Recovered, Option<String>), redb::Error> {
         let txn = db.begin_read()?;
         let meta = txn.open_table(META)?;
         let log = txn.open_table(LOG)?;
@@ -323,24 +297,14 @@ fn read_all(db: &Database, path: &Path) -> Result<Found, OpenError> {
         let (vote, committed, purged) = (text("vote")?, text("committed")?, text("purged")?);
         let last = log.last()?.map(|(_, v)| Record::parse(v.value()));
         let mut damage = None;
-        let mut note = |what: &str| damage = Some(what.to_owned());
-        let found = Found {
-            vote: vote.and_then(|b| {
-                postcard::from_bytes(&b)
-                    .map_err(|_| note("vote unreadable"))
+        let found = Recovered {
+            vote: parse(vote, "vote", &mut damage),
+            committed: parse(committed, "commit index", &mut damage),
+            purged: parse(purged, "purge index", &mut damage),
+            last: last.and_then(|r| {
+                r.map_err(|_| damage = Some("last entry unreadable".to_owned()))
                     .ok()
             }),
-            committed: committed.and_then(|b| {
-                postcard::from_bytes(&b)
-                    .map_err(|_| note("commit index unreadable"))
-                    .ok()
-            }),
-            purged: purged.and_then(|b| {
-                postcard::from_bytes(&b)
-                    .map_err(|_| note("purge index unreadable"))
-                    .ok()
-            }),
-            last: last.and_then(|r| r.map_err(|_| note("last entry unreadable")).ok()),
         };
         let before = found.purged.map_or(Hash::ZERO, |(_, hash)| hash);
         let damage = match damage {
@@ -357,6 +321,17 @@ fn read_all(db: &Database, path: &Path) -> Result<Found, OpenError> {
         }),
         Err(why) => Err(damage::told(path, why)),
     }
+}
+
+fn parse<T: DeserializeOwned>(
+    bytes: Option<Vec<u8>>,
+    name: &str,
+    damage: &mut Option<String>,
+) -> Option<T> {
+    let parsed = postcard::from_bytes(&bytes?);
+    parsed
+        .map_err(|_| *damage = Some(format!("{name} unreadable")))
+        .ok()
 }
 
 /// In order; each is what was written after the one before it, which is read too if it is there.

@@ -1,5 +1,5 @@
-//! The folder of the log, as snapshots and leaves see it. After a power failure what was written is there if it was synced, and a name if the folder was: the
-//! tests put a disk here that forgets everything else.
+//! The file operations that snapshots and Merkle leaves need. Tests substitute a disk that loses unsynced data and
+//! names when the power fails.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};

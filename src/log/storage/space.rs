@@ -1,5 +1,5 @@
-//! Room on the disk. A log that finds none waits: nothing is acknowledged, nothing is lost, and it goes on where it was as soon as there is some.
-//! Meanwhile this node is read-only, says why, and lets others lead. Every other error of a disk is one that waiting does not mend.
+//! Handles a full disk. A write that finds no space is retried until it succeeds, so nothing is acknowledged or lost.
+//! Meanwhile the node is read-only and does not lead. Other disk errors are not retried.
 
 use redb::backends::FileBackend;
 use redb::{BackendError, Database, StorageBackend};
@@ -22,14 +22,14 @@ const CACHE_BYTES: usize = 1 << 20;
 
 /// On one disk.
 #[derive(Debug, Default)]
-pub struct Room {
+pub struct DiskSpace {
     /// Why nothing is written now.
     full: watch::Sender<Option<String>>,
     /// Who opens a log or closes it does not wait: he is told.
     patient: AtomicBool,
 }
 
-impl Room {
+impl DiskSpace {
     /// Why nothing is written now; none = there is room, as far as we know.
     pub fn full(&self) -> Option<String> {
         self.full.borrow().clone()
@@ -102,27 +102,30 @@ fn is_full(why: &io::Error) -> bool {
 }
 
 /// Opens or makes the file; it is written as soon as there is room for it.
-pub fn open(path: &Path) -> Result<(Database, Arc<Room>), redb::Error> {
+pub fn open(path: &Path) -> Result<(Database, Arc<DiskSpace>), redb::Error> {
     let mut options = OpenOptions::new();
     let file = options.read(true).write(true).create(true).truncate(false);
     on(FileBackend::new(file.open(path)?)?, CACHE_BYTES)
 }
 
-fn on(file: impl StorageBackend, cache_bytes: usize) -> Result<(Database, Arc<Room>), redb::Error> {
-    let room = Arc::<Room>::default();
+fn on(
+    file: impl StorageBackend,
+    cache_bytes: usize,
+) -> Result<(Database, Arc<DiskSpace>), redb::Error> {
+    let space = Arc::<DiskSpace>::default();
     let patient = Patient {
         file,
-        room: Arc::clone(&room),
+        space: Arc::clone(&space),
     };
     let mut builder = Database::builder();
     let database = builder.set_cache_size(cache_bytes);
-    Ok((database.create_with_backend(patient)?, room))
+    Ok((database.create_with_backend(patient)?, space))
 }
 
 #[derive(Debug)]
 struct Patient<F> {
     file: F,
-    room: Arc<Room>,
+    space: Arc<DiskSpace>,
 }
 
 type Edge = Bound<u64>;
@@ -149,7 +152,7 @@ impl<F: StorageBackend> StorageBackend for Patient<F> {
     /// The header, too: it has had its room since the file was made, but a file system that writes beside what it replaces wants it again (ZFS, where dstack keeps
     /// volumes). Whoever reads meanwhile may have to wait as well (`Store::fetch`).
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.room.patiently(|| self.file.write(offset, data))
+        self.space.patiently(|| self.file.write(offset, data))
     }
 
     fn close(&self) -> io::Result<()> {

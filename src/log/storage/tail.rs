@@ -1,6 +1,6 @@
-//! The newest records, in memory: all that are not durable yet, and so many of the others as followers may still need.
+//! The newest records, in memory: all that are not durable yet, and a bounded number of others for replication.
 
-use crate::record::Record;
+use crate::format::record::Record;
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeBounds};
 
@@ -9,7 +9,7 @@ pub const TAIL_LEN: u64 = 1024;
 /// Their entries' bytes together: a busy leader writes entries of 64 KiB.
 const TAIL_BYTES_MAX: usize = 2 << 20;
 
-/// By the engine's index.
+/// By Raft's index.
 #[derive(Default)]
 pub struct Tail {
     records: BTreeMap<u64, Record>,
@@ -56,14 +56,13 @@ impl Tail {
 #[cfg(test)]
 mod tests {
     use super::Tail;
-    use crate::raft::{LogId, outside};
-    use crate::record::Record;
+    use crate::format::record::Record;
+    use crate::format::types::{LogId, log_index};
     use std::sync::Arc;
     use synod_wire::Hash;
 
     fn id(index: u64) -> LogId {
-        let leader_id = 1.into();
-        LogId { leader_id, index }
+        LogId { term: 1, index }
     }
 
     /// How many of 3,000 records stay in memory, if each has so many bytes and the disk has those up to `durable`.
@@ -75,7 +74,7 @@ mod tests {
             tail.insert(Record { id, bytes, hash });
         }
         tail.keep(..3_000);
-        tail.forget_old(outside(durable.map(id)));
+        tail.forget_old(log_index(durable.map(id)));
         tail.records.len()
     }
 

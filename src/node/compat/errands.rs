@@ -7,8 +7,9 @@ use crate::driver::tasks::BackgroundTasks;
 pub use crate::driver::tasks::{INITIAL_CREDIT, Report};
 use std::sync::Arc;
 use synod_chain::{Chain, Wallet};
-use synod_counter::{Body, Committed, Engine, ProposeError, Recovery, RosterAt};
+use synod_counter::{Command, Engine, Replica, Response};
 use synod_ledger::{Accounts, Settlement, TradeRecord};
+use synod_log::{Committed, Proposal, ProposeError, Recovery, RosterAt};
 use synod_wire::{Certificate, ChainView, Incarnation, Term, Token, TradeId};
 use tokio::sync::mpsc;
 
@@ -28,6 +29,7 @@ impl Errands {
         desk: Arc<Desk>,
     ) -> Self {
         let (proposals, queue) = Proposals::new();
+        let engine = Replica::from(engine);
         tokio::spawn(write_and_notify(engine.clone(), desk, queue));
         let tasks = BackgroundTasks::new(config, incarnation, chain, wallet, engine, reports);
         Self { tasks, proposals }
@@ -83,20 +85,21 @@ impl Errands {
 }
 
 pub(crate) async fn write_and_notify(
-    engine: Engine,
+    engine: Replica,
     desk: Arc<Desk>,
-    mut queue: mpsc::Receiver<Body>,
+    mut queue: mpsc::Receiver<Command>,
 ) {
     let mut batch = Vec::new();
     while queue.recv_many(&mut batch, BATCH_MAX).await > 0 {
         let bodies = retain_due(&engine, std::mem::take(&mut batch));
-        let trade = |body: &Body| match body {
-            Body::Settle(settlement) => Some(settlement.offer.id),
+        let trade = |body: &Command| match body {
+            Command::Settle(settlement) => Some(settlement.offer.id),
             _ => None,
         };
         let trades: Vec<Option<TradeId>> = bodies.iter().map(trade).collect();
-        let written = engine.propose_in_order(bodies, PROPOSE_DEADLINE).await;
-        let ended = engine.with_state(|state| ended(&trades, &written, &state.accounts));
+        let proposals = bodies.into_iter().map(Proposal::Command).collect();
+        let written = engine.propose_in_order(proposals, PROPOSE_DEADLINE).await;
+        let ended = engine.read_local(|state| ended(&trades, &written, &state.accounts));
         ended.iter().for_each(|record| desk.decided(record));
     }
 }
@@ -104,7 +107,7 @@ pub(crate) async fn write_and_notify(
 /// The decisions of the trades whose entries the log has acknowledged.
 pub(crate) fn ended(
     trades: &[Option<TradeId>],
-    written: &[Result<Committed, ProposeError>],
+    written: &[Result<Committed<Response>, ProposeError>],
     accounts: &Accounts,
 ) -> Vec<TradeRecord> {
     let answered = trades.iter().zip(written).filter(|(_, done)| done.is_ok());

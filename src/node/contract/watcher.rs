@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use synod_chain::follow::ancestry_requests;
 use synod_chain::{Chain, ChainError, Ending, Wallet, urgent};
-use synod_counter::Gate;
+use synod_log::Fence;
 use synod_wire::{BlockRef, ChainView, Incarnation, Token};
 use tokio::sync::{Notify, mpsc};
 
@@ -75,7 +75,7 @@ pub struct Watcher {
     /// Resends the transactions that a reorganisation orphaned.
     pub wallet: Arc<Wallet>,
     /// Names the past blocks that fencing needs.
-    pub gate: Arc<Gate>,
+    pub gate: Arc<Fence>,
     /// Asks for a poll now.
     pub driver: Arc<Notify>,
     /// At least the number of blocks that must follow a membership change.

@@ -2,7 +2,7 @@
 //! compromised. `GET /proofs` returns the entries.
 
 use std::collections::BTreeMap;
-use synod_counter::State;
+use synod_counter::CounterState;
 use synod_wire::Token;
 
 /// Tracks which alarms were reported.
@@ -15,7 +15,7 @@ pub(crate) struct Alarms {
 
 impl Alarms {
     /// The newest alarm since the last call, and its leader. A compromised leader may cause thousands.
-    pub(crate) fn look(&mut self, state: &State) -> Option<(Option<Token>, String)> {
+    pub(crate) fn look(&mut self, state: &CounterState) -> Option<(Option<Token>, String)> {
         let newest = state.alarms.back();
         let before = self.known.unwrap_or_default();
         let news = state.alarms.iter().rev();
@@ -24,7 +24,7 @@ impl Alarms {
         }
         let known = self.known.replace(newest.map_or(0, |alarm| alarm.index))?;
         let alarm = newest.filter(|alarm| alarm.index > known)?;
-        let mut terms = state.terms.iter().chain(&state.term);
+        let mut terms = state.log.terms.iter().chain(&state.log.term);
         let leader = terms
             .rfind(|term| term.index < alarm.index)
             .map(|term| term.leader);
@@ -46,33 +46,37 @@ impl Alarms {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use synod_counter::{Body, Entry};
+    use crate::driver::testing::empty_state;
+    use synod_counter::{Command, Counter};
+    use synod_log::{Control, Proposal, State};
     use synod_wire::{BlockRef, ClusterId, Hash, Incarnation, Term, Wh};
 
-    fn apply(state: &mut State, body: Body) {
-        let index = state.applied_index + 1;
-        state.apply(index, &Entry { time_ms: 0, body });
+    fn apply(state: &mut State, proposal: impl Into<Proposal<Command>>) {
+        let payload = proposal.into().stamp::<Counter>(0).unwrap();
+        state.apply(state.log.applied_index + 1, &payload).unwrap();
     }
 
     #[test]
     fn an_entry_that_does_not_fit_is_told_once_with_who_led() {
-        let (mut state, mut alarms) = (State::default(), Alarms::default());
+        let (mut state, mut alarms) = (empty_state(), Alarms::default());
         // of somebody whom the log does not know
-        let wrong = || Body::Close {
-            token: Token(9),
-            incarnation: Incarnation(1),
-            last: 0,
+        let wrong = || {
+            Proposal::Command(Command::Close {
+                token: Token(9),
+                incarnation: Incarnation(1),
+                last: 0,
+            })
         };
         apply(&mut state, wrong());
-        assert_eq!(alarms.look(&state), None, "an earlier boot told it");
-        let genesis = Body::Genesis {
+        assert_eq!(alarms.look(&state.get()), None, "an earlier boot told it");
+        let genesis = Control::Genesis {
             cluster: ClusterId(Hash::ZERO),
             block: BlockRef::default(),
             members: vec![Token(3)],
             initial_credit: Wh(1),
             snapshot_after_bytes: 8 << 20,
         };
-        let start = Body::TermStart {
+        let start = Control::TermStart {
             term: Term(1),
             leader: Token(3),
             incarnation: Incarnation(1),
@@ -84,15 +88,15 @@ mod tests {
         for body in [genesis, start] {
             apply(&mut state, body);
         }
-        assert_eq!(alarms.look(&state), None, "those are well");
+        assert_eq!(alarms.look(&state.get()), None, "those are well");
         apply(&mut state, wrong());
         apply(&mut state, wrong());
-        let (leader, text) = alarms.look(&state).expect("news");
+        let (leader, text) = alarms.look(&state.get()).expect("news");
         assert_eq!(leader, Some(Token(3)));
         let told = text.starts_with("entry 5 (Close) is a no-op")
             && text.contains("Node 3 was the leader");
         assert!(told, "{text}");
-        assert_eq!(alarms.look(&state), None, "once");
+        assert_eq!(alarms.look(&state.get()), None, "once");
         let counted = [("before_genesis", 1), ("foreign_close", 2)];
         assert_eq!(*alarms.counted(), BTreeMap::from(counted));
     }

@@ -10,7 +10,8 @@ use crate::observe::messages::Severity;
 use crate::observe::metrics::Metrics;
 use crate::observe::status::SharedStatus;
 use std::sync::Arc;
-use synod_counter::{Engine, Gate, State};
+use synod_counter::{CounterState, Replica};
+use synod_log::{Fence, Handle};
 use synod_wire::{Incarnation, SessionKey};
 
 pub(crate) struct Context {
@@ -21,7 +22,7 @@ pub(crate) struct Context {
     pub status: Arc<SharedStatus>,
     pub metrics: Arc<Metrics>,
     pub commands: Arc<CommandQueue>,
-    pub gate: Arc<Gate>,
+    pub gate: Arc<Fence>,
     pub polls: Arc<PollControl>,
 }
 
@@ -45,11 +46,11 @@ impl Context {
 
 /// Reads the applied state. Applying waits meanwhile, so `read` must do no I/O.
 pub(super) trait Applied {
-    fn with_state<R>(&self, read: impl FnOnce(&State) -> R) -> R;
+    fn read_local<R>(&self, read: impl FnOnce(&CounterState) -> R) -> R;
 }
 
-impl Applied for Engine {
-    fn with_state<R>(&self, read: impl FnOnce(&State) -> R) -> R {
-        Engine::with_state(self, read)
+impl Applied for Replica {
+    fn read_local<R>(&self, read: impl FnOnce(&CounterState) -> R) -> R {
+        Handle::read_local(self, read)
     }
 }

@@ -10,7 +10,7 @@ use crate::observe::messages::{self, Severity};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use synod_cluster::{Cluster, Effect, Ended, EngineFacts, Event, Health, Lifecycle, Mute, Notice};
-use synod_counter::{Promise, Role, View};
+use synod_log::{Promise, Role, Status};
 use synod_wire::{ChainView, Incarnation, Token};
 
 pub(super) struct Election {
@@ -66,7 +66,7 @@ impl Election {
     /// Tells the watcher what this node waits for, and the core whether its view is recent enough for an election.
     pub fn request_polls(&mut self, view: &ChainView, log: &impl Applied) {
         let (cluster, polls) = (&mut self.cluster, &self.cx.polls);
-        let logged = log.with_state(|state| state.members.as_ref().map(|m| m.roster_hash));
+        let logged = log.read_local(|state| state.log.members.as_ref().map(|m| m.roster_hash));
         polls.set_concern(if cluster.expects_election() {
             Some(Reason::Election)
         } else if cluster.doubts_leader() {
@@ -78,11 +78,11 @@ impl Election {
         cluster.set_view_outdated(polls.is_outdated(view.block.hash));
     }
 
-    pub fn tick(&mut self, now: u64, view: &ChainView, raft: &View, log: &impl Applied) {
+    pub fn tick(&mut self, now: u64, view: &ChainView, raft: &Status, log: &impl Applied) {
         let fail_ms = self.cx.config.timing.fail_ms;
         let leads = raft.role == Role::Leader;
         let acknowledged = raft.quorum_ack_age_ms.is_some_and(|age| age < fail_ms);
-        let facts = log.with_state(|state| EngineFacts {
+        let facts = log.read_local(|state| EngineFacts {
             position: raft.position,
             appended: raft.appended,
             committed: raft.committed,
@@ -93,9 +93,9 @@ impl Election {
             stopped: raft.role == Role::Stopped,
             append_age_ms: raft.append_age_ms,
             voters: raft.electorate.clone(),
-            log_term: state.term.as_ref().map(|t| (t.term, t.leader)),
-            begun: state.term.as_ref().map(|t| (t.index, t.anchor)),
-            held_anchor: state.has_anchor(view.anchor).then_some(view.anchor),
+            log_term: state.log.term.as_ref().map(|t| (t.term, t.leader)),
+            begun: state.log.term.as_ref().map(|t| (t.index, t.anchor)),
+            held_anchor: state.log.has_anchor(view.anchor).then_some(view.anchor),
         });
         self.cluster.handle(now, Event::Tick(facts));
         self.needs_tick = false;
@@ -107,7 +107,7 @@ impl Election {
         &mut self,
         now: u64,
         view: &ChainView,
-        raft: &View,
+        raft: &Status,
         removed: impl FnOnce() -> BTreeMap<Token, Incarnation>,
     ) {
         let (cluster, gate) = (&self.cluster, &self.cx.gate);
@@ -136,9 +136,9 @@ impl Election {
             standing.seated = active().filter(|m| m.seated).map(|m| m.token).collect();
             standing.committed = committed.collect();
             standing.mute = match cluster.mute() {
-                Mute::Unmuted => synod_counter::Mute::Unmuted,
-                Mute::Muted { .. } => synod_counter::Mute::Muted,
-                Mute::ColdStart { .. } => synod_counter::Mute::ColdStart,
+                Mute::Unmuted => synod_log::Mute::Unmuted,
+                Mute::Muted { .. } => synod_log::Mute::Muted,
+                Mute::ColdStart { .. } => synod_log::Mute::ColdStart,
             };
             standing.accepts_loss = cluster.accepts_loss();
             standing.pen_down = !accepts_writes;
@@ -150,7 +150,7 @@ impl Election {
     }
 
     /// Follows up on changes of the log and the leader. Returns the end of an outgoing node that is no longer needed.
-    pub fn review(&mut self, now: u64, raft: &View) -> Option<Ended> {
+    pub fn review(&mut self, now: u64, raft: &Status) -> Option<Ended> {
         let (cx, cluster) = (&self.cx, &self.cluster);
         // From its first entry on, a missing log is a lost log.
         if self.founding && raft.born {
@@ -252,22 +252,22 @@ impl Election {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::driver::testing::empty_state;
     use crate::driver::testing::{Fixture, ME, ONE, THREE, led_by, view};
     use futures_util::FutureExt;
-    use synod_counter::State;
     use synod_wire::Term;
     use tokio::sync::oneshot;
 
     #[test]
     fn fencing_follows_the_contract_and_a_deposed_leader_raises_an_alert() {
-        let (node, raft) = (Fixture::new(), View::default());
+        let (node, raft) = (Fixture::new(), Status::default());
         let mut alerts = node.cx.commands.notifier.alerts();
         let mut election = node.election(&led_by(ME));
         assert_eq!(election.review(0, &raft), None);
         let mut next = led_by(THREE);
         (next.term, next.members[0].seated) = (Term(2), false);
         election.cluster.handle(10, Event::Chain(next.clone()));
-        election.tick(10, &next, &raft, &State::default());
+        election.tick(10, &next, &raft, &empty_state());
         election.update_fencing(10, &next, &raft, BTreeMap::new);
         let standing = node.cx.gate.read(Clone::clone);
         assert_eq!((standing.term, standing.leader), (Term(2), Some(THREE)));
@@ -280,7 +280,7 @@ mod tests {
 
     #[test]
     fn a_removed_node_ends_but_one_that_leaves_is_only_released() {
-        let (node, raft, mut removed) = (Fixture::new(), View::default(), view());
+        let (node, raft, mut removed) = (Fixture::new(), Status::default(), view());
         removed.members.remove(1);
         let mut election = node.election(&removed);
         election

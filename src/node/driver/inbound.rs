@@ -8,7 +8,7 @@ use crate::peers::heartbeats::Heartbeats;
 use crate::peers::packet_filter::{Former, PacketFilter};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use synod_counter::Difference;
+use synod_log::Difference;
 use synod_net::paths::PeerPath;
 use synod_wire::seal::{Opener, Refused, Windows};
 use synod_wire::{Authentic, Incarnation, Message, SessionPublic, Token};

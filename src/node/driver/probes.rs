@@ -4,7 +4,7 @@ use futures_util::FutureExt;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use synod_cluster::{Cluster, Link};
-use synod_counter::Engine;
+use synod_counter::Replica;
 use synod_wire::Token;
 use tokio::task::JoinHandle;
 
@@ -21,7 +21,7 @@ pub(crate) struct Probes {
 
 impl Probes {
     /// Reports finished probes to `cluster`, and starts the next ones.
-    pub(crate) fn poll(&mut self, now_ms: u64, cluster: &mut Cluster, engine: &Engine) {
+    pub(crate) fn poll(&mut self, now_ms: u64, cluster: &mut Cluster, log: &Replica) {
         self.running.retain(|token, probe| {
             let Some(answered) = probe.now_or_never() else {
                 return true;
@@ -39,8 +39,8 @@ impl Probes {
         for token in cluster.links_to_probe() {
             self.due_ms = now_ms + PROBE_EVERY_MS;
             self.running.entry(token).or_insert_with(|| {
-                let engine = engine.clone();
-                tokio::spawn(async move { engine.reaches(token, PROBE_DEADLINE).await })
+                let log = log.clone();
+                tokio::spawn(async move { log.reaches(token, PROBE_DEADLINE).await })
             });
         }
     }

@@ -2,8 +2,9 @@
 
 use crate::clock::wall_ms;
 use std::time::Duration;
-use synod_counter::{Body, Engine};
+use synod_counter::{Command, Replica};
 use synod_ledger::Settlement;
+use synod_log::Proposal;
 use synod_wire::{Incarnation, Token};
 use tokio::sync::mpsc;
 
@@ -12,11 +13,11 @@ pub(crate) const PROPOSE_DEADLINE: Duration = Duration::from_secs(2);
 pub(crate) const BATCH_MAX: usize = 128;
 const QUEUED_MAX: usize = 1_024;
 
-pub(crate) struct Proposals(mpsc::Sender<Body>);
+pub(crate) struct Proposals(mpsc::Sender<Command>);
 
 impl Proposals {
     /// The receiver is for [`write_in_order`].
-    pub fn new() -> (Self, mpsc::Receiver<Body>) {
+    pub fn new() -> (Self, mpsc::Receiver<Command>) {
         let (sender, queue) = mpsc::channel(QUEUED_MAX);
         (Self(sender), queue)
     }
@@ -24,19 +25,19 @@ impl Proposals {
     /// Returns false if the queue is full.
     #[must_use]
     pub fn settle(&self, settlement: Settlement) -> bool {
-        self.push(Body::Settle(settlement))
+        self.push(Command::Settle(settlement))
     }
 
     /// Voids an incarnation's messages after `last`. The ledger repeats this until the log shows it.
     pub fn close(&self, token: Token, incarnation: Incarnation, last: u64) {
-        self.push(Body::Close {
+        self.push(Command::Close {
             token,
             incarnation,
             last,
         });
     }
 
-    fn push(&self, entry: Body) -> bool {
+    fn push(&self, entry: Command) -> bool {
         let taken = self.0.try_send(entry).is_ok();
         if !taken {
             tracing::debug!("the proposal queue is full; the entry will be retried");
@@ -45,12 +46,13 @@ impl Proposals {
     }
 }
 
-pub(super) async fn write_in_order(engine: Engine, mut queue: mpsc::Receiver<Body>) {
+pub(super) async fn write_in_order(log: Replica, mut queue: mpsc::Receiver<Command>) {
     let mut batch = Vec::new();
     while queue.recv_many(&mut batch, BATCH_MAX).await > 0 {
-        let bodies = retain_due(&engine, std::mem::take(&mut batch));
-        let names: Vec<String> = bodies.iter().map(name).collect();
-        let written = engine.propose_in_order(bodies, PROPOSE_DEADLINE).await;
+        let commands = retain_due(&log, std::mem::take(&mut batch));
+        let names: Vec<String> = commands.iter().map(name).collect();
+        let proposals = commands.into_iter().map(Proposal::Command).collect();
+        let written = log.propose_in_order(proposals, PROPOSE_DEADLINE).await;
         for (name, outcome) in names.iter().zip(written) {
             match outcome {
                 Ok(at) => tracing::debug!("entry {name} at {}: {:?}", at.index, at.outcome),
@@ -61,24 +63,24 @@ pub(super) async fn write_in_order(engine: Engine, mut queue: mpsc::Receiver<Bod
 }
 
 /// The ledger's clock may be slightly ahead of the one that stamps entries, and the log may have moved on.
-pub(crate) fn retain_due(engine: &Engine, mut bodies: Vec<Body>) -> Vec<Body> {
-    engine.with_state(|state| {
-        let (accounts, now_ms) = (&state.accounts, wall_ms().max(state.log_time_ms));
-        bodies.retain(|body| match body {
-            Body::Settle(settlement) => accounts.awaits(settlement, now_ms),
-            Body::Close {
+pub(crate) fn retain_due(log: &Replica, mut commands: Vec<Command>) -> Vec<Command> {
+    log.read_local(|state| {
+        let (accounts, now_ms) = (&state.accounts, wall_ms().max(state.log.log_time_ms));
+        commands.retain(|command| match command {
+            Command::Settle(settlement) => accounts.awaits(settlement, now_ms),
+            Command::Close {
                 token, incarnation, ..
             } => accounts.may_close(*token, *incarnation),
             _ => true,
         });
     });
-    bodies
+    commands
 }
 
-fn name(body: &Body) -> String {
-    match body {
-        Body::Settle(settlement) => format!("Settle {}", settlement.offer.id),
-        other => other.name().to_owned(),
+fn name(command: &Command) -> String {
+    match command {
+        Command::Settle(settlement) => format!("Settle {}", settlement.offer.id),
+        other => format!("{other:?}"),
     }
 }
 

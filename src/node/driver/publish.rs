@@ -124,7 +124,7 @@ impl Publisher {
     }
 
     fn report_alarms(&mut self, log: &impl Applied) {
-        let newest = log.with_state(|state| self.alarms.look(state));
+        let newest = log.read_local(|state| self.alarms.look(state));
         self.cx.metrics.show_alarms(self.alarms.counted());
         if let Some((leader, text)) = newest {
             self.cx.alert(Alert::Alarm(leader), &text);
@@ -264,8 +264,8 @@ impl Observed<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::driver::testing::empty_state;
     use crate::driver::testing::{Fixture, ME, view};
-    use synod_counter::State;
 
     #[test]
     fn a_postponed_publication_has_a_deadline_and_an_idle_publisher_has_none() {
@@ -294,7 +294,7 @@ mod tests {
                 listed: true,
                 closed: false,
             };
-            publisher.publish(0, &observed, &State::default());
+            publisher.publish(0, &observed, &empty_state());
             node.cx.status.read().phase
         };
         assert_eq!(phase(false, false), Phase::Serving);

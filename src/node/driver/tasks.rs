@@ -15,7 +15,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use synod_chain::{Chain, Wallet, urgent};
 use synod_cluster::{roster_change, seats_due};
-use synod_counter::{Body, Engine, MemberKey, MembersStep, Recovery, RosterAt};
+use synod_counter::Replica;
+use synod_log::{Control, MemberKey, MembersStep, Recovery, RosterAt};
 use synod_wire::{ChainView, Incarnation, Term, Token, Wh};
 use tokio::sync::mpsc;
 
@@ -60,7 +61,7 @@ pub(crate) struct BackgroundTasks {
     incarnation: Incarnation,
     chain: Chain,
     wallet: Arc<Wallet>,
-    engine: Engine,
+    log: Replica,
     reports: mpsc::Sender<Report>,
     /// Terms whose certificates are submitted. A later term does not wait for an earlier receipt.
     electing: Arc<Mutex<BTreeSet<Term>>>,
@@ -94,7 +95,7 @@ impl BackgroundTasks {
         incarnation: Incarnation,
         chain: Chain,
         wallet: Arc<Wallet>,
-        engine: Engine,
+        log: Replica,
         reports: mpsc::Sender<Report>,
     ) -> Self {
         let flag = || Arc::new(AtomicBool::new(false));
@@ -103,7 +104,7 @@ impl BackgroundTasks {
             incarnation,
             chain,
             wallet,
-            engine,
+            log,
             reports,
             electing: Arc::default(),
             bootstrapping: flag(),
@@ -123,9 +124,9 @@ impl BackgroundTasks {
 
     /// Initialises the log.
     pub fn bootstrap(&self, members: Vec<Token>) {
-        let engine = self.engine.clone();
+        let log = self.log.clone();
         self.run(&self.bootstrapping, async move {
-            if let Err(why) = engine.birth(&members).await {
+            if let Err(why) = log.bootstrap(&members).await {
                 tracing::warn!("cannot bootstrap the Raft log: {why}");
             }
             Report::Done
@@ -134,9 +135,9 @@ impl BackgroundTasks {
 
     /// Starts a Raft election.
     pub fn campaign(&self) {
-        let engine = self.engine.clone();
+        let log = self.log.clone();
         self.run(&self.campaigning, async move {
-            if let Err(why) = engine.seek().await {
+            if let Err(why) = log.campaign().await {
                 tracing::debug!("cannot start a Raft election: {why}");
             }
             Report::Done
@@ -144,9 +145,9 @@ impl BackgroundTasks {
     }
 
     pub fn resign(&self) {
-        let engine = self.engine.clone();
+        let log = self.log.clone();
         self.run(&self.campaigning, async move {
-            if let Err(why) = engine.resign().await {
+            if let Err(why) = log.resign().await {
                 tracing::debug!("cannot give up the Raft leadership: {why}");
             }
             Report::Done
@@ -165,7 +166,7 @@ impl BackgroundTasks {
         let seated = seated.map(|m| m.token).collect();
         let initial_credit = self.config.initial_credit.unwrap_or(INITIAL_CREDIT);
         let snapshot_after_bytes = self.config.snapshot_after_bytes.unwrap_or(SNAPSHOT_AFTER);
-        let (chain, engine) = (self.chain.clone(), self.engine.clone());
+        let (chain, log) = (self.chain.clone(), self.log.clone());
         let (cluster, token, incarnation) =
             (self.config.cluster(), self.config.token, self.incarnation);
         let (block, elected_block) = (view.block, view.elected_block);
@@ -179,21 +180,20 @@ impl BackgroundTasks {
                 let record = record.map_err(|why| why.to_string())?.ok_or_else(|| {
                     format!("block {elected_block} has no LeaderElected({term}) event")
                 })?;
-                if engine.with_state(|state| state.log_id.is_none()) {
-                    let genesis = Body::Genesis {
+                if log.read_local(|state| state.log.log_id.is_none()) {
+                    let genesis = Control::Genesis {
                         cluster,
                         block,
                         members: seated,
                         initial_credit,
                         snapshot_after_bytes,
                     };
-                    engine
-                        .propose(genesis, PROPOSE_DEADLINE)
+                    log.propose(genesis, PROPOSE_DEADLINE)
                         .await
                         .map_err(|why| why.to_string())?;
                 }
                 let (tx, block) = (record.tx, record.block);
-                let start = Body::TermStart {
+                let start = Control::TermStart {
                     term,
                     leader: token,
                     incarnation,
@@ -202,8 +202,7 @@ impl BackgroundTasks {
                     voted_muted,
                     recovery,
                 };
-                engine
-                    .propose(start, PROPOSE_DEADLINE)
+                log.propose(start, PROPOSE_DEADLINE)
                     .await
                     .map_err(|why| why.to_string())
             };
@@ -219,8 +218,8 @@ impl BackgroundTasks {
 
     /// Writes the contract's roster to the log, if it has changed and is confirmed.
     pub fn adopt_roster(&self, view: &ChainView, is_confirmed: impl Fn(&RosterAt) -> bool) {
-        let change = self.engine.with_state(|state| {
-            let logged = state.members.as_ref().map(|logged| {
+        let change = self.log.read_local(|state| {
+            let logged = state.log.members.as_ref().map(|logged| {
                 let tokens = logged.members.iter().map(|m| m.token);
                 (logged.roster_hash, logged.block.number, tokens)
             });
@@ -245,14 +244,14 @@ impl BackgroundTasks {
                 session: m.session,
             })
             .collect();
-        let entry = Body::Members {
+        let entry = Control::Members {
             block: view.block,
             roster_hash,
             members,
         };
-        let engine = self.engine.clone();
+        let log = self.log.clone();
         self.run(&self.adopting, async move {
-            match engine.propose(entry, PROPOSE_DEADLINE).await {
+            match log.propose(entry, PROPOSE_DEADLINE).await {
                 Ok(committed) => tracing::info!(
                     index = committed.index,
                     "committed membership {roster_hash} to the log"
@@ -273,11 +272,11 @@ impl BackgroundTasks {
         if self.voters_steady.load(Ordering::Acquire) {
             return;
         }
-        let (engine, steady) = (self.engine.clone(), Arc::clone(&self.voters_steady));
+        let (log, steady) = (self.log.clone(), Arc::clone(&self.voters_steady));
         self.run(&self.following, async move {
             // Set before the step, so that a change of the log during it is not lost.
             steady.store(true, Ordering::Release);
-            let step = engine.follow_members(PROPOSE_DEADLINE).await;
+            let step = log.follow_members(PROPOSE_DEADLINE).await;
             steady.fetch_and(matches!(step, Ok(MembersStep::Steady)), Ordering::AcqRel);
             match step {
                 Ok(MembersStep::Steady) => {}
@@ -292,7 +291,7 @@ impl BackgroundTasks {
     /// Gives admitted Raft voters their seats in the contract.
     pub fn seat(&self, view: &ChainView, directory: &PeerDirectory) {
         let qualifies =
-            |token| self.engine.view().voters.contains(&token) && !directory.keeps_out(token);
+            |token| self.log.status().voters.contains(&token) && !directory.keeps_out(token);
         let last = lock(&self.seated).map(|(block, at)| (block, at.elapsed().as_millis() as u64));
         let due = seats_due(view, qualifies, last);
         if due.is_empty() {

@@ -9,7 +9,8 @@ use crate::driver::outbound::{Network, Outbound};
 use crate::sample;
 use std::sync::Arc;
 use synod_cluster::Event;
-use synod_counter::{Gate, State};
+use synod_counter::{Counter, CounterState};
+use synod_log::{Fence, State};
 use synod_wire::ballot::Domain;
 use synod_wire::message::{Heartbeat, Join, Role};
 use synod_wire::{
@@ -48,7 +49,7 @@ impl Fixture {
             status: Arc::default(),
             metrics: Arc::default(),
             commands: commands.into(),
-            gate: Gate::new(ME).into(),
+            gate: Fence::new(ME).into(),
             polls: Arc::default(),
         });
         Self {
@@ -97,9 +98,14 @@ impl Fixture {
 }
 
 impl Applied for State {
-    fn with_state<R>(&self, read: impl FnOnce(&State) -> R) -> R {
-        read(self)
+    fn read_local<R>(&self, read: impl FnOnce(&CounterState) -> R) -> R {
+        read(&self.get())
     }
+}
+
+/// The state before the first entry.
+pub(super) fn empty_state() -> State {
+    State::default().with::<Counter>()
 }
 
 #[derive(Debug, PartialEq, Eq)]

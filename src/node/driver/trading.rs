@@ -92,7 +92,7 @@ impl Trading {
     }
 
     pub fn closed_sessions(&self, log: &impl Applied) -> Option<Vec<Token>> {
-        log.with_state(|state| self.ledger.closed_sessions(&state.accounts))
+        log.read_local(|state| self.ledger.closed_sessions(&state.accounts))
     }
 
     pub fn deadline(&self) -> u64 {
@@ -126,7 +126,7 @@ impl Trading {
     pub fn handle(&mut self, now: u64, log: &impl Applied, event: Event) {
         self.published = false;
         self.ledger.set_wall_clock(now, wall_ms());
-        log.with_state(|state| self.ledger.handle(now, &state.accounts, event));
+        log.read_local(|state| self.ledger.handle(now, &state.accounts, event));
     }
 
     /// Ticks the ledger if it is due, or if the log or the role has changed.
@@ -137,7 +137,7 @@ impl Trading {
         self.ticked = (applied, role);
         let facts = Facts {
             wall_ms: wall_ms(),
-            log_time_ms: log.with_state(|state| state.log_time_ms),
+            log_time_ms: log.read_local(|state| state.log.log_time_ms),
             leader: role.leader,
             in_office: role.accepts_writes,
             may_speak: role.may_trade,
@@ -157,7 +157,7 @@ impl Trading {
         word: Word,
     ) -> Result<(), String> {
         let check =
-            |ledger: &Ledger| log.with_state(|state| ledger.may_say(&state.accounts, id, word));
+            |ledger: &Ledger| log.read_local(|state| ledger.may_say(&state.accounts, id, word));
         check(&self.ledger).map_err(|why| why.to_string())?;
         self.handle(now, log, Event::Say { id, word });
         // Only a full vector clock leaves the decision unsent.
@@ -187,7 +187,7 @@ impl Trading {
             self.handle(now, log, Event::Baseline(clock));
         }
         if self.baseline.can_answer()
-            && log.with_state(|state| self.ledger.is_listed(&state.accounts))
+            && log.read_local(|state| self.ledger.is_listed(&state.accounts))
         {
             for (to, answer) in self.baseline.answers(cluster, self.ledger.clock()) {
                 outbound.send(now, Some(to), &answer).await;
@@ -264,7 +264,7 @@ impl Trading {
 
     /// Returns the news unless it has to wait for the outbox. A trade that the log has decided needs no outbox.
     fn hold(&mut self, log: &impl Applied, news: News) -> Option<News> {
-        let is_decided = |id| log.with_state(|state| state.accounts.decision(id).is_some());
+        let is_decided = |id| log.read_local(|state| state.accounts.decision(id).is_some());
         match matches!(&news, News::AskedBefore { offer, .. } if is_decided(&offer.id)) {
             true => Some(news),
             false => self.outbox.hold(news),
@@ -308,7 +308,7 @@ impl Trading {
     /// Updates the ledger's part of the status snapshot.
     pub fn publish(&mut self, log: &impl Applied) {
         let ledger = &self.ledger;
-        let (reserved, promised) = log.with_state(|state| {
+        let (reserved, promised) = log.read_local(|state| {
             let promised = ledger.promised(&state.accounts).collect();
             (ledger.reserved(&state.accounts), promised)
         });
@@ -385,9 +385,12 @@ impl Trading {
     fn check_genesis(&mut self, log: &impl Applied) {
         let config = &self.cx.config;
         let (credit, after) = (config.initial_credit, config.snapshot_after_bytes);
-        let Some((agreed, agreed_after)) = log.with_state(|state| {
-            let rules = (state.accounts.initial_credit(), state.pace.after_bytes());
-            state.log_id.map(|_| rules)
+        let Some((agreed, agreed_after)) = log.read_local(|state| {
+            let rules = (
+                state.accounts.initial_credit(),
+                state.log.schedule.after_bytes(),
+            );
+            state.log.log_id.map(|_| rules)
         }) else {
             return;
         };

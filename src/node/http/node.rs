@@ -20,7 +20,8 @@ use synod_api::errors::NO_ROUTE;
 use synod_api::problem::Problem;
 use synod_chain::{Chain as ContractChain, Wallet};
 use synod_cluster::Health;
-use synod_counter::{Engine, Gate};
+use synod_counter::Replica;
+use synod_log::Fence;
 use synod_net::endpoint::Gateways;
 use synod_net::links::Links;
 use synod_wire::{Member, Token};
@@ -30,9 +31,9 @@ pub(super) const RETRY_AFTER_S: u64 = 1;
 
 /// Parts that exist only after the registration.
 pub(super) struct Registered {
-    pub(super) engine: Engine,
+    pub(super) log: Replica,
     pub(super) links: Links,
-    pub(super) gate: Arc<Gate>,
+    pub(super) gate: Arc<Fence>,
     pub(super) admissions: Arc<Admissions>,
 }
 
@@ -87,17 +88,17 @@ impl NodeBackend {
         let _ = self.wallet.set(Arc::clone(wallet));
     }
 
-    pub(super) fn engine(&self) -> Option<&Engine> {
-        Some(&self.registered.get()?.engine)
+    pub(super) fn log(&self) -> Option<&Replica> {
+        Some(&self.registered.get()?.log)
     }
 
     /// Reads the applied state. Before the registration there is none, and the result is the default.
     pub(super) fn with_state<T: Default>(
         &self,
-        read: impl FnOnce(&synod_counter::State) -> T,
+        read: impl FnOnce(&synod_counter::CounterState) -> T,
     ) -> T {
-        self.engine()
-            .map(|engine| engine.with_state(read))
+        self.log()
+            .map(|log| log.read_local(read))
             .unwrap_or_default()
     }
 
@@ -110,14 +111,14 @@ impl NodeBackend {
     /// Attaches the replicated log and the peer links, after the registration.
     pub fn connect(
         &self,
-        engine: Engine,
+        log: impl Into<Replica>,
         links: Links,
-        gate: Arc<Gate>,
+        gate: Arc<Fence>,
         admissions: Arc<Admissions>,
     ) {
         self.metrics.follow_links(links.clone());
         let _ = self.registered.set(Registered {
-            engine,
+            log: log.into(),
             links,
             gate,
             admissions,

@@ -109,7 +109,7 @@ impl<'a> Member<'a> {
             clock: node.clock,
             me: self.cluster_identity(held)?,
             tasks: self.driver_tasks(&log, reporter),
-            engine: log.engine,
+            log: log.engine.into(),
             sockets: Sockets {
                 udp,
                 queues: SendQueues::new(links.clone()),
@@ -262,7 +262,7 @@ impl<'a> Member<'a> {
     fn driver_tasks(&self, log: &Log, reports: mpsc::Sender<Report>) -> BackgroundTasks {
         let (config, incarnation) = (self.node.config.clone(), self.membership.incarnation);
         let (chain, wallet) = (self.chain.clone(), self.identity.wallet.clone());
-        let engine = log.engine.clone();
+        let engine = log.engine.clone().into();
         BackgroundTasks::new(config, incarnation, chain, wallet, engine, reports)
     }
 

@@ -3,6 +3,7 @@
 use crate::world::*;
 use futures_util::FutureExt;
 use synod_counter::*;
+use synod_log::Changes;
 use synod_wire::{Hash, Token};
 use tokio::task::unconstrained;
 

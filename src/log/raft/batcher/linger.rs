@@ -1,8 +1,10 @@
-//! Clients that ask again as soon as they are answered. An entry that leaves without them splits all clients into two groups that wait for each other, and every
-//! disk syncs twice as often. So the next entry waits a moment for as many as there were. Clients that come at times of their own would only lose by that, so after
-//! each wait in vain twice as many entries go without one. It decides how large entries are, and nothing else.
+//! Decides how long the batcher lingers. Many clients send their next write as soon as they get a response. An entry
+//! that leaves without them splits the clients into two groups, and doubles the number of fsyncs. So the next entry
+//! waits briefly for as many writes as there were.
+//!
+//! Independent clients only lose by waiting, so each wait in vain doubles the number of entries that do not wait.
 
-use crate::entry::ADDS_LEN_MAX;
+use crate::format::entry::BATCH_LEN_MAX;
 use std::time::Duration;
 
 /// Whoever is not back so long after the answers is not waited for.
@@ -14,7 +16,7 @@ const STREAK: u32 = 8;
 
 /// What the last entries say of the next one.
 #[derive(Default)]
-pub struct Regulars {
+pub struct Linger {
     awaited: usize,
     /// Of the newest pause, in entries.
     pause: u32,
@@ -22,13 +24,13 @@ pub struct Regulars {
     streak: u32,
 }
 
-impl Regulars {
-    /// For how many increments the next entry waits.
+impl Linger {
+    /// For how many writes the next entry waits.
     pub fn awaited(&self) -> usize {
         self.awaited
     }
 
-    /// An entry of so many increments has ended, and so many others have come meanwhile.
+    /// An entry of so many writes has ended, and so many others have come meanwhile.
     pub fn served(&mut self, answered: usize, queued: usize) {
         if self.pause_left > 0 {
             self.pause_left -= 1;
@@ -42,7 +44,7 @@ impl Regulars {
             }
         }
         self.awaited = match self.pause_left {
-            0 => (answered + queued).min(ADDS_LEN_MAX),
+            0 => (answered + queued).min(BATCH_LEN_MAX),
             _ => 0,
         };
     }
@@ -52,11 +54,11 @@ impl Regulars {
 mod tests {
     use super::*;
 
-    /// How many of so many entries wait for more than come, if each has `answered` increments and `queued` others come meanwhile.
-    fn in_vain(regulars: &mut Regulars, entries: u32, answered: usize, queued: usize) -> usize {
+    /// How many of so many entries wait for more than come, if each has `answered` writes and `queued` others come meanwhile.
+    fn in_vain(linger: &mut Linger, entries: u32, answered: usize, queued: usize) -> usize {
         let is_in_vain = |_: &u32| {
-            let awaited = regulars.awaited();
-            regulars.served(answered, queued);
+            let awaited = linger.awaited();
+            linger.served(answered, queued);
             awaited > answered
         };
         (0..entries).filter(is_in_vain).count()
@@ -64,22 +66,22 @@ mod tests {
 
     #[test]
     fn two_groups_become_one_that_fits_an_entry_and_one_client_waits_for_nobody() {
-        for (answered, queued, awaited) in [(40, 24, 64), (1, 0, 1), (1_000, 900, ADDS_LEN_MAX)] {
-            let mut regulars = Regulars::default();
-            regulars.served(answered, queued);
-            assert_eq!(regulars.awaited(), awaited);
+        for (answered, queued, awaited) in [(40, 24, 64), (1, 0, 1), (1_000, 900, BATCH_LEN_MAX)] {
+            let mut linger = Linger::default();
+            linger.served(answered, queued);
+            assert_eq!(linger.awaited(), awaited);
         }
     }
 
     #[test]
     fn whoever_does_not_come_back_is_seldom_waited_for_and_whoever_does_is_again() {
-        let mut regulars = Regulars::default();
-        assert_eq!(in_vain(&mut regulars, 10_000, 7, 7), 19);
-        in_vain(&mut regulars, PAUSE_MAX + STREAK, 64, 0);
-        assert_eq!(regulars.awaited(), 64);
+        let mut linger = Linger::default();
+        assert_eq!(in_vain(&mut linger, 10_000, 7, 7), 19);
+        in_vain(&mut linger, PAUSE_MAX + STREAK, 64, 0);
+        assert_eq!(linger.awaited(), 64);
         // one is late, once
-        regulars.served(63, 1);
-        regulars.served(1, 63);
-        assert_eq!(regulars.awaited(), 64);
+        linger.served(63, 1);
+        linger.served(1, 63);
+        assert_eq!(linger.awaited(), 64);
     }
 }

@@ -1,31 +1,31 @@
 //! Sends heartbeats and entries to one peer.
 
-use super::{Unanswered, Wire};
-use crate::raft::{RaftEntry, Types};
-use crate::request::{Answer, Ask};
+use super::{CallError, Connection};
+use crate::format::encoded_len;
+use crate::format::rpc::{AppendRequest, AppendResponse, Response, Rpc};
+use crate::format::types::LogEntry;
+use crate::util::lock;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-use postcard::ser_flavors::Size;
 use std::time::Instant;
 
-type Request = AppendEntriesRequest<Types>;
-type Response = AppendEntriesResponse<Types>;
-
-impl Wire {
+impl Connection {
     /// openraft waits for one heartbeat's reply before it sends the next. A copy therefore leaves at every interval
     /// until a reply arrives: it renews a distant follower's lease, and makes TCP detect a loss early. Every copy
     /// leaves after openraft asked for the heartbeat, so any reply confirms the leader for a linearizable read.
     ///
     /// The first copy's timeout ends the loop.
-    pub(super) async fn send_heartbeat(&self, request: Request) -> Result<Response, Unanswered> {
+    pub(super) async fn send_heartbeat(
+        &self,
+        request: AppendRequest,
+    ) -> Result<AppendResponse, CallError> {
         let timeout = self.out.peers.timeout(self.to.0);
         let mut copies = FuturesUnordered::new();
         loop {
-            let copy = Request {
+            let copy = AppendRequest {
                 entries: Vec::new(),
                 ..request
             };
-            copies.push(self.out.send(self.to, Ask::Append(copy), timeout));
+            copies.push(self.out.send(self.to, Rpc::Append(copy), timeout));
             if let Ok(Some(answer)) = tokio::time::timeout(self.out.heartbeat, copies.next()).await
             {
                 return self.response(answer?);
@@ -36,39 +36,39 @@ impl Wire {
     /// Sends as many entries as fit into one chunk, and at least one. openraft offers the rest again.
     pub(super) async fn send_entries(
         &mut self,
-        mut request: Request,
-    ) -> Result<Response, Unanswered> {
+        mut request: AppendRequest,
+    ) -> Result<AppendResponse, CallError> {
         let sent = Instant::now();
         let (count, len) = prefix(&request.entries, self.pacer.chunk_len(sent));
         let is_partial = count < request.entries.len();
         request.entries.truncate(count);
         let last = request.entries.last().map(|entry| entry.log_id);
         let timeout = self.out.chunk_timeout(self.to, len);
-        let answer = self.out.send(self.to, Ask::Append(request), timeout).await;
+        let answer = self.out.send(self.to, Rpc::Append(request), timeout).await;
         match &answer {
             Ok(_) => self.pacer.delivered(len, sent, Instant::now()),
-            Err(Unanswered::Lost(_)) => self.pacer.lost(),
-            Err(Unanswered::Refused(_) | Unanswered::Unsent(_)) => {}
+            Err(CallError::Lost(_)) => self.pacer.lost(),
+            Err(CallError::Refused(_) | CallError::Unsent(_)) => {}
         }
         Ok(match self.response(answer?)? {
-            Response::Success if is_partial => Response::PartialSuccess(last),
+            AppendResponse::Success if is_partial => AppendResponse::PartialSuccess(last),
             response => response,
         })
     }
 
-    fn response(&self, answer: Answer) -> Result<Response, Unanswered> {
-        let Answer::Append(response) = answer else {
-            return Err(Unanswered::Lost(format!(
+    fn response(&self, answer: Response) -> Result<AppendResponse, CallError> {
+        let Response::Append(response) = answer else {
+            return Err(CallError::Lost(format!(
                 "token {} sent an unexpected response to an append request",
                 self.to
             )));
         };
         // openraft examines a conflict only once, so one that precedes the readmission would never be repaired.
-        if crate::gate::lock(&self.out.readmitting).contains(&self.to) {
+        if lock(&self.out.readmitting).contains(&self.to) {
             let why = format!("token {} is being readmitted", self.to);
-            return Err(Unanswered::Refused(why));
+            return Err(CallError::Refused(why));
         }
-        if !matches!(response, Response::HigherVote(_)) {
+        if !matches!(response, AppendResponse::HigherVote(_)) {
             self.out.peers.acknowledged(self.to.0, Instant::now());
         }
         Ok(response)
@@ -76,11 +76,10 @@ impl Wire {
 }
 
 /// The number and encoded size of the first entries that fit into `len_max` bytes. The first entry always counts.
-fn prefix(entries: &[RaftEntry], len_max: usize) -> (usize, usize) {
+fn prefix(entries: &[LogEntry], len_max: usize) -> (usize, usize) {
     let (mut count, mut len) = (0, 0);
     for entry in entries {
-        let size = postcard::serialize_with_flavor(entry, Size::default());
-        let size: usize = size.expect("counting bytes does not fail");
+        let size = encoded_len(entry);
         if count > 0 && len + size > len_max {
             break;
         }

@@ -1,10 +1,10 @@
 //! Sends a snapshot to one peer in paced chunks. A transfer may take any time, as long as chunks keep arriving.
 
-use super::{Unanswered, Wire};
-use crate::install::Piece;
-use crate::raft::{Types, Vote, outside};
-use crate::request::{Answer, Ask};
-use crate::snapshot::{About, Text};
+use super::{CallError, Connection};
+use crate::format::rpc::{Chunk, Response, Rpc};
+use crate::format::snapshot::{SnapshotBytes, SnapshotId};
+use crate::format::types::{Vote, log_index};
+use crate::raft::types::Types;
 use openraft::alias::SnapshotOf;
 use std::time::{Duration, Instant};
 
@@ -19,15 +19,15 @@ const PIECE_WITHIN: Duration = Duration::from_secs(30);
 /// A transfer without progress for this long is abandoned. The receiver keeps its chunks for longer.
 const STALLED_MAX: Duration = Duration::from_secs(20);
 
-impl Wire {
+impl Connection {
     /// The receiver's vote once the snapshot is installed. First it is told what comes, without any of it; then piece by piece.
     pub(super) async fn send_state(
         &mut self,
         vote: Vote,
-        snapshot: SnapshotOf<Types, Text>,
+        snapshot: SnapshotOf<Types, SnapshotBytes>,
     ) -> Result<Vote, String> {
         let (last, text) = (snapshot.meta.last_log_id, snapshot.snapshot);
-        let about = text.about(last);
+        let about = text.about(last.map(Into::into));
         if let Err(why) = self.announce(vote, about).await {
             drop(text);
             self.wait_until_wanted(vote, about).await;
@@ -40,13 +40,13 @@ impl Wire {
         sent
     }
 
-    /// Upon an error the engine tries again at once. It reads the whole snapshot for that, and applies nothing meanwhile: a member that is dead would stop all
-    /// clients again and again. So the engine hears of it when the member is ready, when there is a newer snapshot, or after [`ANNOUNCED_MAX`].
-    async fn wait_until_wanted(&mut self, vote: Vote, about: About) {
+    /// Upon an error Raft tries again at once. It reads the whole snapshot for that, and applies nothing meanwhile: a member that is dead would stop all
+    /// clients again and again. So Raft hears of it when the member is ready, when there is a newer snapshot, or after [`ANNOUNCED_MAX`].
+    async fn wait_until_wanted(&mut self, vote: Vote, about: SnapshotId) {
         let since = Instant::now();
         loop {
             let newest = self.out.snapshots.last().map(|(last, _)| last);
-            let is_over = outside(newest) != about.index || since.elapsed() >= ANNOUNCED_MAX;
+            let is_over = log_index(newest) != about.index || since.elapsed() >= ANNOUNCED_MAX;
             if is_over || self.announce(vote, about).await.is_ok() {
                 return;
             }
@@ -54,9 +54,9 @@ impl Wire {
     }
 
     /// A refusal takes its time.
-    async fn announce(&mut self, vote: Vote, about: About) -> Result<(), String> {
+    async fn announce(&mut self, vote: Vote, about: SnapshotId) -> Result<(), String> {
         let announced = self.send_piece(vote, about, 0, &[]).await;
-        let announced = announced.map_err(Unanswered::into_reason);
+        let announced = announced.map_err(CallError::into_reason);
         if let Err(why) = &announced {
             self.rest(why).await;
         }
@@ -69,7 +69,12 @@ impl Wire {
         self.state_again = STATE_AGAIN_MAX.min(self.state_again * 2);
     }
 
-    async fn send_pieces(&mut self, vote: Vote, about: About, text: Text) -> Result<Vote, String> {
+    async fn send_pieces(
+        &mut self,
+        vote: Vote,
+        about: SnapshotId,
+        text: SnapshotBytes,
+    ) -> Result<Vote, String> {
         let mut offset = 0;
         while offset < text.bytes.len() {
             let len = self.pacer.chunk_len(Instant::now());
@@ -86,7 +91,7 @@ impl Wire {
     async fn deliver(
         &mut self,
         vote: Vote,
-        about: About,
+        about: SnapshotId,
         offset: u64,
         chunk: &[u8],
     ) -> Result<Option<Vote>, String> {
@@ -98,7 +103,7 @@ impl Wire {
                     self.pacer.delivered(chunk.len(), sent, Instant::now());
                     return Ok(installed);
                 }
-                Err(Unanswered::Lost(why) | Unanswered::Unsent(why))
+                Err(CallError::Lost(why) | CallError::Unsent(why))
                     if started.elapsed() < STALLED_MAX =>
                 {
                     self.pacer.lost();
@@ -113,24 +118,24 @@ impl Wire {
     async fn send_piece(
         &self,
         vote: Vote,
-        about: About,
+        about: SnapshotId,
         offset: u64,
         bytes: &[u8],
-    ) -> Result<Option<Vote>, Unanswered> {
+    ) -> Result<Option<Vote>, CallError> {
         let timeout = match bytes.is_empty() || offset + bytes.len() as u64 == about.len {
             true => PIECE_WITHIN,
             false => self.out.chunk_timeout(self.to, bytes.len()),
         };
-        let piece = Ask::Snapshot(Piece {
+        let piece = Rpc::Snapshot(Chunk {
             vote,
             about,
             offset,
             bytes: bytes.to_vec(),
         });
         match self.out.send(self.to, piece, timeout).await? {
-            Answer::Installed(vote) => Ok(Some(vote)),
-            Answer::Piece => Ok(None),
-            _ => Err(Unanswered::Refused(
+            Response::Installed(vote) => Ok(Some(vote)),
+            Response::Chunk => Ok(None),
+            _ => Err(CallError::Refused(
                 "the peer sent an unexpected response to a snapshot chunk".to_owned(),
             )),
         }

@@ -1,12 +1,13 @@
-//! What the engine says no to at moments which no client can choose, and the time that entries get.
+//! Refusals that depend on the timing of an election, and the time that entries are stamped with.
 
 use super::*;
-use crate::request::{Ask, Request, decode};
-use crate::world::{PATIENCE, World, start_of, up};
+use crate::format::rpc::{Request, Rpc, decode};
+use crate::tests::entry;
+use crate::tests::world::{PATIENCE, World, start_of, up};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Its followers have voted, and no heartbeat has been answered yet: the engine takes no entry, and calls that an expired lease.
+/// Its followers have voted, and no heartbeat has been answered yet: Raft takes no entry, and calls that an expired lease.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_proposed_right_after_winning_waits_for_the_first_heartbeat() {
     let mut world = World::born().await;
@@ -15,13 +16,16 @@ async fn what_is_proposed_right_after_winning_waits_for_the_first_heartbeat() {
     let open = Arc::clone(&heard);
     world.tap(move |from, _, request, _| {
         let request = decode::<Request>(request).unwrap();
-        from != 3 || open.load(Ordering::SeqCst) || !matches!(request.ask, Ask::Append(_))
+        from != 3 || open.load(Ordering::SeqCst) || !matches!(request.rpc, Rpc::Append(_))
     });
     world.name(3);
     world.win().await;
     let engine = world.engine(3);
     let soon = Instant::now() + Duration::from_secs(1);
-    let refused = engine.0.write_all(&[up(3)], soon).await;
+    let refused = engine
+        .0
+        .write_all(&[Ok(entry(0, up(3)).body().to_vec())], soon)
+        .await;
     assert!(matches!(refused[..], [Err(Unwritten::Lease)]));
     let proposed = engine.propose(start_of(world.term, 3), PATIENCE);
     let (done, ()) = futures_util::join!(proposed, async { heard.store(true, Ordering::SeqCst) });
@@ -31,7 +35,7 @@ async fn what_is_proposed_right_after_winning_waits_for_the_first_heartbeat() {
     world.end().await;
 }
 
-/// Between our look at the engine and the entry's arrival there the office may have been another node's.
+/// Between our look at Raft and the entry's arrival there the office may have been another node's.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_meant_for_a_lost_office_is_not_written_after_it_is_won_again() {
     let mut world = World::born().await;
@@ -46,10 +50,7 @@ async fn what_was_meant_for_a_lost_office_is_not_written_after_it_is_won_again()
     world.agree(1).await;
     world.elect(1).await;
     assert_ne!(office(&world), before);
-    let entry = || Entry {
-        time_ms: wall_ms(),
-        body: up(1),
-    };
+    let entry = || entry(wall_ms(), up(1));
     let engine = &world.engine(1).0;
     let until = Instant::now() + PATIENCE;
     let late = engine.write_in(before, entry(), until).await.unwrap();

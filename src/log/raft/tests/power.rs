@@ -1,5 +1,5 @@
-//! A disk that forgets when the power fails: of what was not flushed something is there, or half of it, or nothing; and a name that its folder did not
-//! flush may be the old one, whatever its file holds by then.
+//! A disk that loses power. Each write that was not synced survives, is torn or is lost. A name that was not synced may
+//! revert, whatever its file holds by then.
 
 mod copies;
 mod hung;
@@ -7,13 +7,13 @@ mod log;
 mod newcomer;
 mod whole;
 
-use crate::alone::CLUSTER;
-use crate::disk::{Disk, OpenError};
 use crate::files::Files;
-use crate::folder::{Folder, Page};
-use crate::gate::lock;
 use crate::snapshot::Snapshots;
-use crate::store::Store;
+use crate::storage::disk::Disk;
+use crate::storage::folder::{Folder, Page};
+use crate::storage::{LogStore, OpenError};
+use crate::tests::{app::application, owner};
+use crate::util::lock;
 use redb::{Database, StorageBackend};
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, Read};
@@ -218,7 +218,7 @@ impl Drive {
         copy
     }
 
-    pub fn log(&self, token: Token) -> Result<Store, OpenError> {
+    pub fn log(&self, token: Token) -> Result<LogStore, OpenError> {
         let path = Path::new("a drive").to_owned();
         let log = Sheet {
             drive: self.clone(),
@@ -231,14 +231,14 @@ impl Drive {
             path: path.clone(),
             why: why.to_string(),
         })?;
-        Store::with(|durable| Disk::on(db, Arc::default(), path, CLUSTER, token, durable))
+        LogStore::with(|durable| Disk::on(db, Arc::default(), path, &owner(token), durable))
     }
 
     /// All that an engine needs.
     pub fn files(&self, token: Token) -> Result<Files, OpenError> {
         let dir = Path::new("a drive");
         let snapshots = Snapshots::within(Arc::new(self.clone()), dir);
-        Files::of(dir, snapshots, || self.log(token))
+        Files::of(dir, snapshots, || self.log(token), application())
     }
 
     fn step<R>(&self, act: impl FnOnce(&mut Platter) -> R) -> io::Result<R> {

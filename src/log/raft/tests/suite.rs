@@ -1,42 +1,38 @@
-//! The engine's own storage suite on our log store and state machine, and the rules that are ours alone.
+//! openraft's storage suite, and the log store's own rules.
 
 use crate::OpenError;
-use crate::disk::Disk;
-use crate::entry::{Add, Body, Entry};
-use crate::machine::{Machine, Shown};
-use crate::raft::{LogId, RaftEntry, Types};
+use crate::format::types::LogEntry;
+use crate::raft::apply::{Applied, Applier};
+use crate::raft::log_store::RaftStore;
+use crate::raft::types::Types;
 use crate::snapshot::Snapshots;
-use crate::store::Store;
-use openraft::entry::RaftEntry as _;
-use openraft::storage::{IOFlushed, RaftLogStorage};
+use crate::storage::LogStore;
+use crate::storage::disk::{Disk, Owner};
+use crate::tests::world::CLUSTER;
+use crate::tests::{app, append, id, large, normal, open_store as open, owner, vote};
+use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
-use openraft::type_config::TypeConfigExt as _;
-use openraft::{RaftLogReader, StorageError, Vote};
-use std::io;
-use std::path::Path;
 use std::sync::Arc;
-use synod_wire::{Address, ClusterId, Hash, Token};
+use synod_wire::{ClusterId, Hash, Token};
 use tempfile::TempDir;
-
-const CLUSTER: ClusterId = ClusterId(Hash([1; 32]));
-
-fn open(dir: &Path) -> Store {
-    Store::open(dir, CLUSTER, Token(1)).unwrap()
-}
 
 struct Fresh;
 
-impl StoreBuilder<Types, Store, Machine, TempDir> for Fresh {
-    async fn build(&self) -> Result<(TempDir, Store, Machine), StorageError<Types>> {
+impl StoreBuilder<Types, RaftStore, Applier, TempDir> for Fresh {
+    async fn build(&self) -> Result<(TempDir, RaftStore, Applier), StorageError<Types>> {
         let dir = TempDir::new().unwrap();
         let store = open(dir.path());
         let snapshots = Arc::new(Snapshots::open(dir.path()).unwrap());
-        let machine = Machine::new(Shown::default(), store.clone(), snapshots);
-        Ok((dir, store, machine))
+        let machine = Applier::new(
+            Applied::new(app::application().state),
+            store.clone(),
+            snapshots,
+        );
+        Ok((dir, RaftStore(store), machine))
     }
 }
 
-type Theirs = Suite<Types, Store, Machine, Fresh, TempDir>;
+type Theirs = Suite<Types, RaftStore, Applier, Fresh, TempDir>;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transfer_snapshot() {
@@ -103,50 +99,19 @@ mod theirs {
     );
 }
 
-fn id(term: u64, index: u64) -> LogId {
-    LogId {
-        leader_id: term.into(),
-        index,
-    }
-}
-
-fn up(term: u64, index: u64, author: u8) -> RaftEntry {
-    RaftEntry::new_normal(
-        id(term, index),
-        Entry {
-            time_ms: index,
-            body: Body::Increment {
-                leader: Address([author; 20]),
-                adds: vec![Add::ONE],
-            },
-        },
-    )
-}
-
-async fn append(store: &mut Store, entries: Vec<RaftEntry>) -> io::Result<()> {
-    let (done, flushed) = Types::oneshot();
-    store.append(entries, IOFlushed::signal(done)).await?;
-    flushed.await.unwrap()
+fn up(term: u64, index: u64, author: u8) -> LogEntry {
+    normal(id(term, index), index, app::up(author.into()))
 }
 
 #[tokio::test]
 async fn nothing_at_or_below_the_committed_index_is_ever_cut() {
     let dir = TempDir::new().unwrap();
-    let mut store = open(dir.path());
-    append(&mut store, (0..10).map(|i| up(1, i, 1)).collect())
+    let store = open(dir.path());
+    append(&store, (0..10).map(|i| up(1, i, 1)).collect())
         .await
         .unwrap();
-    store
-        .save_vote(&Vote {
-            leader_id: openraft::impls::leader_id_std::LeaderId {
-                term: 7,
-                voted_for: 3,
-            },
-            committed: true,
-        })
-        .await
-        .unwrap();
-    store.save_committed(Some(id(1, 5))).await.unwrap();
+    store.save_vote(vote(7, 3, true)).await.unwrap();
+    store.save_committed(Some(id(1, 5)));
     for last in [None, Some(id(1, 0)), Some(id(1, 4))] {
         let why = store.truncate_after(last).await.unwrap_err().to_string();
         assert!(
@@ -154,64 +119,55 @@ async fn nothing_at_or_below_the_committed_index_is_ever_cut() {
             "names what and who asked: {why}"
         );
     }
-    assert_eq!(store.try_get_log_entries(..).await.unwrap().len(), 10);
+    assert_eq!(store.entries(0..u64::MAX).await.unwrap().len(), 10);
     store.truncate_after(Some(id(1, 5))).await.unwrap();
-    assert_eq!(store.try_get_log_entries(..).await.unwrap().len(), 6);
+    assert_eq!(store.entries(0..u64::MAX).await.unwrap().len(), 6);
 }
 
 #[tokio::test]
 async fn log_vote_commit_and_chain_hash_survive_a_restart() {
     let dir = TempDir::new().unwrap();
-    let vote = Vote {
-        leader_id: openraft::impls::leader_id_std::LeaderId {
-            term: 7,
-            voted_for: 3,
-        },
-        committed: false,
-    };
+    let vote = vote(7, 3, false);
     let (before, tip) = {
-        let mut store = open(dir.path());
-        append(&mut store, (0..10).map(|i| up(1, i, 1)).collect())
+        let store = open(dir.path());
+        append(&store, (0..10).map(|i| up(1, i, 1)).collect())
             .await
             .unwrap();
         store.truncate_after(Some(id(1, 7))).await.unwrap();
-        append(&mut store, vec![up(2, 8, 1)]).await.unwrap();
-        store.save_vote(&vote).await.unwrap();
-        store.save_committed(Some(id(1, 4))).await.unwrap();
+        append(&store, vec![up(2, 8, 1)]).await.unwrap();
+        store.save_vote(vote).await.unwrap();
+        store.save_committed(Some(id(1, 4)));
         let found = (
-            store.try_get_log_entries(..).await.unwrap(),
+            store.entries(0..u64::MAX).await.unwrap(),
             store.at(8).unwrap(),
         );
         store.close().await;
         found
     };
-    let mut store = open(dir.path());
-    assert_eq!(store.try_get_log_entries(..).await.unwrap(), before);
+    let store = open(dir.path());
+    assert_eq!(store.entries(0..u64::MAX).await.unwrap(), before);
     assert_eq!((before.len(), store.at(8).unwrap()), (9, tip));
-    assert_eq!(store.read_vote().await.unwrap(), Some(vote));
-    assert_eq!(store.read_committed().await.unwrap(), Some(id(1, 4)));
+    assert_eq!(store.vote(), Some(vote));
+    assert_eq!(store.committed(), Some(id(1, 4)));
     assert_eq!(*store.durable().borrow(), Some(id(2, 8)));
     // and the chain goes on where it was
     let other_dir = TempDir::new().unwrap();
-    let mut other = open(other_dir.path());
-    append(&mut store, vec![up(2, 9, 1)]).await.unwrap();
-    append(
-        &mut other,
-        before.into_iter().chain([up(2, 9, 1)]).collect(),
-    )
-    .await
-    .unwrap();
+    let other = open(other_dir.path());
+    append(&store, vec![up(2, 9, 1)]).await.unwrap();
+    append(&other, before.into_iter().chain([up(2, 9, 1)]).collect())
+        .await
+        .unwrap();
     assert_eq!(store.at(9).unwrap(), other.at(9).unwrap());
 }
 
 #[tokio::test]
 async fn equal_ids_with_other_content_have_another_chain_hash_from_there_on() {
     let (a_dir, b_dir) = (TempDir::new().unwrap(), TempDir::new().unwrap());
-    let (mut a, mut b) = (open(a_dir.path()), open(b_dir.path()));
-    append(&mut a, vec![up(1, 0, 1), up(1, 1, 1), up(1, 2, 1)])
+    let (a, b) = (open(a_dir.path()), open(b_dir.path()));
+    append(&a, vec![up(1, 0, 1), up(1, 1, 1), up(1, 2, 1)])
         .await
         .unwrap();
-    append(&mut b, vec![up(1, 0, 1), up(1, 1, 2), up(1, 2, 1)])
+    append(&b, vec![up(1, 0, 1), up(1, 1, 2), up(1, 2, 1)])
         .await
         .unwrap();
     let same = |i| a.at(i).unwrap() == b.at(i).unwrap();
@@ -227,21 +183,24 @@ async fn what_comes_while_the_disk_is_busy_shares_the_next_flush() {
     let path = dir.path().join("log.redb");
     let db = redb::Database::create(&path).unwrap();
     let (busy, done) = std::sync::mpsc::channel::<()>();
-    let opened = Store::with(|durable| {
+    let opened = LogStore::with(|durable| {
         let flushed = move |last| {
             durable(last);
             // ends when the test lets go of the other end, and from then on at once
             let _ = done.recv();
         };
-        Disk::on(db, Arc::default(), path, CLUSTER, Token(1), flushed)
+        Disk::on(db, Arc::default(), path, &owner(Token(1)), flushed)
     });
     // `busy` goes first if this test fails: the store waits for its writer
-    let (mut store, busy) = (opened.unwrap(), busy);
+    let (store, busy) = (opened.unwrap(), busy);
     let (mut on_disk, mut answers) = (store.durable(), Vec::new());
     for index in 0..100 {
-        let (done, flushed) = Types::oneshot();
+        let (done, flushed) = tokio::sync::oneshot::channel();
         let entry = vec![up(1, index, 1)];
-        store.append(entry, IOFlushed::signal(done)).await.unwrap();
+        store
+            .append(entry, Box::new(|result| drop(done.send(result))))
+            .await
+            .unwrap();
         answers.push(flushed);
         if index == 0 {
             on_disk.wait_for(Option::is_some).await.unwrap();
@@ -259,17 +218,12 @@ async fn what_comes_while_the_disk_is_busy_shares_the_next_flush() {
 #[tokio::test]
 async fn a_log_that_lets_old_entries_go_does_not_grow_with_what_is_written() {
     let dir = TempDir::new().unwrap();
-    let (mut store, mut lens) = (open(dir.path()), Vec::new());
+    let (store, mut lens) = (open(dir.path()), Vec::new());
     // six megabytes, two hundred kilobytes at a time
     for round in 0..30 {
         let (first, next) = (100 * round, 100 * (round + 1));
-        let entries = (first..next).map(|index| {
-            let (leader, adds) = (Address([1; 20]), vec![Add::ONE; 1_000]);
-            let body = Body::Increment { leader, adds };
-            let time_ms = index;
-            RaftEntry::new_normal(id(1, index), Entry { time_ms, body })
-        });
-        append(&mut store, entries.collect()).await.unwrap();
+        let entries = (first..next).map(|index| normal(id(1, index), index, large(2_000)));
+        append(&store, entries.collect()).await.unwrap();
         if round > 0 {
             store.purge(id(1, first - 1)).await.unwrap();
         }
@@ -284,9 +238,9 @@ async fn a_log_that_lets_old_entries_go_does_not_grow_with_what_is_written() {
 #[tokio::test]
 async fn one_other_bit_in_the_middle_of_the_log_is_refused_with_file_offset_and_entry() {
     let dir = TempDir::new().unwrap();
-    let mut store = open(dir.path());
+    let store = open(dir.path());
     let author = |i| if i == 7 { 0xa7 } else { 1 };
-    append(&mut store, (0..20).map(|i| up(1, i, author(i))).collect())
+    append(&store, (0..20).map(|i| up(1, i, author(i))).collect())
         .await
         .unwrap();
     store.close().await;
@@ -299,7 +253,7 @@ async fn one_other_bit_in_the_middle_of_the_log_is_refused_with_file_offset_and_
     assert!(!places.is_empty(), "the address of the author of entry 8");
     places.iter().for_each(|at| bytes[*at] ^= 1);
     std::fs::write(&path, &bytes).unwrap();
-    let Err(why) = Store::open(dir.path(), CLUSTER, Token(1)) else {
+    let Err(why) = LogStore::open(dir.path(), &owner(Token(1))) else {
         panic!("a damaged log was opened");
     };
     let said = why.to_string();
@@ -320,18 +274,15 @@ async fn one_other_bit_in_the_middle_of_the_log_is_refused_with_file_offset_and_
 async fn no_other_bit_in_the_vote_or_at_the_head_of_a_page_is_believed() {
     const PAGE_LEN: usize = 4_096;
     let dir = TempDir::new().unwrap();
-    let mut store = open(dir.path());
-    append(&mut store, (0..200).map(|i| up(1, i, 1)).collect())
+    let store = open(dir.path());
+    append(&store, (0..200).map(|i| up(1, i, 1)).collect())
         .await
         .unwrap();
     // eight bytes 0xa7 and one more, as postcard writes it
     let term: u64 = (0..9).map(|group| 0x27_u64 << (7 * group)).sum();
-    let vote = Vote {
-        leader_id: openraft::impls::leader_id_std::LeaderId { term, voted_for: 3 },
-        committed: true,
-    };
-    store.save_vote(&vote).await.unwrap();
-    let entries = store.try_get_log_entries(..).await.unwrap();
+    let vote = vote(term, 3, true);
+    store.save_vote(vote).await.unwrap();
+    let entries = store.entries(0..u64::MAX).await.unwrap();
     store.close().await;
     drop(store);
     let path = dir.path().join("log.redb");
@@ -346,7 +297,7 @@ async fn no_other_bit_in_the_vote_or_at_the_head_of_a_page_is_believed() {
         let mut bytes = whole.clone();
         places.iter().for_each(|at| bytes[*at] ^= 4);
         std::fs::write(&path, bytes).unwrap();
-        match Store::open(dir.path(), CLUSTER, Token(1)) {
+        match LogStore::open(dir.path(), &owner(Token(1))) {
             Err(why) => {
                 let told = why.to_string();
                 assert!(matches!(why, OpenError::Damaged { .. }), "{told}");
@@ -354,9 +305,9 @@ async fn no_other_bit_in_the_vote_or_at_the_head_of_a_page_is_believed() {
                 refused += 1;
             }
             // nothing is in this page any more
-            Ok(mut store) => {
-                assert_eq!(store.read_vote().await.unwrap(), Some(vote), "{places:?}");
-                assert_eq!(store.try_get_log_entries(..).await.unwrap(), entries);
+            Ok(store) => {
+                assert_eq!(store.vote(), Some(vote), "{places:?}");
+                assert_eq!(store.entries(0..u64::MAX).await.unwrap(), entries);
                 store.close().await;
             }
         }
@@ -367,58 +318,45 @@ async fn no_other_bit_in_the_vote_or_at_the_head_of_a_page_is_believed() {
 #[tokio::test]
 async fn a_long_log_is_read_from_memory_and_disk_without_a_seam() {
     let dir = TempDir::new().unwrap();
-    let mut store = open(dir.path());
+    let store = open(dir.path());
     for start in (0..3_000).step_by(100) {
-        append(
-            &mut store,
-            (start..start + 100).map(|i| up(1, i, 1)).collect(),
-        )
-        .await
-        .unwrap();
+        append(&store, (start..start + 100).map(|i| up(1, i, 1)).collect())
+            .await
+            .unwrap();
     }
     let indexes: Vec<u64> = store
-        .try_get_log_entries(5..2_995)
+        .entries(5..2_995)
         .await
         .unwrap()
         .iter()
-        .map(|e| e.index())
+        .map(|e| e.log_id.index)
         .collect();
     assert_eq!(indexes, (5..2_995).collect::<Vec<_>>());
-    assert!(
-        store
-            .try_get_log_entries(3_000..4_000)
-            .await
-            .unwrap()
-            .is_empty()
-    );
+    assert!(store.entries(3_000..4_000).await.unwrap().is_empty());
 }
 
 /// Whoever is far behind costs the leader no more memory than what it is sent.
 #[tokio::test]
 async fn large_entries_are_read_from_the_disk_in_pieces_without_a_seam() {
     let dir = TempDir::new().unwrap();
-    let mut store = open(dir.path());
+    let store = open(dir.path());
     // forty kilobytes each: the older half is on the disk alone
-    let large = |index| {
-        let (leader, adds) = (Address([1; 20]), vec![Add::ONE; 20_000]);
-        let body = Body::Increment { leader, adds };
-        RaftEntry::new_normal(id(1, index), Entry { time_ms: 1, body })
-    };
+    let large = |index| normal(id(1, index), 1, large(40_000));
     for first in (0..100).step_by(10) {
         let entries = (first..first + 10).map(large).collect();
-        append(&mut store, entries).await.unwrap();
+        append(&store, entries).await.unwrap();
     }
     let mut indexes = Vec::new();
     while indexes.len() < 100 {
         let next = indexes.len() as u64;
-        let piece = store.limited_get_log_entries(next, 100).await.unwrap();
+        let piece = store.first_entries(next..100).await.unwrap();
         assert!((1..50).contains(&piece.len()), "{}", piece.len());
-        indexes.extend(piece.iter().map(|entry| entry.index()));
+        indexes.extend(piece.iter().map(|entry| entry.log_id.index));
     }
     assert_eq!(indexes, (0..100).collect::<Vec<_>>());
     store.close().await;
     drop(store);
-    let (disk, _) = Disk::open(dir.path(), CLUSTER, Token(1), |_| ()).unwrap();
+    let (disk, _) = Disk::open(dir.path(), &owner(Token(1)), |_| ()).unwrap();
     let piece = disk.read(7, 100, 1).unwrap();
     assert_eq!(piece.iter().map(|r| r.id.index).collect::<Vec<_>>(), [7]);
     disk.close().await;
@@ -430,7 +368,13 @@ async fn the_directory_of_another_cluster_or_token_is_refused_with_both_names() 
     open(dir.path()).close().await;
     let other = ClusterId(Hash([2; 32]));
     for (cluster, token) in [(other, Token(1)), (CLUSTER, Token(2))] {
-        let Err(why) = Store::open(dir.path(), cluster, token) else {
+        let Err(why) = LogStore::open(
+            dir.path(),
+            &Owner {
+                cluster,
+                ..owner(token)
+            },
+        ) else {
             panic!("{cluster} {token} opened it")
         };
         assert!(
@@ -465,7 +409,7 @@ async fn a_log_of_the_format_before_is_refused_by_its_number() {
         .unwrap();
     txn.commit().unwrap();
     drop(db);
-    let Err(why) = Store::open(dir.path(), CLUSTER, Token(1)) else {
+    let Err(why) = LogStore::open(dir.path(), &owner(Token(1))) else {
         panic!("an old log was opened");
     };
     assert!(

@@ -1,13 +1,9 @@
 //! Pins openraft behaviour that Synod works around. `docs/design/openraft.md` lists what to check on an upgrade.
 
-use crate::gate::Peer;
-use crate::raft::{Types, Vote};
-use crate::request::{Answer, Ask, Request, decode, encode};
-use crate::world::{PATIENCE, World, eventually};
-use crate::{Engine, Mute, Outcome, Role};
-use openraft::impls::leader_id_std::LeaderId;
-use openraft::raft::VoteRequest;
-use openraft::storage::RaftLogStorage;
+use crate::format::rpc::{Request, Response, Rpc, VoteRequest, decode, encode};
+use crate::tests::vote;
+use crate::tests::world::{PATIENCE, World, eventually};
+use crate::{Log, Mute, Outcome, Peer, Role};
 use openraft::{ChangeMembers, EmptyNode};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,13 +17,13 @@ async fn a_stale_node_that_the_contract_elects_wins_nothing_and_deposes_nobody()
     let mut world = World::born().await;
     world.links.cut.lock().unwrap().insert(3);
     world.count(5).await;
-    let raft_terms = |world: &World| [1, 2, 3].map(|token| world.engine(token).view().raft_term);
+    let raft_terms = |world: &World| [1, 2, 3].map(|token| world.engine(token).status().raft_term);
     let before = raft_terms(&world);
     let refused = Arc::new(AtomicU64::new(0));
     let counting = Arc::clone(&refused);
     world.tap(move |from, _, _, answer| {
-        let answer = answer.map(|answer| decode::<Answer>(answer).unwrap());
-        if matches!(answer, Some(Answer::Vote(vote)) if from == 3 && !vote.vote_granted) {
+        let answer = answer.map(|answer| decode::<Response>(answer).unwrap());
+        if matches!(answer, Some(Response::Vote(vote)) if from == 3 && !vote.vote_granted) {
             counting.fetch_add(1, Ordering::SeqCst);
         }
         true
@@ -37,13 +33,13 @@ async fn a_stale_node_that_the_contract_elects_wins_nothing_and_deposes_nobody()
     let started = Instant::now();
     while refused.load(Ordering::SeqCst) < 20 {
         assert!(started.elapsed() < PATIENCE, "{refused:?} refusals");
-        world.engine(3).seek().await.unwrap();
+        world.engine(3).campaign().await.unwrap();
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert_eq!(raft_terms(&world), before);
-    assert_ne!(world.engine(3).view().role, Role::Leader);
+    assert_ne!(world.engine(3).status().role, Role::Leader);
     // whoever led goes on without asking for a vote
-    assert_eq!(world.engine(1).view().role, Role::Leader);
+    assert_eq!(world.engine(1).status().role, Role::Leader);
     world.name(1);
     assert_eq!(world.term_start().await, Outcome::TermStarted(true));
     world.agree(5).await;
@@ -52,22 +48,22 @@ async fn a_stale_node_that_the_contract_elects_wins_nothing_and_deposes_nobody()
 }
 
 /// What a member says to the vote request, or to the question before it.
-async fn grants(engine: &Engine, from: u64, term: u64, ask: Ask) -> bool {
+async fn grants(engine: &Log, from: u64, term: u64, rpc: Rpc) -> bool {
     let request = Request {
         term: Term(term),
         block: 1,
         log_id: None,
         prev_hash: None,
-        ask,
+        rpc,
     };
     let peer = Peer {
         token: Token(from),
         incarnation: Incarnation(1),
     };
-    let answer = engine.answer(peer, &encode(&request)).await;
+    let answer = engine.serve(peer, &encode(&request)).await;
     match decode(&answer).unwrap() {
-        Answer::Vote(vote) => vote.vote_granted,
-        Answer::Refused { why, .. } => panic!("{why}"),
+        Response::Vote(vote) => vote.vote_granted,
+        Response::Refused { why, .. } => panic!("{why}"),
         _ => panic!("no answer to a vote request"),
     }
 }
@@ -78,9 +74,9 @@ async fn asking_again_and_again_leaves_votes_their_time() {
     let mut world = World::born().await;
     world.agree(0).await;
     world.stop(1).await;
-    world.tap(|_, _, request, _| !matches!(decode::<Request>(request).unwrap().ask, Ask::Vote(_)));
+    world.tap(|_, _, request, _| !matches!(decode::<Request>(request).unwrap().rpc, Rpc::Vote(_)));
     world.name(2);
-    let raft_term = || world.engine(2).view().raft_term;
+    let raft_term = || world.engine(2).status().raft_term;
     let (before, started) = (raft_term(), Instant::now());
     let mut first = started;
     while raft_term() < before + 4 {
@@ -88,10 +84,10 @@ async fn asking_again_and_again_leaves_votes_their_time() {
         if raft_term() == before {
             first = Instant::now();
         }
-        world.engine(2).seek().await.unwrap();
+        world.engine(2).campaign().await.unwrap();
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    let (took, lease) = (first.elapsed(), world.engine(2).0.lease);
+    let (took, lease) = (first.elapsed(), world.engine(2).0.out.lease);
     assert!(took > 2 * lease, "three rounds were given up in {took:?}");
     world.tap(|_, _, _, _| true);
     world.win().await;
@@ -105,7 +101,7 @@ async fn a_vote_may_take_longer_than_a_lease() {
     let mut world = World::born().await;
     world.agree(0).await;
     world.stop(1).await;
-    *world.links.far.lock().unwrap() = world.engine(2).0.lease * 3 / 2;
+    *world.links.far.lock().unwrap() = world.engine(2).0.out.lease * 3 / 2;
     world.name(2);
     world.win().await;
     *world.links.far.lock().unwrap() = Duration::ZERO;
@@ -120,45 +116,40 @@ async fn one_call_may_only_lift_the_raft_term_and_a_later_one_wins() {
     let mut world = World::born().await;
     world.count(3).await;
     world.agree(3).await;
-    let before = world.engine(2).view().raft_term;
+    let before = world.engine(2).status().raft_term;
     world.stop(1).await;
     world.name(1);
-    let mut log = world.engine(3).0.out.store.clone();
-    let last = log.get_log_state().await.unwrap().last_log_id;
-    let vote = || {
-        let (term, voted_for, committed) = (before + 1, 1, false);
-        let leader_id = LeaderId { term, voted_for };
-        let vote = Vote {
-            leader_id,
-            committed,
-        };
-        VoteRequest::<Types>::new(vote, last)
+    let last_log_id = world.engine(3).0.out.store.last();
+    let vote = || VoteRequest {
+        vote: vote(before + 1, 1, false),
+        last_log_id,
+        leadership_transfer: false,
     };
     // both have to forget the leader that was: one is asked only whether it would vote
     let started = Instant::now();
-    while !grants(world.engine(2), 1, world.term, Ask::PreVote(vote())).await
-        || !grants(world.engine(3), 1, world.term, Ask::Vote(vote())).await
+    while !grants(world.engine(2), 1, world.term, Rpc::PreVote(vote())).await
+        || !grants(world.engine(3), 1, world.term, Rpc::Vote(vote())).await
     {
         assert!(started.elapsed() < PATIENCE, "the lease never ended");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    assert_eq!(world.engine(2).view().raft_term, before);
+    assert_eq!(world.engine(2).status().raft_term, before);
     world.name(2);
-    world.engine(2).seek().await.unwrap();
+    world.engine(2).campaign().await.unwrap();
     eventually("it knows the term of the dead candidate", || {
-        world.engine(2).view().raft_term == before + 1
+        world.engine(2).status().raft_term == before + 1
     })
     .await;
-    assert_ne!(world.engine(2).view().role, Role::Leader);
+    assert_ne!(world.engine(2).status().role, Role::Leader);
     world.win().await;
-    assert!(world.engine(2).view().raft_term > before + 1);
+    assert!(world.engine(2).status().raft_term > before + 1);
     assert_eq!(world.term_start().await, Outcome::TermStarted(true));
     world.count(1).await;
     world.agree(4).await;
     world.end().await;
 }
 
-/// By default the engine hands over to somebody 150 ms later, and the contract knows nothing of it. Our own loop never removes its leader.
+/// By default Raft hands over to somebody 150 ms later, and the contract knows nothing of it. Our own loop never removes its leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_no_longer_votes_hands_over_to_nobody() {
     let mut world = World::born().await;
@@ -175,13 +166,13 @@ async fn a_leader_that_no_longer_votes_hands_over_to_nobody() {
         world.count(1).await;
         value += 1;
     }
-    let roles = [1, 2, 3].map(|token| world.engine(token).view().role);
+    let roles = [1, 2, 3].map(|token| world.engine(token).status().role);
     assert_eq!(roles, [Role::Leader, Role::Follower, Role::Follower]);
-    assert_eq!(world.engine(1).with_state(|s| s.value), value);
+    assert_eq!(world.engine(1).read_local(|s| s.value), value);
     world.end().await;
 }
 
-/// The engine looks at a conflict once: if that is before it has heard of the readmission, the member is never repaired. Here the task that tells it runs late.
+/// Raft looks at a conflict once: if that is before it has heard of the readmission, the member is never repaired. Here the task that tells it runs late.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_disk_that_answers_before_the_engine_hears_of_its_readmission_is_repaired() {
     let mut world = World::born().await;

@@ -1,8 +1,9 @@
-//! The log's writer, on a thread of its own: it drains its queue into one transaction, flushes once, and answers all who wait.
+//! The writer thread. It drains its queue into one transaction, syncs once, and then completes every operation.
 
-use super::{LOG, META, Order};
-use crate::gate::lock;
-use crate::raft::LogId;
+use super::{LOG, META, WriteOp};
+use crate::format::extend;
+use crate::format::types::LogId;
+use crate::util::lock;
 use redb::{Database, Durability, WriteTransaction};
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -20,7 +21,7 @@ pub struct Writer {
     pub db: Arc<Database>,
     /// The last entry in the file.
     pub last: Option<LogId>,
-    /// By the engine's word.
+    /// By Raft's word.
     pub committed: Arc<Mutex<Option<LogId>>>,
     pub noted: Noted,
     /// Told of the last entry after each flush.
@@ -37,8 +38,8 @@ impl Noted {
     /// What is written now, if anything. A restart needs it for what it applies before anybody leads, as old as it may be; in the file it takes a page of its
     /// own. So appends, for which somebody waits, have it with them now and then. A vote always has: whoever stands next may have to show that
     /// the office before him is in what he has applied.
-    fn due(&self, committed: Option<LogId>, batch: &[Order], at_rest: bool) -> Option<LogId> {
-        let appends = |order: &Order| matches!(order, Order::Append { .. });
+    fn due(&self, committed: Option<LogId>, batch: &[WriteOp], at_rest: bool) -> Option<LogId> {
+        let appends = |order: &WriteOp| matches!(order, WriteOp::Append { .. });
         let is_due = at_rest || !batch.iter().all(appends) || self.at.elapsed() >= IDLE;
         committed.filter(|_| is_due && committed > self.id)
     }
@@ -56,12 +57,12 @@ impl Drop for Thread {
 
 impl Writer {
     /// Runs until it is told to close, or nobody can give orders any more.
-    pub fn spawn(self, queue: Receiver<Order>) -> io::Result<Thread> {
+    pub fn spawn(self, queue: Receiver<WriteOp>) -> io::Result<Thread> {
         let thread = std::thread::Builder::new().name("log-writer".to_owned());
         Ok(Thread(Some(thread.spawn(move || self.run(&queue))?)))
     }
 
-    fn run(mut self, queue: &Receiver<Order>) {
+    fn run(mut self, queue: &Receiver<WriteOp>) {
         let mut broken: Option<String> = None;
         loop {
             let first = match queue.recv_timeout(IDLE) {
@@ -70,14 +71,14 @@ impl Writer {
                 Err(RecvTimeoutError::Disconnected) => return,
             };
             let at_rest = first.is_none();
-            let mut batch: Vec<Order> = Vec::new();
+            let mut batch: Vec<WriteOp> = Vec::new();
             let mut closing = None;
             for order in first
                 .into_iter()
                 .chain(queue.try_iter().take(BATCH_LEN_MAX))
             {
                 match order {
-                    Order::Close { done } => closing = Some(done),
+                    WriteOp::Close { done } => closing = Some(done),
                     other => batch.push(other),
                 }
             }
@@ -107,7 +108,7 @@ impl Writer {
     }
 
     /// One transaction, one fsync.
-    fn write(&mut self, batch: &[Order], committed: Option<LogId>) -> Result<(), redb::Error> {
+    fn write(&mut self, batch: &[WriteOp], committed: Option<LogId>) -> Result<(), redb::Error> {
         let mut last = self.last;
         let mut txn = self.db.begin_write()?;
         txn.set_durability(Durability::Immediate)?;
@@ -115,7 +116,7 @@ impl Writer {
             let mut log = txn.open_table(LOG)?;
             for order in batch {
                 match order {
-                    Order::Append { records, .. } => {
+                    WriteOp::Append { records, .. } => {
                         for record in records {
                             log.insert(
                                 record.id.index,
@@ -124,22 +125,22 @@ impl Writer {
                             last = Some(record.id);
                         }
                     }
-                    Order::Vote { vote, .. } => note(&txn, "vote", vote)?,
-                    Order::Truncate { after, .. } => {
+                    WriteOp::Vote { vote, .. } => note(&txn, "vote", vote)?,
+                    WriteOp::Truncate { after, .. } => {
                         log.retain_in(
                             after.map_or(0, |id| id.index.saturating_add(1))..,
                             |_, _| false,
                         )?;
                         last = *after;
                     }
-                    Order::Purge { upto, hash, .. } => {
+                    WriteOp::Purge { upto, hash, .. } => {
                         log.retain_in(..=upto.index, |_, _| false)?;
                         note(&txn, "purged", &(upto, hash))?;
                         if last.is_none_or(|last| last.index <= upto.index) {
                             last = Some(*upto);
                         }
                     }
-                    Order::Close { .. } => {}
+                    WriteOp::Close { .. } => {}
                 }
             }
             // never newer than the log in this same file
@@ -165,50 +166,47 @@ fn note(
     key: &str,
     value: &impl serde::Serialize,
 ) -> Result<(), redb::Error> {
-    let text = postcard::to_stdvec(value).expect("writing to memory does not fail");
+    let text = extend(Vec::new(), value);
     let mut meta = txn.open_table(META)?;
     meta.insert(key, text.as_slice())?;
     Ok(())
 }
 
-fn answer(order: Order, broken: Option<&str>) {
-    let result = || broken.map_or(Ok(()), |why| Err(io::Error::other(why.to_owned())));
+fn answer(order: WriteOp, broken: Option<&str>) {
     match order {
-        Order::Append { done, .. } => done.io_completed(result()),
-        // whoever asked may have gone: then nobody relies on the answer
-        Order::Vote { done, .. } | Order::Truncate { done, .. } | Order::Purge { done, .. } => {
-            let _ = done.send(result());
+        WriteOp::Append { done, .. }
+        | WriteOp::Vote { done, .. }
+        | WriteOp::Truncate { done, .. }
+        | WriteOp::Purge { done, .. } => {
+            done(broken.map_or(Ok(()), |why| Err(io::Error::other(why))));
         }
-        Order::Close { .. } => {}
+        WriteOp::Close { .. } => {}
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{IDLE, Noted, Order};
-    use crate::raft::LogId;
-    use openraft::storage::IOFlushed;
+    use super::{IDLE, Noted, WriteOp};
+    use crate::format::types::LogId;
     use std::time::{Duration, Instant};
     use synod_wire::Hash;
-    use tokio::sync::oneshot;
 
     fn id(index: u64) -> LogId {
-        let leader_id = 1.into();
-        LogId { leader_id, index }
+        LogId { term: 1, index }
     }
 
-    fn append() -> Order {
-        Order::Append {
+    fn append() -> WriteOp {
+        WriteOp::Append {
             records: vec![],
-            done: IOFlushed::noop(),
+            done: Box::new(drop),
         }
     }
 
-    fn purge() -> Order {
-        Order::Purge {
+    fn purge() -> WriteOp {
+        WriteOp::Purge {
             upto: id(1),
             hash: Hash::ZERO,
-            done: oneshot::channel().0,
+            done: Box::new(drop),
         }
     }
 

@@ -1,19 +1,13 @@
-//! A disk that is full, or slow, when the test wants it.
+//! A disk that the test can make full or slow.
 
 use super::*;
-use crate::alone::{CLUSTER, ME, SOON};
-use crate::disk::{Disk, Order};
-use crate::entry::{Add, Body, Entry};
-use crate::raft::{LogId, RaftEntry, Types, Vote};
-use crate::store::Store;
-use openraft::RaftLogReader;
-use openraft::entry::RaftEntry as _;
-use openraft::impls::leader_id_std::LeaderId;
-use openraft::storage::{IOFlushed, RaftLogStorage};
-use openraft::type_config::TypeConfigExt as _;
+use crate::format::types::Vote;
+use crate::storage::LogStore;
+use crate::storage::disk::{Disk, WriteOp};
+use crate::tests::alone::{ME, SOON};
+use crate::tests::{app::up, append, id, normal, owner};
 use redb::backends::InMemoryBackend;
 use std::time::Instant;
-use synod_wire::Address;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -72,38 +66,33 @@ impl StorageBackend for Moody {
 }
 
 /// A log that waits for room, and what its disk is like.
-fn log(cache_bytes: usize) -> (Store, Arc<Moods>) {
+fn log(cache_bytes: usize) -> (LogStore, Arc<Moods>) {
     let disk = Moody::default();
     let moods = Arc::clone(&disk.moods);
     let (db, room) = on(disk, cache_bytes).unwrap();
     let path = Path::new("a moody disk").to_owned();
     let patient = Arc::clone(&room);
-    let store = Store::with(|durable| Disk::on(db, room, path, CLUSTER, ME, durable));
+    let store = LogStore::with(|durable| Disk::on(db, room, path, &owner(ME), durable));
     patient.be_patient();
     (store.unwrap(), moods)
 }
 
 fn vote() -> Vote {
-    let (term, voted_for, committed) = (1, ME.0, false);
-    let leader_id = LeaderId { term, voted_for };
-    Vote {
-        leader_id,
-        committed,
-    }
+    crate::tests::vote(1, ME.0, false)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_header_that_finds_no_room_in_its_own_place_waits_too() {
-    let (mut store, moods) = log(1 << 20);
+    let (store, moods) = log(1 << 20);
     moods.full.store(true, Ordering::Release);
-    let mut voter = store.clone();
-    let voting = tokio::spawn(async move { voter.save_vote(&vote()).await });
-    let waits = timeout(SOON, store.room().ends()).await;
+    let voter = store.clone();
+    let voting = tokio::spawn(async move { voter.save_vote(vote()).await });
+    let waits = timeout(SOON, store.space().ends()).await;
     assert_eq!(waits.expect("it does not wait"), full().to_string());
     assert!(!voting.is_finished());
     moods.full.store(false, Ordering::Release);
     voting.await.unwrap().unwrap();
-    assert_eq!(store.read_vote().await.unwrap(), Some(vote()));
+    assert_eq!(store.vote(), Some(vote()));
     store.close().await;
 }
 
@@ -113,13 +102,13 @@ async fn a_log_that_is_dropped_while_it_waits_for_room_lets_go_of_its_file() {
     let moods = Arc::clone(&disk.moods);
     let (db, room) = on(disk, 1 << 20).unwrap();
     let path = Path::new("a moody disk").to_owned();
-    let opened = Disk::on(db, Arc::clone(&room), path, CLUSTER, ME, |_| {});
+    let opened = Disk::on(db, Arc::clone(&room), path, &owner(ME), |_| {});
     let (disk, _) = opened.unwrap();
     room.be_patient();
     moods.full.store(true, Ordering::Release);
     let (done, answer) = oneshot::channel();
-    let vote = vote();
-    disk.order(Order::Vote { vote, done }).await.unwrap();
+    let (vote, done) = (vote(), Box::new(|result| drop(done.send(result))));
+    disk.order(WriteOp::Vote { vote, done }).await.unwrap();
     let waits = timeout(SOON, room.ends()).await;
     waits.expect("it does not wait");
     drop(disk);
@@ -129,33 +118,21 @@ async fn a_log_that_is_dropped_while_it_waits_for_room_lets_go_of_its_file() {
     assert!(answer.await.unwrap().is_err(), "nothing was written");
 }
 
-/// The test has one thread, as the engine may have one that is free.
+/// The test has one thread, as Raft may have one that is free.
 #[tokio::test]
 async fn whoever_reads_old_entries_from_a_slow_disk_keeps_nobody_else_waiting() {
     // nothing is cached
-    let (mut store, moods) = log(0);
-    let entry = |index| {
-        let leader_id = 1.into();
-        let body = Body::Increment {
-            leader: Address([1; 20]),
-            adds: vec![Add::ONE],
-        };
-        let entry = Entry { time_ms: 1, body };
-        RaftEntry::new_normal(LogId { leader_id, index }, entry)
-    };
+    let (store, moods) = log(0);
     // more than stay in memory
-    let entries: Vec<RaftEntry> = (0..1_100).map(entry).collect();
-    let (done, flushed) = Types::oneshot();
-    let appended = store.append(entries, IOFlushed::signal(done)).await;
-    appended.unwrap();
-    flushed.await.unwrap().unwrap();
+    let entries = (0..1_100).map(|index| normal(id(1, index), 1, up(1)));
+    append(&store, entries.collect()).await.unwrap();
     moods.slow.store(true, Ordering::Release);
     let asked = Instant::now();
     let somebody_else = async {
         tokio::time::sleep(Duration::from_millis(10)).await;
         moods.slow.store(false, Ordering::Release);
     };
-    let (found, ()) = futures_util::join!(store.try_get_log_entries(0..5), somebody_else);
+    let (found, ()) = futures_util::join!(store.entries(0..5), somebody_else);
     assert_eq!(found.unwrap().len(), 5);
     let waited = asked.elapsed();
     assert!(waited < SOON, "somebody else waited for {waited:?}");
@@ -164,7 +141,7 @@ async fn whoever_reads_old_entries_from_a_slow_disk_keeps_nobody_else_waiting() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_finds_no_room_is_written_when_there_is_some_and_says_so_meanwhile() {
-    let (room, grown) = (Arc::<Room>::default(), Arc::<AtomicBool>::default());
+    let (room, grown) = (Arc::<DiskSpace>::default(), Arc::<AtomicBool>::default());
     room.be_patient();
     let (waiting, there) = (Arc::clone(&room), Arc::clone(&grown));
     let writing = spawn_blocking(move || {
@@ -182,7 +159,7 @@ async fn what_finds_no_room_is_written_when_there_is_some_and_says_so_meanwhile(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn whoever_closes_the_log_does_not_wait_for_room() {
-    let room = Arc::<Room>::default();
+    let room = Arc::<DiskSpace>::default();
     room.be_patient();
     let waiting = Arc::clone(&room);
     let writing = spawn_blocking(move || waiting.patiently(|| Err(full())));
@@ -195,7 +172,7 @@ async fn whoever_closes_the_log_does_not_wait_for_room() {
 
 #[test]
 fn what_waiting_does_not_mend_is_told_at_once() {
-    let (room, mut tries) = (Room::default(), 0);
+    let (room, mut tries) = (DiskSpace::default(), 0);
     room.be_patient();
     let done = room.patiently(|| {
         tries += 1;

@@ -9,8 +9,10 @@ use futures_util::future::BoxFuture;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
-use synod_counter::{Courier, CourierError, Gate, MemberKey, Mute, ProposeError, Settings};
 use synod_ledger::{News, OFFER_TTL_MAX_MS, Wish};
+use synod_log::{
+    Control, Fence, Files, MemberKey, Mute, ProposeError, Settings, Transport, TransportError,
+};
 use synod_wire::trade::{Answer, Reply, Side};
 use synod_wire::{Address, BlockRef, ClusterId, Hash, Offer, SessionKey, Term, Terms, TradeId, Wh};
 
@@ -22,14 +24,14 @@ const SOON: Duration = Duration::from_secs(10);
 
 struct Nobody;
 
-impl Courier for Nobody {
+impl Transport for Nobody {
     fn call(
         &self,
         _: Token,
         _: Vec<u8>,
         _: Duration,
-    ) -> BoxFuture<'static, Result<Vec<u8>, CourierError>> {
-        Box::pin(async { Err(CourierError::new("nobody there")) })
+    ) -> BoxFuture<'static, Result<Vec<u8>, TransportError>> {
+        Box::pin(async { Err(TransportError::new("nobody there")) })
     }
 }
 
@@ -38,8 +40,8 @@ fn key() -> SessionKey {
 }
 
 /// The contract has elected the only voter, and the log lists somebody to trade with.
-async fn born(dir: &Path) -> Engine {
-    let gate = Arc::new(Gate::new(ME));
+async fn born(dir: &Path) -> Replica {
+    let gate = Arc::new(Fence::new(ME));
     gate.update(|standing| {
         (standing.term, standing.leader, standing.mute) = (Term(1), Some(ME), Mute::Unmuted);
         standing.incarnations = [(ME, BOOT)].into();
@@ -53,11 +55,12 @@ async fn born(dir: &Path) -> Engine {
         heartbeat: Duration::from_millis(50),
         lease: Duration::from_millis(300),
     };
-    let engine = Engine::open(settings, gate, Arc::new(Nobody));
-    let engine = engine.await.unwrap();
-    engine.claim(Some((Term(1), 1)));
-    engine.birth(&[ME]).await.unwrap();
-    let genesis = Body::Genesis {
+    let files = Files::open(dir.into(), CLUSTER, ME, synod_counter::application()).await;
+    let log = files.unwrap().start(settings, gate, Arc::new(Nobody)).await;
+    let log = Replica::new(&log.unwrap());
+    log.claim(Some((Term(1), 1)));
+    log.bootstrap(&[ME]).await.unwrap();
+    let genesis = Control::Genesis {
         cluster: CLUSTER,
         block: BlockRef::default(),
         members: vec![ME],
@@ -70,7 +73,7 @@ async fn born(dir: &Path) -> Engine {
         seated: token == ME,
         session: key().public(),
     });
-    let roster = Body::Members {
+    let roster = Control::Members {
         block: BlockRef::default(),
         roster_hash: MemberKey::roster_hash(&members),
         members: members.into(),
@@ -78,12 +81,12 @@ async fn born(dir: &Path) -> Engine {
     let until = Instant::now() + SOON;
     for body in [genesis, roster] {
         // until its own vote is counted nothing is written
-        while let Err(why) = engine.propose(body.clone(), SOON).await {
+        while let Err(why) = log.propose(body.clone(), SOON).await {
             assert!(Instant::now() < until, "{why}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
-    engine
+    log
 }
 
 /// Nobody has answered it.
@@ -109,12 +112,12 @@ fn unanswered(expires_ms: u64) -> Settlement {
 }
 
 /// The log's last entry after it.
-async fn written(engine: &Engine, body: Body) -> u64 {
-    write_in_order(engine.clone(), queue_of(body)).await;
-    engine.root().0
+async fn written(log: &Replica, body: Command) -> u64 {
+    write_in_order(log.clone(), queue_of(body)).await;
+    log.root().0
 }
 
-fn queue_of(body: Body) -> mpsc::Receiver<Body> {
+fn queue_of(body: Command) -> mpsc::Receiver<Command> {
     let (entries, queue) = mpsc::channel(1);
     entries.try_send(body).unwrap();
     queue
@@ -124,7 +127,7 @@ fn queue_of(body: Body) -> mpsc::Receiver<Body> {
 #[tokio::test(flavor = "multi_thread")]
 async fn whoever_waits_for_a_trade_at_the_leader_hears_its_end_once_without_the_driver() {
     let dir = tempfile::tempdir().unwrap();
-    let engine = born(dir.path()).await;
+    let log = born(dir.path()).await;
     let (desk, mut asks) = CommandQueue::new();
     let (desk, expired) = (Arc::new(desk), unanswered(1));
     let offer = expired.offer;
@@ -143,9 +146,9 @@ async fn whoever_waits_for_a_trade_at_the_leader_hears_its_end_once_without_the_
     let ticket = Some(ticket);
     let offered = News::Offered { ticket, offer };
     desk.follow(&offered);
-    let queue = queue_of(Body::Settle(expired));
-    write_and_notify(engine.clone(), Arc::clone(&desk), queue).await;
-    let record = engine.with_state(|state| state.accounts.decision(&offer.id).copied());
+    let queue = queue_of(Command::Settle(expired));
+    write_and_notify(log.clone(), Arc::clone(&desk), queue).await;
+    let record = log.read_local(|state| state.accounts.decision(&offer.id).copied());
     let record = record.unwrap();
     desk.tell(&offered);
     desk.tell(&News::Decided { ticket, record });
@@ -154,100 +157,103 @@ async fn whoever_waits_for_a_trade_at_the_leader_hears_its_end_once_without_the_
     assert_eq!(his.recv().await, Some(Progress::Decided(record)));
     assert_eq!(his.recv().await, None, "that was all");
     assert!(anothers.try_recv().is_err(), "his wish is not on its way");
-    engine.close().await;
+    log.close().await;
 }
 
 /// What broke the state has changed it before the engine stopped.
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_hears_of_an_end_that_the_engine_has_not_answered_for() {
     let dir = tempfile::tempdir().unwrap();
-    let engine = born(dir.path()).await;
+    let log = born(dir.path()).await;
     let expired = unanswered(1);
-    let committed = engine.propose(Body::Settle(expired), SOON).await.unwrap();
+    let committed = log
+        .propose(Proposal::Command(Command::Settle(expired)), SOON)
+        .await
+        .unwrap();
     let stopped = ProposeError::Unknown {
         why: "the engine stopped".to_owned(),
     };
     let trades = [Some(expired.offer.id)];
     for (answer, count) in [(Ok(committed), 1), (Err(stopped), 0)] {
-        let told = engine.with_state(|state| ended(&trades, &[answer], &state.accounts));
+        let told = log.read_local(|state| ended(&trades, &[answer], &state.accounts));
         assert_eq!(told.len(), count);
     }
-    engine.close().await;
+    log.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_settlement_that_is_offered_again_while_it_waits_stands_in_the_log_once() {
     let dir = tempfile::tempdir().unwrap();
-    let engine = born(dir.path()).await;
+    let log = born(dir.path()).await;
     let expired = unanswered(1);
-    let once = written(&engine, Body::Settle(expired)).await;
-    assert!(engine.with_state(|state| state.accounts.decision(&expired.offer.id).is_some()));
-    let twice = written(&engine, Body::Settle(expired)).await;
+    let once = written(&log, Command::Settle(expired)).await;
+    assert!(log.read_local(|state| state.accounts.decision(&expired.offer.id).is_some()));
+    let twice = written(&log, Command::Settle(expired)).await;
     assert_eq!(once, twice, "entries in the log");
-    engine.close().await;
+    log.close().await;
 }
 
 /// Everybody would raise an alarm about whoever leads.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_offer_that_has_not_expired_by_the_clock_of_the_log_is_not_written_as_expired() {
     let dir = tempfile::tempdir().unwrap();
-    let engine = born(dir.path()).await;
-    let before = engine.root().0;
+    let log = born(dir.path()).await;
+    let before = log.root().0;
     let soon = (wall_seconds() * 1_000.0) as u64 + 60_000;
-    let after = written(&engine, Body::Settle(unanswered(soon))).await;
+    let after = written(&log, Command::Settle(unanswered(soon))).await;
     assert_eq!(before, after, "entries in the log");
-    assert!(engine.with_state(|state| state.alarms.is_empty()));
-    engine.close().await;
+    assert!(log.read_local(|state| state.alarms.is_empty()));
+    log.close().await;
 }
 
 /// It was answered before this machine's clock was put back. Everybody would raise an alarm about whoever leads.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_answered_offer_that_lives_for_too_long_by_the_clock_of_the_log_waits() {
     let dir = tempfile::tempdir().unwrap();
-    let engine = born(dir.path()).await;
-    let before = engine.root().0;
+    let log = born(dir.path()).await;
+    let before = log.root().0;
     let now = (wall_seconds() * 1_000.0) as u64;
     let mut answered = unanswered(now + OFFER_TTL_MAX_MS + 30_000);
     let yes = Answer::sign(CLUSTER, &key(), &answered.offer, BOOT, Reply::Accepted);
     answered.answer = Some(yes);
-    let after = written(&engine, Body::Settle(answered)).await;
+    let after = written(&log, Command::Settle(answered)).await;
     assert_eq!(before, after, "entries in the log");
-    assert!(engine.with_state(|state| state.alarms.is_empty()));
-    engine.close().await;
+    assert!(log.read_local(|state| state.alarms.is_empty()));
+    log.close().await;
 }
 
 /// Whoever made it has a clock that is a day ahead, and nobody may answer it.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_offer_that_lives_for_too_long_is_ended_and_nobody_is_accused() {
     let dir = tempfile::tempdir().unwrap();
-    let engine = born(dir.path()).await;
+    let log = born(dir.path()).await;
     let endless = unanswered((wall_seconds() * 1_000.0) as u64 + 86_400_000);
-    written(&engine, Body::Settle(endless)).await;
-    engine.with_state(|state| {
+    written(&log, Command::Settle(endless)).await;
+    log.read_local(|state| {
         assert!(state.accounts.decision(&endless.offer.id).is_some());
         assert!(state.alarms.is_empty(), "{:?}", state.alarms);
     });
-    engine.close().await;
+    log.close().await;
 }
 
 /// A member registers anew while its gap waits to be closed, or speaks before the log lists it.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_session_that_the_log_lists_is_closed() {
     let dir = tempfile::tempdir().unwrap();
-    let engine = born(dir.path()).await;
-    let before = engine.root().0;
-    let close = |incarnation| Body::Close {
+    let log = born(dir.path()).await;
+    let before = log.root().0;
+    let close = |incarnation| Command::Close {
         token: OTHER,
         incarnation: Incarnation(incarnation),
         last: 0,
     };
     for incarnation in [BOOT.0 - 1, BOOT.0 + 1] {
-        let after = written(&engine, close(incarnation)).await;
+        let after = written(&log, close(incarnation)).await;
         assert_eq!(before, after, "entries in the log");
     }
-    written(&engine, close(BOOT.0)).await;
-    let closed = engine.with_state(|state| state.accounts.closed(OTHER, BOOT));
+    written(&log, close(BOOT.0)).await;
+    let closed = log.read_local(|state| state.accounts.closed(OTHER, BOOT));
     assert_eq!(closed, Some(0));
-    assert!(engine.with_state(|state| state.alarms.is_empty()));
-    engine.close().await;
+    assert!(log.read_local(|state| state.alarms.is_empty()));
+    log.close().await;
 }

@@ -3,9 +3,11 @@
 use super::*;
 use crate::driver::commands::{Ask, Progress};
 use crate::driver::election::Election;
+use crate::driver::testing::empty_state;
 use crate::driver::testing::{Fixture, ME, Recorder, Sent, THREE, join, key, led_by};
-use synod_counter::State;
+use synod_counter::Counter;
 use synod_ledger::{Session, Settlement, Wish};
+use synod_log::State;
 use synod_wire::trade::{Answer, Reply, Side};
 use synod_wire::{Incarnation, Terms, Wh};
 use tokio::sync::mpsc;
@@ -26,13 +28,17 @@ struct Trader {
 
 impl Trader {
     async fn new() -> Self {
-        let (node, mut state) = (Fixture::new(), State::default());
+        let (node, mut state) = (Fixture::new(), empty_state());
         let session = Session {
             incarnation: Incarnation(1),
             key: key().public(),
         };
-        state.accounts.genesis(node.cx.config.cluster(), Wh(100));
         state
+            .get_mut::<Counter>()
+            .accounts
+            .genesis(node.cx.config.cluster(), Wh(100));
+        state
+            .get_mut::<Counter>()
             .accounts
             .members([(ME, session), (THREE, session)].into_iter());
         let mut trader = Self {
@@ -102,8 +108,17 @@ async fn an_applied_settlement_reaches_the_client_once_without_a_sync() {
         offered: offer.sign(cluster, &key()),
         answer: Some(answer),
     };
-    trader.state.accounts.settle(2, wall_ms(), &settlement);
-    let record = *trader.state.accounts.decision(&offer.id).unwrap();
+    trader
+        .state
+        .get_mut::<Counter>()
+        .accounts
+        .settle(2, wall_ms(), &settlement);
+    let record = *trader
+        .state
+        .get_mut::<Counter>()
+        .accounts
+        .decision(&offer.id)
+        .unwrap();
     trader.trading.tick(1, &trader.state, 2, FOLLOWER);
     assert!(trader.perform(1).await.is_none());
     assert_eq!(client.recv().await, Some(Progress::Offered(offer)));

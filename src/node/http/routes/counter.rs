@@ -9,7 +9,8 @@ use crate::http::node::{heard_leader, peer_url};
 use crate::http::request::trace;
 use synod_api::errors::{BAD_INCREMENT, KEY_USED, NOT_LEADER, OUTCOME_UNKNOWN};
 use synod_api::types::Consistency;
-use synod_counter::{Add, Added, COUNT_MAX, Engine, Operation, ProposeError, WriteKey, Written};
+use synod_counter::{Add, Added, COUNT_MAX, Operation, Replica, WriteKey, Written};
+use synod_log::ProposeError;
 
 /// An increment that is not applied by then is answered with "unknown".
 const INCREMENT_DEADLINE: Duration = Duration::from_secs(5);
@@ -136,7 +137,8 @@ impl NodeBackend {
     pub(super) fn counter_value(&self) -> types::Counter {
         let look = |snapshot: &StatusSnapshot| (instance_id(snapshot), snapshot.in_office);
         let (instance_id, is_leader) = self.status.look(look);
-        let (value, applied_index) = self.with_state(|state| (state.value, state.applied_index));
+        let (value, applied_index) =
+            self.with_state(|state| (state.value, state.log.applied_index));
         types::Counter {
             value,
             instance_id,
@@ -159,7 +161,7 @@ impl NodeBackend {
                 total_operations: total,
                 first,
                 next: (end < total).then_some(end),
-                applied_index: state.applied_index,
+                applied_index: state.log.applied_index,
                 consistency: Consistency::Local,
             }
         })
@@ -169,8 +171,8 @@ impl NodeBackend {
         &self,
         request: Increment,
     ) -> Pending<(types::Incremented, bool), IncrementRefused> {
-        let engine = match self.engine_for(&request) {
-            Ok(engine) => engine,
+        let log = match self.replica_for(&request) {
+            Ok(log) => log,
             Err(refused) => return ready(Err(refused)).boxed(),
         };
         let add = Add {
@@ -178,20 +180,18 @@ impl NodeBackend {
             key: request.key.as_deref().map(WriteKey::of),
         };
         async move {
+            let (writer, traced) = (log.increments(), request.traced);
             let added = match request.forward {
-                true => {
-                    let traced = request.traced;
-                    engine.forward_traced(add, traced, INCREMENT_DEADLINE).await
-                }
-                false => engine.add(add, INCREMENT_DEADLINE).await,
+                true => writer.submit(add, traced, INCREMENT_DEADLINE).await,
+                false => writer.submit_as_leader(add, INCREMENT_DEADLINE).await,
             };
             outcome(added)
         }
         .boxed()
     }
 
-    /// The engine that takes it, or why none does.
-    fn engine_for(&self, request: &Increment) -> Result<Engine, IncrementRefused> {
+    /// The replica to submit the request to, or the reason to refuse it.
+    fn replica_for(&self, request: &Increment) -> Result<Replica, IncrementRefused> {
         self.status.look(|snapshot| {
             let Some(registered) = self.registered.get() else {
                 return Err(unavailable(&snapshot.summary));
@@ -226,7 +226,7 @@ impl NodeBackend {
                     "this node was elected, but the first entry of its term is not committed yet",
                 ));
             }
-            Ok(registered.engine.clone())
+            Ok(registered.log.clone())
         })
     }
 }

@@ -7,7 +7,7 @@ use crate::driver::departure::Turn;
 use synod_api::errors::{BAD_FAREWELL, NOT_LEFT};
 use synod_chain::{Chain, ChainError, Sent, Wallet, in_ether, transaction};
 use synod_cluster::removal_timeout;
-use synod_counter::Engine;
+use synod_counter::Replica;
 use synod_wire::{Address, Hash};
 use tokio::time::Instant;
 
@@ -65,7 +65,7 @@ impl NodeBackend {
             token,
             owner,
             registration,
-            engine: self.engine().cloned(),
+            log: self.log().cloned(),
             longest: removal_timeout(self.config.confirmations),
         };
         match self.commands.departure.begin(refund) {
@@ -115,10 +115,10 @@ const TAIL_WITHIN: Duration = Duration::from_secs(5);
 /// Several looks of the driver, which puts the pen down.
 const PEN_DOWN: Duration = Duration::from_millis(200);
 
-async fn all_is_committed(engine: &Engine) {
+async fn all_is_committed(log: &Replica) {
     loop {
         tokio::time::sleep(PEN_DOWN).await;
-        let view = engine.view();
+        let view = log.status();
         if view.committed >= view.position.index {
             return;
         }
@@ -134,7 +134,7 @@ struct LeaveTask {
     owner: Address,
     registration: Registration,
     /// None: it is not registered.
-    engine: Option<Engine>,
+    log: Option<Replica>,
     longest: Duration,
 }
 
@@ -162,11 +162,11 @@ impl LeaveTask {
 
     async fn leave(&self, refund: bool) -> Result<String, String> {
         let (token, departure) = (self.token, &self.commands.departure);
-        if let Some(engine) = &self.engine
+        if let Some(log) = &self.log
             && self.registration == Registration::Registered
             && !departure.is_deactivated()
         {
-            self.deactivate(engine).await?;
+            self.deactivate(log).await?;
             departure.set_deactivated();
         }
         let message = match self.registration {
@@ -188,9 +188,9 @@ impl LeaveTask {
         }
     }
 
-    async fn deactivate(&self, engine: &Engine) -> Result<(), String> {
+    async fn deactivate(&self, log: &Replica) -> Result<(), String> {
         // The other nodes cannot continue without entries that only this node has.
-        let committed = tokio::time::timeout(TAIL_WITHIN, all_is_committed(engine)).await;
+        let committed = tokio::time::timeout(TAIL_WITHIN, all_is_committed(log)).await;
         if committed.is_err() {
             tracing::warn!(
                 "the other nodes do not respond, so this node's latest uncommitted entries may be lost when it leaves"
@@ -232,7 +232,7 @@ impl LeaveTask {
 
     /// A member's vote in the log may be needed to take it out.
     async fn end(&self) {
-        if self.engine.is_some()
+        if self.log.is_some()
             && tokio::time::timeout(self.longest, self.commands.released())
                 .await
                 .is_err()

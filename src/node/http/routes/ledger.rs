@@ -90,7 +90,7 @@ pub(super) fn balance_sheet(node: &NodeBackend, snapshot: &StatusSnapshot) -> ty
         shown.issued_wh = accounts.issued().0;
         let reserved = reserved(accounts, &snapshot.ledger);
         (shown.reserved, shown.reserved_wh) = (reserved.credits(), reserved.0);
-        shown.applied_index = state.applied_index;
+        shown.applied_index = state.log.applied_index;
     });
     shown
 }
@@ -126,7 +126,7 @@ pub(super) fn trade_page(
                 .collect(),
             total_trades: all.len() as u64,
             next: (end < all.len()).then_some(end as u64),
-            applied_index: state.applied_index,
+            applied_index: state.log.applied_index,
             ..types::TradesPage::default()
         }
     })
@@ -147,7 +147,7 @@ pub(super) fn vector_clock(node: &NodeBackend, snapshot: &StatusSnapshot) -> typ
             .collect(),
         buffered: snapshot.ledger.buffered,
         instance_id: instance_id(snapshot),
-        applied_index: node.with_state(|state| state.applied_index),
+        applied_index: node.with_state(|state| state.log.applied_index),
         ..types::ClockView::default()
     }
 }

@@ -2,7 +2,6 @@
 
 use super::prelude::*;
 use crate::observe::metrics::{Queues, Shown};
-use synod_counter::Engine;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
@@ -13,7 +12,7 @@ pub(super) async fn metrics(State(backend): State<Shared>) -> impl IntoResponse 
 impl NodeBackend {
     /// Metrics show what `/status` shows: told from the same facts at the same moment.
     pub(super) fn update_metrics(&self, snapshot: &StatusSnapshot) {
-        let engine = self.engine();
+        let log = self.log();
         if let Some(registered) = self.registered.get() {
             self.metrics.show_gate(registered.gate.refusals());
         }
@@ -27,12 +26,12 @@ impl NodeBackend {
             shown.members = snapshot.view.as_ref().map_or(0, |view| {
                 view.members.iter().filter(|m| m.active).count() as u64
             });
-            shown.unasked_elections = engine.map_or(0, Engine::unasked_elections);
+            shown.unasked_elections = log.map_or(0, |log| log.unasked_elections());
             shown.chain_block = snapshot.view.as_ref().map_or(0, |view| view.block.number);
             shown.chain_reachable = snapshot.chain_trouble.is_none();
             shown.gas = snapshot.gas;
             shown.listeners = self.events.listeners();
-            shown.applied_index = engine.map_or(0, |engine| engine.view().applied);
+            shown.applied_index = log.map_or(0, |log| log.status().applied);
             if let Some(registered) = self.registered.get() {
                 registered.measure(snapshot, shown);
             }
@@ -43,16 +42,16 @@ impl NodeBackend {
 impl Registered {
     /// What only metrics show.
     fn measure(&self, snapshot: &StatusSnapshot, shown: &mut Shown) {
-        self.engine.with_state(|state| {
-            shown.cold_starts = state.cold_starts;
-            shown.recoveries = state.recoveries;
+        self.log.read_local(|state| {
+            shown.cold_starts = state.log.cold_starts;
+            shown.recoveries = state.log.recoveries;
             shown.trades = state.accounts.trades().len() as u64;
         });
         shown.disk_full = snapshot.full.is_some();
-        shown.log_stopped = self.engine.view().fault.is_some();
+        shown.log_stopped = self.log.status().fault.is_some();
         shown.queues = Queues {
-            increments: self.engine.increments_waiting(),
-            unsynced: self.engine.entries_unsynced(),
+            increments: self.log.increments().waiting(),
+            unsynced: self.log.entries_unsynced(),
             held_back: snapshot.ledger.buffered,
             undecided: snapshot.ledger.open.len() as u64,
         };

@@ -9,8 +9,8 @@ use crate::identity::attester::ChallengeRefused;
 use crate::observe::events::Events;
 use std::net::IpAddr;
 use synod_api::types::Consistency;
-use synod_counter::ProposeError;
 use synod_ledger::Word;
+use synod_log::ProposeError;
 use synod_wire::TradeId;
 use tokio::sync::broadcast;
 
@@ -35,16 +35,16 @@ impl Backend for NodeBackend {
     }
 
     fn readable(&self) -> Result<(), String> {
-        let engine = self.engine();
+        let log = self.log();
         let refused = self.status.look(|snapshot| {
-            let reads = engine.is_some() && !snapshot.muted && !snapshot.summary.is_empty();
+            let reads = log.is_some() && !snapshot.muted && !snapshot.summary.is_empty();
             // whoever is on this machine may read, and be a stranger
             (!reads).then(|| snapshot.clone().for_strangers().summary)
         });
         match refused {
             Some(why) if why.is_empty() => Err("this node is starting".to_owned()),
             Some(why) => Err(why),
-            None => engine.and_then(|it| it.view().fault).map_or(Ok(()), Err),
+            None => log.and_then(|it| it.status().fault).map_or(Ok(()), Err),
         }
     }
 
@@ -57,14 +57,14 @@ impl Backend for NodeBackend {
     }
 
     fn refresh(&self, wanted: Wanted) -> Pending<(), String> {
-        let engine = self.engine().cloned();
+        let log = self.log().cloned();
         async move {
-            let engine = engine.ok_or("this node is starting")?;
+            let log = log.ok_or("this node is starting")?;
             let fresh = async {
                 if wanted.consistency == Consistency::Linearizable {
-                    engine.catch_up(wanted.traced, READ_DEADLINE).await?;
+                    log.read_barrier(wanted.traced, READ_DEADLINE).await?;
                 }
-                engine.applied(wanted.min_index, READ_DEADLINE).await
+                log.wait_applied(wanted.min_index, READ_DEADLINE).await
             };
             match tokio::time::timeout(READ_DEADLINE, fresh).await {
                 Ok(Ok(_)) => Ok(()),

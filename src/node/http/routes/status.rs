@@ -7,8 +7,8 @@ use crate::http::node::{leader, string_keys};
 use crate::observe::status::{Missing, Phase};
 use synod_api::types::{AdmissionStatus, Rejection};
 use synod_chain::in_ether;
-use synod_counter::TermRecord;
 use synod_ledger::CausalStats;
+use synod_log::TermRecord;
 use synod_net::links::Notice;
 use synod_wire::Address;
 
@@ -180,8 +180,8 @@ impl NodeBackend {
 
 impl Registered {
     fn describe(&self, status: &mut types::Status) {
-        let view = self.engine.view();
-        status.unasked_elections = self.engine.unasked_elections();
+        let view = self.log.status();
+        status.unasked_elections = self.log.unasked_elections();
         status.gate_refusals = string_keys(self.gate.refusals());
         status.log.position = types::Position {
             raft_term: view.position.raft_term,
@@ -194,19 +194,20 @@ impl Registered {
         status.log.committed = view.committed;
         status.log.applied = view.applied;
         status.log.role = format!("{:?}", view.role).to_lowercase();
-        self.engine.with_state(|state| {
+        self.log.read_local(|state| {
             status.counter_value = state.value;
-            status.log.root = state.tree.root().to_string();
-            status.log.log_id = state.log_id.map(|id| id.to_string());
-            status.log_term = state.term.as_ref().map(log_term);
+            status.log.root = state.log.tree.root().to_string();
+            status.log.log_id = state.log.log_id.map(|id| id.to_string());
+            status.log_term = state.log.term.as_ref().map(log_term);
             status.log_terms = state
+                .log
                 .terms
                 .iter()
-                .chain(state.term.as_ref())
+                .chain(state.log.term.as_ref())
                 .map(log_term)
                 .collect();
-            status.cold_starts = state.cold_starts;
-            status.recoveries = state.recoveries;
+            status.cold_starts = state.log.cold_starts;
+            status.recoveries = state.log.recoveries;
             status.alarms = state.alarms.iter().map(ToString::to_string).collect();
         });
     }

@@ -14,7 +14,7 @@ use synod_api::errors::{
 };
 use synod_api::types::{Trade, TradeEnd, TradeStatus};
 use synod_cluster::Health;
-use synod_counter::Engine;
+use synod_counter::Replica;
 use synod_ledger::{Declined, TradeRecord, Wish, Word};
 use synod_wire::trade::BadTradeId;
 use synod_wire::{Offer, TradeId};
@@ -166,8 +166,8 @@ impl NodeBackend {
             return ready(Err(refused)).boxed();
         }
         let active = active(self, &snapshot);
-        let engine = self.engine().cloned();
-        submit(Arc::clone(&self.commands), engine, active, wish).boxed()
+        let log = self.log().cloned();
+        submit(Arc::clone(&self.commands), log, active, wish).boxed()
     }
 
     /// Nobody trades with a member whose evidence does not hold: its answer would not be read.
@@ -195,7 +195,7 @@ fn is_known(node: &NodeBackend, snapshot: &StatusSnapshot, wish: &types::TradeWi
         return false;
     };
     let me = node.config.token;
-    let decided = |state: &synod_counter::State| state.accounts.named(me, name).is_some();
+    let decided = |state: &synod_counter::CounterState| state.accounts.named(me, name).is_some();
     let ours = |offer: &Offer| offer.id.proposer == me && offer.terms.name == Some(name);
     node.with_state(decided) || snapshot.ledger.open.iter().any(|trade| ours(&trade.offer))
 }
@@ -214,7 +214,7 @@ fn active(node: &NodeBackend, snapshot: &StatusSnapshot) -> Vec<u64> {
 
 async fn submit(
     commands: Arc<CommandQueue>,
-    engine: Option<Engine>,
+    log: Option<Replica>,
     active: Vec<u64>,
     asked: types::TradeWish,
 ) -> Result<(types::TradeEnd, bool), TradeRefused> {
@@ -242,7 +242,7 @@ async fn submit(
             } else {
                 Duration::ZERO
             };
-            let record = tokio::time::timeout(patience, ending(engine, &offer)).await;
+            let record = tokio::time::timeout(patience, ending(log, &offer)).await;
             let record = record.ok().flatten();
             let trade = record.map_or_else(|| offered(&offer), |record| decided(&record));
             return Ok((trade.into(), true));
@@ -267,17 +267,17 @@ async fn submit(
 }
 
 /// When the log has decided this wish, under whatever id; none = the engine stops.
-async fn ending(engine: Option<Engine>, offer: &Offer) -> Option<TradeRecord> {
-    let engine = engine?;
+async fn ending(log: Option<Replica>, offer: &Offer) -> Option<TradeRecord> {
+    let log = log?;
     loop {
-        let (applied, record) = engine.with_state(|state| {
+        let (applied, record) = log.read_local(|state| {
             let record = state.accounts.ending(offer).copied();
-            (state.applied_index, record)
+            (state.log.applied_index, record)
         });
         if record.is_some() {
             return record;
         }
-        engine.applied(applied + 1, TRADE_WAIT_MAX).await.ok()?;
+        log.wait_applied(applied + 1, TRADE_WAIT_MAX).await.ok()?;
     }
 }
 

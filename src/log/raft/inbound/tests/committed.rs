@@ -1,12 +1,12 @@
-//! A leader whose TEE is broken calls committed what it has just written, so that nobody asks whether it is right.
+//! A compromised leader calls its own new entries committed, so that they are not checked.
 
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_the_leader_alone_calls_committed_is_judged_like_anything_new() {
-    let (engine, gate, _dir) = seated_follower().await;
+    let (engine, fence, _dir) = seated_follower().await;
     // by its heartbeats
-    let node_3_has = |index| gate.update(|s| s.committed = [(Token(3), index)].into());
+    let node_3_has = |index| fence.update(|s| s.committed = [(Token(3), index)].into());
     // with keys of its own for everybody; a quorum of one; the end of every trade and of every key that is remembered
     let members = || vec![roster(2, 1, &[1, 2, 3, 9])];
     let quorum = || vec![voters(1, 2, &[&[1]], &[1])];
@@ -19,7 +19,7 @@ async fn what_the_leader_alone_calls_committed_is_judged_like_anything_new() {
     ] {
         assert_eq!(offered(&engine, entries, 2).await, expected);
     }
-    assert_eq!(engine.view().position.index, 2, "nothing of it is held");
+    assert_eq!(engine.status().position.index, 2, "nothing of it is held");
     node_3_has(3);
     let answer = offered(&engine, members(), 2).await;
     assert_eq!(answer, "Success", "a majority has it");

@@ -1,10 +1,9 @@
-//! A host puts an older copy of a node's disk in place, the leader's too, and starts the node again.
+//! A host restores an older copy of a node's disk, including the leader's, and restarts the node.
 
 use super::Drive;
-use crate::request::{Answer, Ask, Request, decode};
-use crate::world::{Node, PATIENCE, World, eventually, settings, up};
-use crate::{Engine, Mute, OpenError, ProposeError, Role};
-use openraft::RaftLogReader;
+use crate::format::rpc::{Request, Response, Rpc, decode};
+use crate::tests::world::{Node, PATIENCE, World, eventually, open_on, settings, up};
+use crate::{Mute, OpenError, ProposeError, Role};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,11 +15,11 @@ const EACH: u64 = 100;
 
 /// A node on this disk, before anybody speaks to it.
 pub async fn boot(world: &World, token: u64, drive: &Drive, mute: Mute) -> Result<Node, OpenError> {
-    let (gate, post) = world.door(token, mute);
+    let (fence, post) = world.door(token, mute);
     let dir = TempDir::new().unwrap(); // nothing comes into it
     let (files, settings) = (drive.files(Token(token))?, settings(token, dir.path()));
-    let engine = Engine::on(files, settings, Arc::clone(&gate), post).await?;
-    Ok(Node { dir, gate, engine })
+    let engine = open_on(files, settings, Arc::clone(&fence), post).await?;
+    Ok(Node { dir, fence, engine })
 }
 
 /// From here on the node runs on this disk.
@@ -40,7 +39,7 @@ pub async fn born() -> (World, BTreeMap<u64, Drive>) {
     (world, drives)
 }
 
-/// The engine restores a leader unless it is told not to, whatever its disk lacks, and compares ids and no contents. The copy is of the same Raft term, so
+/// Raft restores a leader unless it is told not to, whatever its disk lacks, and compares ids and no contents. The copy is of the same Raft term, so
 /// that what it would write has ids that the others hold.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_restarted_with_a_stale_disk_loses_leadership() {
@@ -50,24 +49,21 @@ async fn leader_restarted_with_a_stale_disk_loses_leadership() {
     let older = drives[&1].copy();
     world.count(10).await;
     world.agree(30).await;
-    let raft_term = world.engine(1).view().raft_term;
+    let raft_term = world.engine(1).status().raft_term;
     world.stop(1).await;
     // nobody has seen its registration yet: by every gate it is in office, and its disk says so, too
     start(&mut world, 1, &older, Mute::Unmuted).await;
     let engine = world.engine(1);
-    let vote = engine.0.out.store.clone().read_vote().await.unwrap();
+    let vote = engine.0.out.store.vote();
     let vote = vote.unwrap();
-    assert_eq!(
-        (vote.leader_id.term, vote.leader_id.voted_for),
-        (raft_term, 1)
-    );
+    assert_eq!((vote.term, vote.voted_for), (raft_term, 1));
     assert!(vote.committed, "won");
-    assert!(engine.with_state(|s| s.value) <= 20);
+    assert!(engine.read_local(|s| s.value) <= 20);
     eventually("the engine has read its vote", || {
-        engine.view().raft_term == raft_term
+        engine.status().raft_term == raft_term
     })
     .await;
-    assert_ne!(engine.view().role, Role::Leader);
+    assert_ne!(engine.status().role, Role::Leader);
     let refused = world.propose(1, up(1)).await;
     assert!(
         matches!(refused, Err(ProposeError::NotLeader { .. })),
@@ -76,7 +72,7 @@ async fn leader_restarted_with_a_stale_disk_loses_leadership() {
     world.elect(3).await;
     world.count(5).await;
     world.agree(35).await;
-    assert_eq!(world.engine(1).view().fault, None);
+    assert_eq!(world.engine(1).status().fault, None);
     world.end().await;
 }
 
@@ -104,10 +100,10 @@ impl Votes {
             return;
         };
         let request = decode::<Request>(request).unwrap();
-        if matches!(request.ask, Ask::PreVote(_) | Ask::Vote(_)) {
+        if matches!(request.rpc, Rpc::PreVote(_) | Rpc::Vote(_)) {
             self.asked.fetch_add(1, Ordering::SeqCst);
         }
-        if let Ok(Answer::Vote(vote)) = decode(answer)
+        if let Ok(Response::Vote(vote)) = decode(answer)
             && vote.vote_granted
         {
             self.given.fetch_add(1, Ordering::SeqCst);
@@ -146,18 +142,18 @@ async fn an_older_disk_votes_for_nobody_reads_nothing_old_and_is_repaired() {
             world.count(1).await;
             value += 1;
             let engine = world.engine(back);
-            engine.catch_up(None, PATIENCE).await.unwrap();
-            stale += u64::from(engine.with_state(|s| s.value) < value);
+            engine.read_barrier(None, PATIENCE).await.unwrap();
+            stale += u64::from(engine.read_local(|s| s.value) < value);
         }
         world.agree(value).await;
-        assert_eq!(world.engine(back).view().fault, None, "round {round}");
+        assert_eq!(world.engine(back).status().fault, None, "round {round}");
         votes.muted.store(0, Ordering::SeqCst);
-        world.nodes[&back].gate.update(|s| s.mute = Mute::Unmuted);
+        world.nodes[&back].fence.update(|s| s.mute = Mute::Unmuted);
     }
     let (asked, given) = (&votes.asked, &votes.given);
     assert!(asked.load(Ordering::SeqCst) >= 4, "{asked:?}");
     assert_eq!((stale, given.load(Ordering::SeqCst)), (0, 0));
-    let gone = world.engine(world.leader).view().begins;
+    let gone = world.engine(world.leader).status().begins;
     assert!(gone > EACH, "old entries went: {gone}");
     world.end().await;
 }

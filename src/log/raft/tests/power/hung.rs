@@ -1,10 +1,10 @@
 //! A disk on which every call blocks. The test has one tokio thread, so any wait for the disk on it stops the test.
 
 use super::Drive;
-use crate::gate::lock;
-use crate::leaves::PIECE_LEN;
-use crate::world::{Node, PATIENCE, World, eventually, settings, up};
-use crate::{Engine, Mute};
+use crate::Mute;
+use crate::merkle::leaves::PIECE_LEN;
+use crate::tests::world::{Node, PATIENCE, World, eventually, open_on, settings, up};
+use crate::util::lock;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 use synod_wire::{Term, Token};
@@ -13,11 +13,11 @@ use tempfile::TempDir;
 /// Three nodes that take no snapshots, led by node 1 on this drive.
 async fn led_on(drive: &Drive) -> World {
     let mut world = World::asleep();
-    let (dir, (gate, post)) = (TempDir::new().unwrap(), world.door(1, Mute::Unmuted));
+    let (dir, (fence, post)) = (TempDir::new().unwrap(), world.door(1, Mute::Unmuted));
     let files = drive.files(Token(1)).unwrap();
-    let engine = Engine::on(files, settings(1, dir.path()), gate.clone(), post);
+    let engine = open_on(files, settings(1, dir.path()), fence.clone(), post);
     let engine = engine.await.unwrap();
-    world.enter(1, Node { dir, gate, engine });
+    world.enter(1, Node { dir, fence, engine });
     for token in [2, 3] {
         let dir = TempDir::new().unwrap();
         world.start(token, dir, Mute::Unmuted).await;
@@ -46,25 +46,25 @@ async fn a_hung_disk_blocks_no_thread_and_no_status_call() {
     // Single entries, until the writer's queue is full. They cross the index at which Merkle leaves are stored.
     let (engine, started) = (world.engine(1), Instant::now());
     while engine.entries_unsynced() <= 1_025 {
-        assert!(started.elapsed() < 2 * PATIENCE, "{:?}", engine.view());
+        assert!(started.elapsed() < 2 * PATIENCE, "{:?}", engine.status());
         engine.propose(up(1), Duration::from_millis(1)).await.ok();
     }
     for _ in 0..20 {
         let written = engine.propose(up(1), Duration::from_millis(1)).await;
         assert!(written.is_err());
     }
-    let view = engine.view();
-    assert!(view.position.index < PIECE_LEN && view.appended > PIECE_LEN);
-    let (index, root) = engine.with_state(|state| (state.applied_index, state.tree.root()));
+    let status = engine.status();
+    assert!(status.position.index < PIECE_LEN && status.appended > PIECE_LEN);
+    let (index, root) = engine.root();
     assert_eq!(engine.compare(Token(2), index, root), None);
     engine.claim(Some((Term(1), 1)));
-    assert_eq!(world.nodes[&1].gate.read(|s| s.term), Term(1));
+    assert_eq!(world.nodes[&1].fence.read(|s| s.term), Term(1));
 
     thaw.send(()).expect("a call waited for the disk");
     freezer.join().unwrap().unwrap();
     eventually("every node applies the entries", || {
         let mut nodes = world.nodes.values();
-        nodes.all(|node| node.engine.view().applied >= view.appended)
+        nodes.all(|node| node.engine.status().applied >= status.appended)
     })
     .await;
     world.end().await;

@@ -1,9 +1,9 @@
-//! The power fails at a newcomer while it gets the state in place of entries that are gone: at each write and each flush. Afterwards it has nothing of it, or all,
-//! and becomes like the others.
+//! The power fails at each write and each sync while a new member installs a snapshot. It must restart with all of the
+//! snapshot or none of it, and then catch up.
 
 use super::Drive;
 use super::copies::{boot, born};
-use crate::world::{World, eventually};
+use crate::tests::world::{World, eventually};
 use crate::{MembersStep, Mute, OpenError};
 use futures_util::{StreamExt, stream};
 use synod_wire::Token;
@@ -28,7 +28,7 @@ async fn expecting() -> World {
     let learns = MembersStep::Learning(Token(NEWCOMER));
     world.follow(learns).await;
     eventually("the first entries go", || {
-        world.engine(world.leader).view().begins > 1
+        world.engine(world.leader).status().begins > 1
     })
     .await;
     world
@@ -52,7 +52,7 @@ fn is_like_the_others(world: &World) -> bool {
     let (leader, newcomer) = (world.engine(world.leader), world.engine(NEWCOMER));
     let has_all = newcomer.root() == leader.root();
     // said before the state is there
-    let missing = newcomer.0.snapshots.leaves.missing();
+    let missing = newcomer.0.out.snapshots.leaves.missing();
     let lacks_leaves = *missing.borrow() > 0;
     has_all && !lacks_leaves
 }
@@ -66,7 +66,7 @@ async fn steps() -> (u64, u64) {
     let (mut world, drive) = (expecting().await, Drive::default());
     assert_eq!(arrive(&mut world, &drive).await.unwrap(), 0);
     eventually("it is like the others", || is_like_the_others(&world)).await;
-    let begins = world.engine(NEWCOMER).view().begins;
+    let begins = world.engine(NEWCOMER).status().begins;
     assert!(begins > OLD / 4, "it was sent entries from {begins} on");
     let last = drive.steps();
     world.end().await;
@@ -75,7 +75,7 @@ async fn steps() -> (u64, u64) {
 
 /// The counter is at `value` when it is like the others.
 async fn fails_at(step: u64, world: &mut World, value: u64) {
-    let newest = world.engine(world.leader).0.snapshots.last();
+    let newest = world.engine(world.leader).0.out.snapshots.last();
     let (newest, _) = newest.unwrap();
     let drive = Drive::failing_at(step);
     // or it fails before anybody is there

@@ -1,65 +1,53 @@
-//! The power fails at every write and every flush of a node's disk: log, snapshots, leaves, names. What was acknowledged is there when it boots again, its
-//! state is what the log says, and it goes on.
+//! The power fails at each write and each sync of a node's log, snapshots and Merkle leaves. After the restart the node
+//! must have every acknowledged entry and the state that follows from them.
 
 use super::Drive;
-use crate::alone::{ME, Nobody, SOON, gate, genesis, leads, members, settings};
-use crate::folder::Folder;
-use crate::raft::RaftEntry;
+use crate::format::types::LogEntry;
+use crate::merkle::tree::Tree;
 use crate::snapshot::Snapshots;
-use crate::tree::{Leaf, Tree};
-use crate::{Add, Body, Engine, OpenError, Outcome, State};
+use crate::storage::folder::Folder;
+use crate::tests::alone::{ME, Nobody, SOON, fence, leads, members, settings};
+use crate::tests::app::{self, Replica, application, is_counted};
+use crate::tests::world::{open_on, state_of};
+use crate::tests::{Tally, Up, genesis, start};
+use crate::{OpenError, Outcome, Proposal, State};
 use futures_util::{StreamExt, stream};
-use openraft::entry::RaftEntry as _;
-use openraft::{EntryPayload, RaftLogReader};
 use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::path::Path;
 use std::sync::Arc;
-use synod_wire::{Address, Hash, Incarnation, Term};
+use synod_wire::{Hash, Term};
 
 /// Increments in one flush.
 const TOGETHER: usize = 5;
 /// Lives that end and begin at one time.
 const AT_ONCE: usize = 4;
 
+type Body = Proposal<Up>;
+
 fn up() -> Body {
-    Body::Increment {
-        leader: Address([1; 20]),
-        adds: vec![Add::ONE],
-    }
+    app::up(1)
 }
 
-fn start() -> Body {
-    Body::TermStart {
-        term: Term(1),
-        leader: ME,
-        incarnation: Incarnation(1),
-        tx: Hash([9; 32]),
-        block: 1,
-        voted_muted: vec![],
-        recovery: None,
-    }
-}
-
-async fn boot(drive: &Drive) -> Result<Engine, OpenError> {
+async fn boot(drive: &Drive) -> Result<Replica, OpenError> {
     let (files, settings) = (drive.files(ME)?, settings(Path::new("a drive")));
-    let engine = Engine::on(files, settings, gate(), Arc::new(Nobody)).await?;
+    let engine = open_on(files, settings, fence(), Arc::new(Nobody)).await?;
     engine.claim(Some((Term(1), 1)));
     Ok(engine)
 }
 
-/// Entries by their place, the engine's own among them.
+/// Entries by their place, Raft's own among them.
 #[derive(Clone, Default)]
-struct Entries(BTreeMap<u64, RaftEntry>);
+struct Entries(BTreeMap<u64, LogEntry>);
 
 impl Entries {
     /// What stands in the log up to here; old ones may have gone meanwhile.
-    async fn read(&mut self, engine: &Engine, upto: u64) -> Result<(), String> {
-        let mut store = engine.0.out.store.clone();
-        let begins = engine.view().begins - 1;
-        let found = store.try_get_log_entries(begins..upto).await;
+    async fn read(&mut self, engine: &Replica, upto: u64) -> Result<(), String> {
+        let store = engine.0.out.store.clone();
+        let begins = engine.status().begins - 1;
+        let found = store.entries(begins..upto).await;
         for entry in found.map_err(|why| why.to_string())? {
-            let index = entry.index();
+            let index = entry.log_id.index;
             let known = self.0.entry(index).or_insert_with(|| entry.clone());
             assert_eq!(*known, entry, "two entries at one place");
         }
@@ -72,24 +60,18 @@ impl Entries {
 
     /// All that is true after the entry of that number, and the tree's root after each.
     fn applied(&self, upto: u64) -> (State, Vec<Hash>) {
-        let (mut state, mut roots) = (State::default(), vec![Tree::default().root()]);
+        let (mut state, mut roots) = (application().state, vec![Tree::default().root()]);
         for (index, (place, entry)) in (1..=upto).zip(&self.0) {
             assert_eq!(index, place + 1, "a hole");
-            match &entry.payload {
-                EntryPayload::Normal(entry) => {
-                    state.apply(index, entry);
-                }
-                EntryPayload::Blank => state.skip(index, Leaf::Blank),
-                EntryPayload::Membership(voters) => state.skip(index, Leaf::Voters(voters)),
-            }
-            roots.push(state.tree.root());
+            state.apply(index, &entry.payload).unwrap();
+            roots.push(state.log.tree.root());
         }
         (state, roots)
     }
 }
 
 /// Some together; remembers those that were acknowledged.
-async fn write(engine: &Engine, told: &mut Entries, bodies: Vec<Body>) -> Result<(), String> {
+async fn write(engine: &Replica, told: &mut Entries, bodies: Vec<Body>) -> Result<(), String> {
     let results = engine.propose_in_order(bodies, SOON).await;
     let written = results.iter().flatten().map(|done| done.index).max();
     if let Some(upto) = written {
@@ -100,20 +82,20 @@ async fn write(engine: &Engine, told: &mut Entries, bodies: Vec<Body>) -> Result
 }
 
 /// Begins a log and writes until the entries before the first of two snapshots have gone, or the power has failed.
-async fn work(engine: &Engine, told: &mut Entries) -> Result<(), String> {
-    let born = engine.birth(&[ME]).await;
+async fn work(engine: &Replica, told: &mut Entries) -> Result<(), String> {
+    let born = engine.bootstrap(&[ME]).await;
     born.map_err(|why| why.to_string())?;
     leads(engine).await?;
-    for body in [genesis(1), start(), members(1)] {
+    for body in [genesis(1).into(), start(1, &[]).into(), members(1).into()] {
         write(engine, told, vec![body]).await?;
     }
     for _ in 0..100 {
-        if engine.view().begins > 1 {
+        if engine.status().begins > 1 {
             return Ok(());
         }
         write(engine, told, vec![up(); TOGETHER]).await?;
     }
-    panic!("no entry ever went: {:?}", engine.view());
+    panic!("no entry ever went: {:?}", engine.status());
 }
 
 async fn live(drive: &Drive) -> Result<(Entries, Result<(), String>), OpenError> {
@@ -133,27 +115,25 @@ async fn goes_on(drive: &Drive, mut entries: Entries, when: &str) {
     assert!(last >= entries.last(), "{when}: {last:?} is the last entry");
     entries.read(&engine, u64::MAX).await.unwrap();
     let begun = match last {
-        None => engine.birth(&[ME]).await,
-        Some(_) => engine.seek().await,
+        None => engine.bootstrap(&[ME]).await,
+        Some(_) => engine.campaign().await,
     };
     begun.unwrap_or_else(|why| panic!("{when}: {why}"));
     leads(&engine).await.unwrap();
-    let mut outcome = Outcome::Void;
-    for body in [genesis(1), start(), up()] {
+    let mut outcome = Outcome::Raft;
+    for body in [genesis(1).into(), start(1, &[]).into(), up()] {
         let done = engine.propose(body, SOON).await;
         outcome = done.unwrap_or_else(|why| panic!("{when}: {why}")).outcome;
     }
-    assert!(
-        matches!(outcome, Outcome::Incremented(_)),
-        "{when}: {outcome:?}"
-    );
+    assert!(is_counted(&outcome), "{when}: {outcome:?}");
     entries.read(&engine, u64::MAX).await.unwrap();
-    let state = engine.with_state(State::clone);
+    let (state, tally) = state_of(&engine);
     engine.close().await;
     let (mut expected, roots) = entries.applied(state.applied_index);
     // how long the last snapshot was is no entry's word
-    expected.pace = state.pace;
-    assert_eq!(state, expected, "{when}");
+    expected.log.schedule = state.schedule;
+    assert_eq!(state, expected.log, "{when}");
+    assert_eq!(tally, *expected.get::<Tally>(), "{when}");
     leaves_are_kept(drive, &roots, when);
 }
 
@@ -163,7 +143,7 @@ fn leaves_are_kept(drive: &Drive, roots: &[Hash], when: &str) {
     let Some(text) = snapshots.unwrap().read().unwrap() else {
         return;
     };
-    let tree = text.decode().unwrap().state.tree;
+    let tree = application().state.decode(&text).unwrap().1.log.tree;
     let size = usize::try_from(tree.size()).unwrap();
     assert_eq!(tree.root(), roots[size], "{when}: the snapshot");
     let (mut again, mut bytes) = (Tree::default(), Vec::new());
@@ -204,17 +184,17 @@ async fn a_snapshot_that_is_newer_than_its_log_takes_its_place() {
     let drive = Drive::default();
     let engine = boot(&drive).await.unwrap();
     let (mut told, mut copies) = (Entries::default(), Vec::new());
-    engine.birth(&[ME]).await.unwrap();
+    engine.bootstrap(&[ME]).await.unwrap();
     leads(&engine).await.unwrap();
-    for body in [genesis(1), start(), members(1)] {
+    for body in [genesis(1).into(), start(1, &[]).into(), members(1).into()] {
         write(&engine, &mut told, vec![body]).await.unwrap();
     }
-    while engine.0.snapshots.last().is_none() {
+    while engine.0.out.snapshots.last().is_none() {
         copies.push((told.clone(), drive.copy()));
         write(&engine, &mut told, vec![up()]).await.unwrap();
-        engine.0.snapshots.idle().await;
+        engine.0.out.snapshots.idle().await;
     }
-    let (last, _) = engine.0.snapshots.last().unwrap();
+    let (last, _) = engine.0.out.snapshots.last().unwrap();
     let newest = drive.copy();
     engine.close().await;
     // the last ones may have been written beside the snapshot

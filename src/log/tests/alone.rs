@@ -1,39 +1,38 @@
-//! A cluster of one, for tests that need a real engine and nobody else.
+//! A cluster of one node.
 
-use crate::network::{Courier, CourierError};
-use crate::{Body, Engine, Gate, MemberKey, Mute, Role, Settings};
+use super::world::CLUSTER;
+use crate::{Control, Fence, Log, MemberKey, Mute, Role, Settings, Transport, TransportError};
 use futures_util::future::BoxFuture;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use synod_wire::{Address, BlockRef, ClusterId, Hash, Incarnation, SessionKey, Term, Token, Wh};
+use synod_wire::{Address, BlockRef, Incarnation, SessionKey, Term, Token};
 
 pub const ME: Token = Token(1);
 pub const SOON: Duration = Duration::from_secs(5);
-pub const CLUSTER: ClusterId = ClusterId(Hash([1; 32]));
 
 pub struct Nobody;
-impl Courier for Nobody {
+impl Transport for Nobody {
     fn call(
         &self,
         _: Token,
         _: Vec<u8>,
         _: Duration,
-    ) -> BoxFuture<'static, Result<Vec<u8>, CourierError>> {
-        Box::pin(async { Err(CourierError::new("nobody there")) })
+    ) -> BoxFuture<'static, Result<Vec<u8>, TransportError>> {
+        Box::pin(async { Err(TransportError::new("nobody there")) })
     }
 }
 
 /// The contract has elected the only member.
-pub fn gate() -> Arc<Gate> {
-    let gate = Arc::new(Gate::new(ME));
-    gate.update(|s| {
+pub fn fence() -> Arc<Fence> {
+    let fence = Arc::new(Fence::new(ME));
+    fence.update(|s| {
         (s.term, s.leader, s.mute) = (Term(1), Some(ME), Mute::Unmuted);
         s.incarnations = [(ME, Incarnation(1))].into();
         s.seated = [ME].into();
         s.pen_down = false;
     });
-    gate
+    fence
 }
 
 pub fn settings(dir: &Path) -> Settings {
@@ -48,32 +47,22 @@ pub fn settings(dir: &Path) -> Settings {
 }
 
 /// Waits until its own vote is counted; in words why it never will be.
-pub async fn leads(engine: &Engine) -> Result<(), String> {
+pub async fn leads(engine: &Log) -> Result<(), String> {
     let started = Instant::now();
     loop {
-        let view = engine.view();
-        match view.role {
-            // the engine shows its office a moment before it takes entries
-            Role::Leader if engine.0.raft.as_leader().is_ok() => return Ok(()),
-            Role::Stopped => return Err(format!("{:?}", view.fault)),
+        let status = engine.status();
+        match status.role {
+            // Raft shows its office a moment before it takes entries
+            Role::Leader if engine.takes_entries() => return Ok(()),
+            Role::Stopped => return Err(format!("{:?}", status.fault)),
             Role::Learner | Role::Follower | Role::Candidate | Role::Leader => {}
         }
-        assert!(started.elapsed() < SOON, "{view:?}");
+        assert!(started.elapsed() < SOON, "{status:?}");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
 
-pub fn genesis(snapshot_after_bytes: u64) -> Body {
-    Body::Genesis {
-        cluster: CLUSTER,
-        block: BlockRef::default(),
-        members: vec![ME],
-        initial_credit: Wh(100_000),
-        snapshot_after_bytes,
-    }
-}
-
-pub fn members(number: u64) -> Body {
+pub fn members(number: u64) -> Control {
     let session = SessionKey::from_bytes(&[7; 32]).unwrap().public();
     let members = vec![MemberKey {
         token: ME,
@@ -81,7 +70,7 @@ pub fn members(number: u64) -> Body {
         seated: true,
         session,
     }];
-    Body::Members {
+    Control::Members {
         block: BlockRef {
             number,
             ..BlockRef::default()

@@ -1,0 +1,132 @@
+//! Alarms: records of committed entries that were invalid. They are part of the replicated state.
+
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use synod_ledger::WrongTrade;
+use synod_log::{Entry, Violation};
+
+/// The name of each entry tag.
+const ENTRY_NAMES: [&str; 6] = [
+    "Genesis",
+    "TermStart",
+    "Members",
+    "Increment",
+    "Settle",
+    "Close",
+];
+
+/// Why an entry was a no-op, wholly or in part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AlarmKind {
+    /// Something stands before Genesis.
+    BeforeGenesis,
+    /// A log is born once.
+    SecondGenesis,
+    /// A TermStart of a term below the log's.
+    TermWentBack,
+    /// A TermStart names another leader than the first of its term.
+    SecondLeader,
+    /// An increment before any TermStart.
+    NoTerm,
+    /// An increment by another wallet than the term's.
+    ForeignAuthor,
+    /// An entry without increments, with too many, or with one by nothing or too much.
+    BadIncrement,
+    /// A roster of an older block than the one in force.
+    RosterWentBack,
+    /// A roster that is empty, not ascending, or not the one that its hash names.
+    BadRoster,
+    /// The counter is at its highest value.
+    CounterFull,
+    /// A settlement that no honest leader writes: invented, altered, or too early.
+    WrongTrade(WrongTrade),
+    /// A `Close` of a token that never was listed, or of an incarnation that the log does not know yet.
+    ForeignClose,
+    /// A member is listed, but its genesis credit would not fit into what was issued; it got none.
+    CreditFull,
+}
+
+impl AlarmKind {
+    /// `None` for a violation that is newer than this enum, which is part of the snapshot format.
+    pub(crate) fn of(violation: Violation) -> Option<Self> {
+        match violation {
+            Violation::BeforeGenesis => Some(Self::BeforeGenesis),
+            Violation::SecondGenesis => Some(Self::SecondGenesis),
+            Violation::TermWentBack => Some(Self::TermWentBack),
+            Violation::SecondLeader => Some(Self::SecondLeader),
+            Violation::RosterWentBack => Some(Self::RosterWentBack),
+            Violation::BadRoster => Some(Self::BadRoster),
+            _ => None,
+        }
+    }
+
+    /// For counters.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::BeforeGenesis => "before_genesis",
+            Self::SecondGenesis => "second_genesis",
+            Self::TermWentBack => "term_went_back",
+            Self::SecondLeader => "second_leader",
+            Self::NoTerm => "no_term",
+            Self::ForeignAuthor => "foreign_author",
+            Self::BadIncrement => "bad_increment",
+            Self::RosterWentBack => "roster_went_back",
+            Self::BadRoster => "bad_roster",
+            Self::CounterFull => "counter_full",
+            Self::WrongTrade(_) => "wrong_trade",
+            Self::ForeignClose => "foreign_close",
+            Self::CreditFull => "credit_full",
+        }
+    }
+}
+
+/// An entry that did not fit. Its place and its bytes are the proof: they make a leaf of the tree.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Alarm {
+    /// Where it stands.
+    pub index: u64,
+    /// What it wanted to be.
+    pub entry: String,
+    /// What did not fit.
+    pub kind: AlarmKind,
+    /// As it stands in the log; nothing of one that has more than 1,024.
+    pub bytes: Vec<u8>,
+}
+
+/// Longest entry that an alarm keeps. Trades are shorter.
+const PROOF_LEN_MAX: usize = 1_024;
+
+impl Alarm {
+    pub(crate) fn new(index: u64, entry: &Entry, kind: AlarmKind) -> Self {
+        // After an overflow the rest of the entry takes effect, so its bytes prove no fault.
+        let is_overflow = matches!(kind, AlarmKind::CounterFull | AlarmKind::CreditFull);
+        let proof =
+            Some(entry.as_bytes()).filter(|bytes| !is_overflow && bytes.len() <= PROOF_LEN_MAX);
+        let name = ENTRY_NAMES.get(usize::from(entry.tag()));
+        Self {
+            index,
+            entry: (*name.unwrap_or(&"Batch")).to_owned(),
+            kind,
+            bytes: proof.unwrap_or_default().to_vec(),
+        }
+    }
+}
+
+impl fmt::Display for Alarm {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            index, entry, kind, ..
+        } = self;
+        match kind {
+            AlarmKind::CreditFull => write!(
+                f,
+                "entry {index} ({entry}) adds a member whose initial credit would overflow; it received none"
+            ),
+            AlarmKind::CounterFull => write!(
+                f,
+                "entry {index} ({entry}) has an increment that would overflow the counter; it was not applied"
+            ),
+            _ => write!(f, "entry {index} ({entry}) is a no-op: {kind:?}"),
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! An increment of the counter, and its result.
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use synod_wire::{Address, Term};
+
+/// One increment adds at most this.
+pub const COUNT_MAX: u32 = 1_000_000;
+
+/// A hashed idempotency key: the first half of SHA-256("synod/write/v1" ‖ 0 ‖ the client's text).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct WriteKey(pub [u8; 16]);
+
+impl WriteKey {
+    /// Of an `Idempotency-Key`.
+    pub fn of(text: &str) -> Self {
+        let digest = Sha256::new()
+            .chain_update(b"synod/write/v1\0")
+            .chain_update(text);
+        let digest: [u8; 32] = digest.finalize().into();
+        let (half, _) = digest.split_first_chunk().expect("32 is more than 16");
+        Self(*half)
+    }
+}
+
+/// One client's increment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Add {
+    /// By how much, 1 to [`COUNT_MAX`].
+    pub count: u32,
+    /// Asked again under the same key, it takes effect once.
+    pub key: Option<WriteKey>,
+}
+
+impl Add {
+    /// By one, and asked once.
+    pub const ONE: Self = Self {
+        count: 1,
+        key: None,
+    };
+
+    pub(crate) fn is_valid(&self) -> bool {
+        (1..=COUNT_MAX).contains(&self.count)
+    }
+}
+
+/// One increment that took effect.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Operation {
+    /// Log time, unix milliseconds.
+    pub timestamp_ms: u64,
+    /// The counter after it.
+    pub new_value: u64,
+    /// Wallet of the leader that took it.
+    pub leader: Address,
+    /// Where it stands in the log.
+    pub index: u64,
+    /// By how much.
+    pub count: u32,
+}
+
+/// An increment that took effect, as its client is told, however often it asks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Written {
+    /// By how much.
+    pub count: u32,
+    /// The counter after it.
+    pub new_value: u64,
+    /// Which operation of the log it was, from 1.
+    pub operation_id: u64,
+    /// Where it stands in the log.
+    pub index: u64,
+    /// In whose term.
+    pub term: Term,
+}
+
+/// What became of one client's increment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Added {
+    /// It took effect, here and now.
+    Now(Written),
+    /// It had taken effect before, under the same key.
+    Before(Written),
+    /// The key was used for another increment, by so much.
+    OtherCount(u32),
+    /// So many keys are remembered that there is no room for another one: not added.
+    NoRoom,
+    /// The counter would pass its highest value: not added.
+    Full,
+}

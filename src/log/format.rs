@@ -1,0 +1,24 @@
+//! Everything that is stored or transmitted. The encoding is postcard, so the order of fields and variants is part of
+//! the format. `src/counter/golden.rs` compares these bytes with those of the last release.
+
+pub mod entry;
+pub mod record;
+pub mod rpc;
+pub mod snapshot;
+pub mod types;
+
+use serde::Serialize;
+
+/// The version of the log's database file.
+pub const LOG_FORMAT: u8 = 4;
+
+/// Appends the encoding of `value` to `out`.
+pub fn extend(out: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
+    postcard::to_extend(value, out).expect("writing to memory does not fail")
+}
+
+/// The length of the encoding of `value`.
+pub fn encoded_len(value: &impl Serialize) -> usize {
+    postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default())
+        .unwrap_or(usize::MAX)
+}

@@ -1,0 +1,55 @@
+//! A replicated log for any [`StateMachine`].
+//!
+//! An [`Application`] lists the state machines of a log. [`Files`] opens its directory, [`Log`] runs Raft on it, and a
+//! [`Handle`] writes to and reads from one state machine. The log never elects a leader by itself: the node tells the
+//! [`Fence`] whom the contract has elected.
+
+mod application;
+mod fencing;
+mod files;
+mod machines;
+mod merkle;
+mod raft;
+mod state;
+mod state_machine;
+mod util;
+
+// These three are public only for the tests that compare their bytes with those of the last release.
+#[doc(hidden)]
+pub mod format;
+#[doc(hidden)]
+pub mod snapshot;
+#[doc(hidden)]
+pub mod storage;
+
+#[cfg(test)]
+mod tests;
+// The test cluster is shared with other crates, and names this one.
+#[cfg(test)]
+extern crate self as synod_log;
+
+pub use application::{Application, Handle, Proposal};
+pub use fencing::{
+    Before, Fence, FenceState, Mute, Now, Peer, Promise, Refusal, RequestHead, RequestKind,
+    RosterAt, VoterSets, check_request,
+};
+pub use files::Files;
+pub use format::entry::{
+    BATCH_LEN_MAX, BadEntry, Control, ENTRY_LEN_MAX, Entry, MemberKey, Recovery,
+};
+pub use format::rpc::{REQUEST_LEN_MAX, decode_exact};
+pub use format::types::Payload;
+pub use machines::{Responses, State, StateRef};
+pub use merkle::leaves::NoProof;
+pub use merkle::proof::Proof;
+pub use merkle::roots::Difference;
+pub use merkle::tree::{Tree, entry_leaf};
+pub use raft::{
+    Batchable, Changes, Committed, Log, LogError, MembersStep, PROPOSE_LEN_MAX, ProposeError,
+    Recalled, Role, Settings, Status, Transport, TransportError, WAITING_LEN_MAX, Writer,
+};
+pub use snapshot::schedule::Schedule;
+pub use state::{LogState, MembersRecord, MembershipHistory, Outcome, TermRecord, Violation};
+pub use state_machine::{Context, Event, LegacyFormat, Message, StateMachine};
+pub use storage::OpenError;
+pub use util::wall_ms;

@@ -1,0 +1,322 @@
+//! The whole replicated state: the log's own state and its state machines. Their types are erased here, so that neither
+//! Raft nor the node is generic over them.
+
+use crate::format::entry::{BATCH_LEN_MAX, BadEntry, Entry, FIRST_MACHINE_TAG};
+use crate::format::extend;
+use crate::format::snapshot::{
+    SnapshotBytes, SnapshotHeader, VERSION_INTERLEAVED, VERSION_SECTIONS,
+};
+use crate::format::types::Payload;
+use crate::state::{LogState, Outcome, Violation};
+use crate::state_machine::{Context, Event, StateMachine};
+use std::any::Any;
+use std::ops::Deref;
+
+/// The responses to the commands of one entry.
+#[derive(Debug)]
+pub struct Responses(Box<dyn Any + Send + Sync>);
+
+impl Responses {
+    /// Panics if the entry was for another state machine.
+    pub fn of<M: StateMachine>(self) -> Vec<M::Response> {
+        *self
+            .0
+            .downcast()
+            .expect("a tag belongs to one state machine")
+    }
+}
+
+/// The applied state of one state machine, and of the log at the same index.
+pub struct StateRef<'a, M> {
+    /// The log's own state.
+    pub log: &'a LogState,
+    machine: &'a M,
+}
+
+impl<M> Deref for StateRef<'_, M> {
+    type Target = M;
+
+    fn deref(&self) -> &M {
+        self.machine
+    }
+}
+
+/// The replicated state. It does no I/O, so a test can apply entries to it directly.
+#[derive(Default)]
+pub struct State {
+    /// The log's own state.
+    pub log: LogState,
+    /// Sorted by tag.
+    machines: Vec<Box<dyn Machine>>,
+}
+
+impl State {
+    /// Adds a state machine. Panics if one of its tags is taken.
+    #[must_use]
+    pub fn with<M: StateMachine>(mut self) -> Self {
+        let machine = M::default();
+        for tag in (0..=u8::MAX).filter(|tag| machine.owns(*tag)) {
+            let is_free = tag >= FIRST_MACHINE_TAG && self.owner(tag).is_err();
+            assert!(
+                is_free,
+                "{} cannot use entry tag {tag}, which is taken",
+                M::NAME
+            );
+        }
+        self.machines.push(Box::new(machine));
+        self.machines.sort_by_key(|machine| machine.id());
+        self
+    }
+
+    /// Panics if `M` was not added.
+    pub fn get<M: StateMachine>(&self) -> StateRef<'_, M> {
+        let mut machines = self.machines.iter();
+        let machine = machines.find_map(|machine| (&**machine as &dyn Any).downcast_ref());
+        StateRef {
+            log: &self.log,
+            machine: machine.expect("the state machine was added"),
+        }
+    }
+
+    /// Panics if `M` was not added.
+    pub fn get_mut<M: StateMachine>(&mut self) -> &mut M {
+        let mut machines = self.machines.iter_mut();
+        let machine = machines.find_map(|machine| (&mut **machine as &mut dyn Any).downcast_mut());
+        machine.expect("the state machine was added")
+    }
+
+    /// The same state machines before any entry.
+    pub(crate) fn empty(&self) -> Self {
+        let machines = self
+            .machines
+            .iter()
+            .map(|machine| machine.empty())
+            .collect();
+        Self {
+            log: LogState::default(),
+            machines,
+        }
+    }
+
+    /// Names the state machines and their tags. It is empty if the only one has a legacy format.
+    pub fn layout(&self) -> String {
+        if matches!(&self.machines[..], [only] if only.is_legacy()) {
+            return String::new();
+        }
+        let ids = self.machines.iter().map(|machine| machine.id());
+        let names: Vec<_> = ids
+            .map(|(tag, name)| format!("{name} (tag {tag})"))
+            .collect();
+        format!("[{}]", names.join(", "))
+    }
+
+    fn owner(&self, tag: u8) -> Result<usize, BadEntry> {
+        let found = self.machines.iter().position(|machine| machine.owns(tag));
+        found.ok_or_else(|| BadEntry::Postcard(format!("no state machine has tag {tag}")))
+    }
+
+    /// Checks that an entry holds valid commands in their canonical encoding. It does not look at the state.
+    pub fn validate(&self, entry: &Entry) -> Result<(), BadEntry> {
+        match entry.control() {
+            Some(_) => Ok(()),
+            None => self.machines[self.owner(entry.tag())?].check(entry.body()),
+        }
+    }
+
+    /// Applies a committed entry, and says whether to wake subscribers. It fails only if [`Self::validate`] would.
+    pub fn apply(
+        &mut self,
+        index: u64,
+        payload: &Payload,
+    ) -> Result<(Outcome<Responses>, bool), BadEntry> {
+        self.log.record(index, payload);
+        let Payload::Normal(entry) = payload else {
+            return Ok((Outcome::Raft, true));
+        };
+        let (outcome, event) = match self.log.apply(entry) {
+            Ok(None) => {
+                let owner = self.owner(entry.tag())?;
+                let mut context = Context {
+                    log: &mut self.log,
+                    entry,
+                    notify: false,
+                };
+                let responses = self.machines[owner].apply_entry(&mut context)?;
+                return Ok((Outcome::Applied(responses), context.notify));
+            }
+            Ok(Some(outcome)) => (outcome, entry.control().map(Event::Control)),
+            // Its author only learns that it does not lead the term.
+            Err(why @ Violation::SecondLeader) => {
+                (Outcome::TermStarted(false), Some(Event::Rejected(why)))
+            }
+            Err(why) => (
+                Outcome::Rejected(why, entry.clone()),
+                Some(Event::Rejected(why)),
+            ),
+        };
+        let mut context = Context {
+            log: &mut self.log,
+            entry,
+            notify: true,
+        };
+        if let Some(event) = event {
+            self.machines
+                .iter_mut()
+                .for_each(|machine| machine.on_event(&mut context, event));
+        }
+        Ok((outcome, true))
+    }
+
+    /// Encodes a snapshot.
+    pub fn encode(&self, header: &SnapshotHeader) -> Vec<u8> {
+        let layout = self.layout();
+        if layout.is_empty() {
+            return self.machines[0]
+                .save_interleaved(extend(vec![VERSION_INTERLEAVED], header), &self.log);
+        }
+        let out = extend(vec![VERSION_SECTIONS], &(header, layout, &self.log));
+        self.machines
+            .iter()
+            .fold(out, |out, machine| machine.save(out))
+    }
+
+    /// Decodes a snapshot of the same state machines into a new state.
+    pub fn decode(&self, snapshot: &SnapshotBytes) -> Result<(SnapshotHeader, Self), String> {
+        let (version, header, mut rest) = snapshot.split()?;
+        let (mut state, layout) = (self.empty(), self.layout());
+        if version == VERSION_INTERLEAVED && layout.is_empty() {
+            state.log = state.machines[0].load_interleaved(rest)?;
+        } else if version == VERSION_SECTIONS
+            && !layout.is_empty()
+            && take::<String>(&mut rest)? == layout
+        {
+            state.log = take(&mut rest)?;
+            state
+                .machines
+                .iter_mut()
+                .try_for_each(|machine| machine.load(&mut rest))?;
+            if !rest.is_empty() {
+                return Err(format!("{} trailing bytes", rest.len()));
+            }
+        } else {
+            return Err(
+                "the snapshot was written by a program with other state machines".to_owned(),
+            );
+        }
+        state.log.schedule.wrote(snapshot.bytes.len());
+        state.log.trim_terms();
+        Ok((header, state))
+    }
+}
+
+fn take<T: serde::de::DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, String> {
+    let (value, rest) = postcard::take_from_bytes(bytes).map_err(|why| why.to_string())?;
+    *bytes = rest;
+    Ok(value)
+}
+
+/// Encodes commands as the body of one entry: the state machine's tag, and then the list.
+pub fn encode_commands<M: StateMachine>(commands: &[M::Command]) -> Result<Vec<u8>, BadEntry> {
+    if let (Some(legacy), [command]) = (M::LEGACY, commands)
+        && let Some(body) = (legacy.encode)(command)
+    {
+        return Ok(body);
+    }
+    let body = postcard::to_extend(commands, vec![M::TAG])?;
+    // An entry that the followers refuse would block the log.
+    check_commands::<M>(&body).map(|()| body)
+}
+
+fn decode_commands<M: StateMachine>(body: &[u8]) -> Result<Vec<M::Command>, BadEntry> {
+    if let Some(legacy) = M::LEGACY.filter(|_| body[0] != M::TAG) {
+        return Ok(vec![(legacy.decode)(body)?]);
+    }
+    match postcard::from_bytes(&body[1..])? {
+        1..=BATCH_LEN_MAX => Ok(postcard::from_bytes(&body[1..])?),
+        len => Err(BadEntry::Postcard(format!("a batch of {len} commands"))),
+    }
+}
+
+fn check_commands<M: StateMachine>(body: &[u8]) -> Result<(), BadEntry> {
+    let commands = decode_commands::<M>(body)?;
+    let canonical = match M::LEGACY.filter(|_| body[0] != M::TAG) {
+        Some(legacy) => (legacy.encode)(&commands[0]),
+        None => {
+            let valid = commands.iter().try_for_each(M::validate);
+            valid.map_err(|why| BadEntry::Postcard(why.to_owned()))?;
+            Some(postcard::to_extend(&commands, vec![M::TAG])?)
+        }
+    };
+    match canonical.as_deref() == Some(body) {
+        true => Ok(()),
+        false => Err(BadEntry::NotCanonical),
+    }
+}
+
+/// [`StateMachine`] as a trait object.
+trait Machine: Any + Send + Sync {
+    fn id(&self) -> (u8, &'static str);
+    fn owns(&self, tag: u8) -> bool;
+    fn is_legacy(&self) -> bool;
+    fn empty(&self) -> Box<dyn Machine>;
+    fn check(&self, body: &[u8]) -> Result<(), BadEntry>;
+    fn apply_entry(&mut self, context: &mut Context) -> Result<Responses, BadEntry>;
+    fn on_event(&mut self, context: &mut Context, event: Event);
+    fn save(&self, out: Vec<u8>) -> Vec<u8>;
+    fn load(&mut self, bytes: &mut &[u8]) -> Result<(), String>;
+    fn save_interleaved(&self, out: Vec<u8>, log: &LogState) -> Vec<u8>;
+    fn load_interleaved(&mut self, bytes: &[u8]) -> Result<LogState, String>;
+}
+
+impl<M: StateMachine> Machine for M {
+    fn id(&self) -> (u8, &'static str) {
+        (M::TAG, M::NAME)
+    }
+
+    fn owns(&self, tag: u8) -> bool {
+        tag == M::TAG || M::LEGACY.is_some_and(|legacy| legacy.tags.contains(&tag))
+    }
+
+    fn is_legacy(&self) -> bool {
+        M::LEGACY.is_some()
+    }
+
+    fn empty(&self) -> Box<dyn Machine> {
+        Box::new(M::default())
+    }
+
+    fn check(&self, body: &[u8]) -> Result<(), BadEntry> {
+        check_commands::<M>(body)
+    }
+
+    fn apply_entry(&mut self, context: &mut Context) -> Result<Responses, BadEntry> {
+        let commands = decode_commands::<M>(context.entry.body())?.into_iter();
+        let responses: Vec<_> = commands
+            .map(|command| self.apply(context, command))
+            .collect();
+        Ok(Responses(Box::new(responses)))
+    }
+
+    fn on_event(&mut self, context: &mut Context, event: Event) {
+        self.observe(context, event);
+    }
+
+    fn save(&self, out: Vec<u8>) -> Vec<u8> {
+        extend(out, &self.snapshot())
+    }
+
+    fn load(&mut self, bytes: &mut &[u8]) -> Result<(), String> {
+        *self = M::restore(take(bytes)?)?;
+        Ok(())
+    }
+
+    fn save_interleaved(&self, out: Vec<u8>, log: &LogState) -> Vec<u8> {
+        (M::LEGACY.expect("the layout is empty").save)(out, log, self)
+    }
+
+    fn load_interleaved(&mut self, bytes: &[u8]) -> Result<LogState, String> {
+        let (log, machine) = (M::LEGACY.expect("the layout is empty").load)(bytes)?;
+        *self = machine;
+        Ok(log)
+    }
+}

@@ -1,0 +1,68 @@
+//! Errors of leadership operations, writes and reads.
+
+use crate::fencing::Refusal;
+use synod_wire::Token;
+
+/// A leadership operation failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum LogError {
+    /// Only the node that the highest known term names may do this, after it claimed the office.
+    #[error("this node is not the elected leader, so it cannot bootstrap a log or request votes")]
+    NotInOffice,
+    /// There is a log, or a vote.
+    #[error("the log is already bootstrapped: {0}")]
+    AlreadyBorn(String),
+    /// A voter set without us.
+    #[error("the first voter set must contain this node")]
+    NotAMember,
+    /// It takes no part any more.
+    #[error("Raft has stopped: {0}")]
+    Stopped(String),
+}
+
+/// A write or read failed, or the outcome of a write is unknown.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ProposeError {
+    /// Somebody else leads. Nothing was written.
+    #[error("this node is not the leader; it follows {leader:?}")]
+    NotLeader {
+        /// Whom Raft follows.
+        leader: Option<Token>,
+    },
+    /// No quorum answers. Nothing was written.
+    #[error("not written: {why}")]
+    Unavailable {
+        /// In words.
+        why: String,
+    },
+    /// It may still be committed; look at the log before trying again.
+    #[error("outcome unknown, it may still be committed: {why}")]
+    Unknown {
+        /// In words.
+        why: String,
+    },
+}
+
+pub fn unknown(why: impl Into<String>) -> ProposeError {
+    ProposeError::Unknown { why: why.into() }
+}
+
+pub fn unavailable(why: impl Into<String>) -> ProposeError {
+    ProposeError::Unavailable { why: why.into() }
+}
+
+pub fn stopped(why: impl ToString) -> LogError {
+    LogError::Stopped(why.to_string())
+}
+
+/// What a follower is told about the read or write that it forwarded.
+impl From<ProposeError> for Refusal {
+    fn from(why: ProposeError) -> Self {
+        match why {
+            ProposeError::Unknown { why } => Self::Unknown(why),
+            ProposeError::NotLeader { .. } | ProposeError::Unavailable { .. } => {
+                Self::NotDone(why.to_string())
+            }
+        }
+    }
+}

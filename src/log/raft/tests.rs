@@ -1,0 +1,11 @@
+//! Tests that look inside Raft: openraft's storage suite, the behaviour of openraft that the log relies on, and power loss.
+
+mod power;
+mod suite;
+mod traps;
+
+impl super::Log {
+    pub(crate) fn takes_entries(&self) -> bool {
+        self.0.raft.as_leader().is_ok()
+    }
+}

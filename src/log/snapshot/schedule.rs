@@ -1,0 +1,100 @@
+//! Decides when the next snapshot is due. The schedule is part of the replicated state, so all nodes take their
+//! snapshots at the same indexes.
+
+use serde::{Deserialize, Serialize};
+
+/// The overhead of an entry: its hash, its id and its key in the file.
+const ENTRY_BYTES: u64 = 64;
+/// Lower bound on the snapshot interval, so that the bootstrap node cannot force constant snapshots.
+const AFTER_BYTES_MIN: u64 = 1 << 10;
+/// A new member triggers a snapshot if this many bytes follow the last one: about 300 trades, or 600 signatures.
+const NEWCOMER_BYTES: u64 = 64 << 10;
+
+/// The snapshot interval, and the progress towards the next snapshot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Schedule {
+    /// As Genesis says; 0 before.
+    after_bytes: u64,
+    since_bytes: u64,
+    /// Length of the newest snapshot.
+    written_bytes: u64,
+}
+
+impl Schedule {
+    /// Another entry of so many bytes.
+    pub(crate) fn applied(&mut self, len: u64) {
+        self.since_bytes = self.since_bytes.saturating_add(len + ENTRY_BYTES);
+    }
+
+    /// At least so many bytes of entries lie between two snapshots.
+    pub fn after_bytes(&self) -> u64 {
+        self.after_bytes
+    }
+
+    pub(crate) fn set(&mut self, after_bytes: u64) {
+        self.after_bytes = after_bytes.max(AFTER_BYTES_MIN);
+    }
+
+    /// Somebody is listed for the first time, who has nothing of the log. What he would have to judge anew the others have judged: it is written down now.
+    /// Each token makes all write once at most.
+    pub(crate) fn newcomer(&mut self) {
+        if self.since_bytes >= NEWCOMER_BYTES {
+            self.since_bytes = u64::MAX;
+        }
+    }
+
+    /// Before the state is encoded, so that all nodes write the same bytes.
+    pub(crate) fn restart(&mut self) {
+        self.since_bytes = 0;
+    }
+
+    /// Records the length of the newest snapshot.
+    pub fn wrote(&mut self, len: usize) {
+        self.written_bytes = len as u64;
+    }
+
+    /// A large state is written as seldom as it is large: it costs no more than the log itself.
+    pub(crate) fn is_due(&self) -> bool {
+        self.after_bytes != 0 && self.since_bytes >= self.after_bytes.max(self.written_bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_state_is_written_as_seldom_as_it_is_large() {
+        let mut schedule = Schedule::default();
+        schedule.applied(1_024);
+        assert!(!schedule.is_due(), "nobody has said how often");
+        schedule.set(1);
+        assert_eq!(
+            (schedule.is_due(), schedule.after_bytes()),
+            (true, AFTER_BYTES_MIN)
+        );
+        schedule.wrote(1_100);
+        assert!(!schedule.is_due());
+        schedule.applied(0);
+        assert!(schedule.is_due());
+    }
+
+    #[test]
+    fn a_newcomer_gets_a_state_that_has_all_but_a_few_entries() {
+        let mut schedule = Schedule::default();
+        schedule.set(8 << 20);
+        schedule.wrote(100 << 20);
+        schedule.applied(NEWCOMER_BYTES - ENTRY_BYTES - 1);
+        schedule.newcomer();
+        assert!(
+            !schedule.is_due(),
+            "a few entries are sooner sent than a state"
+        );
+        schedule.applied(1);
+        assert!(!schedule.is_due(), "nobody came");
+        schedule.newcomer();
+        assert!(schedule.is_due());
+        schedule.restart();
+        assert!(!schedule.is_due(), "once");
+    }
+}

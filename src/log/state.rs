@@ -1,0 +1,141 @@
+//! The log's own part of the replicated state: terms, members, log time and the Merkle tree. It depends only on the
+//! entries, never on a clock or on the chain. An invalid control entry changes nothing.
+
+mod history;
+mod records;
+mod terms;
+
+pub use history::MembershipHistory;
+pub use records::{MembersRecord, Outcome, TermRecord, Violation};
+
+use crate::format::entry::{Control, Entry, MemberKey};
+use crate::format::types::Payload;
+use crate::merkle::tree::Tree;
+use crate::snapshot::schedule::Schedule;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use synod_wire::{Anchor, BlockRef, ClusterId, Hash, Incarnation, Token};
+
+/// The state that the log keeps for itself. It is exhaustive, because every snapshot format has to name each field.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogState {
+    /// The hash of Genesis.
+    pub log_id: Option<Hash>,
+    /// The cluster that Genesis names.
+    pub cluster: Option<ClusterId>,
+    /// The current term.
+    pub term: Option<TermRecord>,
+    /// A bounded list of earlier terms, oldest first.
+    pub terms: Vec<TermRecord>,
+    /// The current membership.
+    pub members: Option<MembersRecord>,
+    /// Genesis and the earlier memberships.
+    pub history: MembershipHistory,
+    /// The highest incarnation of each token that any membership has listed.
+    pub incarnations: BTreeMap<Token, Incarnation>,
+    /// The last applied index, or 0.
+    pub applied_index: u64,
+    /// The latest time of any entry. It never goes back.
+    pub log_time_ms: u64,
+    /// The number of terms whose leader was elected by recovering voters.
+    pub cold_starts: u64,
+    /// The number of terms that began after owners accepted a loss.
+    pub recoveries: u64,
+    /// The anchor that the last recovery gave up. Later anchors count from it, because the contract accepts only higher ones.
+    pub let_go: Option<Anchor>,
+    /// The Merkle tree over every applied entry.
+    pub tree: Tree,
+    /// When the next snapshot is due.
+    pub schedule: Schedule,
+}
+
+impl LogState {
+    /// Adds an entry to the Merkle tree and the snapshot schedule, without interpreting it.
+    pub fn record(&mut self, index: u64, payload: &Payload) {
+        self.applied_index = index;
+        let len = self.tree.applied(index, payload);
+        self.schedule.applied(len);
+    }
+
+    /// Applies an entry that has been recorded. `None` means that it is for a state machine.
+    pub(crate) fn apply<R>(&mut self, entry: &Entry) -> Result<Option<Outcome<R>>, Violation> {
+        self.log_time_ms = self.log_time_ms.max(entry.time_ms());
+        let outcome = match (entry.control(), self.log_id) {
+            (Some(Control::Genesis { .. }), Some(_)) => return Err(Violation::SecondGenesis),
+            (
+                Some(Control::Genesis {
+                    cluster,
+                    snapshot_after_bytes,
+                    ..
+                }),
+                None,
+            ) => {
+                (self.log_id, self.cluster) = (Some(entry.hash()), Some(*cluster));
+                self.schedule.set(*snapshot_after_bytes);
+                self.history.begin(self.applied_index, entry);
+                Outcome::Genesis
+            }
+            (_, None) => return Err(Violation::BeforeGenesis),
+            (Some(Control::TermStart { .. }), _) => Outcome::TermStarted(self.start_term(entry)?),
+            (
+                Some(Control::Members {
+                    block,
+                    roster_hash,
+                    members,
+                }),
+                _,
+            ) => {
+                self.adopt(entry, *block, *roster_hash, members)?;
+                Outcome::Members
+            }
+            (None, _) => return Ok(None),
+        };
+        Ok(Some(outcome))
+    }
+
+    fn adopt(
+        &mut self,
+        entry: &Entry,
+        block: BlockRef,
+        roster_hash: Hash,
+        members: &[MemberKey],
+    ) -> Result<(), Violation> {
+        let is_sorted = members.is_sorted_by(|a, b| a.token < b.token);
+        // The fence compared only the hash with the chain, so the list has to match the hash.
+        if members.is_empty() || !is_sorted || MemberKey::roster_hash(members) != roster_hash {
+            return Err(Violation::BadRoster);
+        }
+        let current = self.members.as_ref();
+        // A replaced session never signs again, whichever block the entry names.
+        let is_replaced = |m: &MemberKey| {
+            let highest = self.incarnations.get(&m.token);
+            highest.is_some_and(|highest| m.incarnation < *highest)
+        };
+        if current.is_some_and(|current| block.number < current.block.number)
+            || members.iter().any(is_replaced)
+        {
+            return Err(Violation::RosterWentBack);
+        }
+        let index = self.applied_index;
+        if current.is_none_or(|current| current.roster_hash != roster_hash) {
+            self.history.adopt(index, entry);
+        }
+        for member in members {
+            if self
+                .incarnations
+                .insert(member.token, member.incarnation)
+                .is_none()
+            {
+                self.schedule.newcomer();
+            }
+        }
+        let members = members.to_vec();
+        self.members = Some(MembersRecord {
+            block,
+            roster_hash,
+            members,
+            index,
+        });
+        Ok(())
+    }
+}

@@ -1,0 +1,119 @@
+//! The interface between the log and an application.
+
+use crate::format::entry::{Control, Entry};
+use crate::state::{LogState, Violation};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::ops::RangeInclusive;
+use synod_wire::Address;
+
+/// A value that is stored or sent. It is encoded with postcard, so new enum variants go at the end. Equal values must
+/// have equal encodings: use `BTreeMap`, not `HashMap`.
+pub trait Message: Serialize + DeserializeOwned + Send + Sync + 'static {}
+
+impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Message for T {}
+
+/// A deterministic state machine. Every node starts from `Default` and applies the same commands in the same order.
+///
+/// The log batches commands, forwards them to the leader, serves linearizable reads, and stores and transfers
+/// snapshots. Several state machines can share a log. No method may read a clock, a file or a random number. A panic
+/// stops the log on this node.
+pub trait StateMachine: Default + Send + Sync + 'static {
+    /// The name that is recorded in the data directory.
+    const NAME: &'static str;
+    /// The tag of this state machine's entries, unique within a log. Tags 0 to 2 belong to the log.
+    const TAG: u8;
+    /// Formats that predate this trait. A new state machine has none.
+    const LEGACY: Option<LegacyFormat<Self>> = None;
+
+    /// A write.
+    type Command: Message;
+    /// The result of a command, including any refusal.
+    type Response: Message;
+    /// A view of the state that later commands do not change, such as a clone of a persistent map.
+    type Snapshot: Message;
+
+    /// Applies a committed command.
+    fn apply(&mut self, context: &mut Context, command: Self::Command) -> Self::Response;
+
+    /// Captures the state.
+    fn snapshot(&self) -> Self::Snapshot;
+
+    /// Rebuilds the state, or says why the snapshot is inconsistent.
+    fn restore(snapshot: Self::Snapshot) -> Result<Self, &'static str>;
+
+    /// Checks a command without the state. The leader calls it before it proposes a command, and each follower before it
+    /// appends one.
+    fn validate(_command: &Self::Command) -> Result<(), &'static str> {
+        Ok(())
+    }
+
+    /// Reacts to an entry that the log has handled itself, such as a change of membership.
+    fn observe(&mut self, _context: &mut Context, _event: Event) {}
+}
+
+/// What the log did with an entry that no state machine applied.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum Event<'a> {
+    /// It applied a control entry.
+    Control(&'a Control),
+    /// It ignored an invalid entry.
+    Rejected(Violation),
+}
+
+/// The entry that is being applied, and the log's state at that entry. It is the same on every node.
+pub struct Context<'a> {
+    pub(crate) log: &'a mut LogState,
+    pub(crate) entry: &'a Entry,
+    pub(crate) notify: bool,
+}
+
+impl<'a> Context<'a> {
+    /// The entry's index. The commands of a batch share it.
+    pub fn index(&self) -> u64 {
+        self.log.applied_index
+    }
+
+    /// Log time in Unix milliseconds. It follows the leaders' clocks, but never goes back.
+    pub fn time_ms(&self) -> u64 {
+        self.log.log_time_ms
+    }
+
+    /// Terms, members and the Merkle tree, including this entry.
+    pub fn log(&self) -> &LogState {
+        self.log
+    }
+
+    /// The encoded entry.
+    pub fn entry(&self) -> &'a Entry {
+        self.entry
+    }
+
+    /// Records the wallet of the current term's leader. Returns `false` if there is no term, or if it has another author.
+    pub fn set_author(&mut self, wallet: Address) -> bool {
+        let term = self.log.term.as_mut();
+        term.is_some_and(|term| *term.author.get_or_insert(wallet) == wallet)
+    }
+
+    /// Wakes the log's subscribers ([`crate::Changes`]). Commands do not wake them otherwise.
+    pub fn notify(&mut self) {
+        self.notify = true;
+    }
+}
+
+/// The entry and snapshot formats of a state machine that was released before [`StateMachine`] existed.
+pub struct LegacyFormat<M: StateMachine> {
+    /// The tags of entries that hold a single command. Such commands skip [`StateMachine::validate`].
+    pub tags: RangeInclusive<u8>,
+    /// Encodes a command as an entry body, if it has one of these tags.
+    pub encode: fn(&M::Command) -> Option<Vec<u8>>,
+    /// The inverse of `encode`.
+    pub decode: fn(&[u8]) -> postcard::Result<M::Command>,
+    /// Appends the state of a log that has only this state machine, in snapshot version 2.
+    pub save: fn(Vec<u8>, &LogState, &M) -> Vec<u8>,
+    /// The inverse of `save`.
+    pub load: fn(&[u8]) -> Result<Loaded<M>, String>,
+}
+
+type Loaded<M> = (LogState, M);

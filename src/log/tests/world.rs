@@ -1,0 +1,547 @@
+//! A cluster in one process, with real files and in-memory links. The test plays the contract: it decides who is
+//! elected, who is a member, and which incarnations are current.
+//!
+//! The parent's `app` module chooses the state machine.
+#![allow(clippy::unwrap_used, dead_code, unreachable_pub)] // helpers of tests, not all of them in each suite
+
+use super::app::{Machine, Replica, application, is_counted, replica};
+use futures_util::future::BoxFuture;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use synod_log::*;
+use synod_wire::{Address, BlockRef, ClusterId, Hash, Incarnation, SessionKey, Term, Token, Wh};
+use tempfile::TempDir;
+
+pub use super::app::up;
+
+type Body = Proposal<<Machine as StateMachine>::Command>;
+type Response = <Machine as StateMachine>::Response;
+
+pub const CLUSTER: ClusterId = ClusterId(Hash([1; 32]));
+/// Two hundred increments and fewer: every longer story has snapshots in it.
+pub const SNAPSHOT_AFTER: u64 = 16 << 10;
+pub const PATIENCE: Duration = Duration::from_secs(15);
+
+/// Sees who asks whom for what before it goes, and then with its answer; what it says no to is lost.
+pub type Tap = dyn Fn(u64, u64, &[u8], Option<&[u8]>) -> bool + Send + Sync;
+
+/// All links: who is where with which incarnation, and which links are cut.
+#[derive(Default)]
+pub struct Links {
+    pub engines: Mutex<BTreeMap<u64, Replica>>,
+    pub incarnations: Mutex<BTreeMap<u64, u64>>,
+    pub cut: Mutex<BTreeSet<u64>>,
+    pub tap: Mutex<Option<Arc<Tap>>>,
+    /// What they ask arrives, and the answers do not come back.
+    pub unanswered: Mutex<BTreeSet<u64>>,
+    /// So long each byte takes on its way to these.
+    pub narrow: Mutex<BTreeMap<u64, Duration>>,
+    /// So long each request takes besides, whoever it is for.
+    pub far: Mutex<Duration>,
+}
+
+impl Links {
+    fn carries(&self, from: u64, to: u64, request: &[u8], answer: Option<&[u8]>) -> bool {
+        let tap = self.tap.lock().unwrap().clone();
+        tap.is_none_or(|tap| tap(from, to, request, answer))
+    }
+}
+
+pub struct Post {
+    pub from: u64,
+    pub links: Arc<Links>,
+}
+
+impl Transport for Post {
+    fn call(
+        &self,
+        to: Token,
+        request: Vec<u8>,
+        deadline: Duration,
+    ) -> BoxFuture<'static, Result<Vec<u8>, TransportError>> {
+        let (links, from) = (Arc::clone(&self.links), self.from);
+        Box::pin(async move {
+            let gone = |why: &str| TransportError::new(why.to_owned());
+            let is_cut = |n: &u64| links.cut.lock().unwrap().contains(n);
+            if [from, to.0].iter().any(is_cut) || !links.carries(from, to.0, &request, None) {
+                tokio::time::sleep(deadline).await;
+                return Err(gone("the link is cut"));
+            }
+            let engine = links
+                .engines
+                .lock()
+                .unwrap()
+                .get(&to.0)
+                .cloned()
+                .ok_or_else(|| gone("nobody there"))?;
+            let incarnation = links
+                .incarnations
+                .lock()
+                .unwrap()
+                .get(&from)
+                .copied()
+                .unwrap_or(0);
+            let peer = Peer {
+                token: Token(from),
+                incarnation: Incarnation(incarnation),
+            };
+            let narrow = links.narrow.lock().unwrap().get(&to.0).copied();
+            let bytes = narrow.unwrap_or_default() * u32::try_from(request.len()).unwrap();
+            let way = bytes + *links.far.lock().unwrap();
+            let answer = tokio::time::timeout(deadline, async {
+                if !way.is_zero() {
+                    tokio::time::sleep(way).await;
+                }
+                engine.serve(peer, &request).await
+            });
+            let answer = answer.await.map_err(|_| gone("no answer in time"))?;
+            if links.unanswered.lock().unwrap().contains(&from) {
+                tokio::time::sleep(deadline).await;
+                return Err(gone("the answer is lost"));
+            }
+            if links.carries(from, to.0, &request, Some(&answer)) {
+                Ok(answer)
+            } else {
+                Err(gone("the answer is lost"))
+            }
+        })
+    }
+}
+
+pub struct Node {
+    pub dir: TempDir,
+    pub fence: Arc<Fence>,
+    pub engine: Replica,
+}
+
+pub struct World {
+    pub links: Arc<Links>,
+    pub nodes: BTreeMap<u64, Node>,
+    pub term: u64,
+    pub leader: u64,
+    /// Whom the contract shows seated.
+    pub seated: BTreeSet<Token>,
+    /// Grows with each roster.
+    pub block: u64,
+    /// The snapshot interval that Genesis sets, in bytes.
+    pub snapshot_after: u64,
+}
+
+pub fn settings(token: u64, dir: &Path) -> Settings {
+    Settings {
+        token: Token(token),
+        cluster: CLUSTER,
+        wallet: Address([u8::try_from(token).unwrap(); 20]),
+        dir: dir.to_owned(),
+        heartbeat: Duration::from_millis(50),
+        lease: Duration::from_millis(300),
+    }
+}
+
+pub async fn open(
+    settings: Settings,
+    fence: Arc<Fence>,
+    transport: Arc<dyn Transport>,
+) -> Result<Replica, OpenError> {
+    let files = Files::open(
+        settings.dir.clone(),
+        settings.cluster,
+        settings.token,
+        application(),
+    );
+    open_on(files.await?, settings, fence, transport).await
+}
+
+pub async fn open_on(
+    files: Files,
+    settings: Settings,
+    fence: Arc<Fence>,
+    transport: Arc<dyn Transport>,
+) -> Result<Replica, OpenError> {
+    Ok(replica(&files.start(settings, fence, transport).await?))
+}
+
+/// A copy of the applied state.
+pub fn state_of(replica: &Replica) -> (LogState, Machine) {
+    replica.read_local(|state| (state.log.clone(), Machine::clone(state)))
+}
+
+/// Waits for something, never for a time.
+pub async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
+    let deadline = Instant::now() + PATIENCE;
+    while !holds() {
+        assert!(Instant::now() < deadline, "not within {PATIENCE:?}: {what}");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+impl World {
+    /// Three nodes that are members and know of no election.
+    pub async fn new() -> Self {
+        let mut world = Self::asleep();
+        for token in 1..=3 {
+            world
+                .start(token, TempDir::new().unwrap(), Mute::Unmuted)
+                .await;
+        }
+        world
+    }
+
+    /// The same, before any of them runs.
+    pub fn asleep() -> Self {
+        let links = Links {
+            incarnations: Mutex::new((1..=3).map(|token| (token, 1)).collect()),
+            ..Links::default()
+        };
+        Self {
+            links: Arc::new(links),
+            nodes: BTreeMap::new(),
+            term: 0,
+            leader: 0,
+            seated: (1..=3).map(Token).collect(),
+            block: 1,
+            snapshot_after: SNAPSHOT_AFTER,
+        }
+    }
+
+    /// A born log with Genesis, TermStart and Members under leader 1.
+    pub async fn born() -> Self {
+        let mut world = Self::new().await;
+        world.bear().await;
+        world
+    }
+
+    /// Leader 1 begins the log.
+    pub async fn bear(&mut self) {
+        self.name(1);
+        let members = [Token(1), Token(2), Token(3)];
+        self.engine(1).bootstrap(&members).await.unwrap();
+        self.win().await;
+        self.begin(&members).await;
+        for node in self.nodes.values() {
+            node.fence
+                .update(|s| s.rosters.see(roster(1).1, Hash::ZERO, 0));
+        }
+        assert_eq!(
+            self.propose(1, roster(1).0).await.unwrap().outcome,
+            Outcome::Members
+        );
+    }
+
+    /// Genesis and the first TermStart, by whoever leads.
+    pub async fn begin(&self, members: &[Token]) {
+        let block = BlockRef {
+            number: 1,
+            ..BlockRef::default()
+        };
+        let genesis = Control::Genesis {
+            cluster: CLUSTER,
+            block,
+            members: members.to_vec(),
+            initial_credit: Wh(100_000),
+            snapshot_after_bytes: self.snapshot_after,
+        };
+        assert_eq!(
+            self.propose(self.leader, genesis).await.unwrap().outcome,
+            Outcome::Genesis
+        );
+        assert_eq!(self.term_start().await, Outcome::TermStarted(true));
+    }
+
+    pub async fn start(&mut self, token: u64, dir: TempDir, mute: Mute) {
+        let (fence, post) = self.door(token, mute);
+        let engine = open(settings(token, dir.path()), Arc::clone(&fence), post)
+            .await
+            .unwrap();
+        self.enter(token, Node { dir, fence, engine });
+    }
+
+    /// What an engine needs of this world.
+    pub fn door(&self, token: u64, mute: Mute) -> (Arc<Fence>, Arc<Post>) {
+        let fence = Arc::new(Fence::new(Token(token)));
+        fence.update(|s| s.mute = mute);
+        let links = Arc::clone(&self.links);
+        (fence, Arc::new(Post { from: token, links }))
+    }
+
+    /// The others reach it, and it knows what the contract says.
+    pub fn enter(&mut self, token: u64, node: Node) {
+        let engine = node.engine.clone();
+        self.links.engines.lock().unwrap().insert(token, engine);
+        self.nodes.insert(token, node);
+        self.announce();
+    }
+
+    pub async fn stop(&mut self, token: u64) -> TempDir {
+        let node = self.nodes.remove(&token).unwrap();
+        self.links.engines.lock().unwrap().remove(&token);
+        assert_eq!(node.engine.unasked_elections(), 0);
+        node.engine.close().await;
+        node.dir
+    }
+
+    /// A restart as the contract sees it: a new incarnation, muted.
+    pub async fn restart(&mut self, token: u64, dir: TempDir) {
+        self.register(token);
+        self.start(token, dir, Mute::Muted).await;
+    }
+
+    /// Once more, with the next incarnation; as in a node, each engine is told before it can reach that one.
+    pub fn register(&self, token: u64) {
+        let mut incarnations = self.links.incarnations.lock().unwrap();
+        *incarnations.get_mut(&token).unwrap() += 1;
+        for node in self.nodes.values() {
+            node.engine.readmit(Token(token));
+        }
+    }
+
+    /// All links are watched by this one from now on.
+    pub fn tap(
+        &self,
+        tap: impl Fn(u64, u64, &[u8], Option<&[u8]>) -> bool + Send + Sync + 'static,
+    ) {
+        *self.links.tap.lock().unwrap() = Some(Arc::new(tap));
+    }
+
+    /// Tells all gates what the contract says.
+    pub fn announce(&self) {
+        let incarnations: BTreeMap<Token, Incarnation> = self
+            .links
+            .incarnations
+            .lock()
+            .unwrap()
+            .iter()
+            .map(|(t, i)| (Token(*t), Incarnation(*i)))
+            .collect();
+        for (token, node) in &self.nodes {
+            node.fence.update(|s| {
+                s.term = Term(self.term);
+                s.leader = (self.leader != 0).then_some(Token(self.leader));
+                s.block = 1_000; // every roster of these stories is from an earlier one
+                s.incarnations = incarnations.clone();
+                s.seated = self.seated.clone();
+            });
+            node.engine
+                .claim((*token == self.leader).then_some((Term(self.term), self.term)));
+        }
+    }
+
+    /// The contract elects.
+    pub fn name(&mut self, leader: u64) {
+        self.term += 1;
+        self.leader = leader;
+        self.announce();
+    }
+
+    pub fn engine(&self, token: u64) -> &Replica {
+        &self.nodes[&token].engine
+    }
+
+    /// The elected one seeks until its engine leads.
+    pub async fn win(&self) {
+        let deadline = Instant::now() + PATIENCE;
+        let mut first = true;
+        while self.engine(self.leader).status().role != Role::Leader {
+            assert!(
+                Instant::now() < deadline,
+                "{} never won: {:#?}",
+                self.leader,
+                self.said()
+            );
+            if !std::mem::take(&mut first) {
+                self.engine(self.leader).campaign().await.unwrap();
+            }
+            tokio::time::sleep(Duration::from_millis(25)).await;
+        }
+    }
+
+    pub async fn term_start(&self) -> Outcome<Response> {
+        let body = start_of(self.term, self.leader);
+        let done = self.propose(self.leader, body).await;
+        done.unwrap_or_else(|why| panic!("{why}: {:#?}", self.said()))
+            .outcome
+    }
+
+    /// Of all nodes: what their gates refused, and how their engines stand.
+    fn said(&self) -> Vec<(u64, BTreeMap<&'static str, u64>, Status)> {
+        let all = self.nodes.iter();
+        all.map(|(token, node)| (*token, node.fence.refusals(), node.engine.status()))
+            .collect()
+    }
+
+    pub async fn elect(&mut self, leader: u64) {
+        self.name(leader);
+        self.win().await;
+        assert_eq!(self.term_start().await, Outcome::TermStarted(true));
+    }
+
+    pub async fn propose(
+        &self,
+        at: u64,
+        body: impl Into<Body>,
+    ) -> Result<Committed<Response>, ProposeError> {
+        self.engine(at).propose(body, PATIENCE).await
+    }
+
+    pub async fn count(&self, times: u64) {
+        for _ in 0..times {
+            let done = self.propose(self.leader, up(self.leader)).await.unwrap();
+            assert!(is_counted(&done.outcome), "{done:?}");
+        }
+    }
+
+    /// Increments in batches: a long log in a short time. On a busy machine a majority may answer so late that a part of a batch is not written; that part is
+    /// asked for again, as clients do.
+    pub async fn grow(&self, by: u64) {
+        let (mut left, deadline) = (usize::try_from(by).unwrap(), Instant::now() + PATIENCE);
+        while left > 0 {
+            let bodies = vec![up(self.leader); left.min(PROPOSE_LEN_MAX)];
+            let engine = self.engine(self.leader);
+            for done in engine.propose_in_order(bodies, PATIENCE).await {
+                match done {
+                    Ok(done) => {
+                        assert!(is_counted(&done.outcome));
+                        left -= 1;
+                    }
+                    Err(ProposeError::Unavailable { .. }) if Instant::now() < deadline => {}
+                    Err(why) => panic!("{why}: {:#?}", self.said()),
+                }
+            }
+        }
+    }
+
+    /// Every node that runs comes to the leader's state, all of it.
+    pub async fn agree(&self, value: u64) {
+        let leader = state_of(self.engine(self.leader));
+        assert_eq!(leader.1.value, value);
+        for (token, node) in &self.nodes {
+            eventually(
+                &format!("node {token} has the state of node {}", self.leader),
+                || {
+                    node.engine
+                        .read_local(|s| *s.log == leader.0 && **s == leader.1)
+                },
+            )
+            .await;
+        }
+    }
+
+    /// A token registers for the first time: muted, with an empty disk.
+    pub async fn join(&mut self, token: u64) {
+        self.links.incarnations.lock().unwrap().insert(token, 1);
+        self.start(token, TempDir::new().unwrap(), Mute::Muted)
+            .await;
+    }
+
+    /// The contract ends a token's registration and seat.
+    pub fn leave(&mut self, token: u64) {
+        self.links.incarnations.lock().unwrap().remove(&token);
+        self.seated.remove(&Token(token));
+        self.announce();
+    }
+
+    /// The log adopts what the chain shows to all.
+    pub async fn adopt(&mut self, tokens: &[u64]) {
+        self.block += 1;
+        let (body, hash) = roster_of(self.block, tokens, 1);
+        for node in self.nodes.values() {
+            node.fence.update(|s| s.rosters.see(hash, Hash::ZERO, 0));
+        }
+        let done = self.propose(self.leader, body).await.unwrap();
+        assert_eq!(done.outcome, Outcome::Members);
+    }
+
+    /// The leader's loop, until it has made this step; all steps on the way but waiting, which a busy machine puts anywhere.
+    pub async fn follow(&self, until: MembersStep) -> Vec<MembersStep> {
+        let deadline = Instant::now() + PATIENCE;
+        let mut steps = Vec::new();
+        while steps.last() != Some(&until) {
+            let step = self.step().await;
+            let counts = step == until || !matches!(step, MembersStep::Waiting(_));
+            if counts && steps.last() != Some(&step) {
+                steps.push(step);
+            }
+            assert!(Instant::now() < deadline, "never {until:?}: {steps:?}");
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        steps
+    }
+
+    /// One step of the leader's loop.
+    pub async fn step(&self) -> MembersStep {
+        let engine = self.engine(self.leader);
+        engine.follow_members(Duration::from_secs(1)).await.unwrap()
+    }
+
+    /// How often a node refused something by this name.
+    pub fn refused(&self, token: u64, reason: &str) -> u64 {
+        let refusals = self.nodes[&token].fence.refusals();
+        refusals.get(reason).copied().unwrap_or(0)
+    }
+
+    /// Who votes in the log, as a node knows it to be committed.
+    pub fn voters(&self, token: u64) -> Vec<u64> {
+        let status = self.engine(token).status();
+        status.voters.iter().map(|t| t.0).collect()
+    }
+
+    pub async fn end(mut self) {
+        for token in self.nodes.keys().copied().collect::<Vec<_>>() {
+            self.stop(token).await;
+        }
+    }
+}
+
+pub fn start_of(term: u64, leader: u64) -> Control {
+    Control::TermStart {
+        term: Term(term),
+        leader: Token(leader),
+        incarnation: Incarnation(1),
+        tx: Hash([9; 32]),
+        block: term,
+        voted_muted: vec![],
+        recovery: None,
+    }
+}
+
+/// A member's session key, the same in each run.
+pub fn key(token: u64) -> SessionKey {
+    SessionKey::from_bytes(&[u8::try_from(token).unwrap(); 32]).unwrap()
+}
+
+/// Tokens 1 to 3 as members, each in this incarnation; and the roster's hash.
+pub fn roster(incarnation: u64) -> (Control, Hash) {
+    roster_of(1, &[1, 2, 3], incarnation)
+}
+
+/// These tokens, as a block shows them.
+pub fn roster_of(block: u64, tokens: &[u64], incarnation: u64) -> (Control, Hash) {
+    let member = |t: &u64| MemberKey {
+        token: Token(*t),
+        incarnation: Incarnation(incarnation),
+        seated: true,
+        session: key(*t).public(),
+    };
+    let members: Vec<MemberKey> = tokens.iter().map(member).collect();
+    let roster_hash = MemberKey::roster_hash(&members);
+    let body = Control::Members {
+        block: BlockRef {
+            number: block,
+            ..BlockRef::default()
+        },
+        roster_hash,
+        members,
+    };
+    (body, roster_hash)
+}
+
+pub fn copy(from: &Path) -> TempDir {
+    let to = TempDir::new().unwrap();
+    for file in std::fs::read_dir(from).unwrap() {
+        let file = file.unwrap();
+        std::fs::copy(file.path(), to.path().join(file.file_name())).unwrap();
+    }
+    to
+}
