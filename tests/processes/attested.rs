@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use dstack_simulator::DEVELOPMENT_COMPOSE;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 const SOON: Duration = Duration::from_secs(25);
 
@@ -318,6 +318,15 @@ async fn admitted_as_registered(world: &World, id: u64, peer: u64) -> Result<()>
     .await
 }
 
+async fn increments(world: &World, leader: u64) -> Result<()> {
+    eventually(SOON, "the leader commits a write", async || {
+        let (code, body) = world.increment(leader).await?;
+        ensure!(code == 200, "{code} {body}");
+        Ok(())
+    })
+    .await
+}
+
 /// How often somebody was not heard whom all had admitted: a machine that stalls elects.
 fn silences(world: &World) -> Result<usize> {
     let logs = (1..=3).map(|id| log(world, id));
@@ -368,7 +377,7 @@ async fn evidence_is_renewed_unnoticed_and_whoever_cannot_renew_says_so_before_i
         view.term
     );
     let leader = world.leader(SOON).await?;
-    ensure!(world.increment(leader).await?.0 == 200);
+    increments(&world, leader).await?;
 
     // without the chain nobody renews: said beforehand, and again when it has happened; nobody else is stopped by it
     world.rpc.switch(false);
@@ -390,14 +399,15 @@ async fn evidence_is_renewed_unnoticed_and_whoever_cannot_renew_says_so_before_i
     }
     let told = receiver.hears(&world, 1, "attestation_expires").await?;
     ensure!(told["about"] == 1, "{told}");
-    eventually(SOON, "it goes on by the last roster", async || {
-        let (code, body) = world.increment(leader).await?;
-        ensure!(code == 200, "{code} {body}");
+    increments(&world, leader).await?;
+
+    // The contract accepts a renewal through the last second, and may have mined one whose receipt node 1 never saw.
+    eventually(patience, "the registration has expired", async || {
+        let expires_at = registered(&world).await?[0].2;
+        ensure!(UNIX_EPOCH.elapsed()?.as_secs() > expires_at, "{expires_at}");
         Ok(())
     })
     .await?;
-
-    // the chain is back: this registration is over, and the next boot makes a new one
     world.rpc.switch(true);
     eventually(SOON, "node 1 ends and says what to do", async || {
         ensure!(world.ended(1)?.is_some(), "it still runs");
