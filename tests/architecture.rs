@@ -10,6 +10,8 @@ mod crates;
 mod image;
 #[path = "architecture/links.rs"]
 mod links;
+#[path = "architecture/modules.rs"]
+mod modules;
 #[path = "architecture/pages.rs"]
 mod pages;
 #[path = "architecture/text.rs"]

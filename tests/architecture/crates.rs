@@ -43,7 +43,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("log", &["wire"]),
     ("cluster", &["wire"]),
     ("net", &["attest", "input", "wire"]),
-    ("api", &["wire"]),
+    ("api", &["chain", "wire"]),
     ("ledger", &["wire"]),
     ("chain", &["wire", "input"]),
     ("agent", &["attest"]),

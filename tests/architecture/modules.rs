@@ -1,0 +1,230 @@
+//! Imports between the modules of a crate: no cycles, and no use of the released paths that `compat` keeps alive.
+//!
+//! The sources are read as rustfmt lays them out. Test code and `compat` itself are left out.
+
+use super::tree::{none, rust_files};
+use std::collections::{BTreeMap, BTreeSet};
+
+const CRATES: [&str; 5] = ["log", "counter", "net", "api", "node"];
+
+/// A path from the crate's root.
+type Path = Vec<String>;
+
+/// The paths that each module names.
+struct Imports(BTreeMap<Path, Vec<Path>>);
+
+impl Imports {
+    /// Follows the `mod` declarations from `lib.rs`. File names are relative to the crate.
+    fn of(files: &BTreeMap<String, String>) -> Self {
+        let mut imports = BTreeMap::new();
+        let mut pending = vec![(Path::new(), &files["lib.rs"])];
+        while let Some((module, text)) = pending.pop() {
+            let code = production_code(text);
+            let children: Vec<_> = items(&code, "mod ").collect();
+            for child in children.iter().filter(|child| **child != "compat") {
+                let path = [&module[..], &[(*child).to_owned()]].concat();
+                let names = ["{}.rs", "{}/mod.rs"].map(|name| name.replace("{}", &path.join("/")));
+                let file = names.iter().find_map(|name| files.get(name));
+                pending.push((path, file.unwrap_or_else(|| panic!("no file {names:?}"))));
+            }
+            let used = items(&code, "use ").flat_map(expand_braces);
+            let words = code.split(|c: char| !c.is_alphanumeric() && c != '_' && c != ':');
+            let inline =
+                words.filter(|word| word.starts_with("crate::") || word.starts_with("super::"));
+            let paths = used.chain(inline.map(str::to_owned));
+            let paths = paths.filter_map(|path| absolute(&module, &children, &path));
+            imports.insert(module.clone(), paths.collect());
+        }
+        Self(imports)
+    }
+
+    /// The module that defines the item, through any re-exports.
+    fn owner(&self, path: &[String]) -> Path {
+        let is_module = |len: &usize| self.0.contains_key(&path[..*len]);
+        let len = (0..=path.len()).rfind(is_module).unwrap();
+        let mut imported = self.0[&path[..len]].iter();
+        let source = imported.find(|source| {
+            source.last() == path.get(len) && !source.starts_with(&path[..path.len().min(len + 1)])
+        });
+        source.map_or_else(|| path[..len].to_vec(), |source| self.owner(source))
+    }
+
+    /// Each import between two sibling modules that is part of a cycle. A module includes its submodules.
+    fn cycles(&self) -> Vec<String> {
+        let mut edges: BTreeMap<(Path, Path), String> = BTreeMap::new();
+        for (module, paths) in &self.0 {
+            for path in paths {
+                let owner = self.owner(path);
+                if let Some(depth) = module.iter().zip(&owner).position(|(a, b)| a != b) {
+                    let siblings = (module[..=depth].to_vec(), owner[..=depth].to_vec());
+                    let import = format!("{} uses {}", module.join("::"), path.join("::"));
+                    edges.entry(siblings).or_insert(import);
+                }
+            }
+        }
+        let reaches = |from: &Path, goal: &Path| {
+            let (mut seen, mut pending) = (BTreeSet::new(), vec![from]);
+            while let Some(module) = pending.pop() {
+                let next = edges.keys().filter(|(from, _)| from == module);
+                pending.extend(next.map(|(_, to)| to).filter(|to| seen.insert(*to)));
+            }
+            seen.contains(goal)
+        };
+        let cyclic = edges.iter().filter(|((from, to), _)| reaches(to, from));
+        cyclic.map(|(_, import)| import.clone()).collect()
+    }
+}
+
+/// The text without comments and without the items under `#[cfg(test)]`.
+fn production_code(text: &str) -> String {
+    let mut code = String::new();
+    let mut lines = text.lines().filter(|line| !line.trim().starts_with("//"));
+    while let Some(line) = lines.next() {
+        let Some(indent) = line.strip_suffix("#[cfg(test)]") else {
+            code.extend([line, "\n"]);
+            continue;
+        };
+        let ends_item = |line: &&str| {
+            let rest = line.strip_prefix(indent).unwrap_or(" ");
+            !rest.starts_with(' ') && rest.ends_with([';', ',', '}'])
+        };
+        lines.find(ends_item);
+    }
+    code
+}
+
+/// What stands between the keyword and the semicolon, for each `use` or `mod` item without a body.
+fn items<'a>(code: &'a str, keyword: &'a str) -> impl Iterator<Item = &'a str> {
+    code.match_indices(keyword).filter_map(move |(at, _)| {
+        let before = code[..at].rsplit('\n').next()?.trim();
+        let item = code[at + keyword.len()..].split(';').next()?;
+        let is_item = ["", "pub", "pub(crate)", "pub(super)"].contains(&before);
+        let has_body = keyword == "mod " && item.contains('{');
+        (is_item && !has_body && !item.contains('"')).then_some(item)
+    })
+}
+
+/// `a::{b, c::{d as e}}` becomes `a::b` and `a::c::d`.
+fn expand_braces(tree: &str) -> Vec<String> {
+    let (mut paths, mut prefixes, mut path) = (Vec::new(), Vec::new(), String::new());
+    for piece in format!("{tree},").split_inclusive(['{', '}', ',']) {
+        let (name, delimiter) = piece.split_at(piece.len() - 1);
+        let name = name.split_whitespace().next().unwrap_or_default();
+        if delimiter == "{" {
+            prefixes.push(path.len());
+            path.push_str(name);
+            continue;
+        }
+        if !name.is_empty() {
+            paths.push(format!("{path}{name}"));
+        }
+        if delimiter == "}" {
+            path.truncate(prefixes.pop().unwrap_or(0));
+        }
+    }
+    paths
+}
+
+/// None if the path is in another crate.
+fn absolute(module: &[String], children: &[&str], path: &str) -> Option<Path> {
+    let first = path.split("::").next()?;
+    if !["crate", "self", "super"].contains(&first) && !children.contains(&first) {
+        return None;
+    }
+    let mut absolute = module.to_vec();
+    for segment in path.split("::") {
+        match segment {
+            "crate" => absolute.clear(),
+            "super" => drop(absolute.pop()),
+            "self" | "" => {}
+            name => absolute.push(name.to_owned()),
+        }
+    }
+    Some(absolute)
+}
+
+fn sources(name: &str) -> BTreeMap<String, String> {
+    let folder = format!("src/{name}/");
+    let within =
+        |(file, text): (String, String)| Some((file.strip_prefix(&folder)?.to_owned(), text));
+    rust_files().into_iter().filter_map(within).collect()
+}
+
+#[test]
+fn modules_have_no_import_cycles() {
+    for name in CRATES {
+        let imports = Imports::of(&sources(name));
+        assert!(imports.0.len() > 3, "src/{name}: no modules were read");
+        none(
+            &format!("src/{name} has no import cycle"),
+            &imports.cycles(),
+        );
+    }
+}
+
+#[test]
+fn a_cycle_is_found_through_groups_re_exports_and_inline_paths() {
+    let cycles = |b: &str| {
+        let files = [
+            ("lib.rs", "mod a;\npub mod b;\npub use a::A;\n"),
+            ("a.rs", "mod inner;\n"),
+            ("a/inner.rs", "use crate::{\n    b::{self, B as C},\n};\n"),
+            ("b.rs", b),
+        ];
+        let files = files.map(|(name, text)| (name.to_owned(), text.to_owned()));
+        Imports::of(&files.into()).cycles().len()
+    };
+    assert_eq!(cycles("use std::a::A;\n// crate::a::A\n"), 0);
+    assert_eq!(
+        cycles("#[cfg(test)]\nmod tests {\n    use crate::a::A;\n}\n"),
+        0
+    );
+    assert_eq!(cycles("#[cfg(test)]\nmod tests;\nuse crate::a::A;\n"), 2);
+    assert_eq!(cycles("use crate::A;\n"), 2);
+    assert_eq!(cycles("fn f() -> super::a::A {}\n"), 2);
+}
+
+#[test]
+fn the_parts_of_the_driver_do_not_share_its_fields() {
+    let parts = sources("node")
+        .into_iter()
+        .filter(|(file, _)| file.starts_with("driver/"));
+    let sharing =
+        parts.filter(|(_, text)| text.contains("impl Driver ") || text.contains("&mut Driver"));
+    let faults: Vec<_> = sharing.map(|(file, _)| file).collect();
+    none("only src/node/driver.rs implements Driver", &faults);
+}
+
+#[test]
+fn our_code_does_not_use_the_released_paths_of_the_node() {
+    let compat = &sources("node")["compat.rs"];
+    let declared = compat
+        .lines()
+        .filter_map(|line| line.strip_prefix("pub mod "));
+    let modules: Vec<_> = declared
+        .map(|rest| rest.trim_end_matches([' ', '{', ';']))
+        .collect();
+    assert!(modules.contains(&"desk"), "{modules:?}");
+    let mut faults = Vec::new();
+    let is_product = |file: &str| !file.starts_with("tests/") && !file.contains("compat");
+    for (file, text) in rust_files()
+        .into_iter()
+        .filter(|(file, _)| is_product(file))
+    {
+        let root = if file.starts_with("src/node/") {
+            "crate"
+        } else {
+            "synod_node"
+        };
+        let paths = modules.iter().map(|module| format!("{root}::{module}::"));
+        faults.extend(
+            paths
+                .filter(|path| text.contains(path))
+                .map(|path| format!("{file}: {path}")),
+        );
+    }
+    none(
+        "compat is only for programs written against the release",
+        &faults,
+    );
+}
