@@ -379,6 +379,22 @@ impl Causal {
             .collect()
     }
 
+    /// A held message, and the undelivered messages that its clock names.
+    pub(crate) fn held_back(
+        &self,
+        accounts: &Accounts,
+        from: Token,
+        sequence: u64,
+    ) -> Option<(&Message, Vec<(Token, Tick)>)> {
+        let message = &self.authors.get(&from)?.held.get(&sequence)?.message;
+        let missing = message.clock()?.iter().filter_map(|(token, mut tick)| {
+            // The author's own entry counts the message itself.
+            tick.sequence = tick.sequence.saturating_sub(u64::from(token == from));
+            (tick.sequence > 0 && !self.is_met(accounts, token, tick)).then_some((token, tick))
+        });
+        Some((message, missing.collect()))
+    }
+
     fn can_deliver(&self, accounts: &Accounts, from: Token, author: &Author) -> bool {
         let expected = self.delivered(from, author.incarnation) + 1;
         let listed = |token| accounts.session(token).map(|s| s.incarnation);

@@ -159,6 +159,16 @@ impl Ledger {
         self.causal.buffered()
     }
 
+    /// The message that [`News::HeldBack`] names, if it still waits, and the messages that it waits for.
+    pub fn held_back(
+        &self,
+        accounts: &Accounts,
+        from: Token,
+        sequence: u64,
+    ) -> Option<(&Message, Vec<(Token, synod_wire::Tick)>)> {
+        self.causal.held_back(accounts, from, sequence)
+    }
+
     /// What has been done so far.
     pub fn stats(&self) -> CausalStats {
         self.causal.stats.clone()

@@ -51,5 +51,5 @@ pub use raft::{
 pub use snapshot::schedule::Schedule;
 pub use state::{LogState, MembersRecord, MembershipHistory, Outcome, TermRecord, Violation};
 pub use state_machine::{Context, Event, LegacyFormat, Message, StateMachine};
-pub use storage::OpenError;
+pub use storage::{CommitLatency, OpenError};
 pub use util::wall_ms;

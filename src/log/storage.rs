@@ -4,16 +4,19 @@
 mod damage;
 pub mod disk;
 pub mod folder;
+mod latency;
 pub mod space;
 mod tail;
 
 pub use damage::{OpenError, told};
+pub use latency::CommitLatency;
 
 use crate::format::extend;
 use crate::format::record::Record;
 use crate::format::types::{LogEntry, LogId, Vote, log_index};
 use crate::util::lock;
 use disk::{Disk, Flushed, Owner, Recovered, WriteOp};
+use latency::CommitTimer;
 use space::DiskSpace;
 use std::io;
 use std::ops::Range;
@@ -54,6 +57,7 @@ struct Inner {
     flushes: Arc<AtomicU64>,
     cut: AtomicU64,
     reads: Arc<Semaphore>,
+    commit_timer: CommitTimer,
 }
 
 /// Cheap to clone; all clones are one log.
@@ -99,7 +103,12 @@ impl LogStore {
             flushes,
             cut: AtomicU64::new(0),
             reads: Arc::new(Semaphore::new(READS_MAX)),
+            commit_timer: CommitTimer::default(),
         })))
+    }
+
+    pub(crate) fn commit_timer(&self) -> &CommitTimer {
+        &self.0.commit_timer
     }
 
     /// The last id on disk.
@@ -296,6 +305,9 @@ impl LogStore {
 
     /// Returns once the entries can be read. `done` is called when they are durable.
     pub async fn append(&self, entries: Vec<LogEntry>, done: Flushed) -> io::Result<()> {
+        if let Some(last) = entries.last() {
+            self.0.commit_timer.appended(log_index(Some(last.log_id)));
+        }
         let records = {
             let mut s = lock(&self.0.shared);
             let chain = |entry: LogEntry| {

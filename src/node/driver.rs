@@ -39,12 +39,11 @@ use crate::peers::raft_transport::Waiting;
 use commands::Ask;
 use contract_view::ContractView;
 use election::Election;
-use inbound::Inbound;
+use inbound::{Inbound, Origin};
 use outbound::Outbound;
 use probes::Probes;
 use proposals::Proposals;
 use publish::{Observed, Publisher};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use synod_chain::Wallet;
 use synod_cluster::{Effect, Event, Notice, RollbackTolerance, leader_confirmations};
@@ -180,10 +179,10 @@ impl Driver {
                 () = tokio::time::sleep_until(self.clock.at(deadline)) => is_event = false,
                 1.. = from.datagrams.recv_many(&mut datagrams, DATAGRAMS_AT_ONCE) => {
                     for datagram in datagrams.drain(..) {
-                        self.on_frame(&datagram.bytes, datagram.via.into(), Some(datagram.from));
+                        self.on_frame(&datagram.bytes, datagram.via.into(), Origin::Udp(datagram.from));
                     }
                 }
-                Some(waiting) = from.frames.recv() => self.on_frame(&waiting.frame, PeerPath::Link, None),
+                Some(waiting) = from.frames.recv() => self.on_frame(&waiting.frame, PeerPath::Link, Origin::Link(waiting.peer)),
                 Some(peer) = from.refused.recv() => self.tell_cluster(Event::Refused(peer.token, peer.incarnation)),
                 Some(sight) = from.sights.recv() => self.on_sight(sight),
                 Some(report) = from.reports.recv() => self.on_report(report),
@@ -223,7 +222,7 @@ impl Driver {
         self.election.cluster.handle(self.clock.now_ms(), event);
     }
 
-    fn on_frame(&mut self, bytes: &[u8], path: PeerPath, from: Option<SocketAddr>) {
+    fn on_frame(&mut self, bytes: &[u8], path: PeerPath, from: Origin) {
         let (now, members) = (self.clock.now_ms(), self.directory.admitted());
         let Some(frame) = self.inbound.receive(now, &members, bytes, path, from) else {
             return;
@@ -232,7 +231,8 @@ impl Driver {
             (frame.from(), frame.value(), inbound::is_causal(&frame));
         if !is_causal {
             self.outbound.heard(now, author, path, message);
-            from.inspect(|address| self.directory.learn(now, author, *address));
+            from.udp()
+                .inspect(|address| self.directory.learn(now, author, *address));
         }
         if is_causal || matches!(message, Message::CausalAsk(_) | Message::CausalBase { .. }) {
             let (message, bytes) = (frame, bytes.to_vec());
@@ -428,7 +428,7 @@ impl Driver {
         let (tasks, view) = (&self.tasks, &self.contract.view);
         match effect {
             Effect::Send { to, message } => self.send(to, message).await,
-            Effect::Elect(certificate) => tasks.elect(view, certificate),
+            Effect::Elect(certificate) => tasks.elect(view, certificate, self.cx.metrics.clone()),
             Effect::Birth(members) => tasks.bootstrap(members),
             Effect::Seek if self.election.cluster.has_outdated_raft_leadership() => tasks.resign(),
             Effect::Seek => tasks.campaign(),

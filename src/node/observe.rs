@@ -1,4 +1,4 @@
-//! What operators see of a node: its status, metrics, event stream, messages and alerts. No protocol decision depends
+//! What operators see of a node: its status, metrics, event stream, trace, messages and alerts. No protocol decision depends
 //! on any of it.
 
 pub mod alerts;
@@ -6,6 +6,7 @@ pub mod events;
 pub mod messages;
 pub mod metrics;
 pub mod status;
+pub(crate) mod trace;
 pub mod webhook;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -17,6 +17,22 @@ pub struct FullStatus {
     /// Its admission.
     #[serde(flatten)]
     pub admission: AdmissionStatus,
+    /// True if the credentials of this request also allow writes.
+    #[serde(default)]
+    pub can_write: bool,
+    /// How long this node's log entries take to commit.
+    #[serde(default)]
+    pub commit_latency: CommitLatency,
+}
+
+/// Sampled times from this node's append of a log entry until it applies the entry, as totals since it started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct CommitLatency {
+    /// Entries that were timed.
+    pub count: u64,
+    /// The sum of their times, in microseconds.
+    pub total_us: u64,
 }
 
 /// This node's admission, and what it trusts.

@@ -94,6 +94,7 @@ impl Applier {
         if let Payload::Membership(voters) = entry.payload {
             (self.header.voters_id, self.header.voters) = (id, voters);
         }
+        self.store.commit_timer().applied(index);
         self.shared.publish(index, log_id, notify);
         if let Outcome::Rejected(violation, _) = &outcome {
             tracing::warn!(

@@ -2,6 +2,7 @@
 
 use super::Log;
 use crate::format::types::{LogId, Membership, log_index};
+use crate::storage::CommitLatency;
 use crate::util::{lock, millis};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{Instant as _, ServerState};
@@ -96,6 +97,11 @@ impl Log {
             ..Status::default()
         };
         self.with_metrics(local)
+    }
+
+    /// Samples of the time from the append of an entry on this node until it is applied here.
+    pub fn commit_latency(&self) -> CommitLatency {
+        self.0.out.store.commit_timer().totals()
     }
 
     fn with_metrics(&self, local: Status) -> Status {

@@ -36,7 +36,7 @@ impl Errands {
     }
 
     pub fn elect(&self, view: &ChainView, certificate: Certificate) {
-        self.tasks.elect(view, certificate);
+        self.tasks.elect(view, certificate, Arc::default());
     }
 
     pub fn birth(&self, members: Vec<Token>) {

@@ -229,6 +229,7 @@ impl Election {
     }
 
     pub fn report(&mut self, notice: &Notice) {
+        self.cx.metrics.trace.notice(notice);
         let (severity, text) = messages::of_cluster(self.cluster.leader(), notice);
         match notice {
             Notice::Suspected(token) => self.cx.alert(Alert::Suspected(*token), &text),

@@ -8,10 +8,34 @@ use crate::peers::heartbeats::Heartbeats;
 use crate::peers::packet_filter::{Former, PacketFilter};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use synod_api::types::TraceEvent;
 use synod_log::Difference;
 use synod_net::paths::PeerPath;
 use synod_wire::seal::{Opener, Refused, Windows};
 use synod_wire::{Authentic, Incarnation, Message, SessionPublic, Token};
+
+/// Who handed a frame over. For a relayed frame this is not its author.
+#[derive(Clone, Copy)]
+pub(super) enum Origin {
+    Udp(SocketAddr),
+    Link(Token),
+}
+
+impl Origin {
+    pub fn udp(self) -> Option<SocketAddr> {
+        match self {
+            Self::Udp(address) => Some(address),
+            Self::Link(_) => None,
+        }
+    }
+
+    fn link(self) -> Option<Token> {
+        match self {
+            Self::Udp(_) => None,
+            Self::Link(peer) => Some(peer),
+        }
+    }
+}
 
 pub(super) struct Inbound {
     cx: Arc<Context>,
@@ -48,16 +72,19 @@ impl Inbound {
         members: &impl AdmittedSessions,
         bytes: &[u8],
         path: PeerPath,
-        from: Option<SocketAddr>,
+        from: Origin,
     ) -> Option<Authentic<Message>> {
         let opened = self.opener.open(bytes, members, &mut self.windows);
         let frame = opened
             .inspect_err(|why| {
                 self.count_refusal(now, members, why, path);
-                self.check_former(why, bytes, from);
+                self.check_former(why, bytes, from.udp());
             })
             .ok()?;
         self.cx.metrics.frame_received(frame.value().kind(), path);
+        self.cx
+            .metrics
+            .trace_frame(TraceEvent::Receive, from.link(), bytes);
         if is_causal(&frame) {
             return Some(frame);
         }
@@ -69,7 +96,7 @@ impl Inbound {
             }
             self.check_interval(now, author, number);
         }
-        if let Some(address) = from {
+        if let Some(address) = from.udp() {
             self.filter.heard(now, author, address);
         }
         Some(frame)
@@ -194,7 +221,7 @@ mod tests {
         let filter = PacketFilter::new(Opener { cluster, me: ME }, Arc::new(group()), former);
         let mut inbound = Inbound::new(node.cx(), filter.into(), Heartbeats::default(), former);
         move |bytes| {
-            let frame = inbound.receive(0, &Restarted, bytes, PeerPath::Link, None);
+            let frame = inbound.receive(0, &Restarted, bytes, PeerPath::Link, Origin::Link(ONE));
             frame.is_some()
         }
     }

@@ -4,6 +4,7 @@
 use crate::driver::context::Context;
 use crate::peers::directory::PeerDirectory;
 use std::sync::Arc;
+use synod_api::types::TraceEvent;
 use synod_net::paths::{PathSelector, PeerPath};
 use synod_net::send_queue::SendQueues;
 use synod_net::udp::Udp;
@@ -139,12 +140,18 @@ impl<N: Network> Outbound<N> {
     /// Every signed frame leaves the driver here.
     pub async fn transmit(&mut self, now: u64, route: Route, frame: &[u8]) {
         let (kind, to) = match route {
-            Route::Relay(to) => return self.network.link(to, frame.to_vec()),
+            Route::Relay(to) => {
+                self.cx
+                    .metrics
+                    .trace_frame(TraceEvent::Relay, Some(to), frame);
+                return self.network.link(to, frame.to_vec());
+            }
             Route::All(_) | Route::One(..) if self.outgoing => return,
             Route::All(kind) => (kind, None),
             Route::One(kind, to) => (kind, Some(to)),
         };
         self.cx.metrics.frame_sent(kind);
+        self.cx.metrics.trace_frame(TraceEvent::Send, to, frame);
         let datagram = self.key.seal(frame);
         if to.is_none() {
             self.network.multicast(&datagram).await;

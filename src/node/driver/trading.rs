@@ -19,7 +19,7 @@ use std::io;
 use std::sync::Arc;
 use synod_cluster::{Cluster, Ended, Health};
 use synod_ledger::{Effect, Event, Facts, Identity, Intent, Ledger, News, Word};
-use synod_wire::message::Join;
+use synod_wire::message::{Join, Kind};
 use synod_wire::{Message, Offer, Token, TradeId};
 
 /// Between two log lines about the same fault of one member.
@@ -249,6 +249,7 @@ impl Trading {
                     last,
                 } => self.proposals.close(token, incarnation, last),
                 Effect::News(news) => {
+                    self.trace(log, &news);
                     if let Some(news) = self.hold(log, news) {
                         self.notify(now, log, cluster, &news);
                     }
@@ -260,6 +261,18 @@ impl Trading {
             self.notify(now, log, cluster, &news);
         }
         self.sync_due(now)
+    }
+
+    fn trace(&self, log: &impl Applied, news: &News) {
+        let (trace, ledger) = (&self.cx.metrics.trace, &self.ledger);
+        match *news {
+            News::HeldBack { from, sequence } => trace.held(ledger.clock(), || {
+                log.read_local(|state| ledger.held_back(&state.accounts, from, sequence))
+            }),
+            News::Heard(offer) => trace.delivered(Kind::TradeRequest, offer.id),
+            News::Answered(offer, _) => trace.delivered(Kind::TradeConfirm, offer.id),
+            _ => {}
+        }
     }
 
     /// Returns the news unless it has to wait for the outbox. A trade that the log has decided needs no outbox.

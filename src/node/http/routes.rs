@@ -81,6 +81,8 @@ pub(super) fn all() -> Vec<Route> {
         GET "/metrics" Protected metrics::metrics
             => "Metrics in the OpenMetrics text format", text("application/openmetrics-text");
         GET "/events" Protected events::stream => "Stream events (server-sent events)", event_stream();
+        GET "/trace" Protected console::trace, &["after"]
+            => "Record peer messages for five more seconds, and list those recorded", json::<TracePage>();
         GET "/attestation" Public attestation::challenge, &["nonce"]
             => "Get fresh attestation evidence for a nonce", evidence().errors(&[TOO_MANY_QUOTES, NO_QUOTE]);
         GET "/evidence" Public attestation::evidence
@@ -96,6 +98,8 @@ pub(super) fn all() -> Vec<Route> {
         GET "/errors/{code}" Public reference::error_code
             => "Get the meaning and remedy of an error code", json::<Refusal>().errors(&[NO_ROUTE]).etag();
         GET "/openapi.json" Public reference::openapi => "Get this OpenAPI document", object().etag();
+        GET "/console/{file}" Public console::file
+            => "Get a script or style sheet of the web console", console_file().errors(&[NO_ROUTE]);
         GET "/control/lines" ControlSocket events::lines::<false>;
         GET "/control/lines/all" ControlSocket events::lines::<true>;
         POST "/control/quit" ControlSocket leave::quit;

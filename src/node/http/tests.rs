@@ -2,6 +2,7 @@
 
 mod access;
 mod attestation;
+mod console;
 mod control;
 mod encrypted;
 mod events;
@@ -9,7 +10,6 @@ mod extra_routes;
 mod input;
 mod limits;
 pub(super) mod openapi;
-mod page;
 mod polling;
 mod refusals;
 mod shapes;

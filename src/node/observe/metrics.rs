@@ -10,17 +10,19 @@ mod export;
 
 use crate::observe::lock;
 use crate::observe::status::{Gas, StatusSnapshot};
+use crate::observe::trace::Trace;
 use counters::{FrameCounters, LabelledCounters, Labels};
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
 use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock};
-use synod_api::types::Tcb;
+use synod_api::types::{Tcb, TraceEvent};
 use synod_chain::Chain;
 use synod_net::links::{LinkStats, Links};
 use synod_net::paths::PeerPath;
 use synod_net::udp::{Tally, Udp, UdpStats};
+use synod_wire::Token;
 use synod_wire::message::Kind;
 
 /// Values that other components own, as last reported with [`Metrics::show`].
@@ -108,6 +110,7 @@ pub struct Counted {
 pub struct Metrics {
     values: Arc<Values>,
     registry: Registry,
+    pub(crate) trace: Trace,
 }
 
 #[derive(Default)]
@@ -142,7 +145,11 @@ impl Default for Metrics {
         });
         let mut registry = Registry::with_prefix("synod");
         registry.register_collector(Box::new(Arc::clone(&values)));
-        Self { values, registry }
+        Self {
+            values,
+            registry,
+            trace: Trace::default(),
+        }
     }
 }
 
@@ -158,6 +165,15 @@ impl Metrics {
         if let Some(at) = PeerPath::ALL.iter().position(|known| *known == path) {
             self.values.by_path[at].inc(kind);
         }
+    }
+
+    /// Traces a frame that was just counted, or relayed.
+    pub(crate) fn trace_frame(&self, event: TraceEvent, peer: Option<Token>, frame: &[u8]) {
+        self.trace.frame(event, peer, frame, |kind| match event {
+            TraceEvent::Send => self.values.sent.get(kind),
+            TraceEvent::Receive => self.values.received.get(kind),
+            _ => None,
+        });
     }
 
     /// Counts a rejected frame. Most reasons come from [`synod_wire::seal::Refused::label`].

@@ -74,6 +74,8 @@ pub struct Inbox {
 /// A queued frame. Dropping it frees its slot.
 pub struct Waiting {
     pub(crate) frame: Vec<u8>,
+    /// The peer of the link, which may have relayed the frame.
+    pub(crate) peer: Token,
     _place: Permit<Token>,
 }
 
@@ -125,6 +127,7 @@ impl Inbox {
         // This fails only after the driver has stopped.
         let _ = self.queue.try_send(Waiting {
             frame,
+            peer: from.token,
             _place: place,
         });
     }

@@ -3,7 +3,7 @@
 use super::Frame;
 use crate::group::READABLE;
 use crate::ids::{Incarnation, Token};
-use crate::message::Kind;
+use crate::message::{Kind, Message};
 use crate::window::{Channel, channel};
 
 /// Of a frame as links carry it. It is as true as whoever handed it over.
@@ -29,6 +29,13 @@ impl Heading {
             incarnation: frame.incarnation,
             sequence: frame.sequence,
         })
+    }
+
+    /// Decodes a frame without checking its signature. Use it only to display a frame that this node signed or has
+    /// already verified.
+    pub fn unverified_message(frame: &[u8]) -> Option<Message> {
+        let frame = Frame::parse(frame, READABLE).ok()?;
+        Message::decode(frame.kind, frame.body).ok()
     }
 
     /// A part of a trade.

@@ -2,8 +2,10 @@
 
 use super::{BackgroundTasks, Report, lock};
 use crate::contract::backoff::Backoff;
+use crate::observe::metrics::Metrics;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use synod_api::types::TraceEvent;
 use synod_chain::{ChainError, urgent};
 use synod_wire::{Certificate, ChainView, Token};
 
@@ -62,7 +64,7 @@ fn cannot_pay(why: &ChainError) -> bool {
 
 impl BackgroundTasks {
     /// Submits the certificate and reports whether it was mined. Expired members lose their seats with it.
-    pub fn elect(&self, view: &ChainView, certificate: Certificate) {
+    pub fn elect(&self, view: &ChainView, certificate: Certificate, metrics: Arc<Metrics>) {
         let expired: Vec<Token> = view.expired().collect();
         let (chain, wallet) = (self.chain.clone(), Arc::clone(&self.wallet));
         let term = certificate.ballot.term;
@@ -76,15 +78,18 @@ impl BackgroundTasks {
             let report = if let Some(why) = held {
                 Report::CannotPay { term, why }
             } else {
+                metrics.trace.election(TraceEvent::Elect, term);
                 let sent = urgent(chain.elect(&wallet, &certificate, &expired)).await;
                 lock(&shortfall).record(Instant::now(), sent.as_ref().err());
                 match sent {
                     Ok(sent) => {
                         tracing::info!(tx = %sent.tx, block = sent.block, "elect({term}) is mined");
+                        metrics.trace.election(TraceEvent::Elected, term);
                         Report::Elected { term, mined: true }
                     }
                     Err(why) => {
                         tracing::warn!("elect({term}) failed: {why}");
+                        metrics.trace.election(TraceEvent::ElectFailed, term);
                         if cannot_pay(&why) {
                             let why = why.to_string();
                             Report::CannotPay { term, why }

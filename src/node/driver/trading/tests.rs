@@ -5,11 +5,14 @@ use crate::driver::commands::{Ask, Progress};
 use crate::driver::election::Election;
 use crate::driver::testing::empty_state;
 use crate::driver::testing::{Fixture, ME, Recorder, Sent, THREE, join, key, led_by};
+use synod_api::types::{ClockEntry, TraceEvent};
 use synod_counter::Counter;
 use synod_ledger::{Session, Settlement, Wish};
 use synod_log::State;
+use synod_wire::message::TradeRequest;
+use synod_wire::seal::{Opener, Sealer, Sessions, Windows};
 use synod_wire::trade::{Answer, Reply, Side};
-use synod_wire::{Incarnation, Terms, Wh};
+use synod_wire::{Clock, Incarnation, SessionPublic, Terms, Tick, Wh};
 use tokio::sync::mpsc;
 
 const FOLLOWER: Role = Role {
@@ -145,4 +148,62 @@ async fn a_full_disk_delays_the_confirmation_and_any_other_error_stops_the_node(
         .trading
         .synced(300, u64::MAX, Err(io::Error::other("bad sector")));
     assert!(matches!(trader.trading.failure, Some(Ended::Broken(_))));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_trace_says_what_a_held_message_waits_for_and_when_it_is_delivered() {
+    let mut trader = Trader::new().await;
+    let (ours, _client) = trader.sell().await;
+    let (cx, incarnation) = (trader.node.cx(), Incarnation(1));
+    let (cluster, mut clock) = (cx.config.cluster(), Clock::default());
+    cx.metrics.trace.read(None);
+    for sequence in [2, 1] {
+        let mut offer = Offer { with: ME, ..ours };
+        (offer.id.proposer, offer.id.sequence) = (THREE, sequence);
+        clock.set(
+            THREE,
+            Tick {
+                incarnation,
+                sequence,
+            },
+        );
+        let request = Message::TradeRequest(TradeRequest {
+            clock: std::mem::take(&mut clock),
+            signature: offer.sign(cluster, &key()),
+            offer,
+        });
+        let bytes = Sealer::new(cluster, THREE, incarnation).seal(&key(), None, &request);
+        let opened = Opener { cluster, me: ME }.open(&bytes, &Everybody, &mut Windows::default());
+        let message = opened.unwrap();
+        trader
+            .trading
+            .handle(1, &trader.state, Event::Frame { message, bytes });
+        trader.perform(1).await;
+    }
+    let mut records = cx.metrics.trace.read(None).records;
+    records.retain(|record| record.kind.as_deref() == Some("TRADE_REQUEST"));
+    let steps = records
+        .iter()
+        .map(|it| (it.event, it.trade.as_deref().unwrap()));
+    let expected = [
+        (TraceEvent::Held, "3-1-2"),
+        (TraceEvent::Delivered, "3-1-1"),
+        (TraceEvent::Delivered, "3-1-2"),
+    ];
+    assert_eq!(steps.collect::<Vec<_>>(), expected);
+    let first_of = |token: Token| ClockEntry {
+        token_id: token.0,
+        incarnation: 1,
+        sequence: 1,
+    };
+    assert_eq!(records[0].waits_for, Some(vec![first_of(THREE)]));
+    assert_eq!(records[0].delivered, Some(vec![first_of(ME)]));
+}
+
+struct Everybody;
+
+impl Sessions for Everybody {
+    fn session(&self, _: Token) -> Option<(Incarnation, SessionPublic)> {
+        Some((Incarnation(1), key().public()))
+    }
 }

@@ -21,11 +21,18 @@ pub(super) async fn status(
     Extension(reader): Extension<Reader>,
     node: Result<Node, Problem>,
 ) -> Response {
+    let node = node.ok().map(|Node(node)| node);
+    let registered = node.as_ref().and_then(|node| node.registered.get());
+    let latency = registered.map(|it| it.log.commit_latency());
+    let latency = latency.unwrap_or_default();
     let full = types::FullStatus {
         status: backend.status(reader),
-        admission: node
-            .map(|Node(node)| node.admission_status())
-            .unwrap_or_default(),
+        admission: node.map(|it| it.admission_status()).unwrap_or_default(),
+        can_write: reader == Reader::Own,
+        commit_latency: types::CommitLatency {
+            count: latency.count,
+            total_us: u64::try_from(latency.total.as_micros()).unwrap_or(u64::MAX),
+        },
     };
     let mut stable = full.clone();
     let status = &mut stable.status;

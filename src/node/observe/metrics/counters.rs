@@ -40,6 +40,11 @@ impl FrameCounters {
         }
     }
 
+    pub fn get(&self, kind: Kind) -> Option<u64> {
+        let at = Kind::ALL.iter().position(|known| *known == kind)?;
+        Some(self.handles[at].get()?.get())
+    }
+
     pub fn read(&self) -> BTreeMap<String, u64> {
         let all = Kind::ALL.iter().zip(&self.handles);
         all.filter_map(|(kind, handle)| Some((kind.name().to_owned(), handle.get()?.get())))

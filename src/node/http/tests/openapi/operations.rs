@@ -180,6 +180,10 @@ pub(crate) fn text(media: &'static str) -> Operation {
     Operation::default().or(200, media, json!({ "type": "string" }))
 }
 
+pub(crate) fn console_file() -> Operation {
+    text("text/javascript").or(200, "text/css", json!({ "type": "string" }))
+}
+
 pub(crate) fn object() -> Operation {
     Operation::default().or(200, JSON, json!({ "type": "object" }))
 }

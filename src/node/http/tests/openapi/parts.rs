@@ -111,6 +111,13 @@ pub(super) fn parameters() -> Value {
         ),
         (
             "query",
+            "after",
+            "List only later records: `next` from the previous response",
+            number.clone(),
+            json!(0),
+        ),
+        (
+            "query",
             "limit",
             "Maximum number of items in the page",
             json!({ "type": "integer", "minimum": 1, "maximum": LIMIT_MAX, "default": LIMIT_MAX }),
@@ -193,6 +200,13 @@ pub(super) fn parameters() -> Value {
             "An error `code`",
             json!({ "type": "string" }),
             json!("not-now"),
+        ),
+        (
+            "path",
+            "file",
+            "The name of a file that the console's page loads",
+            json!({ "type": "string" }),
+            json!("main.js"),
         ),
     ];
     let mut named = json!({});
