@@ -3,6 +3,8 @@
 
 pub mod certificate;
 pub mod endpoint;
+#[cfg(feature = "demo")]
+pub mod faults;
 pub mod links;
 pub mod paths;
 pub mod quota;

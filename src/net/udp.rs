@@ -5,6 +5,8 @@
 //! threads have normal priority; otherwise a busy machine would suspect live members. Delivery is best effort: I/O
 //! errors are counted, and a full queue drops the newest datagram.
 
+#[cfg(feature = "demo")]
+use crate::faults::{DelayedDatagrams, FAULTS};
 use crate::paths::PeerPath;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
@@ -208,7 +210,9 @@ impl Udp {
         let sockets =
             sockets.flat_map(|s| [(&s.group, Via::Multicast), (&s.unicast, Via::Unicast)]);
         for (socket, via) in sockets {
-            let receiver = Receiver {
+            let mut receiver = Receiver {
+                #[cfg(feature = "demo")]
+                delayed: DelayedDatagrams::new(&FAULTS),
                 socket: Arc::clone(socket),
                 via,
                 filter: Arc::clone(&filter),
@@ -312,6 +316,8 @@ fn drop_from(own: SocketAddrV4) -> [SockFilter; 6] {
 
 /// The thread of one socket.
 struct Receiver {
+    #[cfg(feature = "demo")]
+    delayed: DelayedDatagrams,
     socket: Arc<UdpSocket>,
     via: Via,
     filter: Arc<dyn FirstLook>,
@@ -320,12 +326,15 @@ struct Receiver {
 }
 
 impl Receiver {
-    fn listen(&self) {
+    fn listen(&mut self) {
         let mut buffer = [0; FRAME_LEN_MAX + 1];
         while !self.queue.is_closed() {
             let mut wanted = [PollFd::new(&self.socket, PollFlags::IN)];
-            // whatever came of it: the socket itself knows best
-            let _ = poll(&mut wanted, Some(&POLL_TIMEOUT));
+            let timeout = POLL_TIMEOUT;
+            #[cfg(feature = "demo")]
+            let timeout = self.delayed.poll_timeout().unwrap_or(timeout);
+            // An error shows again when the socket is read.
+            let _ = poll(&mut wanted, Some(&timeout));
             if let Some(refused) = self.read_batch(&mut buffer) {
                 if !refused.is_empty() {
                     self.filter.count(&refused);
@@ -336,10 +345,16 @@ impl Receiver {
     }
 
     /// Returns `Some` if the filter rejected anything. Ignored datagrams count too, because anybody can send them.
-    fn read_batch(&self, buffer: &mut [u8]) -> Option<Tally> {
+    fn read_batch(&mut self, buffer: &mut [u8]) -> Option<Tally> {
         let mut rejected: Option<Tally> = None;
         for _ in 0..BATCH_LEN_MAX {
-            let (len, from) = match self.socket.recv_from(buffer) {
+            #[cfg(not(feature = "demo"))]
+            let received = self.socket.recv_from(buffer);
+            #[cfg(feature = "demo")]
+            let received = self
+                .delayed
+                .receive(buffer, |buffer| self.socket.recv_from(buffer));
+            let (len, from) = match received {
                 Ok(came) => came,
                 Err(why) if why.kind() == io::ErrorKind::WouldBlock => break,
                 Err(why) => {

@@ -193,7 +193,7 @@ async fn connect(
     purpose: Purpose,
 ) -> Result<(Stream, LinkPeer, Hash), Refusal> {
     let begun = Instant::now();
-    let tcp = timeout(HANDSHAKE_MAX, socket::connect(endpoint)).await;
+    let tcp = timeout(HANDSHAKE_MAX, socket::connect(to.token, endpoint)).await;
     let tcp = tcp.map_err(|_| Refusal::Slow)??;
     let deadline = HANDSHAKE_MAX + HANDSHAKE_ROUND_TRIPS * begun.elapsed();
     let handshake = handshake::dial(shared, to, tcp, endpoint, &purpose);

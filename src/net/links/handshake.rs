@@ -4,6 +4,8 @@
 use super::refusal::{self, Refusal};
 use super::{LinkPeer, Notice, Shared, Wanted, lock};
 use crate::endpoint::Endpoint;
+#[cfg(feature = "demo")]
+use crate::faults::{FAULTS, FaultyStream};
 use crate::tls::{self, PinDiffers};
 use rustls::pki_types::ServerName;
 use synod_wire::hello::{Expected, HELLO_LEN, Hello, HelloRefused};
@@ -23,7 +25,10 @@ const WANTS_EVIDENCE: u8 = 2;
 const WANTS_FRESH: u8 = 3;
 const BRINGS_NOTICE: u8 = 4;
 
+#[cfg(not(feature = "demo"))]
 pub(super) type Stream = TlsStream<TcpStream>;
+#[cfg(feature = "demo")]
+pub(super) type Stream = TlsStream<FaultyStream<TcpStream>>;
 
 /// Why the dialler connects. It follows the dialler's hello.
 pub(super) enum Purpose {
@@ -138,6 +143,8 @@ pub(super) async fn dial(
     let name = ServerName::try_from(name.to_owned()).map_err(Refusal::tls)?;
     let config = shared.tls.dialling(shared.pin(to), send_name);
     let connector = TlsConnector::from(config.map_err(Refusal::tls)?);
+    #[cfg(feature = "demo")]
+    let tcp = FaultyStream::new(tcp, &FAULTS, Some(to.token));
     let stream = connector.connect(name, tcp).await?;
     let session = Session::of(stream.get_ref().1)?;
     let mut stream = Stream::from(stream);
@@ -158,6 +165,8 @@ pub(super) async fn accept(
     acceptor: &TlsAcceptor,
     tcp: TcpStream,
 ) -> Result<(Stream, LinkPeer, Purpose), Refusal> {
+    #[cfg(feature = "demo")]
+    let tcp = FaultyStream::new(tcp, &FAULTS, None);
     let stream = acceptor.accept(tcp).await?;
     let session = Session::of(stream.get_ref().1)?;
     let mut stream = Stream::from(stream);
@@ -185,6 +194,11 @@ async fn read_first_flight(
     let hello = read_hello(stream.read_u8().await?, stream).await?;
     let peer = session.verify(shared, None, &hello)?;
     let purpose = Purpose::read(stream).await?;
+    #[cfg(feature = "demo")]
+    {
+        FAULTS.transit(peer.token).await;
+        stream.get_mut().0.peer = Some(peer.token);
+    }
     match &purpose {
         Purpose::Link if !shared.peers.admitted(peer) => return Err(Refusal::Unattested),
         Purpose::Link => lock(&shared.rejections).withdraw(peer.token),

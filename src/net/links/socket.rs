@@ -4,6 +4,7 @@ use super::{HANDSHAKE_MAX, LinkPeer, PeerResolver, is_registered};
 use crate::endpoint::Endpoint;
 use std::io;
 use std::time::Duration;
+use synod_wire::Token;
 use tokio::net::TcpStream;
 
 /// Data that stays unacknowledged this long ends a link. Frames get no response, so a dead path would otherwise swallow
@@ -14,7 +15,11 @@ pub(super) const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(10);
 const PROBES: usize = 2;
 const PROBE_PAUSE: Duration = Duration::from_millis(25);
 
-pub(super) async fn connect(endpoint: &Endpoint) -> io::Result<TcpStream> {
+#[cfg_attr(not(feature = "demo"), expect(unused_variables))]
+pub(super) async fn connect(to: Token, endpoint: &Endpoint) -> io::Result<TcpStream> {
+    #[cfg(feature = "demo")]
+    // In a partition, not even a refusal comes back.
+    crate::faults::FAULTS.transit(to).await;
     let tcp = match endpoint {
         Endpoint::At(address) => TcpStream::connect(address).await?,
         Endpoint::Named { host, port } => TcpStream::connect((host.as_str(), *port)).await?,
@@ -40,11 +45,11 @@ pub(super) fn configure(tcp: &TcpStream) -> io::Result<()> {
 /// Whether the peer's host refuses connections to its port. A gateway is not probed: it accepts for dead hosts too.
 pub(super) async fn is_port_closed(peers: &dyn PeerResolver, peer: LinkPeer) -> bool {
     let endpoint = peers.endpoint(peer.token);
-    let Some(Endpoint::At(address)) = endpoint.filter(|_| is_registered(peers, peer)) else {
+    let Some(endpoint @ Endpoint::At(_)) = endpoint.filter(|_| is_registered(peers, peer)) else {
         return false;
     };
     for _ in 0..PROBES {
-        match tokio::time::timeout(HANDSHAKE_MAX, TcpStream::connect(address)).await {
+        match tokio::time::timeout(HANDSHAKE_MAX, connect(peer.token, &endpoint)).await {
             Ok(Ok(_)) => tokio::time::sleep(PROBE_PAUSE).await,
             Ok(Err(why)) => return why.kind() == io::ErrorKind::ConnectionRefused,
             Err(_) => return false,
