@@ -25,6 +25,8 @@ pub use backend::{
 };
 pub use node::NodeBackend;
 pub use server::access::{Access, Callers};
+#[cfg(feature = "demo")]
+pub use server::local::serve_local;
 pub use server::{control, serve, serve_with};
 pub use table::Route;
 

@@ -13,6 +13,7 @@ mod consent;
 mod devnet;
 mod doctor;
 mod durable;
+mod experiments;
 mod faults;
 mod fickle_agents;
 mod gas;

@@ -2,6 +2,7 @@
 //! cluster runs on it only when somebody asks for it by name, and everything that is shown says UNATTESTED.
 
 use crate::agents::official::Official;
+use crate::support::up::api_ports;
 use crate::support::{SYNOD, client, eventually, free_port, ports, turn};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
@@ -24,7 +25,7 @@ struct Up {
 
 impl Up {
     fn start(official: &Official, dir: &Path, nodes: u16) -> Result<Self> {
-        let (rpc, http, udp) = (free_port(), ports(nodes), ports(nodes + 1));
+        let (rpc, http, udp) = (free_port(), api_ports(nodes), ports(nodes + 1));
         let child = Command::new(SYNOD)
             .args(["up", "--no-prompt", "--nodes", &nodes.to_string()])
             .arg("--dstack-socket")
@@ -224,7 +225,7 @@ async fn up_refuses_an_agent_without_a_kms() -> Result<()> {
     up.args(["up", "--no-prompt", "--dstack-socket"])
         .arg(&socket)
         .args(["--rpc-port", &free_port().to_string()])
-        .args(["--base-http-port", &ports(3).to_string()])
+        .args(["--base-http-port", &api_ports(3).to_string()])
         .args(["--udp-port-base", &ports(4).to_string()])
         .stdin(Stdio::null());
     let ended = tokio::task::spawn_blocking(move || up.output()).await??;

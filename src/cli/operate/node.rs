@@ -63,6 +63,12 @@ pub(crate) fn command() -> Command {
                 .requires("join")
                 .help("Class code for --join: the five words that `synod devnet` printed"),
         );
+    #[cfg(feature = "demo")]
+    let command = command.arg(
+        switch("experiments", "Accept network faults from synod up")
+            .requires("supervised-by")
+            .hide(true),
+    );
     settings(command)
 }
 
@@ -85,6 +91,10 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let options = Options::resolve(&said, &crate::variable)?;
     let config = &options.config;
     keep_memory_inside()?;
+    #[cfg(feature = "demo")]
+    if args.get_flag("experiments") {
+        crate::demo::lab::prepare_node(config.chain_id)?;
+    }
     let level = if args.get_flag("debug") {
         "debug"
     } else {

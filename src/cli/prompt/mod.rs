@@ -3,14 +3,17 @@
 //! pure, `keys` and `screen` are the terminal.
 
 mod client;
+mod experiment;
 mod keys;
 mod run;
 mod screen;
 mod show;
 mod words;
 
-pub(crate) use run::{Down, Ended, Hands, NoHands, Seat, run};
+pub(crate) use experiment::Experiment;
+pub(crate) use run::{Ended, Seat, run};
 pub(crate) use screen::say;
+pub(crate) use words::parse_experiment;
 
 use client::{Node, describe};
 use std::path::PathBuf;
@@ -32,7 +35,7 @@ pub(crate) async fn at_terminal(node: u64, socket: PathBuf) -> Ended {
         node,
         socket: socket.clone(),
     };
-    let ended = run::<NoHands>(vec![seat], None).await;
+    let ended = run(vec![seat], None).await;
     if ended == Ended::Leave
         && let Ok(Node { api, .. }) = Node::new(node, &socket)
         && let Err(why) = api

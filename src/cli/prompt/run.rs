@@ -6,11 +6,14 @@ use super::keys::{Keys, Typed};
 use super::screen::{answer, say};
 use super::show::{self, StatusBlock};
 use super::words::{Command, Place, parse};
+use crate::demo::lab::Lab;
+use crate::demo::up::supervisor::Process;
 use crate::output::plain;
 use anyhow::Context;
 use std::path::PathBuf;
 use std::time::Duration;
-use synod_api::client::Error;
+use synod_api::client::{Error, Method};
+use synod_api::types::Incremented;
 use tokio::task::{JoinSet, spawn_blocking};
 
 /// A node that went or has not begun is looked for this often.
@@ -22,6 +25,9 @@ const DECIDED_EVERY: Duration = Duration::from_millis(30);
 const FIRST_WITHIN: Duration = Duration::from_secs(10);
 /// An election needs ballots and a transaction.
 const ELECTION_WITHIN: Duration = Duration::from_secs(40);
+/// Longer than the node's own deadline, so that its explanation is shown.
+const INCREMENT_WITHIN: Duration = Duration::from_secs(8);
+const APPLIED_WITHIN: Duration = Duration::from_millis(500);
 /// The longest event line, in bytes.
 const LINE_LEN_MAX: usize = 4_096;
 
@@ -31,42 +37,6 @@ pub(crate) struct Seat {
     pub node: u64,
     /// Its control socket.
     pub socket: PathBuf,
-}
-
-/// Whoever holds the nodes' processes.
-pub(crate) trait Hands {
-    /// kill -9. What happened, in words.
-    async fn kill(&mut self, node: u64) -> anyhow::Result<String>;
-    /// Once more, from its disk.
-    async fn start(&mut self, node: u64) -> anyhow::Result<String>;
-    /// Those whose process does not run, and those that [`Hands::kill`] ended among them.
-    async fn down(&mut self) -> Down;
-}
-
-/// Nodes without a process.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Down {
-    /// For whatever reason.
-    pub all: Vec<u64>,
-    /// By our own hands.
-    pub killed: Vec<u64>,
-}
-
-/// No hands: one node, in this process or under another supervisor. There is no value of this type.
-pub(crate) enum NoHands {}
-
-impl Hands for NoHands {
-    async fn kill(&mut self, _: u64) -> anyhow::Result<String> {
-        match *self {}
-    }
-
-    async fn start(&mut self, _: u64) -> anyhow::Result<String> {
-        match *self {}
-    }
-
-    async fn down(&mut self) -> Down {
-        match *self {}
-    }
 }
 
 /// Why there is no prompt any more.
@@ -79,11 +49,11 @@ pub(crate) enum Ended {
 }
 
 /// Talk until somebody leaves. Dropped, the terminal is as it was.
-pub(crate) async fn run<H: Hands>(seats: Vec<Seat>, hands: Option<H>) -> Ended {
+pub(crate) async fn run(seats: Vec<Seat>, lab: Option<Lab>) -> Ended {
     let Some(mut keys) = Keys::open() else {
         return Ended::NobodyTypes;
     };
-    let Some(mut prompt) = Prompt::new(&seats, hands, !keys.seated) else {
+    let Some(mut prompt) = Prompt::new(&seats, lab, !keys.seated) else {
         return Ended::NobodyTypes;
     };
     if keys.seated {
@@ -109,7 +79,7 @@ pub(crate) async fn run<H: Hands>(seats: Vec<Seat>, hands: Option<H>) -> Ended {
         heard = true;
         let place = Place {
             node: prompt.here.id,
-            several: prompt.hands.is_some(),
+            several: prompt.lab.is_some(),
         };
         match parse(&line, place) {
             Ok(Command::Nothing) => {}
@@ -137,21 +107,23 @@ async fn aside(write: impl FnOnce() + Send + 'static) {
     let _ = spawn_blocking(write).await;
 }
 
-struct Prompt<H> {
+struct Prompt {
     here: Node,
     seats: Vec<Node>,
-    hands: Option<H>,
+    lab: Option<Lab>,
     /// Lines come from a pipe: nobody looks at an answer before the next one.
     piped: bool,
     /// Up to here the log has what earlier lines of a pipe did, and the next node that is asked may have applied less.
     done: u64,
+    /// The log index of the last increment.
+    incremented: u64,
     /// One for each node; they end with the prompt.
     _followers: JoinSet<()>,
 }
 
-impl<H: Hands> Prompt<H> {
+impl Prompt {
     /// At the first seat; none when there is no seat at all.
-    fn new(seats: &[Seat], hands: Option<H>, piped: bool) -> Option<Self> {
+    fn new(seats: &[Seat], lab: Option<Lab>, piped: bool) -> Option<Self> {
         let nodes = seats
             .iter()
             .map(|seat| Node::new(seat.node, &seat.socket).ok());
@@ -164,9 +136,10 @@ impl<H: Hands> Prompt<H> {
         Some(Self {
             here,
             seats,
-            hands,
+            lab,
             piped,
             done: 0,
+            incremented: 0,
             _followers: followers,
         })
     }
@@ -188,16 +161,22 @@ impl<H: Hands> Prompt<H> {
     async fn obey(&mut self, command: Command) -> anyhow::Result<String> {
         match self.execute(command).await.map_err(anyhow::Error::downcast) {
             Ok(text) => Ok(text),
-            Err(Ok(failed_request)) => Err(self.explain(failed_request).await),
+            Err(Ok(failed_request)) => Err(self.explain(&failed_request)),
             Err(Err(other)) => Err(other),
         }
     }
 
     async fn execute(&mut self, command: Command) -> anyhow::Result<String> {
         let api = self.here.api.clone();
+        if !matches!(
+            command,
+            Command::Help | Command::Use(_) | Command::Experiment(_)
+        ) {
+            self.ensure_not_paused()?;
+        }
         match command {
             Command::Nothing | Command::Quit => Ok(String::new()),
-            Command::Help => Ok(show::help(self.hands.is_some())),
+            Command::Help => Ok(show::help(self.lab.is_some())),
             Command::Status => self.status().await,
             Command::Balance => Ok(show::balance(&api.balances().await?)),
             Command::Trade {
@@ -218,7 +197,7 @@ impl<H: Hands> Prompt<H> {
                 Ok(show::pending(&balances, &page.open))
             }
             Command::Nodes => {
-                let killed = self.down().await.killed;
+                let killed = self.nodes(Process::Killed);
                 Ok(show::nodes(&api.members().await?, &killed))
             }
             Command::History => {
@@ -235,18 +214,43 @@ impl<H: Hands> Prompt<H> {
                 // The prompt also moves to a node that is down, which can be started from there.
                 self.here = self.seat(node)?;
                 self.here.api = self.here.api.clone().with_min_index(self.done);
+                self.ensure_not_paused()?;
                 self.here.api.status().await?;
                 Ok(String::new())
             }
-            Command::Kill(node) => self.hands_for(node)?.kill(node).await,
-            Command::Start(node) => self.hands_for(node)?.start(node).await,
+            Command::Increment(count) => self.increment(count).await,
+            Command::Counter => self.counter().await,
+            Command::Experiment(experiment) => {
+                let lab = self.lab.as_ref();
+                let lab = lab
+                    .context("Error: this prompt does not manage node processes. Use synod up.")?;
+                lab.run(experiment).await
+            }
         }
     }
 
-    fn hands_for(&mut self, node: u64) -> anyhow::Result<&mut H> {
-        self.seat(node)?;
-        let hands = self.hands.as_mut();
-        hands.context("Error: this prompt does not manage node processes. Use synod up.")
+    /// A follower forwards the increment to the leader.
+    async fn increment(&mut self, count: u64) -> anyhow::Result<String> {
+        let api = self.here.api.clone().with_timeout(INCREMENT_WITHIN);
+        let body = format!(r#"{{"count":{count}}}"#);
+        let done: Incremented = api
+            .call(Method::POST, "/increment?forward=true", &body)
+            .await?;
+        self.incremented = done.index;
+        Ok(format!("Counter: {} (added {count})", done.new_value))
+    }
+
+    /// Waits briefly for this prompt's last increment. A node that is cut off then shows its stale value.
+    async fn counter(&self) -> anyhow::Result<String> {
+        let api = self.here.api.clone().with_min_index(self.incremented);
+        let counter = match api.clone().with_timeout(APPLIED_WITHIN).counter().await {
+            Ok(counter) => counter,
+            Err(_) => api.with_min_index(0).counter().await?,
+        };
+        Ok(format!(
+            "Counter: {} (on node {})",
+            counter.value, self.here.id
+        ))
     }
 
     /// Returns `text`. With piped input it first waits for the outcome of trade `id`, so that the next command sees it.
@@ -306,22 +310,29 @@ impl<H: Hands> Prompt<H> {
     }
 
     /// Whoever holds the processes knows more than a socket that nobody serves.
-    async fn explain(&mut self, why: Error) -> anyhow::Error {
+    fn explain(&self, why: &Error) -> anyhow::Error {
         let node = self.here.id;
-        if self.down().await.all.contains(&node) {
-            return anyhow::anyhow!("Node {node} is not running. Restart it with: start {node}");
+        for process in [Process::Paused, Process::Killed, Process::Exited] {
+            if self.nodes(process).contains(&node) {
+                return anyhow::anyhow!(process.describe(node));
+            }
         }
-        if is_away(&why) && self.hands.is_some() {
+        if is_away(why) && self.lab.is_some() {
             return anyhow::anyhow!("Node {node} is still starting. Try again in a moment.");
         }
-        anyhow::anyhow!(describe(node, &why))
+        anyhow::anyhow!(describe(node, why))
     }
 
-    async fn down(&mut self) -> Down {
-        match &mut self.hands {
-            Some(hands) => hands.down().await,
-            None => Down::default(),
-        }
+    /// A request to a paused node would time out, and still take effect when the node resumes.
+    fn ensure_not_paused(&self) -> anyhow::Result<()> {
+        let is_paused = self.nodes(Process::Paused).contains(&self.here.id);
+        anyhow::ensure!(!is_paused, Process::Paused.describe(self.here.id));
+        Ok(())
+    }
+
+    fn nodes(&self, process: Process) -> Vec<u64> {
+        let lab = self.lab.as_ref();
+        lab.map(|lab| lab.nodes(process)).unwrap_or_default()
     }
 }
 
@@ -432,7 +443,7 @@ mod tests {
     async fn whoever_is_asked_after_a_trade_of_a_script_has_applied_it() {
         let dir = tempfile::tempdir().unwrap();
         let ((one, _), (two, asked)) = (listens(dir.path(), 1), listens(dir.path(), 2));
-        let mut prompt = Prompt::new(&[one, two], None::<NoHands>, true).unwrap();
+        let mut prompt = Prompt::new(&[one, two], None, true).unwrap();
         for line in ["sell 2 30", "use 2", "balance"] {
             let place = Place {
                 node: prompt.here.id,

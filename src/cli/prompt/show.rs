@@ -54,6 +54,11 @@ pub(crate) fn help(several: bool) -> String {
         ("nodes", "List the known nodes"),
         ("history", "Show this node's latest trades"),
         ("election", "Force a leader election"),
+        (
+            "increment",
+            "Add to the replicated counter: increment [count]",
+        ),
+        ("counter", "Show this node's value of the counter"),
     ];
     const QUIT: (&str, &str) = ("quit", "Stop this node; it keeps its token and credits");
     const QUIT_ALL: (&str, &str) = (
@@ -64,6 +69,15 @@ pub(crate) fn help(several: bool) -> String {
         ("use", "Switch the prompt to another node: use <node_id>"),
         ("kill", "Crash a node with SIGKILL: kill <node_id>"),
         ("start", "Restart a stopped node: start <node_id>"),
+        ("pause", "Freeze a node with SIGSTOP: pause <node_id>"),
+        ("resume", "Let a paused node continue: resume <node_id>"),
+        ("partition", "Split the network: partition 1 | 2 3"),
+        ("loss", "Lose packets between nodes: loss <percent>"),
+        (
+            "delay",
+            "Delay packets: delay <ms> [from <node_id> to <node_id>]",
+        ),
+        ("heal", "End the partition, loss and delays"),
     ];
     let (quit, more) = match several {
         true => (QUIT_ALL, OF_SEVERAL),
@@ -351,6 +365,8 @@ Available Commands:
   nodes      - List the known nodes
   history    - Show this node's latest trades
   election   - Force a leader election
+  increment  - Add to the replicated counter: increment [count]
+  counter    - Show this node's value of the counter
   quit       - ";
         let one = "Stop this node; it keeps its token and credits";
         assert_eq!(help(false), format!("{alone}{one}"));
@@ -358,7 +374,13 @@ Available Commands:
             "Stop all nodes and the chain; their data is deleted unless --data-dir was given
   use        - Switch the prompt to another node: use <node_id>
   kill       - Crash a node with SIGKILL: kill <node_id>
-  start      - Restart a stopped node: start <node_id>";
+  start      - Restart a stopped node: start <node_id>
+  pause      - Freeze a node with SIGSTOP: pause <node_id>
+  resume     - Let a paused node continue: resume <node_id>
+  partition  - Split the network: partition 1 | 2 3
+  loss       - Lose packets between nodes: loss <percent>
+  delay      - Delay packets: delay <ms> [from <node_id> to <node_id>]
+  heal       - End the partition, loss and delays";
         assert_eq!(help(true), format!("{alone}{several}"));
     }
 

@@ -1,5 +1,6 @@
 //! Parses a line typed at the prompt into a command. Messages that the prototype had keep its wording.
 
+use super::experiment::{self, Experiment, one_node};
 use synod_api::client::Decision;
 use synod_input::value;
 use synod_wire::terms::{BadNote, Note, Price};
@@ -12,7 +13,7 @@ pub(crate) const LINE_LEN_MAX: usize = 200;
 const WORD_SHOWN_MAX: usize = 40;
 
 /// What somebody wants.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
     /// An empty line.
     Nothing,
@@ -35,13 +36,13 @@ pub(crate) enum Command {
     Nodes,
     History,
     Election,
+    /// Add this much to the counter.
+    Increment(u64),
+    Counter,
     Quit,
     /// Talk to this node from now on.
     Use(u64),
-    /// kill -9.
-    Kill(u64),
-    /// Once more from its disk.
-    Start(u64),
+    Experiment(Experiment),
 }
 
 /// Where a line was typed.
@@ -49,7 +50,7 @@ pub(crate) enum Command {
 pub(crate) struct Place {
     /// At this node's prompt.
     pub node: u64,
-    /// This prompt has processes in its hands: `use`, `kill` and `start` are words.
+    /// This prompt has processes in its hands: `use` and the experiments are commands.
     pub several: bool,
 }
 
@@ -63,6 +64,22 @@ pub(crate) enum Misunderstood {
          node, run `synod node <node_id>` in another terminal."
     )]
     OnlyOfSeveral { word: &'static str, node: u64 },
+    #[error(
+        "Only these commands work here: kill, start, pause, resume, partition, loss, delay and heal."
+    )]
+    NoExperiment,
+    #[error("Error: node {0} is on two sides. List each node once, such as: partition 1 | 2 3")]
+    OnTwoSides(u64),
+    #[error("Error: {0:?} is not a loss rate. Write a whole percentage from 0 to 100, such as 20.")]
+    NoPercentage(String),
+    #[error(
+        "Error: {0:?} is not a delay. Write milliseconds from 0 to 60000, such as 200, or add a unit: 1.5s"
+    )]
+    NoDelay(String),
+    #[error("Error: a node sends nothing to itself. Name two different nodes.")]
+    SameNode,
+    #[error("Error: {0:?} is not a count. Write a whole number above 0, such as 5.")]
+    NoCount(String),
     #[error("Usage: {0}")]
     Usage(&'static str),
     #[error("Cannot trade with yourself")]
@@ -117,14 +134,17 @@ pub(crate) fn parse(line: &str, place: Place) -> Result<Command, Misunderstood> 
         [] => Ok(command),
         _ => Err(Misunderstood::Usage(usage)),
     };
-    let of_several = |word, usage, command: fn(u64) -> Command| match without_node(&rest) {
-        _ if !place.several => Err(Misunderstood::OnlyOfSeveral {
+    let needs_up = |word| match place.several {
+        true => Ok(()),
+        false => Err(Misunderstood::OnlyOfSeveral {
             word,
             node: place.node,
         }),
-        [number] => node(number).map(command),
-        _ => Err(Misunderstood::Usage(usage)),
     };
+    if let Some((word, arguments)) = experiment::COMMANDS.iter().find(|(word, _)| *word == name) {
+        needs_up(*word)?;
+        return arguments(&rest).map(Command::Experiment);
+    }
     match name.as_str() {
         "help" => alone("help", Command::Help),
         "status" => alone("status", Command::Status),
@@ -139,11 +159,36 @@ pub(crate) fn parse(line: &str, place: Place) -> Result<Command, Misunderstood> 
         "history" => alone("history", Command::History),
         "election" => alone("election", Command::Election),
         "quit" | "exit" | "q" => alone("quit", Command::Quit),
-        "use" => of_several("use", "use <node_id>", Command::Use),
-        "kill" => of_several("kill", "kill <node_id>", Command::Kill),
-        "start" => of_several("start", "start <node_id>", Command::Start),
+        "increment" => count(&rest).map(Command::Increment),
+        "counter" => alone("counter", Command::Counter),
+        "use" => needs_up("use").and(one_node("use <node_id>", &rest).map(Command::Use)),
         name => Err(Misunderstood::Unknown(shown(name))),
     }
+}
+
+/// Parses a line from the web console, which may run only experiments.
+pub(crate) fn parse_experiment(line: &str) -> Result<Experiment, Misunderstood> {
+    let place = Place {
+        node: 0,
+        several: true,
+    };
+    match parse(line, place) {
+        Ok(Command::Experiment(experiment)) => Ok(experiment),
+        Ok(_) | Err(Misunderstood::Unknown(_)) => Err(Misunderstood::NoExperiment),
+        Err(why) => Err(why),
+    }
+}
+
+/// Reads nothing, `5` or `by 5`. The node checks the upper limit.
+fn count(words: &[&str]) -> Result<u64, Misunderstood> {
+    let number = match words {
+        [] => return Ok(1),
+        [number] => number,
+        [by, number] if is(by, "by") => number,
+        _ => return Err(Misunderstood::Usage("increment [count]")),
+    };
+    let count = synod_input::integer(number).ok().filter(|count| *count > 0);
+    count.ok_or_else(|| Misunderstood::NoCount(shown(number)))
 }
 
 fn trade(
@@ -264,7 +309,7 @@ fn say(usage: &'static str, word: Decision, words: &[&str]) -> Result<Command, M
 }
 
 /// Drops the first word of `node 2`.
-fn without_node<'a>(words: &'a [&'a str]) -> &'a [&'a str] {
+pub(super) fn without_node<'a>(words: &'a [&'a str]) -> &'a [&'a str] {
     match words {
         [first, rest @ ..] if is(first, "node") => rest,
         _ => words,
@@ -272,7 +317,7 @@ fn without_node<'a>(words: &'a [&'a str]) -> &'a [&'a str] {
 }
 
 /// Reads `2` or `node2`. The digits are checked first, because `u64` also accepts a plus sign.
-fn node(word: &str) -> Result<u64, Misunderstood> {
+pub(super) fn node(word: &str) -> Result<u64, Misunderstood> {
     let text = synod_input::word(word);
     let text = text.strip_prefix("node").unwrap_or(&text);
     let digits = text.bytes().all(|byte| byte.is_ascii_digit());
@@ -284,7 +329,7 @@ fn is(word: &str, keyword: &str) -> bool {
     word.eq_ignore_ascii_case(keyword)
 }
 
-fn shown(word: &str) -> String {
+pub(super) fn shown(word: &str) -> String {
     let plain = |c: char| if c.is_control() { '?' } else { c };
     word.chars().take(WORD_SHOWN_MAX).map(plain).collect()
 }
@@ -357,8 +402,11 @@ mod tests {
             ("exit", Command::Quit),
             ("q", Command::Quit),
             ("use 2", Command::Use(2)),
-            ("kill 1", Command::Kill(1)),
-            ("start 1", Command::Start(1)),
+            ("kill 1", Command::Experiment(Experiment::Kill(1))),
+            ("start 1", Command::Experiment(Experiment::Start(1))),
+            ("increment", Command::Increment(1)),
+            ("increment by 5", Command::Increment(5)),
+            ("counter", Command::Counter),
         ] {
             assert_eq!(parse(line, UP), Ok(command), "{line:?}");
         }
@@ -460,6 +508,7 @@ mod tests {
             ("sell 2 -50", NotPositive("-50".into())),
             ("accept", Usage("accept <trade>")),
             ("cancel 1-2", NoTrade("1-2".into())),
+            ("increment 0", Misunderstood::NoCount("0".into())),
             ("status now", Usage("status")),
             ("quit 1", Usage("quit")),
             ("use", Usage("use <node_id>")),
@@ -486,8 +535,12 @@ mod tests {
     }
 
     #[test]
-    fn use_kill_and_start_need_the_prompt_of_up() {
-        for word in ["use", "kill", "start"] {
+    fn use_and_experiments_need_the_prompt_of_up() {
+        for word in experiment::COMMANDS
+            .map(|(word, _)| word)
+            .into_iter()
+            .chain(["use"])
+        {
             for line in [format!("{word} 2"), word.to_owned()] {
                 let expected = Misunderstood::OnlyOfSeveral { word, node: 1 };
                 assert_eq!(parse(&line, ALONE), Err(expected));

@@ -24,7 +24,7 @@ impl TokenHash {
     }
 
     /// Is it this one? The hashes are compared, so the time that it takes says nothing about the token.
-    pub(crate) fn shown(&self, said: Option<(&str, &str)>) -> bool {
+    pub fn shown(&self, said: Option<(&str, &str)>) -> bool {
         said.is_some_and(|(scheme, token)| {
             scheme.eq_ignore_ascii_case("bearer") && Self::digest(token) == *self
         })

@@ -5,6 +5,8 @@ mod attestation;
 mod console;
 pub(super) mod counter;
 pub(super) mod events;
+#[cfg(feature = "demo")]
+mod faults;
 mod health;
 mod leave;
 mod ledger;
@@ -104,6 +106,8 @@ pub(super) fn all() -> Vec<Route> {
         GET "/control/lines/all" ControlSocket events::lines::<true>;
         POST "/control/quit" ControlSocket leave::quit;
     };
+    #[cfg(feature = "demo")]
+    all.extend(routes! { POST "/control/faults" ControlSocket faults::set; });
     all.extend(reference::REMOVED.map(|(path, instead)| {
         let handler = any(move || async move { reference::removed(instead) });
         Route::row(None, path, Permission::Protected, handler)

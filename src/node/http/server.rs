@@ -6,6 +6,8 @@ pub(super) mod connection;
 pub mod control;
 pub(super) mod fast_path;
 pub(super) mod guard;
+#[cfg(feature = "demo")]
+pub(super) mod local;
 mod origin;
 mod rate_limit;
 mod router;

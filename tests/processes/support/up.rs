@@ -9,6 +9,11 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+/// The first API port for `synod up`. The port before it is reserved too, for the console.
+pub fn api_ports(nodes: u16) -> u16 {
+    ports(nodes + 1) + 1
+}
+
 pub struct Up {
     pub child: Child,
     pub http: u16,
@@ -25,7 +30,7 @@ impl Up {
     /// With these variables in its environment.
     pub fn with(nodes: u16, env: &[(&str, &str)]) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("synod-up-").tempdir()?;
-        let http = ports(nodes);
+        let http = api_ports(nodes);
         let (other, chain) = Anvil::instead(
             |program| Command::new(program),
             &dir.path().join("chain.out"),
@@ -42,7 +47,7 @@ impl Up {
 
     /// On an existing data directory, with the chain that is kept there.
     pub fn on(nodes: u16, dir: tempfile::TempDir) -> Result<Self> {
-        let http = ports(nodes);
+        let http = api_ports(nodes);
         Ok(Self {
             child: Self::spawn(nodes, http, dir.path(), &[], &[])?,
             http,

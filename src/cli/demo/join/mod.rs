@@ -138,6 +138,7 @@ impl Joined {
         let (child, log) = child::spawn(
             &child::program()?,
             &flags,
+            &[],
             &variables,
             &dir.join("node.log"),
         )?;

@@ -17,10 +17,12 @@ pub(crate) fn program() -> anyhow::Result<PathBuf> {
     std::env::current_exe().context("cannot find the path of the synod executable")
 }
 
-/// Starts `synod node` with these flags and no environment except `variables`. Its standard error is appended to `log`.
+/// Starts `synod node` with these flags and switches, and no environment except `variables`.
+/// Its standard error is appended to `log`.
 pub(crate) fn spawn(
     program: &Path,
     flags: &Said,
+    switches: &[&str],
     variables: &Variables,
     log: &Path,
 ) -> anyhow::Result<(Child, Log)> {
@@ -28,6 +30,7 @@ pub(crate) fn spawn(
     let child = Command::new(program)
         .args(arguments(flags))
         .arg(format!("--supervised-by={}", std::process::id()))
+        .args(switches)
         .env_clear()
         .envs(variables.environment())
         .stdin(Stdio::null())
@@ -51,12 +54,17 @@ pub(crate) fn arguments(flags: &Said) -> Vec<String> {
         .collect()
 }
 
+/// Does nothing if the child has exited.
+pub(crate) fn signal(child: &Child, signal: Signal) -> std::io::Result<()> {
+    let pid = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
+    pid.map_or(Ok(()), |pid| Ok(kill_process(pid, signal)?))
+}
+
 /// Sends SIGTERM to all, and SIGKILL to each that does not exit in time.
 pub(crate) async fn stop(children: Vec<&mut Child>) {
-    let ids = children.iter().filter_map(|child| child.id());
-    for pid in ids.filter_map(|id| Pid::from_raw(i32::try_from(id).ok()?)) {
-        // It may have exited already.
-        let _ = kill_process(pid, Signal::TERM);
+    for child in &children {
+        // A paused child handles SIGTERM only after SIGCONT. If either fails, SIGKILL follows.
+        let _ = signal(child, Signal::TERM).and(signal(child, Signal::CONT));
     }
     for child in children {
         let exited = tokio::time::timeout(STOP_WITHIN, child.wait()).await;

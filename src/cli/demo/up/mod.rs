@@ -3,13 +3,14 @@
 
 mod agents;
 mod monitor;
-mod plan;
+pub(crate) mod plan;
 mod services;
-mod supervisor;
+pub(crate) mod supervisor;
 
 pub(crate) use crate::prompt::say;
 pub(crate) use plan::arguments;
 
+use crate::demo::lab::{Lab, Runner, server};
 use crate::demo::simulation::flags::{self, NEXT_FAULT};
 use crate::demo::simulation::{chain_shown, stop_asked};
 use crate::progress::Progress;
@@ -22,7 +23,7 @@ use std::io::ErrorKind;
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Instant;
-use supervisor::{SharedSupervisor, Supervisor};
+use supervisor::Supervisor;
 use tokio::sync::{Mutex, Notify};
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
@@ -71,12 +72,15 @@ async fn up(plan: &Plan, dir: &Path, until: &str, progress: Progress) -> anyhow:
             told.display()
         ));
     }
+    let (runner, lab) = Runner::new(plan, dir)?;
+    let console = server::start(plan, lab.clone()).await?;
     let supervisor = Mutex::new(Supervisor::start(plan, dir, &services)?);
     let ready = Notify::new();
-    // none of these is a task of its own: children that the prompt starts must be made by this thread, see `run`
+    // none of these is a task of its own: children that the runner starts must be made by this thread, see `run`
     let ended = tokio::select! {
-        ended = monitor(plan, &services, &supervisor, started, &ready, progress) => ended,
-        () = converse(plan, dir, &supervisor, &ready) => Ok(()),
+        ended = monitor(plan, &services, &supervisor, started, &ready, &console, progress) => ended,
+        () = runner.run(&supervisor) => Ok(()),
+        () = converse(plan, dir, &lab, &ready) => Ok(()),
         _ = stop.recv() => Ok(()),
     };
     // a node that ended is told by the error, which stands alone
@@ -90,7 +94,7 @@ async fn up(plan: &Plan, dir: &Path, until: &str, progress: Progress) -> anyhow:
 
 /// The prompt, from the first leader on; done when somebody leaves. Without anybody who types there is none, and the
 /// cluster goes on until a signal.
-async fn converse(plan: &Plan, dir: &Path, supervisor: &Mutex<Supervisor>, ready: &Notify) {
+async fn converse(plan: &Plan, dir: &Path, lab: &Lab, ready: &Notify) {
     ready.notified().await;
     if plan.prompt {
         let seat = |node| Seat {
@@ -98,7 +102,7 @@ async fn converse(plan: &Plan, dir: &Path, supervisor: &Mutex<Supervisor>, ready
             socket: supervisor::home(dir, node).join("control.sock"),
         };
         let seats = (1..=plan.nodes).map(seat).collect();
-        match prompt::run(seats, Some(SharedSupervisor(supervisor))).await {
+        match prompt::run(seats, Some(lab.clone())).await {
             Ended::Leave => return,
             Ended::NobodyTypes => {}
         }

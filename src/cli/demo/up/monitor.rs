@@ -23,6 +23,7 @@ pub(super) async fn monitor(
     supervisor: &Mutex<Supervisor>,
     started: Instant,
     ready: &Notify,
+    console: &str,
     progress: Progress,
 ) -> anyhow::Result<()> {
     let clients = clients(plan)?;
@@ -75,7 +76,7 @@ pub(super) async fn monitor(
             is_ready = since.elapsed() > OTHERS_WITHIN || all && are_well(&found, &clients).await;
             if is_ready {
                 progress = None;
-                say_ready(plan, started);
+                say_ready(plan, console, started);
                 ready.notify_one();
             }
         }
@@ -106,7 +107,8 @@ fn is_registered(node: &Status) -> bool {
     ["serving", "joining", "waiting_for_majority", "read_only"].contains(&node.phase.as_str())
 }
 
-fn say_ready(plan: &Plan, started: Instant) {
+fn say_ready(plan: &Plan, console: &str, started: Instant) {
+    say(&format!("Console: {console}"));
     for node in 1..=plan.nodes {
         say(&format!(
             "node {node}      http://127.0.0.1:{}",

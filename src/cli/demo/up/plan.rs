@@ -11,6 +11,7 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Duration;
 use synod_node::Said;
+use synod_node::config::TokenHash;
 
 /// Flags of `up` that every node gets unchanged. Their defaults are the node's own.
 const NODE_FLAGS: [&str; 6] = [
@@ -67,7 +68,7 @@ fn port_options(command: Command) -> Command {
         port(
             "base-http-port",
             "8081",
-            "API port of node 1. The other nodes use the next ports",
+            "API port of node 1. The other nodes use the next ports, and the console the previous one if it is free",
         ),
         port(
             "udp-port-base",
@@ -130,6 +131,8 @@ pub(crate) struct Plan {
     udp_base: u16,
     /// The address on which the nodes listen for each other.
     pub host: Ipv4Addr,
+    /// The nodes' API token, if one is configured.
+    pub http_token: Option<TokenHash>,
     /// The flags that all nodes have in common.
     pub node_flags: Said,
     pub variables: Variables,
@@ -189,6 +192,7 @@ impl Plan {
             http_base,
             udp_base,
             host,
+            http_token: config.http_token,
             node_flags,
             variables,
             leader_timeout: LEADER_TIMEOUT + Duration::from_millis(election_ms),
@@ -202,6 +206,15 @@ impl Plan {
 
     pub(crate) fn http_port(&self, node: u64) -> u16 {
         u16::try_from(u64::from(self.http_base) + node - 1).unwrap_or(u16::MAX)
+    }
+
+    /// The port before node 1's API, or 0 for any free port if a node needs that one for its peers.
+    pub(crate) fn console_port(&self) -> u16 {
+        let port = self.http_base.saturating_sub(1);
+        match (1..=self.nodes).any(|node| self.udp_port(node) == port) {
+            true => 0,
+            false => port,
+        }
     }
 
     pub(crate) fn udp_port(&self, node: u64) -> u16 {

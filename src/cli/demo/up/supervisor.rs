@@ -1,18 +1,20 @@
-//! The child processes of `synod up`. Each node logs to a file in its data directory, and can be killed and restarted.
+//! The child processes of `synod up`. Each node logs to a file in its data directory, and can be killed or paused.
 
 use super::{Plan, Services};
 use crate::demo::simulation::child;
 use crate::demo::simulation::child::spawn;
 use crate::demo::simulation::log::Log;
 use crate::demo::simulation::variables::Variables;
-use crate::prompt::{Down, Hands};
 use anyhow::Context;
+use rustix::process::Signal;
+use serde::Serialize;
 use std::path::{Path, PathBuf};
 use synod_node::Said;
 use tokio::process::Child;
-use tokio::sync::Mutex;
 
 const TAIL_LINES: usize = 3;
+/// Makes a node accept network faults, and wait for its first table of them.
+const SWITCHES: &[&str] = &["--experiments"];
 
 pub(crate) struct Supervisor {
     program: PathBuf,
@@ -27,6 +29,8 @@ struct Node {
     log: Log,
     flags: Said,
     state: State,
+    /// Meaningful only while it runs.
+    is_paused: bool,
 }
 
 enum State {
@@ -37,10 +41,36 @@ enum State {
     Ended,
 }
 
+/// The state of a node's process, as users see it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Process {
+    Running,
+    Paused,
+    /// By the `kill` command.
+    #[serde(rename = "stopped")]
+    Killed,
+    #[serde(rename = "stopped")]
+    Exited,
+}
+
+impl Process {
+    /// Explains why a command does not apply to a node in this state.
+    pub(crate) fn describe(self, node: u64) -> String {
+        match self {
+            Self::Running => format!("Node {node} is already running."),
+            Self::Paused => format!("Node {node} is paused. Let it continue with: resume {node}"),
+            Self::Killed | Self::Exited => {
+                format!("Node {node} is not running. Restart it with: start {node}")
+            }
+        }
+    }
+}
+
 /// What a look at a node finds.
 pub(crate) enum Liveness {
     Runs,
-    /// It does not run, and that is known.
+    /// It is paused, or its exit is known.
     Down,
     /// It has ended since the last look: how, and what to do.
     Died(String),
@@ -57,12 +87,19 @@ impl Supervisor {
             let home = home(dir, number);
             std::fs::create_dir_all(&home)?;
             let flags = flags(plan, number, &home, services);
-            let (child, log) = spawn(&program, &flags, &variables, &home.join("node.log"))?;
+            let (child, log) = spawn(
+                &program,
+                &flags,
+                SWITCHES,
+                &variables,
+                &home.join("node.log"),
+            )?;
             nodes.push(Node {
                 number,
                 log,
                 flags,
                 state: State::Runs(child),
+                is_paused: false,
             });
         }
         Ok(Self {
@@ -83,7 +120,11 @@ impl Supervisor {
             return Ok(Liveness::Down);
         };
         let Some(status) = child.try_wait()? else {
-            return Ok(Liveness::Runs);
+            return Ok(if node.is_paused {
+                Liveness::Down
+            } else {
+                Liveness::Runs
+            });
         };
         node.state = State::Ended;
         let tail = node.log.end(TAIL_LINES);
@@ -94,43 +135,68 @@ impl Supervisor {
         )))
     }
 
-    /// kill -9, as a machine that loses its power.
-    async fn kill(&mut self, number: u64) -> anyhow::Result<()> {
+    /// Simulates a power failure. Like the next methods, it returns a message for the user.
+    pub(crate) async fn kill(&mut self, number: u64) -> anyhow::Result<String> {
         let node = self.node(number)?;
         let State::Runs(child) = &mut node.state else {
-            anyhow::bail!("Node {number} is not running. Restart it with: start {number}");
+            anyhow::bail!(Process::Killed.describe(number));
         };
-        child
-            .kill()
-            .await
-            .with_context(|| format!("Cannot kill node {number}"))?;
+        let killed = child.kill().await;
+        killed.with_context(|| format!("Cannot kill node {number}"))?;
         node.state = State::Killed;
-        Ok(())
+        Ok(format!(
+            "Killed node {number} (SIGKILL). Its data is kept. Restart it with: start {number}"
+        ))
     }
 
-    /// Once more, from its disk.
-    fn start_again(&mut self, number: u64) -> anyhow::Result<()> {
+    pub(crate) fn start_again(&mut self, number: u64) -> anyhow::Result<String> {
         let (program, variables) = (self.program.clone(), self.variables.clone());
         let node = self.node(number)?;
         if let State::Runs(child) = &mut node.state
             && child.try_wait()?.is_none()
         {
-            anyhow::bail!("Node {number} is already running.");
+            anyhow::bail!(self.process(number).describe(number));
         }
-        let (child, log) = spawn(&program, &node.flags, &variables, node.log.path())?;
-        (node.state, node.log) = (State::Runs(child), log);
+        let (child, log) = spawn(&program, &node.flags, SWITCHES, &variables, node.log.path())?;
+        (node.state, node.log, node.is_paused) = (State::Runs(child), log, false);
+        Ok(format!("Restarted node {number} from its data directory."))
+    }
+
+    pub(crate) fn pause(&mut self, number: u64) -> anyhow::Result<String> {
+        self.set_paused(number, true)?;
+        Ok(format!(
+            "Paused node {number} (SIGSTOP). Let it continue with: resume {number}"
+        ))
+    }
+
+    pub(crate) fn resume(&mut self, number: u64) -> anyhow::Result<String> {
+        self.set_paused(number, false)?;
+        Ok(format!("Resumed node {number} (SIGCONT)."))
+    }
+
+    fn set_paused(&mut self, number: u64, paused: bool) -> anyhow::Result<()> {
+        let process = self.process(number);
+        let node = self.node(number)?;
+        let child = match &node.state {
+            State::Runs(child) if node.is_paused != paused => child,
+            State::Runs(_) | State::Killed | State::Ended => {
+                anyhow::bail!(process.describe(number))
+            }
+        };
+        child::signal(child, if paused { Signal::STOP } else { Signal::CONT })?;
+        node.is_paused = paused;
         Ok(())
     }
 
-    fn down(&self) -> Down {
-        let numbers = |which: fn(&State) -> bool| {
-            let nodes = self.nodes.iter().filter(|node| which(&node.state));
-            nodes.map(|node| node.number).collect()
-        };
-        Down {
-            all: numbers(|state| !matches!(state, State::Runs(_))),
-            killed: numbers(|state| matches!(state, State::Killed)),
-        }
+    /// A node that the user started (`--no-nodes`) is taken to run.
+    pub(crate) fn process(&self, number: u64) -> Process {
+        let node = self.nodes.iter().find(|node| node.number == number);
+        node.map_or(Process::Running, |node| match node.state {
+            State::Runs(_) if node.is_paused => Process::Paused,
+            State::Runs(_) => Process::Running,
+            State::Killed => Process::Killed,
+            State::Ended => Process::Exited,
+        })
     }
 
     fn node(&mut self, number: u64) -> anyhow::Result<&mut Node> {
@@ -148,27 +214,6 @@ impl Supervisor {
                 State::Killed | State::Ended => None,
             });
         child::stop(running.collect()).await;
-    }
-}
-
-/// The prompt's hands. It runs on the thread that made the children, and so do these.
-pub(crate) struct SharedSupervisor<'a>(pub &'a Mutex<Supervisor>);
-
-impl Hands for SharedSupervisor<'_> {
-    async fn kill(&mut self, node: u64) -> anyhow::Result<String> {
-        self.0.lock().await.kill(node).await?;
-        Ok(format!(
-            "Killed node {node} (SIGKILL). Its data is kept. Restart it with: start {node}"
-        ))
-    }
-
-    async fn start(&mut self, node: u64) -> anyhow::Result<String> {
-        self.0.lock().await.start_again(node)?;
-        Ok(format!("Restarted node {node} from its data directory."))
-    }
-
-    async fn down(&mut self) -> Down {
-        self.0.lock().await.down()
     }
 }
 

@@ -102,7 +102,7 @@ pub(crate) fn with_common_headers(mut response: Response) -> Response {
     response
 }
 
-async fn read_body(body: Body) -> Result<Bytes, Problem> {
+pub(super) async fn read_body(body: Body) -> Result<Bytes, Problem> {
     let reading = axum::body::to_bytes(body, BODY_LEN_MAX);
     match tokio::time::timeout(BODY_MAX, reading).await {
         Ok(Ok(bytes)) => Ok(bytes),

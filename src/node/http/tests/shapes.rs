@@ -422,6 +422,7 @@ async fn what_only_the_control_socket_has_is_unknown_over_tcp() {
     for line in [
         "POST /control/quit",
         "POST /control/election",
+        "POST /control/faults",
         "GET /control/lines",
         "GET /control",
     ] {
