@@ -24,6 +24,7 @@ use demo::{bench, devnet, up};
 use operate::{agent, check, compose, doctor, explain, health, inspect, node};
 use std::io::ErrorKind;
 use std::process::ExitCode;
+use synod_node::Extension;
 
 /// Exit code of a refused configuration or start; see [`EXIT_CODES`].
 pub(crate) const EXIT_REFUSED: u8 = 1;
@@ -66,11 +67,16 @@ const NOT_BUILT: &str = "Not available in this node-only build";
 
 /// Runs the command line and returns the exit code.
 pub fn main() -> ExitCode {
+    main_with(Extension::default())
+}
+
+/// Like [`main`], for a program whose nodes have their own state machines and routes. `up` starts the same program.
+pub fn main_with(extension: Extension) -> ExitCode {
     let matches = command().get_matches();
     if let Some(("verify", args)) = matches.subcommand() {
         return verify::run(args);
     }
-    match check_environment(&matches).and_then(|()| run(&matches)) {
+    match check_environment(&matches).and_then(|()| run(&matches, extension)) {
         Ok(()) => ExitCode::SUCCESS,
         // `synod contract history | head`
         Err(why) if why.downcast_ref().map(std::io::Error::kind) == Some(ErrorKind::BrokenPipe) => {
@@ -186,9 +192,9 @@ fn operator_commands() -> impl Iterator<Item = Command> {
     names.map(move |name| Command::new(name).about(NOT_BUILT).arg(anything.clone()))
 }
 
-fn run(matches: &ArgMatches) -> anyhow::Result<()> {
+fn run(matches: &ArgMatches, extension: Extension) -> anyhow::Result<()> {
     match matches.subcommand() {
-        Some(("node", args)) => node::run(args),
+        Some(("node", args)) => node::run(args, extension),
         Some(("compose", args)) => compose::run(args),
         Some(("health", args)) => health::run(args),
         Some((name @ ("status" | "members"), args)) => inspect::run(name, args),

@@ -1,6 +1,10 @@
 //! The paths and names of release 0.1.0. New code uses the modules that these point to.
 #![allow(missing_docs)]
 
+mod engine;
+
+pub use engine::{Inside, run_around};
+
 /// Name, environment variable and default of each option.
 pub const SOURCES: &[(&str, &str, Option<&str>)] = {
     use crate::config::OPTION_GROUPS;
@@ -68,7 +72,8 @@ pub mod control {
 }
 
 pub mod courier {
-    pub use crate::peers::raft_transport::{Inbox, LinkTransport as LinkCourier, Service, Waiting};
+    pub use super::engine::Service;
+    pub use crate::peers::raft_transport::{Inbox, LinkTransport as LinkCourier, Waiting};
 }
 
 pub mod desk {

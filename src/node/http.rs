@@ -5,12 +5,14 @@
 //! - `backend`: the [`Backend`] trait, through which handlers read and change a node.
 //! - `request`: parsing of queries, bodies and headers.
 //! - `node`: [`NodeBackend`], which holds the parts of a running node.
+//! - `replicated`: [`Replicated`], through which a handler uses a state machine.
 //! - `table`: [`Route`], one row of the route table.
 //! - `routes`: the route table, and the handlers with one file for each subject.
 //! - `server`: connections, access control and rate limits.
 
 mod backend;
 mod node;
+mod replicated;
 mod request;
 mod routes;
 mod server;
@@ -24,6 +26,7 @@ pub use backend::{
     TradeRefused, Wanted,
 };
 pub use node::NodeBackend;
+pub use replicated::Replicated;
 pub use server::access::{Access, Callers};
 #[cfg(feature = "demo")]
 pub use server::local::serve_local;

@@ -22,4 +22,4 @@ mod sample;
 #[doc(hidden)]
 pub use compat::*;
 pub use config::{Config, Fault, Faults, Options, Origin, Said, check_measured};
-pub use run::{Inside, NodeError, run, run_around, run_with};
+pub use run::{Extension, NodeError, run, run_extended, run_with};

@@ -1,9 +1,14 @@
 //! Starts and stops a node. The data directory, the ports and the log are opened before any gas is spent.
 
+mod extension;
 mod listeners;
 mod member;
 mod node;
 mod tasks;
+
+#[doc(hidden)]
+pub use crate::compat::{Inside, run_around};
+pub use extension::Extension;
 
 use crate::config::{Config, Faults, Options};
 use crate::driver::Ended;
@@ -11,7 +16,8 @@ use crate::identity::boot::{BootError, Identity};
 use member::Member;
 use node::Node;
 use std::sync::Arc;
-use synod_counter::{Engine, Files, OpenError};
+use synod_counter::Replica;
+use synod_log::{Files, OpenError};
 use synod_net::links::LinkError;
 use tokio::sync::watch;
 
@@ -47,14 +53,6 @@ pub enum NodeError {
     Control(#[from] crate::http::control::ControlError),
 }
 
-/// Gives a program that embeds a node access to its log and keys. Tests use it to play a compromised leader.
-pub struct Inside {
-    /// The replicated log.
-    pub engine: Engine,
-    /// The keys of this process.
-    pub identity: Arc<Identity>,
-}
-
 /// Run one node until `stop` turns true.
 pub async fn run(config: Config, stop: watch::Receiver<bool>) -> Result<(), NodeError> {
     run_with(config.into(), stop).await
@@ -62,40 +60,41 @@ pub async fn run(config: Config, stop: watch::Receiver<bool>) -> Result<(), Node
 
 /// The same with all options.
 pub async fn run_with(options: Options, stop: watch::Receiver<bool>) -> Result<(), NodeError> {
-    serve(options, stop, |_| {}).await
+    run_extended(options, Extension::default(), stop).await
 }
 
-/// The same; `inside` is called once, as soon as the log is open.
-pub async fn run_around(
-    config: Config,
-    stop: watch::Receiver<bool>,
-    inside: impl FnOnce(Inside) + Send + 'static,
-) -> Result<(), NodeError> {
-    serve(config.into(), stop, inside).await
-}
-
-async fn serve(
+/// The same with a program's own state machines and routes.
+pub async fn run_extended(
     options: Options,
+    extension: Extension,
     stop: watch::Receiver<bool>,
-    inside: impl FnOnce(Inside) + Send + 'static,
+) -> Result<(), NodeError> {
+    serve(options, extension, stop, |_, _| {}).await
+}
+
+/// `opened` is called once, as soon as the log is open.
+pub(crate) async fn serve(
+    options: Options,
+    Extension {
+        application,
+        routes,
+    }: Extension,
+    stop: watch::Receiver<bool>,
+    opened: impl FnOnce(Replica, Arc<Identity>),
 ) -> Result<(), NodeError> {
     let (node, listeners, asks) = Node::open(options, stop).await?;
-    let _api = node.serve_api(listeners.http).await?;
+    let _api = node.serve_api(listeners.http, routes).await?;
     let start = async {
         // A node that keeps restarting on a damaged log must not pay for a registration each time.
-        let files = Files::open(
-            node.disk.log_dir(),
-            node.config.cluster(),
-            node.config.token,
-        )
-        .await?;
+        let (cluster, token) = (node.config.cluster(), node.config.token);
+        let files = Files::open(node.disk.log_dir(), cluster, token, application).await?;
         Ok::<_, NodeError>((files, Member::register(&node).await?))
     };
     let (files, member) = tokio::select! {
         started = start => started?,
         () = node.stopped() => return Ok(()),
     };
-    match member.run(files, listeners.peers, asks, inside).await? {
+    match member.run(files, listeners.peers, asks, opened).await? {
         Ended::Stopped => Ok(()),
         // Not an error, or a supervisor would restart this process and displace the newer one.
         Ended::Superseded(why) => {

@@ -13,6 +13,7 @@ mod consent;
 mod devnet;
 mod doctor;
 mod durable;
+mod example;
 mod experiments;
 mod faults;
 mod fickle_agents;

@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::Duration;
 use synod_node::datadir::CONTROL;
-use synod_node::{NodeError, Options};
+use synod_node::{Extension, NodeError, Options};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tracing_subscriber::layer::SubscriberExt;
@@ -72,7 +72,7 @@ pub(crate) fn command() -> Command {
     settings(command)
 }
 
-pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
+pub(crate) fn run(args: &ArgMatches, extension: Extension) -> anyhow::Result<()> {
     #[cfg(feature = "demo")]
     if crate::demo::join::is_wanted(args, &crate::variable) {
         return crate::demo::join::run(args);
@@ -114,7 +114,7 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
         if !supervised {
             tokio::spawn(typed(token, socket));
         }
-        synod_node::run_with(options, stopped).await
+        synod_node::run_extended(options, extension, stopped).await
     })?;
     match ended {
         Err(NodeError::Anew(_)) if *asked.borrow() => Ok(()),

@@ -88,7 +88,7 @@ impl NodeBackend {
         let _ = self.wallet.set(Arc::clone(wallet));
     }
 
-    pub(super) fn log(&self) -> Option<&Replica> {
+    pub(super) fn replica(&self) -> Option<&Replica> {
         Some(&self.registered.get()?.log)
     }
 
@@ -97,7 +97,7 @@ impl NodeBackend {
         &self,
         read: impl FnOnce(&synod_counter::CounterState) -> T,
     ) -> T {
-        self.log()
+        self.replica()
             .map(|log| log.read_local(read))
             .unwrap_or_default()
     }

@@ -55,6 +55,16 @@ impl Route {
         Self::row(Some(method), path, Permission::Protected, handler)
     }
 
+    /// Like [`Self::new`], for a handler that takes a [`Replicated`](super::Replicated) instead of its own state.
+    pub fn replicated<T: 'static>(
+        method: Method,
+        path: &'static str,
+        handler: impl Handler<T, Shared>,
+    ) -> Self {
+        let handler = on(filter(&method), handler);
+        Self::row(Some(method), path, Permission::Protected, handler)
+    }
+
     /// Sets the query parameters that the route accepts. Any other parameter gets 400.
     #[must_use]
     pub fn query(self, query: &'static [&'static str]) -> Self {

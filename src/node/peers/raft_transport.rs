@@ -8,7 +8,7 @@ use crate::peers::packet_filter::{Budgets, Topic};
 use futures_util::future::{BoxFuture, FutureExt};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
-use synod_counter::{Courier, CourierError, Engine, Peer};
+use synod_log::{Log, Peer, Transport, TransportError};
 use synod_net::links::{LinkError, LinkPeer, LinkService, Links};
 use synod_net::quota::{Permit, Quota};
 use synod_wire::Token;
@@ -37,24 +37,24 @@ impl LinkTransport {
     }
 }
 
-impl Courier for LinkTransport {
+impl Transport for LinkTransport {
     fn call(
         &self,
         to: Token,
         request: Vec<u8>,
         deadline: Duration,
-    ) -> BoxFuture<'static, Result<Vec<u8>, CourierError>> {
+    ) -> BoxFuture<'static, Result<Vec<u8>, TransportError>> {
         let links = self.0.get().cloned();
         async move {
             let links = links
-                .ok_or_else(|| CourierError::unsent("peer connections are not started yet"))?;
+                .ok_or_else(|| TransportError::unsent("peer connections are not started yet"))?;
             let answer = links.call(to, request, deadline).await;
             answer.map_err(|why| match why {
                 // The request may have been sent, so its outcome is unknown.
                 LinkError::Ended { .. } | LinkError::Deadline { .. } => {
-                    CourierError::new(why.to_string())
+                    TransportError::new(why.to_string())
                 }
-                _ => CourierError::unsent(why.to_string()),
+                _ => TransportError::unsent(why.to_string()),
             })
         }
         .boxed()
@@ -67,7 +67,7 @@ pub struct Inbox {
     places: Arc<Quota<Token>>,
     budgets: Mutex<Budgets>,
     link_heartbeats: LinkHeartbeats,
-    clock: Clock,
+    pub(crate) clock: Clock,
     metrics: Arc<Metrics>,
 }
 
@@ -99,7 +99,7 @@ impl Inbox {
     }
 
     /// Drops and counts a frame that exceeds the peer's share or rate. As with UDP, the sender retransmits.
-    fn put(&self, now: u64, from: LinkPeer, mut frame: Vec<u8>) {
+    pub(crate) fn put(&self, now: u64, from: LinkPeer, mut frame: Vec<u8>) {
         let heading = Heading::read(&frame);
         if let Some(beat) = heading.filter(|heading| heading.kind == Kind::Heartbeat)
             && (beat.sender, beat.incarnation) == (from.token, from.incarnation)
@@ -134,23 +134,26 @@ impl Inbox {
 }
 
 /// Handles incoming requests and frames.
-pub struct Service {
+pub(crate) struct PeerService {
     /// Answers Raft RPCs, after its fencing checks.
-    pub engine: Engine,
+    pub log: Log,
     /// Queues frames for the driver.
     pub frames: Inbox,
     /// Receives the peers whose host refused a connection.
     pub refused: mpsc::Sender<LinkPeer>,
 }
 
-impl LinkService for Service {
+pub(crate) fn serve(log: Log, from: LinkPeer, request: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
+    let peer = Peer {
+        token: from.token,
+        incarnation: from.incarnation,
+    };
+    async move { log.serve(peer, &request).await }.boxed()
+}
+
+impl LinkService for PeerService {
     fn answer(&self, from: LinkPeer, request: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
-        let engine = self.engine.clone();
-        let peer = Peer {
-            token: from.token,
-            incarnation: from.incarnation,
-        };
-        async move { engine.answer(peer, &request).await }.boxed()
+        serve(self.log.clone(), from, request)
     }
 
     fn frame(&self, from: LinkPeer, bytes: Vec<u8>) {

@@ -2,9 +2,9 @@
 
 mod background;
 
+use super::NodeError;
 use super::listeners::PeerSockets;
 use super::node::Node;
-use super::{Inside, NodeError};
 use crate::config::advertised;
 use crate::contract::watcher::PollControl;
 use crate::driver::commands::Ask;
@@ -15,13 +15,14 @@ use crate::peers::admission::Admissions;
 use crate::peers::directory::PeerDirectory;
 use crate::peers::heartbeats::Heartbeats;
 use crate::peers::packet_filter::{PacketFilter, UdpFilter};
-use crate::peers::raft_transport::{Inbox, LinkTransport, Service};
+use crate::peers::raft_transport::{Inbox, LinkTransport, PeerService};
 use background::Background;
 use rand_core::{OsRng, RngCore};
 use std::sync::Arc;
 use std::time::Duration;
 use synod_chain::Chain;
-use synod_counter::{Engine, Files, Gate};
+use synod_counter::Replica;
+use synod_log::{Fence, Files, Log};
 use synod_net::links::{LinkListener, LinkSettings, Links};
 use synod_net::send_queue::SendQueues;
 use synod_net::udp::{Datagram, Udp};
@@ -41,9 +42,9 @@ pub(super) struct Member<'a> {
     polls: Arc<PollControl>,
 }
 
-struct Log {
-    engine: Engine,
-    gate: Arc<Gate>,
+struct OpenLog {
+    replica: Replica,
+    gate: Arc<Fence>,
     transport: Arc<LinkTransport>,
 }
 
@@ -74,23 +75,20 @@ impl<'a> Member<'a> {
         files: Files,
         PeerSockets { links, udp }: PeerSockets,
         asks: mpsc::Receiver<Ask>,
-        inside: impl FnOnce(Inside),
+        opened: impl FnOnce(Replica, Arc<Identity>),
     ) -> Result<Ended, NodeError> {
         let node = self.node;
         self.log_notices();
         let (admissions, directory) = self.peer_directory();
         let log = self.open_log(files).await?;
-        inside(Inside {
-            engine: log.engine.clone(),
-            identity: self.identity.clone(),
-        });
+        opened(log.replica.clone(), self.identity.clone());
         // Read before a link can append anything.
-        let held = log.engine.view().position;
+        let held = log.replica.status().position;
         let (inbox, frames) = Inbox::new(node.clock, node.metrics.clone());
         let heartbeats = Heartbeats::new(inbox.link_heartbeats());
         let (refusals, refused) = mpsc::channel(REFUSALS_MAX);
-        let service = Service {
-            engine: log.engine.clone(),
+        let service = PeerService {
+            log: Log::clone(&log.replica),
             frames: inbox,
             refused: refusals,
         };
@@ -109,7 +107,7 @@ impl<'a> Member<'a> {
             clock: node.clock,
             me: self.cluster_identity(held)?,
             tasks: self.driver_tasks(&log, reporter),
-            log: log.engine.into(),
+            log: log.replica,
             sockets: Sockets {
                 udp,
                 queues: SendQueues::new(links.clone()),
@@ -162,13 +160,13 @@ impl<'a> Member<'a> {
     }
 
     /// After a restart the disk may be stale, so Raft starts without a vote.
-    async fn open_log(&self, files: Files) -> Result<Log, NodeError> {
+    async fn open_log(&self, files: Files) -> Result<OpenLog, NodeError> {
         let config = &self.node.config;
-        let gate = Arc::new(Gate::since(config.token, self.node.clock.epoch()));
+        let gate = Arc::new(Fence::since(config.token, self.node.clock.epoch()));
         if self.membership.restarted {
-            gate.update(|standing| standing.mute = synod_counter::Mute::Muted);
+            gate.update(|standing| standing.mute = synod_log::Mute::Muted);
         }
-        let settings = synod_counter::Settings {
+        let settings = synod_log::Settings {
             token: config.token,
             cluster: config.cluster(),
             wallet: self.identity.wallet.address(),
@@ -177,8 +175,11 @@ impl<'a> Member<'a> {
             lease: Duration::from_millis(config.timing.lease_ms()),
         };
         let transport = Arc::new(LinkTransport::default());
-        Ok(Log {
-            engine: Engine::on(files, settings, gate.clone(), transport.clone()).await?,
+        let log = files
+            .start(settings, gate.clone(), transport.clone())
+            .await?;
+        Ok(OpenLog {
+            replica: Replica::new(&log),
             gate,
             transport,
         })
@@ -188,7 +189,7 @@ impl<'a> Member<'a> {
         &self,
         listener: LinkListener,
         directory: &Arc<PeerDirectory>,
-        service: Service,
+        service: PeerService,
     ) -> Result<Links, NodeError> {
         let config = &self.node.config;
         let settings = LinkSettings {
@@ -202,13 +203,13 @@ impl<'a> Member<'a> {
     }
 
     /// Attaches the log to the API. The status must say first that a restarted node is recovering.
-    fn allow_reads(&self, log: &Log, links: &Links, admissions: &Arc<Admissions>) {
+    fn allow_reads(&self, log: &OpenLog, links: &Links, admissions: &Arc<Admissions>) {
         let Node {
             status, backend, ..
         } = self.node;
         status.update(|status| status.muted = self.membership.restarted);
-        let (engine, gate) = (log.engine.clone(), log.gate.clone());
-        backend.connect(engine, links.clone(), gate, admissions.clone());
+        let (replica, gate) = (log.replica.clone(), log.gate.clone());
+        backend.connect(replica, links.clone(), gate, admissions.clone());
         let own = self.membership.view.member(self.node.config.token);
         status.update(|status| status.registered_for = own.map(|member| member.owner));
     }
@@ -259,14 +260,14 @@ impl<'a> Member<'a> {
         })
     }
 
-    fn driver_tasks(&self, log: &Log, reports: mpsc::Sender<Report>) -> BackgroundTasks {
+    fn driver_tasks(&self, log: &OpenLog, reports: mpsc::Sender<Report>) -> BackgroundTasks {
         let (config, incarnation) = (self.node.config.clone(), self.membership.incarnation);
         let (chain, wallet) = (self.chain.clone(), self.identity.wallet.clone());
-        let engine = log.engine.clone().into();
-        BackgroundTasks::new(config, incarnation, chain, wallet, engine, reports)
+        let replica = log.replica.clone();
+        BackgroundTasks::new(config, incarnation, chain, wallet, replica, reports)
     }
 
-    fn driver(&self, setup: Setup, gate: Arc<Gate>) -> Driver {
+    fn driver(&self, setup: Setup, gate: Arc<Fence>) -> Driver {
         let node = self.node;
         let context = Context {
             config: node.config.clone(),

@@ -7,7 +7,7 @@ use crate::clock::Clock;
 use crate::config::{Config, DEVELOPMENT_CHAIN, Options};
 use crate::datadir::DataDir;
 use crate::driver::commands::{Ask, CommandQueue};
-use crate::http::{self, Access, Callers, NodeBackend, control};
+use crate::http::{self, Access, Callers, NodeBackend, Route, control};
 use crate::identity::adoption::Adoption;
 use crate::identity::boot::BootError;
 use crate::observe::metrics::Metrics;
@@ -75,18 +75,23 @@ impl Node {
     }
 
     /// Starts the control socket and the HTTP API, which show the progress of the start.
-    pub async fn serve_api(&self, listener: TcpListener) -> Result<Tasks, NodeError> {
+    pub async fn serve_api(
+        &self,
+        listener: TcpListener,
+        routes: Vec<Route>,
+    ) -> Result<Tasks, NodeError> {
         let certificates = self.config.http_tls.as_ref().map(|it| it.show(&self.tls));
         let certificates = certificates.transpose().map_err(BootError::keys)?;
         let (mut tasks, backend) = (Tasks::default(), || self.backend.clone());
         let socket = self.disk.control_socket();
-        tasks.add(&control::serve(&socket, backend(), self.stopped()).await?);
+        tasks.add(&control::serve_with(&socket, backend(), routes.clone(), self.stopped()).await?);
         tasks.spawn(backend().tell());
         let (access, stopped) = (access(&self.config), self.stopped());
-        tasks.spawn(http::serve(
+        tasks.spawn(http::serve_with(
             listener,
             certificates,
             backend(),
+            routes,
             access,
             stopped,
         ));

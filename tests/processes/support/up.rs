@@ -5,7 +5,7 @@ use super::{SYNOD, client, eventually, free_port, ports};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -16,6 +16,8 @@ pub fn api_ports(nodes: u16) -> u16 {
 
 pub struct Up {
     pub child: Child,
+    /// The executable that [`Self::again`] starts.
+    pub program: PathBuf,
     pub http: u16,
     pub dir: tempfile::TempDir,
     /// The chain behind it, when it is not its own, and the words that say so.
@@ -29,16 +31,22 @@ impl Up {
 
     /// With these variables in its environment.
     pub fn with(nodes: u16, env: &[(&str, &str)]) -> Result<Self> {
+        Self::of(SYNOD.into(), nodes, env)
+    }
+
+    /// The `up` of another program that is built on the command line.
+    pub fn of(program: PathBuf, nodes: u16, env: &[(&str, &str)]) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("synod-up-").tempdir()?;
         let http = api_ports(nodes);
         let (other, chain) = Anvil::instead(
             |program| Command::new(program),
             &dir.path().join("chain.out"),
         )?;
-        let child = Self::spawn(nodes, http, dir.path(), &other, env)?;
+        let child = Self::spawn(&program, nodes, http, dir.path(), &other, env)?;
         let chain = (other, chain);
         Ok(Self {
             child,
+            program,
             http,
             dir,
             chain,
@@ -49,7 +57,8 @@ impl Up {
     pub fn on(nodes: u16, dir: tempfile::TempDir) -> Result<Self> {
         let http = api_ports(nodes);
         Ok(Self {
-            child: Self::spawn(nodes, http, dir.path(), &[], &[])?,
+            program: SYNOD.into(),
+            child: Self::spawn(Path::new(SYNOD), nodes, http, dir.path(), &[], &[])?,
             http,
             dir,
             chain: (Vec::new(), None),
@@ -58,12 +67,20 @@ impl Up {
 
     /// On what this one has left, after its end.
     pub fn again(&mut self, nodes: u16) -> Result<()> {
-        self.child = Self::spawn(nodes, self.http, self.dir.path(), &self.chain.0, &[])?;
+        self.child = Self::spawn(
+            &self.program,
+            nodes,
+            self.http,
+            self.dir.path(),
+            &self.chain.0,
+            &[],
+        )?;
         Ok(())
     }
 
     /// What it is told comes through a pipe that is open: nobody types.
     fn spawn(
+        program: &Path,
         nodes: u16,
         http: u16,
         dir: &Path,
@@ -82,7 +99,7 @@ impl Up {
             .into_iter()
             .filter(|(option, _)| !base_is_set || *option != "--udp-port-base")
             .flat_map(|(option, port)| [option.to_owned(), port.to_string()]);
-        let child = Command::new(SYNOD)
+        let child = Command::new(program)
             .args(["up", "--nodes", &nodes.to_string(), "--data-dir"])
             .arg(dir)
             .args(chain)

@@ -64,7 +64,7 @@ pub(super) async fn readyz(
 
 impl NodeBackend {
     pub(super) fn parts(&self, reader: Reader) -> Vec<Part> {
-        let fault = self.log().and_then(|log| log.status().fault);
+        let fault = self.replica().and_then(|log| log.status().fault);
         parts(&self.snapshot_for(reader), fault.as_deref())
     }
 }

@@ -65,7 +65,7 @@ impl NodeBackend {
             token,
             owner,
             registration,
-            log: self.log().cloned(),
+            log: self.replica().cloned(),
             longest: removal_timeout(self.config.confirmations),
         };
         match self.commands.departure.begin(refund) {

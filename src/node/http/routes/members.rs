@@ -47,7 +47,7 @@ impl NodeBackend {
         let Some(view) = &snapshot.view else {
             return types::Members::default();
         };
-        let applied = self.log().map_or(0, |log| log.status().applied);
+        let applied = self.replica().map_or(0, |log| log.status().applied);
         let member = |m: &synod_wire::Member| {
             let peer = snapshot.peers.get(&m.token);
             let beat = peer.and_then(|peer| peer.beat.as_ref());

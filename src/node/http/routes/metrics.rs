@@ -12,7 +12,7 @@ pub(super) async fn metrics(State(backend): State<Shared>) -> impl IntoResponse 
 impl NodeBackend {
     /// Metrics show what `/status` shows: told from the same facts at the same moment.
     pub(super) fn update_metrics(&self, snapshot: &StatusSnapshot) {
-        let log = self.log();
+        let log = self.replica();
         if let Some(registered) = self.registered.get() {
             self.metrics.show_gate(registered.gate.refusals());
         }

@@ -35,7 +35,7 @@ impl Backend for NodeBackend {
     }
 
     fn readable(&self) -> Result<(), String> {
-        let log = self.log();
+        let log = self.replica();
         let refused = self.status.look(|snapshot| {
             let reads = log.is_some() && !snapshot.muted && !snapshot.summary.is_empty();
             // whoever is on this machine may read, and be a stranger
@@ -57,7 +57,7 @@ impl Backend for NodeBackend {
     }
 
     fn refresh(&self, wanted: Wanted) -> Pending<(), String> {
-        let log = self.log().cloned();
+        let log = self.replica().cloned();
         async move {
             let log = log.ok_or("this node is starting")?;
             let fresh = async {

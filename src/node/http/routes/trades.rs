@@ -166,7 +166,7 @@ impl NodeBackend {
             return ready(Err(refused)).boxed();
         }
         let active = active(self, &snapshot);
-        let log = self.log().cloned();
+        let log = self.replica().cloned();
         submit(Arc::clone(&self.commands), log, active, wish).boxed()
     }
 

@@ -12,7 +12,7 @@ use crate::peers::admission::appraiser::{self, Appraiser};
 use crate::peers::admission::{Admissions, Change};
 use crate::run::tasks::Tasks;
 use std::sync::Arc;
-use synod_counter::Gate;
+use synod_log::Fence;
 use synod_net::links::Links;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -69,7 +69,7 @@ impl<'a> Background<'a> {
         changes
     }
 
-    pub fn watch_contract(&mut self, gate: &Arc<Gate>, links: &Links) -> mpsc::Receiver<Sight> {
+    pub fn watch_contract(&mut self, gate: &Arc<Fence>, links: &Links) -> mpsc::Receiver<Sight> {
         let (member, config, polls) = (self.member, &self.member.node.config, &self.member.polls);
         let hints = polls.clone().follow_handshakes(links.clone());
         self.tasks.spawn(hints);

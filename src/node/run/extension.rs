@@ -1,0 +1,39 @@
+//! What a program adds to a node: its own state machines and HTTP routes.
+
+use crate::http::Route;
+use synod_log::{Application, StateMachine};
+
+/// State machines and routes that run beside the built-in ones. The default has none.
+pub struct Extension {
+    pub(super) application: Application,
+    pub(super) routes: Vec<Route>,
+}
+
+impl Default for Extension {
+    fn default() -> Self {
+        let (application, routes) = (synod_counter::application(), Vec::new());
+        Self {
+            application,
+            routes,
+        }
+    }
+}
+
+impl Extension {
+    /// Adds a state machine to the node's log. Every node of a cluster must have the same ones, from its first start.
+    ///
+    /// # Panics
+    /// If its tag is taken. Tags below 128 are reserved for Synod.
+    #[must_use]
+    pub fn state_machine<M: StateMachine>(mut self) -> Self {
+        self.application = self.application.with::<M>();
+        self
+    }
+
+    /// Adds a route to the HTTP API and the control socket.
+    #[must_use]
+    pub fn route(mut self, route: Route) -> Self {
+        self.routes.push(route);
+        self
+    }
+}
