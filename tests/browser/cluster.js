@@ -24,16 +24,17 @@ export class Cluster {
     });
     this.exited = once(this.process, "exit");
     for (const stream of [this.process.stdout, this.process.stderr]) stream.on("data", data => (this.output += data));
-    await expect
-      .poll(() => this.output, { timeout: READY_WITHIN_MS, intervals: [50] })
-      .toMatch(/^(ready|nodes +start them)/m);
+    await this.printed(/^nodes /m);
+  }
+
+  async printed(pattern) {
+    await expect.poll(() => this.output, { timeout: READY_WITHIN_MS, intervals: [50] }).toMatch(pattern);
+    return pattern.exec(this.output);
   }
 
   /** The console of `synod up`, which shows all nodes. */
   async labUrl() {
-    const line = /^Console:?\s+(http\S+)/im;
-    await expect.poll(() => this.output).toMatch(line);
-    return line.exec(this.output)[1];
+    return (await this.printed(/^Console: (\S+)\n/m))[1];
   }
 
   url(node) {
@@ -56,17 +57,14 @@ export class Cluster {
     return answer;
   }
 
-  /** Waits until every node serves under the same leader, and returns that leader. */
-  async leader() {
-    let leader;
+  /** Waits until every node serves under node 3, which takes over if another node won the first election. */
+  async settled() {
     await expect(async () => {
-      const statuses = await Promise.all([1, 2, 3].map(node => this.get(node, "/status")));
-      leader = statuses.find(status => status.takes_writes)?.token_id;
-      expect(statuses.map(status => [status.phase, status.leader_token])).toEqual(
-        statuses.map(() => ["serving", leader]),
-      );
+      for (const node of [1, 2, 3]) {
+        const expected = { phase: "serving", leader_token: 3, takes_writes: node === 3 };
+        expect(await this.get(node, "/status")).toMatchObject(expected);
+      }
     }).toPass({ timeout: READY_WITHIN_MS, intervals: [100] });
-    return leader;
   }
 
   async stop() {

@@ -7,8 +7,6 @@ import { capture, card, expect, expectHealth, experiment, goTo, test } from "./f
 
 test.use({ failedRequests: [502, 503, 504] });
 
-const others = node => [1, 2, 3].filter(other => other !== node);
-
 /** Opens the Timeline, and waits until every node records. */
 async function openTimeline(page, open, cluster) {
   const recording = [1, 2, 3].map(node => page.waitForResponse(`**/nodes/${node}/trace?after=*`));
@@ -64,8 +62,7 @@ test("a killed leader is replaced, the arrows match the counters, and a second c
 }) => {
   await openTimeline(page, open, cluster);
   await page.getByLabel("Joins").check();
-  const leader = await cluster.leader();
-  const survivors = others(leader);
+  const [leader, ...survivors] = [3, 1, 2];
   const before = await Promise.all(survivors.map(node => counters(cluster, node)));
   await experiment(page, "Kill", leader);
   await expect(page.locator("#sentence")).toHaveText(
@@ -138,8 +135,7 @@ test("a partition leaves the minority behind until it heals", async ({ page, clu
 
 test("a trade shows its vector clock, and why it was held back", async ({ page, cluster, open }) => {
   await openTimeline(page, open, cluster);
-  const leader = await cluster.leader();
-  const [seller, bystander] = others(leader);
+  const [seller, bystander, leader] = [1, 2, 3];
   await page.getByLabel("Command").fill(`delay 5000 from ${seller} to ${bystander}`);
   await page.keyboard.press("Enter");
   await expect(page.locator("#lab-faults")).toContainText(`5000 ms from ${seller} to ${bystander}`);

@@ -20,7 +20,7 @@ export const test = base.extend({
     const cluster = new Cluster();
     try {
       await cluster.start({ env });
-      await cluster.leader();
+      await cluster.settled();
       await use(cluster);
     } finally {
       if (info.status !== info.expectedStatus) console.log(cluster.output);
@@ -28,7 +28,7 @@ export const test = base.extend({
     }
   },
 
-  /** Fails the test on a script error, a violation of the content security policy or a request to another origin. */
+  /** Collects script errors, violations of the content security policy and requests to other origins. */
   problems: async ({ page, failedRequests }, use) => {
     const problems = [];
     page.on("pageerror", error => problems.push(error.stack));
@@ -42,14 +42,14 @@ export const test = base.extend({
       problems.push(`request to ${request.url()}`);
     });
     await use(problems);
-    expect(problems).toEqual([]);
   },
 
-  // Depends on `problems`, so that the checks cover every test that opens a page.
-  open: async ({ page, problems: _ }, use) => {
+  /** Opens a URL. The test fails if the page has had any of those problems by its end. */
+  open: async ({ page, problems }, use) => {
     await use(url => page.goto(url));
     // The page must stop polling before its cluster stops.
     await page.close();
+    expect(problems).toEqual([]);
   },
 });
 

@@ -11,7 +11,7 @@ let cluster;
 test.beforeAll(async () => {
   cluster = new Cluster();
   await cluster.start();
-  await cluster.leader();
+  await cluster.settled();
 });
 test.afterAll(() => cluster.stop());
 

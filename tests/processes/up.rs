@@ -169,6 +169,14 @@ async fn goes_on(up: &Up, living: &BTreeSet<u16>) -> Result<()> {
     Ok(())
 }
 
+/// Commands of the teacher's page, and the output that bears out what the page says about them.
+const LESSON_OUTPUTS: [(&str, &str); 4] = [
+    ("increment", "Counter: 1 (added 1)"),
+    ("counter", "Counter: 0 (on node 1)"),
+    ("sell 3 10", "Node 2: Buffering message for causal delivery"),
+    ("balance", "Balance: 90 credits"),
+];
+
 /// The teacher's page block by block, then the end of the quick start line by line.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lesson_goes_as_its_page_says() -> Result<()> {
@@ -182,36 +190,36 @@ async fn a_lesson_goes_as_its_page_says() -> Result<()> {
     for text in lesson.chain(ending.flat_map(|block| block.split_inclusive('\n'))) {
         prompt.write_all(text.as_bytes())?;
         for line in text.lines() {
-            if let Some(node) = line.strip_prefix("kill ") {
-                living.remove(&node.parse::<u16>()?);
-            } else if let Some(node) = line.strip_prefix("start ") {
-                living.insert(node.parse()?);
+            match line.split_once(' ').unwrap_or((line, "")) {
+                ("kill", node) => _ = living.remove(&node.parse::<u16>()?),
+                ("start", node) => _ = living.insert(node.parse()?),
+                ("partition", "1 | 2 3") => _ = living.remove(&1),
+                ("heal", _) => living.extend(1..=3),
+                _ => {}
             }
         }
         if text == "quit\n" {
             break;
         }
-        // the answer to its last line
-        let ends = if text.ends_with("history\n") {
-            "Completed Trades: 2"
-        } else {
-            ""
-        };
+        let outputs = LESSON_OUTPUTS.iter();
+        let outputs = outputs.filter(|(command, _)| text.lines().any(|line| line == *command));
         eventually(Duration::from_secs(60), text, async || {
-            ensure!(up.out().contains(ends), "{}", up.out());
-            goes_on(&up, &living).await
+            for (_, output) in outputs.clone() {
+                ensure!(up.out().contains(output), "{output:?}: {}", up.out());
+            }
+            // The delayed node is suspected for as long as the delay lasts.
+            match text.starts_with("delay ") {
+                true => Ok(()),
+                false => goes_on(&up, &living).await,
+            }
         })
         .await?;
     }
     let ended = up.child.wait()?;
     let out = up.out();
     ensure!(ended.success(), "{ended}: {out}");
-    for said in [
-        "NODE STATUS - Node 1",
-        "insufficient balance",
-        "Balance: 80 credits",
-    ] {
-        ensure!(out.contains(said), "{said:?} is missing in {out}");
+    for (_, output) in LESSON_OUTPUTS {
+        ensure!(out.contains(output), "{output:?} is missing in {out}");
     }
     Ok(())
 }

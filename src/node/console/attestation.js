@@ -166,7 +166,7 @@ function memberCard(member) {
     ` Valid until ${new Date(evidence.until * 1000).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "short" })}.`;
   // A failed check is shown in the tree, so the verdict need not repeat its values.
   const verdict = checks.some(check => check.outcome === "failed")
-    ? evidence.verdict.split(/: expected|, expected/)[0]
+    ? evidence.verdict.split(" (expected")[0]
     : evidence.verdict;
   return html(
     "section",

@@ -148,7 +148,12 @@ function tradeRow(trade) {
 /** @param {Increment} increment */
 function incrementRow(increment) {
   const leader = state.members.find(member => member.wallet_address === increment.leader);
-  const result = html("small", {}, `now ${number(increment.new_value)}`, leader && `, led by node ${leader.token_id}`);
+  const result = html(
+    "small",
+    {},
+    `now ${number(increment.new_value)}`,
+    leader && html("span", { class: "minor" }, `, led by node ${leader.token_id}`),
+  );
   return historyRow(increment, "Counter", `+${number(increment.count)}`, "", "", result);
 }
 

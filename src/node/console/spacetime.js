@@ -19,7 +19,7 @@ import { describe, isSend, pair } from "./trace.js";
  */
 
 const AXIS_HEIGHT = 22;
-const STEP = 22;
+const STEP = 26;
 const BREAK_WIDTH = 44;
 const BREAK_AFTER_US = 150_000;
 const CHARACTER_WIDTH = 6.6;
@@ -65,7 +65,9 @@ function markOf({ event, peer, term }) {
 const markWidth = label => label.length * CHARACTER_WIDTH + 14;
 
 /** Gives each event a position, so that nothing overlaps on a lane. @param {Scene} scene */
-function layOut({ events, lanes, height }) {
+function layOut({ events, lanes, height, isTraced }) {
+  // An arrow whose other end is not traced needs room for that end too.
+  const step = lanes.every(isTraced) ? STEP : 2.5 * STEP;
   const laneHeight = (height - AXIS_HEIGHT) / lanes.length;
   /** @param {number} node */
   const laneY = node => Math.round(AXIS_HEIGHT + (lanes.indexOf(node) + 0.5) * laneHeight);
@@ -77,14 +79,14 @@ function layOut({ events, lanes, height }) {
   let [x, previous] = [STEP, events[0]?.time_us];
   for (const event of events) {
     if (event.time_us - previous > BREAK_AFTER_US) {
-      const start = Math.max(x + STEP / 2, ...occupied.values());
+      const start = Math.max(x + step / 2, ...occupied.values());
       breaks.push({ x: start + BREAK_WIDTH / 2, ms: (event.time_us - previous) / 1000 });
-      x = start + BREAK_WIDTH - STEP / 2;
+      x = start + BREAK_WIDTH - step / 2;
       for (const node of lanes) occupied.set(node, start + BREAK_WIDTH);
     }
     const mark = markOf(event);
     const half = mark ? markWidth(mark[0]) / 2 + 2 : 6;
-    x = Math.round(Math.max(x + STEP, (occupied.get(event.node) ?? 4) + half));
+    x = Math.round(Math.max(x + step, (occupied.get(event.node) ?? 4) + half));
     occupied.set(event.node, x + half);
     points.set(event, { x, y: laneY(event.node) });
     previous = event.time_us;
@@ -96,7 +98,7 @@ function layOut({ events, lanes, height }) {
 function arrow(from, to, label, style) {
   const length = Math.hypot(to.x - from.x, to.y - from.y) - 4;
   const angle = (Math.atan2(to.y - from.y, to.x - from.x) * 180) / Math.PI;
-  const fits = label.length * 5.8 + 22 < length;
+  const text = [label, label.replace(/^[A-Z]+_/, "")].find(words => words.length * 5.8 + 14 < length);
   return svg(
     "g",
     { class: style, transform: `translate(${from.x} ${from.y}) rotate(${angle.toFixed(1)})` },
@@ -107,7 +109,7 @@ function arrow(from, to, label, style) {
       d: style === "lost" ? "m-7-3.5 7 7m0-7-7 7" : ARROWHEAD,
       transform: `translate(${length.toFixed(0)})`,
     }),
-    fits && svg("text", { x: 10, y: -4 }, label),
+    text && svg("text", { x: Math.round(length / 2), y: -4 }, text),
   );
 }
 

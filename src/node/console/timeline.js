@@ -120,7 +120,7 @@ function clockRow(label, clock, lanes, missing = []) {
 function tradeDetails(id, lanes) {
   const events = allEvents().filter(event => event.trade === id);
   const trade = [...state.offers, ...state.trades].find(known => known.id === id);
-  const messages = new Map(events.filter(event => event.clock).map(event => [event.id, event]));
+  const messages = new Map(events.filter(event => event.id && event.clock).map(event => [event.id, event]));
   const holds = events.filter(event => event.event === "held");
   const reasons = holds.map(held => {
     const end = events.find(

@@ -9,21 +9,28 @@ import { list, vector } from "./format.js";
 export const isSend = ({ event }) => event === "send" || event === "relay";
 
 /**
- * Maps each receive to its send, if that is among the events. Copies of a trade message are identical, so the latest
- * earlier copy from the same node counts.
+ * Maps each receive to its send, if that is among the events. Copies of a trade message are identical, so they are
+ * matched from the end: the last arrival with the last copy sent before it, and so on.
  * @param {TraceEvent[]} events Ordered by time.
  */
 export function pair(events) {
-  /** @type {Map<string, TraceEvent>} */
+  /** @type {Map<string, TraceEvent[]>} */
   const sends = new Map();
+  for (const send of events.filter(isSend)) {
+    const key = `${send.id} ${send.node}`;
+    sends.set(key, [...(sends.get(key) ?? []), send]);
+  }
   /** @type {Map<TraceEvent, TraceEvent>} */
   const pairs = new Map();
-  for (const event of events) {
-    if (isSend(event)) sends.set(`${event.id} ${event.node} ${event.peer ?? "all"}`, event);
-    if (event.event !== "receive") continue;
-    const copies = [event.node, "all"].flatMap(to => sends.get(`${event.id} ${event.peer} ${to}`) ?? []);
-    const [latest] = copies.toSorted((a, b) => b.time_us - a.time_us);
-    if (latest) pairs.set(event, latest);
+  const used = new Set();
+  for (const receive of events.filter(({ event }) => event === "receive").toReversed()) {
+    const { id, node, peer, time_us: arrival } = receive;
+    const copies = sends.get(`${id} ${peer}`)?.filter(send => send.time_us <= arrival && (send.peer ?? node) === node);
+    // One copy can arrive over several paths.
+    const send = copies?.findLast(copy => !used.has(`${copy.key} ${node}`)) ?? copies?.at(-1);
+    if (!send) continue;
+    used.add(`${send.key} ${node}`);
+    pairs.set(receive, send);
   }
   return pairs;
 }
@@ -86,7 +93,8 @@ const SHIVIZ_HEADER = String.raw`(?<event>.*)\n(?<host>\S*) (?<clock>{.*})`;
  */
 export function toShiViz(events) {
   const pairs = pair(events);
-  /** @type {Map<TraceEvent | string | undefined, Record<string, number>>} The clock of each event, and the latest of each host. */
+  // The clock of each event, and the latest clock of each host.
+  /** @type {Map<TraceEvent | string | undefined, Record<string, number>>} */
   const clocks = new Map();
   const entries = events.map(event => {
     const host = `node${event.node}`;
