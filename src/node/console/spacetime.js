@@ -109,7 +109,7 @@ function arrow(from, to, label, style) {
       d: style === "lost" ? "m-7-3.5 7 7m0-7-7 7" : ARROWHEAD,
       transform: `translate(${length.toFixed(0)})`,
     }),
-    text && svg("text", { x: Math.round(length / 2), y: -4 }, text),
+    text && svg("text", { x: Math.round(Math.max(length * 0.3, text.length * 2.9 + 8)), y: -4 }, text),
   );
 }
 
