@@ -47,7 +47,7 @@ use crate::merkle::roots::Difference;
 use crate::snapshot::Snapshots;
 use crate::storage::{LogStore, OpenError};
 use crate::util::{lock, millis, read};
-use apply::{Applied, Applier};
+use apply::Applier;
 use futures_util::future::BoxFuture;
 use log_store::RaftStore;
 use network::{Network, Outbound};
@@ -121,14 +121,13 @@ impl Log {
         }
         // Until here, a full disk is an error for the caller.
         store.space().be_patient();
-        let applied = Applied::new(schema);
-        let applier = Applier::new(Arc::clone(&applied), store.clone(), Arc::clone(&snapshots));
+        let applier = Applier::new(schema, store.clone(), Arc::clone(&snapshots));
         let out = Arc::new(Outbound {
             transport,
             fence,
             store: store.clone(),
             snapshots,
-            applied,
+            applied: Arc::clone(&applier.shared),
             office: Mutex::default(),
             fault: Mutex::default(),
             asked_until: Mutex::default(),

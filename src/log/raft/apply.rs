@@ -24,44 +24,24 @@ use tokio::task::coop::consume_budget;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 /// What the applier shares with the rest of the log.
-#[derive(Default)]
 pub struct Applied {
     /// Only the applier writes it.
     pub state: RwLock<State>,
     /// The same state machines without entries. It validates entries and decodes snapshots without the lock.
     pub schema: State,
     pub roots: Mutex<Roots>,
-    pub index: watch::Sender<u64>,
+    /// The applier owns the sender, so that waiting tasks notice when Raft stops.
+    pub index: watch::Receiver<u64>,
     /// Wakes [`crate::Changes`].
     pub events: watch::Sender<()>,
     /// A copy of the state's log id, which can be read while entries are applied.
     pub log_id: OnceLock<Hash>,
 }
 
-impl Applied {
-    pub fn new(schema: State) -> Arc<Self> {
-        let state = RwLock::new(schema.empty());
-        Arc::new(Self {
-            state,
-            schema,
-            ..Self::default()
-        })
-    }
-
-    fn publish(&self, index: u64, log_id: Option<Hash>, notify: bool) {
-        if let Some(log_id) = log_id {
-            self.log_id.get_or_init(|| log_id);
-        }
-        self.index.send_replace(index);
-        if notify {
-            self.events.send_replace(());
-        }
-    }
-}
-
 /// openraft's state machine.
 pub struct Applier {
-    shared: Arc<Applied>,
+    pub shared: Arc<Applied>,
+    index: watch::Sender<u64>,
     /// The last applied entry and the voters. The chain hash is filled in for each snapshot.
     header: SnapshotHeader,
     store: LogStore,
@@ -70,13 +50,33 @@ pub struct Applier {
 }
 
 impl Applier {
-    pub fn new(shared: Arc<Applied>, store: LogStore, snapshots: Arc<Snapshots>) -> Self {
+    pub fn new(schema: State, store: LogStore, snapshots: Arc<Snapshots>) -> Self {
+        let index = watch::Sender::default();
+        let shared = Arc::new(Applied {
+            state: RwLock::new(schema.empty()),
+            schema,
+            roots: Mutex::default(),
+            index: index.subscribe(),
+            events: watch::Sender::default(),
+            log_id: OnceLock::new(),
+        });
         Self {
             shared,
+            index,
             header: SnapshotHeader::default(),
             store,
             snapshots,
             writing: None,
+        }
+    }
+
+    fn publish(&self, index: u64, log_id: Option<Hash>, notify: bool) {
+        if let Some(log_id) = log_id {
+            self.shared.log_id.get_or_init(|| log_id);
+        }
+        self.index.send_replace(index);
+        if notify {
+            self.shared.events.send_replace(());
         }
     }
 
@@ -95,7 +95,7 @@ impl Applier {
             (self.header.voters_id, self.header.voters) = (id, voters);
         }
         self.store.commit_timer().applied(index);
-        self.shared.publish(index, log_id, notify);
+        self.publish(index, log_id, notify);
         if let Outcome::Rejected(violation, _) = &outcome {
             tracing::warn!(
                 index,
@@ -278,7 +278,7 @@ impl RaftStateMachine<Types> for Applier {
         lock(&self.shared.roots).installed(index, state.log.tree.root());
         *write(&self.shared.state) = state;
         self.header = header;
-        self.shared.publish(index, log_id, true);
+        self.publish(index, log_id, true);
         Ok(())
     }
 
@@ -308,8 +308,9 @@ mod tests {
             let dir = TempDir::new().unwrap();
             let store = open_store(dir.path());
             let snapshots = Arc::new(Snapshots::open(dir.path()).unwrap());
-            let shared = Applied::new(State::default().with::<Tally>());
-            let mut machine = Applier::new(Arc::clone(&shared), store, Arc::clone(&snapshots));
+            let schema = State::default().with::<Tally>();
+            let mut machine = Applier::new(schema, store, Arc::clone(&snapshots));
+            let shared = Arc::clone(&machine.shared);
             let (let_go, told) = mpsc::channel();
             let busy = spawn_blocking(move || told.recv());
             {

@@ -64,7 +64,7 @@ impl Log {
 
     /// Waits until this index is applied here; the index that is.
     pub async fn wait_applied(&self, index: u64, deadline: Duration) -> Result<u64, ProposeError> {
-        let mut applied = self.0.out.applied.index.subscribe();
+        let mut applied = self.0.out.applied.index.clone();
         let waited = tokio::time::timeout(deadline, applied.wait_for(|now| *now >= index)).await;
         match waited {
             Ok(Ok(now)) => Ok(*now),

@@ -57,6 +57,15 @@ async fn a_node_without_a_quorum_serves_no_linearizable_read() {
     world.end().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_for_an_index_ends_when_raft_stops() {
+    let world = World::born().await;
+    let log = notes(&world, 3);
+    let (waited, ()) = tokio::join!(log.wait_applied(u64::MAX, PATIENCE), world.end());
+    let why = "Raft has stopped".to_owned();
+    assert_eq!(waited, Err(ProposeError::Unavailable { why }));
+}
+
 #[tokio::test]
 async fn concurrent_commands_share_entries_up_to_the_size_limit() {
     let world = World::born().await;

@@ -2,7 +2,7 @@
 
 use crate::OpenError;
 use crate::format::types::LogEntry;
-use crate::raft::apply::{Applied, Applier};
+use crate::raft::apply::Applier;
 use crate::raft::log_store::RaftStore;
 use crate::raft::types::Types;
 use crate::snapshot::Snapshots;
@@ -23,11 +23,7 @@ impl StoreBuilder<Types, RaftStore, Applier, TempDir> for Fresh {
         let dir = TempDir::new().unwrap();
         let store = open(dir.path());
         let snapshots = Arc::new(Snapshots::open(dir.path()).unwrap());
-        let machine = Applier::new(
-            Applied::new(app::application().state),
-            store.clone(),
-            snapshots,
-        );
+        let machine = Applier::new(app::application().state, store.clone(), snapshots);
         Ok((dir, RaftStore(store), machine))
     }
 }
