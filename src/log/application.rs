@@ -7,6 +7,7 @@ use crate::machines::{State, StateRef, encode_commands};
 use crate::raft::{Batchable, Committed, Log, ProposeError, StartBatcher, Writer, start_batcher};
 use crate::state_machine::StateMachine;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::time::Duration;
 use synod_wire::Address;
@@ -18,7 +19,7 @@ const DEADLINE: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub struct Application {
     pub(crate) state: State,
-    pub(crate) batchers: Vec<StartBatcher>,
+    pub(crate) batchers: BTreeMap<Option<u8>, StartBatcher>,
 }
 
 impl Application {
@@ -29,10 +30,15 @@ impl Application {
         self.with_batcher::<Plain<M>>()
     }
 
-    /// Adds a kind of write that has its own batch format. [`Log::writer`] submits it.
+    /// Adds a kind of write that has its own batch format. [`Log::writer`] submits it. Panics if its tag is taken, or
+    /// if its state machine has not been added.
     #[must_use]
     pub fn with_batcher<W: Batchable>(mut self) -> Self {
-        self.batchers.push(start_batcher::<W>);
+        // Followers refuse an entry that no state machine owns, which would block the log.
+        self.state.get::<W::Machine>();
+        // The leader would decode a forwarded write as another kind.
+        let is_free = self.batchers.insert(W::TAG, start_batcher::<W>).is_none();
+        assert!(is_free, "the write tag {:?} is taken", W::TAG);
         self
     }
 }

@@ -74,7 +74,7 @@ impl State {
         let machine = machines.find_map(|machine| (&**machine as &dyn Any).downcast_ref());
         StateRef {
             log: &self.log,
-            machine: machine.expect("the state machine was added"),
+            machine: machine.unwrap_or_else(|| missing::<M>()),
         }
     }
 
@@ -82,7 +82,7 @@ impl State {
     pub fn get_mut<M: StateMachine>(&mut self) -> &mut M {
         let mut machines = self.machines.iter_mut();
         let machine = machines.find_map(|machine| (&mut **machine as &mut dyn Any).downcast_mut());
-        machine.expect("the state machine was added")
+        machine.unwrap_or_else(|| missing::<M>())
     }
 
     /// The same state machines before any entry.
@@ -207,6 +207,10 @@ impl State {
         state.log.trim_terms();
         Ok((header, state))
     }
+}
+
+fn missing<M: StateMachine>() -> ! {
+    panic!("{} is not part of the application", M::NAME)
 }
 
 fn take<T: serde::de::DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, String> {

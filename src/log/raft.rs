@@ -54,6 +54,7 @@ use network::{Network, Outbound};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{Config, Raft, RaftMetrics, SnapshotPolicy, StepDownPolicy};
 use peers::TIMEOUT_MAX;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -96,7 +97,7 @@ pub(crate) struct Inner {
     lease_renewed: Mutex<Option<Instant>>,
     /// Held while entries are handed to Raft, so that log order is time order.
     stamp: tokio::sync::Mutex<propose::Stamp>,
-    batchers: Vec<Box<dyn batcher::Queue>>,
+    batchers: BTreeMap<Option<u8>, Box<dyn batcher::Queue>>,
     confirmations: reads::Confirmations,
     /// The snapshot that is being received.
     incoming: Mutex<Option<install::Incoming>>,
@@ -107,7 +108,7 @@ impl Log {
     pub(crate) async fn start(
         (store, snapshots): (LogStore, Arc<Snapshots>),
         schema: State,
-        batchers: Vec<StartBatcher>,
+        batchers: BTreeMap<Option<u8>, StartBatcher>,
         settings: Settings,
         fence: Arc<Fence>,
         transport: Arc<dyn Transport>,
@@ -151,11 +152,10 @@ impl Log {
             last_asked: Mutex::default(),
             lease_renewed: Mutex::default(),
             stamp: tokio::sync::Mutex::default(),
-            batchers: Vec::from_iter(
-                batchers
-                    .iter()
-                    .map(|start| start(weak.clone(), settings.wallet)),
-            ),
+            batchers: batchers
+                .into_iter()
+                .map(|(tag, start)| (tag, start(weak.clone(), settings.wallet)))
+                .collect(),
             confirmations: reads::Confirmations::default(),
             incoming: Mutex::default(),
             closed: watch::Sender::default(),

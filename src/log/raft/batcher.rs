@@ -96,9 +96,8 @@ impl<W: Batchable> Clone for Writer<W> {
 impl Log {
     /// Panics if `W` is not part of this log's [`crate::Application`].
     pub fn writer<W: Batchable>(&self) -> Writer<W> {
-        let mut queues = self.0.batchers.iter();
-        let queue =
-            queues.find_map(|queue| (&**queue as &dyn Any).downcast_ref::<mpsc::Sender<_>>());
+        let queue = self.0.batchers.get(&W::TAG);
+        let queue = queue.and_then(|it| (&**it as &dyn Any).downcast_ref::<mpsc::Sender<_>>());
         let queue = queue.expect("the application has this batcher").clone();
         Writer {
             log: self.clone(),
@@ -230,7 +229,7 @@ impl Log {
         is_traced: bool,
         body: Rest,
     ) -> Result<Response, Refusal> {
-        let queue = self.0.batchers.iter().find(|queue| queue.tag() == tag);
+        let queue = self.0.batchers.get(&tag);
         let queue = queue
             .ok_or_else(|| Refusal::Malformed("no state machine takes this write".to_owned()))?;
         let serving = queue
@@ -244,7 +243,6 @@ type Serving = BoxFuture<'static, Result<Vec<u8>, ProposeError>>;
 
 /// The queue of a batcher, as a trait object.
 pub trait Queue: Any + Send + Sync {
-    fn tag(&self) -> Option<u8>;
     /// Decodes and validates a forwarded write. The future submits it.
     fn serve(
         &self,
@@ -256,10 +254,6 @@ pub trait Queue: Any + Send + Sync {
 }
 
 impl<W: Batchable> Queue for mpsc::Sender<Waiting<W>> {
-    fn tag(&self) -> Option<u8> {
-        W::TAG
-    }
-
     fn serve(
         &self,
         log: &Log,

@@ -7,7 +7,7 @@ use crate::format::snapshot::{SnapshotBytes, SnapshotHeader};
 use crate::*;
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
-use synod_wire::Token;
+use synod_wire::{Address, Token};
 
 fn notes(world: &World, token: u64) -> Handle<Notes> {
     world.engine(token).handle()
@@ -185,4 +185,41 @@ fn a_snapshot_of_other_state_machines_is_refused() {
 #[should_panic(expected = "tally cannot use entry tag 3")]
 fn a_tag_belongs_to_one_state_machine() {
     let _ = Application::default().with::<Tally>().with::<Tally>();
+}
+
+/// A kind of write for [`Tally`] that uses the tag of [`Notes`].
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Step(u8);
+
+impl Batchable for Step {
+    type Machine = Tally;
+    type Response = u64;
+    const TAG: Option<u8> = Some(Notes::TAG);
+    const NOUN: &'static str = "a step";
+
+    fn validate(&self) -> Result<(), &'static str> {
+        Ok(())
+    }
+
+    fn pack(Address(author): Address, steps: Vec<Self>) -> Vec<Up> {
+        let counts = steps.into_iter().map(|step| vec![step.0]);
+        counts.map(|counts| Up { author, counts }).collect()
+    }
+
+    fn unpack(values: Vec<u64>) -> Result<Vec<u64>, String> {
+        Ok(values)
+    }
+}
+
+#[test]
+#[should_panic(expected = "the write tag Some(200) is taken")]
+fn a_tag_belongs_to_one_kind_of_write() {
+    let both = Application::default().with::<Tally>().with::<Notes>();
+    let _ = both.with_batcher::<Step>();
+}
+
+#[test]
+#[should_panic(expected = "tally is not part of the application")]
+fn a_kind_of_write_needs_its_state_machine() {
+    let _ = Application::default().with_batcher::<Step>();
 }
