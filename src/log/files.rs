@@ -29,17 +29,12 @@ impl Files {
         application: Application,
     ) -> Result<Self, OpenError> {
         let opening = tokio::task::spawn_blocking(move || {
-            let layout = application.state.layout();
-            let store = || {
-                LogStore::open(
-                    &dir,
-                    &Owner {
-                        cluster,
-                        token,
-                        layout,
-                    },
-                )
+            let owner = Owner {
+                cluster,
+                token,
+                layout: application.state.layout(),
             };
+            let store = || LogStore::open(&dir, &owner);
             Self::of(&dir, Snapshots::open(&dir), store, application)
         });
         let opened = opening.await;

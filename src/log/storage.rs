@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use synod_wire::Hash;
 use tail::{TAIL_LEN, Tail};
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{Semaphore, watch};
 use tokio::task::spawn_blocking;
 
 /// Bytes of entries in one answer to the replication task.
@@ -200,22 +200,18 @@ impl LogStore {
     /// The last purged entry and the last entry are known without a read.
     fn edge_at(&self, index: u64) -> Option<(LogId, Hash)> {
         let s = lock(&self.0.shared);
-        let mut edges = s
-            .purged
+        let last = s.last.map(|id| (id, s.last_hash));
+        s.purged
             .into_iter()
-            .chain(s.last.map(|id| (id, s.last_hash)));
-        edges.find(|(id, _)| id.index == index)
+            .chain(last)
+            .find(|(id, _)| id.index == index)
     }
 
     /// Whether the stored entry at this index has (the same id, the same bytes). `None` if there is none.
     pub async fn holds(&self, entry: &LogEntry) -> io::Result<Option<(bool, bool)>> {
         let own = self.record(entry.log_id.index).await?;
-        Ok(own.map(|own| {
-            (
-                own.id == entry.log_id,
-                *own.bytes == *extend(Vec::new(), entry),
-            )
-        }))
+        let same_bytes = |own: &Record| *own.bytes == *extend(Vec::new(), entry);
+        Ok(own.map(|own| (own.id == entry.log_id, same_bytes(&own))))
     }
 
     /// Flush and let go of the file.
@@ -279,18 +275,8 @@ impl LogStore {
         decode(records)
     }
 
-    /// Queues an operation and waits until it is durable.
-    async fn write(&self, operation: impl FnOnce(Flushed) -> WriteOp) -> io::Result<()> {
-        let (done, flushed) = oneshot::channel();
-        // If the caller has gone, nobody relies on the result.
-        let done = Box::new(|result| drop(done.send(result)));
-        self.0.disk.order(operation(done)).await?;
-        let stopped = |_| io::Error::other("the log writer has stopped");
-        flushed.await.map_err(stopped)?
-    }
-
     pub async fn save_vote(&self, vote: Vote) -> io::Result<()> {
-        self.write(|done| WriteOp::Vote { vote, done }).await?;
+        self.0.disk.write(WriteOp::Vote(vote)).await?;
         lock(&self.0.shared).vote = Some(vote);
         Ok(())
     }
@@ -319,7 +305,7 @@ impl LogStore {
             };
             entries.into_iter().map(chain).collect()
         };
-        self.0.disk.order(WriteOp::Append { records, done }).await
+        self.0.disk.order(WriteOp::Append(records), done).await
     }
 
     pub async fn truncate_after(&self, last: Option<LogId>) -> io::Result<()> {
@@ -348,8 +334,7 @@ impl LogStore {
             s.tail.keep(..from);
             (s.last, s.last_hash) = (last, hash.unwrap_or(Hash::ZERO));
         }
-        self.write(|done| WriteOp::Truncate { after: last, done })
-            .await
+        self.0.disk.write(WriteOp::Truncate(last)).await
     }
 
     pub async fn purge(&self, upto: LogId) -> io::Result<()> {
@@ -367,18 +352,15 @@ impl LogStore {
             }
             hash
         };
-        self.write(|done| WriteOp::Purge { upto, hash, done }).await
+        self.0.disk.write(WriteOp::Purge(upto, hash)).await
     }
 }
 
 fn decode(records: Vec<Record>) -> io::Result<Vec<LogEntry>> {
     let one = |r: Record| {
-        postcard::from_bytes(&r.bytes).map_err(|e| {
-            io::Error::other(format!(
-                "cannot read entry {} from this node's disk: {e}",
-                r.id.index
-            ))
-        })
+        let index = r.id.index;
+        let why = |e| format!("cannot read entry {index} from this node's disk: {e}");
+        postcard::from_bytes(&r.bytes).map_err(|e| io::Error::other(why(e)))
     };
     records.into_iter().map(one).collect()
 }

@@ -1,4 +1,4 @@
-//! Helpers for locks and clocks.
+//! Helpers for locks, lengths and clocks.
 
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -17,15 +17,16 @@ pub fn write<T>(state: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
     state.write().unwrap_or_else(PoisonError::into_inner)
 }
 
+pub fn to_usize(len: u64) -> usize {
+    usize::try_from(len).unwrap_or(usize::MAX)
+}
+
 pub fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The clock that entries are stamped with, in Unix milliseconds.
 pub fn wall_ms() -> u64 {
-    millis(
-        SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default(),
-    )
+    let since = SystemTime::now().duration_since(UNIX_EPOCH);
+    millis(since.unwrap_or_default())
 }

@@ -2,6 +2,7 @@
 //! entries. When the cache is full, neighbouring blocks are merged.
 
 use super::tree::{Tree, above};
+use crate::util::to_usize;
 use std::ops::Range;
 use synod_wire::Hash;
 
@@ -10,7 +11,6 @@ const LEN_MIN: u64 = 1 << 10;
 /// Roots that are kept, 128 KiB; even.
 const ROOTS_LEN_MAX: usize = 1 << 12;
 
-/// See the module's documentation.
 pub struct Blocks {
     len: u64,
     /// From the first leaf on, without a gap.
@@ -54,10 +54,6 @@ impl Blocks {
         }
         tree.of_blocks(self.len)
     }
-}
-
-fn to_usize(len: u64) -> usize {
-    usize::try_from(len).unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]

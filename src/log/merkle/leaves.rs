@@ -7,7 +7,7 @@
 use super::blocks::Blocks;
 use super::proof::Proof;
 use crate::storage::folder::Folder;
-use crate::util::lock;
+use crate::util::{lock, to_usize};
 use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::ops::Range;
@@ -41,7 +41,6 @@ pub enum NoProof {
     Disk(String),
 }
 
-/// See the module's documentation.
 pub struct Leaves {
     folder: Arc<dyn Folder>,
     /// For people.
@@ -251,10 +250,6 @@ impl Leaves {
 /// Of an entry's leaf in the file.
 fn place(index: u64) -> u64 {
     index.saturating_sub(1).saturating_mul(LEAF_LEN)
-}
-
-fn to_usize(len: u64) -> usize {
-    usize::try_from(len).unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]

@@ -68,6 +68,17 @@ impl Tree {
         self.edge.push(hash);
         self.size += 1;
     }
+
+    /// Appends the leaf of the entry at `index`, and returns the length of the entry's bytes.
+    pub(crate) fn applied(&mut self, index: u64, payload: &Payload) -> u64 {
+        let (kind, bytes): (u8, &[u8]) = match payload {
+            Payload::Blank => (0, &[]),
+            Payload::Normal(entry) => (ENTRY, entry.as_bytes()),
+            Payload::Membership(voters) => (2, &of_voters(voters)),
+        };
+        self.push(&[&index.to_be_bytes(), &[kind], bytes]);
+        bytes.len() as u64
+    }
 }
 
 /// The leaf of an entry of ours, by its place in the log and its canonical bytes.
@@ -83,27 +94,8 @@ fn leaf(parts: &[&[u8]]) -> Hash {
 
 /// What stands over two neighbours.
 pub fn above(left: Hash, right: Hash) -> Hash {
-    let digest = Sha256::new().chain_update([1]);
-    Hash(
-        digest
-            .chain_update(left.0)
-            .chain_update(right.0)
-            .finalize()
-            .into(),
-    )
-}
-
-impl Tree {
-    /// Appends the leaf of the entry at `index`, and returns the length of the entry's bytes.
-    pub(crate) fn applied(&mut self, index: u64, payload: &Payload) -> u64 {
-        let (kind, bytes): (u8, &[u8]) = match payload {
-            Payload::Blank => (0, &[]),
-            Payload::Normal(entry) => (ENTRY, entry.as_bytes()),
-            Payload::Membership(voters) => (2, &of_voters(voters)),
-        };
-        self.push(&[&index.to_be_bytes(), &[kind], bytes]);
-        bytes.len() as u64
-    }
+    let digest = Sha256::new().chain_update([1]).chain_update(left.0);
+    Hash(digest.chain_update(right.0).finalize().into())
 }
 
 /// The size and ids of each voter set, and then of all nodes.

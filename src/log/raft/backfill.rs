@@ -8,7 +8,7 @@ use crate::fencing::Refusal;
 use crate::format::rpc::{Response, Rpc};
 use crate::merkle::leaves::{Leaves, PIECE_LEN};
 use crate::merkle::tree::Tree;
-use crate::util::read;
+use crate::util::{read, to_usize};
 use std::io;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -106,7 +106,7 @@ impl Inner {
             let mut leaves = self.ask_piece(from, tree.size() + 1, count).await?;
             pacer.delivered(size_of_val(leaves.as_slice()), sent, Instant::now());
             short += u64::from((leaves.len() as u64) < count);
-            leaves.truncate(usize::try_from(size - tree.size()).unwrap_or(usize::MAX));
+            leaves.truncate(to_usize(size - tree.size()));
             tree = self
                 .on_disk(move |file| {
                     file.write(tree.size() + 1, &leaves)?;

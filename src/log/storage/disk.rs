@@ -9,6 +9,7 @@ use crate::format::LOG_FORMAT;
 use crate::format::record::Record;
 use crate::format::types::{LogId, Vote};
 use crate::util::lock;
+use redb::Error::Corrupted;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use serde::de::DeserializeOwned;
 use std::io;
@@ -54,32 +55,17 @@ pub type Flushed = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// An operation for the writer thread.
 pub enum WriteOp {
-    Append {
-        records: Vec<Record>,
-        done: Flushed,
-    },
-    Vote {
-        vote: Vote,
-        done: Flushed,
-    },
+    Append(Vec<Record>),
+    Vote(Vote),
     /// Removes the entries after this one, or all.
-    Truncate {
-        after: Option<LogId>,
-        done: Flushed,
-    },
-    /// Removes the entries up to this one. The next entry's chain continues from `hash`.
-    Purge {
-        upto: LogId,
-        hash: Hash,
-        done: Flushed,
-    },
-    Close {
-        done: oneshot::Sender<()>,
-    },
+    Truncate(Option<LogId>),
+    /// Removes the entries up to this one. The next entry's chain continues from the hash.
+    Purge(LogId, Hash),
+    /// Completes once the writer has released the file.
+    Close,
 }
 
 /// What the file said when it was opened.
-#[derive(Default)]
 pub struct Recovered {
     pub vote: Option<Vote>,
     pub committed: Option<LogId>,
@@ -89,10 +75,9 @@ pub struct Recovered {
 
 /// Handle on the file; the writer thread holds the other one.
 pub struct Disk {
-    /// Where the file is.
     pub space: Arc<DiskSpace>,
     reader: RwLock<Option<Arc<Database>>>,
-    orders: SyncSender<WriteOp>,
+    orders: SyncSender<(WriteOp, Flushed)>,
     /// For the writer.
     committed: Arc<Mutex<Option<LogId>>>,
     /// After `orders`: fields are dropped in order, and the writer ends with its queue.
@@ -127,7 +112,7 @@ impl Disk {
         durable: impl Fn(Option<LogId>) + Send + 'static,
     ) -> Result<(Self, Recovered), OpenError> {
         check_owner(&db, &path, owner)?;
-        let found = read_all(&db, &path)?;
+        let found = read_all(&db, &path).map_err(|why| damage::told(&path, why))?;
         damage::check_pages(&mut db, &path)?;
         let db = Arc::new(db);
         let (orders, queue) = sync_channel(QUEUE_LEN_MAX);
@@ -146,31 +131,37 @@ impl Disk {
             path,
             why: e.to_string(),
         })?;
-        Ok((
-            Self {
-                space,
-                reader: RwLock::new(Some(db)),
-                orders,
-                committed,
-                _writer: writer,
-            },
-            found,
-        ))
+        let disk = Self {
+            space,
+            reader: RwLock::new(Some(db)),
+            orders,
+            committed,
+            _writer: writer,
+        };
+        Ok((disk, found))
     }
 
     /// Queues an order. A full queue suspends the calling task, never its thread. A writer that is gone answers by
     /// dropping the order.
-    pub async fn order(&self, mut order: WriteOp) -> io::Result<()> {
+    pub async fn order(&self, operation: WriteOp, done: Flushed) -> io::Result<()> {
+        let mut order = (operation, done);
         loop {
             order = match self.orders.try_send(order) {
                 Ok(()) => return Ok(()),
                 Err(TrySendError::Full(order)) => order,
-                Err(TrySendError::Disconnected(_)) => {
-                    return Err(io::Error::other("the log writer has stopped"));
-                }
+                Err(TrySendError::Disconnected(_)) => return Err(stopped()),
             };
             tokio::time::sleep(QUEUE_RETRY).await;
         }
+    }
+
+    /// Queues an operation and waits until it is durable.
+    pub async fn write(&self, operation: WriteOp) -> io::Result<()> {
+        let (done, flushed) = oneshot::channel();
+        // If the caller has gone, nobody relies on the result.
+        let done = Box::new(|result| drop(done.send(result)));
+        self.order(operation, done).await?;
+        flushed.await.map_err(|_| stopped())?
     }
 
     /// So much is committed. Nobody waits for the disk to know it, so nobody is woken: the writer looks when it writes, or rests.
@@ -188,10 +179,7 @@ impl Disk {
 
     /// Flush, stop the writer, let go of the file.
     pub async fn close(&self) {
-        let (done, closed) = oneshot::channel();
-        if self.order(WriteOp::Close { done }).await.is_ok() {
-            let _ = closed.await;
-        }
+        let _ = self.write(WriteOp::Close).await;
         // when nobody reads any more
         let reader = self.reader.write();
         reader.unwrap_or_else(PoisonError::into_inner).take();
@@ -203,6 +191,10 @@ impl Drop for Disk {
     fn drop(&mut self) {
         self.space.give_up();
     }
+}
+
+fn stopped() -> io::Error {
+    io::Error::other("the log writer has stopped")
 }
 
 /// A file that was never whole would be refused for ever: it gets its name when it is.
@@ -217,45 +209,32 @@ fn make(dir: &Path, path: &Path, owner: &Owner) -> Result<(), redb::Error> {
 }
 
 fn check_owner(db: &Database, path: &Path, owner: &Owner) -> Result<(), OpenError> {
-    let claimed = claim_file(db, owner).map_err(|why| damage::told(path, why))?;
-    let Some((format, found)) = claimed else {
-        return Ok(());
-    };
+    let (format, found) = claim_file(db, owner).map_err(|why| damage::told(path, why))?;
+    let path = path.to_owned();
     let Some((&LOG_FORMAT, layout)) = format.split_first() else {
-        let path = path.to_owned();
-        return Err(OpenError::Format {
-            path,
-            found: format,
-        });
+        let found = format;
+        return Err(OpenError::Format { path, found });
     };
     if layout != owner.layout.as_bytes() {
         let describe = |layout: &str| match layout {
             "" => "only the built-in application".to_owned(),
             _ => format!("the state machines {layout}"),
         };
-        let (found, own) = (
-            describe(&String::from_utf8_lossy(layout)),
-            describe(&owner.layout),
-        );
+        let found = describe(&String::from_utf8_lossy(layout));
+        let own = describe(&owner.layout);
         let why = format!(
             "the log was written by a program that runs {found}, but this program runs {own}. Start the program that wrote it, or use another data directory"
         );
-        return Err(OpenError::Disk {
-            path: path.to_owned(),
-            why,
-        });
+        return Err(OpenError::Disk { path, why });
     }
     if found == owner.id() {
         return Ok(());
     }
-    let damaged = || OpenError::Damaged {
-        path: path.to_owned(),
-        what: "no owner".to_owned(),
-    };
+    let damaged = || damage::told(&path, Corrupted("no owner".to_owned()));
     let (found_cluster, found_token) = found.split_first_chunk::<32>().ok_or_else(damaged)?;
     let found_token = u64::from_be_bytes(found_token.try_into().map_err(|_| damaged())?);
     Err(OpenError::Foreign {
-        path: path.to_owned(),
+        path,
         cluster: owner.cluster,
         token: owner.token,
         found_cluster: ClusterId(Hash(*found_cluster)),
@@ -263,11 +242,8 @@ fn check_owner(db: &Database, path: &Path, owner: &Owner) -> Result<(), OpenErro
     })
 }
 
-/// Format and owner.
-type Claim = (Vec<u8>, Vec<u8>);
-
-/// Writes format and owner into a new file; answers what an old one says.
-fn claim_file(db: &Database, owner: &Owner) -> Result<Option<Claim>, redb::Error> {
+/// Returns the file's format and owner. A new file gets those of `owner` first.
+fn claim_file(db: &Database, owner: &Owner) -> Result<(Vec<u8>, Vec<u8>), redb::Error> {
     let txn = db.begin_write()?;
     let found = {
         let mut meta = txn.open_table(META)?;
@@ -277,61 +253,40 @@ fn claim_file(db: &Database, owner: &Owner) -> Result<Option<Claim>, redb::Error
         if format.is_none() && old.is_none() {
             meta.insert("format", owner.format().as_slice())?;
             meta.insert("owner", owner.id().as_slice())?;
-            None
+            (owner.format(), owner.id())
         } else {
-            Some((format.unwrap_or_default(), old.unwrap_or_default()))
+            (format.unwrap_or_default(), old.unwrap_or_default())
         }
     };
     txn.commit()?;
     Ok(found)
 }
 
-fn read_all(db: &Database, path: &Path) -> Result<Recovered, OpenError> {
-    let read = || -> Result<(Recovered, Option<String>), redb::Error> {
-        let txn = db.begin_read()?;
-        let meta = txn.open_table(META)?;
-        let log = txn.open_table(LOG)?;
-        let text = |key: &str| -> Result<Option<Vec<u8>>, redb::Error> {
-            Ok(meta.get(key)?.map(|v| v.value().to_vec()))
-        };
-        let (vote, committed, purged) = (text("vote")?, text("committed")?, text("purged")?);
-        let last = log.last()?.map(|(_, v)| Record::parse(v.value()));
-        let mut damage = None;
-        let found = Recovered {
-            vote: parse(vote, "vote", &mut damage),
-            committed: parse(committed, "commit index", &mut damage),
-            purged: parse(purged, "purge index", &mut damage),
-            last: last.and_then(|r| {
-                r.map_err(|_| damage = Some("last entry unreadable".to_owned()))
-                    .ok()
-            }),
-        };
-        let before = found.purged.map_or(Hash::ZERO, |(_, hash)| hash);
-        let damage = match damage {
-            None => check_chain(&log, before, path)?,
-            some => some,
-        };
-        Ok((found, damage))
+fn read_all(db: &Database, path: &Path) -> Result<Recovered, redb::Error> {
+    let txn = db.begin_read()?;
+    let (meta, log) = (txn.open_table(META)?, txn.open_table(LOG)?);
+    let last = log.last()?.map(|(_, v)| Record::parse(v.value()));
+    let found = Recovered {
+        last: last.transpose().map_err(|_| unreadable("last entry"))?,
+        purged: read_meta(&meta, "purged", "purge index")?,
+        committed: read_meta(&meta, "committed", "commit index")?,
+        vote: read_meta(&meta, "vote", "vote")?,
     };
-    match read() {
-        Ok((found, None)) => Ok(found),
-        Ok((_, Some(what))) => Err(OpenError::Damaged {
-            path: path.to_owned(),
-            what,
-        }),
-        Err(why) => Err(damage::told(path, why)),
-    }
+    let before = found.purged.map_or(Hash::ZERO, |(_, hash)| hash);
+    check_chain(&log, before, path).map(|()| found)
 }
 
-fn parse<T: DeserializeOwned>(
-    bytes: Option<Vec<u8>>,
+fn read_meta<T: DeserializeOwned>(
+    meta: &impl ReadableTable<&'static str, &'static [u8]>,
+    key: &str,
     name: &str,
-    damage: &mut Option<String>,
-) -> Option<T> {
-    let parsed = postcard::from_bytes(&bytes?);
-    parsed
-        .map_err(|_| *damage = Some(format!("{name} unreadable")))
-        .ok()
+) -> Result<Option<T>, redb::Error> {
+    let parsed = meta.get(key)?.map(|v| postcard::from_bytes(v.value()));
+    parsed.transpose().map_err(|_| unreadable(name))
+}
+
+fn unreadable(name: &str) -> redb::Error {
+    Corrupted(format!("{name} unreadable"))
 }
 
 /// In order; each is what was written after the one before it, which is read too if it is there.
@@ -359,12 +314,12 @@ fn read_range(db: &Database, range: Range<u64>, bytes_max: usize) -> Result<Vec<
     Ok(records)
 }
 
-/// The whole log from where it begins: what is wrong with it, if anything is.
+/// Verifies the chain hash of every record.
 fn check_chain(
     log: &impl ReadableTable<u64, &'static [u8]>,
     mut before: Hash,
     path: &Path,
-) -> Result<Option<String>, redb::Error> {
+) -> Result<(), redb::Error> {
     for item in log.iter()? {
         let (index, value) = item?;
         let record = Record::parse(value.value());
@@ -373,9 +328,9 @@ fn check_chain(
             Err(why) => {
                 let place = damage::place(path, value.value());
                 let place = place.unwrap_or_else(|| format!("record {}", index.value()));
-                return Ok(Some(format!("{place}: {why}")));
+                return Err(Corrupted(format!("{place}: {why}")));
             }
         }
     }
-    Ok(None)
+    Ok(())
 }

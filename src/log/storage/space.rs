@@ -45,10 +45,7 @@ impl DiskSpace {
         let mut full = self.full.subscribe();
         let why = full.wait_for(Option::is_some).await;
         // the sender is ours, so there is a reason
-        why.map(|why| why.clone())
-            .ok()
-            .flatten()
-            .unwrap_or_default()
+        why.ok().and_then(|why| why.clone()).unwrap_or_default()
     }
 
     /// From now on whoever writes waits for room.

@@ -1,8 +1,8 @@
 //! The writer thread. It drains its queue into one transaction, syncs once, and then completes every operation.
 
-use super::{LOG, META, WriteOp};
+use super::{Flushed, LOG, META, WriteOp};
 use crate::format::extend;
-use crate::format::types::LogId;
+use crate::format::types::{LogId, log_index};
 use crate::util::lock;
 use redb::{Database, Durability, WriteTransaction};
 use std::io;
@@ -39,7 +39,7 @@ impl Noted {
     /// own. So appends, for which somebody waits, have it with them now and then. A vote always has: whoever stands next may have to show that
     /// the office before him is in what he has applied.
     fn due(&self, committed: Option<LogId>, batch: &[WriteOp], at_rest: bool) -> Option<LogId> {
-        let appends = |order: &WriteOp| matches!(order, WriteOp::Append { .. });
+        let appends = |order: &WriteOp| matches!(order, WriteOp::Append(_));
         let is_due = at_rest || !batch.iter().all(appends) || self.at.elapsed() >= IDLE;
         committed.filter(|_| is_due && committed > self.id)
     }
@@ -57,12 +57,12 @@ impl Drop for Thread {
 
 impl Writer {
     /// Runs until it is told to close, or nobody can give orders any more.
-    pub fn spawn(self, queue: Receiver<WriteOp>) -> io::Result<Thread> {
+    pub fn spawn(self, queue: Receiver<(WriteOp, Flushed)>) -> io::Result<Thread> {
         let thread = std::thread::Builder::new().name("log-writer".to_owned());
         Ok(Thread(Some(thread.spawn(move || self.run(&queue))?)))
     }
 
-    fn run(mut self, queue: &Receiver<WriteOp>) {
+    fn run(mut self, queue: &Receiver<(WriteOp, Flushed)>) {
         let mut broken: Option<String> = None;
         loop {
             let first = match queue.recv_timeout(IDLE) {
@@ -71,15 +71,14 @@ impl Writer {
                 Err(RecvTimeoutError::Disconnected) => return,
             };
             let at_rest = first.is_none();
-            let mut batch: Vec<WriteOp> = Vec::new();
-            let mut closing = None;
-            for order in first
-                .into_iter()
-                .chain(queue.try_iter().take(BATCH_LEN_MAX))
-            {
-                match order {
-                    WriteOp::Close { done } => closing = Some(done),
-                    other => batch.push(other),
+            let (mut batch, mut waiting, mut closing) = (Vec::new(), Vec::new(), None);
+            let queued = queue.try_iter().take(BATCH_LEN_MAX);
+            for (operation, done) in first.into_iter().chain(queued) {
+                if matches!(operation, WriteOp::Close) {
+                    closing = Some(done);
+                } else {
+                    batch.push(operation);
+                    waiting.push(done);
                 }
             }
             let at_rest = at_rest || closing.is_some();
@@ -96,12 +95,13 @@ impl Writer {
             if flush && broken.is_none() {
                 (self.durable)(self.last);
             }
-            batch
-                .into_iter()
-                .for_each(|order| answer(order, broken.as_deref()));
+            for done in waiting {
+                let why = broken.as_deref();
+                done(why.map_or(Ok(()), |why| Err(io::Error::other(why))));
+            }
             if let Some(done) = closing {
                 drop(self);
-                let _ = done.send(());
+                done(Ok(()));
                 return;
             }
         }
@@ -116,31 +116,26 @@ impl Writer {
             let mut log = txn.open_table(LOG)?;
             for order in batch {
                 match order {
-                    WriteOp::Append { records, .. } => {
+                    WriteOp::Append(records) => {
                         for record in records {
-                            log.insert(
-                                record.id.index,
-                                [&record.hash.0[..], &record.bytes].concat().as_slice(),
-                            )?;
+                            let value = [&record.hash.0[..], &record.bytes].concat();
+                            log.insert(record.id.index, value.as_slice())?;
                             last = Some(record.id);
                         }
                     }
-                    WriteOp::Vote { vote, .. } => note(&txn, "vote", vote)?,
-                    WriteOp::Truncate { after, .. } => {
-                        log.retain_in(
-                            after.map_or(0, |id| id.index.saturating_add(1))..,
-                            |_, _| false,
-                        )?;
+                    WriteOp::Vote(vote) => note(&txn, "vote", vote)?,
+                    WriteOp::Truncate(after) => {
+                        log.retain_in(log_index(*after).., |_, _| false)?;
                         last = *after;
                     }
-                    WriteOp::Purge { upto, hash, .. } => {
+                    WriteOp::Purge(upto, hash) => {
                         log.retain_in(..=upto.index, |_, _| false)?;
                         note(&txn, "purged", &(upto, hash))?;
                         if last.is_none_or(|last| last.index <= upto.index) {
                             last = Some(*upto);
                         }
                     }
-                    WriteOp::Close { .. } => {}
+                    WriteOp::Close => {}
                 }
             }
             // never newer than the log in this same file
@@ -172,18 +167,6 @@ fn note(
     Ok(())
 }
 
-fn answer(order: WriteOp, broken: Option<&str>) {
-    match order {
-        WriteOp::Append { done, .. }
-        | WriteOp::Vote { done, .. }
-        | WriteOp::Truncate { done, .. }
-        | WriteOp::Purge { done, .. } => {
-            done(broken.map_or(Ok(()), |why| Err(io::Error::other(why))));
-        }
-        WriteOp::Close { .. } => {}
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{IDLE, Noted, WriteOp};
@@ -196,18 +179,11 @@ mod tests {
     }
 
     fn append() -> WriteOp {
-        WriteOp::Append {
-            records: vec![],
-            done: Box::new(drop),
-        }
+        WriteOp::Append(vec![])
     }
 
     fn purge() -> WriteOp {
-        WriteOp::Purge {
-            upto: id(1),
-            hash: Hash::ZERO,
-            done: Box::new(drop),
-        }
+        WriteOp::Purge(id(1), Hash::ZERO)
     }
 
     #[test]

@@ -108,7 +108,7 @@ async fn a_log_that_is_dropped_while_it_waits_for_room_lets_go_of_its_file() {
     moods.full.store(true, Ordering::Release);
     let (done, answer) = oneshot::channel();
     let (vote, done) = (vote(), Box::new(|result| drop(done.send(result))));
-    disk.order(WriteOp::Vote { vote, done }).await.unwrap();
+    disk.order(WriteOp::Vote(vote), done).await.unwrap();
     let waits = timeout(SOON, room.ends()).await;
     waits.expect("it does not wait");
     drop(disk);
