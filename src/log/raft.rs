@@ -45,6 +45,7 @@ use crate::merkle::leaves::NoProof;
 use crate::merkle::proof::Proof;
 use crate::merkle::roots::Difference;
 use crate::snapshot::Snapshots;
+use crate::state::LogState;
 use crate::storage::{LogStore, OpenError};
 use crate::util::{lock, millis, read};
 use apply::Applier;
@@ -304,6 +305,10 @@ impl Inner {
         lock(&self.out.fault).get_or_insert(why);
         *lock(&self.out.office) = None;
         self.out.applied.events.send_replace(());
+    }
+
+    fn log_state<R>(&self, look: impl FnOnce(&LogState) -> R) -> R {
+        look(&read(&self.out.applied.state).log)
     }
 
     fn metrics(&self) -> RaftMetrics<Types> {

@@ -66,6 +66,11 @@ pub struct Membership {
 }
 
 impl Membership {
+    /// Whether the node votes in every set.
+    pub fn is_voter(&self, id: u64) -> bool {
+        self.sets.iter().all(|set| set.contains(&id))
+    }
+
     pub fn voter_sets(&self) -> Vec<BTreeSet<Token>> {
         self.sets.iter().map(tokens).collect()
     }

@@ -157,12 +157,10 @@ async fn put_leaves_away(snapshots: Arc<Snapshots>) {
 }
 
 pub fn meta(header: SnapshotHeader) -> SnapshotMetaOf<Types> {
+    let voters_id = header.voters_id.map(Into::into);
     SnapshotMeta {
         last_log_id: header.last.map(Into::into),
-        last_membership: StoredMembership::new(
-            header.voters_id.map(Into::into),
-            header.voters.into(),
-        ),
+        last_membership: StoredMembership::new(voters_id, header.voters.into()),
     }
 }
 
@@ -208,20 +206,16 @@ impl RaftStateMachine<Types> for Applier {
         while let Some((entry, responder)) = entries.try_next().await? {
             let index = log_index(Some(entry.log_id));
             // A broken invariant stops Raft before any client gets a response.
-            let outcome = catch_unwind(AssertUnwindSafe(|| self.apply_one(entry.into())))
-                .map_err(|_| {
-                    format!(
-                        "applying entry {index} violated an invariant; see the node's log output"
-                    )
-                })
-                .and_then(|applied| {
-                    applied.map_err(|why| format!("cannot apply entry {index}: {why}"))
-                })
-                .map_err(io::Error::other)?;
+            let applied = catch_unwind(AssertUnwindSafe(|| self.apply_one(entry.into())));
+            let outcome = match applied {
+                Ok(applied) => applied.map_err(|why| format!("cannot apply entry {index}: {why}")),
+                Err(_) => Err(format!(
+                    "applying entry {index} violated an invariant; see the node's log output"
+                )),
+            };
+            let outcome = Some(outcome.map_err(io::Error::other)?);
             if let Some(responder) = responder {
-                responder.send(Reply {
-                    outcome: Some(outcome),
-                });
+                responder.send(Reply { outcome });
             }
             let is_due = read(&self.shared.state).log.schedule.is_due();
             if is_due {

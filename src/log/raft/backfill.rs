@@ -8,7 +8,7 @@ use crate::fencing::Refusal;
 use crate::format::rpc::{Response, Rpc};
 use crate::merkle::leaves::{Leaves, PIECE_LEN};
 use crate::merkle::tree::Tree;
-use crate::util::{read, to_usize};
+use crate::util::to_usize;
 use std::io;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -60,9 +60,8 @@ impl Inner {
         let snapshots = Arc::clone(&self.out.snapshots);
         let reading = spawn_blocking(move || snapshots.leaves.give(first, count));
         let given = reading.await.map_err(io::Error::other).flatten();
-        given
-            .map(Response::Leaves)
-            .map_err(|why| Refusal::NotDone(why.to_string()))
+        let leaves = given.map_err(|why| Refusal::NotDone(why.to_string()))?;
+        Ok(Response::Leaves(leaves))
     }
 
     /// True: somebody had all of them.
@@ -90,10 +89,7 @@ impl Inner {
 
     /// From the first entry to the newest that is applied here; how many.
     async fn leaves_of(&self, from: Token) -> Result<u64, String> {
-        let (size, root) = {
-            let state = read(&self.out.applied.state);
-            (state.log.applied_index, state.log.tree.root())
-        };
+        let (size, root) = self.log_state(|state| (state.applied_index, state.tree.root()));
         let (mut tree, mut short, mut pacer) = (Tree::default(), 0, Pacer::default());
         while tree.size() < size {
             if short == SHORT_PIECES_MAX {

@@ -4,6 +4,7 @@
 mod linger;
 
 use super::error::{ProposeError, unavailable, unknown};
+use super::network::CallError;
 use super::{Inner, Log};
 use crate::fencing::Refusal;
 use crate::format::entry::{BATCH_LEN_MAX, ENTRY_LEN_MAX};
@@ -20,7 +21,7 @@ use std::time::Duration;
 use synod_wire::{Address, Token, TraceContext};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// Writes of one kind that may wait for an entry. More are refused at once.
 pub const WAITING_LEN_MAX: usize = 16_384;
@@ -98,11 +99,9 @@ impl Log {
     pub fn writer<W: Batchable>(&self) -> Writer<W> {
         let queue = self.0.batchers.get(&W::TAG);
         let queue = queue.and_then(|it| (&**it as &dyn Any).downcast_ref::<mpsc::Sender<_>>());
-        let queue = queue.expect("the application has this batcher").clone();
-        Writer {
-            log: self.clone(),
-            queue,
-        }
+        let queue = queue.expect("the application has this batcher");
+        let (log, queue) = (self.clone(), queue.clone());
+        Writer { log, queue }
     }
 }
 
@@ -160,14 +159,13 @@ impl<W: Batchable> Writer<W> {
             };
         }
         let (reply, response) = oneshot::channel();
-        self.queue
-            .try_send(Waiting { write, reply })
-            .map_err(|why| match why {
-                TrySendError::Full(_) => {
-                    unavailable(format!("the queue is full with {WAITING_LEN_MAX} writes"))
-                }
-                TrySendError::Closed(_) => unavailable("Raft has stopped"),
-            })?;
+        let sent = self.queue.try_send(Waiting { write, reply });
+        sent.map_err(|why| match why {
+            TrySendError::Full(_) => {
+                unavailable(format!("the queue is full with {WAITING_LEN_MAX} writes"))
+            }
+            TrySendError::Closed(_) => unavailable("Raft has stopped"),
+        })?;
         let response = async {
             tokio::select! {
                 biased;
@@ -176,10 +174,8 @@ impl<W: Batchable> Writer<W> {
                 why = log.out.store.space().ends() => Err(unknown(why)),
             }
         };
-        let late = |_| Err(unknown("no quorum responded before the deadline"));
-        tokio::time::timeout(deadline, response)
-            .await
-            .unwrap_or_else(late)
+        let late = |_| unknown("no quorum responded before the deadline");
+        timeout(deadline, response).await.map_err(late)?
     }
 }
 
@@ -214,7 +210,8 @@ impl Inner {
             match self.out.call_leader(rpc, deadline).await {
                 Ok(Response::Written(response)) => Ok(response.0),
                 Ok(_) => Err(unknown("the leader sent an unexpected response")),
-                Err(why) => Err(why.into_write_error()),
+                Err(CallError::Refused(why) | CallError::Unsent(why)) => Err(unavailable(why)),
+                Err(CallError::Lost(why)) => Err(unknown(why)),
             }
         })
     }
@@ -230,37 +227,24 @@ impl Log {
         body: Rest,
     ) -> Result<Response, Refusal> {
         let queue = self.0.batchers.get(&tag);
-        let queue = queue
-            .ok_or_else(|| Refusal::Malformed("no state machine takes this write".to_owned()))?;
-        let serving = queue
-            .serve(self, from, is_traced, &body.0)
-            .map_err(Refusal::Malformed)?;
-        Ok(Response::Written(Rest(serving.await?)))
+        let queue = queue.ok_or_else(|| "no state machine takes this write".to_owned());
+        let serving = queue.and_then(|queue| queue.serve(self, from, is_traced, &body.0));
+        let response = serving.map_err(Refusal::Malformed)?.await?;
+        Ok(Response::Written(Rest(response)))
     }
 }
 
-type Serving = BoxFuture<'static, Result<Vec<u8>, ProposeError>>;
+/// The encoded response, or the reason why the write is malformed.
+type Serving = Result<BoxFuture<'static, Result<Vec<u8>, ProposeError>>, String>;
 
 /// The queue of a batcher, as a trait object.
 pub trait Queue: Any + Send + Sync {
     /// Decodes and validates a forwarded write. The future submits it.
-    fn serve(
-        &self,
-        log: &Log,
-        from: Token,
-        is_traced: bool,
-        body: &[u8],
-    ) -> Result<Serving, String>;
+    fn serve(&self, log: &Log, from: Token, is_traced: bool, body: &[u8]) -> Serving;
 }
 
 impl<W: Batchable> Queue for mpsc::Sender<Waiting<W>> {
-    fn serve(
-        &self,
-        log: &Log,
-        from: Token,
-        is_traced: bool,
-        body: &[u8],
-    ) -> Result<Serving, String> {
+    fn serve(&self, log: &Log, from: Token, is_traced: bool, body: &[u8]) -> Serving {
         let write: W = if is_traced {
             let (write, context): (W, TraceContext) = decode_exact(body)?;
             let (trace_id, parent_id) = (context.trace(), context.parent());
@@ -271,10 +255,9 @@ impl<W: Batchable> Queue for mpsc::Sender<Waiting<W>> {
         };
         write.validate()?;
         let (log, queue) = (log.clone(), self.clone());
+        let writer = Writer { log, queue };
         Ok(Box::pin(async move {
-            let response = Writer { log, queue }
-                .submit_as_leader(write, FORWARDED_WITHIN)
-                .await?;
+            let response = writer.submit_as_leader(write, FORWARDED_WITHIN).await?;
             Ok(extend(Vec::new(), &response))
         }))
     }

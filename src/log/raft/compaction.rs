@@ -5,27 +5,19 @@ use super::Inner;
 use super::membership::matched;
 use super::types::Types;
 use crate::format::types::log_index;
-use crate::snapshot::SnapshotIndexes;
-use crate::util::read;
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 use std::time::Duration;
 use tokio::time::timeout;
 
 /// Reacts to new snapshots until the log is closed or dropped.
 pub async fn run(log: Weak<Inner>) {
-    let subscribe = |log: Arc<Inner>| {
-        (
-            log.raft.metrics(),
-            log.out.snapshots.news(),
-            log.closed.subscribe(),
-        )
-    };
-    let Some((mut metrics, mut snapshots, mut closed)) = log.upgrade().map(subscribe) else {
-        return;
-    };
-    let mut written: SnapshotIndexes = *snapshots.borrow_and_update();
+    let Some(inner) = log.upgrade() else { return };
+    let (mut metrics, mut closed) = (inner.raft.metrics(), inner.closed.subscribe());
+    let mut snapshots = inner.out.snapshots.news();
+    drop(inner);
+    let mut written = *snapshots.borrow_and_update();
     // The newest snapshot that Raft knows, and the index up to which it was told to purge.
     let (mut announced, mut purged) = (written.last, 0);
     loop {
@@ -64,7 +56,7 @@ impl Inner {
     ///
     /// They stay while a voter lacks some of them, and the newcomer gets all: a state needs the word of others, and whoever could give it may be the next to fail.
     pub async fn make_way(&self, deadline: Duration) -> bool {
-        let is_due = read(&self.out.applied.state).log.schedule.is_due();
+        let is_due = self.log_state(|state| state.schedule.is_due());
         if is_due || timeout(deadline, self.out.snapshots.idle()).await.is_err() {
             return false;
         }

@@ -25,10 +25,8 @@ impl Log {
 
     /// Creates the log with these voters, and asks for their votes. Only the winner of the first election calls it.
     pub fn bootstrap(&self, members: &[Token]) -> BoxFuture<'_, Result<(), LogError>> {
-        Box::pin(
-            self.0
-                .bootstrap(members.iter().map(|token| token.0).collect()),
-        )
+        let voters = members.iter().map(|token| token.0).collect();
+        Box::pin(self.0.bootstrap(voters))
     }
 
     /// Asks for votes once, with a pre-vote first. It reports no result: repeat it until this node leads or is replaced.
@@ -102,12 +100,8 @@ impl Inner {
             entries: vec![first],
             leader_commit: None,
         };
-        match self
-            .raft
-            .append_entries(append.into())
-            .await
-            .map_err(stopped)?
-        {
+        let response = self.raft.append_entries(append.into()).await;
+        match response.map_err(stopped)? {
             AppendEntriesResponse::Success => Ok(()),
             other => Err(LogError::AlreadyBorn(format!("{other:?}"))),
         }

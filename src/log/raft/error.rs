@@ -43,6 +43,11 @@ pub enum ProposeError {
     },
 }
 
+pub fn not_leader(leader_id: Option<u64>) -> ProposeError {
+    let leader = leader_id.map(Token);
+    ProposeError::NotLeader { leader }
+}
+
 pub fn unknown(why: impl Into<String>) -> ProposeError {
     ProposeError::Unknown { why: why.into() }
 }
@@ -53,6 +58,11 @@ pub fn unavailable(why: impl Into<String>) -> ProposeError {
 
 pub fn stopped(why: impl ToString) -> LogError {
     LogError::Stopped(why.to_string())
+}
+
+/// Raft has stopped, or cannot read its log.
+pub fn refuse_stopped(why: impl ToString) -> Refusal {
+    Refusal::Stopped(why.to_string())
 }
 
 /// What a follower is told about the read or write that it forwarded.

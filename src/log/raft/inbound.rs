@@ -5,11 +5,13 @@
 mod tests;
 
 use super::batcher::FORWARDED_WITHIN;
+use super::error::refuse_stopped;
 use super::{Inner, Log};
 use crate::fencing::{Before, CLOCK_AHEAD_MAX_MS, Peer, Refusal, RequestKind};
 use crate::format::rpc::{AppendRequest, Request, Response, Rpc, decode, encode};
 use crate::format::types::{LogEntry, LogId, Membership, Payload, log_index, tokens};
-use crate::util::{lock, read, wall_ms};
+use crate::state::MembersRecord;
+use crate::util::{lock, wall_ms};
 use futures_util::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -56,7 +58,7 @@ async fn admit(log: &Inner, from: Peer, bytes: &[u8]) -> Result<Request, Refusal
     let latest = wall_ms.saturating_add(CLOCK_AHEAD_MAX_MS);
     // only then: it reads what we hold
     if head.newest_time_ms.is_some_and(|time_ms| time_ms > latest) {
-        let log_time_ms = read(&log.out.applied.state).log.log_time_ms;
+        let log_time_ms = log.log_state(|state| state.log_time_ms);
         head.newest_time_ms = request.news_ms(held, committed, log_time_ms);
     }
     fence.check(wall_ms, from, &head, own_log_id)?;
@@ -72,15 +74,10 @@ async fn admit(log: &Inner, from: Peer, bytes: &[u8]) -> Result<Request, Refusal
 
 async fn dispatch(handle: &Log, from: Peer, request: Request) -> Result<Response, Refusal> {
     let log = &*handle.0;
+    let write = |tag, is_traced, body| handle.serve_write(from.token, tag, is_traced, body);
     match request.rpc {
-        Rpc::PreVote(vote) => {
-            let answer = log.pre_vote(vote.into()).await;
-            Ok(Response::Vote(answer.map_err(|why| stopped(&why))?.into()))
-        }
-        Rpc::Vote(vote) => {
-            let answer = log.vote(vote.into()).await;
-            Ok(Response::Vote(answer.map_err(|why| stopped(&why))?.into()))
-        }
+        Rpc::PreVote(vote) => Ok(Response::Vote(log.pre_vote(vote.into()).await?.into())),
+        Rpc::Vote(vote) => Ok(Response::Vote(log.vote(vote.into()).await?.into())),
         Rpc::Append(append) => {
             compare(log, from.token, &append, request.prev_hash).await?;
             log.renew_lease(append.vote);
@@ -90,9 +87,7 @@ async fn dispatch(handle: &Log, from: Peer, request: Request) -> Result<Response
             }
             lock(&log.incoming).take_if(|incoming| incoming.is_given_up());
             let answer = log.raft.append_entries(append.into()).await;
-            Ok(Response::Append(
-                answer.map_err(|why| stopped(&why))?.into(),
-            ))
+            Ok(Response::Append(answer.map_err(refuse_stopped)?.into()))
         }
         Rpc::Read => read_for(log, from, &[]).await,
         Rpc::ReadTraced(of) => read_for(log, from, &of).await,
@@ -100,13 +95,9 @@ async fn dispatch(handle: &Log, from: Peer, request: Request) -> Result<Response
             tag,
             is_traced,
             body,
-        } => {
-            handle
-                .serve_write(from.token, Some(tag), is_traced, body)
-                .await
-        }
-        Rpc::LegacyWrite(body) => handle.serve_write(from.token, None, false, body).await,
-        Rpc::LegacyWriteTraced(body) => handle.serve_write(from.token, None, true, body).await,
+        } => write(Some(tag), is_traced, body).await,
+        Rpc::LegacyWrite(body) => write(None, false, body).await,
+        Rpc::LegacyWriteTraced(body) => write(None, true, body).await,
         Rpc::Snapshot(piece) => log.take_piece(from.token, piece).await,
         Rpc::SnapshotAt(index) => Ok(Response::SnapshotAt(log.out.snapshots.said(index))),
         Rpc::Leaves(first) => log.give_leaves(first, u64::MAX).await,
@@ -127,11 +118,6 @@ async fn stored(log: &Inner, entries: &[LogEntry]) -> BTreeSet<LogId> {
     stored
 }
 
-/// These calls know one error: Raft has ended.
-fn stopped(why: &impl ToString) -> Refusal {
-    Refusal::Stopped(why.to_string())
-}
-
 /// For clients of another member, who may look for their requests in our log.
 async fn read_for(log: &Inner, from: Peer, traced: &[TraceContext]) -> Result<Response, Refusal> {
     // whoever is asked and does not lead would ask in turn, perhaps itself
@@ -141,9 +127,8 @@ async fn read_for(log: &Inner, from: Peer, traced: &[TraceContext]) -> Result<Re
         let (trace_id, parent_id) = (context.trace(), context.parent());
         tracing::debug!(from = %from.token, trace_id, parent_id, "serving a read forwarded by a peer");
     }
-    Ok(Response::Read(
-        log.read_index(None, FORWARDED_WITHIN).await?,
-    ))
+    let index = log.read_index(None, FORWARDED_WITHIN).await?;
+    Ok(Response::Read(index))
 }
 
 /// What is committed by the word of whoever sends it, as far as the others' words allow it (`fencing/commits.rs`).
@@ -169,14 +154,11 @@ async fn before(log: &Inner, request: &Request) -> Result<Before, Refusal> {
     if !changes && !request.names_members() {
         return Ok(before);
     }
-    before.listed = read(&log.out.applied.state)
-        .log
-        .members
-        .as_ref()
-        .map(|record| {
-            let tokens = record.members.iter().map(|m| m.token).collect();
-            (record.block.number, tokens)
-        });
+    let listed = |record: &MembersRecord| {
+        let tokens = record.members.iter().map(|m| m.token).collect();
+        (record.block.number, tokens)
+    };
+    before.listed = log.log_state(|state| state.members.as_ref().map(listed));
     if !changes {
         return Ok(before);
     }
@@ -184,7 +166,7 @@ async fn before(log: &Inner, request: &Request) -> Result<Before, Refusal> {
         .raft
         .with_raft_state(|state| Membership::from(state.membership_state.effective().membership()))
         .await
-        .map_err(|e| Refusal::Stopped(e.to_string()))?;
+        .map_err(refuse_stopped)?;
     let sets = effective.voter_sets();
     if !sets.is_empty() {
         before.voted = Some(sets.into_iter().flatten().collect());
@@ -200,7 +182,6 @@ async fn compare(
     append: &AppendRequest,
     prev_hash: Option<Hash>,
 ) -> Result<(), Refusal> {
-    let disk = |e: std::io::Error| Refusal::Stopped(e.to_string());
     let store = &log.out.store;
     let committed = log.committed();
     let cuts = |index: u64| committed.is_some_and(|c| index <= c.index);
@@ -217,7 +198,7 @@ async fn compare(
         if cuts(prev.index) && Some(prev) > committed {
             return Err(below(prev.index));
         }
-        match store.id_at(prev.index).await.map_err(disk)? {
+        match store.id_at(prev.index).await.map_err(refuse_stopped)? {
             Some((id, hash)) if id == prev && hash != named => {
                 return Err(log.diverged(prev.index, from));
             }
@@ -233,7 +214,7 @@ async fn compare(
         if purged.is_some_and(|purged| index <= purged.index) {
             continue; // committed and gone: Raft passes over it too
         }
-        match store.holds(entry).await.map_err(disk)? {
+        match store.holds(entry).await.map_err(refuse_stopped)? {
             None => break, // the log ends here: nothing to compare behind it
             Some((true, false)) => return Err(log.diverged(index, from)),
             Some((false, _)) if cuts(index) => return Err(below(index)),

@@ -5,6 +5,7 @@
 
 use super::Inner;
 use super::apply::meta;
+use super::error::refuse_stopped;
 use crate::fencing::{FenceState, Refusal, check_voters};
 use crate::format::rpc::{Chunk, Response, Rpc};
 use crate::format::snapshot::{SnapshotBytes, SnapshotHeader, SnapshotId};
@@ -141,9 +142,8 @@ impl Inner {
             snapshot: text,
         };
         let installed = self.raft.install_full_snapshot(vote.into(), snapshot).await;
-        installed
-            .map(|done| Response::Installed(done.vote.into()))
-            .map_err(|why| Refusal::Stopped(why.to_string()))
+        let vote = installed.map_err(refuse_stopped)?.vote;
+        Ok(Response::Installed(vote.into()))
     }
 
     /// Do most of the other members, as our own view of the chain shows them, have the same? Nobody waits for the rest of them: one may be dead.
@@ -208,14 +208,12 @@ fn check(
     check_voters(&header.voters)?;
     let (state, index) = (&state.log, log_index(header.last));
     let last = header.last.ok_or("the snapshot is empty")?;
-    let (root, term) = (&state.tree, last.term);
+    let is_applied = state.applied_index == index && about.index == index;
+    let is_whole = state.tree.size() == index && state.tree.holds_together();
     let rules = [
-        (
-            "applied index",
-            state.applied_index == index && about.index == index,
-        ),
-        ("tree", root.size() == index && root.holds_together()),
-        ("term", term <= vote.term),
+        ("applied index", is_applied),
+        ("tree", is_whole),
+        ("term", last.term <= vote.term),
     ];
     match rules.iter().find(|(_, holds)| !holds) {
         None => Ok(header),

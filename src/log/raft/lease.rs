@@ -5,7 +5,9 @@
 //! Reads never rely on it.
 
 use super::Inner;
+use super::error::refuse_stopped;
 use super::types::Types;
+use crate::fencing::Refusal;
 use crate::format::types::Vote;
 use crate::util::lock;
 use openraft::ServerState;
@@ -17,6 +19,8 @@ use std::time::{Duration, Instant};
 
 /// A node id that no token has.
 const NOBODY: u64 = u64::MAX;
+
+type Voted = Result<VoteResponse<Types>, Refusal>;
 
 /// Sends heartbeats while this node leads, until the log is closed or dropped.
 pub async fn send_heartbeats(log: Weak<Inner>, interval: Duration) {
@@ -75,23 +79,16 @@ impl Inner {
     }
 
     /// Answers by Raft's rules for logs and terms, with this module's lease in place of openraft's.
-    pub async fn pre_vote(
-        &self,
-        request: VoteRequest<Types>,
-    ) -> Result<VoteResponse<Types>, String> {
+    pub async fn pre_vote(&self, request: VoteRequest<Types>) -> Voted {
         let (vote, last_log_id) = (request.vote, request.last_log_id);
-        let answer = self.raft.pre_vote(request).await;
-        let mut answer = answer.map_err(|why| why.to_string())?;
+        let mut answer = self.raft.pre_vote(request).await.map_err(refuse_stopped)?;
         answer.vote_granted =
             !self.is_leased() && last_log_id >= answer.last_log_id && vote >= answer.vote;
         Ok(answer)
     }
 
     /// Lets openraft decide, unless a lease is running.
-    pub async fn vote(
-        &self,
-        mut request: VoteRequest<Types>,
-    ) -> Result<VoteResponse<Types>, String> {
+    pub async fn vote(&self, mut request: VoteRequest<Types>) -> Voted {
         if self.is_leased() {
             // A pre-vote reports this node's vote and log without changing them.
             let mut answer = self.pre_vote(request).await?;
@@ -100,6 +97,6 @@ impl Inner {
         }
         // The flag makes openraft skip its lease checks, and no others.
         request.leadership_transfer = true;
-        self.raft.vote(request).await.map_err(|why| why.to_string())
+        self.raft.vote(request).await.map_err(refuse_stopped)
     }
 }

@@ -5,10 +5,11 @@
 //! `next` is the rule, and is pure. `follow_members` carries it out.
 
 use super::error::{LogError, stopped};
-use super::types::{RaftLogId, RaftMembership, Types};
+use super::types::{RaftLogId, Types};
 use super::{Inner, Log};
 use crate::fencing::VOTERS_MAX;
-use crate::util::{lock, read};
+use crate::format::types::Membership;
+use crate::util::lock;
 use futures_util::future::BoxFuture;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::Precondition;
@@ -176,14 +177,11 @@ impl Inner {
     /// The roster in force, once everything before our own TermStart is applied: an older one would undo steps.
     fn listed(&self) -> Option<BTreeSet<u64>> {
         let office = lock(&self.out.office).map(|(term, _)| term);
-        let state = read(&self.out.applied.state);
-        let started = state
-            .log
-            .term
-            .as_ref()
-            .filter(|term| term.leader == self.token);
-        let members = state.log.members.as_ref()?;
-        (started?.term == office?).then(|| members.members.iter().map(|m| m.token.0).collect())
+        self.log_state(|state| {
+            let started = state.term.as_ref().filter(|term| term.leader == self.token);
+            let members = &state.members.as_ref()?.members;
+            (started?.term == office?).then(|| members.iter().map(|m| m.token.0).collect())
+        })
     }
 
     /// Waits until these have the voter set that does without them and a heartbeat that calls it committed, or answer no more; a lease and two round trips at the most, so that none of
@@ -205,50 +203,35 @@ impl Inner {
     }
 
     fn scene(&self, metrics: &RaftMetrics<Types>, listed: BTreeSet<u64>) -> Scene {
-        let effective = metrics.membership_config.membership();
-        let committed = metrics.committed_membership_config.membership();
-        let sets = effective.get_joint_config().clone();
-        let pending = (metrics.membership_config.log_id()
-            != metrics.committed_membership_config.log_id())
-        .then(|| {
-            let ids = |m: &RaftMembership| {
-                let voters: BTreeSet<(u64, bool)> = m
-                    .nodes()
-                    .map(|(id, _)| (*id, m.get_joint_config().iter().all(|s| s.contains(id))))
-                    .collect();
-                voters
-            };
-            let changed = ids(effective)
-                .symmetric_difference(&ids(committed))
-                .next()
-                .copied();
-            changed.map_or(self.token.0, |(id, _)| id)
+        let effective = &metrics.membership_config;
+        let committed = &metrics.committed_membership_config;
+        let pending = (effective.log_id() != committed.log_id()).then(|| {
+            let [new, old] = [effective, committed].map(|stored| {
+                let membership = Membership::from(stored.membership());
+                let nodes = membership.nodes.iter();
+                BTreeSet::from_iter(nodes.map(|id| (*id, membership.is_voter(*id))))
+            });
+            let changed = new.symmetric_difference(&old).next();
+            changed.map_or(self.token.0, |(id, _)| *id)
         });
-        let nodes: BTreeSet<u64> = effective.nodes().map(|(id, _)| *id).collect();
-        let ready = nodes
-            .iter()
-            .filter(|id| self.is_ready(metrics, **id))
-            .copied()
-            .collect();
+        let Membership { sets, nodes } = effective.membership().into();
+        let ready = nodes.iter().filter(|id| self.is_ready(metrics, **id));
         Scene {
             me: self.token.0,
             listed,
+            ready: ready.copied().collect(),
             sets,
             nodes,
             pending,
-            ready,
         }
     }
 
     /// Holds (nearly) all of the log and has answered recently: a learner that died is not promoted.
     fn is_ready(&self, metrics: &RaftMetrics<Types>, id: u64) -> bool {
         let last = metrics.last_log_index.unwrap_or(0);
+        let within = self.out.lease + 2 * self.out.peers.round_trip(id);
         matched(metrics, id).is_some_and(|id| last.saturating_sub(id.index) <= LAG_MAX)
-            && has_answered(
-                metrics,
-                id,
-                self.out.lease + 2 * self.out.peers.round_trip(id),
-            )
+            && has_answered(metrics, id, within)
     }
 }
 

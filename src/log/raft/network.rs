@@ -7,7 +7,6 @@ mod snapshot;
 use super::Log;
 use super::apply::Applied;
 use super::barrier::Barrier;
-use super::error::{ProposeError, unavailable, unknown};
 use super::pacing::Pacer;
 use super::peers::Peers;
 use super::types::{RaftVote, Types};
@@ -276,14 +275,6 @@ pub enum CallError {
 }
 
 impl CallError {
-    /// A write whose request may have arrived has an unknown outcome.
-    pub fn into_write_error(self) -> ProposeError {
-        match self {
-            Self::Refused(why) | Self::Unsent(why) => unavailable(why),
-            Self::Lost(why) => unknown(why),
-        }
-    }
-
     pub fn into_reason(self) -> String {
         match self {
             Self::Refused(why) | Self::Lost(why) | Self::Unsent(why) => why,

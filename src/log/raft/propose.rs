@@ -3,13 +3,14 @@
 #[cfg(test)]
 mod tests;
 
-use super::error::{ProposeError, unavailable, unknown};
+use super::error::{ProposeError, not_leader, unavailable, unknown};
 use super::types::Types;
 use super::{Inner, Log};
 use crate::format::entry::{BadEntry, ENTRY_LEN_MAX, Entry};
+use crate::format::types::log_index;
 use crate::machines::Responses;
 use crate::state::Outcome;
-use crate::util::{lock, read, wall_ms};
+use crate::util::{lock, wall_ms};
 use futures_util::future::BoxFuture;
 use openraft::alias::CommittedLeaderIdOf;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -17,7 +18,7 @@ use openraft::errors::{ClientWriteError, ForwardReason};
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
 use std::time::Duration;
-use synod_wire::{Term, Token};
+use synod_wire::Term;
 use tokio::time::{Instant, timeout_at};
 
 /// A write that met an expired lease right after winning is tried again after this.
@@ -82,38 +83,31 @@ impl Log {
         bodies: Vec<Body>,
         deadline: Duration,
     ) -> BoxFuture<'_, Results<ProposeError>> {
-        Box::pin(self.0.append(bodies, deadline))
+        Box::pin(async move {
+            let until = Instant::now() + deadline;
+            loop {
+                let results = self.0.write_all(&bodies, until).await;
+                let is_lease = |r: &Result<_, Unwritten>| matches!(r, Err(Unwritten::Lease));
+                // only when nothing at all was written: else the order would break
+                let again = !results.is_empty() && results.iter().all(is_lease);
+                if again && Instant::now() + LEASE_RETRY < until {
+                    tokio::time::sleep(LEASE_RETRY).await;
+                    continue;
+                }
+                let told = |why| match why {
+                    Unwritten::Final(why) => why,
+                    Unwritten::Lease => unavailable("no quorum has responded recently"),
+                };
+                return results.into_iter().map(|r| r.map_err(told)).collect();
+            }
+        })
     }
 }
 
 impl Inner {
     pub(super) fn not_leader(&self) -> ProposeError {
-        let leader = self
-            .raft
-            .metrics()
-            .borrow_watched()
-            .current_leader
-            .map(Token);
-        ProposeError::NotLeader { leader }
-    }
-
-    async fn append(&self, bodies: Vec<Body>, deadline: Duration) -> Results<ProposeError> {
-        let until = Instant::now() + deadline;
-        loop {
-            let results = self.write_all(&bodies, until).await;
-            let is_lease = |r: &Result<_, Unwritten>| matches!(r, Err(Unwritten::Lease));
-            // only when nothing at all was written: else the order would break
-            let again = !results.is_empty() && results.iter().all(is_lease);
-            if again && Instant::now() + LEASE_RETRY < until {
-                tokio::time::sleep(LEASE_RETRY).await;
-                continue;
-            }
-            let told = |why| match why {
-                Unwritten::Final(why) => why,
-                Unwritten::Lease => unavailable("no quorum has responded recently"),
-            };
-            return results.into_iter().map(|r| r.map_err(told)).collect();
-        }
+        let leader = self.raft.metrics().borrow_watched().current_leader;
+        not_leader(leader)
     }
 
     async fn write_all(&self, bodies: &[Body], until: Instant) -> Results<Unwritten> {
@@ -164,14 +158,11 @@ impl Inner {
         body: &Body,
         until: Instant,
     ) -> Result<Pending, Unwritten> {
-        let not_leader = |leader| ProposeError::NotLeader { leader };
         self.ensure_elected().map_err(|_| self.not_leader())?;
-        let leader = self
-            .raft
-            .as_leader()
-            .map_err(|to| not_leader(to.leader_id.map(Token)))?;
+        let leader = self.raft.as_leader();
+        let leader = leader.map_err(|to| not_leader(to.leader_id))?;
         let office = lock(&self.out.office).map(|(term, _)| term);
-        let earliest = stamp.earliest(office, read(&self.out.applied.state).log.log_time_ms);
+        let earliest = stamp.earliest(office, self.log_state(|state| state.log_time_ms));
         let body = body.as_ref().map_err(|why| unavailable(why.to_string()))?;
         let entry = Entry::new(wall_ms().max(earliest), body);
         let found = entry.as_bytes().len();
@@ -195,12 +186,8 @@ impl Inner {
         until: Instant,
     ) -> Result<Pending, ProposeError> {
         let (responder, answer) = ProgressResponder::complete_only();
-        let write = self
-            .raft
-            .write(entry)
-            .with_leader(office)
-            .responder(responder);
-        match timeout_at(until, write).await {
+        let write = self.raft.write(entry).with_leader(office);
+        match timeout_at(until, write.responder(responder)).await {
             Ok(Ok(())) => Ok(answer),
             Ok(Err(why)) => Err(unavailable(why.to_string())),
             Err(_) => Err(unknown("Raft accepted no more entries before the deadline")),
@@ -211,16 +198,13 @@ impl Inner {
 fn written(answer: ClientWriteResult<Types>) -> Result<Committed<Responses>, Unwritten> {
     match answer {
         Ok(done) => Ok(Committed {
-            index: done.log_id.index.saturating_add(1),
+            index: log_index(Some(done.log_id)),
             outcome: done.data.outcome.expect("the applier sets it"),
         }),
         Err(ClientWriteError::ForwardToLeader(to)) if to.reason == ForwardReason::LeaseExpired => {
             Err(Unwritten::Lease)
         }
-        Err(ClientWriteError::ForwardToLeader(to)) => Err(ProposeError::NotLeader {
-            leader: to.leader_id.map(Token),
-        }
-        .into()),
+        Err(ClientWriteError::ForwardToLeader(to)) => Err(not_leader(to.leader_id).into()),
         Err(ClientWriteError::LogEntryDiscarded(to)) => {
             Err(unknown(format!("the leader changed: {to}")).into())
         }

@@ -2,7 +2,7 @@
 //! This uses ReadIndex and never a lease, because a host can stop the clock. Reads that arrive during a confirmation
 //! share the next one.
 
-use super::error::{ProposeError, unavailable};
+use super::error::{ProposeError, not_leader, unavailable};
 use super::{Inner, Log};
 use crate::format::rpc::{Response, Rpc, TRACED_MAX};
 use crate::util::lock;
@@ -10,8 +10,9 @@ use futures_util::future::BoxFuture;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::{LinearizerOption, ReadPolicy};
 use std::time::Duration;
-use synod_wire::{Token, TraceContext};
+use synod_wire::TraceContext;
 use tokio::sync::Mutex;
+use tokio::time::timeout;
 
 /// A follower stops waiting for a leader that has sent no append for this long.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(1);
@@ -65,7 +66,7 @@ impl Log {
     /// Waits until this index is applied here; the index that is.
     pub async fn wait_applied(&self, index: u64, deadline: Duration) -> Result<u64, ProposeError> {
         let mut applied = self.0.out.applied.index.clone();
-        let waited = tokio::time::timeout(deadline, applied.wait_for(|now| *now >= index)).await;
+        let waited = timeout(deadline, applied.wait_for(|now| *now >= index)).await;
         match waited {
             Ok(Ok(now)) => Ok(*now),
             Ok(Err(_)) => Err(unavailable("Raft has stopped")),
@@ -85,22 +86,12 @@ impl Inner {
         traced: Option<TraceContext>,
         deadline: Duration,
     ) -> BoxFuture<'_, Result<u64, ProposeError>> {
-        Box::pin(self.share_confirmation(traced, deadline))
-    }
-
-    async fn share_confirmation(
-        &self,
-        traced: Option<TraceContext>,
-        deadline: Duration,
-    ) -> Result<u64, ProposeError> {
-        let late = || {
-            unavailable(format!(
-                "no quorum confirmed the leader within {} ms",
-                deadline.as_millis()
-            ))
+        let late = move |_| {
+            let ms = deadline.as_millis();
+            unavailable(format!("no quorum confirmed the leader within {ms} ms"))
         };
-        let asked = self.confirmations.ask(traced);
-        let confirming = async {
+        let confirming = async move {
+            let asked = self.confirmations.ask(traced);
             let mut last = self.confirmations.last.lock().await;
             if let Some((number, confirmed)) = &*last
                 && *number > asked
@@ -112,9 +103,7 @@ impl Inner {
             *last = Some((number, confirmed.clone()));
             confirmed
         };
-        tokio::time::timeout(deadline, confirming)
-            .await
-            .unwrap_or_else(|_| Err(late()))
+        Box::pin(async move { timeout(deadline, confirming).await.map_err(late)? })
     }
 
     async fn confirm(
@@ -159,9 +148,7 @@ impl Inner {
         match self.raft.ensure_linearizable(option).await {
             Ok(id) => Ok(id.index().saturating_add(1)),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => {
-                Err(ProposeError::NotLeader {
-                    leader: to.leader_id.map(Token),
-                })
+                Err(not_leader(to.leader_id))
             }
             Err(other) => Err(unavailable(other.to_string())),
         }

@@ -80,37 +80,25 @@ impl Status {
 }
 
 impl Log {
-    /// The current status.
-    pub fn status(&self) -> Status {
-        let (out, store) = (&self.0.out, &self.0.out.store);
-        let age_ms = |at: &Mutex<Option<Instant>>| lock(at).map(|at| millis(at.elapsed()));
-        let durable = *store.durable().borrow();
-        let local = Status {
-            position: durable.map_or_else(LogPosition::default, position),
-            begins: log_index(store.purged()) + 1,
-            cut: store.cut(),
-            applied: *out.applied.index.borrow(),
-            append_age_ms: age_ms(&self.0.last_append),
-            asked_age_ms: age_ms(&self.0.last_asked),
-            fault: self.fault(),
-            full: store.space().full(),
-            ..Status::default()
-        };
-        self.with_metrics(local)
-    }
-
     /// Samples of the time from the append of an entry on this node until it is applied here.
     pub fn commit_latency(&self) -> CommitLatency {
         self.0.out.store.commit_timer().totals()
     }
 
-    fn with_metrics(&self, local: Status) -> Status {
-        let metrics = self.0.raft.metrics();
+    /// The current status.
+    pub fn status(&self) -> Status {
+        let (out, store) = (&self.0.out, &self.0.out.store);
+        let age_ms = |at: &Mutex<Option<Instant>>| lock(at).map(|at| millis(at.elapsed()));
+        let durable = *store.durable().borrow();
+        // These come first, because Raft cannot publish its metrics while they are borrowed.
+        let (begins, cut) = (log_index(store.purged()) + 1, store.cut());
+        let (applied, fault) = (*out.applied.index.borrow(), self.fault());
+        let (full, metrics) = (store.space().full(), self.0.raft.metrics());
         let metrics = metrics.borrow_watched();
         let stopped = metrics.running_state.as_ref().err();
-        let fault = local.fault.or(stopped.map(ToString::to_string));
+        let fault = fault.or(stopped.map(ToString::to_string));
         let role = match metrics.state {
-            _ if fault.is_some() || local.full.is_some() => Role::Stopped,
+            _ if fault.is_some() || full.is_some() => Role::Stopped,
             ServerState::Learner => Role::Learner,
             ServerState::Follower => Role::Follower,
             ServerState::Candidate => Role::Candidate,
@@ -118,50 +106,43 @@ impl Log {
             ServerState::Shutdown => Role::Stopped,
         };
         let committed = metrics.committed_membership_config.membership();
-        let (voters, learners) = committed
-            .nodes()
-            .map(|(id, _)| *id)
-            .partition::<Vec<u64>, _>(|id| {
-                committed
-                    .get_joint_config()
-                    .iter()
-                    .all(|set| set.contains(id))
-            });
+        let sets = committed.get_joint_config();
+        let nodes = committed.nodes().map(|(id, _)| Token(*id));
+        let (voters, learners) = nodes.partition(|id| sets.iter().all(|set| set.contains(&id.0)));
         let newest = metrics.membership_config.membership();
         let needed = committed.voter_ids().chain(newest.voter_ids());
         // who leads alone is its own quorum, and nobody acknowledges it
         let alone = metrics.membership_config.voter_ids().count() == 1;
         // openraft dates an acknowledgement by its request, which makes a distant quorum look silent.
         let acknowledged = metrics.last_quorum_acked.map(|sent| {
-            let sets = newest.get_joint_config();
-            let arrived = self
-                .0
-                .out
-                .peers
-                .quorum_acknowledged(metrics.id, sets, Instant::now());
+            let (sets, now) = (newest.get_joint_config(), Instant::now());
+            let arrived = out.peers.quorum_acknowledged(metrics.id, sets, now);
             let age = arrived.map_or(Duration::MAX, |at| at.elapsed());
             millis(age.min(sent.elapsed()))
         });
+        let last = metrics.last_log_index;
         Status {
-            appended: metrics
-                .last_log_index
-                .map_or(0, |last| last.saturating_add(1)),
+            position: durable.map_or_else(LogPosition::default, position),
+            appended: last.map_or(0, |last| last.saturating_add(1)),
+            begins,
+            cut,
+            applied,
             committed: log_index(metrics.local_committed),
             role,
             raft_term: metrics.current_term,
             engine_leader: metrics.current_leader.map(Token),
-            quorum_ack_age_ms: if alone && role == Role::Leader {
-                Some(0)
-            } else {
-                acknowledged
-            },
-            born: metrics.last_log_index.is_some(),
-            voters: voters.into_iter().map(Token).collect(),
-            learners: learners.into_iter().map(Token).collect(),
+            quorum_ack_age_ms: (alone && role == Role::Leader)
+                .then_some(0)
+                .or(acknowledged),
+            born: last.is_some(),
+            append_age_ms: age_ms(&self.0.last_append),
+            asked_age_ms: age_ms(&self.0.last_asked),
+            voters,
+            learners,
             electorate: Membership::from(newest).voter_sets(),
             needed: needed.map(Token).collect(),
             fault,
-            ..local
+            full,
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::format::rpc::{AppendRequest, AppendResponse, VoteRequest, VoteRespons
 use crate::format::types::{LogEntry, LogId, Membership, Payload, Vote};
 use crate::machines::Responses;
 use crate::state::Outcome;
-use openraft::EntryPayload;
+use openraft::alias::EntryPayloadOf;
 use openraft::raft::{self, AppendEntriesRequest, AppendEntriesResponse};
 use openraft::vote::leader_id_std::{CommittedLeaderId, LeaderId};
 
@@ -82,84 +82,67 @@ impl From<Membership> for RaftMembership {
     }
 }
 
-impl From<RaftEntry> for LogEntry {
-    fn from(entry: RaftEntry) -> Self {
-        let payload = match entry.payload {
-            EntryPayload::Blank => Payload::Blank,
-            EntryPayload::Normal(entry) => Payload::Normal(entry),
-            EntryPayload::Membership(voters) => Payload::Membership((&voters).into()),
-        };
-        let log_id = entry.log_id.into();
-        Self { log_id, payload }
+impl From<RaftMembership> for Membership {
+    fn from(membership: RaftMembership) -> Self {
+        Self::from(&membership)
     }
 }
 
-impl From<LogEntry> for RaftEntry {
-    fn from(entry: LogEntry) -> Self {
-        let payload = match entry.payload {
-            Payload::Blank => EntryPayload::Blank,
-            Payload::Normal(entry) => EntryPayload::Normal(entry),
-            Payload::Membership(voters) => EntryPayload::Membership(voters.into()),
-        };
-        let log_id = entry.log_id.into();
-        Self { log_id, payload }
-    }
-}
-
-/// Converts a message in both directions. Both types have the same fields.
+/// Converts in both directions between two types with the same fields or variants. `Source` is the type converted from.
 macro_rules! convert {
-    ($ours:ty, $theirs:ty, |$from:ident| $fields:tt) => {
-        impl From<$theirs> for $ours {
-            fn from($from: $theirs) -> Self {
-                Self $fields
+    ($ours:ty, $theirs:ty, |$from:ident| $body:expr) => {
+        convert!($ours => $theirs, |$from| $body);
+        convert!($theirs => $ours, |$from| $body);
+    };
+    ($source:ty => $target:ty, |$from:ident| $body:expr) => {
+        const _: () = {
+            type Source = $source;
+            impl From<Source> for $target {
+                fn from($from: Source) -> Self {
+                    $body
+                }
             }
-        }
-
-        impl From<$ours> for $theirs {
-            fn from($from: $ours) -> Self {
-                Self $fields
-            }
-        }
+        };
     };
 }
 
-convert!(VoteRequest, raft::VoteRequest<Types>, |request| {
+convert!(Payload, EntryPayloadOf<Types>, |payload| match payload {
+    Source::Blank => Self::Blank,
+    Source::Normal(entry) => Self::Normal(entry),
+    Source::Membership(voters) => Self::Membership(voters.into()),
+});
+
+convert!(LogEntry, RaftEntry, |entry| Self {
+    log_id: entry.log_id.into(),
+    payload: entry.payload.into(),
+});
+
+convert!(VoteRequest, raft::VoteRequest<Types>, |request| Self {
     vote: request.vote.into(),
     last_log_id: request.last_log_id.map(Into::into),
     leadership_transfer: request.leadership_transfer,
 });
 
-convert!(VoteResponse, raft::VoteResponse<Types>, |response| {
+convert!(VoteResponse, raft::VoteResponse<Types>, |response| Self {
     vote: response.vote.into(),
     vote_granted: response.vote_granted,
     last_log_id: response.last_log_id.map(Into::into),
 });
 
-convert!(AppendRequest, AppendEntriesRequest<Types>, |request| {
+convert!(AppendRequest, AppendEntriesRequest<Types>, |request| Self {
     vote: request.vote.into(),
     prev_log_id: request.prev_log_id.map(Into::into),
     entries: request.entries.into_iter().map(Into::into).collect(),
     leader_commit: request.leader_commit.map(Into::into),
 });
 
-impl From<AppendEntriesResponse<Types>> for AppendResponse {
-    fn from(response: AppendEntriesResponse<Types>) -> Self {
-        match response {
-            AppendEntriesResponse::Success => Self::Success,
-            AppendEntriesResponse::PartialSuccess(id) => Self::PartialSuccess(id.map(Into::into)),
-            AppendEntriesResponse::Conflict => Self::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(vote.into()),
-        }
+convert!(
+    AppendResponse,
+    AppendEntriesResponse<Types>,
+    |response| match response {
+        Source::Success => Self::Success,
+        Source::PartialSuccess(id) => Self::PartialSuccess(id.map(Into::into)),
+        Source::Conflict => Self::Conflict,
+        Source::HigherVote(vote) => Self::HigherVote(vote.into()),
     }
-}
-
-impl From<AppendResponse> for AppendEntriesResponse<Types> {
-    fn from(response: AppendResponse) -> Self {
-        match response {
-            AppendResponse::Success => Self::Success,
-            AppendResponse::PartialSuccess(id) => Self::PartialSuccess(id.map(Into::into)),
-            AppendResponse::Conflict => Self::Conflict,
-            AppendResponse::HigherVote(vote) => Self::HigherVote(vote.into()),
-        }
-    }
-}
+);
