@@ -194,11 +194,9 @@ impl Counter {
         settlement: &Settlement,
     ) -> Result<Response, AlarmKind> {
         context.notify();
-        let judgement = self
-            .accounts
-            .settle(context.index(), context.time_ms(), settlement);
-        self.accounts
-            .mark(context.index(), context.log().tree.root());
+        let index = context.index();
+        let judgement = self.accounts.settle(index, context.time_ms(), settlement);
+        self.accounts.mark(index, context.log().tree.root());
         match judgement {
             Judgement::Decided(decision) => Ok(Response::Settled(decision.into())),
             Judgement::Void => Ok(Response::Void),

@@ -19,10 +19,8 @@ pub struct Responses(Box<dyn Any + Send + Sync>);
 impl Responses {
     /// Panics if the entry was for another state machine.
     pub fn of<M: StateMachine>(self) -> Vec<M::Response> {
-        *self
-            .0
-            .downcast()
-            .expect("a tag belongs to one state machine")
+        let responses = self.0.downcast();
+        *responses.expect("a tag belongs to one state machine")
     }
 }
 
@@ -87,14 +85,10 @@ impl State {
 
     /// The same state machines before any entry.
     pub(crate) fn empty(&self) -> Self {
-        let machines = self
-            .machines
-            .iter()
-            .map(|machine| machine.empty())
-            .collect();
+        let machines = self.machines.iter().map(|machine| machine.empty());
         Self {
             log: LogState::default(),
-            machines,
+            machines: machines.collect(),
         }
     }
 
@@ -136,33 +130,24 @@ impl State {
         let (outcome, event) = match self.log.apply(entry) {
             Ok(None) => {
                 let owner = self.owner(entry.tag())?;
-                let mut context = Context {
-                    log: &mut self.log,
-                    entry,
-                    notify: false,
-                };
+                let mut context = Context::new(&mut self.log, entry);
                 let responses = self.machines[owner].apply_entry(&mut context)?;
                 return Ok((Outcome::Applied(responses), context.notify));
             }
             Ok(Some(outcome)) => (outcome, entry.control().map(Event::Control)),
-            // Its author only learns that it does not lead the term.
-            Err(why @ Violation::SecondLeader) => {
-                (Outcome::TermStarted(false), Some(Event::Rejected(why)))
+            Err(why) => {
+                let outcome = match why {
+                    // Its author only learns that it does not lead the term.
+                    Violation::SecondLeader => Outcome::TermStarted(false),
+                    _ => Outcome::Rejected(why, entry.clone()),
+                };
+                (outcome, Some(Event::Rejected(why)))
             }
-            Err(why) => (
-                Outcome::Rejected(why, entry.clone()),
-                Some(Event::Rejected(why)),
-            ),
-        };
-        let mut context = Context {
-            log: &mut self.log,
-            entry,
-            notify: true,
         };
         if let Some(event) = event {
-            self.machines
-                .iter_mut()
-                .for_each(|machine| machine.on_event(&mut context, event));
+            for machine in &mut self.machines {
+                machine.on_event(&mut Context::new(&mut self.log, entry), event);
+            }
         }
         Ok((outcome, true))
     }
@@ -191,10 +176,9 @@ impl State {
             && take::<String>(&mut rest)? == layout
         {
             state.log = take(&mut rest)?;
-            state
-                .machines
-                .iter_mut()
-                .try_for_each(|machine| machine.load(&mut rest))?;
+            for machine in &mut state.machines {
+                machine.load(&mut rest)?;
+            }
             if !rest.is_empty() {
                 return Err(format!("{} trailing bytes", rest.len()));
             }
@@ -295,10 +279,8 @@ impl<M: StateMachine> Machine for M {
 
     fn apply_entry(&mut self, context: &mut Context) -> Result<Responses, BadEntry> {
         let commands = decode_commands::<M>(context.entry.body())?.into_iter();
-        let responses: Vec<_> = commands
-            .map(|command| self.apply(context, command))
-            .collect();
-        Ok(Responses(Box::new(responses)))
+        let responses = commands.map(|command| self.apply(context, command));
+        Ok(Responses(Box::new(Vec::from_iter(responses))))
     }
 
     fn on_event(&mut self, context: &mut Context, event: Event) {

@@ -60,35 +60,31 @@ impl LogState {
     /// Applies an entry that has been recorded. `None` means that it is for a state machine.
     pub(crate) fn apply<R>(&mut self, entry: &Entry) -> Result<Option<Outcome<R>>, Violation> {
         self.log_time_ms = self.log_time_ms.max(entry.time_ms());
-        let outcome = match (entry.control(), self.log_id) {
-            (Some(Control::Genesis { .. }), Some(_)) => return Err(Violation::SecondGenesis),
-            (
-                Some(Control::Genesis {
-                    cluster,
-                    snapshot_after_bytes,
-                    ..
-                }),
-                None,
-            ) => {
+        let outcome = match entry.control() {
+            Some(Control::Genesis { .. }) if self.log_id.is_some() => {
+                return Err(Violation::SecondGenesis);
+            }
+            Some(Control::Genesis {
+                cluster,
+                snapshot_after_bytes,
+                ..
+            }) => {
                 (self.log_id, self.cluster) = (Some(entry.hash()), Some(*cluster));
                 self.schedule.set(*snapshot_after_bytes);
                 self.history.begin(self.applied_index, entry);
                 Outcome::Genesis
             }
-            (_, None) => return Err(Violation::BeforeGenesis),
-            (Some(Control::TermStart { .. }), _) => Outcome::TermStarted(self.start_term(entry)?),
-            (
-                Some(Control::Members {
-                    block,
-                    roster_hash,
-                    members,
-                }),
-                _,
-            ) => {
+            _ if self.log_id.is_none() => return Err(Violation::BeforeGenesis),
+            Some(Control::TermStart { .. }) => Outcome::TermStarted(self.start_term(entry)?),
+            Some(Control::Members {
+                block,
+                roster_hash,
+                members,
+            }) => {
                 self.adopt(entry, *block, *roster_hash, members)?;
                 Outcome::Members
             }
-            (None, _) => return Ok(None),
+            None => return Ok(None),
         };
         Ok(Some(outcome))
     }
@@ -121,11 +117,8 @@ impl LogState {
             self.history.adopt(index, entry);
         }
         for member in members {
-            if self
-                .incarnations
-                .insert(member.token, member.incarnation)
-                .is_none()
-            {
+            let known = self.incarnations.insert(member.token, member.incarnation);
+            if known.is_none() {
                 self.schedule.newcomer();
             }
         }

@@ -64,12 +64,17 @@ pub enum Event<'a> {
 
 /// The entry that is being applied, and the log's state at that entry. It is the same on every node.
 pub struct Context<'a> {
-    pub(crate) log: &'a mut LogState,
+    log: &'a mut LogState,
     pub(crate) entry: &'a Entry,
     pub(crate) notify: bool,
 }
 
 impl<'a> Context<'a> {
+    pub(crate) fn new(log: &'a mut LogState, entry: &'a Entry) -> Self {
+        let notify = false;
+        Self { log, entry, notify }
+    }
+
     /// The entry's index. The commands of a batch share it.
     pub fn index(&self) -> u64 {
         self.log.applied_index

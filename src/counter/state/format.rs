@@ -2,17 +2,8 @@
 //! entries, and compare the hashes of their snapshots.
 
 use super::{Command, Counter};
-use crate::alarm::Alarm;
-use crate::increment::Operation;
-use crate::keys::Keys;
-use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, VecDeque};
-use synod_ledger::Accounts;
-use synod_log::{
-    LegacyFormat, LogState, MembersRecord, MembershipHistory, Schedule, StateMachine as _,
-    TermRecord, Tree,
-};
-use synod_wire::{Anchor, ClusterId, Hash, Incarnation, Token};
+use serde::Serialize;
+use synod_log::{LegacyFormat, LogState, StateMachine as _, decode_exact};
 
 const INCREMENT: u8 = 3;
 const SETTLE: u8 = 4;
@@ -65,32 +56,7 @@ fn decode(body: &[u8]) -> postcard::Result<Command> {
     }
 }
 
-/// Snapshot version 2, after its header. It interleaves the fields of the log and of the application.
-#[derive(Deserialize)]
-struct SnapshotV2 {
-    log_id: Option<Hash>,
-    cluster: Option<ClusterId>,
-    value: u64,
-    operations: VecDeque<Operation>,
-    operations_total: u64,
-    keys: Keys,
-    term: Option<TermRecord>,
-    terms: Vec<TermRecord>,
-    members: Option<MembersRecord>,
-    history: MembershipHistory,
-    incarnations: BTreeMap<Token, Incarnation>,
-    alarms: VecDeque<Alarm>,
-    applied_index: u64,
-    log_time_ms: u64,
-    cold_starts: u64,
-    recoveries: u64,
-    let_go: Option<Anchor>,
-    accounts: Accounts,
-    tree: Tree,
-    schedule: Schedule,
-}
-
-/// Writes a [`SnapshotV2`] without copying the state. postcard encodes a tuple like a struct.
+/// Writes snapshot version 2, after its header. It interleaves the fields of the log and of the application.
 fn save(out: Vec<u8>, log: &LogState, app: &Counter) -> Vec<u8> {
     let fields = (
         (log.log_id, log.cluster),
@@ -104,30 +70,38 @@ fn save(out: Vec<u8>, log: &LogState, app: &Counter) -> Vec<u8> {
 }
 
 fn load(bytes: &[u8]) -> Result<(LogState, Counter), String> {
-    let v2: SnapshotV2 = synod_log::decode_exact(bytes)?;
+    let (
+        (log_id, cluster),
+        (value, operations, operations_total, keys),
+        (term, terms, members, history),
+        (incarnations, alarms, applied_index),
+        (log_time_ms, cold_starts, recoveries, let_go),
+        (accounts, tree, schedule),
+    ) = decode_exact(bytes)?;
+    // These literals are exhaustive, so a new field cannot be left out of the format by accident.
     let log = LogState {
-        log_id: v2.log_id,
-        cluster: v2.cluster,
-        term: v2.term,
-        terms: v2.terms,
-        members: v2.members,
-        history: v2.history,
-        incarnations: v2.incarnations,
-        applied_index: v2.applied_index,
-        log_time_ms: v2.log_time_ms,
-        cold_starts: v2.cold_starts,
-        recoveries: v2.recoveries,
-        let_go: v2.let_go,
-        tree: v2.tree,
-        schedule: v2.schedule,
+        log_id,
+        cluster,
+        term,
+        terms,
+        members,
+        history,
+        incarnations,
+        applied_index,
+        log_time_ms,
+        cold_starts,
+        recoveries,
+        let_go,
+        tree,
+        schedule,
     };
     let counter = Counter {
-        value: v2.value,
-        operations: v2.operations,
-        operations_total: v2.operations_total,
-        keys: v2.keys,
-        alarms: v2.alarms,
-        accounts: v2.accounts,
+        value,
+        operations,
+        operations_total,
+        keys,
+        alarms,
+        accounts,
     };
     Ok((log, Counter::restore(counter)?))
 }

@@ -35,11 +35,8 @@ pub struct MemberKey {
 impl MemberKey {
     /// What a `Members` entry's hash must be: the one that a view of the chain with these members has.
     pub fn roster_hash(members: &[Self]) -> Hash {
-        synod_wire::roster::roster_hash(
-            members
-                .iter()
-                .map(|m| (m.token, m.incarnation, m.seated, m.session)),
-        )
+        let fields = |m: &Self| (m.token, m.incarnation, m.seated, m.session);
+        synod_wire::roster::roster_hash(members.iter().map(fields))
     }
 }
 

@@ -33,18 +33,13 @@ impl LogState {
         else {
             unreachable!("apply matched TermStart");
         };
-        if let Some(known) = &self.term {
-            if *term < known.term {
-                return Err(Violation::TermWentBack);
-            }
-            if *term == known.term {
+        match &self.term {
+            Some(known) if *term < known.term => return Err(Violation::TermWentBack),
+            Some(known) if *term == known.term => {
                 let same = known.leader == *leader && known.incarnation == *incarnation;
-                return if same {
-                    Ok(false)
-                } else {
-                    Err(Violation::SecondLeader)
-                };
+                return same.then_some(false).ok_or(Violation::SecondLeader);
             }
+            _ => {}
         }
         if !voted_muted.is_empty() {
             self.cold_starts += 1;
