@@ -123,6 +123,29 @@ test("the trade form takes what people type, and a note stays text", async ({ pa
   await capture(page, "own-timeline");
 });
 
+test("a double click or a repeated Enter writes once", async ({ page, open }) => {
+  const writes = [];
+  page.on("request", request => request.method() === "POST" && writes.push(new URL(request.url()).pathname));
+  /** The second click comes after the first write has finished. */
+  const doubleClick = async (name, output, done) => {
+    await page.getByRole("button", { name }).click();
+    await expect(page.locator(output)).toContainText(done);
+    await page.mouse.down({ clickCount: 2 });
+    await page.mouse.up({ clickCount: 2 });
+    await expect(page.locator(output)).toContainText(done);
+  };
+  await open(cluster.url(2));
+  await expectHealth(page, "healthy");
+  await doubleClick("Add 1", "#added", "Committed");
+  await goTo(page, "Ledger");
+  await page.getByLabel("Credits").fill("1");
+  await page.getByLabel("With", { exact: true }).fill("3");
+  await doubleClick("Send offer", "#traded", "Node 2 sold 1 credit");
+  await page.keyboard.press("Enter");
+  await expect(page.locator("#traded")).toContainText("Enter the credits");
+  expect(writes).toEqual(["/increment", "/trades"]);
+});
+
 test("amounts, prices and partners are parsed leniently, or refused with a reason", async ({ page, open }) => {
   await open(cluster.url(1));
   const parse = (name, text) =>
@@ -149,6 +172,7 @@ test("amounts, prices and partners are parsed leniently, or refused with a reaso
       ["0.0", /above 0/],
       ["-1", /positive number/],
       ["1e3", /positive number/],
+      ["10³", /positive number/],
       ["", /positive number/],
     ],
     parsePrice: [

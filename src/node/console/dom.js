@@ -98,6 +98,21 @@ export function report(id, tone, text) {
 }
 
 /**
+ * Makes a double click on a button, or a held Enter key, count as one press. A write can finish between two clicks, and
+ * the second may then even land on the next offer's button.
+ */
+export function ignoreRepeatedPresses() {
+  /** @param {Event} event @param {boolean} repeated @param {string} selector */
+  const ignore = (event, repeated, selector) => {
+    if (!repeated || !(event.target instanceof Element && event.target.closest(selector))) return;
+    event.preventDefault();
+    event.stopPropagation();
+  };
+  addEventListener("click", event => ignore(event, event.detail > 1, "button"), true);
+  addEventListener("keydown", event => ignore(event, event.repeat && event.key === "Enter", "button, form"), true);
+}
+
+/**
  * Handles clicks on the descendants of `parent` that match `selector`, including those that are added later.
  * @param {Element} parent @param {string} selector @param {(data: DOMStringMap) => void} handler
  */

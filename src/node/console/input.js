@@ -1,8 +1,12 @@
 // Parses what people type into forms. Each function returns the strict form that the API takes, or throws an error
 // that says what to type.
 
-/** @param {string} text */
-const clean = text => text.normalize("NFKC").trim().toLowerCase();
+/** Converts only full-width characters. Normalising the whole text would turn "10³" into 103. @param {string} text */
+const clean = text =>
+  text
+    .replaceAll(/[\uff01-\uffe6]/g, wide => wide.normalize("NFKC"))
+    .trim()
+    .toLowerCase();
 
 /** @param {string} text @param {number} places @param {string} what @param {string} example */
 function decimal(text, places, what, example) {

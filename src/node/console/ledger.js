@@ -53,6 +53,8 @@ async function offer() {
   try {
     const { trade } = await writer.send(at(state.home, "/trades"), body, JSON.stringify([state.home, body]));
     awaited = trade.id;
+    // Another submit would get a new idempotency key, so it must not find the same offer in the form.
+    field("amount").value = "";
     report("traded", "neutral", `Offer ${trade.id} is waiting for node ${trade.with}.`);
     refresh();
   } catch (error) {

@@ -90,6 +90,7 @@ function initTheme() {
   });
 }
 
+dom.ignoreRepeatedPresses();
 initTheme();
 initSession();
 for (const view of VIEWS.values()) view.init();
