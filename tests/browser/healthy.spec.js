@@ -233,6 +233,32 @@ test("states that a local cluster cannot reach are shown too", async ({ page, op
   await page.unrouteAll({ behavior: "wait" });
 });
 
+test.describe(() => {
+  test.use({ failedRequests: [503] });
+
+  test("the console claims no more than it knows", async ({ page, open }) => {
+    let peerState = "SUSPECTED";
+    await alter(page, "/members", ({ members }) => ({
+      members: members.map(member => ({
+        ...member,
+        state: member.state === "SELF" ? "SELF" : peerState,
+        evidence: { ...member.evidence, verdict: "VERIFIED: no check failed" },
+      })),
+    }));
+    await alter(page, "/status", real => ({ ...real, leader_token: 1 }));
+    await open(cluster.url(1));
+    await expect(page.locator("#remedy")).toContainText("writes may have stopped");
+
+    peerState = "ALIVE";
+    await expectHealth(page, "healthy");
+    await expect(page.locator("#trust b")).toHaveText("VERIFIED");
+    await page.route("**/status", route => route.fulfill({ status: 503 }));
+    await expectHealth(page, "unreachable");
+    await expect(page.locator("#trust b")).toHaveText("NOT VERIFIED");
+    await page.unrouteAll({ behavior: "wait" });
+  });
+});
+
 test("the content security policy blocks inline script, and the tests notice", async ({ page, open, problems }) => {
   await open(cluster.url(1));
   await page.evaluate(() => setTimeout(() => document.body.insertAdjacentHTML("beforeend", "<script></script>")));

@@ -5,7 +5,8 @@ import { capture, expect, expectHealth, goTo, test } from "./fixtures.js";
 const TOKEN = "console-test-token-0123456789abcdef";
 
 test.describe(() => {
-  test.use({ env: { SYNOD_TRADES: "ask" }, failedRequests: [0, 503] });
+  // The offers must outlast the screenshots.
+  test.use({ env: { SYNOD_TRADES: "ask", SYNOD_OFFER_TTL: "600" }, failedRequests: [0, 503] });
 
   test("offers are accepted and rejected, and an unreachable node links to the others", async ({
     page,

@@ -103,7 +103,9 @@ function assessServing({ members, lab }, status) {
   const margin =
     spare > 0
       ? `Writes commit. The cluster can tolerate the loss of ${plural(spare, "node")}.`
-      : "Writes commit, but losing one more node would stop them.";
+      : up < status.required_votes
+        ? "Too few members respond for a quorum, so writes may have stopped."
+        : "Writes commit, but losing one more node would stop them.";
   const rest = `${up} of ${members.length} members ${up === 1 ? "is" : "are"} up, and node ${leader} leads.`;
   if (rejected.length) {
     return health(
@@ -132,13 +134,14 @@ export function trustOf({ standing, verdict }) {
   return word && standing !== "pending" ? word : "PENDING";
 }
 
-/** The weakest verdict among the members that take part, and what it means. @param {Member[]} members */
-export function clusterTrust(members) {
+/** The weakest verdict among the members that take part, and what it means. @param {State} state */
+export function clusterTrust({ members, unreachableSince }) {
   const words = members.filter(member => !isRejected(member)).map(member => trustOf(member.evidence));
   if (words.includes("UNATTESTED"))
     return ["UNATTESTED", "Nothing proves what these nodes run. Keys, quotes and credits prove nothing."];
   if (words.includes("SIMULATED"))
     return ["SIMULATED", "No confidential hardware. Keys, quotes and credits prove nothing."];
+  if (unreachableSince) return ["NOT VERIFIED", "The node is unreachable, so its verdicts may be out of date."];
   if (words.length && words.every(word => word === "VERIFIED")) {
     return ["VERIFIED", "By this node's checks, every admitted member runs allowed code on genuine hardware."];
   }

@@ -44,7 +44,7 @@ function renderHealth() {
   const dot = `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 8 8"><circle cx="4" cy="4" r="3.5" fill="#${FAVICON_COLOURS[tone]}"/></svg>`;
   const favicon = `data:image/svg+xml,${encodeURIComponent(dot)}`;
   if (byId("favicon").getAttribute("href") !== favicon) byId("favicon").setAttribute("href", favicon);
-  const [word, meaning] = clusterTrust(state.members);
+  const [word, meaning] = clusterTrust(state);
   byId("trust").dataset.trust = word;
   show("trust", html("b", {}, word), " ", html("span", {}, meaning));
   document.title = `${word} · ${name} · Synod${state.home && !IN_LAB ? ` node ${state.home}` : ""}`;

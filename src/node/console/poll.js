@@ -63,9 +63,9 @@ async function pollCluster() {
     }
     if (sendsToken && statuses.get(home)?.can_write === false) signOut();
   } catch (error) {
-    // A gateway in front of a stopped node responds with 502 or 504. Under `synod up` the next poll asks another node.
-    const silent = IN_LAB ? [0] : [0, 502, 504];
-    if (error instanceof ApiError && silent.includes(error.status)) state.unreachableSince ??= Date.now();
+    // Any failure leaves the data stale. Under `synod up`, though, the next poll replaces a node that has just stopped.
+    const replaceable = IN_LAB && error instanceof ApiError && [502, 504].includes(error.status);
+    if (!replaceable) state.unreachableSince ??= Date.now();
     throw error;
   }
 }
@@ -155,6 +155,11 @@ async function pollLedger() {
   const balances = await get(at(node, "/balances?consistency=local"));
   const trades = await newest(at(node, "/trades"), resumes ? ledger.trades : 0, "total_trades");
   const log = await newest(at(node, "/log"), resumes ? ledger.increments : 0, "total_operations");
+  if (resumes && (trades.total_trades < ledger.trades || log.total_operations < ledger.increments)) {
+    // The node restarted and is replaying its log. Resuming from here would list writes twice.
+    ledger.node = 0;
+    return;
+  }
   const offers = IN_LAB ? await withAnswerers(trades.open, node) : trades.open;
   Object.assign(state, {
     balances,
