@@ -4,13 +4,11 @@ use clap::{Arg, ArgAction};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-/// An option without a value.
 pub(crate) fn switch(name: &'static str, help: &'static str) -> Arg {
     let arg = Arg::new(name).long(name);
     arg.action(ArgAction::SetTrue).help(help)
 }
 
-/// An option with a value.
 pub(crate) fn value(name: &'static str, value_name: &'static str) -> Arg {
     Arg::new(name).long(name).value_name(value_name)
 }
@@ -29,7 +27,6 @@ pub(crate) fn typed_hex(text: &str) -> Result<Vec<u8>, String> {
     hex::decode(text.strip_prefix("0x").unwrap_or(&text)).map_err(|why| format!("not hex: {why}"))
 }
 
-/// Exactly `N` bytes of hex.
 pub(crate) fn fixed<const N: usize>(text: &str) -> Result<[u8; N], String> {
     let bytes = typed_hex(text)?;
     let found = bytes.len();

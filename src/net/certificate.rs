@@ -14,7 +14,6 @@ use tokio_rustls::TlsAcceptor;
 
 /// What is spoken inside; a link's client names another protocol and is refused.
 const ALPN: &[u8] = b"http/1.1";
-/// Longest file that is read.
 const FILE_LEN_MAX: u64 = 64 * 1024;
 /// A renewed certificate is shown within this time, without a restart, which would cost a registration.
 const RELOAD_EVERY: Duration = Duration::from_secs(60);

@@ -15,13 +15,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 use synod_wire::Address;
 
-/// Where gateways listen that name no port.
 const HTTPS: u16 = 443;
 /// Longest domain that leaves room for an instance id and a port (RFC 1035 section 2.3.4).
 const DOMAIN_LEN_MAX: usize = 200;
 /// Longest part of a name between two dots.
 const LABEL_LEN_MAX: usize = 63;
-/// Gateways that a node knows, at most.
 const GATEWAYS_MAX: usize = 16;
 
 /// A place that may be dialled.

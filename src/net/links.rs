@@ -69,7 +69,6 @@ pub const IN_FLIGHT_MAX: usize = 256;
 pub const INCOMING_PER_PEER_MAX: usize = 2;
 /// A link without a message for so long is closed; the next call dials again.
 pub const IDLE_MAX: Duration = Duration::from_secs(60);
-/// Links of ended incarnations are looked for this often.
 const PRUNE_EVERY: Duration = Duration::from_millis(250);
 
 /// This node's identity on every link.
@@ -137,7 +136,6 @@ pub trait LinkService: Send + Sync + 'static {
 #[derive(Clone)]
 pub struct Links(Arc<Shared>);
 
-/// What all tasks of the links share.
 struct Shared {
     settings: LinkSettings,
     session: Arc<SessionKey>,

@@ -59,7 +59,7 @@ impl TlsIdentity {
         Self::from_parts(certificate.der().clone(), pair.serialized_der()).map_err(|e| fault(&e))
     }
 
-    /// A certificate with any key, fitting or not.
+    /// Does not check that the key matches the certificate.
     fn from_parts(certificate: CertificateDer<'static>, pkcs8: &[u8]) -> Result<Self, Error> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let secret = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(pkcs8));

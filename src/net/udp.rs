@@ -314,7 +314,6 @@ fn drop_from(own: SocketAddrV4) -> [SockFilter; 6] {
     ]
 }
 
-/// The thread of one socket.
 struct Receiver {
     #[cfg(feature = "demo")]
     delayed: DelayedDatagrams,

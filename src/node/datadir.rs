@@ -255,7 +255,6 @@ pub fn examine(dir: &Path, cluster: ClusterId, token: Token) -> Result<(), DataD
     check_space(dir, &spare, private().create_new(true))
 }
 
-/// Writes and removes [`SPARE_LEN`] bytes.
 fn check_space(dir: &Path, spare: &Path, options: &OpenOptions) -> Result<(), DataDirError> {
     let file = options.open(spare);
     let written = file.and_then(|mut file| file.write_all(&vec![0; SPARE_LEN]));

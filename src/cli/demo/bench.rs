@@ -29,7 +29,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// Of ten requests of `mixed` so many are reads.
+/// Reads in every ten requests of the `mixed` workload.
 const READS_OF_TEN: u64 = 9;
 /// Longer latencies than this are counted as this.
 const LATENCY_MAX_US: u64 = 60_000_000;
@@ -38,7 +38,6 @@ const ANSWER_MAX: Duration = Duration::from_secs(35);
 const ANSWER_LEN_MAX: usize = 4 << 20;
 /// With `--rate`: what is late is still begun until so many times the whole duration have gone.
 const OVERTIME: u32 = 2;
-/// Before a client that was refused asks again.
 const AFTER_REFUSAL: Duration = Duration::from_millis(10);
 const CLIENTS_MAX: u64 = 4_096;
 const SECOND: Duration = Duration::from_secs(1);
@@ -156,7 +155,6 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What a node does to one address that asks for too much.
 const LIMITED: &str = "Nodes limit the connections and requests per client address. \
                        If that is the cause, raise their --http-rate.";
 
@@ -253,7 +251,7 @@ async fn leader(url: &str, token: Option<&str>) -> anyhow::Result<String> {
     bail!("The leader keeps changing. Wait until the cluster is stable, then try again.")
 }
 
-/// Another member that is heard.
+/// A live peer to trade with.
 async fn partner(host: &str) -> anyhow::Result<u64> {
     let members = api(host)?.members().await?.members;
     let other = members.iter().find(|member| member.state == "ALIVE");
@@ -321,7 +319,6 @@ async fn connect(host: &str) -> anyhow::Result<Connection> {
     })
 }
 
-/// What all clients share.
 struct Load {
     plan: Plan,
     started: Instant,
@@ -348,7 +345,7 @@ impl Load {
         })
     }
 
-    /// Number and time of the next request; none = enough.
+    /// The number and start time of the next request. `None` ends the run.
     fn next(&self, now: Instant) -> Option<(u64, Instant)> {
         let lasts = self.plan.lasts;
         if now >= self.started + lasts * OVERTIME {
@@ -426,7 +423,6 @@ async fn client(load: Arc<Load>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns when the last client has ended.
 async fn ended(clients: Vec<JoinHandle<anyhow::Result<()>>>) -> anyhow::Result<()> {
     for client in clients {
         client.await??;

@@ -19,10 +19,8 @@ const VOWELS: &[u8; 4] = b"aiou";
 const WORLD_LABEL: &str = "synod/class/v1/simulated world";
 const DOOR_LABEL: &str = "synod/class/v1/door";
 
-/// What the machines of a class have in common.
 pub(crate) struct ClassCode(SharedSecret<CODE_LEN>);
 
-/// Why a text is no class code.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ClassFault {
     #[error(
@@ -47,7 +45,6 @@ pub(crate) enum ClassFault {
 }
 
 impl ClassCode {
-    /// A new class.
     pub(crate) fn fresh() -> anyhow::Result<Self> {
         let mut bytes = [0; CODE_LEN];
         OsRng.try_fill_bytes(&mut bytes)?;
@@ -69,12 +66,10 @@ impl ClassCode {
         *self.0.derive(WORLD_LABEL)
     }
 
-    /// Key of the class door.
     pub(crate) fn door_key(&self) -> [u8; 32] {
         *self.0.derive(DOOR_LABEL)
     }
 
-    /// The same code?
     pub(crate) fn is(&self, other: &Self) -> bool {
         self.0.expose() == other.0.expose()
     }

@@ -68,7 +68,6 @@ pub(crate) fn arguments(command: Command) -> Command {
         .arg(flags::dstack_version())
 }
 
-/// What was asked for.
 struct Plan {
     /// Where other machines come in.
     lan: Option<Ipv4Addr>,

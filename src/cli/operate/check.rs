@@ -106,7 +106,6 @@ pub(crate) fn secret(text: &str) -> anyhow::Result<String> {
     read().with_context(|| format!("cannot read --http-token file:{path}"))
 }
 
-/// A node that answers.
 struct Seen<'a> {
     api: &'a Client,
     status: Status,
@@ -305,7 +304,6 @@ fn remedy_of_writes(wrong: &[String]) -> &'static str {
     }
 }
 
-/// One more, and everybody has it.
 async fn counted_everywhere(seen: &[Seen<'_>], leader: &Seen<'_>) -> [Finding; 2] {
     let counted = increment(leader).await;
     let began = Instant::now();

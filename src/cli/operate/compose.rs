@@ -17,7 +17,6 @@ use sha2::{Digest, Sha256};
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
-/// The default app name.
 const NAME: &str = "synod";
 /// Docker keeps containers on the data disk and restarts them before dstack applies the compose file. A container of an earlier
 /// compose file could then run under this file's hash. dstack runs this script before Docker starts. Named volumes are kept.

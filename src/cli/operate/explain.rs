@@ -38,7 +38,6 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Those that are meant.
 fn asked(code: Option<&str>) -> anyhow::Result<Vec<&'static Fault>> {
     let Some(text) = code else {
         return Ok(ALL.iter().collect());

@@ -12,15 +12,12 @@ const RED: &str = "\x1b[31m";
 const YELLOW: &str = "\x1b[33m";
 const PLAIN: &str = "\x1b[0m";
 
-/// One thing that was looked at.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Finding {
     pub(crate) name: &'static str,
     /// None: there was nothing to look at; `detail` says why.
     pub(crate) ok: Option<bool>,
-    /// What was found.
     pub(crate) detail: String,
-    /// What to do about it.
     pub(crate) remedy: Option<String>,
 }
 

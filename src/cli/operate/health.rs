@@ -18,7 +18,7 @@ use synod_node::{Config, Said};
 
 /// The API's port without `--http-port`: this and the token id.
 const PORT_BASE: u64 = 8_080;
-/// Heartbeats of the slower profile have come by then.
+/// Long enough for a heartbeat of the slower profile.
 const HEARD_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
 

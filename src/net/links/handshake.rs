@@ -16,7 +16,6 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 /// RFC 8446 section 7.5. A relay has a different exporter value on each of its two sessions.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-synod-hello-v1";
-/// The first byte of a hello.
 const HELLO_VERSION: u8 = 1;
 /// The first byte of a refusal. The second is the reason's code.
 const REFUSED: u8 = 0;
@@ -65,7 +64,6 @@ impl Purpose {
     }
 }
 
-/// What TLS proves about a session.
 struct Session {
     /// SHA-256 of the other side's SubjectPublicKeyInfo.
     spki: Hash,

@@ -21,7 +21,6 @@ impl Backoff {
         Self { min, max, failures }
     }
 
-    /// Waits after a failed attempt.
     pub async fn pause(&self) {
         tokio::time::sleep(self.after_failure(Instant::now())).await;
     }

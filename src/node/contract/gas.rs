@@ -39,7 +39,6 @@ pub async fn first_wei(chain: &Chain) -> Result<u128, ChainError> {
     Ok(prices.registration_wei.saturating_add(elections))
 }
 
-/// What the monitor reads and where it reports.
 pub(crate) struct GasMonitor {
     pub token: Token,
     pub chain: Chain,

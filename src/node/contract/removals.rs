@@ -21,7 +21,6 @@ struct Removal {
 }
 
 impl Removals {
-    /// Applies a newer view of the contract.
     pub(crate) fn follow(&mut self, before: &ChainView, now: &ChainView) {
         self.0.retain(|token, _| now.member(*token).is_none());
         for token in removed(before, now) {

@@ -84,7 +84,6 @@ pub struct Watcher {
     pub short_max: Duration,
 }
 
-/// This boot's registration.
 #[derive(Clone, Copy)]
 pub(crate) struct Registration {
     pub token: Token,
@@ -108,7 +107,6 @@ fn may_defer(distance: u64, deferrals: u32) -> bool {
     ancestry_requests(distance) > ROUTINE_WALK_MAX && deferrals < DEFERRALS_MAX
 }
 
-/// What the watcher remembers between polls.
 #[derive(Default)]
 struct Position {
     /// The newest block that was delivered. A shorter chain is ignored until it is the longer one.
@@ -289,7 +287,6 @@ impl Watcher {
         }
     }
 
-    /// Everything that one poll has to tell the driver.
     async fn poll(
         &self,
         at: &mut Position,

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use synod_counter::CounterState;
 use synod_wire::Token;
 
-/// Tracks which alarms were reported.
 #[derive(Default)]
 pub(crate) struct Alarms {
     /// `None` before the first call. An earlier incarnation reported what was in the log then.

@@ -20,33 +20,24 @@ const NEWS_MAX: usize = 4;
 pub type Reply = oneshot::Sender<Result<String, String>>;
 
 /// A command for the driver.
+#[expect(missing_docs, reason = "the variants describe their fields")]
 pub enum Ask {
     /// A trade order.
     Trade {
         /// From [`CommandQueue::trade`].
         ticket: u64,
-        /// What.
         wish: Wish,
     },
     /// Accepts, refuses or cancels an open trade.
     Say {
-        /// Which.
         id: TradeId,
-        /// What.
         word: Word,
-        /// What became of it, in words.
         reply: Reply,
     },
     /// An election, now.
-    CallElection {
-        /// What became of it, in words.
-        reply: Reply,
-    },
+    CallElection { reply: Reply },
     /// The owner accepts what a cold start lacks.
-    Recover {
-        /// What that is, in words.
-        reply: Reply,
-    },
+    Recover { reply: Reply },
 }
 
 /// The progress of a trade order.
@@ -74,7 +65,6 @@ pub struct CommandQueue {
     waiting: Mutex<BTreeMap<u64, Waiting>>,
 }
 
-/// A client that waits for its order.
 pub(crate) struct Waiting {
     progress: mpsc::Sender<Progress>,
     /// Used only by `compat`.

@@ -38,7 +38,6 @@ impl Context {
         self.commands.notifier.say(line);
     }
 
-    /// Calls the webhook.
     pub fn alert(&self, alert: Alert, text: &str) {
         self.commands.notifier.alert(alert, text);
     }

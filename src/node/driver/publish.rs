@@ -12,10 +12,8 @@ use std::sync::Arc;
 use synod_cluster::{Cluster, Health, Stall};
 use synod_wire::{ChainView, Token};
 
-/// The least time between two routine publications.
 const PUBLISH_EVERY_MS: u64 = 50;
 
-/// The state that a publication describes.
 pub(super) struct Observed<'a> {
     pub me: Token,
     pub cluster: &'a Cluster,

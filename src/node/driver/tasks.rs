@@ -26,17 +26,16 @@ pub const INITIAL_CREDIT: Wh = Wh(100_000);
 pub(super) const SNAPSHOT_AFTER: u64 = 8 << 20;
 
 /// How a background task ended.
+#[expect(missing_docs, reason = "the variants describe their fields")]
 pub enum Report {
     /// The `elect` transaction.
     Elected {
-        /// Its term.
         term: Term,
         /// In a block, not reverted.
         mined: bool,
     },
     /// The `elect` transaction of this term was not sent: no gas, or none left today.
     CannotPay {
-        /// Which.
         term: Term,
         /// What is missing, and the remedy.
         why: String,
@@ -49,7 +48,6 @@ pub enum Report {
     Synced {
         /// As [`Unsynced::upto`].
         upto: u64,
-        /// What the disk said.
         done: io::Result<()>,
     },
     /// Any other task. The log shows its result.
@@ -122,7 +120,6 @@ impl BackgroundTasks {
         }
     }
 
-    /// Initialises the log.
     pub fn bootstrap(&self, members: Vec<Token>) {
         let log = self.log.clone();
         self.run(&self.bootstrapping, async move {
@@ -133,7 +130,6 @@ impl BackgroundTasks {
         });
     }
 
-    /// Starts a Raft election.
     pub fn campaign(&self) {
         let log = self.log.clone();
         self.run(&self.campaigning, async move {

@@ -88,7 +88,6 @@ pub trait Backend: Any + Send + Sync {
 pub const TRADE_WAIT_MAX: Duration = Duration::from_secs(25);
 
 pub(super) type Shared = Arc<dyn Backend>;
-/// The result of an operation that takes time.
 pub(super) type Pending<T, E> = BoxFuture<'static, Result<T, E>>;
 
 /// Whose node this is, and which boot of it.
@@ -139,74 +138,41 @@ pub struct LeaderHint {
 
 /// Why nothing was added.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the variants describe their fields")]
 pub enum IncrementRefused {
     /// We are not the leader in office.
-    NotLeader {
-        /// Who is, if anybody.
-        leader: Option<LeaderHint>,
-    },
+    NotLeader { leader: Option<LeaderHint> },
     /// Not now: no quorum, muted, too busy.
-    Unavailable {
-        /// Why.
-        why: String,
-        /// When to try again.
-        retry_after_s: u64,
-    },
+    Unavailable { why: String, retry_after_s: u64 },
     /// The key was used for another increment.
-    OtherBody {
-        /// By how much.
-        count: u32,
-    },
+    OtherBody { count: u32 },
     /// Proposed, but neither applied nor refused in time: it may still be committed.
-    Unknown {
-        /// Why.
-        why: String,
-    },
+    Unknown { why: String },
 }
 
 /// Why a wish did not become a trade.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the variants describe their fields")]
 pub enum TradeRefused {
     /// With oneself.
     SelfTrade,
     /// Of nothing.
     NotPositive,
     /// The other side is no member.
-    UnknownNode {
-        /// Its token.
-        with: u64,
-        /// Who is.
-        active: Vec<u64>,
-    },
+    UnknownNode { with: u64, active: Vec<u64> },
     /// Our own balance, less what is reserved, does not cover it.
-    Insufficient {
-        /// Wanted.
-        amount: Wh,
-        /// What is left.
-        available: Wh,
-    },
+    Insufficient { amount: Wh, available: Wh },
     /// Not now: muted, not registered yet, too many undecided trades, stopping.
-    Unavailable {
-        /// Why.
-        why: String,
-        /// When to try again.
-        retry_after_s: u64,
-    },
+    Unavailable { why: String, retry_after_s: u64 },
     /// Not by this boot of this node; the reason says what helps.
-    Barred {
-        /// Why.
-        why: String,
-    },
+    Barred { why: String },
     /// Its key was used for another wish.
     OtherWish {
         /// What that one became.
         id: TradeId,
     },
     /// It was handed over, and nobody can say what became of it: it may still settle.
-    OutcomeUnknown {
-        /// Why.
-        why: String,
-    },
+    OutcomeUnknown { why: String },
 }
 
 /// Why nothing was adopted.

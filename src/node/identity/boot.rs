@@ -30,7 +30,6 @@ use synod_chain::{Budget, Chain, Wallet};
 use synod_net::tls::TlsIdentity;
 use synod_wire::{Address, GroupKey, SessionKey, SessionPublic};
 
-/// The shortest pause between two attempts.
 const RETRY_MIN: Duration = Duration::from_millis(300);
 /// The purpose in the group key's signature chain. No registration accepts it.
 const GROUP_PURPOSE: &str = "synod-group-v1";

@@ -59,14 +59,11 @@ pub enum Effect {
 pub struct Renewal {
     since: u64,
     until: u64,
-    /// A renewal is under way.
     in_flight: bool,
     next_try: u64,
     pause_s: u64,
-    /// Warnings issued so far.
     warned: u32,
     expired: bool,
-    /// The cause of the last failure.
     why: Option<String>,
     effects: VecDeque<Effect>,
 }

@@ -123,7 +123,6 @@ impl<T> Variants<T> {
     }
 }
 
-/// What follows a listener's position.
 enum Next {
     /// `None` if the event is hidden from this reader.
     Event(Option<Bytes>),

@@ -150,7 +150,6 @@ pub fn lost(loss: Loss) -> String {
     )
 }
 
-/// A clause as a sentence.
 pub(crate) fn sentence(clause: &str) -> String {
     let mut rest = clause.chars();
     let first = rest.next().into_iter().flat_map(char::to_uppercase);
@@ -285,7 +284,6 @@ pub fn waits(me: Token, offer: &Offer, now_unix_ms: u64) -> (Severity, String) {
     (Severity::Warn, text)
 }
 
-/// The message for the recipient of an offer.
 fn asks(offer: &Offer) -> String {
     let (id, amount, from) = (offer.id, offer.amount, offer.id.proposer);
     let what = match offer.side {

@@ -228,7 +228,6 @@ impl Metrics {
         *lock(&self.values.tcb) = Some(tcb);
     }
 
-    /// The result of the last TCB check.
     pub(crate) fn tcb(&self) -> Option<Tcb> {
         lock(&self.values.tcb).clone()
     }

@@ -73,7 +73,6 @@ pub struct Missing {
 }
 
 impl Missing {
-    /// `what` of a lost quorum.
     pub(crate) const QUORUM: &'static str = "a majority of members";
     pub(crate) const LOG_QUORUM: &'static str = "a Raft quorum";
     pub(crate) const COLD_START: &'static str = "votes in a cold start";

@@ -76,7 +76,6 @@ pub struct Change {
     pub why: String,
 }
 
-/// The parts of a verdict that admission keeps.
 struct Appraisal {
     /// Expiry of the verdict. `None` is a rejection.
     until: Option<u64>,

@@ -65,7 +65,6 @@ impl Entry {
 /// another address and arrive first. Links carry the frames of a member that has really moved.
 const ADDRESS_HOLD_MS: u64 = 2_000;
 
-/// The source address of a member's verified frames.
 #[derive(Clone, Copy, Debug)]
 struct UdpAddress {
     address: SocketAddr,
@@ -106,7 +105,6 @@ impl Sessions for Admitted<'_> {
     }
 }
 
-/// The sessions whose frames are accepted.
 pub(crate) trait AdmittedSessions: Sessions {
     /// Whether this member is registered but not admitted.
     fn keeps_out(&self, token: Token) -> bool;

@@ -60,7 +60,6 @@ struct Peer {
     interval: Interval,
 }
 
-/// The driver's record of each member's heartbeats.
 #[derive(Default)]
 pub(crate) struct Heartbeats {
     peers: BTreeMap<Token, Peer>,

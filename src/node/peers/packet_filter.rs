@@ -32,7 +32,6 @@ impl Sessions for Former {
     }
 }
 
-/// How to handle a rejected frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Refusal {
     /// The metric label. `None` for this node's own multicast, which is not counted.
@@ -185,7 +184,6 @@ impl PacketFilter {
     }
 }
 
-/// Connects the filter to the UDP sockets.
 pub(crate) struct UdpFilter {
     pub filter: Arc<PacketFilter>,
     pub directory: Arc<PeerDirectory>,

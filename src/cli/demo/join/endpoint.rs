@@ -12,17 +12,15 @@ use synod_wire::Address;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const ANSWER_LEN_MAX: usize = 64 * 1024;
-/// Longest text of theirs that we repeat.
+/// Characters of the devnet's text that an error repeats.
 const WORDS_LEN_MAX: usize = 300;
 
 /// `HOST:PORT` of `--join`.
 pub(crate) struct Endpoint {
     pub address: SocketAddrV4,
-    /// As it was written.
     shown: String,
 }
 
-/// What a devnet says.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct DevnetInfo {
     pub contract: Address,
@@ -66,7 +64,6 @@ impl Endpoint {
         format!("http://{}{}", self.address, door_path(door_key))
     }
 
-    /// Fetches the devnet's description.
     pub(crate) async fn info(&self, door_key: &[u8; 32]) -> anyhow::Result<DevnetInfo> {
         let shown = &self.shown;
         let client = Client::new(format!("http://{}", self.address).parse()?)?;

@@ -179,7 +179,6 @@ impl Joined {
         }
     }
 
-    /// What only the token's owner can give.
     async fn supply(&mut self, status: &Status) -> anyhow::Result<()> {
         let phase = status.phase.as_str();
         if !["waiting_for_adoption", "waiting_for_gas"].contains(&phase) {

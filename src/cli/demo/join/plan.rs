@@ -32,7 +32,6 @@ const OWN: &[&str] = &[
 /// the whole id in its directory.
 const CLUSTER_DIGITS: usize = 16;
 
-/// What was asked for.
 pub(crate) struct Plan {
     pub node: u64,
     pub endpoint: Endpoint,

@@ -12,7 +12,6 @@ use tokio::process::{Child, Command};
 
 const STOP_WITHIN: Duration = Duration::from_secs(4);
 
-/// The path of the running `synod`.
 pub(crate) fn program() -> anyhow::Result<PathBuf> {
     std::env::current_exe().context("cannot find the path of the synod executable")
 }

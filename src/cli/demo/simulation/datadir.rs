@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 /// Longest of these files; more is not ours.
 const FILE_LEN_MAX: u64 = 256;
 
-/// A directory that only this user may enter.
 pub(crate) fn private_dir(dir: &Path) -> anyhow::Result<()> {
     let named = || format!("cannot create data directory {}", dir.display());
     std::fs::create_dir_all(dir).with_context(named)?;

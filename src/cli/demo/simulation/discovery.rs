@@ -18,7 +18,6 @@ use tempfile::NamedTempFile;
 const PREFIX: &str = "devnet-";
 const FILE_LEN_MAX: u64 = 256;
 
-/// A running devnet.
 pub(crate) struct Devnet {
     pub address: SocketAddrV4,
     pub class: ClassCode,

@@ -10,19 +10,16 @@ use tempfile::TempDir;
 /// Separates the messages of one error, so that they line up after `synod: `.
 pub(crate) const NEXT_FAULT: &str = "\n       ";
 
-/// A flag that takes a value.
 pub(crate) fn flag(name: &'static str, value_name: &'static str, help: &'static str) -> Arg {
     value(name, value_name).help(help)
 }
 
-/// `--dev-chain`, which replaces the embedded chain.
 pub(crate) fn other_chain() -> Arg {
     let help = "Use the development chain on this port of 127.0.0.1 instead of the embedded one. It needs chain id \
                 31337 and anvil's ten default accounts";
     flag("dev-chain", "PORT", help).value_parser(port)
 }
 
-/// `--dstack-version`, which selects the simulated host.
 pub(crate) fn dstack_version() -> Arg {
     let help =
         "dstack release to simulate [default: that of the data directory, or 0.6 for a new one]";
@@ -53,7 +50,6 @@ pub(crate) fn number(args: &ArgMatches, name: &str, max: u64, faults: &mut Vec<S
     })
 }
 
-/// The same for a port.
 pub(crate) fn port_number(args: &ArgMatches, name: &str, faults: &mut Vec<String>) -> u16 {
     u16::try_from(number(args, name, u16::MAX.into(), faults)).unwrap_or(u16::MAX)
 }

@@ -16,7 +16,6 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Opened for the process that will write it.
     pub(crate) fn open(path: &Path) -> anyhow::Result<(Self, File)> {
         let shown = || path.display().to_string();
         let file = File::options().create(true).append(true).open(path);
@@ -26,7 +25,6 @@ impl Log {
         Ok((Self { path, begins }, file))
     }
 
-    /// Where it is, for people.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }

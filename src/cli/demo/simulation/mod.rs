@@ -61,7 +61,6 @@ impl Simulated {
         hex::encode(self.world.root_certificate_sha256())
     }
 
-    /// A guest agent for each.
     pub(crate) async fn serve(
         &self,
         instances: Vec<InstanceConfig>,
@@ -69,7 +68,6 @@ impl Simulated {
         Ok(dstack_simulator::serve(Arc::clone(&self.world), instances).await?)
     }
 
-    /// For people.
     pub(crate) fn shown(&self) -> String {
         let Authority { kms_root, app_id } = self.authority;
         format!(
@@ -100,7 +98,6 @@ pub(crate) async fn chain(
     .await?)
 }
 
-/// What kind of chain it is, for people.
 pub(crate) fn chain_shown(rpc: &str, other: Option<u16>) -> String {
     let kind = match other {
         Some(port) => format!("forwarded to port {port}"),
@@ -123,7 +120,6 @@ pub(crate) async fn connect(rpc: &str, contract: Address) -> anyhow::Result<Chai
     Ok(Chain::connect(&settings).await?)
 }
 
-/// What a contract is made with.
 pub(crate) struct Deployment {
     pub authority: Authority,
     /// Members that must be there before the first election.
@@ -205,7 +201,6 @@ fn owner(node: u64) -> anyhow::Result<Wallet> {
     Ok(Wallet::from_secret(account(&DEV_KEYS, node)?)?)
 }
 
-/// Its address.
 pub(crate) fn owner_address(node: u64) -> anyhow::Result<Address> {
     Ok(Address(*account(&DEV_ADDRESSES, node)?))
 }
@@ -221,10 +216,8 @@ fn account<T>(accounts: &[T], node: u64) -> anyhow::Result<&T> {
         })
 }
 
-/// What an adoption found.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Adoption {
-    /// Done now.
     Made,
     /// This wallet and instance were adopted already.
     Kept,

@@ -7,13 +7,11 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use synod_node::{Config, Faults, Options, Said};
 
-/// Looks up an environment variable by name.
 pub(crate) type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// The reason why no command applies `gossip-interval`.
 pub(crate) const NO_GOSSIP: &str = "Synod replicates through Raft and has no gossip";
 
-/// The node variables of a supervisor's environment.
 #[derive(Clone, Default)]
 pub(crate) struct Variables {
     applied: Vec<Variable>,
@@ -67,7 +65,6 @@ impl Variables {
         Some((&found.name, &found.value))
     }
 
-    /// The whole environment of a node.
     pub(crate) fn environment(&self) -> impl Iterator<Item = (&str, &str)> {
         let applied = self.applied.iter();
         let applied = applied.map(|it| (it.name.as_str(), it.value.as_str()));
@@ -115,7 +112,6 @@ impl Variables {
     }
 }
 
-/// Prints a warning to standard error.
 pub(crate) fn warn(text: &str) {
     crate::progress::above(|| {
         // A closed standard error must not stop the command.

@@ -80,12 +80,10 @@ async fn connect(args: &ArgMatches) -> anyhow::Result<Agent> {
     Ok(Agent::wait(&socket, wait.unwrap_or_default(), said).await?)
 }
 
-/// One fact on one line.
 fn line(out: &mut dyn Write, name: &str, value: impl std::fmt::Display) -> io::Result<()> {
     writeln!(out, "{name:<14} {value}")
 }
 
-/// A [`line`] for each name and value.
 fn lines(out: &mut dyn Write, fields: &[(&str, &str)]) -> anyhow::Result<()> {
     Ok(fields
         .iter()

@@ -131,7 +131,6 @@ fn describe(read: &Reading, out: &mut dyn Write) -> anyhow::Result<()> {
     lines(out, &fields)
 }
 
-/// 64 bytes that no quote was taken over before.
 pub(super) fn random() -> anyhow::Result<[u8; 64]> {
     let mut bytes = [0; 64];
     OsRng.try_fill_bytes(&mut bytes)?;

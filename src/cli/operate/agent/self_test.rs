@@ -12,7 +12,6 @@ use synod_agent::{Agent, AgentError, DerivedKey, Version};
 use synod_attest::event_log::Identity;
 use synod_attest::keychain::{self, ChainRefused};
 
-/// What failed, before the reason.
 pub(super) const CONNECTION: &str = "agent test: connection failed";
 const KEYS: &str = "agent test: key derivation failed";
 const QUOTES: &str = "agent test: quote generation failed";

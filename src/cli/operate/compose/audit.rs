@@ -15,7 +15,6 @@ use std::fmt;
 use synod_node::Faults;
 
 const BOM: char = '\u{feff}';
-/// The key of findings that concern the file as a whole.
 const WHOLE_FILE: &str = "file";
 /// Keys of `requirements` that can only stop a boot.
 const BOOT_CONDITIONS: [&str; 5] = [

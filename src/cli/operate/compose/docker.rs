@@ -14,7 +14,6 @@ const IMAGE_DATA_DIR: (&str, &str) = ("SYNOD_DATA_DIR", "/data");
 /// The only path of the guest that the container may mount.
 const SOCKET: &str = "/var/run/dstack.sock:/var/run/dstack.sock";
 
-/// Named volumes and their options.
 type Volumes = BTreeMap<String, Option<BTreeMap<String, String>>>;
 
 /// The allowed subset of a compose file.

@@ -11,7 +11,6 @@ const INSTANCE: &str = "instance";
 /// Whoever asks for a diagnosis looks at the terminal; a node waits longer.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// And what it says of this instance, if it said anything.
 pub(super) async fn look(config: &Config) -> ([Finding; 3], Option<(Agent, Info)>) {
     let (socket, agent) = match find(config).await {
         Ok(agent) => (Finding::good(SOCKET, agent.socket().display()), agent),

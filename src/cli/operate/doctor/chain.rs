@@ -20,7 +20,6 @@ const RETRY: &str = "Run `synod doctor` again, or set --rpc to another endpoint.
 const SET_THE_CLOCK: &str = "Correct this machine's clock (in a CVM, set secure_time in app-compose.json). If the \
                              endpoint has stalled, set --rpc to another one.";
 
-/// And the contract as it is now, if it can be read.
 pub(super) async fn look(
     config: &Config,
     running: Option<&Running>,

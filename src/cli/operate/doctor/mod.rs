@@ -24,7 +24,7 @@ use synod_wire::Address;
 
 const CONFIGURATION: &str = "configuration";
 const NODE: &str = "node";
-/// Places that are looked at, one after the other.
+/// The number of steps in the progress bar.
 const PLACES: u64 = 7;
 
 const HELP: &str = "\
@@ -85,7 +85,6 @@ async fn examine(config: &Config, progress: Progress) -> Vec<Finding> {
     found
 }
 
-/// What the node of this configuration says, while it runs.
 struct Running {
     status: Status,
     members: Members,

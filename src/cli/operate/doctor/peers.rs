@@ -46,7 +46,7 @@ pub(super) async fn look(
     Finding::bad(PEERS, detail, remedy)
 }
 
-/// How many others there are, and what is wrong with whom.
+/// The number of peers, and a description of each problem.
 fn heard(members: &Members) -> (usize, Vec<String>) {
     let others = members
         .members
@@ -86,7 +86,7 @@ async fn knocked(config: &Config, view: &ChainView) -> (usize, Vec<String>) {
     (many, wrong.into_iter().map(|(_, told)| told).collect())
 }
 
-/// A connection, and not a word on it.
+/// Opens a connection, and sends nothing.
 async fn knock(endpoint: Option<Endpoint>) -> Result<(), String> {
     let endpoint =
         endpoint.ok_or("this node is not allowed to dial the address; check --gateway")?;

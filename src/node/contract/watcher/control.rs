@@ -11,7 +11,6 @@ use tokio::sync::{Notify, watch};
 
 /// A view is recent enough for a ballot for this long after a poll. Ballots last at least 15 s of block time.
 const FRESH: Duration = Duration::from_secs(5);
-/// Between two checks for refused handshakes.
 const HANDSHAKES_EVERY: Duration = Duration::from_millis(200);
 /// Handshakes fail for these reasons when the peer has a registration that this node has not seen.
 const UNKNOWN_PEER: [&str; 3] = ["unknown_sender", "incarnation", "pin"];
@@ -23,9 +22,7 @@ pub(crate) struct PollControl {
     pub(super) idle_ms: Option<u64>,
     /// Blocks that must follow a membership change.
     pub(super) confirmations: u64,
-    /// See [`Reason::Member`].
     pub members: Arc<Notify>,
-    /// See [`Reason::UnknownPeer`].
     pub unknown_peers: Arc<Notify>,
     pub(super) concern: watch::Sender<Option<Reason>>,
     /// The block that a poll last found to be the newest, and when.

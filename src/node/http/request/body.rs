@@ -108,7 +108,6 @@ pub(crate) fn canonical(typed: &str, known: &[&'static str]) -> Option<&'static 
     })
 }
 
-/// A suggestion to append to an error, or nothing.
 pub(crate) fn did_you_mean(typed: &str, known: &[&'static str]) -> String {
     let name = synod_input::suggest(typed, known.iter().copied());
     name.map_or_else(String::new, |name| format!(" (did you mean {name:?}?)"))

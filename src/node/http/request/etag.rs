@@ -12,7 +12,6 @@ use sha2::{Digest, Sha256};
 /// Bytes of the hash in a tag.
 const TAG_LEN: usize = 16;
 
-/// A JSON response with a strong tag.
 pub(crate) fn json(value: &impl Serialize) -> Response {
     json_text(to_json(value))
 }

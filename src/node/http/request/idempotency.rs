@@ -39,7 +39,6 @@ pub(crate) fn bad(why: &str) -> Problem {
     ))
 }
 
-/// Marks the response to a request whose key was seen before.
 pub(crate) fn mark_hit(mut response: Response, before: bool) -> Response {
     if before {
         let hit = HeaderValue::from_static("true");

@@ -13,7 +13,6 @@ pub(crate) const NONCE_USAGE: &str =
 /// Characters of the client's input that an error repeats.
 const SHOWN_MAX: usize = 80;
 
-/// Rejects parameters that are not `known`.
 pub(crate) fn check(method: &Method, uri: &Uri, known: &[&'static str]) -> Result<(), Problem> {
     let parameters = Parameters::of(uri)?;
     // Every route accepts forward=false, which asks for the default.

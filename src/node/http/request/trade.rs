@@ -33,7 +33,6 @@ const USAGE: &str = concat!(
     r#"Optional fields: "price", "note", "key", "wait"."#
 );
 
-/// The requests in a body.
 pub(crate) enum TradeRequests {
     One(TradeWish),
     Many(Vec<TradeWish>),

@@ -15,7 +15,7 @@ use synod_log::ProposeError;
 /// An increment that is not applied by then is answered with "unknown".
 const INCREMENT_DEADLINE: Duration = Duration::from_secs(5);
 
-/// An election takes about so long.
+/// An election takes about this long.
 const ELECTION_S: u64 = 1;
 
 /// When keys are forgotten again is hours away; a client that asks each minute does no harm.

@@ -81,7 +81,6 @@ pub(super) async fn lines<const RECENT: bool>(
     Ok((kind, Body::from_stream(text)).into_response())
 }
 
-/// One reader of lines.
 struct Feed {
     kept: VecDeque<String>,
     lines: broadcast::Receiver<String>,
@@ -90,7 +89,7 @@ struct Feed {
 }
 
 impl Feed {
-    /// None at the end; what was said before it is still told.
+    /// `None` at the end. Lines that were sent before the shutdown are still delivered.
     async fn next(&mut self) -> Option<String> {
         if let Some(line) = self.kept.pop_front() {
             return Some(one_line(&line));

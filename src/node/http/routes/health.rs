@@ -137,7 +137,7 @@ fn is_led(snapshot: &StatusSnapshot) -> bool {
     snapshot.in_office || heard_leader(snapshot).is_some()
 }
 
-/// Every part as it is when nothing is wrong with it.
+/// Every readiness check in its passing state.
 fn well(snapshot: &StatusSnapshot) -> [Part; 10] {
     let part = |name: &str, detail: String| Part {
         name: name.to_owned(),

@@ -84,12 +84,10 @@ impl NodeBackend {
     }
 }
 
-/// What binds a node to the contract.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Registration {
     /// Nothing yet: it waits for its adoption or for gas.
     Waits,
-    /// Its registration.
     Registered,
     /// The token was sold, or the registration ended otherwise: what is left is a vote in the log, until the others have taken it out.
     Over,
@@ -112,7 +110,7 @@ fn registration(snapshot: &StatusSnapshot, token: Token) -> Option<(Address, Reg
 
 /// For the others to get what a leader that leaves has written.
 const TAIL_WITHIN: Duration = Duration::from_secs(5);
-/// Several looks of the driver, which puts the pen down.
+/// Long enough for the driver to pause writes.
 const PEN_DOWN: Duration = Duration::from_millis(200);
 
 async fn all_is_committed(log: &Replica) {
@@ -125,7 +123,6 @@ async fn all_is_committed(log: &Replica) {
     }
 }
 
-/// What it takes to go.
 struct LeaveTask {
     chain: Chain,
     wallet: Arc<Wallet>,

@@ -152,7 +152,6 @@ pub(super) fn vector_clock(node: &NodeBackend, snapshot: &StatusSnapshot) -> typ
     }
 }
 
-/// Who contradicts himself, with the proof.
 fn contradictions(snapshot: &StatusSnapshot) -> Vec<types::Contradiction> {
     let all = snapshot.ledger.contradictions.iter();
     let one = |(token, proof): &(Token, Contradiction)| types::Contradiction {

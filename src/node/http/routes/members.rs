@@ -124,7 +124,6 @@ impl NodeBackend {
         }
     }
 
-    /// The same with everything that it stands on.
     pub(super) fn member_verdict(&self, token: Token) -> Option<types::MemberVerdict> {
         let snapshot = self.status.read();
         let member = snapshot.view.as_ref()?.member(token)?;

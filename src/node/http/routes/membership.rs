@@ -10,7 +10,7 @@ use synod_api::errors::{
     BAD_ADOPTION, NO_ADOPTION_AWAITED, NO_ELECTION, NOT_THE_OWNER, NOTHING_TO_ACCEPT,
 };
 
-/// A wrong signature keeps the next one waiting so long.
+/// After a wrong signature, the next one waits this long.
 const WRONG_SIGNATURE_DELAY: Duration = Duration::from_millis(500);
 
 /// Longest signature of a wallet that is a contract (EIP-1271), in bytes.

@@ -40,7 +40,6 @@ impl NodeBackend {
 }
 
 impl Registered {
-    /// What only metrics show.
     fn measure(&self, snapshot: &StatusSnapshot, shown: &mut Shown) {
         self.log.read_local(|state| {
             shown.cold_starts = state.log.cold_starts;

@@ -14,7 +14,7 @@ use synod_log::ProposeError;
 use synod_wire::TradeId;
 use tokio::sync::broadcast;
 
-/// A read that is not fresh enough by then is refused.
+/// The timeout of a linearizable read.
 const READ_DEADLINE: Duration = Duration::from_secs(3);
 
 impl Backend for NodeBackend {

@@ -23,7 +23,6 @@ pub(super) use std::time::Duration;
 pub(super) use synod_api::{problem::Problem, types};
 pub(super) use synod_wire::Token;
 
-/// The response of a route that reports its outcome in words.
 pub(super) fn success(message: &str) -> Json<Value> {
     Json(json!({ "success": true, "message": message }))
 }

@@ -123,7 +123,6 @@ impl NodeBackend {
         }
     }
 
-    /// What this reader may know.
     pub(super) fn snapshot_for(&self, reader: Reader) -> StatusSnapshot {
         let snapshot = self.status.read();
         let mut snapshot = match reader {

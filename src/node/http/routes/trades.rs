@@ -20,7 +20,7 @@ use synod_wire::trade::BadTradeId;
 use synod_wire::{Offer, TradeId};
 use tokio::sync::mpsc;
 
-/// From a wish to its offer: a write of the outbox.
+/// The time from an order to its offer, which includes a write of the outbox.
 const OFFERED_WITHIN: Duration = Duration::from_secs(5);
 
 pub(super) async fn offer(
@@ -87,7 +87,6 @@ pub(super) async fn decide(
     }
 }
 
-/// The HTTP status follows from how far the trade is.
 fn answer(end: TradeEnd) -> Result<(StatusCode, Json<TradeEnd>), Problem> {
     match end.trade.status {
         TradeStatus::Settled => Ok((StatusCode::OK, Json(end))),

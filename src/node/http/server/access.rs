@@ -46,7 +46,6 @@ pub struct Access {
     pub rate: u32,
 }
 
-/// Enforces an [`Access`] policy.
 pub(super) struct Authorizer {
     access: Access,
     verifier: Verifier,
@@ -185,7 +184,6 @@ impl Authorizer {
     }
 }
 
-/// The scheme and the credentials.
 fn authorization(headers: &HeaderMap) -> Option<(&str, &str)> {
     single_header(headers, header::AUTHORIZATION)?.split_once(' ')
 }

@@ -32,9 +32,9 @@ use tokio_io_timeout::TimeoutStream;
 const HEADERS_MAX: Duration = Duration::from_secs(5);
 /// Headers and buffers of one connection.
 const HEADER_BYTES_MAX: usize = 16 << 10;
-/// What we write has to be taken within this time.
+/// The client must accept a write within this time.
 const WRITE_MAX: Duration = Duration::from_secs(10);
-/// After the stop, answers under way have this long.
+/// At shutdown, responses in progress have this long.
 const STOP_MAX: Duration = Duration::from_secs(5);
 /// After an error of `accept` itself.
 const RETRY: Duration = Duration::from_millis(50);
@@ -47,7 +47,6 @@ pub(super) struct Served {
     pub router: Router,
     pub fast_path: Option<FastPath>,
     pub certificate: Option<Certificates>,
-    /// Paths that are served even beyond the connection limit.
     pub health_paths: Arc<[&'static str]>,
 }
 
@@ -55,11 +54,10 @@ pub(super) struct Served {
 pub(super) trait Listener: Send + Sync + 'static {
     /// Whether excess connections go to [`Overflow`]. Otherwise they wait in the kernel.
     const OVERFLOWS: bool;
-    /// One connection.
     type Stream: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static;
-    /// The next one, and whose it is.
+    /// Accepts a connection, and returns the address of its client.
     fn next(&self) -> impl Future<Output = io::Result<(Self::Stream, Option<IpAddr>)>> + Send;
-    /// Its first byte, which stays there; none: it has ended.
+    /// Peeks at the first byte. `None` if the connection has ended.
     fn first(stream: &Self::Stream) -> impl Future<Output = Option<u8>> + Send;
 }
 

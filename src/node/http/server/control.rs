@@ -32,43 +32,28 @@ const LIVE_MAX: Duration = Duration::from_secs(1);
 
 /// Why there is no control socket.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum ControlError {
     /// Another process serves it.
     #[error(
         "control socket {path} is in use by another process; stop that process, or use another --data-dir"
     )]
-    Live {
-        /// Where.
-        path: PathBuf,
-    },
+    Live { path: PathBuf },
     /// Not ours to replace.
     #[error(
         "cannot create control socket {path}: a file that is not a socket is in the way; move that file"
     )]
-    Foreign {
-        /// Where.
-        path: PathBuf,
-    },
+    Foreign { path: PathBuf },
     /// The kernel takes no such path.
     #[error(
         "control socket path {path} is too long ({found} bytes, at most {PATH_LEN_MAX}); use a shorter --data-dir"
     )]
-    TooLong {
-        /// Where.
-        path: PathBuf,
-        /// Its length.
-        found: usize,
-    },
+    TooLong { path: PathBuf, found: usize },
     /// The file system.
     #[error(
         "cannot create control socket {path}: {why}; the data directory must be local and writable"
     )]
-    Io {
-        /// Where.
-        path: PathBuf,
-        /// What it said.
-        why: io::Error,
-    },
+    Io { path: PathBuf, why: io::Error },
 }
 
 /// Serves until `until` completes or the task is aborted. The socket exists when this returns, has mode 0600 from the

@@ -15,14 +15,12 @@ use std::time::Duration;
 use synod_api::errors::{BODY_REFUSED, BODY_TOO_SLOW, NO_ANSWER};
 use synod_api::problem::Problem;
 
-/// Longest request body.
 pub(crate) const BODY_LEN_MAX: usize = 64 << 10;
 /// A body must have arrived by then.
 pub(crate) const BODY_MAX: Duration = Duration::from_secs(5);
 /// An answer must exist by then; the node's own limits are shorter.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(30);
 
-/// The rules of one path.
 pub(super) struct Guard {
     /// `None` on the control socket, where the file mode controls access.
     pub authorizer: Option<Arc<Authorizer>>,

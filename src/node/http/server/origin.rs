@@ -44,7 +44,6 @@ pub(super) fn check<B>(
     Ok(())
 }
 
-/// The one `Host`, if it is ours.
 fn host<'h>(headers: &'h HeaderMap, names: &[String]) -> Result<&'h str, Problem> {
     let host = single_header(headers, header::HOST);
     host.filter(|host| is_ours(host, names)).ok_or_else(|| {

@@ -13,21 +13,18 @@ use synod_wire::Address;
 const AT_ONCE: u32 = 64;
 /// The share of a second's requests that may be under way at one time.
 const AT_ONCE_SHARE: u64 = 8;
-/// Subjects that are told apart; more share one place.
+/// Clients with a bucket of their own. Further ones share one.
 const SUBJECTS_MAX: usize = 4_096;
 
-/// Who asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Subject {
-    /// Whoever has the operator's token.
     Operator,
-    /// Whoever signed.
     Key(Address),
     /// An IP address, or the network that one IPv6 customer has.
     Network(IpAddr),
     /// Health checks from this machine, which other local clients must not crowd out.
     HealthCheck,
-    /// Everybody for whom there is no place.
+    /// All clients beyond [`SUBJECTS_MAX`].
     Others,
 }
 
@@ -53,14 +50,12 @@ struct Bucket {
     busy: u32,
 }
 
-/// The rule.
 struct Buckets {
     per_s: u64,
     subjects: BTreeMap<Subject, Bucket>,
 }
 
 impl Buckets {
-    /// All full.
     fn new(per_s: u64) -> Self {
         Self {
             per_s,
@@ -123,7 +118,7 @@ pub(super) struct RateLimiter {
     buckets: Mutex<Buckets>,
 }
 
-/// One request's place; given back when this is dropped.
+/// A request in progress. Dropping it frees its slot.
 pub(super) struct Permit(Arc<RateLimiter>, Subject);
 
 impl Drop for Permit {

@@ -15,14 +15,12 @@ use synod_wire::ballot::Domain;
 use synod_wire::key::signer;
 use synod_wire::{Address, Request};
 
-/// Of the `Authorization`.
 pub(crate) const SCHEME: &str = "Synod";
 /// A deadline may not be further away, seconds.
 const DEADLINE_MAX_S: u64 = 300;
 /// Signatures that are remembered; more are refused, none is forgotten early.
 pub(crate) const USED_MAX: usize = 20_000;
 
-/// What a request says of its signature.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Signature {
     deadline: u64,
@@ -55,7 +53,6 @@ impl Signature {
     }
 }
 
-/// Who may sign, and what was used.
 pub(crate) struct Verifier {
     domain: Domain,
     keys: BTreeSet<Address>,
@@ -121,7 +118,7 @@ impl Verifier {
         Ok(who)
     }
 
-    /// Listed keys write in his name, but not everything.
+    /// Some routes accept only the owner, not the keys in `--http-keys`.
     pub(crate) fn is_owner(&self, who: Address) -> Result<(), Problem> {
         let owner = self.backend.boot().owner;
         if owner == Some(who) {

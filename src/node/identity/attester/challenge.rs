@@ -128,7 +128,6 @@ impl RateLimiter {
         }
     }
 
-    /// Records a request that was queued.
     pub fn count(&mut self, who: Asker, now_ms: u64) {
         match who {
             Asker::Owner => {}

@@ -45,12 +45,10 @@ pub struct Ticket {
 }
 
 impl QuoteQueue {
-    /// Queues a request of the node itself.
     pub fn own(self: &Arc<Self>) -> Ticket {
         self.push(&mut self.state(), Priority::Own, None)
     }
 
-    /// Queues a challenge.
     pub fn join(self: &Arc<Self>, who: Asker) -> Result<Ticket, ChallengeRefused> {
         let (priority, kind, member) = match who {
             Asker::Owner | Asker::Address(_) => (Priority::Client, "API clients", None),

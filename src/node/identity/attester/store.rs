@@ -40,7 +40,6 @@ impl EvidenceStore {
         self.pending.push_back(held);
     }
 
-    /// Makes the document with this hash the current one.
     pub fn adopt(&mut self, hash: Hash) -> Option<Arc<Held>> {
         if let Some(current) = self.current.as_ref().filter(|held| held.hash == hash) {
             return Some(Arc::clone(current));

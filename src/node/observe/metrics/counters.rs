@@ -52,7 +52,6 @@ impl FrameCounters {
     }
 }
 
-/// Counters with one label.
 #[derive(Default)]
 pub(super) struct LabelledCounters {
     pub family: Family<[(&'static str, &'static str); 1], Counter>,

@@ -18,14 +18,13 @@ const LOOK_SELDOM: Duration = Duration::from_millis(250);
 /// Trades that are told after one look; if more have changed, everybody begins anew.
 const TRADES_MAX: u32 = 500;
 
-/// What was told last.
 #[derive(Default)]
 struct Published {
     state: Option<[types::StateEvent; 2]>,
     members: Option<types::Members>,
     counter: Option<types::Counter>,
     balances: Option<types::Balances>,
-    /// Decided trades in the log; none = not looked at yet.
+    /// The number of decided trades in the log. `None` before the first poll.
     decided: Option<u64>,
     /// Undecided ones, by id.
     open: BTreeMap<String, types::Trade>,
@@ -132,7 +131,7 @@ fn news<T: PartialEq + Serialize>(
     }
 }
 
-/// For whoever may write, and for strangers.
+/// The event for trusted clients, and the one for all others.
 fn states(snapshot: &StatusSnapshot) -> [types::StateEvent; 2] {
     [state(snapshot), state(&snapshot.clone().for_strangers())]
 }

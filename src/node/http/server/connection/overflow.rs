@@ -21,7 +21,6 @@ use tokio::time::Instant;
 const QUEUE_LEN_MAX: usize = 128;
 /// A connection has at least this long to send its request before a new one replaces it.
 const GRACE: Duration = Duration::from_millis(50);
-/// Interval between two warnings.
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// Excess connections, oldest first, with the time at which each was accepted.
