@@ -16,22 +16,18 @@ pub struct Problem {
 impl Problem {
     /// There is no other way to make one.
     pub fn of(fault: &Fault) -> Self {
-        let fields = Map::from_iter([
-            (
-                "type".to_owned(),
-                Value::from(format!("/errors/{}", fault.code)),
-            ),
-            ("title".to_owned(), Value::from(fault.title)),
-            ("status".to_owned(), Value::from(fault.status)),
-            ("code".to_owned(), Value::from(fault.code)),
-            ("error".to_owned(), Value::from(fault.title)),
-        ]);
+        let kind = format!("/errors/{}", fault.code);
         Self {
             // a test reads each status of the catalogue
             status: StatusCode::from_u16(fault.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
-            fields,
+            fields: Map::new(),
             retry_after_s: None,
         }
+        .with("type", kind.into())
+        .with("title", fault.title.into())
+        .with("status", fault.status.into())
+        .with("code", fault.code.into())
+        .error(fault.title)
     }
 
     /// The prototype's words, which its clients compare, where they say more than the title.

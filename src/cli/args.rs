@@ -9,6 +9,10 @@ pub(crate) fn switch(name: &'static str, help: &'static str) -> Arg {
     arg.action(ArgAction::SetTrue).help(help)
 }
 
+pub(crate) fn flag(name: &'static str, value_name: &'static str, help: &'static str) -> Arg {
+    value(name, value_name).help(help)
+}
+
 pub(crate) fn value(name: &'static str, value_name: &'static str) -> Arg {
     Arg::new(name).long(name).value_name(value_name)
 }

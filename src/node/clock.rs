@@ -36,6 +36,11 @@ pub fn wall_seconds() -> f64 {
         .map_or(0.0, |d| d.as_secs_f64())
 }
 
+/// Whole Unix seconds.
+pub fn unix_seconds() -> u64 {
+    wall_seconds() as u64
+}
+
 /// Unix milliseconds.
 pub(crate) fn wall_ms() -> u64 {
     (wall_seconds() * 1_000.0) as u64

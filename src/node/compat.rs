@@ -89,14 +89,14 @@ pub mod desk {
                 ticket: Some(ticket),
                 offer,
             } = news
-                && let Some(client) = self.waiting().get_mut(ticket)
+                && let Some(client) = crate::lock(&self.waiting).get_mut(ticket)
             {
                 client.trade = Some(offer.id);
             }
         }
 
         pub fn decided(&self, record: &TradeRecord) {
-            self.waiting().retain(|_, client| {
+            crate::lock(&self.waiting).retain(|_, client| {
                 let is_decided = client.trade == Some(record.offer.id);
                 if is_decided {
                     client.send(Progress::Offered(record.offer));

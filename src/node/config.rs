@@ -241,7 +241,12 @@ impl Resolver<'_> {
         let http_host = self.http_host(has_token, chain_id);
         let http_keys = self.http_keys();
         let http_rate = self.number("http-rate", 1..=1_000_000);
-        let interface = self.ip::<Ipv4Addr>("interface", "the IPv4 address of a network interface");
+        let remedy = "write an IP address or localhost, without a port";
+        let interface = self.parse(
+            "interface",
+            "the IPv4 address of a network interface",
+            remedy,
+        );
         let transport = self.parse("transport", "auto, udp or link", "choose one of these");
         let group = self.group();
         let base = self.number("udp-port-base", 1..=65_535);

@@ -23,3 +23,10 @@ mod sample;
 pub use compat::*;
 pub use config::{Config, Fault, Faults, Options, Origin, Said, check_measured};
 pub use run::{Extension, NodeError, run, run_extended, run_with};
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Ignores poisoning. The guarded values stay valid, and a panic in one task must not take the API down too.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -8,10 +8,3 @@ pub mod metrics;
 pub mod status;
 pub(crate) mod trace;
 pub mod webhook;
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// Ignores poisoning, so that a panic in one task does not take the API down too.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

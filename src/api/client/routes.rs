@@ -74,10 +74,7 @@ impl Client {
         price: Option<Price>,
         note: &str,
     ) -> Result<Trade, Error> {
-        let side = match side {
-            Side::Sell => "sell",
-            Side::Buy => "buy",
-        };
+        let side = side.name().to_ascii_lowercase();
         let (amount, price) = (amount.to_string(), price.map(|price| price.to_string()));
         let order = json!({ "type": side, "with": with, "amount": amount, "price": price, "note": note, "wait": false });
         let offered: TradeEnd = self

@@ -1,5 +1,6 @@
 //! Readiness checks and descriptions of error codes.
 
+use crate::errors::Fault;
 use serde::{Deserialize, Serialize};
 
 /// One readiness check of `GET /readyz?verbose`.
@@ -30,4 +31,16 @@ pub struct Refusal {
     pub meaning: String,
     /// How to fix it.
     pub remedy: String,
+}
+
+impl From<&Fault> for Refusal {
+    fn from(fault: &Fault) -> Self {
+        Self {
+            code: fault.code.to_owned(),
+            status: fault.status,
+            title: fault.title.to_owned(),
+            meaning: fault.meaning.to_owned(),
+            remedy: fault.remedy.to_owned(),
+        }
+    }
 }

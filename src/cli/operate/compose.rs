@@ -9,12 +9,13 @@ mod docker;
 mod tests;
 mod unique;
 
+use crate::args::{flag, read_file};
 use anyhow::{Context, bail, ensure};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
 use serde_json::json;
 use sha2::{Digest, Sha256};
-use std::io::{Read, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 const NAME: &str = "synod";
@@ -25,9 +26,6 @@ const INIT: &str = "rm -rf /var/lib/docker/containers";
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 pub(crate) fn command() -> Command {
-    let option = |name: &'static str, value: &'static str, help: &'static str| {
-        Arg::new(name).long(name).value_name(value).help(help)
-    };
     Command::new("compose")
         .about("Write or audit the app-compose.json that dstack measures, and print its hash")
         .arg(
@@ -36,13 +34,13 @@ pub(crate) fn command() -> Command {
                 .value_name("FILE")
                 .help("A Docker Compose file to convert, or an app-compose.json to audit"),
         )
-        .arg(option("name", "NAME", "Name of the app; it is part of the hash").default_value(NAME))
-        .arg(option(
+        .arg(flag("name", "NAME", "Name of the app; it is part of the hash").default_value(NAME))
+        .arg(flag(
             "kms-id",
             "HEX",
             "Accept keys only from this KMS (key_provider_id: its root CA's public key, DER). An audited file must have this value",
         ))
-        .arg(option(
+        .arg(flag(
             "out",
             "PATH",
             "Where to write [default: app-compose.json beside FILE]",
@@ -152,11 +150,9 @@ enum Input {
 }
 
 fn read(file: &Path) -> anyhow::Result<Input> {
-    let mut bytes = Vec::new();
-    let mut limited = std::fs::File::open(file)?.take(FILE_BYTES_MAX + 1);
-    limited.read_to_end(&mut bytes)?;
+    let bytes = read_file(file, FILE_BYTES_MAX)?;
     ensure!(
-        limited.limit() > 0,
+        bytes.len() as u64 <= FILE_BYTES_MAX,
         "the file is larger than the limit of {FILE_BYTES_MAX} bytes"
     );
     decode(file, bytes)

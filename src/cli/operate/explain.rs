@@ -6,6 +6,7 @@ use clap::{Arg, ArgMatches, Command};
 use serde_json::{Value, json};
 use std::fmt::Write;
 use synod_api::errors::{ALL, Fault};
+use synod_api::types::Refusal;
 
 /// How a problem's `type` begins (RFC 9457).
 const TYPE: &str = "/errors/";
@@ -72,29 +73,17 @@ fn asked(code: Option<&str>) -> anyhow::Result<Vec<&'static Fault>> {
 }
 
 fn value(fault: &Fault) -> Value {
-    json!({
-        "code": fault.code,
-        "status": fault.status,
-        "title": fault.title,
-        "meaning": fault.meaning,
-        "remedy": fault.remedy,
-    })
+    json!(Refusal::from(fault))
 }
 
 fn people(faults: &[&Fault]) -> String {
     let mut text = String::new();
-    for Fault {
-        code,
-        status,
-        title,
-        meaning,
-        remedy,
-    } in faults
-    {
+    for fault in faults {
         // writing to a String cannot fail
         let _ = writeln!(
             text,
-            "{code} ({status}): {title}\n  meaning: {meaning}\n  fix:     {remedy}"
+            "{} ({}): {}\n  meaning: {}\n  fix:     {}",
+            fault.code, fault.status, fault.title, fault.meaning, fault.remedy
         );
     }
     text

@@ -33,10 +33,9 @@ impl Finding {
 
     pub(crate) fn bad(name: &'static str, detail: impl Display, remedy: impl Into<String>) -> Self {
         Self {
-            name,
             ok: Some(false),
-            detail: detail.to_string(),
             remedy: Some(remedy.into()),
+            ..Self::good(name, detail)
         }
     }
 
@@ -50,10 +49,8 @@ impl Finding {
 
     pub(crate) fn unseen(name: &'static str, why: impl Display) -> Self {
         Self {
-            name,
             ok: None,
-            detail: why.to_string(),
-            remedy: None,
+            ..Self::good(name, why)
         }
     }
 }

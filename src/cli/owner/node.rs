@@ -15,7 +15,7 @@ use std::time::Duration;
 use synod_api::client::{Client, ErrorKind, Method, Url};
 use synod_api::types::{Acknowledgement, Status};
 use synod_chain::{Wallet, operator};
-use synod_node::clock::wall_seconds;
+use synod_node::clock::unix_seconds;
 use synod_node::datadir::CONTROL;
 use synod_node::driver::departure::STILL_LEAVING;
 use synod_wire::ballot::Domain;
@@ -342,7 +342,7 @@ impl Moment {
     fn now(lasts_s: u64) -> anyhow::Result<Self> {
         let mut nonce = [0; 32];
         OsRng.try_fill_bytes(&mut nonce)?;
-        let deadline = wall_seconds() as u64 + lasts_s;
+        let deadline = unix_seconds() + lasts_s;
         Ok(Self { deadline, nonce })
     }
 

@@ -9,7 +9,8 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use synod_chain::{Chain, ChainSettings, Pace, Roots, operator};
+pub(super) use synod_chain::operator::account as address;
+use synod_chain::{Chain, ChainSettings, Pace, Roots};
 use synod_wire::Address;
 use zeroize::Zeroizing;
 
@@ -71,10 +72,6 @@ pub(super) fn key_options() -> [Arg; 2] {
 
 pub(super) fn yes_flag() -> Arg {
     switch("yes", "Do not ask for confirmation").short('y')
-}
-
-pub(super) fn address(text: &str) -> Result<Address, String> {
-    operator::account(text)
 }
 
 /// Parses an amount of ether, such as `0.01`, `.5` or `2 ETH`.

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::Duration;
 use synod_chain::operator::{self, Access};
 use synod_chain::{Bookmark, Chain, ChainError, Event, News, in_ether};
-use synod_node::clock::wall_seconds;
+use synod_node::clock::unix_seconds;
 
 /// Between two looks of `history --follow`.
 const FOLLOW_EVERY: Duration = Duration::from_secs(1);
@@ -63,14 +63,10 @@ pub(super) fn history_command() -> Command {
         )
 }
 
-fn now() -> u64 {
-    wall_seconds() as u64
-}
-
 fn state(access: &Access) -> &'static str {
     match access {
         _ if !access.active => "not registered",
-        _ if access.expires_at < now() => "expired",
+        _ if access.expires_at < unix_seconds() => "expired",
         _ if access.seated => "seated",
         _ => "joining",
     }
@@ -98,7 +94,7 @@ pub(super) async fn members(chain: &Chain, as_json: bool) -> anyhow::Result<()> 
             other => other.to_owned(),
         };
         let expires_in = match access.active {
-            true => format!("{} s", access.expires_at.saturating_sub(now())),
+            true => format!("{} s", access.expires_at.saturating_sub(unix_seconds())),
             false => "-".to_owned(),
         };
         [

@@ -8,6 +8,7 @@ use clap::{Arg, ArgMatches, Command, builder::ValueParser};
 use synod_attest::report_data::Nonce;
 use synod_attest::{Expected, Policy, date};
 use synod_collateral::Place;
+use synod_input::integer;
 
 /// Longest policy file; a node's has the same limit.
 const POLICY_LEN_MAX: u64 = 64 * 1024;
@@ -46,9 +47,9 @@ pub(super) fn arguments(command: Command) -> Command {
         .arg(switch("stored", "Verify the node's registered evidence (GET /evidence) instead of a fresh quote"))
         .arg(switch("json", "Print JSON, with every value at full length"))
         .next_help_heading("Expected values")
-        .arg(typed("chain-id", "NUMBER", number.into()).help("Require this chain id"))
+        .arg(typed("chain-id", "NUMBER", integer.into()).help("Require this chain id"))
         .arg(typed("contract", "ADDRESS", fixed::<20>.into()).help("Require this membership contract"))
-        .arg(typed("token", "NUMBER", number.into()).help("Require this membership token (node id)"))
+        .arg(typed("token", "NUMBER", integer.into()).help("Require this membership token (node id)"))
         .arg(typed("wallet", "ADDRESS", fixed::<20>.into()).help("Require this node wallet"))
         .arg(typed("instance", "HEX", fixed::<20>.into()).help("Require this dstack instance id (20 bytes)"))
         .arg(typed("evidence-hash", "HEX", fixed::<32>.into()).help(
@@ -185,12 +186,8 @@ fn file(option: &str, path: &str, len_max: u64) -> anyhow::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn number(text: &str) -> Result<u64, String> {
-    synod_input::integer(text).map_err(|why| why.to_string())
-}
-
 fn time(text: &str) -> Result<u64, String> {
-    let time = synod_input::integer(text).ok();
+    let time = integer(text).ok();
     time.filter(|time| *time <= date::LAST)
         .ok_or_else(|| "not a Unix time; write seconds since 1970, as `date +%s` prints".to_owned())
 }

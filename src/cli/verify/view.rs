@@ -1,7 +1,7 @@
 //! The verdict for programs: one JSON object, every value at full length, ASCII.
 
-use super::{Report, options::Options, subject::Format, tree};
-use serde_json::{Value, json};
+use super::{Report, subject::Format, tree};
+use serde_json::json;
 use synod_attest::{Age, Class};
 
 pub(super) fn json(report: &Report<'_>) -> String {
@@ -26,7 +26,7 @@ pub(super) fn json(report: &Report<'_>) -> String {
         "format": report.format.map(Format::code),
         "evidence_hash": hex::encode(report.evidence_hash),
         "collateral": report.collateral,
-        "policy": policy(report.options),
+        "policy": report.options.policy_file,
         "platform": verdict.platform(),
         "checks": verdict.checks(),
         "not_checked": report.not_checked(),
@@ -38,11 +38,4 @@ pub(super) fn json(report: &Report<'_>) -> String {
         },
     });
     crate::output::json(&value).unwrap_or_default()
-}
-
-fn policy(options: &Options) -> Value {
-    options
-        .policy_file
-        .as_deref()
-        .map_or(Value::Null, Value::from)
 }

@@ -101,14 +101,6 @@ impl<'a> Resolver<'a> {
         self.convert(name, (expected, remedy), |text| text.parse().ok())
     }
 
-    pub(super) fn ip<T: FromStr>(&mut self, name: &'static str, expected: &str) -> Option<T> {
-        self.parse(
-            name,
-            expected,
-            "write an IP address or localhost, without a port",
-        )
-    }
-
     pub(super) fn number<T: TryFrom<u64>>(
         &mut self,
         name: &'static str,

@@ -1,6 +1,7 @@
 //! Pauses between attempts that cost RPC requests.
 
-use std::sync::{Mutex, PoisonError};
+use crate::lock;
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// A pause is the time since the first failure divided by this, so a wait ends at most an eighth late.
@@ -27,14 +28,14 @@ impl Backoff {
 
     /// Whether a failure now would continue a run of failures.
     pub fn is_recent(&self, now: Instant) -> bool {
-        let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let failures = lock(&self.failures);
         failures.is_some_and(|(_, latest)| now - latest <= self.max * QUIET_PAUSES)
     }
 
     /// Records a failure, and returns the pause before the next attempt.
     pub fn after_failure(&self, now: Instant) -> Duration {
         let recent = self.is_recent(now);
-        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = lock(&self.failures);
         let run = failures.filter(|_| recent);
         let first = run.map_or(now, |(first, _)| first);
         *failures = Some((first, now));

@@ -3,6 +3,7 @@
 
 use crate::observe::alerts::Alert;
 use crate::observe::alerts::Notifier;
+use crate::observe::messages::Severity;
 use crate::observe::status::{Gas, SharedStatus};
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,23 +86,18 @@ impl GasMonitor {
     fn report(&self, gas: &Gas, low: bool) {
         let (wallet, holds) = (self.wallet.address(), in_ether(gas.balance_wei));
         let elections = gas.elections();
-        let text = if low {
-            format!(
-                "gas is low: wallet {wallet} holds {holds} ether, enough for {elections} elections \
-                 ({ELECTIONS_LOW} are recommended). Add funds: synod contract fund {}",
-                self.token
-            )
-        } else {
-            format!("gas is sufficient again: {holds} ether, enough for {elections} elections")
-        };
-        let line = format!("Node {}: {text}", self.token);
-        if low {
-            tracing::warn!("{line}");
-            self.notifier.alert(Alert::GasLow, &text);
-        } else {
-            tracing::info!("{line}");
+        if !low {
+            let text =
+                format!("gas is sufficient again: {holds} ether, enough for {elections} elections");
+            return self.notifier.report(self.token, Severity::Info, &text);
         }
-        self.notifier.say(line);
+        let text = format!(
+            "gas is low: wallet {wallet} holds {holds} ether, enough for {elections} elections \
+             ({ELECTIONS_LOW} are recommended). Add funds: synod contract fund {}",
+            self.token
+        );
+        self.notifier.report(self.token, Severity::Warn, &text);
+        self.notifier.alert(Alert::GasLow, &text);
     }
 }
 

@@ -1,10 +1,11 @@
 //! The queue from the API and the prompt to the driver. A trade order gets a ticket, by which its progress returns.
 
 use crate::driver::departure::Departure;
+use crate::lock;
 use crate::observe::alerts::Notifier;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use synod_ledger::{Declined, News, TradeRecord, Wish, Word};
 use synod_wire::{Offer, TradeId};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -62,7 +63,7 @@ pub struct CommandQueue {
     pub(super) leaving: watch::Sender<bool>,
     pub(crate) departure: Departure,
     next: AtomicU64,
-    waiting: Mutex<BTreeMap<u64, Waiting>>,
+    pub(crate) waiting: Mutex<BTreeMap<u64, Waiting>>,
 }
 
 pub(crate) struct Waiting {
@@ -97,7 +98,7 @@ impl CommandQueue {
             trade: None,
         };
         {
-            let mut waiting = self.waiting();
+            let mut waiting = lock(&self.waiting);
             if waiting.len() >= TICKETS_MAX {
                 waiting.retain(|_, client| !client.progress.is_closed());
             }
@@ -107,7 +108,7 @@ impl CommandQueue {
             waiting.insert(ticket, client);
         }
         if self.asks.try_send(Ask::Trade { ticket, wish }).is_err() {
-            self.waiting().remove(&ticket);
+            lock(&self.waiting).remove(&ticket);
             return None;
         }
         Some(progress)
@@ -150,7 +151,7 @@ impl CommandQueue {
             } => (*ticket, Progress::Decided(*record), true),
             _ => return,
         };
-        let mut waiting = self.waiting();
+        let mut waiting = lock(&self.waiting);
         if let Some(client) = waiting.get(&ticket) {
             client.send(progress);
         }
@@ -193,10 +194,6 @@ impl CommandQueue {
     /// Turns true after [`Self::quit`].
     pub fn quitting(&self) -> watch::Receiver<bool> {
         self.quit.subscribe()
-    }
-
-    pub(crate) fn waiting(&self) -> MutexGuard<'_, BTreeMap<u64, Waiting>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -29,13 +29,8 @@ pub(crate) struct Context {
 impl Context {
     /// Writes a line to the log and to every prompt.
     pub fn say(&self, severity: Severity, text: &str) {
-        let line = format!("Node {}: {text}", self.config.token);
-        match severity {
-            Severity::Warn => tracing::warn!("{line}"),
-            Severity::Info => tracing::info!("{line}"),
-            Severity::Debug => return tracing::debug!("{line}"),
-        }
-        self.commands.notifier.say(line);
+        let notifier = &self.commands.notifier;
+        notifier.report(self.config.token, severity, text);
     }
 
     pub fn alert(&self, alert: Alert, text: &str) {

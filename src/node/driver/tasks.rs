@@ -7,11 +7,12 @@ use crate::config::Config;
 use crate::contract::backoff::Backoff;
 use crate::datadir::Unsynced;
 use crate::driver::proposals::PROPOSE_DEADLINE;
+use crate::lock;
 use crate::peers::directory::PeerDirectory;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use synod_chain::{Chain, Wallet, urgent};
 use synod_cluster::{roster_change, seats_due};
@@ -96,7 +97,6 @@ impl BackgroundTasks {
         log: Replica,
         reports: mpsc::Sender<Report>,
     ) -> Self {
-        let flag = || Arc::new(AtomicBool::new(false));
         Self {
             config,
             incarnation,
@@ -105,18 +105,18 @@ impl BackgroundTasks {
             log,
             reports,
             electing: Arc::default(),
-            bootstrapping: flag(),
-            campaigning: flag(),
-            starting: flag(),
-            adopting: flag(),
-            following: flag(),
-            voters_steady: flag(),
-            seating: flag(),
+            bootstrapping: Arc::default(),
+            campaigning: Arc::default(),
+            starting: Arc::default(),
+            adopting: Arc::default(),
+            following: Arc::default(),
+            voters_steady: Arc::default(),
+            seating: Arc::default(),
             seated: Arc::default(),
             shortfall: Arc::default(),
             seat_backoff: Arc::new(Backoff::new(SEAT_AGAIN, SEAT_AGAIN_MAX)),
             lookup_backoff: Arc::new(Backoff::new(Duration::ZERO, LOOKUP_AGAIN_MAX)),
-            syncing: flag(),
+            syncing: Arc::default(),
         }
     }
 
@@ -335,9 +335,4 @@ impl BackgroundTasks {
             let _ = reports.send(report).await;
         });
     }
-}
-
-/// These values stay valid if a holder of the lock panics.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

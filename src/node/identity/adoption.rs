@@ -2,8 +2,9 @@
 //! valid until the token's adoption number changes.
 
 use crate::datadir::{DataDir, DataDirError};
+use crate::lock;
 pub use crate::observe::status::Asked;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use synod_chain::{Chain, ChainError};
 use synod_wire::ballot::Domain;
 use synod_wire::key::signer;
@@ -42,7 +43,7 @@ impl Adoption {
         chain: &Chain,
         asked: &Asked,
     ) -> Result<Option<Vec<u8>>, ChainError> {
-        let Some(signature) = self.lock().clone() else {
+        let Some(signature) = lock(&self.signature).clone() else {
             return Ok(None);
         };
         if let Some(signature) = asked.by_key(&chain.domain(), &signature) {
@@ -55,14 +56,8 @@ impl Adoption {
     /// Durably replaces the signature.
     pub fn keep(&self, signature: Vec<u8>) -> Result<(), DataDirError> {
         self.disk.keep_adoption(&signature)?;
-        *self.lock() = Some(signature);
+        *lock(&self.signature) = Some(signature);
         Ok(())
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Option<Vec<u8>>> {
-        self.signature
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

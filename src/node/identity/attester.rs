@@ -16,8 +16,9 @@ pub(crate) use collateral::collateral_place;
 pub use error::AttestError;
 pub use store::Held;
 
-use crate::clock::{Clock, wall_seconds};
+use crate::clock::{Clock, unix_seconds};
 use crate::config::{Config, DEVELOPMENT_CHAIN};
+use crate::lock;
 use crate::observe::metrics::Metrics;
 use challenge::{RETRY_AFTER_S, RateLimiter};
 use collateral::CollateralProvider;
@@ -25,7 +26,7 @@ use queue::{QuoteQueue, Ticket};
 use rand_core::{OsRng, RngCore};
 use sha2::{Digest, Sha256};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use store::EvidenceStore;
 use synod_agent::Agent;
 use synod_attest::document::DOCUMENT_MAX;
@@ -99,7 +100,7 @@ impl Attester {
             .await?;
         let rules = effective_policy(&self.config.policy, &self.subject, &document)
             .unwrap_or_else(|_| self.config.policy.clone());
-        let verdict = self.check_own(&document, &rules, now()).await?;
+        let verdict = self.check_own(&document, &rules, unix_seconds()).await?;
         // Only evidence that passed may extend the policy.
         self.policy.get_or_init(|| rules);
         Ok(self.shown(&verdict))
@@ -119,7 +120,7 @@ impl Attester {
 
     /// The time at which evidence is judged and verdicts end, in Unix seconds. The host cannot set it back.
     pub(crate) fn now_s(&self) -> u64 {
-        self.chain_time.now_s(now(), self.clock.now_ms())
+        self.chain_time.now_s(unix_seconds(), self.clock.now_ms())
     }
 
     pub(crate) fn agent_socket(&self) -> &Path {
@@ -233,28 +234,33 @@ impl Attester {
         }
         let held = Arc::new(Held {
             hash: Hash(Sha256::digest(&bytes).into()),
-            expires_at: expiry(now().max(block.time), lifetime_s, self.policy(), &verdict),
+            expires_at: expiry(
+                unix_seconds().max(block.time),
+                lifetime_s,
+                self.policy(),
+                &verdict,
+            ),
             bytes,
             document,
             verdict,
         });
-        self.store().add(Arc::clone(&held));
+        lock(&self.store).add(Arc::clone(&held));
         Ok(held)
     }
 
     /// Makes the document that the contract lists the current one. `None` if this process does not have it.
     pub fn adopt(&self, hash: Hash) -> Option<Arc<Held>> {
-        self.store().adopt(hash)
+        lock(&self.store).adopt(hash)
     }
 
     /// The document that is registered.
     pub fn current(&self) -> Option<Arc<Held>> {
-        self.store().current()
+        lock(&self.store).current.clone()
     }
 
     /// Finds the current document, the previous one, or one with a pending registration.
     pub fn held(&self, hash: Hash) -> Option<Arc<Held>> {
-        self.store().find(hash)
+        lock(&self.store).find(hash)
     }
 
     /// Counts refused challenges in `metrics`. Only the first call has an effect.
@@ -276,13 +282,13 @@ impl Attester {
     }
 
     async fn answer(&self, who: Asker, nonce: [u8; 32]) -> Result<Vec<u8>, ChallengeRefused> {
-        let allowed = self.limiter().ask(who, self.clock.now_ms());
+        let allowed = lock(&self.limiter).ask(who, self.clock.now_ms());
         allowed.map_err(|wait_ms| ChallengeRefused::TooSoon {
             retry_after_s: wait_ms.div_ceil(1_000),
         })?;
         let ticket = self.queue.join(who)?;
         // A request that found the queue full does not count against the rate limit.
-        self.limiter().count(who, self.clock.now_ms());
+        lock(&self.limiter).count(who, self.clock.now_ms());
         let document = self.document(ticket, Nonce::Challenge(nonce));
         match tokio::time::timeout(ChallengeRefused::DEADLINE, document).await {
             Ok(Ok(document)) => Ok(document.to_json()),
@@ -304,7 +310,9 @@ impl Attester {
             quote
         });
         let quote = taking.await.map_err(|_| AttestError::Stopping)??;
-        let found = self.collateral.fetch(&quote.bytes, &self.anchors, now());
+        let found = self
+            .collateral
+            .fetch(&quote.bytes, &self.anchors, unix_seconds());
         let own = found.await.ok().flatten();
         let endorsements = own.map(|own| own.endorsements.as_ref().clone());
         Ok(Document {
@@ -347,14 +355,6 @@ impl Attester {
             remedy,
         }
     }
-
-    fn store(&self) -> MutexGuard<'_, EvidenceStore> {
-        self.store.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn limiter(&self) -> MutexGuard<'_, RateLimiter> {
-        self.limiter.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// The configured policy, with the contract's KMS root and this node's own measurements.
@@ -368,10 +368,6 @@ fn effective_policy(
     let evidence = document.evidence();
     let own = Own::of(&evidence)?;
     Ok(policy.with_own(&own).with_own_image(&evidence))
-}
-
-fn now() -> u64 {
-    wall_seconds() as u64
 }
 
 /// A registration must not outlast the age limit of its quote or its collateral, after which peers reject it.

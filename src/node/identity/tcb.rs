@@ -7,6 +7,7 @@ use crate::config::Config;
 use crate::identity::attester::{Attester, collateral_place};
 use crate::observe::alerts::Notifier;
 use crate::observe::alerts::Topic;
+use crate::observe::messages::Severity;
 use crate::observe::metrics::Metrics;
 use std::path::Path;
 use std::sync::Arc;
@@ -191,10 +192,9 @@ impl Monitor {
         };
         if tcb.needs_update() {
             let text = format!("{} {REMEDY}", tcb.detail);
-            let line = format!("Node {}: {text}", self.config.token);
-            tracing::warn!("{line}");
-            self.notifier.raise(Topic::TcbUpdate, &text);
-            self.notifier.say(line);
+            let (me, notifier) = (self.config.token, &self.notifier);
+            notifier.report(me, Severity::Warn, &text);
+            notifier.raise(Topic::TcbUpdate, &text);
         }
         self.metrics.show_tcb(tcb);
         true

@@ -1,6 +1,7 @@
 //! Messages and alerts for the operator. Messages go to prompts and the event stream, and alerts go to the webhook.
 
-use crate::observe::lock;
+use crate::{lock, observe::messages::Severity};
+
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use synod_wire::Token;
@@ -115,6 +116,17 @@ impl Default for Notifier {
 }
 
 impl Notifier {
+    /// Logs a message of node `me`, and publishes it unless it is for debugging.
+    pub(crate) fn report(&self, me: Token, severity: Severity, text: &str) {
+        let line = format!("Node {me}: {text}");
+        match severity {
+            Severity::Warn => tracing::warn!("{line}"),
+            Severity::Info => tracing::info!("{line}"),
+            Severity::Debug => return tracing::debug!("{line}"),
+        }
+        self.say(line);
+    }
+
     /// Publishes a message that already has its `Node N:` prefix.
     pub fn say(&self, line: String) {
         // Sending under the lock gives a new subscriber each message exactly once.

@@ -5,7 +5,7 @@
 //! reconnecting it gets `reset` and the current state. Unauthenticated listeners get no text that came from outside the
 //! node.
 
-use crate::observe::lock;
+use crate::lock;
 use axum::body::Bytes;
 use serde::Serialize;
 use std::collections::{BTreeMap, VecDeque};

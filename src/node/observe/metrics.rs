@@ -8,7 +8,7 @@ mod counters;
 mod docs_tests;
 mod export;
 
-use crate::observe::lock;
+use crate::lock;
 use crate::observe::status::{Gas, StatusSnapshot};
 use crate::observe::trace::Trace;
 use counters::{FrameCounters, LabelledCounters, Labels};

@@ -1,7 +1,7 @@
 //! The node's status snapshot. Startup and the driver write it, and the API reads it. No protocol decision depends on
 //! it.
 
-use crate::observe::{lock, messages};
+use crate::{lock, observe::messages};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Mutex;

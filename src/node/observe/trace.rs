@@ -4,7 +4,7 @@
 //! freed. A record's time is also its position: it increases strictly, so a reader resumes after the last time it saw.
 
 use crate::clock::wall_seconds;
-use crate::observe::lock;
+use crate::lock;
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};

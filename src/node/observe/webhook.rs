@@ -4,7 +4,7 @@
 //! The `Synod-Signature` header is an EIP-191 personal signature of the body by this boot's session key.
 //! `verifyMessage(body, signature)` returns the session address that the contract lists.
 
-use crate::clock::wall_seconds;
+use crate::clock::unix_seconds;
 use crate::observe::alerts::Topic;
 use futures_util::future::join_all;
 use reqwest::{Client, Url};
@@ -163,7 +163,7 @@ impl Webhook {
             "token_id": self.token.0,
             "incarnation": self.incarnation.0,
             "sequence": sequence,
-            "time": wall_seconds() as u64,
+            "time": unix_seconds(),
         });
         let body = body.to_string();
         let signature = hex::encode(self.session.sign_message(body.as_bytes()));

@@ -7,8 +7,9 @@
 
 pub mod appraiser;
 
+use crate::lock;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use synod_attest::{Check, Verdict};
 use synod_wire::{ChainView, Hash, Incarnation, Member, Token};
 
@@ -199,7 +200,7 @@ impl Admissions {
     /// Applies a new view of the contract. A new incarnation starts without a verdict. A removed member is kept while
     /// it is among the log's `replicas`.
     pub fn follow(&self, view: &ChainView, replicas: &[Token]) {
-        let entries = &mut self.lock().entries;
+        let entries = &mut lock(&self.inner).entries;
         entries.retain(|token, _| view.member(*token).is_some() || replicas.contains(token));
         for m in participants(view, replicas).filter(|m| m.token != self.me) {
             let entry = entries.entry(m.token).or_insert_with(|| Entry::new(m));
@@ -223,7 +224,7 @@ impl Admissions {
         if token == self.me || self.admit_all {
             return true;
         }
-        self.lock()
+        lock(&self.inner)
             .entries
             .get(&token)
             .is_some_and(|entry| entry.member.incarnation == incarnation && entry.holds(now_s))
@@ -232,7 +233,7 @@ impl Admissions {
     /// The evidence to fetch now, least recently requested first, so that silent members cannot starve the others. A
     /// restart or a renewal gives no priority, because a member can repeat both.
     pub fn due(&self, now_ms: u64, now_s: u64) -> Vec<Due> {
-        let inner = self.lock();
+        let inner = lock(&self.inner);
         let asked_ms = |token| {
             inner
                 .history
@@ -256,7 +257,7 @@ impl Admissions {
 
     /// Records that this member's evidence was requested.
     pub fn asked(&self, token: Token, now_ms: u64) {
-        self.lock().history.entry(token).or_default().asked_ms = now_ms.max(1);
+        lock(&self.inner).history.entry(token).or_default().asked_ms = now_ms.max(1);
     }
 
     /// Records a verdict, which is the only way to be admitted. A verdict for another incarnation is ignored.
@@ -271,7 +272,7 @@ impl Admissions {
 
     fn conclude(&self, due: &Due, found: Appraisal, now_ms: u64, now_s: u64) -> Option<Change> {
         let member = &due.member;
-        let Inner { entries, history } = &mut *self.lock();
+        let Inner { entries, history } = &mut *lock(&self.inner);
         let entry = entries
             .get_mut(&member.token)
             .filter(|entry| entry.member.incarnation == member.incarnation)?;
@@ -304,7 +305,7 @@ impl Admissions {
     /// Records that the evidence, or something needed to verify it, was unavailable. A valid verdict still holds.
     pub fn failed(&self, due: &Due, why: &str, now_ms: u64) {
         let member = &due.member;
-        if let Some(entry) = self.lock().entries.get_mut(&member.token)
+        if let Some(entry) = lock(&self.inner).entries.get_mut(&member.token)
             && entry.member.incarnation == member.incarnation
         {
             entry.last_error = Some(why.to_owned());
@@ -316,7 +317,7 @@ impl Admissions {
     /// The verdicts that have expired since the last call.
     pub fn lapsed(&self, now_s: u64) -> Vec<Change> {
         let mut lapsed = Vec::new();
-        for (token, entry) in &mut self.lock().entries {
+        for (token, entry) in &mut lock(&self.inner).entries {
             let ended = entry.until.is_some_and(|until| until <= now_s);
             if ended && !std::mem::replace(&mut entry.lapse_reported, true) {
                 lapsed.push(Change {
@@ -331,7 +332,7 @@ impl Admissions {
 
     /// The member's admission state. `None` for this node and for unknown tokens.
     pub fn shown(&self, token: Token, now_s: u64) -> Option<Shown> {
-        let inner = self.lock();
+        let inner = lock(&self.inner);
         let entry = inner.entries.get(&token)?;
         Some(Shown {
             standing: self.standing(entry, entry.holds(now_s)),
@@ -342,7 +343,7 @@ impl Admissions {
 
     /// The checks of the member's last appraisal.
     pub fn checks(&self, token: Token) -> Vec<Check> {
-        let inner = self.lock();
+        let inner = lock(&self.inner);
         let entry = inner.entries.get(&token);
         entry.map_or_else(Vec::new, |entry| entry.checks.clone())
     }
@@ -357,10 +358,6 @@ impl Admissions {
         } else {
             Standing::Pending
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -7,9 +7,10 @@
 
 mod interval;
 
+use crate::lock;
 use interval::Interval;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use synod_cluster::Event;
 use synod_net::links::LinkPeer;
 use synod_wire::message::Kind;
@@ -40,16 +41,12 @@ impl LinkHeartbeats {
             number,
             at: now,
         };
-        self.lock().insert(from.token, linked);
+        lock(&self.0).insert(from.token, linked);
     }
 
     pub(crate) fn newest(&self, author: Token, incarnation: Incarnation) -> Option<LinkHeartbeat> {
-        let linked = self.lock().get(&author).copied();
+        let linked = lock(&self.0).get(&author).copied();
         linked.filter(|linked| linked.incarnation == incarnation)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Token, LinkHeartbeat>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

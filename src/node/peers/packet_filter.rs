@@ -7,12 +7,13 @@
 mod budgets;
 
 use crate::clock::Clock;
+use crate::lock;
 use crate::observe::metrics::Metrics;
 use crate::peers::directory::{AdmittedSessions, PeerDirectory};
 pub(crate) use budgets::{Budgets, Topic};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use synod_net::paths::PeerPath;
 use synod_net::udp::{FirstLook, Look, Tally, Via};
 use synod_wire::group::Claim;
@@ -88,7 +89,7 @@ impl PacketFilter {
             }
             refusal
         };
-        let windows = Arc::clone(&self.lock().windows);
+        let windows = Arc::clone(&lock(&self.state).windows);
         let (claim, topic) = match self.opener.glance(datagram, members, &windows) {
             Ok(claim) if claim.is_causal() => (claim, Topic::Trade),
             Ok(claim) => (claim, Topic::Other),
@@ -99,7 +100,7 @@ impl PacketFilter {
         };
         let frame = claim.unseal(&self.group).map_err(weigh)?;
         // A datagram that decrypts may still be a replay, or come from a compromised node.
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         let allowed = state.budgets.spend(now, claim.author(), from, topic);
         allowed.then_some(frame).ok_or(Refusal {
             reason: Some("too many"),
@@ -160,7 +161,7 @@ impl PacketFilter {
     }
 
     fn may_poll(&self, now: u64) -> bool {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         let due = now >= state.next_poll_ms;
         if due {
             state.next_poll_ms = now + POLL_INTERVAL_MIN_MS;
@@ -171,16 +172,12 @@ impl PacketFilter {
     /// Copies the driver's replay windows.
     pub(crate) fn follow(&self, windows: &Windows) {
         let windows = Arc::new(windows.clone());
-        self.lock().windows = windows;
+        lock(&self.state).windows = windows;
     }
 
     /// Records the source of a new, verified frame.
     pub(crate) fn heard(&self, now: u64, author: Token, from: SocketAddr) {
-        self.lock().budgets.heard(now, author, from);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state).budgets.heard(now, author, from);
     }
 }
 

@@ -2,11 +2,12 @@
 //! share of the queue and a rate limit.
 
 use crate::clock::Clock;
+use crate::lock;
 use crate::observe::metrics::Metrics;
 use crate::peers::heartbeats::LinkHeartbeats;
 use crate::peers::packet_filter::{Budgets, Topic};
 use futures_util::future::{BoxFuture, FutureExt};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use synod_log::{Log, Peer, Transport, TransportError};
 use synod_net::links::{LinkError, LinkPeer, LinkService, Links};
@@ -118,7 +119,7 @@ impl Inbox {
             true => (Topic::Trade, TRADES_PER_S),
             false => (Topic::Other, OTHERS_PER_S),
         };
-        let mut budgets = self.budgets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut budgets = lock(&self.budgets);
         let allowed = budgets.spend_by_link(now, from.token, topic, limit);
         drop(budgets);
         if !allowed {

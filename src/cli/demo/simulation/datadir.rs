@@ -4,7 +4,7 @@ use crate::demo::class::ClassCode;
 use anyhow::Context;
 use dstack_simulator::HostVersion;
 use rand_core::{OsRng, RngCore};
-use std::fs::{File, Permissions};
+use std::fs::{File, OpenOptions, Permissions};
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -82,13 +82,8 @@ pub(crate) fn host_version(seed: &Path, asked: Option<HostVersion>) -> anyhow::R
 /// A directory for one process at a time; the lock ends with the process, however it ends.
 pub(crate) fn lock(dir: &Path, name: &str) -> anyhow::Result<File> {
     let path = dir.join(name);
-    let file = File::options()
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .mode(0o600)
-        .open(&path)
-        .with_context(|| path.display().to_string())?;
+    let file = private().truncate(false).open(&path);
+    let file = file.with_context(|| path.display().to_string())?;
     file.try_lock().map_err(|_| {
         anyhow::anyhow!(
             "Data directory {} is in use by another process. Stop that process, or use another --data-dir.",
@@ -114,6 +109,10 @@ pub(super) fn absolute_path(variable: &str) -> Option<PathBuf> {
     path.filter(|path| path.is_absolute())
 }
 
+fn private() -> OpenOptions {
+    File::options().write(true).create(true).mode(0o600).clone()
+}
+
 fn read(path: &Path) -> anyhow::Result<Option<Vec<u8>>> {
     let named = || path.display().to_string();
     let mut bytes = Vec::new();
@@ -133,12 +132,7 @@ fn read(path: &Path) -> anyhow::Result<Option<Vec<u8>>> {
 fn write(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
     let beside = path.with_extension("new");
     let write = || -> std::io::Result<()> {
-        let mut file = File::options()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&beside)?;
+        let mut file = private().truncate(true).open(&beside)?;
         file.write_all(bytes)?;
         file.sync_all()?;
         std::fs::rename(&beside, path)

@@ -1,6 +1,7 @@
 //! Flags and value readers that `up`, `devnet` and `bench` share.
 
-use crate::args::{typed_path, value};
+pub(crate) use crate::args::flag;
+use crate::args::typed_path;
 use anyhow::Context;
 use clap::{Arg, ArgMatches};
 use dstack_simulator::HostVersion;
@@ -9,10 +10,6 @@ use tempfile::TempDir;
 
 /// Separates the messages of one error, so that they line up after `synod: `.
 pub(crate) const NEXT_FAULT: &str = "\n       ";
-
-pub(crate) fn flag(name: &'static str, value_name: &'static str, help: &'static str) -> Arg {
-    value(name, value_name).help(help)
-}
 
 pub(crate) fn other_chain() -> Arg {
     let help = "Use the development chain on this port of 127.0.0.1 instead of the embedded one. It needs chain id \

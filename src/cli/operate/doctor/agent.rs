@@ -53,32 +53,18 @@ const OTHER_AGENT: &str = "Run dstack guest agent 0.5.7 or later. Without TDX, r
 /// Somebody who refuses is there all the same: then the socket is right, and the agent is not.
 fn unanswered(why: &AgentError) -> [Finding; 3] {
     let hidden = |name| Finding::unseen(name, "skipped: the guest agent is unavailable");
-    match why.family() {
-        Family::Refused => {
-            let socket = Finding::good(SOCKET, "a server responds on the socket");
-            [
-                socket,
-                Finding::bad(VERSION, why, OTHER_AGENT),
-                hidden(INSTANCE),
-            ]
-        }
+    let unusable = |remedy| (Finding::bad(SOCKET, why, remedy), hidden(VERSION));
+    let (socket, version) = match why.family() {
+        Family::Refused => (
+            Finding::good(SOCKET, "a server responds on the socket"),
+            Finding::bad(VERSION, why, OTHER_AGENT),
+        ),
         Family::Misconfigured => {
-            let remedy =
-                "Set --dstack-socket PATH or DSTACK_SOCKET. In a container, mount the socket.";
-            [
-                Finding::bad(SOCKET, why, remedy),
-                hidden(VERSION),
-                hidden(INSTANCE),
-            ]
+            unusable("Set --dstack-socket PATH or DSTACK_SOCKET. In a container, mount the socket.")
         }
-        Family::Unavailable => {
-            let remedy =
-                "Start the guest agent. Without TDX, start a simulator; `synod up` includes one.";
-            [
-                Finding::bad(SOCKET, why, remedy),
-                hidden(VERSION),
-                hidden(INSTANCE),
-            ]
-        }
-    }
+        Family::Unavailable => unusable(
+            "Start the guest agent. Without TDX, start a simulator; `synod up` includes one.",
+        ),
+    };
+    [socket, version, hidden(INSTANCE)]
 }

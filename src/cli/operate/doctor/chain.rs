@@ -5,7 +5,7 @@ use super::limits::{self, LIMITS};
 use crate::operate::findings::Finding;
 use synod_chain::{Chain, ChainError, in_ether};
 use synod_node::Config;
-use synod_node::clock::wall_seconds;
+use synod_node::clock::unix_seconds;
 use synod_node::contract::gas::{ELECTIONS_LOW, first_wei};
 use synod_node::identity::boot::{chain_settings, clock_off, place};
 use synod_wire::{Address, BlockRef, ChainView};
@@ -16,6 +16,7 @@ const CONTRACT: &str = "contract";
 const APP: &str = "app";
 const GAS: &str = "gas";
 
+const UNREAD: &str = "skipped: the contract could not be read";
 const RETRY: &str = "Run `synod doctor` again, or set --rpc to another endpoint.";
 const SET_THE_CLOCK: &str = "Correct this machine's clock (in a CVM, set secure_time in app-compose.json). If the \
                              endpoint has stalled, set --rpc to another one.";
@@ -25,12 +26,7 @@ pub(super) async fn look(
     running: Option<&Running>,
     app: Option<Address>,
 ) -> (Vec<Finding>, Option<ChainView>) {
-    let skipped = || {
-        vec![Finding::unseen(
-            LIMITS,
-            "skipped: the contract could not be read",
-        )]
-    };
+    let skipped = || vec![Finding::unseen(LIMITS, UNREAD)];
     let chain = match Chain::connect(&chain_settings(config)).await {
         Ok(chain) => chain,
         Err(why) => return ([unread(&why), skipped()].concat(), None),
@@ -71,13 +67,13 @@ fn unread(why: &ChainError) -> Vec<Finding> {
     let one = |other: &'static str| match (other == name, other == ENDPOINT) {
         (true, _) => Finding::bad(name, why, remedy),
         (false, true) => Finding::good(ENDPOINT, "reachable"),
-        (false, false) => Finding::unseen(other, "skipped: the contract could not be read"),
+        (false, false) => Finding::unseen(other, UNREAD),
     };
     [ENDPOINT, CLOCK, CONTRACT, APP, GAS].map(one).into()
 }
 
 fn clock(config: &Config, block: &BlockRef) -> Finding {
-    match clock_off(block.time, wall_seconds() as u64, config.chain_id) {
+    match clock_off(block.time, unix_seconds(), config.chain_id) {
         None => Finding::good(
             CLOCK,
             format!("consistent with the timestamp of block {}", block.number),

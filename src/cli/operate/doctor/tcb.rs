@@ -5,7 +5,7 @@ use std::time::Duration;
 use synod_agent::Agent;
 use synod_api::types::TcbState;
 use synod_node::Config;
-use synod_node::clock::wall_seconds;
+use synod_node::clock::unix_seconds;
 use synod_node::identity::tcb;
 use synod_node::identity::tcb::REMEDY;
 
@@ -19,7 +19,7 @@ pub(super) async fn look(config: &Config, agent: Option<&Agent>) -> Finding {
     };
     let check = async {
         let quote = agent.quote(&[0; 64]).await?;
-        let now = wall_seconds() as u64;
+        let now = unix_seconds();
         anyhow::Ok(tcb::check(config, agent.socket(), &quote.bytes, now).await?)
     };
     match tokio::time::timeout(TIMEOUT, check).await {

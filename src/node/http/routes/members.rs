@@ -114,7 +114,7 @@ impl NodeBackend {
         }
         let registered = self.registered.get();
         let shown = registered
-            .and_then(|it| it.admissions.shown(member.token, wall_seconds() as u64))
+            .and_then(|it| it.admissions.shown(member.token, unix_seconds()))
             .unwrap_or_default();
         types::MemberEvidence {
             standing: shown.standing.name().to_owned(),

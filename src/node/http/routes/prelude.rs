@@ -1,6 +1,6 @@
 //! What most handlers need.
 
-pub(super) use crate::clock::wall_seconds;
+pub(super) use crate::clock::{unix_seconds, wall_seconds};
 pub(super) use crate::http::backend::{Backend, Pending, Shared};
 pub(super) use crate::http::node::{Node, NodeBackend, RETRY_AFTER_S, Registered, instance_id};
 pub(super) use crate::http::request::body::{Field, Object, decode};

@@ -1,8 +1,7 @@
 //! Routes that describe the API: the error catalogue, the OpenAPI document, and the replacements of removed routes.
 
 use super::prelude::*;
-use synod_api::errors;
-use synod_api::errors::{DROPPED, Fault, NO_ROUTE};
+use synod_api::errors::{self, DROPPED, NO_ROUTE};
 
 /// A test generates this from the route table: `OPENAPI=write cargo test -p synod-node openapi`.
 pub(crate) const OPENAPI: &str = include_str!("../openapi.json");
@@ -32,7 +31,7 @@ pub(super) async fn openapi() -> Response {
 }
 
 pub(super) async fn error_codes() -> Response {
-    let all: Vec<types::Refusal> = errors::ALL.iter().map(describe).collect();
+    let all: Vec<types::Refusal> = errors::ALL.iter().map(Into::into).collect();
     etag::json(&all)
 }
 
@@ -43,15 +42,5 @@ pub(super) async fn error_code(
     let fault = found.ok_or_else(|| {
         Problem::of(&NO_ROUTE).detail("Unknown error code. GET /errors lists all codes.")
     })?;
-    Ok(etag::json(&describe(fault)))
-}
-
-fn describe(fault: &Fault) -> types::Refusal {
-    types::Refusal {
-        code: fault.code.to_owned(),
-        status: fault.status,
-        title: fault.title.to_owned(),
-        meaning: fault.meaning.to_owned(),
-        remedy: fault.remedy.to_owned(),
-    }
+    Ok(etag::json(&types::Refusal::from(fault)))
 }

@@ -31,9 +31,7 @@ pub(super) async fn offer(
     match trade::read(&body, &headers)? {
         TradeRequests::One(wish) => {
             let (end, before) = backend.trade(wish).await?;
-            let response = answer(end).map(IntoResponse::into_response);
-            let response = response.unwrap_or_else(IntoResponse::into_response);
-            Ok(idempotency::mark_hit(response, before))
+            Ok(idempotency::mark_hit(answer(end).into_response(), before))
         }
         // offered in their order, each with its own end
         TradeRequests::Many(wishes) => {
@@ -151,11 +149,7 @@ impl NodeBackend {
     ) -> Pending<(types::TradeEnd, bool), TradeRefused> {
         let snapshot = self.status.read();
         if let Err(why) = self.readable().and_then(|()| snapshot.writable()) {
-            let refused = TradeRefused::Unavailable {
-                why,
-                retry_after_s: RETRY_AFTER_S,
-            };
-            return ready(Err(refused)).boxed();
+            return ready(Err(unavailable(&why))).boxed();
         }
         let known = is_known(self, &snapshot, &wish);
         if let Some(refused) = self
@@ -178,7 +172,7 @@ impl NodeBackend {
         let with = Token(wish.with);
         let member = snapshot.view.as_ref()?.member(with)?;
         let admissions = &self.registered.get()?.admissions;
-        let now = wall_seconds() as u64;
+        let now = unix_seconds();
         if admissions.admits(with, member.incarnation, now) {
             return None;
         }
@@ -223,10 +217,7 @@ async fn submit(
         amount: asked.amount,
         terms: asked.terms,
     };
-    let unavailable = |why: &str| TradeRefused::Unavailable {
-        why: why.to_owned(),
-        retry_after_s: RETRY_AFTER_S,
-    };
+
     let mut progress = commands
         .trade(wish)
         .ok_or_else(|| unavailable("this node is shutting down, or its trade queue is full"))?;
@@ -289,6 +280,13 @@ async fn until_decided(progress: &mut mpsc::Receiver<Progress>) -> Option<TradeR
     }
 }
 
+fn unavailable(why: &str) -> TradeRefused {
+    TradeRefused::Unavailable {
+        why: why.to_owned(),
+        retry_after_s: RETRY_AFTER_S,
+    }
+}
+
 fn declined(why: Declined, active: Vec<u64>) -> TradeRefused {
     match why {
         Declined::SelfTrade => TradeRefused::SelfTrade,
@@ -304,9 +302,6 @@ fn declined(why: Declined, active: Vec<u64>) -> TradeRefused {
         Declined::NoRoom | Declined::Closed => TradeRefused::Barred {
             why: why.to_string(),
         },
-        Declined::Muted | Declined::NotListed | Declined::Busy(_) => TradeRefused::Unavailable {
-            why: why.to_string(),
-            retry_after_s: RETRY_AFTER_S,
-        },
+        Declined::Muted | Declined::NotListed | Declined::Busy(_) => unavailable(&why.to_string()),
     }
 }

@@ -6,6 +6,7 @@ mod overflow;
 use super::fast_path::FastPath;
 use super::rate_limit::Subject;
 use crate::http::request::{Client, trace};
+use crate::lock;
 use axum::Router;
 use futures_util::future::Either;
 use hyper::Request;
@@ -18,7 +19,7 @@ use overflow::Overflow;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use synod_api::errors::TLS_EXPECTED;
 use synod_api::problem::Problem;
@@ -130,11 +131,10 @@ struct ConnectionSlot(Arc<ConnectionCounts>, IpAddr);
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        let mut counts = self.0.counts();
-        let left = counts.get(&self.1).copied().unwrap_or(1) - 1;
-        match left {
-            0 => drop(counts.remove(&self.1)),
-            left => drop(counts.insert(self.1, left)),
+        let mut counts = lock(&self.0.0);
+        match counts.get_mut(&self.1) {
+            Some(open) if *open > 1 => *open -= 1,
+            _ => drop(counts.remove(&self.1)),
         }
     }
 }
@@ -144,7 +144,7 @@ impl ConnectionCounts {
         let Some(address) = address.map(network) else {
             return true;
         };
-        let (counts, half) = (self.counts(), self.1);
+        let (counts, half) = (lock(&self.0), self.1);
         let own = counts.get(&address).copied().unwrap_or(0) as usize;
         let strangers = counts.iter().filter(|(at, _)| !at.is_loopback());
         let strangers: usize = strangers.map(|(_, count)| *count as usize).sum();
@@ -153,13 +153,8 @@ impl ConnectionCounts {
 
     fn enter(self: &Arc<Self>, address: Option<IpAddr>) -> Option<ConnectionSlot> {
         let address = network(address?);
-        *self.counts().entry(address).or_default() += 1;
+        *lock(&self.0).entry(address).or_default() += 1;
         Some(ConnectionSlot(Arc::clone(self), address))
-    }
-
-    /// Counts are whole whoever panicked.
-    fn counts(&self) -> MutexGuard<'_, BTreeMap<IpAddr, u32>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -268,16 +263,10 @@ async fn serve_http(
         .serve_connection(TokioIo::new(stream), service);
     let mut connection = std::pin::pin!(connection);
     let ended = tokio::select! {
-        ended = connection.as_mut() => Some(ended),
-        () = watcher.stopped() => None,
-    };
-    let ended = match ended {
-        Some(ended) => ended,
-        None => {
+        ended = connection.as_mut() => ended,
+        () = watcher.stopped() => {
             connection.as_mut().graceful_shutdown();
-            tokio::time::timeout(STOP_MAX, connection)
-                .await
-                .unwrap_or(Ok(()))
+            tokio::time::timeout(STOP_MAX, connection).await.unwrap_or(Ok(()))
         }
     };
     if let Err(why) = ended {
@@ -309,7 +298,7 @@ mod tests {
         let counts = Arc::new(ConnectionCounts(Mutex::default(), 64));
         let network = (1..=128_u16).map(|last| [0x2001, 0xdb8, 0, 1, 0, 0, 0, last]);
         assert_eq!(entered(&counts, network).len(), 64);
-        assert!(counts.counts().is_empty(), "all have gone");
+        assert!(lock(&counts.0).is_empty(), "all have gone");
         let strangers = entered(&counts, (0..=255_u8).map(|last| [198, 51, 100, last]));
         assert_eq!(strangers.len(), 112);
         // `synod health`, by which somebody may decide whether this node is started again

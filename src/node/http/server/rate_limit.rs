@@ -1,12 +1,14 @@
 //! Token-bucket rate limits for each key or address. A bucket holds two seconds of requests, and the number of
 //! concurrent requests is limited too. `Buckets` has no clock, and [`RateLimiter`] supplies the time.
 
+use crate::lock;
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 use synod_api::errors::TOO_MANY_REQUESTS;
 use synod_api::problem::Problem;
+use synod_net::quota::client_key;
 use synod_wire::Address;
 
 /// At least so many answers may be under way for one subject; a high rate allows more ([`AT_ONCE_SHARE`]).
@@ -31,14 +33,7 @@ pub(super) enum Subject {
 impl Subject {
     /// Whoever is at this address.
     pub(super) fn of(address: Option<IpAddr>) -> Self {
-        match address {
-            Some(IpAddr::V6(address)) => {
-                let network = address.to_bits() & !(u128::MAX >> 64);
-                Self::Network(Ipv6Addr::from_bits(network).into())
-            }
-            Some(address) => Self::Network(address),
-            None => Self::Others,
-        }
+        address.map_or(Self::Others, |address| Self::Network(client_key(address)))
     }
 }
 
@@ -123,7 +118,7 @@ pub(super) struct Permit(Arc<RateLimiter>, Subject);
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.0.lock().done(self.1);
+        lock(&self.0.buckets).done(self.1);
     }
 }
 
@@ -138,7 +133,7 @@ impl RateLimiter {
     pub(super) fn take(self: &Arc<Self>, subject: Subject) -> Result<Permit, Problem> {
         let now_ms = u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX);
         let (per_s, at_once, taken) = {
-            let mut buckets = self.lock();
+            let mut buckets = lock(&self.buckets);
             let taken = buckets.take(now_ms, subject);
             (buckets.per_s, buckets.at_once(), taken)
         };
@@ -151,11 +146,6 @@ impl RateLimiter {
                 ))
                 .retry_after(seconds)),
         }
-    }
-
-    /// Counts are whole whoever panicked.
-    fn lock(&self) -> MutexGuard<'_, Buckets> {
-        self.buckets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

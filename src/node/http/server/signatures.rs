@@ -4,11 +4,12 @@
 //! a `wire::Request`. A replay cache keeps each used signature until its deadline. A signature names the incarnation,
 //! so it is also invalid after a restart.
 
-use crate::clock::wall_seconds;
+use crate::clock::unix_seconds;
 use crate::http::backend::Shared;
+use crate::lock;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use synod_api::errors::{SIGNATURE_REFUSED, TOO_MANY_SIGNED};
 use synod_api::problem::Problem;
 use synod_wire::ballot::Domain;
@@ -83,7 +84,7 @@ impl Verifier {
         body: &[u8],
     ) -> Result<Address, Problem> {
         // a host that turns the clock back brings no used signature back
-        let now = (wall_seconds() as u64).max(self.latest.load(Ordering::Relaxed));
+        let now = unix_seconds().max(self.latest.load(Ordering::Relaxed));
         self.latest.fetch_max(now, Ordering::Relaxed);
         if !(now..=now.saturating_add(DEADLINE_MAX_S)).contains(&claim.deadline) {
             return Err(refused(format!(
@@ -131,7 +132,7 @@ impl Verifier {
     }
 
     pub(crate) fn use_once(&self, now: u64, claim: &Signature) -> Result<(), Problem> {
-        let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut used = lock(&self.used);
         *used = used.split_off(&(now, [0; 32]));
         if used.len() >= USED_MAX {
             return Err(Problem::of(&TOO_MANY_SIGNED)

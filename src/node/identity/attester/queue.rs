@@ -5,8 +5,9 @@
 //! priority is served in order of arrival and has its own limit. A member may have one request.
 
 use super::challenge::{Asker, ChallengeRefused, QUEUED_MAX, RETRY_AFTER_S};
+use crate::lock;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use synod_wire::Token;
 use tokio::sync::Notify;
 
@@ -46,7 +47,7 @@ pub struct Ticket {
 
 impl QuoteQueue {
     pub fn own(self: &Arc<Self>) -> Ticket {
-        self.push(&mut self.state(), Priority::Own, None)
+        self.push(&mut lock(&self.0), Priority::Own, None)
     }
 
     pub fn join(self: &Arc<Self>, who: Asker) -> Result<Ticket, ChallengeRefused> {
@@ -61,7 +62,7 @@ impl QuoteQueue {
                 ),
             },
         };
-        let (mut state, retry_after_s) = (self.state(), RETRY_AFTER_S);
+        let (mut state, retry_after_s) = (lock(&self.0), RETRY_AFTER_S);
         let queued = || state.requests.values();
         if member.is_some() && queued().any(|it| it.member == member) {
             return Err(ChallengeRefused::HasOne { retry_after_s });
@@ -97,10 +98,6 @@ impl QuoteQueue {
             start,
         }
     }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl State {
@@ -134,7 +131,7 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        let mut state = self.queue.state();
+        let mut state = lock(&self.queue.0);
         state.requests.remove(&self.number);
         state.running.take_if(|running| *running == self.number);
         state.start_next();

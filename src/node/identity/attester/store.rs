@@ -27,7 +27,7 @@ pub struct Held {
 
 #[derive(Default)]
 pub struct EvidenceStore {
-    current: Option<Arc<Held>>,
+    pub current: Option<Arc<Held>>,
     previous: Option<Arc<Held>>,
     pending: VecDeque<Arc<Held>>,
 }
@@ -51,10 +51,6 @@ impl EvidenceStore {
         self.pending
             .retain(|other| other.expires_at > held.expires_at);
         Some(held)
-    }
-
-    pub fn current(&self) -> Option<Arc<Held>> {
-        self.current.clone()
     }
 
     pub fn find(&self, hash: Hash) -> Option<Arc<Held>> {

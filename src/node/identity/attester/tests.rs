@@ -5,6 +5,7 @@ mod collateral;
 mod members;
 
 use super::*;
+use crate::clock::unix_seconds as now;
 use crate::config::Said;
 use dstack_simulator::hardware::Fault;
 use dstack_simulator::{InstanceConfig, Running, World, WorldSpec, serve};

@@ -3,7 +3,8 @@
 //!
 //! A restart does not help the host: a node needs a recent block to register.
 
-use std::sync::{Mutex, PoisonError};
+use crate::lock;
+use std::sync::Mutex;
 
 /// The newest block time in Unix seconds, and the monotonic time at which it was first seen.
 #[derive(Default)]
@@ -11,14 +12,14 @@ pub(super) struct ChainTime(Mutex<Option<(u64, u64)>>);
 
 impl ChainTime {
     pub(super) fn observe(&self, block_time_s: u64, monotonic_ms: u64) {
-        let mut newest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut newest = lock(&self.0);
         if newest.is_none_or(|(known_s, _)| block_time_s > known_s) {
             *newest = Some((block_time_s, monotonic_ms));
         }
     }
 
     pub(super) fn now_s(&self, wall_s: u64, monotonic_ms: u64) -> u64 {
-        let newest = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let newest = *lock(&self.0);
         newest.map_or(wall_s, |(block_time_s, seen_ms)| {
             let elapsed_s = monotonic_ms.saturating_sub(seen_ms) / 1_000;
             wall_s.max(block_time_s.saturating_add(elapsed_s))

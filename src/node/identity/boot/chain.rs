@@ -2,7 +2,7 @@
 
 use super::clock_skew::clock_off;
 use super::{Context, RETRY_MIN, error::BootError};
-use crate::clock::wall_seconds;
+use crate::clock::unix_seconds;
 use crate::config::Config;
 use crate::contract::backoff::Backoff;
 use crate::observe::status::{Missing, Phase, SharedStatus, Trouble, waiting};
@@ -59,7 +59,7 @@ pub async fn connect(config: &Config, status: &SharedStatus) -> Result<Chain, Bo
         match there.await {
             Ok((chain, block)) => {
                 status.update(|status| status.chain_trouble = None);
-                let off = clock_off(block, wall_seconds() as u64, config.chain_id);
+                let off = clock_off(block, unix_seconds(), config.chain_id);
                 return off.map_or(Ok(chain), |found| Err(BootError::Clock { found }));
             }
             Err(why) if is_down(&why) || several && is_transient(&why) => {

@@ -2,10 +2,11 @@
 //! asks for. The driver learns the new expiry from the chain.
 
 use super::{Effect, Event, Renewal};
-use crate::clock::wall_seconds;
+use crate::clock::unix_seconds;
 use crate::identity::attester::{AttestError, Attester};
 use crate::identity::boot::{block_for_quote, view_from};
 use crate::observe::alerts::{Alert, Notifier};
+use crate::observe::messages::Severity;
 use crate::observe::metrics::Metrics;
 use crate::observe::status::SharedStatus;
 use futures_util::future::{BoxFuture, FutureExt, pending};
@@ -76,13 +77,11 @@ impl Renewer {
                 match effect {
                     Effect::Renew => in_flight = Some(self.attempt(renewal.until()).boxed()),
                     Effect::Warn(text) | Effect::Expired(text) => {
-                        tracing::warn!("{}", self.line(&text));
+                        self.notifier.report(self.token, Severity::Warn, &text);
                         self.notifier.alert(Alert::AttestationExpires, &text);
-                        self.notifier.say(self.line(&text));
                     }
                     Effect::Recovered(text) => {
-                        tracing::info!("{}", self.line(&text));
-                        self.notifier.say(self.line(&text));
+                        self.notifier.report(self.token, Severity::Info, &text)
                     }
                     Effect::BootAnew(why) => {
                         return format!(
@@ -114,11 +113,7 @@ impl Renewer {
         let block = self
             .status
             .update(|status| status.view.as_ref().map(|view| view.block.time));
-        block.unwrap_or(0).max(wall_seconds() as u64)
-    }
-
-    fn line(&self, text: &str) -> String {
-        format!("Node {}: {text}", self.token)
+        block.unwrap_or(0).max(unix_seconds())
     }
 
     async fn attempt(&self, until: u64) -> Event {

@@ -1,7 +1,7 @@
 //! Counter families with cached handles. A lookup in a [`Family`] takes a lock and a hash, which is too slow for each
 //! frame. A family also cannot list its series, which `/status` needs.
 
-use crate::observe::lock;
+use crate::lock;
 use prometheus_client::metrics::{counter::Counter, family::Family};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, OnceLock};

@@ -5,7 +5,7 @@
 
 use super::Values;
 use super::counters::Labels;
-use crate::observe::lock;
+use crate::lock;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::{ConstCounter, Counter};
