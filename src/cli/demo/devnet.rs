@@ -6,12 +6,9 @@
 
 use crate::args::switch;
 use crate::demo::class::ClassCode;
-use crate::demo::simulation;
-use crate::demo::simulation::flags;
-use crate::demo::simulation::flags::{NEXT_FAULT, flag};
-use crate::demo::simulation::variables;
-use crate::demo::simulation::variables::{Environment, Variables};
-use crate::demo::simulation::{Deployment, OWNERS, Simulated, datadir, discovery};
+use crate::demo::simulation::flags::{self, NEXT_FAULT, flag};
+use crate::demo::simulation::variables::{self, Environment, Variables};
+use crate::demo::simulation::{self, Deployment, OWNERS, Simulated, datadir, discovery};
 use crate::demo::up::say;
 use crate::progress::Progress;
 use anyhow::Context;

@@ -4,12 +4,10 @@
 //! It contacts only the given addresses and increments the counter once, or not at all with `--read-only`. A check that
 //! depends on a failed one is reported as skipped, never as passed.
 
-use crate::api;
 use crate::args::{read_file, switch, value};
-use crate::operate::findings;
-use crate::operate::findings::Finding;
-use crate::output;
+use crate::operate::findings::{self, Finding};
 use crate::progress::Progress;
+use crate::{api, output};
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgMatches, Command};
 use serde::Deserialize;

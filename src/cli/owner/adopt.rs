@@ -164,14 +164,14 @@ async fn by_signature(chain: &Chain, args: &ArgMatches, asked: &Asked) -> anyhow
         asked.owner,
         signature.len()
     );
-    let url = super::options::text(args, "node");
+    let url = text(args, "node");
     ensure!(
         !url.is_empty(),
         "the signature is valid but was not delivered. Add --node URL to send it to the node"
     );
     let told = waiting(args, node::ANSWER, node::adopt(args, url, &signature)).await?;
     say!("response   {told}");
-    let gas_wei = synod_node::contract::gas::first_wei(chain).await?;
+    let gas_wei = gas::first_wei(chain).await?;
     say!(
         "next       synod contract fund {} --value {}",
         asked.wallet,

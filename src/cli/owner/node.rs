@@ -19,8 +19,7 @@ use synod_node::clock::unix_seconds;
 use synod_node::datadir::CONTROL;
 use synod_node::driver::departure::STILL_LEAVING;
 use synod_wire::ballot::Domain;
-use synod_wire::key;
-use synod_wire::{Incarnation, Request, Token};
+use synod_wire::{Incarnation, Request, Token, key};
 
 /// What a command waits for, for whoever watches.
 pub(super) const ANSWER: &str = "waiting for the node's response";

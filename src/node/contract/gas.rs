@@ -1,8 +1,7 @@
 //! Monitors the wallet's balance, measured in elections. It reports once when the balance falls below
 //! [`ELECTIONS_LOW`], and once when it recovers. A node without gas needs another member to pay for its election.
 
-use crate::observe::alerts::Alert;
-use crate::observe::alerts::Notifier;
+use crate::observe::alerts::{Alert, Notifier};
 use crate::observe::messages::Severity;
 use crate::observe::status::{Gas, SharedStatus};
 use std::sync::Arc;

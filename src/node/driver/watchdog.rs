@@ -2,8 +2,7 @@
 //! It runs in a task of its own, because a blocked driver would leave its last status standing.
 
 use crate::driver::stalls::stuck_disk;
-use crate::observe::alerts::Notifier;
-use crate::observe::alerts::Topic;
+use crate::observe::alerts::{Notifier, Topic};
 use crate::observe::status::{Phase, SharedStatus};
 use std::sync::Arc;
 use std::time::Duration;

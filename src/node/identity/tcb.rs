@@ -5,8 +5,7 @@
 
 use crate::config::Config;
 use crate::identity::attester::{Attester, collateral_place};
-use crate::observe::alerts::Notifier;
-use crate::observe::alerts::Topic;
+use crate::observe::alerts::{Notifier, Topic};
 use crate::observe::messages::Severity;
 use crate::observe::metrics::Metrics;
 use std::path::Path;

@@ -14,9 +14,8 @@ mod plan;
 pub(crate) use plan::is_wanted;
 
 use crate::api::STATUS_TIMEOUT;
-use crate::demo::simulation;
 use crate::demo::simulation::log::Log;
-use crate::demo::simulation::{Adoption, OWNERS, Simulated, child, datadir};
+use crate::demo::simulation::{self, Adoption, OWNERS, Simulated, child, datadir};
 use crate::demo::up::say;
 use crate::prompt::{Ended, at_terminal};
 use crate::status::line;

@@ -4,9 +4,8 @@
 //! than `synod compose` would write. Each check removes the keys that it knows. Any key that is left is an error, because a later
 //! dstack may act on it.
 
-use super::INIT;
-use super::docker;
 use super::unique::UniqueKeys;
+use super::{INIT, docker};
 use anyhow::{Context, ensure};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};

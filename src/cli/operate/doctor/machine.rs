@@ -5,9 +5,8 @@ use std::net::{SocketAddr, SocketAddrV4, TcpListener, UdpSocket};
 use std::time::Duration;
 use synod_net::paths::Transport;
 use synod_net::udp::{Udp, UdpSettings};
-use synod_node::Config;
 use synod_node::clock::wall_seconds;
-use synod_node::datadir;
+use synod_node::{Config, datadir};
 
 const PORTS: &str = "ports";
 const MULTICAST: &str = "multicast";

@@ -11,8 +11,7 @@ mod machine;
 mod peers;
 mod tcb;
 
-use crate::operate::findings;
-use crate::operate::findings::Finding;
+use crate::operate::findings::{self, Finding};
 use crate::progress::Progress;
 use crate::{options, output};
 use clap::{ArgMatches, Command};

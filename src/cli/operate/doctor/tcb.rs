@@ -6,8 +6,7 @@ use synod_agent::Agent;
 use synod_api::types::TcbState;
 use synod_node::Config;
 use synod_node::clock::unix_seconds;
-use synod_node::identity::tcb;
-use synod_node::identity::tcb::REMEDY;
+use synod_node::identity::tcb::{self, REMEDY};
 
 const NAME: &str = "TCB level";
 /// For a quote and two sets of collateral.

@@ -1,8 +1,7 @@
 //! The state that the driver and the watcher share: reasons to poll the chain, and the age of the driver's view.
 
 use super::schedule::{IDLE_MS, Reason};
-use crate::config::Config;
-use crate::config::DEVELOPMENT_CHAIN;
+use crate::config::{Config, DEVELOPMENT_CHAIN};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use synod_net::links::Links;

@@ -21,7 +21,7 @@ pub(super) async fn health(State(backend): State<Shared>) -> Json<types::Health>
     Json(types::Health {
         status: "healthy".to_owned(),
         instance_id,
-        timestamp: crate::clock::wall_seconds(),
+        timestamp: wall_seconds(),
     })
 }
 

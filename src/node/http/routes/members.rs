@@ -48,7 +48,7 @@ impl NodeBackend {
             return types::Members::default();
         };
         let applied = self.replica().map_or(0, |log| log.status().applied);
-        let member = |m: &synod_wire::Member| {
+        let member = |m: &Member| {
             let peer = snapshot.peers.get(&m.token);
             let beat = peer.and_then(|peer| peer.beat.as_ref());
             let own = m.token == self.config.token;

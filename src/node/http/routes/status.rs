@@ -4,7 +4,7 @@ use super::prelude::*;
 use crate::config::advertised;
 use crate::contract::gas::ELECTIONS_LOW;
 use crate::http::node::{leader, string_keys};
-use crate::observe::status::{Missing, Phase};
+use crate::observe::status::{Missing, Phase, waiting};
 use synod_api::types::{AdmissionStatus, Rejection};
 use synod_chain::in_ether;
 use synod_ledger::CausalStats;
@@ -242,7 +242,7 @@ fn explain_rejection(snapshot: &mut StatusSnapshot, rejections: &[Rejection]) {
         ),
         remedy: REMEDY.to_owned(),
     };
-    (snapshot.summary, snapshot.missing) = crate::observe::status::waiting(missing);
+    (snapshot.summary, snapshot.missing) = waiting(missing);
 }
 
 fn missing(missing: &Missing) -> types::Missing {

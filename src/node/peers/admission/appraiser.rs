@@ -9,7 +9,7 @@ use crate::identity::attester::Attester;
 use rand_core::{OsRng, RngCore};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
-use std::future::Future;
+
 use std::sync::Arc;
 use std::time::Duration;
 use synod_attest::report_data::Nonce;
