@@ -271,12 +271,17 @@ impl Metrics {
         }
     }
 
-    /// Encodes all metrics as OpenMetrics 1.0 text.
+    /// Encodes all metrics as OpenMetrics 1.0 text. The series of each metric are sorted by their labels.
     pub fn render(&self) -> String {
         let mut text = String::new();
         // Writing to a String cannot fail.
         prometheus_client::encoding::text::encode(&mut text, &self.registry).ok();
-        text
+        // A family is a hash map. Each metric starts with comment lines, and each series is one line.
+        let mut lines: Vec<&str> = text.split_inclusive('\n').collect();
+        for series in lines.split_mut(|line| line.starts_with('#')) {
+            series.sort_unstable();
+        }
+        lines.concat()
     }
 }
 
@@ -293,6 +298,23 @@ impl Values {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_series_of_a_metric_are_sorted() {
+        let metrics = Metrics::default();
+        let mut reasons = ["f", "b", "h", "d", "a", "g", "c", "e"];
+        for reason in reasons {
+            metrics.frame_refused(reason);
+        }
+        reasons.sort_unstable();
+        let series = reasons.map(|it| format!("synod_frames_refused_total{{reason=\"{it}\"}} 1\n"));
+        let expected = format!(
+            "# TYPE synod_frames_refused counter\n{}# HELP ",
+            series.concat()
+        );
+        let text = metrics.render();
+        assert!(text.contains(&expected), "{text}");
+    }
 
     #[test]
     fn status_and_prometheus_show_the_same_numbers() {
