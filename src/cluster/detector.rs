@@ -17,8 +17,8 @@ pub enum Health {
     Failed,
 }
 
-struct Peer {
-    incarnation: Incarnation,
+pub(crate) struct Peer {
+    pub incarnation: Incarnation,
     known_since: u64,
     heard: Option<u64>,
     /// Since when it is ALIVE without a break; counts only while it is.
@@ -36,7 +36,7 @@ pub struct Detector {
     fail_ms: u64,
     advanced: Option<u64>,
     starved: Option<u64>,
-    peers: BTreeMap<Token, Peer>,
+    pub(crate) peers: BTreeMap<Token, Peer>,
 }
 
 impl Detector {
@@ -70,13 +70,6 @@ impl Detector {
                 refused: None,
             });
         }
-    }
-
-    /// Is this token watched in the incarnation that `members` names?
-    pub fn knows(&self, token: Token, members: &[(Token, Incarnation)]) -> bool {
-        self.peers
-            .get(&token)
-            .is_some_and(|peer| members.contains(&(token, peer.incarnation)))
     }
 
     /// A frame of this member verified. Answers what it was until now.

@@ -10,6 +10,7 @@
 mod ballots;
 mod candidate;
 mod certificate;
+mod compat;
 mod detector;
 mod disks;
 mod events;
@@ -46,7 +47,7 @@ use join::Joined;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use synod_wire::message::{Heartbeat, Role};
 use synod_wire::{
-    Anchor, Authentic, Certificate, ChainView, Hash, Incarnation, Member, Message, Term, Token,
+    Anchor, Authentic, Certificate, ChainView, Incarnation, Member, Message, Term, Token,
 };
 
 /// A node that wins on the contract and not in the log rests at most 2^5 submissions before it pays again.
@@ -488,10 +489,5 @@ impl Cluster {
         self.chain
             .iter()
             .flat_map(|view| view.members.iter().filter(|m| m.active && m.seated))
-    }
-
-    /// A short id of the roster for tests and logs.
-    pub fn roster_hash(&self) -> Option<Hash> {
-        self.chain.as_ref().map(ChainView::roster_hash)
     }
 }

@@ -46,6 +46,18 @@ pub mod attester {
     pub use crate::identity::attester::{
         Asker, AttestError, Attester, ChallengeRefused, Held, Subject,
     };
+    use synod_attest::{Anchors, Document, Verdict};
+
+    #[doc(hidden)]
+    impl Attester {
+        pub fn anchors(&self) -> &Anchors {
+            &self.anchors
+        }
+
+        pub async fn judge(&self, document: &Document, now: u64) -> Verdict {
+            self.judge_by(self.policy(), document, now).await.0
+        }
+    }
 }
 
 pub mod backend {
@@ -65,6 +77,35 @@ pub mod boot {
 
 pub mod catalogue {
     pub use synod_api::errors::*;
+}
+
+mod config_methods {
+    use crate::config::{Config, Fault, Faults, Options, Said, advertised};
+    use synod_cluster::RollbackTolerance;
+
+    #[doc(hidden)]
+    impl Config {
+        pub fn api(&self) -> String {
+            advertised::short(&self.api_url())
+        }
+
+        /// As [`Options::resolve`], but fails if an option that this type cannot hold differs from its default.
+        pub fn resolve(args: &Said, env: &dyn Fn(&str) -> Option<String>) -> Result<Self, Faults> {
+            let options = Options::resolve(args, env)?;
+            let defaults = Options::from(options.config);
+            match (options.rollback_tolerance, defaults.rollback_tolerance) {
+                (RollbackTolerance::Disks(1), RollbackTolerance::Default) => Ok(defaults.config),
+                (wanted, default) if wanted == default => Ok(defaults.config),
+                _ => Err(Faults(vec![Fault {
+                    origin: "rollback-tolerance".to_owned(),
+                    expected: String::new(),
+                    found: "This program cannot apply rollback-tolerance".to_owned(),
+                    remedy: "call Options::resolve and run_with instead of Config::resolve and run"
+                        .to_owned(),
+                }])),
+            }
+        }
+    }
 }
 
 pub mod control {

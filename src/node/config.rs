@@ -150,19 +150,9 @@ impl Config {
         advertised::without_gateway(self)
     }
 
-    /// The same in a heartbeat, where a host and port alone speak `http`.
-    pub fn api(&self) -> String {
-        advertised::short(&self.api_url())
-    }
-
     /// Scheme, host and port of each endpoint: its path may hold a key.
     pub fn rpc_shown(&self) -> String {
         shown(&self.rpc)
-    }
-
-    /// As [`Options::resolve`], but fails if an option that this type cannot hold differs from its default.
-    pub fn resolve(args: &Said, env: &dyn Fn(&str) -> Option<String>) -> Result<Self, Faults> {
-        Options::resolve(args, env)?.into_config()
     }
 
     /// For `--print-config`: each value with its origin, also when some are missing or wrong; the second says which.
@@ -190,7 +180,7 @@ pub fn measured_options(text: &str) -> Result<Vec<&'static str>, Faults> {
     Ok(fixed.map(|(name, _)| name).collect())
 }
 
-/// Validates a container's environment as [`Config::resolve`] would, before it is deployed. It skips the variables in
+/// Validates a container's environment as [`Options::resolve`] would, before it is deployed. It skips the variables in
 /// `passed_on`, whose values are not known yet, and opens no files. Returns the values that are known.
 pub fn check_deployment(
     literals: &BTreeMap<String, String>,

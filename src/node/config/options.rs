@@ -2,7 +2,7 @@
 
 use super::development::DEVELOPMENT_CHAIN;
 use super::resolver::Resolver;
-use super::{Config, Fault, Faults, Said};
+use super::{Config, Faults, Said};
 use synod_cluster::RollbackTolerance;
 
 const ROLLBACK_TOLERANCE: &str = "rollback-tolerance";
@@ -36,21 +36,6 @@ impl Options {
         Self {
             config,
             rollback_tolerance: rollback_tolerance.unwrap_or(default),
-        }
-    }
-
-    pub(super) fn into_config(self) -> Result<Config, Faults> {
-        let defaults = Self::from(self.config);
-        match (self.rollback_tolerance, defaults.rollback_tolerance) {
-            (RollbackTolerance::Disks(1), RollbackTolerance::Default) => Ok(defaults.config),
-            (wanted, default) if wanted == default => Ok(defaults.config),
-            _ => {
-                let problem = "This program cannot apply rollback-tolerance".to_owned();
-                let remedy =
-                    "call Options::resolve and run_with instead of Config::resolve and run";
-                let fault = Fault::other(ROLLBACK_TOLERANCE, problem, remedy);
-                Err(Faults(vec![fault]))
-            }
         }
     }
 }

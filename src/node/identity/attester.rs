@@ -67,7 +67,7 @@ pub struct Attester {
     collateral: CollateralProvider,
     /// Set by [`Self::fitness`].
     policy: OnceLock<Policy>,
-    anchors: Anchors,
+    pub(crate) anchors: Anchors,
     store: Mutex<EvidenceStore>,
 }
 
@@ -127,23 +127,13 @@ impl Attester {
         self.agent.socket()
     }
 
-    /// The trusted root certificates.
-    pub fn anchors(&self) -> &Anchors {
-        &self.anchors
-    }
-
     /// This node's own verdict as text.
     pub fn shown(&self, verdict: &Verdict) -> String {
         self_check::shown(verdict, &self.config)
     }
 
-    /// Verifies one of this node's own documents.
-    pub async fn judge(&self, document: &Document, now: u64) -> Verdict {
-        self.judge_by(self.policy(), document, now).await.0
-    }
-
-    /// Also returns why collateral could not be fetched.
-    async fn judge_by(
+    /// Verifies one of this node's own documents. Also returns why collateral could not be fetched.
+    pub(crate) async fn judge_by(
         &self,
         policy: &Policy,
         document: &Document,
