@@ -2,6 +2,7 @@
 //! The crate moves bytes. Its caller says who the members are and what a message means.
 
 pub mod certificate;
+mod compat;
 pub mod endpoint;
 #[cfg(feature = "demo")]
 pub mod faults;

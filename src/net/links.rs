@@ -134,9 +134,9 @@ pub trait LinkService: Send + Sync + 'static {
 
 /// All links of this node. A clone is the same links.
 #[derive(Clone)]
-pub struct Links(Arc<Shared>);
+pub struct Links(pub(crate) Arc<Shared>);
 
-struct Shared {
+pub(crate) struct Shared {
     settings: LinkSettings,
     session: Arc<SessionKey>,
     tls: TlsIdentity,
@@ -199,11 +199,6 @@ impl Links {
         self.0.counters.read(self.0.connections().len())
     }
 
-    /// End links of ended incarnations now; also done four times a second.
-    pub fn prune(&self) {
-        self.0.prune();
-    }
-
     /// End every link and stop listening. No call succeeds afterwards.
     pub fn close_all(&self) {
         self.0.stop.send_replace(true);
@@ -238,7 +233,7 @@ impl Shared {
             && own.is_none_or(|(incarnation, _)| incarnation == self.settings.incarnation)
     }
 
-    fn prune(&self) {
+    pub(crate) fn prune(&self) {
         let open = self.connections().clone();
         for ended in open.iter().filter(|open| !self.is_current(open.peer)) {
             ended.close(ENDED_INCARNATION);

@@ -121,10 +121,10 @@ impl FirstLook for AcceptAll {
     fn count(&self, _refused: &Tally) {}
 }
 
-struct Sockets {
+pub(crate) struct Sockets {
     group_address: SocketAddr,
     group: Arc<UdpSocket>,
-    unicast: Arc<UdpSocket>,
+    pub unicast: Arc<UdpSocket>,
 }
 
 /// Counted since the start.
@@ -153,7 +153,7 @@ struct Counters {
 
 /// Both sockets, or none where only links are used. Their threads, and with them the ports, are gone a moment after the reader and this are.
 pub struct Udp {
-    sockets: Option<Sockets>,
+    pub(crate) sockets: Option<Sockets>,
     counters: Arc<Counters>,
     receiving: AtomicBool,
 }
@@ -267,12 +267,6 @@ impl Udp {
                 tracing::debug!(%to, %why, "datagram not sent");
             }
         }
-    }
-
-    /// Our unicast address, with the real port when 0 was asked for.
-    pub fn unicast(&self) -> io::Result<SocketAddr> {
-        let sockets = self.sockets.as_ref().ok_or(io::ErrorKind::NotConnected)?;
-        sockets.unicast.local_addr()
     }
 
     /// Counts since the start.

@@ -28,7 +28,7 @@ const BACKLOG: u32 = 128;
 const RETRY: Duration = Duration::from_millis(50);
 
 /// A bound port that does not accept connections yet.
-pub struct LinkListener(TcpListener);
+pub struct LinkListener(pub(crate) TcpListener);
 
 impl Links {
     /// Binds the port. Do this before registration, so that a busy port costs no transaction.
@@ -51,11 +51,6 @@ impl Links {
 }
 
 impl LinkListener {
-    /// With the real port, when 0 was asked for.
-    pub fn address(&self) -> std::io::Result<SocketAddr> {
-        self.0.local_addr()
-    }
-
     /// Starts accepting. The node must be registered.
     pub fn start(
         self,
@@ -193,7 +188,6 @@ async fn serve_evidence(shared: Arc<Shared>, mut stream: Stream, peer: LinkPeer,
     tracing::debug!(token = %peer.token, %why, "cannot send evidence");
 }
 
-/// Closes a member's oldest incoming links to make room for a new one.
 fn close_excess_links(shared: &Shared, peer: LinkPeer) {
     let all = shared.connections();
     let newest_first = all.iter().rev();
