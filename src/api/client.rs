@@ -165,7 +165,6 @@ impl Client {
         self.timed(path, write, exchange).await
     }
 
-    /// The error for a response that is too large or has an error status.
     fn rejected(&self, path: &str, response: &Response) -> Error {
         let kind = match response.body().len() > self.body_len_max {
             true => ErrorKind::TooLarge(self.body_len_max),

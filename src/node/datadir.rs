@@ -232,7 +232,6 @@ impl DataDir {
         std::fs::rename(temporary, self.dir.join(name))
     }
 
-    /// Writes the temporary file for `name`, without a sync.
     fn write_temporary(&self, name: &str, bytes: &[u8]) -> io::Result<(File, PathBuf)> {
         let temporary = self.dir.join(format!("{name}.new"));
         let mut file = private().create(true).truncate(true).open(&temporary)?;

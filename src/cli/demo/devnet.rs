@@ -110,7 +110,6 @@ impl Plan {
         })
     }
 
-    /// Where a node of the class finds the chain.
     fn endpoint(&self) -> SocketAddrV4 {
         SocketAddrV4::new(self.lan.unwrap_or(Ipv4Addr::LOCALHOST), self.rpc_port)
     }
@@ -205,7 +204,6 @@ async fn devnet(mut plan: Plan, dir: &Path, progress: Progress) -> anyhow::Resul
     ended
 }
 
-/// Deploys the contract, mints the tokens, accepts nodes, and prints the banner.
 async fn open(
     plan: &Plan,
     class: &ClassCode,

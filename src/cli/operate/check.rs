@@ -82,7 +82,6 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     findings::tell(&found, args.get_flag("json"))
 }
 
-/// Reads `--http-token`: the token itself, or `file:PATH`.
 pub(crate) fn secret(text: &str) -> anyhow::Result<String> {
     let expand = |path| synod_input::path(path, crate::variable("HOME").as_deref());
     let Some(path) = text.strip_prefix("file:") else {

@@ -74,7 +74,6 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Reader and writer run until the link ends.
     pub(super) fn start<S>(shared: &Arc<Shared>, stream: S, peer: LinkPeer, side: Side) -> Arc<Self>
     where
         S: AsyncRead + AsyncWrite + Send + 'static,

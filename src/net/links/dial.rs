@@ -41,7 +41,6 @@ struct Failure {
     why: String,
 }
 
-/// Returns the open link to this member, or dials one.
 pub(super) async fn link(shared: &Arc<Shared>, token: Token) -> Result<Arc<Connection>, LinkError> {
     let ended = |why: String| LinkError::Ended { token, why };
     if shared.stopped() {

@@ -71,7 +71,6 @@ fn printable(bytes: &[u8]) -> String {
     bytes.iter().take(TEXT_MAX.into()).map(shown).collect()
 }
 
-/// The newest notice of each member.
 #[derive(Default)]
 pub(super) struct Rejections(BTreeMap<Token, (LinkPeer, Instant, Notice)>);
 

@@ -9,7 +9,6 @@ use synod_wire::{ChainView, Token};
 /// Further removals are not reported.
 const REMOVALS_MAX: usize = 256;
 
-/// Members that were removed since this process started, and have not returned.
 #[derive(Default)]
 pub(crate) struct Removals(BTreeMap<Token, Removal>);
 

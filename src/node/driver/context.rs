@@ -27,7 +27,6 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    /// Writes a line to the log and to every prompt.
     pub fn say(&self, severity: Severity, text: &str) {
         let notifier = &self.commands.notifier;
         notifier.report(self.config.token, severity, text);

@@ -20,7 +20,6 @@ pub(crate) struct Probes {
 }
 
 impl Probes {
-    /// Reports finished probes to `cluster`, and starts the next ones.
     pub(crate) fn poll(&mut self, now_ms: u64, cluster: &mut Cluster, log: &Replica) {
         self.running.retain(|token, probe| {
             let Some(answered) = probe.now_or_never() else {

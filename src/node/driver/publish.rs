@@ -106,7 +106,6 @@ impl Publisher {
         });
     }
 
-    /// Reports once that the disk is full, and once that it has space again.
     fn report_disk(&self, full: Option<&String>) {
         let status = &self.cx.status;
         let before = status.update(|status| std::mem::replace(&mut status.full, full.cloned()));

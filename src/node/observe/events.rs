@@ -107,7 +107,6 @@ impl Entry {
     }
 }
 
-/// One event, for each kind of reader.
 struct Variants<T> {
     own: T,
     /// For unauthenticated clients. `None` hides the event from them.
@@ -220,7 +219,6 @@ impl Events {
     }
 }
 
-/// Encodes an event without its id.
 fn event(subject: Subject, body: &impl Serialize) -> String {
     let body = serde_json::to_string(body).expect("a type of the API has text for keys");
     format!("event: {}\ndata: {body}\n\n", subject.name())

@@ -72,7 +72,6 @@ struct UdpAddress {
 }
 
 impl UdpAddress {
-    /// The address after a verified frame from `from`.
     fn after(before: Option<Self>, now: u64, from: SocketAddr) -> Self {
         match before {
             Some(kept) if kept.address != from && now < kept.last_seen_ms + ADDRESS_HOLD_MS => kept,

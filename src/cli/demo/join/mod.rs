@@ -68,7 +68,6 @@ async fn join(plan: Plan) -> anyhow::Result<()> {
     ended
 }
 
-/// The node, its guest agent, and the chain as its owner sees it.
 struct Joined {
     node: u64,
     chain: Chain,
@@ -81,7 +80,6 @@ struct Joined {
     /// Gas was sent by this process, once for the same reason.
     funded: bool,
     said: String,
-    /// Where the prompt meets the node.
     control: PathBuf,
     _sockets: tempfile::TempDir,
     _lock: std::fs::File,
@@ -157,7 +155,6 @@ impl Joined {
         })
     }
 
-    /// Adopt the node when it asks for it, then tell what happens, until it ends.
     async fn monitor(&mut self) -> anyhow::Result<()> {
         let node = self.node;
         loop {

@@ -43,7 +43,6 @@ pub(crate) fn spawn(
     Ok((child, log))
 }
 
-/// The command line of a node, without the program.
 pub(crate) fn arguments(flags: &Said) -> Vec<String> {
     let options = flags.0.iter().filter(|(name, _)| **name != "token");
     std::iter::once("node".to_owned())

@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 /// No more of a log is looked at, from its end.
 const END_MAX: u64 = 64 * 1024;
 
-/// One run's part of a file.
 pub(crate) struct Log {
     path: PathBuf,
     begins: u64,

@@ -103,7 +103,6 @@ impl Variables {
         }
     }
 
-    /// Prints the banner line that names the applied variables, if there are any.
     pub(crate) fn announce(&self) {
         let names: Vec<&str> = self.applied.iter().map(|it| it.name.as_str()).collect();
         if !names.is_empty() {

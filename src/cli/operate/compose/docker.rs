@@ -16,7 +16,6 @@ const SOCKET: &str = "/var/run/dstack.sock:/var/run/dstack.sock";
 
 type Volumes = BTreeMap<String, Option<BTreeMap<String, String>>>;
 
-/// The allowed subset of a compose file.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {

@@ -53,7 +53,6 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     findings::tell(&found, args.get_flag("json"))
 }
 
-/// Before these are mended nobody knows where to look for the rest.
 fn misconfigured(fault: &Fault) -> Finding {
     Finding::bad(CONFIGURATION, fault.problem(), &fault.remedy)
 }

@@ -11,7 +11,6 @@ use synod_api::problem::Problem;
 /// Items of one page.
 pub(crate) const LIMIT_MAX: u32 = 1_000;
 
-/// An extractor for the start of a page and its maximum length.
 pub(crate) struct Page(pub u64, pub u32);
 
 impl<S: Sync> FromRequestParts<S> for Page {

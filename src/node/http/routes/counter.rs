@@ -190,7 +190,6 @@ impl NodeBackend {
         .boxed()
     }
 
-    /// The replica to submit the request to, or the reason to refuse it.
     fn replica_for(&self, request: &Increment) -> Result<Replica, IncrementRefused> {
         self.status.look(|snapshot| {
             let Some(registered) = self.registered.get() else {

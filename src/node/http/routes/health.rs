@@ -125,7 +125,6 @@ fn waits_for(snapshot: &StatusSnapshot) -> (&'static str, bool) {
     }
 }
 
-/// What is missing, and what brings it.
 fn waiting(snapshot: &StatusSnapshot) -> (String, String) {
     match &snapshot.missing {
         Some(missing) => (missing.to_string(), missing.remedy.clone()),

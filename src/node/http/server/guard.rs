@@ -77,7 +77,6 @@ impl Guard {
     }
 }
 
-/// Responds with 504 if `answer` takes too long.
 pub(crate) async fn with_timeout(
     answer_max: Duration,
     answer: impl Future<Output = Response>,

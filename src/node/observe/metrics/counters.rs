@@ -20,7 +20,6 @@ pub(super) struct FrameCounters {
 }
 
 impl FrameCounters {
-    /// The series of one path in a shared family.
     pub fn for_path(family: &Family<Labels, Counter>, path: PeerPath) -> Self {
         Self {
             family: family.clone(),

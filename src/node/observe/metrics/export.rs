@@ -113,7 +113,6 @@ fn gauge(value: impl Into<u64>) -> ConstGauge {
     ConstGauge::new(i64::try_from(value.into()).unwrap_or(i64::MAX))
 }
 
-/// A family with one label, from totals that another component keeps.
 fn family(label: &'static str, totals: &Tally) -> Family<Labels, Counter> {
     let family = Family::<Labels, Counter>::default();
     for (value, total) in totals {

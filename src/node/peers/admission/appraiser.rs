@@ -132,7 +132,6 @@ impl Appraiser {
         });
     }
 
-    /// A verdict, or why there can be none now.
     async fn appraise(&self, due: &Due) -> Result<Verdict, String> {
         let member = &due.member;
         let now = self.attester.now_s();
