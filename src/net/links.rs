@@ -179,16 +179,6 @@ impl Links {
         within(deadline, to, send).await
     }
 
-    /// Fetches a member's evidence over a connection of its own, within [`EVIDENCE_WITHIN`].
-    pub async fn evidence(&self, to: Token, wanted: Wanted) -> Result<Fetched, LinkError> {
-        dial::evidence(&self.0, to, wanted).await
-    }
-
-    /// Tells a member why this node rejects its evidence, over a connection of its own.
-    pub async fn notify_rejected(&self, to: Token, why: &Notice) -> Result<(), LinkError> {
-        dial::notify_rejected(&self.0, to, why).await
-    }
-
     /// The members that reject this node's evidence.
     pub fn rejected_by(&self) -> Vec<(Token, Notice)> {
         lock(&self.0.rejections).list()

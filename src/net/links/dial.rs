@@ -6,7 +6,7 @@ use super::handshake::{self, Purpose, Stream};
 use super::refusal::Refusal;
 use super::{
     CLOSING, ENDED_INCARNATION, EVIDENCE_WITHIN, Fetched, HANDSHAKE_MAX, LinkError, LinkPeer,
-    Notice, Shared, Wanted, lock, mismatch, socket,
+    Links, Notice, Shared, Wanted, lock, mismatch, socket,
 };
 use crate::endpoint::Endpoint;
 use std::sync::Arc;
@@ -89,39 +89,38 @@ fn endpoint(shared: &Shared, token: Token) -> Result<Endpoint, LinkError> {
     endpoint.ok_or(LinkError::NoAddress { token })
 }
 
-pub(super) async fn notify_rejected(
-    shared: &Shared,
-    token: Token,
-    notice: &Notice,
-) -> Result<(), LinkError> {
-    let (to, endpoint) = (registered(shared, token)?, endpoint(shared, token)?);
-    let sent = connect(shared, to, &endpoint, Purpose::Notice(notice.clone())).await;
-    sent.map(drop)
-        .map_err(|why| why.into_error(token, endpoint))
-}
+impl Links {
+    /// Tells a member why this node rejects its evidence, over a connection of its own.
+    pub async fn notify_rejected(&self, token: Token, notice: &Notice) -> Result<(), LinkError> {
+        let shared = &self.0;
+        let (to, endpoint) = (registered(shared, token)?, endpoint(shared, token)?);
+        let sent = connect(shared, to, &endpoint, Purpose::Notice(notice.clone())).await;
+        sent.map(drop)
+            .map_err(|why| why.into_error(token, endpoint))
+    }
 
-/// An unreachable peer fails at the handshake's deadline. Only the document gets the rest of [`EVIDENCE_WITHIN`].
-pub(super) async fn evidence(
-    shared: &Shared,
-    token: Token,
-    wanted: Wanted,
-) -> Result<Fetched, LinkError> {
-    let (to, endpoint) = (registered(shared, token)?, endpoint(shared, token)?);
-    let deadline = tokio::time::Instant::now() + EVIDENCE_WITHIN;
-    let fetch = async {
-        let (stream, _, spki) = connect(shared, to, &endpoint, Purpose::Evidence(wanted)).await?;
-        let read = tokio::time::timeout_at(deadline, read_document(stream)).await;
-        let document = read.unwrap_or(Err(Refusal::SlowDocument))?;
-        Ok(Fetched { document, spki })
-    };
-    fetch.await.map_err(|why| match why {
-        Refusal::NoEvidence => LinkError::NoEvidence {
-            token,
-            endpoint,
-            wanted,
-        },
-        why => why.into_error(token, endpoint),
-    })
+    /// Fetches a member's evidence over a connection of its own, within [`EVIDENCE_WITHIN`]. An unreachable peer fails
+    /// at the handshake's deadline. Only the document gets the rest of the time.
+    pub async fn evidence(&self, token: Token, wanted: Wanted) -> Result<Fetched, LinkError> {
+        let shared = &self.0;
+        let (to, endpoint) = (registered(shared, token)?, endpoint(shared, token)?);
+        let deadline = tokio::time::Instant::now() + EVIDENCE_WITHIN;
+        let fetch = async {
+            let (stream, _, spki) =
+                connect(shared, to, &endpoint, Purpose::Evidence(wanted)).await?;
+            let read = tokio::time::timeout_at(deadline, read_document(stream)).await;
+            let document = read.unwrap_or(Err(Refusal::SlowDocument))?;
+            Ok(Fetched { document, spki })
+        };
+        fetch.await.map_err(|why| match why {
+            Refusal::NoEvidence => LinkError::NoEvidence {
+                token,
+                endpoint,
+                wanted,
+            },
+            why => why.into_error(token, endpoint),
+        })
+    }
 }
 
 async fn read_document(mut stream: Stream) -> Result<Vec<u8>, Refusal> {

@@ -14,7 +14,7 @@ use crate::peers::admission::Admissions;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use std::any::Any;
-use std::collections::BTreeMap;
+
 use std::sync::{Arc, OnceLock};
 use synod_api::errors::NO_ROUTE;
 use synod_api::problem::Problem;
@@ -170,11 +170,4 @@ pub(super) fn peer_url(
     let member = snapshot.view.as_ref().and_then(|view| view.member(token));
     let endpoint = member.map_or("", |member| &member.endpoint);
     advertised::of_peer(&beat.http, endpoint, gateways)
-}
-
-pub(super) fn string_keys(counts: BTreeMap<&'static str, u64>) -> BTreeMap<String, u64> {
-    counts
-        .into_iter()
-        .map(|(reason, count)| (reason.to_owned(), count))
-        .collect()
 }

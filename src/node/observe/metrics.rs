@@ -250,9 +250,7 @@ impl Metrics {
     /// Takes a snapshot.
     pub fn counted(&self) -> Counted {
         let values = &self.values;
-        let owned = |tally: &Mutex<Tally>| {
-            BTreeMap::from_iter(lock(tally).iter().map(|(k, n)| ((*k).to_owned(), *n)))
-        };
+        let owned = |tally: &Mutex<Tally>| string_keys(&lock(tally));
         let paths = PeerPath::ALL.map(|path| path.name().to_owned());
         let by_path = values.by_path.iter().map(FrameCounters::read);
         Counted {
@@ -283,6 +281,10 @@ impl Metrics {
         }
         lines.concat()
     }
+}
+
+pub(crate) fn string_keys(tally: &Tally) -> BTreeMap<String, u64> {
+    BTreeMap::from_iter(tally.iter().map(|(key, count)| ((*key).to_owned(), *count)))
 }
 
 impl Values {

@@ -3,7 +3,8 @@
 use super::prelude::*;
 use crate::config::advertised;
 use crate::contract::gas::ELECTIONS_LOW;
-use crate::http::node::{leader, string_keys};
+use crate::http::node::leader;
+use crate::observe::metrics::string_keys;
 use crate::observe::status::{Missing, Phase, waiting};
 use synod_api::types::{AdmissionStatus, Rejection};
 use synod_chain::in_ether;
@@ -82,7 +83,7 @@ impl NodeBackend {
             links: types::Links {
                 open: counted.links.open,
                 accepted: counted.links.accepted + counted.links.dialled,
-                refused: string_keys(counted.links.refused),
+                refused: string_keys(&counted.links.refused),
             },
             ledger: causal(&snapshot.ledger.stats),
             contradictions: contradictions.map(|(token, _)| token.0).collect(),
@@ -188,7 +189,7 @@ impl Registered {
     fn describe(&self, status: &mut types::Status) {
         let view = self.log.status();
         status.unasked_elections = self.log.unasked_elections();
-        status.gate_refusals = string_keys(self.gate.refusals());
+        status.gate_refusals = string_keys(&self.gate.refusals());
         status.log.position = types::Position {
             raft_term: view.position.raft_term,
             index: view.position.index,
@@ -276,6 +277,6 @@ fn causal(stats: &CausalStats) -> types::Causal {
         relayed: stats.relayed,
         void: stats.void,
         skipped: stats.skipped,
-        refused: string_keys(stats.refused.clone()),
+        refused: string_keys(&stats.refused),
     }
 }
