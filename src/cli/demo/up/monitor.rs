@@ -125,13 +125,18 @@ fn say_ready(plan: &Plan, console: &str, started: Instant) {
 async fn are_well(found: &[Status], clients: &[Client]) -> bool {
     for (id, client) in (1..).zip(clients) {
         if let Some(node) = found.iter().find(|node| node.token_id == id)
-            && (node.phase != "serving"
-                || client.peers().await.map_or(0, |page| page.peers.len()) + 1 < found.len())
+            && (node.phase != "serving" || members_heard(client).await < found.len())
         {
             return false;
         }
     }
     true
+}
+
+/// Includes the node itself. Unlike `/peers`, `/members` needs no API token.
+async fn members_heard(client: &Client) -> usize {
+    let members = client.members().await.unwrap_or_default().members;
+    members.iter().filter(|m| m.http.is_some()).count()
 }
 
 fn leader(found: &[Status]) -> String {

@@ -131,7 +131,8 @@ impl Supervisor {
         let again = child::arguments(&node.flags).join(" ");
         let log = node.log.path().display();
         Ok(Liveness::Died(format!(
-            "{status}. Restart it, with the same DS_* and SYNOD_* variables as synod up:\n  {program} {again}\nLast lines of {log}:\n  {tail}"
+            "{status}. Last lines of {log}:\n  {tail}\nOnce the cause is fixed, restart it with the same DS_* and \
+             SYNOD_* variables as synod up:\n  {program} {again}"
         )))
     }
 
