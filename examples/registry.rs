@@ -32,10 +32,12 @@ struct Record {
     since_ms: u64,
 }
 
-/// Sets the owner of a name if its version is still `if_version`. Without an owner it frees the name.
+/// Sets the owner of a name if its version is still `if_version`. A null owner frees the name.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Update {
+    // Makes the field required, so that forgetting it does not free the name.
+    #[serde(deserialize_with = "Option::deserialize")]
     owner: Option<String>,
     #[serde(default)]
     if_version: u64,

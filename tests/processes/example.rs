@@ -74,6 +74,8 @@ async fn the_registry_survives_failover_and_restart_and_a_stock_node_refuses_its
     let taken = put(&up, other, "db", json!({ "owner": "bob" })).await?;
     assert_eq!(taken, (409, alice));
     assert_eq!(put(&up, other, "db", json!({ "owner": "" })).await?.0, 400);
+    let no_owner = json!({ "if_version": 1 });
+    assert_eq!(put(&up, other, "db", no_owner).await?.0, 422);
     // These entries exceed the snapshot interval several times.
     for n in 0..12 {
         let body = json!({ "owner": "x".repeat(250) });
