@@ -21,7 +21,7 @@ use synod_api::problem::Problem;
 use synod_chain::{Chain as ContractChain, Wallet};
 use synod_cluster::Health;
 use synod_counter::Replica;
-use synod_log::Fence;
+use synod_log::{Fence, ProposeError};
 use synod_net::endpoint::Gateways;
 use synod_net::links::Links;
 use synod_wire::{Member, Token};
@@ -170,4 +170,12 @@ pub(super) fn peer_url(
     let member = snapshot.view.as_ref().and_then(|view| view.member(token));
     let endpoint = member.map_or("", |member| &member.endpoint);
     advertised::of_peer(&beat.http, endpoint, gateways)
+}
+
+/// Says why a linearizable read failed.
+pub(super) fn read_failure(why: ProposeError) -> String {
+    match why {
+        ProposeError::Unavailable { why } | ProposeError::Unknown { why } => why,
+        ProposeError::NotLeader { .. } => "the leader changed during the read".to_owned(),
+    }
 }

@@ -1,7 +1,7 @@
 //! Gives a handler access to a replicated state machine, and turns the log's errors into responses.
 
 use crate::http::backend::{Backend, Shared};
-use crate::http::node::{Node, NodeBackend, RETRY_AFTER_S};
+use crate::http::node::{Node, NodeBackend, RETRY_AFTER_S, read_failure};
 use crate::http::request::not_now;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
@@ -43,12 +43,8 @@ impl<M: StateMachine> Replicated<M> {
         let readable = self.node.readable();
         readable.map_err(|why| not_now(why, RETRY_AFTER_S))?;
         self.handle.read(look).await.map_err(|why| {
-            let why = match why {
-                ProposeError::Unavailable { why } | ProposeError::Unknown { why } => why,
-                ProposeError::NotLeader { .. } => "the leader changed during the read".to_owned(),
-            };
             Problem::of(&NOT_FRESH)
-                .detail(why)
+                .detail(read_failure(why))
                 .retry_after(RETRY_AFTER_S)
         })
     }

@@ -59,13 +59,11 @@ pub async fn serve_with(
     let mut routes = [routes::all(), extra].concat();
     routes.retain(|route| route.permission != Permission::ControlSocket);
     let authorizer = Arc::new(Authorizer::new(access, &routes, Arc::clone(&backend)));
-    let is_health_check = |route: &&Route| route.permission == Permission::HealthCheck;
+    let health_checks = routes
+        .iter()
+        .filter(|route| route.permission == Permission::HealthCheck);
     let served = Served {
-        health_paths: routes
-            .iter()
-            .filter(is_health_check)
-            .map(|route| route.path)
-            .collect(),
+        health_paths: health_checks.map(|route| route.path).collect(),
         router: router::build(&backend, &routes, Some(&authorizer)),
         fast_path: FastPath::new(backend, &routes, authorizer),
         certificate,

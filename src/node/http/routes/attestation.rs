@@ -3,8 +3,7 @@
 
 use super::prelude::*;
 use crate::http::request::query::NONCE_USAGE;
-use crate::identity::attester::{Asker, ChallengeRefused};
-use std::net::IpAddr;
+use crate::identity::attester::ChallengeRefused;
 use synod_api::errors::{BAD_QUERY, NO_QUOTE, NOT_REGISTERED, TOO_MANY_QUOTES};
 
 pub(super) async fn challenge(
@@ -53,26 +52,4 @@ pub(super) async fn evidence(State(backend): State<Shared>) -> Result<Response, 
     })?;
     let tag = format!("\"{}\"", document.hash);
     Ok(etag::tagged(tag, document.json))
-}
-
-impl NodeBackend {
-    pub(super) fn challenge(
-        &self,
-        from: Option<IpAddr>,
-        nonce: [u8; 32],
-    ) -> Pending<Vec<u8>, ChallengeRefused> {
-        let Some(attester) = self.attester.get().cloned() else {
-            return ready(Err(ChallengeRefused::not_yet())).boxed();
-        };
-        let who = from.map_or(Asker::Owner, Asker::Address);
-        async move { attester.challenge(who, nonce).await }.boxed()
-    }
-
-    pub(super) fn document(&self) -> Option<types::EvidenceDocument> {
-        let held = self.attester.get()?.current()?;
-        Some(types::EvidenceDocument {
-            hash: hex::encode(held.hash.0),
-            json: held.bytes.clone(),
-        })
-    }
 }

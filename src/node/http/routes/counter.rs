@@ -95,59 +95,35 @@ fn read_increment(body: &[u8]) -> Result<(u32, Option<String>), String> {
 impl From<IncrementRefused> for Problem {
     fn from(refused: IncrementRefused) -> Self {
         match refused {
-            IncrementRefused::NotLeader { leader } => {
-                let detail = match &leader {
-                    Some(LeaderHint { token, url, .. }) => {
-                        let at = url.as_ref().map_or(String::new(), |url| format!(" at {url}"));
-                        format!("The leader is node {token}{at}. Send the request there, or add ?forward=true.")
-                    }
-                    None => "There is no leader while an election is in progress. Retry shortly.".to_owned(),
-                };
-                let refused = Self::of(&NOT_LEADER).detail(detail);
-                let refused = match leader {
-                    Some(_) => refused,
-                    None => refused.retry_after(ELECTION_S),
-                };
-                refused.with("leader", hint(leader))
-            }
+            IncrementRefused::NotLeader { leader: None } => Self::of(&NOT_LEADER)
+                .detail("There is no leader while an election is in progress. Retry shortly.")
+                .retry_after(ELECTION_S)
+                .with("leader", Value::Null),
+            IncrementRefused::NotLeader { leader: Some(hint) } => redirect(hint),
             IncrementRefused::Unavailable { why, retry_after_s } => not_now(why, retry_after_s),
-            IncrementRefused::OtherBody { count } => {
-                Self::of(&KEY_USED).detail(format!(
-                    "This key was already used to add {count}, and this request has a different count. Nothing was \
-                     added. Use a new key."
-                ))
-            }
-            IncrementRefused::Unknown { why } => {
-                Self::of(&OUTCOME_UNKNOWN).detail(format!(
-                    "{why}. The increment may still be committed. Retry with the same Idempotency-Key; if you sent \
-                     none, check /log first."
-                ))
-            }
+            IncrementRefused::OtherBody { count } => Self::of(&KEY_USED).detail(format!(
+                "This key was already used to add {count}, and this request has a different count. Nothing was \
+                 added. Use a new key."
+            )),
+            IncrementRefused::Unknown { why } => Self::of(&OUTCOME_UNKNOWN).detail(format!(
+                "{why}. The increment may still be committed. Retry with the same Idempotency-Key; if you sent \
+                 none, check /log first."
+            )),
         }
     }
 }
 
-fn hint(leader: Option<LeaderHint>) -> Value {
-    leader.map_or(
-        Value::Null,
-        |l| json!({ "token_id": l.token, "wallet_address": l.wallet, "url": l.url }),
-    )
+fn redirect(LeaderHint { token, wallet, url }: LeaderHint) -> Problem {
+    let leader = json!({ "token_id": token, "wallet_address": wallet, "url": url });
+    let at = url.map_or(String::new(), |url| format!(" at {url}"));
+    let detail =
+        format!("The leader is node {token}{at}. Send the request there, or add ?forward=true.");
+    Problem::of(&NOT_LEADER)
+        .detail(detail)
+        .with("leader", leader)
 }
+
 impl NodeBackend {
-    pub(super) fn counter_value(&self) -> types::Counter {
-        let look = |snapshot: &StatusSnapshot| (instance_id(snapshot), snapshot.in_office);
-        let (instance_id, is_leader) = self.status.look(look);
-        let (value, applied_index) =
-            self.with_state(|state| (state.value, state.log.applied_index));
-        types::Counter {
-            value,
-            instance_id,
-            is_leader,
-            applied_index,
-            consistency: Consistency::Local,
-        }
-    }
-
     pub(super) fn log_page(&self, from: u64, limit: u32) -> types::LogPage {
         self.with_state(|state| {
             let total = state.operations_total;

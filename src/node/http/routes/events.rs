@@ -6,6 +6,7 @@
 mod publisher;
 
 use super::prelude::*;
+use crate::http::request::truncate;
 use crate::observe::events::{LISTENERS_HERE_MAX, LISTENERS_MAX};
 use axum::body::Body;
 use futures_util::stream::unfold;
@@ -112,13 +113,5 @@ impl Feed {
 
 /// A line may quote what came from outside: it ends once, and steers no terminal.
 fn one_line(line: &str) -> String {
-    let plain = |c: char| {
-        if c.is_control() {
-            char::REPLACEMENT_CHARACTER
-        } else {
-            c
-        }
-    };
-    let text = line.chars().take(LINE_LEN_MAX).map(plain);
-    text.chain(['\n']).collect()
+    truncate(line, LINE_LEN_MAX).replace(char::is_control, "\u{fffd}") + "\n"
 }

@@ -115,15 +115,10 @@ pub(super) fn trade_page(
         let start = usize::try_from(from).unwrap_or(usize::MAX).min(all.len());
         let end = start.saturating_add(limit as usize).min(all.len());
         let undecided = |trade: &&OpenTrade| state.accounts.decision(&trade.offer.id).is_none();
+        let pending = snapshot.ledger.open.iter().filter(undecided);
         types::TradesPage {
             trades: all[start..end].iter().map(decided).collect(),
-            open: snapshot
-                .ledger
-                .open
-                .iter()
-                .filter(undecided)
-                .map(open)
-                .collect(),
+            open: pending.map(open).collect(),
             total_trades: all.len() as u64,
             next: (end < all.len()).then_some(end as u64),
             applied_index: state.log.applied_index,

@@ -52,9 +52,15 @@ impl NodeBackend {
             let peer = snapshot.peers.get(&m.token);
             let beat = peer.and_then(|peer| peer.beat.as_ref());
             let own = m.token == self.config.token;
-            let url = match own {
-                true => advertised::own(&self.config, snapshot.instance_id),
-                false => peer_url(&snapshot, m.token, &self.config.gateways),
+            let (url, muted, applied, is_leader) = if own {
+                let url = advertised::own(&self.config, snapshot.instance_id);
+                (url, snapshot.muted, applied, snapshot.in_office)
+            } else {
+                let url = peer_url(&snapshot, m.token, &self.config.gateways);
+                let (muted, applied) = beat.map_or((false, 0), |it| (it.muted, it.applied.index));
+                let leads = leader(&snapshot) == Some(m.token)
+                    && beat.is_some_and(|beat| beat.role == Role::Leader);
+                (url, muted, applied, leads)
             };
             types::Member {
                 token_id: m.token.0,
@@ -64,34 +70,17 @@ impl NodeBackend {
                 incarnation: m.incarnation.0,
                 seated: m.seated,
                 state: state(own, peer).to_owned(),
-                muted: if own {
-                    snapshot.muted
-                } else {
-                    beat.is_some_and(|beat| beat.muted)
-                },
-                applied: if own {
-                    applied
-                } else {
-                    beat.map_or(0, |beat| beat.applied.index)
-                },
+                muted,
+                applied,
                 http: url.as_deref().map(advertised::short),
                 endpoint: m.endpoint.clone(),
                 last_heard_ms: peer.and_then(|peer| peer.age_ms),
-                is_leader: if own {
-                    snapshot.in_office
-                } else {
-                    leader(&snapshot) == Some(m.token)
-                        && beat.is_some_and(|beat| beat.role == Role::Leader)
-                },
+                is_leader,
                 evidence: self.evidence_of(m, &snapshot),
             }
         };
-        let members: Vec<types::Member> = view
-            .members
-            .iter()
-            .filter(|m| m.active)
-            .map(member)
-            .collect();
+        let active = view.members.iter().filter(|m| m.active);
+        let members: Vec<types::Member> = active.map(member).collect();
         types::Members {
             active_instances: members.iter().map(|m| m.instance_id.clone()).collect(),
             total_active: members.len() as u64,
@@ -138,18 +127,6 @@ impl NodeBackend {
             evidence: self.evidence_of(member, &snapshot),
             checks: checks.iter().flatten().map(check).collect(),
         })
-    }
-
-    pub(super) fn peer_list(&self) -> types::Peers {
-        let snapshot = self.status.read();
-        let url = |token: &Token| peer_url(&snapshot, *token, &self.config.gateways);
-        let peers: Vec<String> = snapshot.peers.keys().filter_map(url).collect();
-        types::Peers {
-            count: peers.len() as u64,
-            peers,
-            timestamp: wall_seconds(),
-            instance_id: instance_id(&snapshot),
-        }
     }
 }
 

@@ -3,7 +3,7 @@
 //! Anybody may submit an adoption, because it counts only with the owner's EIP-712 signature.
 
 use super::prelude::*;
-use crate::http::backend::{AdoptionRefused, Boot};
+use crate::http::backend::AdoptionRefused;
 use crate::identity::adoption::signed;
 use crate::observe::status::Phase;
 use synod_api::errors::{
@@ -73,22 +73,6 @@ pub(super) async fn recover(State(backend): State<Shared>) -> Result<Json<Value>
 }
 
 impl NodeBackend {
-    /// While it waits for its adoption the owner is known from there, later from the contract's list.
-    pub(super) fn current_boot(&self) -> Boot {
-        let (token, leaving) = (self.config.token, self.commands.is_leaving());
-        self.status.update(|snapshot| {
-            let member = snapshot.view.as_ref().and_then(|view| view.member(token));
-            // A deactivated token is not listed, and its owner must still be able to retry the refund.
-            let former = snapshot.registered_for.filter(|_| leaving);
-            let owner = member.map(|member| member.owner).or(former);
-            Boot {
-                token,
-                incarnation: snapshot.incarnation,
-                owner: owner.or(snapshot.asked.map(|asked| asked.owner)),
-            }
-        })
-    }
-
     pub(super) fn take_adoption(&self, signature: Vec<u8>) -> Pending<String, AdoptionRefused> {
         let snapshot = self.status.read();
         let waits = snapshot.phase == Phase::WaitingForAdoption;

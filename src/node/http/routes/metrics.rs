@@ -12,7 +12,7 @@ pub(super) async fn metrics(State(backend): State<Shared>) -> impl IntoResponse 
 impl NodeBackend {
     /// Metrics show what `/status` shows: told from the same facts at the same moment.
     pub(super) fn update_metrics(&self, snapshot: &StatusSnapshot) {
-        let log = self.replica();
+        let (log, view) = (self.replica(), snapshot.view.as_ref());
         if let Some(registered) = self.registered.get() {
             self.metrics.show_gate(registered.gate.refusals());
         }
@@ -20,14 +20,13 @@ impl NodeBackend {
         self.metrics.show_progress(snapshot);
         self.metrics.show(|shown| {
             shown.counter_value = value;
-            shown.term = snapshot.view.as_ref().map_or(0, |view| view.term.0);
+            shown.term = view.map_or(0, |view| view.term.0);
             shown.is_leader = snapshot.in_office;
             shown.muted = snapshot.muted;
-            shown.members = snapshot.view.as_ref().map_or(0, |view| {
-                view.members.iter().filter(|m| m.active).count() as u64
-            });
+            let members = view.iter().flat_map(|view| &view.members);
+            shown.members = members.filter(|m| m.active).count() as u64;
             shown.unasked_elections = log.map_or(0, |log| log.unasked_elections());
-            shown.chain_block = snapshot.view.as_ref().map_or(0, |view| view.block.number);
+            shown.chain_block = view.map_or(0, |view| view.block.number);
             shown.chain_reachable = snapshot.chain_trouble.is_none();
             shown.gas = snapshot.gas;
             shown.listeners = self.events.listeners();

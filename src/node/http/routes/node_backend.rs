@@ -1,16 +1,17 @@
-//! Implements [`Backend`] for a real node, mostly by calling the methods that the subject files define.
+//! Implements [`Backend`] for a real node, and leaves the longer methods to the subject files.
 
 use super::ledger::{balance_sheet, trade_page, vector_clock};
 use super::prelude::*;
+use crate::config::advertised;
 use crate::http::backend::{
     AdoptionRefused, Boot, Increment, IncrementRefused, TradeRefused, Wanted,
 };
-use crate::identity::attester::ChallengeRefused;
+use crate::http::node::{peer_url, read_failure};
+use crate::identity::attester::{Asker, ChallengeRefused};
 use crate::observe::events::Events;
 use std::net::IpAddr;
 use synod_api::types::Consistency;
 use synod_ledger::Word;
-use synod_log::ProposeError;
 use synod_wire::TradeId;
 use tokio::sync::broadcast;
 
@@ -49,7 +50,17 @@ impl Backend for NodeBackend {
     }
 
     fn counter(&self) -> types::Counter {
-        self.counter_value()
+        let look = |snapshot: &StatusSnapshot| (instance_id(snapshot), snapshot.in_office);
+        let (instance_id, is_leader) = self.status.look(look);
+        let (value, applied_index) =
+            self.with_state(|state| (state.value, state.log.applied_index));
+        types::Counter {
+            value,
+            instance_id,
+            is_leader,
+            applied_index,
+            consistency: Consistency::Local,
+        }
     }
 
     fn log(&self, from: u64, limit: u32) -> types::LogPage {
@@ -66,19 +77,9 @@ impl Backend for NodeBackend {
                 }
                 log.wait_applied(wanted.min_index, READ_DEADLINE).await
             };
-            match tokio::time::timeout(READ_DEADLINE, fresh).await {
-                Ok(Ok(_)) => Ok(()),
-                Ok(Err(ProposeError::Unavailable { why } | ProposeError::Unknown { why })) => {
-                    Err(why)
-                }
-                Ok(Err(ProposeError::NotLeader { .. })) => {
-                    Err("the leader changed during the read".to_owned())
-                }
-                Err(_) => Err(format!(
-                    "the read timed out after {} s",
-                    READ_DEADLINE.as_secs()
-                )),
-            }
+            let late = |_| format!("the read timed out after {} s", READ_DEADLINE.as_secs());
+            let refreshed = tokio::time::timeout(READ_DEADLINE, fresh).await;
+            refreshed.map_err(late)?.map(drop).map_err(read_failure)
         }
         .boxed()
     }
@@ -108,15 +109,45 @@ impl Backend for NodeBackend {
     }
 
     fn peers(&self) -> types::Peers {
-        self.peer_list()
+        let snapshot = self.status.read();
+        let url = |token: &Token| peer_url(&snapshot, *token, &self.config.gateways);
+        let peers: Vec<String> = snapshot.peers.keys().filter_map(url).collect();
+        types::Peers {
+            count: peers.len() as u64,
+            peers,
+            timestamp: wall_seconds(),
+            instance_id: instance_id(&snapshot),
+        }
     }
 
     fn info(&self) -> types::Info {
-        self.node_info()
+        let snapshot = self.status.read();
+        types::Info {
+            instance_id: instance_id(&snapshot),
+            connection_url: advertised::own(&self.config, snapshot.instance_id).unwrap_or_default(),
+            contract_address: self.config.contract.to_string(),
+            rpc_url: self.config.rpc_shown(),
+            registered: snapshot.incarnation.0 > 0,
+            timestamp: wall_seconds(),
+        }
     }
 
     fn wallet_info(&self) -> types::WalletInfo {
-        self.wallet_details()
+        let snapshot = self.status.read();
+        let instance = instance_id(&snapshot);
+        let address = snapshot.wallet.map(|w| w.to_string()).unwrap_or_default();
+        types::WalletInfo {
+            kind: "dstack".to_owned(),
+            address: address.clone(),
+            key_path: format!("synod/wallet/{instance}/<salt>"),
+            key_purpose: format!(
+                "synod-v1:{}:{}:{instance}",
+                self.config.chain_id, self.config.contract
+            ),
+            socket: snapshot.socket.clone(),
+            host_key_address: address,
+            instance_id: instance,
+        }
     }
 
     fn attestation(
@@ -124,15 +155,35 @@ impl Backend for NodeBackend {
         from: Option<IpAddr>,
         nonce: [u8; 32],
     ) -> Pending<Vec<u8>, ChallengeRefused> {
-        self.challenge(from, nonce)
+        let Some(attester) = self.attester.get().cloned() else {
+            return ready(Err(ChallengeRefused::not_yet())).boxed();
+        };
+        let who = from.map_or(Asker::Owner, Asker::Address);
+        async move { attester.challenge(who, nonce).await }.boxed()
     }
 
     fn evidence(&self) -> Option<types::EvidenceDocument> {
-        self.document()
+        let held = self.attester.get()?.current()?;
+        Some(types::EvidenceDocument {
+            hash: hex::encode(held.hash.0),
+            json: held.bytes.clone(),
+        })
     }
 
+    /// While it waits for its adoption the owner is known from there, later from the contract's list.
     fn boot(&self) -> Boot {
-        self.current_boot()
+        let (token, leaving) = (self.config.token, self.commands.is_leaving());
+        self.status.update(|snapshot| {
+            let member = snapshot.view.as_ref().and_then(|view| view.member(token));
+            // A deactivated token is not listed, and its owner must still be able to retry the refund.
+            let former = snapshot.registered_for.filter(|_| leaving);
+            let owner = member.map(|member| member.owner).or(former);
+            Boot {
+                token,
+                incarnation: snapshot.incarnation,
+                owner: owner.or(snapshot.asked.map(|asked| asked.owner)),
+            }
+        })
     }
 
     fn adopt(&self, signature: Vec<u8>) -> Pending<String, AdoptionRefused> {

@@ -1,7 +1,6 @@
 //! `GET /status`, and the prototype's `/info` and `/wallet-info`: what this node knows about itself.
 
 use super::prelude::*;
-use crate::config::advertised;
 use crate::contract::gas::ELECTIONS_LOW;
 use crate::http::node::leader;
 use crate::observe::metrics::string_keys;
@@ -153,36 +152,6 @@ impl NodeBackend {
         };
         notices.into_iter().map(rejection).collect()
     }
-
-    pub(super) fn node_info(&self) -> types::Info {
-        let snapshot = self.status.read();
-        types::Info {
-            instance_id: instance_id(&snapshot),
-            connection_url: advertised::own(&self.config, snapshot.instance_id).unwrap_or_default(),
-            contract_address: self.config.contract.to_string(),
-            rpc_url: self.config.rpc_shown(),
-            registered: snapshot.incarnation.0 > 0,
-            timestamp: wall_seconds(),
-        }
-    }
-
-    pub(super) fn wallet_details(&self) -> types::WalletInfo {
-        let snapshot = self.status.read();
-        let instance = instance_id(&snapshot);
-        let address = snapshot.wallet.map(|w| w.to_string()).unwrap_or_default();
-        types::WalletInfo {
-            kind: "dstack".to_owned(),
-            address: address.clone(),
-            key_path: format!("synod/wallet/{instance}/<salt>"),
-            key_purpose: format!(
-                "synod-v1:{}:{}:{instance}",
-                self.config.chain_id, self.config.contract
-            ),
-            socket: snapshot.socket.clone(),
-            host_key_address: address,
-            instance_id: instance,
-        }
-    }
 }
 
 impl Registered {
@@ -206,13 +175,8 @@ impl Registered {
             status.log.root = state.log.tree.root().to_string();
             status.log.log_id = state.log.log_id.map(|id| id.to_string());
             status.log_term = state.log.term.as_ref().map(log_term);
-            status.log_terms = state
-                .log
-                .terms
-                .iter()
-                .chain(state.log.term.as_ref())
-                .map(log_term)
-                .collect();
+            let terms = state.log.terms.iter().chain(&state.log.term);
+            status.log_terms = terms.map(log_term).collect();
             status.cold_starts = state.log.cold_starts;
             status.recoveries = state.log.recoveries;
             status.alarms = state.alarms.iter().map(ToString::to_string).collect();

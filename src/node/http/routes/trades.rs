@@ -124,9 +124,7 @@ impl From<TradeRefused> for Problem {
                  pending trades. See GET /balances."
             )),
             TradeRefused::Unavailable { why, retry_after_s } => not_now(why, retry_after_s),
-            TradeRefused::Barred { why } => {
-                Self::of(&CANNOT_TRADE).detail(why)
-            }
+            TradeRefused::Barred { why } => Self::of(&CANNOT_TRADE).detail(why),
             TradeRefused::OtherWish { id } => {
                 Self::of(&KEY_USED).detail(format!(
                     "This key was already used for trade {id}, and this request differs from it. Nothing was \
@@ -195,10 +193,8 @@ fn is_known(node: &NodeBackend, snapshot: &StatusSnapshot, wish: &types::TradeWi
 
 /// Whom a trade may name: members that are heard, and this node itself.
 fn active(node: &NodeBackend, snapshot: &StatusSnapshot) -> Vec<u64> {
-    let heard = snapshot
-        .peers
-        .iter()
-        .filter(|(_, peer)| peer.health != Health::Failed);
+    let peers = snapshot.peers.iter();
+    let heard = peers.filter(|(_, peer)| peer.health != Health::Failed);
     let mut tokens: Vec<u64> = heard.map(|(token, _)| token.0).collect();
     tokens.push(node.config.token.0);
     tokens.sort_unstable();
@@ -233,9 +229,7 @@ async fn submit(
                 Duration::ZERO
             };
             let record = tokio::time::timeout(patience, ending(log, &offer)).await;
-            let record = record.ok().flatten();
-            let trade = record.map_or_else(|| offered(&offer), |record| decided(&record));
-            return Ok((trade.into(), true));
+            return Ok((shown(&offer, record.ok().flatten()), true));
         }
         Ok(Some(Progress::AskedBefore(offer))) => {
             return Err(TradeRefused::OtherWish { id: offer.id });
@@ -249,11 +243,7 @@ async fn submit(
         return Ok((offered(&offer).into(), false));
     }
     let ended = tokio::time::timeout(TRADE_WAIT_MAX, until_decided(&mut progress)).await;
-    let trade = match ended {
-        Ok(Some(record)) => decided(&record),
-        Ok(None) | Err(_) => offered(&offer),
-    };
-    Ok((trade.into(), false))
+    Ok((shown(&offer, ended.ok().flatten()), false))
 }
 
 /// When the log has decided this wish, under whatever id; none = the engine stops.
@@ -304,4 +294,10 @@ fn declined(why: Declined, active: Vec<u64>) -> TradeRefused {
         },
         Declined::Muted | Declined::NotListed | Declined::Busy(_) => unavailable(&why.to_string()),
     }
+}
+
+/// The trade as it was decided, or as it was offered if there is no decision yet.
+fn shown(offer: &Offer, record: Option<TradeRecord>) -> TradeEnd {
+    let trade = record.map_or_else(|| offered(offer), |record| decided(&record));
+    trade.into()
 }

@@ -5,8 +5,7 @@ use super::LINE_LEN_MAX;
 use crate::http::node::leader;
 use crate::http::routes::ledger::{balance_sheet, trade_page};
 use crate::http::routes::prelude::*;
-use crate::observe::events::{Events, Subject};
-use serde::Serialize;
+use crate::observe::events::Subject;
 use std::collections::BTreeMap;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::TryRecvError;
@@ -65,33 +64,32 @@ impl Published {
             events.tell_apart(incarnation, Subject::State, own, aloud);
             self.state = Some(now);
         }
-        let now = node.member_list();
-        let (subject, mut still) = (Subject::Members, now.clone());
+        let members = node.member_list();
+        let mut still = members.clone();
         for member in &mut still.members {
             (member.last_heard_ms, member.applied) = (None, 0);
         }
-        news(events, incarnation, subject, &mut self.members, still, &now);
+        if is_news(&mut self.members, still) {
+            events.tell(incarnation, Subject::Members, &members);
+        }
         if !readable {
             (self.counter, self.balances, self.decided) = (None, None, None);
             self.open.clear();
             events.withdraw(Subject::Counter);
             return events.withdraw(Subject::Balances);
         }
-        let now = node.counter();
-        let (subject, mut still) = (Subject::Counter, now.clone());
+        let counter = node.counter();
+        let mut still = counter.clone();
         still.applied_index = 0;
-        news(events, incarnation, subject, &mut self.counter, still, &now);
-        let now = balance_sheet(node, snapshot);
-        let (subject, mut still) = (Subject::Balances, now.clone());
+        if is_news(&mut self.counter, still) {
+            events.tell(incarnation, Subject::Counter, &counter);
+        }
+        let balances = balance_sheet(node, snapshot);
+        let mut still = balances.clone();
         still.applied_index = 0;
-        news(
-            events,
-            incarnation,
-            subject,
-            &mut self.balances,
-            still,
-            &now,
-        );
+        if is_news(&mut self.balances, still) {
+            events.tell(incarnation, Subject::Balances, &balances);
+        }
     }
 
     fn look_at_trades(&mut self, node: &NodeBackend, snapshot: &StatusSnapshot) {
@@ -100,8 +98,8 @@ impl Published {
         let page = trade_page(node, snapshot, from, TRADES_MAX);
         let open = page.open.into_iter().map(|trade| (trade.id.clone(), trade));
         let open: BTreeMap<String, types::Trade> = open.collect();
-        let is_news = |trade: &&types::Trade| self.open.get(&trade.id) != Some(*trade);
-        let changed = open.values().filter(is_news);
+        let is_new = |trade: &&types::Trade| self.open.get(&trade.id) != Some(*trade);
+        let changed = open.values().filter(is_new);
         let news: Vec<&types::Trade> = changed.chain(&page.trades).collect();
         if page.next.is_some() || news.len() > TRADES_MAX as usize {
             node.events.forget();
@@ -116,19 +114,11 @@ impl Published {
     }
 }
 
-/// Upon a difference between what is `still` the same and what it was `before`: the event, with all there is to say `now`.
-fn news<T: PartialEq + Serialize>(
-    events: &Events,
-    incarnation: u64,
-    subject: Subject,
-    before: &mut Option<T>,
-    still: T,
-    now: &T,
-) {
-    if before.as_ref() != Some(&still) {
-        events.tell(incarnation, subject, now);
-        *before = Some(still);
-    }
+/// Records `now`, and returns whether it differs from what was recorded before.
+fn is_news<T: PartialEq>(before: &mut Option<T>, now: T) -> bool {
+    let differs = before.as_ref() != Some(&now);
+    *before = Some(now);
+    differs
 }
 
 /// The event for trusted clients, and the one for all others.
