@@ -18,89 +18,66 @@ pub enum Severity {
 }
 
 /// The message for a cluster notice. `leader` is the leader of the highest known term.
-#[expect(clippy::too_many_lines, reason = "a line for each notice")]
 pub fn of_cluster(leader: Option<Token>, notice: &Notice) -> (Severity, String) {
-    use Severity::{Info, Warn};
+    let warn = |text: String| (Severity::Warn, text);
+    let info = |text: String| (Severity::Info, text);
     match notice {
-        Notice::Suspected(token) => (
-            Warn,
-            format!("Node {token} SUSPECTED (missed heartbeat timeout)"),
-        ),
-        Notice::Failed(token) => (
-            Warn,
-            format!("Node {token} FAILED (sustained heartbeat absence)"),
-        ),
-        Notice::Alive(token) => (Info, format!("Node {token} ALIVE")),
-        Notice::Left(token) => (Info, format!("Node {token} LEFT")),
+        Notice::Suspected(token) => {
+            warn(format!("Node {token} SUSPECTED (missed heartbeat timeout)"))
+        }
+        Notice::Failed(token) => warn(format!("Node {token} FAILED (sustained heartbeat absence)")),
+        Notice::Alive(token) => info(format!("Node {token} ALIVE")),
+        Notice::Left(token) => info(format!("Node {token} LEFT")),
         Notice::OlderDisk {
             token,
             expected,
             found,
-        } => (
-            Warn,
-            format!(
-                "Node {token} restarted with an older or empty disk: its log ends at entry {}, but had reached \
-                 entry {} before. It cannot vote until it has caught up with the leader",
-                found.index, expected.index
-            ),
-        ),
-        Notice::CannotPay(term) => (
-            Warn,
-            format!(
-                "elected for term {term}, but cannot pay for the election transaction. Another member may submit \
-                 it. Add gas with synod contract fund"
-            ),
-        ),
-        Notice::Pays { term, candidate } => (
-            Info,
-            format!("paying for the election of Node {candidate}, term {term}"),
-        ),
-        Notice::LeaderGone(term) if leader.is_some() => (
-            Warn,
-            format!("LEADER FAILED - triggering election for term {term}"),
-        ),
-        Notice::LeaderGone(term) => (
-            Info,
-            format!("no leader - triggering election for term {term}"),
-        ),
-        Notice::Candidate(term) => (
-            Info,
-            format!("No higher-priority nodes, declaring self as coordinator for term {term}"),
-        ),
-        Notice::Leading(term) => (Info, format!("COORDINATOR for term {term}")),
-        Notice::Unmuted(term) => (
-            Info,
-            format!("caught up with term {term}; voting and serving reads again"),
-        ),
+        } => warn(format!(
+            "Node {token} restarted with an older or empty disk: its log ends at entry {}, but had reached \
+             entry {} before. It cannot vote until it has caught up with the leader",
+            found.index, expected.index
+        )),
+        Notice::CannotPay(term) => warn(format!(
+            "elected for term {term}, but cannot pay for the election transaction. Another member may submit \
+             it. Add gas with synod contract fund"
+        )),
+        Notice::Pays { term, candidate } => info(format!(
+            "paying for the election of Node {candidate}, term {term}"
+        )),
+        Notice::LeaderGone(term) if leader.is_some() => warn(format!(
+            "LEADER FAILED - triggering election for term {term}"
+        )),
+        Notice::LeaderGone(term) => {
+            info(format!("no leader - triggering election for term {term}"))
+        }
+        Notice::Candidate(term) => info(format!(
+            "No higher-priority nodes, declaring self as coordinator for term {term}"
+        )),
+        Notice::Leading(term) => info(format!("COORDINATOR for term {term}")),
+        Notice::Unmuted(term) => info(format!(
+            "caught up with term {term}; voting and serving reads again"
+        )),
         Notice::Synchronized { leader, members } => {
             let known: Vec<u64> = members.iter().map(|token| token.0).collect();
             let text = format!("State synchronized - coordinator={leader}, known_nodes={known:?}");
-            (Info, text)
+            info(text)
         }
-        Notice::ElectionCalled(term) => (Info, format!("Election called for term {term}")),
-        Notice::CallRefused(why) => (Warn, format!("No election: {}", refusal(*why))),
-        Notice::HandsOver { term, to } if leader == Some(*to) => (
-            Info,
-            format!("Node {to} stands for re-election in term {term}"),
-        ),
-        Notice::HandsOver { term, to } => (
-            Info,
-            format!("handing over to Node {to} - election for term {term}"),
-        ),
-        Notice::ColdStart(term) => (
-            Warn,
-            format!(
-                "cold start: too few voters are up to date, so this node votes in term {term} using the log on its disk"
-            ),
-        ),
-        Notice::Lost(loss) => (Warn, lost(*loss)),
-        Notice::NoLog(term) => (
-            Warn,
-            format!(
-                "elected for term {term}, but restarted with an empty disk: the log is lost or was never created. \
-                 Start a node that still has the log"
-            ),
-        ),
+        Notice::ElectionCalled(term) => info(format!("Election called for term {term}")),
+        Notice::CallRefused(why) => warn(format!("No election: {}", refusal(*why))),
+        Notice::HandsOver { term, to } if leader == Some(*to) => {
+            info(format!("Node {to} stands for re-election in term {term}"))
+        }
+        Notice::HandsOver { term, to } => info(format!(
+            "handing over to Node {to} - election for term {term}"
+        )),
+        Notice::ColdStart(term) => warn(format!(
+            "cold start: too few voters are up to date, so this node votes in term {term} using the log on its disk"
+        )),
+        Notice::Lost(loss) => warn(lost(*loss)),
+        Notice::NoLog(term) => warn(format!(
+            "elected for term {term}, but restarted with an empty disk: the log is lost or was never created. \
+             Start a node that still has the log"
+        )),
     }
 }
 
@@ -174,66 +151,52 @@ fn refusal(why: CallRefusal) -> &'static str {
 
 /// The message for a ledger notification, if it has one.
 pub fn of_ledger(me: Token, news: &News) -> Option<(Severity, String)> {
-    use Severity::{Debug, Info, Warn};
+    let warn = |text: String| (Severity::Warn, text);
+    let info = |text: String| (Severity::Info, text);
+    let debug = |text: String| (Severity::Debug, text);
     Some(match news {
-        News::Offered { offer, .. } => (
-            Debug,
-            format!(
-                "TRADE_REQUEST {}: {} {} credits, node {}",
-                offer.id,
-                offer.side.name(),
-                offer.amount,
-                offer.with
-            ),
-        ),
-        News::Declined { why, .. } => (Debug, format!("trade request declined: {why}")),
-        News::AskedBefore { offer, .. } => (
-            Debug,
-            format!("trade request is a retry of trade {}", offer.id),
-        ),
-        News::Asks(offer) => (Info, asks(offer)),
-        News::Heard(offer) => (Debug, format!("TRADE_REQUEST {} delivered", offer.id)),
-        News::Answered(offer, Reply::Accepted) => (
-            Debug,
-            format!("TRADE_CONFIRM {} delivered: accepted", offer.id),
-        ),
-        News::Answered(offer, Reply::Refused(why)) => (
-            Debug,
-            format!("TRADE_CONFIRM {} delivered: {}", offer.id, why.reason()),
-        ),
-        News::Decided { record, .. } => decided(me, record),
-        News::OfferedAnew { void, offer } => (
-            Info,
-            format!(
-                "trade {void} was dropped when its session ended; offered again as {}",
-                offer.id
-            ),
-        ),
-        News::Void(offer) => (
-            Info,
-            format!(
-                "trade {} is void: the session that offered it has ended",
-                describe(me, offer)
-            ),
-        ),
-        News::Outdone { offer, by } => (
-            Warn,
-            format!(
-                "trade {} refused: Node {} signed two offers with this id, and the other one ({} credits with Node \
-                 {}) was committed",
-                describe(me, offer),
-                offer.id.proposer,
-                by.amount,
-                by.with
-            ),
-        ),
-        News::HeldBack { from, sequence } => (
-            Info,
-            format!("Buffering message for causal delivery ({from}:{sequence})"),
-        ),
-        News::Refused { from, why } => {
-            (Warn, format!("rejected a message from node {from}: {why}"))
+        News::Offered { offer, .. } => debug(format!(
+            "TRADE_REQUEST {}: {} {} credits, node {}",
+            offer.id,
+            offer.side.name(),
+            offer.amount,
+            offer.with
+        )),
+        News::Declined { why, .. } => debug(format!("trade request declined: {why}")),
+        News::AskedBefore { offer, .. } => {
+            debug(format!("trade request is a retry of trade {}", offer.id))
         }
+        News::Asks(offer) => info(asks(offer)),
+        News::Heard(offer) => debug(format!("TRADE_REQUEST {} delivered", offer.id)),
+        News::Answered(offer, Reply::Accepted) => {
+            debug(format!("TRADE_CONFIRM {} delivered: accepted", offer.id))
+        }
+        News::Answered(offer, Reply::Refused(why)) => debug(format!(
+            "TRADE_CONFIRM {} delivered: {}",
+            offer.id,
+            why.reason()
+        )),
+        News::Decided { record, .. } => decided(me, record),
+        News::OfferedAnew { void, offer } => info(format!(
+            "trade {void} was dropped when its session ended; offered again as {}",
+            offer.id
+        )),
+        News::Void(offer) => info(format!(
+            "trade {} is void: the session that offered it has ended",
+            describe(me, offer)
+        )),
+        News::Outdone { offer, by } => warn(format!(
+            "trade {} refused: Node {} signed two offers with this id, and the other one ({} credits with Node \
+             {}) was committed",
+            describe(me, offer),
+            offer.id.proposer,
+            by.amount,
+            by.with
+        )),
+        News::HeldBack { from, sequence } => info(format!(
+            "Buffering message for causal delivery ({from}:{sequence})"
+        )),
+        News::Refused { from, why } => warn(format!("rejected a message from node {from}: {why}")),
     })
 }
 
