@@ -95,14 +95,11 @@ impl Resolver<'_> {
         }
         let read = measured::file(&value.text, synod_input::text)
             .and_then(|text| Policy::from_toml(&text).map_err(|why| why.to_string()));
-        read.map_err(|why| {
+        if let Err(why) = &read {
             let problem = format!("cannot use the policy file {}: {why}", value.text);
-            self.reject(
-                &value.origin,
-                &problem,
-                "see docs/policy.toml for every field",
-            );
-        })
-        .ok()
+            let remedy = "see docs/policy.toml for every field";
+            self.reject(&value.origin, &problem, remedy);
+        }
+        read.ok()
     }
 }

@@ -58,20 +58,12 @@ impl Resolver<'_> {
     }
 
     pub(super) fn http_keys(&mut self) -> BTreeSet<Address> {
-        let Some(value) = self.optional("http-keys") else {
-            return BTreeSet::new();
-        };
-        let keys = value.text.split(',').map(str::parse::<Address>);
-        let keys: Result<BTreeSet<Address>, _> = keys.collect();
-        let keys = keys.ok().filter(|keys| keys.len() <= KEYS_MAX);
-        if keys.is_none() {
-            let expected = format!("a list of at most {KEYS_MAX} addresses");
-            self.fault(
-                &value,
-                &expected,
-                "write each as 0x followed by 40 hex digits, and separate them with commas",
-            );
-        }
+        let expected = format!("a list of at most {KEYS_MAX} addresses");
+        let remedy = "write each as 0x followed by 40 hex digits, and separate them with commas";
+        let keys = self.convert("http-keys", (&expected, remedy), |text| {
+            let keys: Result<BTreeSet<Address>, _> = text.split(',').map(str::parse).collect();
+            keys.ok().filter(|keys| keys.len() <= KEYS_MAX)
+        });
         keys.unwrap_or_default()
     }
 }

@@ -6,7 +6,7 @@ use std::fmt;
 const SHOWN_LEN_MAX: usize = 120;
 
 /// One error in the configuration.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct Fault {
     /// The flag, variable or file key.
     pub origin: String,
@@ -28,7 +28,7 @@ impl Fault {
         }
     }
 
-    pub(super) fn other(origin: &str, problem: String, remedy: &str) -> Self {
+    pub(crate) fn other(origin: &str, problem: String, remedy: &str) -> Self {
         Self {
             origin: origin.to_owned(),
             expected: String::new(),
@@ -57,10 +57,8 @@ impl fmt::Display for Fault {
     }
 }
 
-impl std::error::Error for Fault {}
-
 /// All errors of a configuration.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub struct Faults(pub Vec<Fault>);
 
 impl fmt::Display for Faults {
@@ -72,8 +70,6 @@ impl fmt::Display for Faults {
         self.0.iter().try_for_each(|it| write!(f, "\n  - {it}"))
     }
 }
-
-impl std::error::Error for Faults {}
 
 pub(super) fn shortened(text: &str) -> String {
     text.chars().take(SHOWN_LEN_MAX).collect()

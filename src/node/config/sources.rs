@@ -187,11 +187,8 @@ impl Resolver<'_> {
         let origin = format!("missing: pass {flag} or set {variables}");
         self.origins.push((name.to_owned(), String::new(), origin));
         // A configuration file with errors may well set this option.
-        if !self
-            .faults
-            .iter()
-            .any(|it| it.origin.starts_with("--config "))
-        {
+        let is_about_file = |fault: &Fault| fault.origin.starts_with("--config ");
+        if !self.faults.iter().any(is_about_file) {
             self.faults
                 .push(Fault::other(&flag, problem.to_owned(), remedy));
         }

@@ -45,12 +45,9 @@ impl ContractView {
 
     /// Takes a newer view. Returns the members that have registered again.
     pub fn advance(&mut self, view: ChainView) -> Vec<Token> {
+        let me = self.cx.config.token;
         let mut restarted = Vec::new();
-        for m in view
-            .members
-            .iter()
-            .filter(|m| m.token != self.cx.config.token)
-        {
+        for m in view.members.iter().filter(|m| m.token != me) {
             let before = self.incarnations.insert(m.token, m.incarnation);
             restarted.extend(before.filter(|old| *old < m.incarnation).map(|_| m.token));
         }

@@ -96,13 +96,9 @@ impl Departure {
 
 impl State {
     fn with_hashes(&self, text: &str) -> String {
-        let unnamed = self
-            .signed
-            .iter()
-            .filter(|(_, tx)| !text.contains(&tx.to_string()));
-        let unnamed: Vec<String> = unnamed
-            .map(|(purpose, tx)| format!("{tx} ({purpose})"))
-            .collect();
+        let is_unnamed = |(_, tx): &&(&str, Hash)| !text.contains(&tx.to_string());
+        let name = |(purpose, tx): &(&str, Hash)| format!("{tx} ({purpose})");
+        let unnamed: Vec<String> = self.signed.iter().filter(is_unnamed).map(name).collect();
         match unnamed.is_empty() {
             true => text.to_owned(),
             false => format!("{text}. Signed transactions: {}", unnamed.join(", ")),

@@ -10,6 +10,7 @@ use crate::driver::proposals::PROPOSE_DEADLINE;
 use crate::lock;
 use crate::peers::directory::PeerDirectory;
 use std::collections::BTreeSet;
+use std::error::Error;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -173,7 +174,7 @@ impl BackgroundTasks {
                 if !matches!(record, Ok(Some(_))) {
                     backoff.pause().await;
                 }
-                let record = record.map_err(|why| why.to_string())?.ok_or_else(|| {
+                let record = record?.ok_or_else(|| {
                     format!("block {elected_block} has no LeaderElected({term}) event")
                 })?;
                 if log.read_local(|state| state.log.log_id.is_none()) {
@@ -184,9 +185,7 @@ impl BackgroundTasks {
                         initial_credit,
                         snapshot_after_bytes,
                     };
-                    log.propose(genesis, PROPOSE_DEADLINE)
-                        .await
-                        .map_err(|why| why.to_string())?;
+                    log.propose(genesis, PROPOSE_DEADLINE).await?;
                 }
                 let (tx, block) = (record.tx, record.block);
                 let start = Control::TermStart {
@@ -198,9 +197,7 @@ impl BackgroundTasks {
                     voted_muted,
                     recovery,
                 };
-                log.propose(start, PROPOSE_DEADLINE)
-                    .await
-                    .map_err(|why| why.to_string())
+                Ok::<_, Box<dyn Error + Send + Sync>>(log.propose(start, PROPOSE_DEADLINE).await?)
             };
             match started.await {
                 Ok(committed) => {
@@ -316,9 +313,7 @@ impl BackgroundTasks {
         self.run(&self.syncing, async move {
             let upto = lines.upto;
             let syncing = tokio::task::spawn_blocking(move || lines.sync());
-            let done = syncing
-                .await
-                .unwrap_or_else(|why| Err(io::Error::other(why)));
+            let done = syncing.await.map_err(io::Error::other).flatten();
             Report::Synced { upto, done }
         });
     }

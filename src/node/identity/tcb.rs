@@ -57,13 +57,12 @@ pub async fn check(
         let collateral = source.fetch(platform).await?;
         Ok(assess(quote, &collateral, policy, &anchors, now)?)
     };
-    let standard = under(source(&place)).await?;
-    let (assessed, mut tcb) = match standard.demoted {
-        true => (standard.clone(), demoted(&standard, now)),
-        false => {
-            let early = under(early_source(&place).ok_or(CheckError::NoServer)?).await?;
-            (early.clone(), forecast(&early, now))
-        }
+    let mut assessed = under(source(&place)).await?;
+    let mut tcb = if assessed.demoted {
+        demoted(&assessed, now)
+    } else {
+        assessed = under(early_source(&place).ok_or(CheckError::NoServer)?).await?;
+        forecast(&assessed, now)
     };
     if assessed.status == "OutOfDate" {
         tcb.detail += unusable_grace(policy, &assessed);
@@ -157,17 +156,13 @@ impl Monitor {
     pub(crate) async fn run(self) {
         let mut retry = RETRY_MIN;
         loop {
-            let pause = match self.check_once().await {
-                true => {
-                    retry = RETRY_MIN;
-                    CHECK_EVERY
-                }
-                false => {
-                    let next = (retry * 2).min(CHECK_EVERY);
-                    std::mem::replace(&mut retry, next)
-                }
-            };
-            tokio::time::sleep(pause).await;
+            if self.check_once().await {
+                retry = RETRY_MIN;
+                tokio::time::sleep(CHECK_EVERY).await;
+            } else {
+                tokio::time::sleep(retry).await;
+                retry = (retry * 2).min(CHECK_EVERY);
+            }
         }
     }
 

@@ -234,17 +234,9 @@ impl Admissions {
     /// restart or a renewal gives no priority, because a member can repeat both.
     pub fn due(&self, now_ms: u64, now_s: u64) -> Vec<Due> {
         let inner = lock(&self.inner);
-        let asked_ms = |token| {
-            inner
-                .history
-                .get(&token)
-                .map_or(0, |history| history.asked_ms)
-        };
-        let mut due: Vec<&Entry> = inner
-            .entries
-            .values()
-            .filter(|entry| entry.is_due(now_ms, now_s))
-            .collect();
+        let asked_ms = |token| inner.history.get(&token).map_or(0, |it| it.asked_ms);
+        let is_due = |entry: &&Entry| entry.is_due(now_ms, now_s);
+        let mut due: Vec<&Entry> = inner.entries.values().filter(is_due).collect();
         due.sort_by_key(|entry| asked_ms(entry.member.token));
         due.into_iter()
             .map(|entry| Due {

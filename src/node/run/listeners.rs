@@ -23,12 +23,9 @@ impl Listeners {
     pub async fn bind(config: &mut Config) -> Result<Self, Faults> {
         let mut faults = Vec::new();
         let mut taken = |option: &str, address: String, why: String| {
-            faults.push(Fault {
-                origin: format!("--{option}"),
-                expected: String::new(),
-                found: format!("--{option}: cannot listen on {address}: {why}"),
-                remedy: format!("stop the process that uses it, or set another --{option}"),
-            });
+            let problem = format!("--{option}: cannot listen on {address}: {why}");
+            let remedy = format!("stop the process that uses it, or set another --{option}");
+            faults.push(Fault::other(&format!("--{option}"), problem, &remedy));
         };
         let http = TcpListener::bind(config.http).await;
         if let Ok(Ok(bound)) = http.as_ref().map(TcpListener::local_addr) {
@@ -54,15 +51,10 @@ impl Listeners {
             let both = format!("{} and multicast group {}", config.udp, config.group);
             taken("udp-port or --multicast-port", both, why.to_string());
         }
-        match (http, links, udp) {
-            (Ok(http), Ok(links), Ok(udp)) => Ok(Self {
-                http,
-                peers: PeerSockets {
-                    links,
-                    udp: Arc::new(udp),
-                },
-            }),
-            _ => Err(Faults(faults)),
-        }
+        let (Ok(http), Ok(links), Ok(udp)) = (http, links, udp.map(Arc::new)) else {
+            return Err(Faults(faults));
+        };
+        let peers = PeerSockets { links, udp };
+        Ok(Self { http, peers })
     }
 }
