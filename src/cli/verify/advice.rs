@@ -292,11 +292,8 @@ fn allow_image(case: &Case<'_>, policy: &mut Policy, measured: &Measured) {
         (of.mrtd, of.rtmr1, of.rtmr2) == (measured.mrtd, measured.rtmr1, measured.rtmr2)
     };
     // never suggest a way around a pinned RTMR0
-    if policy
-        .measurements
-        .iter()
-        .any(|of| same(of) && of.rtmr0.is_some())
-    {
+    let pins_rtmr0 = |of: &Measured| same(of) && of.rtmr0.is_some();
+    if policy.measurements.iter().any(pins_rtmr0) {
         return;
     }
     let verdict = under(case, policy);
@@ -325,10 +322,7 @@ fn allow_image(case: &Case<'_>, policy: &mut Policy, measured: &Measured) {
 /// The host's unverified claim.
 fn claimed_image(case: &Case<'_>) -> Option<[u8; 32]> {
     let config: serde_json::Value = serde_json::from_str(case.evidence.vm_config?).ok()?;
-    hex::decode(config["os_image_hash"].as_str()?)
-        .ok()?
-        .try_into()
-        .ok()
+    hex::FromHex::from_hex(config["os_image_hash"].as_str()?).ok()
 }
 
 fn lacks_rtmr0_events(case: &Case<'_>) -> bool {
@@ -358,22 +352,16 @@ fn difference(old: &Policy, new: &Policy) -> Option<String> {
         put("insecure_simulator_root", text(&hex::encode(root)));
     }
     if old.compose_hashes != new.compose_hashes {
-        put(
-            "compose_hashes",
-            list(new.compose_hashes.iter().map(hex::encode)),
-        );
+        put("compose_hashes", hex_list(&new.compose_hashes));
     }
     if old.app_ids != new.app_ids {
-        put("app_ids", list(new.app_ids.iter().map(hex::encode)));
+        put("app_ids", hex_list(&new.app_ids));
     }
     if old.key_providers != new.key_providers {
         put("key_providers", list(new.key_providers.iter().cloned()));
     }
     if old.os_image_hashes != new.os_image_hashes {
-        put(
-            "os_image_hashes",
-            list(new.os_image_hashes.iter().map(hex::encode)),
-        );
+        put("os_image_hashes", hex_list(&new.os_image_hashes));
     }
     if old.kms_root != new.kms_root
         && let Some(root) = new.kms_root
@@ -398,6 +386,10 @@ fn difference(old: &Policy, new: &Policy) -> Option<String> {
 fn list(texts: impl Iterator<Item = String>) -> String {
     let texts: Vec<_> = texts.map(|each| text(&each)).collect();
     format!("[{}]", texts.join(", "))
+}
+
+fn hex_list(values: &[impl AsRef<[u8]>]) -> String {
+    list(values.iter().map(hex::encode))
 }
 
 /// A basic string; JSON's form of printable ASCII is TOML's.

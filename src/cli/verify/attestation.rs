@@ -19,7 +19,7 @@ use synod_attest::event_log::EVENTS_MAX;
 const ACPI_EVENT: u32 = 10;
 
 /// The parts of an attestation that an appraisal needs. Nothing in it is verified.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Attestation {
     pub quote: Vec<u8>,
     /// As `GetQuote` returns it: a JSON array.

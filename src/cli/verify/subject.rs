@@ -1,7 +1,7 @@
 //! Recognises the format of the evidence: a node's evidence document, a guest agent's `GetQuote` or `Attest` response,
 //! or a bare quote. Quotes and attestations may be binary or hex.
 
-use super::attestation::{self, is_attestation};
+use super::attestation::{self, Attestation, is_attestation};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
@@ -45,16 +45,8 @@ impl Format {
 /// Evidence that is not verified yet.
 pub(super) enum Subject {
     Document(Box<Document>),
-    Response(Response),
-}
-
-/// Evidence from a guest agent. Its copy of the report data is ignored: the quote has the signed one.
-pub(super) struct Response {
-    format: Format,
-    quote: Vec<u8>,
-    event_log: String,
-    vm_config: Option<String>,
-    has_tpm_quote: bool,
+    /// Evidence from a guest agent. Its copy of the report data is ignored: the quote has the signed one.
+    Response(Format, Attestation),
 }
 
 /// The fields of both responses. Others are ignored.
@@ -82,14 +74,11 @@ impl Subject {
         // `jq .quote` keeps the quotation marks
         let unquoted = decoded.as_deref().map(synod_input::value);
         let text = unquoted.map_or(text, str::as_bytes);
-        let response = match is_hex(text) {
-            true => {
-                let bytes = from_hex("the file", text)?;
-                Response::binary(&bytes, &bytes)
-            }
-            false => Response::binary(bytes, text),
-        };
-        response.map(Self::Response)
+        if !is_hex(text) {
+            return Self::binary(bytes, text);
+        }
+        let bytes = from_hex("the file", text)?;
+        Self::binary(&bytes, &bytes)
     }
 
     /// Like [`Self::read`], but a file that holds only a quote does not parse unless that quote does.
@@ -110,7 +99,7 @@ impl Subject {
         })?;
         if json.version.is_none() {
             return match json.quote.is_some() || json.attestation.is_some() {
-                true => Response::json(json).map(Self::Response),
+                true => Self::response(json),
                 false => Err(unsupported("JSON without version, quote or attestation")),
             };
         }
@@ -120,19 +109,19 @@ impl Subject {
     pub(super) fn format(&self) -> Format {
         match self {
             Self::Document(_) => Format::Document,
-            Self::Response(response) => response.format,
+            Self::Response(format, _) => *format,
         }
     }
 
     /// Parts of the evidence for which there is no check.
     pub(super) fn ignored(&self) -> Option<&'static str> {
-        matches!(self, Self::Response(response) if response.has_tpm_quote).then_some("TPM quote")
+        matches!(self, Self::Response(_, response) if response.has_tpm_quote).then_some("TPM quote")
     }
 
     pub(super) fn quote(&self) -> &[u8] {
         match self {
             Self::Document(document) => &document.quote,
-            Self::Response(response) => &response.quote,
+            Self::Response(_, response) => &response.quote,
         }
     }
 
@@ -140,7 +129,7 @@ impl Subject {
     pub(super) fn endorsements(&self) -> Option<&Endorsements> {
         match self {
             Self::Document(document) => document.endorsements.as_ref(),
-            Self::Response(_) => None,
+            Self::Response(..) => None,
         }
     }
 
@@ -148,7 +137,7 @@ impl Subject {
     pub(super) fn evidence<'a>(&'a self, compose: Option<&'a str>) -> Evidence<'a> {
         let shown = match self {
             Self::Document(document) => document.evidence(),
-            Self::Response(response) => Evidence {
+            Self::Response(_, response) => Evidence {
                 quote: &response.quote,
                 event_log: &response.event_log,
                 compose: None,
@@ -162,10 +151,8 @@ impl Subject {
             ..shown
         }
     }
-}
 
-impl Response {
-    fn json(json: ResponseJson) -> Result<Self, DocumentRefused> {
+    fn response(json: ResponseJson) -> Result<Self, DocumentRefused> {
         let quote = hex_field("quote", json.quote.as_deref())?;
         // some agents return both fields, and leave `quote` empty if the platform is not TDX
         if quote.is_empty() && json.attestation.is_some() {
@@ -174,13 +161,13 @@ impl Response {
         let Some(event_log) = embedded_json(json.event_log.as_deref()) else {
             return Ok(Self::bare(quote));
         };
-        Ok(Self {
-            format: Format::GetQuote,
+        let response = Attestation {
             quote,
             event_log,
             vm_config: embedded_json(json.vm_config.as_deref()),
             has_tpm_quote: false,
-        })
+        };
+        Ok(Self::Response(Format::GetQuote, response))
     }
 
     /// An error for an unknown format shows the start of `shown`.
@@ -196,23 +183,15 @@ impl Response {
     fn attest(bytes: &[u8]) -> Result<Self, DocumentRefused> {
         let decoded =
             attestation::decode(bytes).map_err(|why| DocumentRefused::Json(why.to_string()))?;
-        Ok(Self {
-            format: Format::Attest,
-            quote: decoded.quote,
-            event_log: decoded.event_log,
-            vm_config: decoded.vm_config,
-            has_tpm_quote: decoded.has_tpm_quote,
-        })
+        Ok(Self::Response(Format::Attest, decoded))
     }
 
     fn bare(quote: Vec<u8>) -> Self {
-        Self {
-            format: Format::BareQuote,
+        let response = Attestation {
             quote,
-            event_log: String::new(),
-            vm_config: None,
-            has_tpm_quote: false,
-        }
+            ..Attestation::default()
+        };
+        Self::Response(Format::BareQuote, response)
     }
 }
 

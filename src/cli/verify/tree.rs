@@ -8,7 +8,6 @@ use super::Report;
 use std::fmt::Write;
 use synod_agent::printable;
 use synod_attest::bare_quote::COMPLETENESS;
-use synod_attest::report_data::Binding;
 use synod_attest::{Check, Outcome, Platform, Statement, Verdict, date::utc};
 
 /// Longest run of hex digits that stays whole.
@@ -46,20 +45,13 @@ pub(super) fn text(report: &Report<'_>) -> String {
         fact(&mut out, "node", &about);
     }
     fact(&mut out, "collateral", &report.collateral);
-    fact(
-        &mut out,
-        "policy",
-        &match &options.policy_file {
-            Some(file) => format!("file {}", printable(file)),
-            None => "none given, so every node is refused".to_owned(),
-        },
-    );
+    let policy = match &options.policy_file {
+        Some(file) => format!("file {}", printable(file)),
+        None => "none given, so every node is refused".to_owned(),
+    };
+    fact(&mut out, "policy", &policy);
     let asked = if options.at.is_some() { " (--at)" } else { "" };
-    fact(
-        &mut out,
-        "checked at",
-        &format!("{}{asked}", utc(report.at)),
-    );
+    fact(&mut out, "checked at", &(utc(report.at) + asked));
     if let Some(platform) = verdict.platform() {
         platform_facts(&mut out, platform);
     }
@@ -95,13 +87,8 @@ pub(super) fn first_line(verdict: &Verdict, about: Option<&Statement>) -> String
 
 /// As the report data prove it, if the evidence is let through.
 fn whom(statement: &Statement) -> String {
-    let Binding {
-        chain_id,
-        contract,
-        token,
-        ..
-    } = &statement.binding;
-    let contract = hex::encode(contract);
+    let (token, chain_id) = (statement.binding.token, statement.binding.chain_id);
+    let contract = hex::encode(statement.binding.contract);
     format!("token {token} on contract 0x{contract} of chain {chain_id}")
 }
 
@@ -119,12 +106,8 @@ fn platform_facts(out: &mut String, platform: &Platform) {
         printable(&platform.ppid_hash)
     );
     fact(out, "", &named);
-    let mut advisories = platform
-        .advisories
-        .iter()
-        .take(ADVISORIES_MAX)
-        .map(|id| printable(id))
-        .collect::<Vec<_>>();
+    let listed = platform.advisories.iter().take(ADVISORIES_MAX);
+    let mut advisories: Vec<String> = listed.map(|id| printable(id)).collect();
     if advisories.is_empty() {
         advisories.push("none".to_owned());
     }
@@ -134,11 +117,8 @@ fn platform_facts(out: &mut String, platform: &Platform) {
     }
     fact(out, "advisories", &advisories.join(", "));
     let until = utc(platform.collateral_until);
-    fact(
-        out,
-        "",
-        &format!("according to collateral that expires on {until}"),
-    );
+    let source = format!("according to collateral that expires on {until}");
+    fact(out, "", &source);
 }
 
 /// Parts in the order in which they were judged, from the root down.
@@ -152,25 +132,17 @@ fn chain(out: &mut String, checks: &[Check]) {
     if !parts.is_empty() {
         line(out, "\nchain of trust");
     }
+    let branch = |is_last: bool| if is_last { "└─" } else { "├─" };
     for (place, part) in parts.iter().enumerate() {
         let last_part = place + 1 == parts.len();
-        line(
-            out,
-            &format!("{} {part}", if last_part { "└─" } else { "├─" }),
-        );
+        line(out, &format!("{} {part}", branch(last_part)));
         let stem = if last_part { "  " } else { "│ " };
         let of_part: Vec<_> = checks.iter().filter(|check| check.part == *part).collect();
         for (place, check) in of_part.iter().enumerate() {
-            let branch = if place + 1 == of_part.len() {
-                "└─"
-            } else {
-                "├─"
-            };
+            let branch = branch(place + 1 == of_part.len());
             let (mark, name) = (mark(check.outcome), check.name);
-            line(
-                out,
-                &format!("{stem} {branch} {mark:<14} {name}: {}", compared(check)),
-            );
+            let values = compared(check);
+            line(out, &format!("{stem} {branch} {mark:<14} {name}: {values}"));
         }
     }
 }
@@ -275,17 +247,12 @@ fn shortened(text: &str) -> String {
     let text: Vec<char> = text.chars().take(TEXT_LEN_MAX).collect();
     let mut short = String::new();
     for run in text.chunk_by(|a, b| a.is_ascii_hexdigit() == b.is_ascii_hexdigit()) {
-        let is_hex = run.first().is_some_and(char::is_ascii_hexdigit);
-        match (
-            run.get(..HEX_START),
-            run.len().checked_sub(HEX_END).and_then(|at| run.get(at..)),
-        ) {
-            (Some(start), Some(end)) if is_hex && run.len() > HEX_WHOLE_MAX => {
-                short.extend(start);
-                short.push('…');
-                short.extend(end);
-            }
-            _ => short.extend(run),
+        if run.len() > HEX_WHOLE_MAX && run[0].is_ascii_hexdigit() {
+            short.extend(&run[..HEX_START]);
+            short.push('…');
+            short.extend(&run[run.len() - HEX_END..]);
+        } else {
+            short.extend(run);
         }
     }
     short
