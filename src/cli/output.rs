@@ -60,11 +60,9 @@ pub(crate) fn plain(text: &str) -> String {
 
 /// Aligns rows in columns. Each cell goes through [`plain`].
 pub(crate) fn table<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> String {
+    let plain_row = |row: &[String; N]| row.each_ref().map(|cell| plain(cell));
     let mut lines = vec![header.map(str::to_owned)];
-    lines.extend(
-        rows.iter()
-            .map(|row| row.each_ref().map(|cell| plain(cell))),
-    );
+    lines.extend(rows.iter().map(plain_row));
     let widths: [usize; N] = std::array::from_fn(|column| {
         let widths = lines.iter().map(|line| line[column].chars().count());
         widths.max().unwrap_or_default()

@@ -69,18 +69,14 @@ impl Progress {
             return;
         }
         let mut shown = shown();
-        let (began, drawn) = match shown.take() {
-            Some(work) => (work.began, work.drawn),
-            None => (Instant::now(), String::new()),
-        };
+        let work = shown.get_or_insert_with(|| Work {
+            began: Instant::now(),
+            state: State::default(),
+            drawn: String::new(),
+        });
         let what = what.to_owned();
-        let state = State { done, all, what };
-        let work = Work {
-            began,
-            state,
-            drawn,
-        };
-        shown.insert(work).draw();
+        work.state = State { done, all, what };
+        work.draw();
     }
 }
 
@@ -157,6 +153,7 @@ fn width() -> usize {
 }
 
 /// How far it is.
+#[derive(Default)]
 struct State {
     done: u64,
     /// None: nobody knows.

@@ -74,11 +74,8 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
         None => api::client(args, url),
     });
     let nodes: Vec<Client> = nodes.collect::<anyhow::Result<_>>()?;
-    let found = crate::runtime::block_on(look(
-        &nodes,
-        !args.get_flag("read-only"),
-        Progress::start(args),
-    ))?;
+    let writes = !args.get_flag("read-only");
+    let found = crate::runtime::block_on(look(&nodes, writes, Progress::start(args)))?;
     findings::tell(&found, args.get_flag("json"))
 }
 
@@ -204,10 +201,8 @@ fn one_leader<'s, 'a>(seen: &'s [Seen<'a>]) -> (Result<&'s Seen<'a>, &'static st
         .collect();
     let said = |node: &Seen<'_>| (node.status.leader_token, node.status.term);
     let agreed = seen.windows(2).all(|two| said(&two[0]) == said(&two[1]));
-    let in_office: Vec<&Seen<'a>> = seen
-        .iter()
-        .filter(|node| node.status.takes_writes)
-        .collect();
+    let takes_writes = |node: &&Seen<'a>| node.status.takes_writes;
+    let in_office: Vec<&Seen<'a>> = seen.iter().filter(takes_writes).collect();
     let first = seen.first().map(said);
     let (Some((Some(token), term)), true) = (first, agreed && in_office.len() <= 1) else {
         let detail = format!(
@@ -220,33 +215,19 @@ fn one_leader<'s, 'a>(seen: &'s [Seen<'a>]) -> (Result<&'s Seen<'a>, &'static st
             Finding::bad(LEADER, detail, REMEDY),
         );
     };
-    let here = seen.iter().any(|node| node.token() == token);
-    match in_office
-        .first()
-        .copied()
-        .filter(|node| node.token() == token)
-    {
-        Some(leader) => {
-            let detail = format!("all agree on node {token} in term {term}");
-            (Ok(leader), Finding::good(LEADER, detail))
-        }
-        None if here => {
-            let detail =
-                format!("node {token} is the leader of term {term} but does not accept writes");
-            (
-                Err("skipped: the leader does not accept writes"),
-                Finding::bad(LEADER, detail, REMEDY),
-            )
-        }
-        None => {
-            let detail =
-                format!("all agree on node {token} in term {term}, whose address was not given");
-            (
-                Err("skipped: the leader's address was not given"),
-                Finding::good(LEADER, detail),
-            )
-        }
+    let agreement = format!("all agree on node {token} in term {term}");
+    if let Some(leader) = in_office.into_iter().find(|node| node.token() == token) {
+        return (Ok(leader), Finding::good(LEADER, agreement));
     }
+    if seen.iter().any(|node| node.token() == token) {
+        let detail =
+            format!("node {token} is the leader of term {term} but does not accept writes");
+        let why = "skipped: the leader does not accept writes";
+        return (Err(why), Finding::bad(LEADER, detail, REMEDY));
+    }
+    let detail = format!("{agreement}, whose address was not given");
+    let why = "skipped: the leader's address was not given";
+    (Err(why), Finding::good(LEADER, detail))
 }
 
 /// The fields of an increment's response that the check needs. It does not fail a node for lacking the others.
@@ -280,10 +261,8 @@ async fn followers_refuse(seen: &[Seen<'_>], leader: u64) -> Finding {
         wrong.push(format!("node {}: {found}", node.token()));
     }
     if wrong.is_empty() {
-        return Finding::good(
-            FOLLOWERS,
-            format!("increment rejected with 403 by {}", tokens(&followers)),
-        );
+        let detail = format!("increment rejected with 403 by {}", tokens(&followers));
+        return Finding::good(FOLLOWERS, detail);
     }
     let detail = format!(
         "a follower did not reject the increment with 403: {}",
@@ -331,24 +310,16 @@ async fn counted_everywhere(seen: &[Seen<'_>], leader: &Seen<'_>) -> [Finding; 2
         wrong.push(format!("node {}: {found}", node.token()));
     }
     let all: Vec<&Seen<'_>> = seen.iter().collect();
-    let everywhere = match wrong.is_empty() {
-        true => {
-            let took = began.elapsed().as_millis();
-            Finding::good(
-                EVERYWHERE,
-                format!("{value} read from {} within {took} ms", tokens(&all)),
-            )
-        }
-        false => {
-            let detail = format!(
-                "the value {value} did not reach every node: {}",
-                wrong.join("; ")
-            );
-            let remedy = "Run `synod status URL` on that node. It may be recovering, cut off or out of disk space.";
-            Finding::bad(EVERYWHERE, detail, remedy)
-        }
-    };
-    [counted, everywhere]
+    if wrong.is_empty() {
+        let took = began.elapsed().as_millis();
+        let detail = format!("{value} read from {} within {took} ms", tokens(&all));
+        return [counted, Finding::good(EVERYWHERE, detail)];
+    }
+    let wrong = wrong.join("; ");
+    let detail = format!("the value {value} did not reach every node: {wrong}");
+    let remedy =
+        "Run `synod status URL` on that node. It may be recovering, cut off or out of disk space.";
+    [counted, Finding::bad(EVERYWHERE, detail, remedy)]
 }
 
 #[cfg(test)]

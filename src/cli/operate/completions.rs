@@ -4,13 +4,6 @@ use crate::output;
 use clap::{Arg, ArgMatches, Command};
 use clap_complete::{Shell, generate};
 
-/// Those that a test or a person has tried; the library knows more.
-const SHELLS: [(&str, Shell); 3] = [
-    ("bash", Shell::Bash),
-    ("fish", Shell::Fish),
-    ("zsh", Shell::Zsh),
-];
-
 pub(crate) fn command() -> Command {
     Command::new("completions")
         .about("Print a tab completion script for bash, fish or zsh")
@@ -20,7 +13,8 @@ pub(crate) fn command() -> Command {
                 .help("The shell to complete for")
 .required(true)
 .ignore_case(true)
-                .value_parser(SHELLS.map(|(name, _)| name)),
+                // Only the shells that have been tried; the library knows more.
+                .value_parser(["bash", "fish", "zsh"]),
         )
         .after_help(
             "Examples:\n  source <(synod completions bash)\n  source <(synod completions zsh)    # after compinit\n  \
@@ -29,17 +23,11 @@ pub(crate) fn command() -> Command {
 }
 
 pub(crate) fn run(args: &ArgMatches, mut all: Command) -> anyhow::Result<()> {
-    let asked = args
-        .get_one::<String>("shell")
-        .map(|it| synod_input::word(it));
+    let asked = args.get_one::<String>("shell").map_or("", String::as_str);
+    let shell: Shell = asked.to_lowercase().parse().map_err(anyhow::Error::msg)?;
+    // `generate` would panic on a closed pipe, so it writes to a buffer.
     let mut script = Vec::new();
-    for (_, shell) in SHELLS
-        .iter()
-        .filter(|(name, _)| Some(*name) == asked.as_deref())
-    {
-        // it would panic over a pipe that is closed
-        generate(*shell, &mut all, "synod", &mut script);
-    }
+    generate(shell, &mut all, "synod", &mut script);
     output::write(&String::from_utf8(script)?)?;
     Ok(())
 }

@@ -96,17 +96,13 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let path = path(args, "out")?.unwrap_or(beside);
     std::fs::write(&path, &measured).with_context(|| format!("cannot write {}", path.display()))?;
     let hash = hash(&measured);
-    let mut out = std::io::stdout();
-    writeln!(out, "written       {}", path.display())?;
-    writeln!(out, "compose hash  {hash}")?;
-    writeln!(
-        out,
-        "allow it      synod contract allow-compose {hash}   (by the contract's owner)"
-    )?;
-    Ok(writeln!(
-        out,
-        "in a policy   compose_hashes = [\"{hash}\"]"
-    )?)
+    Ok(crate::output::write(&format!(
+        "written       {}\n\
+         compose hash  {hash}\n\
+         allow it      synod contract allow-compose {hash}   (by the contract's owner)\n\
+         in a policy   compose_hashes = [\"{hash}\"]\n",
+        path.display()
+    ))?)
 }
 
 /// Standard output gets only the hash, also for a file that fails. Findings go to standard error.

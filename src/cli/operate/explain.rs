@@ -46,17 +46,13 @@ fn asked(code: Option<&str>) -> anyhow::Result<Vec<&'static Fault>> {
     let text = synod_input::value(text);
     // a copied `type` may be a whole URL
     let code = synod_input::key(text.rsplit_once(TYPE).map_or(text, |(_, code)| code));
-    if let Some(fault) = ALL
-        .iter()
-        .find(|fault| synod_input::key(fault.code) == code)
-    {
+    let is_named = |fault: &&Fault| synod_input::key(fault.code) == code;
+    if let Some(fault) = ALL.iter().find(is_named) {
         return Ok(vec![fault]);
     }
     let status = code.parse().ok();
-    let faults: Vec<_> = ALL
-        .iter()
-        .filter(|fault| Some(fault.status) == status)
-        .collect();
+    let has_status = |fault: &&Fault| Some(fault.status) == status;
+    let faults: Vec<_> = ALL.iter().filter(has_status).collect();
     if faults.is_empty() {
         let known: Vec<&str> = ALL.iter().map(|fault| fault.code).collect();
         if let Some(close) = synod_input::suggest(&code, known.iter().copied()) {

@@ -68,9 +68,8 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
         Ok(line) => line.clone(),
         Err(why) => format!("{why:#}"),
     };
-    output::write(&output::json(
-        &json!({ "ok": said.is_ok(), "summary": summary }),
-    )?)?;
+    let report = json!({ "ok": said.is_ok(), "summary": summary });
+    output::write(&output::json(&report)?)?;
     said.map(drop)
 }
 

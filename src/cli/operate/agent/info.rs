@@ -1,6 +1,6 @@
 //! `synod agent info`: prints the agent's unsigned description of itself and this instance.
 
-use super::{line, lines};
+use super::{hex_0x, line, lines};
 use crate::args::switch;
 use clap::{ArgMatches, Command};
 use serde_json::{Value, json};
@@ -52,13 +52,13 @@ fn people(
     let tcb = parsed(&info.tcb_info);
     writeln!(out, "{WORD}")?;
     let release = format!("{} (rev {})", version.version, or_none(&version.rev));
-    let instance = info.instance_id.map(|id| format!("0x{}", hex::encode(id)));
+    let instance = info.instance_id.map(hex_0x);
     let fields: [(&str, &str); _] = [
         ("socket", &agent.socket().display().to_string()),
         ("server", &or_none(&version.server)),
         ("version", &release),
         ("app", &or_none(&info.app_name)),
-        ("app id", &format!("0x{}", hex::encode(info.app_id))),
+        ("app id", &hex_0x(info.app_id)),
         ("instance id", instance.as_deref().unwrap_or(NO_INSTANCE)),
         ("compose hash", &hex::encode(info.compose_hash)),
         ("key provider", &printable(&info.key_provider_info)),

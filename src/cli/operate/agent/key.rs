@@ -1,7 +1,7 @@
 //! `synod agent key PATH`: prints a derived public key, and checks its signature chain against a given KMS root.
 //! The private key is printed only with `--show-private-key`.
 
-use super::line;
+use super::{hex_0x, line};
 use crate::args::{fixed, switch, typed_hex, value};
 use clap::{Arg, ArgMatches, Command};
 use std::io::Write;
@@ -46,27 +46,20 @@ pub(super) async fn run(
     line(out, "path", format!("{path:?}"))?;
     line(out, "purpose", format!("{purpose:?}"))?;
     let public = key.public_compressed();
-    line(out, "public key", format!("0x{}", hex::encode(public)))?;
-    line(out, "address", format!("0x{}", hex::encode(key.address())))?;
+    line(out, "public key", hex_0x(public))?;
+    line(out, "address", hex_0x(key.address()))?;
     if args.get_flag("show-private-key") {
-        let secret = hex::encode(key.secret.expose());
-        line(out, "private key", format!("0x{secret}"))?;
+        line(out, "private key", hex_0x(key.secret.expose()))?;
     }
     for (number, link) in key.signature_chain.iter().enumerate() {
-        line(
-            out,
-            &format!("link {number}"),
-            format!("{} ({})", hex::encode(link), signer(number, link)),
-        )?;
+        let shown = format!("{} ({})", hex::encode(link), signer(number, link));
+        line(out, &format!("link {number}"), shown)?;
     }
-    match args.get_one::<KmsRoot>("kms-root") {
-        Some(root) => verified(agent, args, &key, root, out).await,
-        None => Ok(line(
-            out,
-            "chain",
-            "not verified; pass --kms-root to verify it",
-        )?),
-    }
+    let Some(root) = args.get_one::<KmsRoot>("kms-root") else {
+        let hint = "not verified; pass --kms-root to verify it";
+        return Ok(line(out, "chain", hint)?);
+    };
+    verified(agent, args, &key, root, out).await
 }
 
 /// Says who vouches for whom; a chain that does not hold ends the command with the reason.
@@ -89,11 +82,7 @@ async fn verified(
     let public = key.public_compressed();
     match keychain::verify(&public, purpose, &app_id, &key.signature_chain, root) {
         Ok(chain) => {
-            line(
-                out,
-                "app root key",
-                format!("0x{}", hex::encode(chain.app_public)),
-            )?;
+            line(out, "app root key", hex_0x(chain.app_public))?;
             let root = match root {
                 KmsRoot::Address(address) => hex::encode(address),
                 KmsRoot::Public(public) => hex::encode(public),

@@ -85,9 +85,14 @@ fn line(out: &mut dyn Write, name: &str, value: impl std::fmt::Display) -> io::R
 }
 
 fn lines(out: &mut dyn Write, fields: &[(&str, &str)]) -> anyhow::Result<()> {
-    Ok(fields
-        .iter()
-        .try_for_each(|(name, value)| line(out, name, value))?)
+    for (name, value) in fields {
+        line(out, name, value)?;
+    }
+    Ok(())
+}
+
+fn hex_0x(bytes: impl AsRef<[u8]>) -> String {
+    format!("0x{}", hex::encode(bytes))
 }
 
 /// A duration of at most an hour.

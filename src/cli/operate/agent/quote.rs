@@ -3,7 +3,7 @@
 //!
 //! The report data is compared and RTMR3 is recomputed from the event log. Signatures are not checked.
 
-use super::{line, lines};
+use super::{hex_0x, line, lines};
 use crate::args::{typed_hex, typed_path, value};
 use anyhow::{Context, ensure};
 use clap::{ArgMatches, Command};
@@ -37,30 +37,24 @@ pub(super) async fn run(
         None => (random()?, "random"),
     };
     let quote = agent.quote(&asked).await?;
+    let size = format!("{} bytes", quote.bytes.len());
     let mut stderr = io::stderr();
     let facts: &mut dyn Write = match args.get_one::<String>("out") {
         Some(path) => {
             let context = || format!("cannot write --out {path}");
             let file = typed_path(path).with_context(context)?;
             std::fs::write(file, &quote.bytes).with_context(context)?;
-            line(
-                out,
-                "quote",
-                format!("{} bytes in {path}", quote.bytes.len()),
-            )?;
+            line(out, "quote", format!("{size} in {path}"))?;
             out
         }
         None => {
             writeln!(out, "{}", hex::encode(&quote.bytes))?;
-            line(&mut stderr, "quote", format!("{} bytes", quote.bytes.len()))?;
+            line(&mut stderr, "quote", size)?;
             &mut stderr
         }
     };
-    line(
-        facts,
-        "report data",
-        format!("{} ({origin})", hex::encode(asked)),
-    )?;
+    let data = hex::encode(asked);
+    line(facts, "report data", format!("{data} ({origin})"))?;
     line(facts, "echo", "the response repeats the report data")?;
     let read = Reading::of(&quote)?;
     describe(&read, facts)
@@ -99,18 +93,13 @@ impl Reading {
 }
 
 fn describe(read: &Reading, out: &mut dyn Write) -> anyhow::Result<()> {
-    let Reading {
-        quote,
-        identity,
-        events,
-    } = read;
+    let (quote, identity, events) = (&read.quote, &read.identity, read.events);
     line(out, "in the quote", "the report data matches")?;
     line(out, "mrtd", hex::encode(quote.mr_td))?;
     for (number, register) in quote.rtmr.iter().enumerate() {
         line(out, &format!("rtmr{number}"), hex::encode(register))?;
     }
     let replayed = format!("{events} runtime events, recomputed; they replay to rtmr3");
-    let hex_0x = |id| format!("0x{}", hex::encode(id));
     let instance = identity.instance_id.map(hex_0x);
     let debug = match quote.is_debug() {
         true => "ON: the host can read this guest's memory",

@@ -3,6 +3,7 @@
 //! It derives keys on paths that nothing else uses. It has no trust anchor, so it shows that the agent works and is
 //! self-consistent, not who runs it.
 
+use super::hex_0x;
 use super::quote::{Reading, random};
 use anyhow::{Context, ensure};
 use clap::Command;
@@ -75,7 +76,7 @@ impl SelfTest<'_> {
         let first = self.key(&one).await?;
         let again = self.key(&one).await?;
         let other = self.key(&two).await?;
-        let seen = |key: &DerivedKey| format!("0x{}", hex::encode(key.public_compressed()));
+        let seen = |key: &DerivedKey| hex_0x(key.public_compressed());
         ensure!(
             first.public_compressed() == again.public_compressed(),
             "path {one:?} gave two different keys, {} and {}. Funds sent to such a key would be lost",
@@ -94,13 +95,12 @@ impl SelfTest<'_> {
             "the signature chains have different app root keys"
         );
         writeln!(self.out, "Key derivation successful")?;
+        let [same, different] = [&first, &other].map(|key| hex_0x(key.address()));
         self.detail(&format!(
-            "path {one:?}, twice: the same key, address 0x{}",
-            hex::encode(first.address())
+            "path {one:?}, twice: the same key, address {same}"
         ))?;
         self.detail(&format!(
-            "path {two:?}: a different key, address 0x{}",
-            hex::encode(other.address())
+            "path {two:?}: a different key, address {different}"
         ))?;
         self.detail(match ends {
             Some(_) => "chains: two links of 65 bytes each, with the same app root key",
@@ -164,10 +164,8 @@ impl SelfTest<'_> {
     }
 
     fn times(&mut self) -> anyhow::Result<()> {
-        let (together, slowest) = (
-            self.calls.iter().map(|(_, took)| *took).sum::<Duration>(),
-            self.calls.iter().max_by_key(|(_, took)| *took),
-        );
+        let together: Duration = self.calls.iter().map(|(_, took)| *took).sum();
+        let slowest = self.calls.iter().max_by_key(|(_, took)| *took);
         let (method, most) = slowest.context("at least one call was made")?;
         let text = format!(
             "{} calls in {:.1} ms; the slowest was {method} at {:.1} ms",
@@ -179,8 +177,7 @@ impl SelfTest<'_> {
     }
 
     async fn key(&mut self, path: &str) -> anyhow::Result<DerivedKey> {
-        let key = self.timed("GetKey", self.agent.key(path, PURPOSE)).await?;
-        Ok(key)
+        Ok(self.timed("GetKey", self.agent.key(path, PURPOSE)).await?)
     }
 
     async fn timed<T>(
@@ -217,11 +214,7 @@ fn chain_end(key: &DerivedKey, app_id: &[u8; 20]) -> anyhow::Result<Option<[u8; 
 }
 
 fn names((app, instance, compose): &([u8; 20], Option<[u8; 20]>, [u8; 32])) -> String {
-    let instance =
-        instance.map_or_else(|| "none".to_owned(), |id| format!("0x{}", hex::encode(id)));
-    format!(
-        "app 0x{}, instance {instance}, compose {}",
-        hex::encode(app),
-        hex::encode(compose)
-    )
+    let instance = instance.map_or_else(|| "none".to_owned(), hex_0x);
+    let (app, compose) = (hex_0x(app), hex::encode(compose));
+    format!("app {app}, instance {instance}, compose {compose}")
 }

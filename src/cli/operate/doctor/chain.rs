@@ -97,11 +97,8 @@ async fn token(config: &Config, chain: &Chain) -> Finding {
         Ok(None) => {
             let detail = format!("token {token} does not exist in contract {contract}");
             let mint = format!("synod contract mint ADDRESS NAME {}", place(config));
-            Finding::bad(
-                CONTRACT,
-                detail,
-                format!("Correct the token id, or mint the token: {mint}"),
-            )
+            let remedy = format!("Correct the token id, or mint the token: {mint}");
+            Finding::bad(CONTRACT, detail, remedy)
         }
         Err(why) => Finding::bad(CONTRACT, why, RETRY),
     }
@@ -116,11 +113,8 @@ async fn allowed(config: &Config, chain: &Chain, app: Option<Address>) -> Findin
         Ok(false) => {
             let detail = format!("contract {} does not allow app {app}", config.contract);
             let allow = format!("synod contract allow-app {app} {}", place(config));
-            Finding::bad(
-                APP,
-                detail,
-                format!("Ask the contract's owner to run: {allow}"),
-            )
+            let remedy = format!("Ask the contract's owner to run: {allow}");
+            Finding::bad(APP, detail, remedy)
         }
         Err(why) => Finding::bad(APP, why, RETRY),
     }
