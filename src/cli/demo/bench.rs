@@ -165,13 +165,8 @@ fn show(told: &Value) -> anyhow::Result<()> {
         "{} responses in {} s: {} per second",
         told["answers"], told["seconds"], told["per_s"]
     )?;
-    for name in ["p50_ms", "p90_ms", "p99_ms", "p999_ms", "max_ms"] {
-        writeln!(
-            out,
-            "  {:<6} {} ms",
-            name.trim_end_matches("_ms"),
-            told[name]
-        )?;
+    for name in ["p50", "p90", "p99", "p999", "max"] {
+        writeln!(out, "  {name:<6} {} ms", told[format!("{name}_ms")])?;
     }
     if told["left_out"] != 0 {
         writeln!(
@@ -180,13 +175,11 @@ fn show(told: &Value) -> anyhow::Result<()> {
             told["left_out"]
         )?;
     }
-    for (reason, times) in told["refused"].as_object().into_iter().flatten() {
+    let refused = told["refused"].as_object();
+    for (reason, times) in refused.into_iter().flatten() {
         writeln!(out, "  {times} requests failed: {reason}")?;
     }
-    if told["refused"]
-        .as_object()
-        .is_some_and(|refused| !refused.is_empty())
-    {
+    if refused.is_some_and(|refused| !refused.is_empty()) {
         writeln!(out, "{LIMITED}")?;
     }
     Ok(())
@@ -298,13 +291,8 @@ async fn answer(
         // what came before the end is still there
         answered.await
     };
-    let answered = timeout(ANSWER_MAX, answered).await;
-    answered.unwrap_or_else(|_| {
-        Err(anyhow::anyhow!(
-            "no response within {} s",
-            ANSWER_MAX.as_secs()
-        ))
-    })
+    let late = |_| anyhow::anyhow!("no response within {} s", ANSWER_MAX.as_secs());
+    timeout(ANSWER_MAX, answered).await.map_err(late)?
 }
 
 async fn connect(host: &str) -> anyhow::Result<Connection> {
@@ -432,15 +420,10 @@ async fn ended(clients: Vec<JoinHandle<anyhow::Result<()>>>) -> anyhow::Result<(
 
 /// The seconds of the run, for whoever watches. It has no end of its own.
 async fn watched(load: &Load, progress: &Progress) {
-    let Plan {
-        host,
-        clients,
-        lasts,
-        ..
-    } = &load.plan;
+    let (plan, lasts) = (&load.plan, load.plan.lasts);
     loop {
-        let second = load.started.elapsed().min(*lasts).as_secs();
-        let what = format!("seconds; {clients} clients on {host}");
+        let second = load.started.elapsed().min(lasts).as_secs();
+        let what = format!("seconds; {} clients on {}", plan.clients, plan.host);
         progress.step(second, lasts.as_secs(), &what);
         sleep(SECOND).await;
     }

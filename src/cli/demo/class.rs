@@ -13,8 +13,8 @@ use std::str::FromStr;
 const CODE_LEN: usize = 10;
 const WORDS: usize = CODE_LEN / 2;
 const WORD_LEN: usize = 5;
-const CONSONANTS: &[u8; 16] = b"bdfghjklmnprstvz";
-const VOWELS: &[u8; 4] = b"aiou";
+const CONSONANTS: &str = "bdfghjklmnprstvz";
+const VOWELS: &str = "aiou";
 
 const WORLD_LABEL: &str = "synod/class/v1/simulated world";
 const DOOR_LABEL: &str = "synod/class/v1/door";
@@ -95,23 +95,21 @@ impl FromStr for ClassCode {
 }
 
 /// Consonants carry 4 bits and vowels 2, from the highest bit down: 4 + 2 + 4 + 2 + 4.
-const PLACES: [(&[u8], &str, u32); WORD_LEN] = [
-    (CONSONANTS, "bdfghjklmnprstvz", 12),
-    (VOWELS, "aiou", 10),
-    (CONSONANTS, "bdfghjklmnprstvz", 6),
-    (VOWELS, "aiou", 4),
-    (CONSONANTS, "bdfghjklmnprstvz", 0),
+const PLACES: [(&str, u32); WORD_LEN] = [
+    (CONSONANTS, 12),
+    (VOWELS, 10),
+    (CONSONANTS, 6),
+    (VOWELS, 4),
+    (CONSONANTS, 0),
 ];
 
 fn word(number: u16) -> String {
-    PLACES
-        .iter()
-        .map(|(letters, _, shift)| {
-            // both alphabets are as long as a power of two: what is above stays out
-            let index = usize::from(number >> shift) % letters.len();
-            char::from(letters[index])
-        })
-        .collect()
+    let letter = |(letters, shift): (&str, u32)| {
+        // both alphabets are as long as a power of two: what is above stays out
+        let index = usize::from(number >> shift) % letters.len();
+        char::from(letters.as_bytes()[index])
+    };
+    PLACES.into_iter().map(letter).collect()
 }
 
 fn number(word: usize, text: &str) -> Result<u16, ClassFault> {
@@ -120,11 +118,9 @@ fn number(word: usize, text: &str) -> Result<u16, ClassFault> {
         return Err(ClassFault::Letters { word, found });
     }
     let mut number = 0;
-    for (at, (found, (letters, expected, shift))) in text.chars().zip(PLACES).enumerate() {
+    for (at, (found, (expected, shift))) in text.chars().zip(PLACES).enumerate() {
         let lower = found.to_ascii_lowercase();
-        let value = (0_u16..)
-            .zip(letters)
-            .find(|(_, l)| char::from(**l) == lower);
+        let value = (0_u16..).zip(expected.chars()).find(|(_, l)| *l == lower);
         let Some((value, _)) = value else {
             return Err(ClassFault::Letter {
                 word,

@@ -50,7 +50,8 @@ impl Keys {
         let (ask, asked) = sync_channel(1);
         let (typed_to, typed) = mpsc::channel(1);
         let mut terminal = None;
-        let edited = if seated && stdout.is_terminal() {
+        let shown = seated && stdout.is_terminal();
+        let edited = if shown {
             tcgetattr(&stdin).ok().zip(editor().ok())
         } else {
             None
@@ -63,19 +64,12 @@ impl Keys {
                     waits: false,
                     _raised: raised,
                 });
-                std::thread::spawn(move || {
-                    while let Ok(line) = lines.recv() {
-                        // a terminal that is gone shows nothing any more
-                        if printer.print(line).is_err() {
-                            return;
-                        }
-                    }
-                });
+                // A terminal that is gone shows nothing any more.
+                std::thread::spawn(move || lines.iter().try_for_each(|line| printer.print(line)));
                 std::thread::spawn(move || edit(editor, &asked, &typed_to));
             }
             None => {
-                // a terminal without cursor keys (TERM=dumb) has a prompt too; a pipe needs none
-                let shown = seated && stdout.is_terminal();
+                // A terminal without cursor keys (TERM=dumb) has a prompt too; a pipe needs none.
                 std::thread::spawn(move || follow(shown, &asked, &typed_to));
             }
         }

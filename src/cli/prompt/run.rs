@@ -13,7 +13,7 @@ use anyhow::Context;
 use std::path::PathBuf;
 use std::time::Duration;
 use synod_api::client::{Error, Method};
-use synod_api::types::Incremented;
+use synod_api::types::{Incremented, Trade};
 use tokio::task::{JoinSet, spawn_blocking};
 
 /// A node that went or has not begun is looked for this often.
@@ -67,12 +67,8 @@ pub(crate) async fn run(seats: Vec<Seat>, lab: Option<Lab>) -> Ended {
             Typed::End if !heard && !keys.seated => return Ended::NobodyTypes,
             Typed::End | Typed::Interrupt => break,
             Typed::Broken(why) => {
-                aside(move || {
-                    say(&format!(
-                        "Cannot read commands, so the prompt is closed: {why}"
-                    ))
-                })
-                .await;
+                let text = format!("Cannot read commands, so the prompt is closed: {why}");
+                aside(move || say(&text)).await;
                 return Ended::NobodyTypes;
             }
         };
@@ -260,13 +256,8 @@ impl Prompt {
         }
         let decided = async {
             let api = &self.here.api;
-            while api
-                .trades(0, 1)
-                .await?
-                .open
-                .iter()
-                .any(|trade| trade.id == id)
-            {
+            let is_ours = |trade: &Trade| trade.id == id;
+            while api.trades(0, 1).await?.open.iter().any(is_ours) {
                 tokio::time::sleep(DECIDED_EVERY).await;
             }
             // its event line comes within a look of the node at its log
@@ -285,10 +276,8 @@ impl Prompt {
     }
 
     async fn status(&self) -> anyhow::Result<String> {
-        let (status, members) = (
-            self.here.api.status().await?,
-            self.here.api.members().await?,
-        );
+        let status = self.here.api.status().await?;
+        let members = self.here.api.members().await?;
         // a muted node shows neither, and its reason stands in their place
         let balances = readable(self.here.api.balances().await)?;
         let clock = readable(self.here.api.clock().await)?;

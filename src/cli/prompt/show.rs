@@ -150,23 +150,16 @@ fn failed(members: &Members, token: u64) -> bool {
 
 /// `[1:4, 2:7]`.
 fn vector(clock: &ClockView) -> String {
-    let entries: Vec<String> = clock
-        .clock
-        .iter()
-        .map(|(token, sequence)| format!("{token}:{sequence}"))
-        .collect();
+    let entry = |(token, sequence)| format!("{token}:{sequence}");
+    let entries: Vec<String> = clock.clock.iter().map(entry).collect();
     format!("[{}]", entries.join(", "))
 }
 
 /// Who is heard; a suspected node counts until it has failed, as in the prototype.
 fn active(members: &Members) -> Vec<u64> {
     let heard = |m: &&Member| ["SELF", "ALIVE", "SUSPECTED"].contains(&m.state.as_str());
-    members
-        .members
-        .iter()
-        .filter(heard)
-        .map(|m| m.token_id)
-        .collect()
+    let active = members.members.iter().filter(heard);
+    active.map(|m| m.token_id).collect()
 }
 
 /// The line of `balance`.
@@ -233,25 +226,14 @@ impl History {
 
 /// The answer to `history`; the newest trade is the last line.
 pub(crate) fn history(balances: &Balances, history: &History) -> String {
-    let History {
-        node,
-        completed,
-        pending,
-        newest,
-    } = history;
+    let (node, completed, pending) = (history.node, history.completed, history.pending);
     let mut text = format!("ENERGY LEDGER - Node {node}");
     let balance = Wh(balances.balance_wh);
     line(&mut text, &format!("  Energy Balance: {balance} credits"));
     line(&mut text, &format!("  Completed Trades: {completed}"));
     line(&mut text, &format!("  Pending Trades: {pending}"));
-    for trade in newest {
-        let amount = Wh(trade.amount_wh);
-        let told = if trade.payer == *node {
-            format!("    SELL {amount} credits to Node {}", trade.payee)
-        } else {
-            format!("    BUY {amount} credits from Node {}", trade.payer)
-        };
-        line(&mut text, &told);
+    for trade in &history.newest {
+        line(&mut text, &format!("    {}", deal(node, trade)));
     }
     text
 }
@@ -262,11 +244,7 @@ pub(crate) fn pending(balances: &Balances, open: &[Trade]) -> String {
     let ours = open.iter().filter(|t| t.payer == node || t.payee == node);
     let mut text = format!("Reserved: {} credits", Wh(balances.reserved_wh));
     for trade in ours {
-        let (id, amount) = (&trade.id, Wh(trade.amount_wh));
-        let what = match trade.payer == node {
-            true => format!("SELL {amount} credits to Node {}", trade.payee),
-            false => format!("BUY {amount} credits from Node {}", trade.payer),
-        };
+        let (id, what) = (&trade.id, deal(node, trade));
         let price = trade.price.iter().map(|price| format!(" at {price}"));
         let note = trade.note.iter().map(|note| format!(", note {note:?}"));
         let terms: String = price.chain(note).collect();
@@ -284,6 +262,15 @@ pub(crate) fn pending(balances: &Balances, open: &[Trade]) -> String {
         line(&mut text, &format!("  {id}  {what}{terms} ({next})"));
     }
     text
+}
+
+/// Describes a trade from the side of `node`.
+fn deal(node: u64, trade: &Trade) -> String {
+    let amount = Wh(trade.amount_wh);
+    match trade.payer == node {
+        true => format!("SELL {amount} credits to Node {}", trade.payee),
+        false => format!("BUY {amount} credits from Node {}", trade.payer),
+    }
 }
 
 fn line(text: &mut String, line: &str) {

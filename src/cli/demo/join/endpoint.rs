@@ -132,10 +132,8 @@ fn judge(status: StatusCode, body: &[u8]) -> anyhow::Result<DevnetInfo> {
 
 /// Somebody else's text, fit for a terminal: short, on one line.
 fn words(text: &str) -> String {
-    text.chars()
-        .take(WORDS_LEN_MAX)
-        .map(|char| if char.is_control() { ' ' } else { char })
-        .collect()
+    let text: String = text.chars().take(WORDS_LEN_MAX).collect();
+    text.replace(char::is_control, " ")
 }
 
 #[cfg(test)]

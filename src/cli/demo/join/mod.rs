@@ -132,13 +132,8 @@ impl Joined {
         let api = Client::new(format!("http://{}", config.http).parse()?)?;
         tell(&endpoint, &info, &simulated, &dir, &config);
         variables.announce();
-        let (child, log) = child::spawn(
-            &child::program()?,
-            &flags,
-            &[],
-            &variables,
-            &dir.join("node.log"),
-        )?;
+        let (program, log) = (child::program()?, dir.join("node.log"));
+        let (child, log) = child::spawn(&program, &flags, &[], &variables, &log)?;
         Ok(Self {
             node,
             chain,

@@ -114,17 +114,11 @@ fn private() -> OpenOptions {
 }
 
 fn read(path: &Path) -> anyhow::Result<Option<Vec<u8>>> {
-    let named = || path.display().to_string();
     let mut bytes = Vec::new();
-    match File::open(path) {
+    match File::open(path).and_then(|file| file.take(FILE_LEN_MAX).read_to_end(&mut bytes)) {
+        Ok(_) => Ok(Some(bytes)),
         Err(why) if why.kind() == ErrorKind::NotFound => Ok(None),
-        Err(why) => Err(why).with_context(named),
-        Ok(file) => {
-            file.take(FILE_LEN_MAX)
-                .read_to_end(&mut bytes)
-                .with_context(named)?;
-            Ok(Some(bytes))
-        }
+        Err(why) => Err(why).with_context(|| path.display().to_string()),
     }
 }
 

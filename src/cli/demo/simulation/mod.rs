@@ -253,10 +253,8 @@ pub(crate) async fn fund(
 
 /// Told once, upon Ctrl-C or SIGTERM.
 pub(crate) fn stop_asked() -> anyhow::Result<tokio::sync::mpsc::Receiver<()>> {
-    let (mut int, mut term) = (
-        signal(SignalKind::interrupt())?,
-        signal(SignalKind::terminate())?,
-    );
+    let mut int = signal(SignalKind::interrupt())?;
+    let mut term = signal(SignalKind::terminate())?;
     let (sender, receiver) = tokio::sync::mpsc::channel(1);
     tokio::spawn(async move {
         tokio::select! { _ = int.recv() => {}, _ = term.recv() => {} }

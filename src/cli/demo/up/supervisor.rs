@@ -87,13 +87,8 @@ impl Supervisor {
             let home = home(dir, number);
             std::fs::create_dir_all(&home)?;
             let flags = flags(plan, number, &home, services);
-            let (child, log) = spawn(
-                &program,
-                &flags,
-                SWITCHES,
-                &variables,
-                &home.join("node.log"),
-            )?;
+            let log = home.join("node.log");
+            let (child, log) = spawn(&program, &flags, SWITCHES, &variables, &log)?;
             nodes.push(Node {
                 number,
                 log,
@@ -207,13 +202,11 @@ impl Supervisor {
 
     /// SIGTERM, then a deadline, then SIGKILL.
     pub(crate) async fn stop(&mut self) {
-        let running = self
-            .nodes
-            .iter_mut()
-            .filter_map(|node| match &mut node.state {
-                State::Runs(child) => Some(child),
-                State::Killed | State::Ended => None,
-            });
+        let states = self.nodes.iter_mut().map(|node| &mut node.state);
+        let running = states.filter_map(|state| match state {
+            State::Runs(child) => Some(child),
+            State::Killed | State::Ended => None,
+        });
         child::stop(running.collect()).await;
     }
 }
