@@ -114,19 +114,15 @@ impl Alarm {
 
 impl fmt::Display for Alarm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            index, entry, kind, ..
-        } = self;
-        match kind {
-            AlarmKind::CreditFull => write!(
-                f,
-                "entry {index} ({entry}) adds a member whose initial credit would overflow; it received none"
-            ),
-            AlarmKind::CounterFull => write!(
-                f,
-                "entry {index} ({entry}) has an increment that would overflow the counter; it was not applied"
-            ),
-            _ => write!(f, "entry {index} ({entry}) is a no-op: {kind:?}"),
+        write!(f, "entry {} ({}) ", self.index, self.entry)?;
+        match self.kind {
+            AlarmKind::CreditFull => {
+                f.write_str("adds a member whose initial credit would overflow; it received none")
+            }
+            AlarmKind::CounterFull => {
+                f.write_str("has an increment that would overflow the counter; it was not applied")
+            }
+            kind => write!(f, "is a no-op: {kind:?}"),
         }
     }
 }

@@ -110,16 +110,11 @@ impl FromStr for Gateways {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
-        let listed: Result<Vec<Gateway>, ()> =
-            text.split(',').map(|one| one.trim().parse()).collect();
-        listed
-            .ok()
-            .filter(|all| all.len() <= GATEWAYS_MAX)
-            .map(|listed| Self {
-                listed,
-                advertised: None,
-            })
-            .ok_or(())
+        let listed = text.split(',').map(|one| one.trim().parse());
+        let listed = listed.collect::<Result<Vec<Gateway>, ()>>()?;
+        let fits = listed.len() <= GATEWAYS_MAX;
+        let advertised = None;
+        fits.then_some(Self { listed, advertised }).ok_or(())
     }
 }
 

@@ -203,26 +203,17 @@ impl Outbound {
     pub async fn call(
         &self,
         to: Token,
-        (term, block): (Term, u64),
+        office: (Term, u64),
         prev_hash: Option<Hash>,
         rpc: Rpc,
         ttl: Duration,
     ) -> Result<Response, CallError> {
-        let request = Request {
-            term,
-            block,
-            log_id: self.applied.log_id.get().copied(),
-            prev_hash,
-            rpc,
-        };
-        let bytes = self
-            .transport
-            .call(to, encode(&request), ttl)
-            .await
-            .map_err(|e| match e.left {
-                true => CallError::Lost(e.why),
-                false => CallError::Unsent(e.why),
-            })?;
+        let request = self.request(office, prev_hash, rpc);
+        let sent = self.transport.call(to, request, ttl).await;
+        let bytes = sent.map_err(|e| match e.left {
+            true => CallError::Lost(e.why),
+            false => CallError::Unsent(e.why),
+        })?;
         let nonsense = |e| CallError::Lost(format!("token {to} sent a malformed response: {e}"));
         let answer = decode::<Response>(&bytes).map_err(nonsense)?;
         if let Response::Refused {
@@ -245,22 +236,25 @@ impl Outbound {
         }
         Ok(answer)
     }
+
+    fn request(&self, (term, block): (Term, u64), prev_hash: Option<Hash>, rpc: Rpc) -> Vec<u8> {
+        encode(&Request {
+            term,
+            block,
+            log_id: self.applied.log_id.get().copied(),
+            prev_hash,
+            rpc,
+        })
+    }
 }
 
 impl Log {
     /// Whether the peer responds over its link in time. A refusal is a response too.
     pub async fn reaches(&self, peer: Token, deadline: Duration) -> bool {
         let out = &self.0.out;
-        let (term, block) = out.fence.read(|state| (state.term, state.block));
-        let request = Request {
-            term,
-            block,
-            log_id: out.applied.log_id.get().copied(),
-            prev_hash: None,
-            rpc: Rpc::SnapshotAt(0),
-        };
-        let response = out.transport.call(peer, encode(&request), deadline);
-        response.await.is_ok()
+        let office = out.fence.read(|state| (state.term, state.block));
+        let request = out.request(office, None, Rpc::SnapshotAt(0));
+        out.transport.call(peer, request, deadline).await.is_ok()
     }
 }
 

@@ -170,11 +170,8 @@ async fn serve_evidence(shared: Arc<Shared>, mut stream: Stream, peer: LinkPeer,
         return shared.counters.refuse("busy");
     };
     let send = async {
-        let document = shared
-            .peers
-            .evidence(peer, wanted)
-            .await
-            .unwrap_or_default();
+        let document = shared.peers.evidence(peer, wanted).await;
+        let document = document.unwrap_or_default();
         let length = u32::try_from(document.len()).unwrap_or(0);
         stream.write_u32(length).await?;
         stream.write_all(&document).await?;

@@ -143,14 +143,11 @@ impl Connection {
             if waiting.len() >= IN_FLIGHT_MAX {
                 return Err(LinkError::Busy { token });
             }
-            let request_len = body.len();
-            waiting.insert(
-                id,
-                PendingRequest {
-                    request_len,
-                    answered,
-                },
-            );
+            let request = PendingRequest {
+                request_len: body.len(),
+                answered,
+            };
+            waiting.insert(id, request);
         }
         let _remove = RemoveOnDrop(self, id);
         // `close` sets `end` before it clears `waiting`, so `send` fails for a request that was inserted too late.
@@ -211,10 +208,8 @@ impl Connection {
                     return why.to_string();
                 }
             };
-            shared
-                .counters
-                .bytes_in
-                .fetch_add((HEADER_LEN + message.body.len()) as u64, Ordering::Relaxed);
+            let len = (HEADER_LEN + message.body.len()) as u64;
+            shared.counters.bytes_in.fetch_add(len, Ordering::Relaxed);
             if !shared.is_current(self.peer) {
                 shared.counters.refuse("ended_incarnation");
                 return ENDED_INCARNATION.to_owned();
@@ -259,15 +254,12 @@ impl Connection {
         }
     }
 
-    async fn write_all<W>(
+    async fn write_all(
         &self,
         shared: &Shared,
-        mut write: W,
+        mut write: impl AsyncWrite + Unpin,
         mut queue: mpsc::Receiver<Message>,
-    ) -> String
-    where
-        W: AsyncWrite + Unpin,
-    {
+    ) -> String {
         while let Some(message) = queue.recv().await {
             let bytes = encode(&message);
             let sending = async {
@@ -335,13 +327,10 @@ fn encode(message: &Message) -> Vec<u8> {
 }
 
 async fn read_message<R: AsyncRead + Unpin>(read: &mut R) -> Result<Message, ReadError> {
-    let first = match tokio::time::timeout(IDLE_MAX, read.read_u8()).await {
-        Ok(Ok(byte)) => byte,
-        Ok(Err(why)) if why.kind() == io::ErrorKind::UnexpectedEof => {
-            return Err(ReadError::Closed);
-        }
-        Ok(Err(why)) => return Err(ReadError::Lost(why)),
-        Err(_) => return Err(ReadError::Idle),
+    let first = tokio::time::timeout(IDLE_MAX, read.read_u8()).await;
+    let first = match first.map_err(|_| ReadError::Idle)? {
+        Err(why) if why.kind() == io::ErrorKind::UnexpectedEof => return Err(ReadError::Closed),
+        first => first?,
     };
     tokio::time::timeout(MESSAGE_MAX, read_rest(first, read))
         .await
