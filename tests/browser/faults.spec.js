@@ -7,6 +7,8 @@ import { capture, card, expect, expectHealth, experiment, goTo, test } from "./f
 
 test.use({ failedRequests: [502, 503, 504] });
 
+const DELAY_MAX_MS = 60_000;
+
 /** Opens the Timeline, and waits until every node records. */
 async function openTimeline(page, open, cluster) {
   const recording = [1, 2, 3].map(node => page.waitForResponse(`**/nodes/${node}/trace?after=*`));
@@ -97,6 +99,7 @@ test("a killed leader is replaced, the arrows match the counters, and a second c
   await goTo(page, "Overview");
   await expect(card(page, leader)).toHaveAttribute("data-role", "Stopped");
   await expect(page.locator("#failures")).toContainText(`Node ${leader} FAILED`);
+  await expect(page.locator("#failures")).toContainText(`Node ${leader} is stopped`);
   await capture(page, "killed-leader");
 
   await experiment(page, "Kill", survivors[1]);
@@ -136,11 +139,14 @@ test("a partition leaves the minority behind until it heals", async ({ page, clu
 test("a trade shows its vector clock, and why it was held back", async ({ page, cluster, open }) => {
   await openTimeline(page, open, cluster);
   const [seller, bystander, leader] = [1, 2, 3];
-  await page.getByLabel("Command").fill(`delay 5000 from ${seller} to ${bystander}`);
+  // The longest delay, so that the offer cannot overtake the answer on a slow machine.
+  await page.getByLabel("Command").fill(`delay ${DELAY_MAX_MS} from ${seller} to ${bystander}`);
   await page.keyboard.press("Enter");
-  await expect(page.locator("#lab-faults")).toContainText(`5000 ms from ${seller} to ${bystander}`);
+  await expect(page.locator("#lab-faults")).toContainText(`${DELAY_MAX_MS} ms from ${seller} to ${bystander}`);
+  // The result appears only once the nodes have applied the delay.
+  await expect(page.locator("#lab-result")).toContainText("The network delays packets");
   const { trade } = await cluster.post(seller, "/trades", { type: "sell", with: leader, amount: 10 });
-  await page.getByRole("button", { name: `Trade ${trade.id} held back` }).click();
+  await page.getByRole("button", { name: `Trade ${trade.id} delivered late` }).click();
   const selection = page.locator("#selection");
   await expect(selection).toContainText(
     new RegExp(`Node ${bystander} held back TRADE_CONFIRM for .*message 1 of node ${seller}`),
@@ -150,6 +156,7 @@ test("a trade shows its vector clock, and why it was held back", async ({ page, 
   await expect(cells("TRADE_REQUEST")).toHaveText(ticks([seller]));
   await expect(cells("TRADE_CONFIRM")).toHaveText(ticks([seller, leader]));
   await expect(cells(`Node ${bystander} had`)).toHaveText(ticks([]));
+  await expect(page.locator('[data-event="send"][data-kind="TRADE_REQUEST"] .lost').first()).toBeAttached();
   await capture(page, "held-back");
 });
 

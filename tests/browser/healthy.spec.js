@@ -98,7 +98,10 @@ test("the keyboard reaches the controls, and each has a name", async ({ page, op
 
 test("the trade form takes what people type, and a note stays text", async ({ page, open }) => {
   const note = "<img src=x onerror=alert(1)>";
+  // A node records only from the console's first request for its trace.
+  const recording = page.waitForResponse("**/trace?after=*");
   await open(`${cluster.url(1)}/#ledger`);
+  await recording;
   await expectHealth(page, "healthy");
   await page.getByLabel("Credits").fill("1,000");
   await page.keyboard.press("Enter");
@@ -107,6 +110,9 @@ test("the trade form takes what people type, and a note stays text", async ({ pa
 
   await page.getByLabel("Credits").fill(" 1,5 ");
   await page.getByLabel("With", { exact: true }).fill("Node 2");
+  await page.getByLabel("Note").fill("é".repeat(17));
+  await page.keyboard.press("Enter");
+  await expect(page.locator("#traded")).toContainText("Shorten the note");
   await page.getByLabel("Total price").fill(",5");
   await page.getByLabel("Note").fill(note);
   await page.keyboard.press("Enter");
@@ -178,7 +184,8 @@ test("amounts, prices and partners are parsed leniently, or refused with a reaso
     parsePrice: [
       [" ", /^undefined$/],
       ["4,2", /^4\.2$/],
-      ["4.200", /ambiguous/],
+      ["4.200", /ambiguous\. Enter 4200 or 4\.2\.$/],
+      ["4.205", /Enter 4205, or the price with at most 2 decimals/],
       ["$4", /without a currency/],
     ],
     parsePartner: [
@@ -192,6 +199,38 @@ test("amounts, prices and partners are parsed leniently, or refused with a reaso
   for (const [name, rows] of Object.entries(cases)) {
     for (const [text, expected] of rows) expect(await parse(name, text), `${name}("${text}")`).toMatch(expected);
   }
+});
+
+test.describe(() => {
+  test.use({ failedRequests: [400, 409, 504] });
+
+  test("a failed offer is explained without API terms, and is not retried as another node", async ({ page, open }) => {
+    const send = async (credits, note = "") => {
+      await page.getByLabel("Credits").fill(credits);
+      await page.getByLabel("Note").fill(note);
+      await page.keyboard.press("Enter");
+    };
+    const result = page.locator("#traded");
+    await open(`${await cluster.labUrl()}#ledger`);
+    await expectHealth(page, "healthy");
+    await page.getByLabel("With", { exact: true }).fill("3");
+    await send("1", "=1");
+    await expect(result).toContainText(/note/i);
+    await expect(result).not.toContainText("{");
+    await send("5000");
+    await expect(result).toHaveText(/^Cannot sell 5000 credits.* pending trades\.$/);
+
+    await page.route("**/nodes/1/trades", route => route.fulfill({ status: 504, json: {} }));
+    await send("1");
+    await expect(result).toContainText("outcome is unknown");
+    await page.getByLabel("Node to act as").selectOption("2");
+    await expect(page.locator("#trader")).toHaveText("as node 2");
+    await send("1");
+    await expect(result).toContainText("Nothing was sent: node 1's offer may still settle");
+    await expect(page.getByLabel("Credits")).toBeEmpty();
+    await send("2");
+    await expect(result).toHaveText("Node 2 sold 2 credits to node 3.");
+  });
 });
 
 test.describe(() => {
@@ -228,6 +267,8 @@ test("states that a local cluster cannot reach are shown too", async ({ page, op
   await expect(page.locator("#trust b")).toHaveText("VERIFIED");
   await expect(page.locator("#elections")).toHaveText("Term 1 has not started in the log yet");
   await expect(page.locator("#failures")).toContainText("Owners accepted a loss of data 2 times.");
+  status = { term: 3, log_terms: [1, 3].map(term => ({ term, leader: 3, tx: "0x", block: term, voted_muted: [] })) };
+  await expect(page.locator("#elections li")).toHaveText([/^Term 3: node 3/, /^Term 2: no leader/, /^Term 1/]);
   await goTo(page, "Timeline");
   await expect(page.locator("#lines li").last()).toContainText(text);
   await page.unrouteAll({ behavior: "wait" });

@@ -28,8 +28,9 @@ test.describe(() => {
     await capture(page, "offers");
     await offer("Node 2 offers to sell 12 credits").getByRole("button", { name: "Accept" }).click();
     await expect(page.locator("#history")).toContainText("12 credits3.60roof, Marchsettled");
-    await offer("Node 3 offers to buy 40 credits").getByRole("button", { name: "Reject" }).click();
-    await expect(page.locator("#history tr").first()).toContainText("40 creditsrefused");
+    await offer("Node 3 offers to buy 40 credits").getByRole("button", { name: "Reject" }).press("Enter");
+    await expect(page.locator("#history tr").first()).toContainText(/40 creditsrejected$/);
+    await expect(page.locator("#open")).toBeFocused();
     await expect(page.locator("#balances .own")).toContainText("112");
     await expect(page.locator("#open li")).toHaveCount(0);
     await capture(page, "accepted");

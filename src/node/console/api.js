@@ -19,10 +19,14 @@ export function setToken(value) {
 export const hasToken = () => token !== "";
 
 export class ApiError extends Error {
-  /** @param {string} message @param {number} status The HTTP status, or 0 if there was no response. */
-  constructor(message, status) {
+  /**
+   * @param {string} message @param {number} status The HTTP status, or 0 if there was no response.
+   * @param {string} code The API's error code, if it sent one.
+   */
+  constructor(message, status, code = "") {
     super(message);
     this.status = status;
+    this.code = code;
   }
 }
 
@@ -47,7 +51,8 @@ export async function request(url, options) {
   const response = await fetch(url, { ...options, headers, cache: "no-store" }).catch(noResponse);
   if (response.ok) return response;
   const problem = await response.json().catch(() => ({}));
-  throw new ApiError(problem.detail || problem.title || `The node responded with ${response.status}.`, response.status);
+  const message = problem.detail || problem.title || `The node responded with ${response.status}.`;
+  throw new ApiError(message, response.status, problem.code);
 }
 
 /** @param {string} url @param {HeadersInit} headers @returns {Promise<any>} */
@@ -75,6 +80,11 @@ export class Writer {
   busy = false;
   #identity = "";
   #key = "";
+
+  /** True if the last write got a final answer. */
+  get decided() {
+    return this.#identity === "";
+  }
 
   /** @param {string} url @param {object} body @param {string} identity Equal for a retry of the same write. */
   async send(url, body, identity) {

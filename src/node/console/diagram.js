@@ -44,10 +44,14 @@ const appliedBy = member =>
   state.statuses.get(member.token_id)?.log.applied ??
   (["SELF", "ALIVE"].includes(member.state) ? member.applied : null);
 
-/** @param {Place} place @param {number} newest The highest applied index of any member. */
-function card({ member, id, role: { label, tone, icon: shape, up }, x, y }, newest) {
+/**
+ * @param {Place} place @param {number} newest The highest applied index of any member.
+ * @param {boolean} small Whether both facts and their labels must fit on one line.
+ */
+function card({ member, id, role: { label, tone, icon: shape, up }, x, y }, newest, small) {
   const applied = appliedBy(member);
-  const heard = member.last_heard_ms === null ? "never" : `${duration(member.last_heard_ms)} ago`;
+  const lag = applied === null ? null : newest - applied;
+  const heard = member.last_heard_ms === null ? "never" : duration(member.last_heard_ms) + (small ? "" : " ago");
   const own = state.statuses.get(id);
   const counter = state.lab && own && !own.muted && own.counter_value;
   const trust = trustOf(member.evidence);
@@ -60,7 +64,7 @@ function card({ member, id, role: { label, tone, icon: shape, up }, x, y }, newe
     html(
       "dl",
       {},
-      fact("Lag", applied === null ? "unknown" : plural(newest - applied, "entry", "entries")),
+      fact("Lag", lag === null ? (small ? "?" : "unknown") : small ? number(lag) : plural(lag, "entry", "entries")),
       fact("Heartbeat", member.state === "SELF" ? "–" : heard),
     ),
     html(
@@ -123,6 +127,6 @@ export function diagram() {
     "div",
     { class: `layout-${layout}` },
     svg("svg", { class: "links", "aria-hidden": "true" }, ...links),
-    html("ul", {}, ...places.map(place => card(place, newest))),
+    html("ul", {}, ...places.map(place => card(place, newest, layout === "ring"))),
   );
 }

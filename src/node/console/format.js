@@ -37,8 +37,19 @@ export const shortHex = text => text.replaceAll(/\b((?:0x)?[0-9a-f]{8})[0-9a-f]{
 /** @param {ClockEntry[]} clock */
 export const vector = clock => `[${clock.map(entry => `${entry.token_id}:${entry.sequence}`).join(", ")}]`;
 
+/**
+ * How a trade ended, in the words of the Reject and Cancel buttons, and the reason if that adds anything.
+ * @param {Trade} trade @returns {{ word: string, why?: string | null }}
+ */
+export function outcome({ status, reason }) {
+  if (reason === "Declined") return { word: "rejected" };
+  if (reason === "Cancelled") return { word: "cancelled" };
+  return { word: status === "refused" ? "failed" : status, why: reason };
+}
+
 /** @param {Trade} trade */
-export function tradeSentence({ proposer, payer, payee, amount, price, status, reason }) {
+export function tradeSentence(trade) {
+  const { proposer, payer, payee, amount, price, status } = trade;
   const what = `${plural(amount, "credit")}`;
   const cost = price ? ` for ${price}` : "";
   if (status === "settled") return `Node ${payer} sold ${what} to node ${payee}${cost}.`;
@@ -47,5 +58,6 @@ export function tradeSentence({ proposer, payer, payee, amount, price, status, r
       ? `Node ${payer} offers to sell ${what} to node ${payee}${cost}.`
       : `Node ${payee} offers to buy ${what} from node ${payer}${cost}.`;
   }
-  return `The sale of ${what} from node ${payer} to node ${payee} failed: ${reason ?? status}.`;
+  const { word, why } = outcome(trade);
+  return `The sale of ${what} from node ${payer} to node ${payee} ${why ? `failed: ${why}` : `was ${word}`}.`;
 }

@@ -105,7 +105,7 @@ function assessServing({ members, lab }, status) {
       ? `Writes commit. The cluster can tolerate the loss of ${plural(spare, "node")}.`
       : up < status.required_votes
         ? "Too few members respond for a quorum, so writes may have stopped."
-        : "Writes commit, but losing one more node would stop them.";
+        : `Writes commit, but losing ${members.length === 1 ? "this" : "one more"} node would stop them.`;
   const rest = `${up} of ${members.length} members ${up === 1 ? "is" : "are"} up, and node ${leader} leads.`;
   if (rejected.length) {
     return health(

@@ -14,8 +14,10 @@ function decimal(text, places, what, example) {
   if (!whole && !digits) throw new Error(`Enter ${what} as a positive number, such as ${example}.`);
   // Three digits after the mark may be a group of thousands. Only an amount with a point is taken as decimals.
   if (digits.length === 3 && Number(whole) > 0 && (mark === "," || places < 3)) {
-    const small = Number(`${whole}.${digits}`);
-    throw new Error(`"${text}" is ambiguous. Enter ${whole}${digits} or ${small}.`);
+    const small = String(Number(`${whole}.${digits}`));
+    const fits = places >= 3 || digits.endsWith("0");
+    const other = fits ? ` or ${small}` : `, or ${what} with at most ${places} decimals`;
+    throw new Error(`"${text}" is ambiguous. Enter ${whole}${digits}${other}.`);
   }
   const fraction = digits.slice(0, places) + digits.slice(places).replace(/0+$/, "");
   if (fraction.length > places) throw new Error(`Enter ${what} with at most ${places} decimals.`);
@@ -32,6 +34,16 @@ export function parsePrice(text) {
     throw new Error("Enter the price without a currency, because none is stored. The note can name one.");
   }
   return clean(text) ? decimal(clean(text), 2, "the price", "4.20") : undefined;
+}
+
+const NOTE_BYTES_MAX = 32;
+
+/** The node checks which characters a note may have. @param {string} text */
+export function parseNote(text) {
+  if (new TextEncoder().encode(text.trim()).length > NOTE_BYTES_MAX) {
+    throw new Error(`Shorten the note to ${NOTE_BYTES_MAX} characters. Accented letters and symbols count as 2 to 4.`);
+  }
+  return text.trim() || undefined;
 }
 
 /**

@@ -1,9 +1,9 @@
 // The Ledger view: the trade form, balances, open offers and the history of writes.
 
-import { IN_LAB, Writer, at, post } from "./api.js";
+import { ApiError, IN_LAB, Writer, at, isUndecided, post } from "./api.js";
 import { byId, field, html, onClick, report, show } from "./dom.js";
-import { capital, number, plural, time, tradeSentence } from "./format.js";
-import { parseAmount, parsePartner, parsePrice } from "./input.js";
+import { capital, number, outcome, plural, time, tradeSentence } from "./format.js";
+import { parseAmount, parseNote, parsePartner, parsePrice } from "./input.js";
 import { refresh } from "./poll.js";
 import { reportFailure } from "./session.js";
 import { ROWS_MAX, state } from "./state.js";
@@ -14,6 +14,10 @@ import { ROWS_MAX, state } from "./state.js";
 const writer = new Writer();
 /** The id of the last offer from the form, until its outcome has been shown. */
 let awaited = "";
+/** The node that was sent an offer whose outcome is unknown, or 0. */
+let undecidedAt = 0;
+/** The other node for which the user has been warned about that offer, or 0. */
+let warnedAt = 0;
 
 /** Parses a field, and marks it if that fails. @template T @param {string} id @param {(text: string) => T} parse */
 function read(id, parse) {
@@ -34,7 +38,7 @@ function readForm() {
       amount: read("amount", parseAmount),
       with: read("with", text => parsePartner(text, state.members, state.home)),
       price: read("price", parsePrice),
-      note: field("note").value.trim() || undefined,
+      note: read("note", parseNote),
       // The counterparty may take long to answer, and a waiting request would hold a connection.
       wait: false,
     };
@@ -44,22 +48,38 @@ function readForm() {
   }
 }
 
+/** An idempotency key holds only at one node, so a retry at another would be a second trade. */
+function warnOfOtherNode() {
+  warnedAt = state.home;
+  field("amount").value = "";
+  report(
+    "traded",
+    "warn",
+    `Nothing was sent: node ${undecidedAt}'s offer may still settle, and you now act as node ${state.home}. ` +
+      `To make a separate offer as node ${state.home}, enter the credits again.`,
+  );
+}
+
 async function offer() {
   if (writer.busy) return;
   awaited = "";
+  const node = state.home;
+  if (undecidedAt && node !== undecidedAt && node !== warnedAt) return warnOfOtherNode();
   const body = readForm();
   if (!body) return;
   report("traded", "neutral", "Sending the offer…");
   try {
-    const { trade } = await writer.send(at(state.home, "/trades"), body, JSON.stringify([state.home, body]));
+    const { trade } = await writer.send(at(node, "/trades"), body, JSON.stringify([node, body]));
     awaited = trade.id;
     // Another submit would get a new idempotency key, so it must not find the same offer in the form.
     field("amount").value = "";
     report("traded", "neutral", `Offer ${trade.id} is waiting for node ${trade.with}.`);
     refresh();
   } catch (error) {
+    if (error instanceof ApiError && isUndecided(error)) [undecidedAt, warnedAt] = [node, 0];
     reportFailure("traded", error);
   }
+  if (writer.decided) undecidedAt = 0;
 }
 
 /** @param {DOMStringMap} button */
@@ -67,6 +87,8 @@ async function answer({ node, trade, action }) {
   try {
     await post(at(Number(node), `/trades/${trade}/${action}`));
     report("answered", "ok", `Node ${node} ${action === "cancel" ? "cancelled" : `${action}ed`} offer ${trade}.`);
+    // The button disappears with its offer. From the list, Tab leads to the remaining offers.
+    if (document.activeElement?.matches(`body, [data-trade="${trade}"]`)) byId("open").focus({ preventScroll: true });
     refresh();
   } catch (error) {
     reportFailure("answered", error);
@@ -135,8 +157,9 @@ function historyRow({ index, timestamp }, ...[operation, amount, price, note, re
 
 /** @param {Trade} trade */
 function tradeRow(trade) {
-  const pill = html("span", { class: `pill ${trade.status === "settled" ? "ok" : "warn"}` }, trade.status);
-  const result = html("span", {}, pill, trade.reason && html("small", {}, ` ${trade.reason}`));
+  const { word, why } = outcome(trade);
+  const pill = html("span", { class: `pill ${trade.status === "settled" ? "ok" : "warn"}` }, word);
+  const result = html("span", {}, pill, why && html("small", {}, ` ${why}`));
   return historyRow(
     trade,
     `Node ${trade.payer} → node ${trade.payee}`,

@@ -67,18 +67,21 @@ const row = (tone, when, ...content) =>
 
 /** @param {Status} status */
 function elections({ term, log_terms: terms }) {
-  const rows = terms
-    .toReversed()
-    .map(entry =>
+  const rows = terms.flatMap((entry, index) => {
+    const first = index > 0 ? terms[index - 1].term + 1 : entry.term;
+    const skipped = first === entry.term - 1 ? `Term ${first}` : `Terms ${first} to ${entry.term - 1}`;
+    return [
+      first < entry.term && row("neutral", "", `${skipped}: no leader took office`),
       row(
         entry.term === term ? "info" : "neutral",
         `block ${number(entry.block)}`,
         `Term ${entry.term}: node ${entry.leader} elected${entry.voted_muted.length ? " in a cold start" : ""}`,
         html("code", { title: "The transaction that elected it" }, entry.tx),
       ),
-    );
+    ];
+  });
   const unlogged = term > (terms.at(-1)?.term ?? 0);
-  return [unlogged && row("info", "", `Term ${term} has not started in the log yet`), ...rows];
+  return [unlogged && row("info", "", `Term ${term} has not started in the log yet`), ...rows.toReversed()];
 }
 
 /** @param {Status} status */

@@ -6,7 +6,7 @@ import { EventStream } from "./events.js";
 import { memberProblem } from "./health.js";
 import { CHART_WINDOW_MS, ROWS_MAX, TRACE_EVENTS_MAX, changed, prepend, state } from "./state.js";
 
-/** @import { Member, Sample, Status, Trade, TraceRecord } from "./types.js" */
+/** @import { Member, Sample, Status, Tone, Trade, TraceRecord } from "./types.js" */
 
 const POLL_MS = 1000;
 /** Well within the lease that keeps a node recording. */
@@ -55,7 +55,12 @@ async function pollCluster() {
     const home = statuses.has(state.selected) ? state.selected : Math.min(...statuses.keys());
     const leaders = [...statuses.values()].filter(status => status.takes_writes);
     const observer = leaders.toSorted((a, b) => b.term - a.term)[0] ?? statuses.get(home);
-    if (observer) observe(observer, (await get(at(observer.token_id, "/members"))).members);
+    if (observer) {
+      const { members } = await get(at(observer.token_id, "/members"));
+      // The fault that explains a problem may have been injected during this poll.
+      if (IN_LAB && members.some(memberProblem)) await fetchLab();
+      observe(observer, members);
+    }
     Object.assign(state, { statuses, unreachableSince: null });
     if (observer && home !== state.home) {
       Object.assign(state, { home, lines: [] });
@@ -70,37 +75,79 @@ async function pollCluster() {
   }
 }
 
+/** Also lists the nodes that have been stopped or paused, because no other node may be left to notice. */
+async function fetchLab() {
+  const before = state.lab?.nodes;
+  state.lab = await get("/lab");
+  for (const { id, state: process } of state.lab?.nodes ?? []) {
+    if (process === "running" || process === before?.find(node => node.id === id)?.state) continue;
+    problems.set(id, { text: process, witness: 0, certain: true });
+    listFailure(process === "stopped" ? "bad" : "warn", `Node ${id} is ${process}`);
+  }
+}
+
 async function fetchStatuses() {
   /** @type {Map<number, Status>} */
   const statuses = new Map();
   /** @param {Status} status */
   const add = status => statuses.set(status.token_id, status);
   if (!IN_LAB) return add(await get("/status"));
-  state.lab = await get("/lab");
+  await fetchLab();
   const running = state.lab?.nodes.filter(node => node.state === "running") ?? [];
   await forEachLimited(running, ({ id }) => get(at(id, "/status")).then(add, ignoreFailure));
   return statuses;
 }
 
-/** The problem last reported for each member. @type {Map<number, string | undefined>} */
-let problems = new Map();
+/**
+ * The problem last listed for each member, and the node that saw it. It is `certain` if `synod up` confirmed a fault.
+ * @type {Map<number, { text: string, witness: number, certain: boolean }>}
+ */
+const problems = new Map();
+
+/** @param {Tone} tone @param {string} text */
+function listFailure(tone, text) {
+  state.failures = prepend(state.failures, [{ time: Date.now(), tone, text }]);
+}
+
+/** True if `synod up` has stopped or paused the node, or cut it off from the largest side. @param {number} id */
+function hasFault(id) {
+  const largest = state.lab?.partition?.toSorted((a, b) => b.length - a.length)[0];
+  const halted = state.lab?.nodes.some(node => node.id === id && node.state !== "running");
+  return halted === true || largest?.includes(id) === false;
+}
+
+/**
+ * Lists a change in a member's health. Under `synod up` the observer changes, and two observers can disagree without
+ * anything having happened to the member.
+ * @param {Status} observer @param {Member} member
+ */
+function noteHealth({ token_id: witness, takes_writes: leads }, member) {
+  const [id, problem] = [member.token_id, memberProblem(member)];
+  const [last, faulty] = [problems.get(id), hasFault(id)];
+  // To a node that is cut off, the healthy side looks dead.
+  if (hasFault(witness) && !faulty) return;
+  if (problem) {
+    // A new observer may still suspect a member that the last one has given up on.
+    if (problem.tone === "warn" && last?.witness && last.witness !== witness) return;
+    if (problem.text !== last?.text) {
+      listFailure(problem.tone, `Node ${id} ${problem.text}${IN_LAB ? ` (seen by node ${witness})` : ""}`);
+    }
+    problems.set(id, { text: problem.text, witness, certain: faulty || last?.certain === true });
+    return;
+  }
+  // A node is no witness of its own recovery: a member that is cut off still sees itself as up.
+  if (!last || faulty || member.state === "UNKNOWN" || (member.state === "SELF" && !leads)) return;
+  if (last.certain || last.witness === witness) listFailure("ok", `Node ${id} is back`);
+  problems.delete(id);
+}
 
 /** @param {Status} status @param {Member[]} members */
 function observe(status, members) {
   const [before, now] = [state.status?.log.log_id, status.log.log_id];
   // Another cluster has taken over this address.
   if (before && now && before !== now) location.reload();
-  const known = problems;
-  problems = new Map();
-  for (const member of members) {
-    const [id, problem] = [member.token_id, memberProblem(member)];
-    // A node is no witness of its own recovery: a member that is cut off still sees itself as up.
-    const unknown = member.state === "UNKNOWN" || (member.state === "SELF" && !status.takes_writes);
-    problems.set(id, unknown && !problem ? known.get(id) : problem?.text);
-    if (problems.get(id) === known.get(id)) continue;
-    const { tone, text } = problem ?? { tone: "ok", text: "is back" };
-    state.failures = prepend(state.failures, [{ time: Date.now(), tone, text: `Node ${id} ${text}` }]);
-  }
+  for (const id of problems.keys()) if (!members.some(member => member.token_id === id)) problems.delete(id);
+  for (const member of members) noteHealth(status, member);
   const addresses = new Map(members.map(({ token_id: id, http }) => [id, http ?? state.addresses.get(id) ?? ""]));
   Object.assign(state, { status, members, addresses });
   const { count, total_us } = status.commit_latency;

@@ -2,6 +2,7 @@
 
 import { ApiError, at, get, hasToken, isUndecided, setToken } from "./api.js";
 import { byId, field, report, show } from "./dom.js";
+import { capital } from "./format.js";
 import { parseToken } from "./input.js";
 import { reconnect, signOut } from "./poll.js";
 import { state } from "./state.js";
@@ -39,6 +40,12 @@ export function renderSession() {
   document.body.classList.toggle("locked", state.locked);
 }
 
+/** The node's explanation, without its advice for programs that call the API. @param {ApiError} error */
+function explain({ code, message }) {
+  if (code === "unknown-node") return "The other node is not responding, or is no longer a member.";
+  return capital(message.replace(/ (A trade request looks like|See GET |Retry with the same ).*/s, ""));
+}
+
 /** @param {string} output The id of the element for the message. @param {unknown} error */
 export function reportFailure(output, error) {
   if (!(error instanceof ApiError)) throw error;
@@ -46,8 +53,8 @@ export function reportFailure(output, error) {
     report(output, "bad", "Sign in, then try again.");
     openDialog();
   } else if (isUndecided(error)) {
-    report(output, "warn", `The outcome is unknown. Try again: it takes effect only once. ${error.message}`);
+    report(output, "warn", `The outcome is unknown. Try again: it takes effect only once. ${explain(error)}`);
   } else {
-    report(output, "bad", error.message);
+    report(output, "bad", explain(error));
   }
 }

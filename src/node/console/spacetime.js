@@ -24,6 +24,8 @@ const BREAK_WIDTH = 44;
 const BREAK_AFTER_US = 150_000;
 const CHARACTER_WIDTH = 6.6;
 const ARROWHEAD = "M0 0-8 3.5v-7z";
+/** A short arrow drops the first word of its label, which would make these two the same. */
+const SHORT_LABELS = new Map(Object.entries({ TRADE_REQUEST: "OFFER", BALLOT_REQUEST: "BALLOT?" }));
 
 /** The groups of the legend. */
 export const FAMILIES = Object.entries({
@@ -98,7 +100,8 @@ function layOut({ events, lanes, height, isTraced }) {
 function arrow(from, to, label, style) {
   const length = Math.hypot(to.x - from.x, to.y - from.y) - 4;
   const angle = (Math.atan2(to.y - from.y, to.x - from.x) * 180) / Math.PI;
-  const text = [label, label.replace(/^[A-Z]+_/, "")].find(words => words.length * 5.8 + 14 < length);
+  const short = SHORT_LABELS.get(label) ?? label.replace(/^[A-Z]+_/, "");
+  const text = [label, short].find(words => words.length * 5.8 + 14 < length);
   return svg(
     "g",
     { class: style, transform: `translate(${from.x} ${from.y}) rotate(${angle.toFixed(1)})` },
@@ -119,7 +122,7 @@ export function draw(scene) {
   const { points, breaks, laneY, laneHeight, end } = layOut(scene);
   const width = Math.max(scene.width, end);
   const pairs = pair(events);
-  const arrived = new Set(pairs.values());
+  const arrived = new Set([...pairs].map(([receive, send]) => `${send.key} ${receive.node}`));
   const labelled = new Set();
 
   /** @param {TraceEvent} event @param {Point} point */
@@ -135,11 +138,12 @@ export function draw(scene) {
       return [arrow(from, point, label, send ? "arrow" : "unseen"), dot];
     }
     const targets = lanes.filter(lane => (peer === undefined ? lane !== node : lane === peer));
-    const arrows = targets.map((target, index) => {
-      const label = index === 0 ? kind : "";
+    const missing = targets.filter(target => !arrived.has(`${event.key} ${target}`));
+    const arrows = missing.map((target, index) => {
+      const label = index === 0 && missing.length === targets.length ? kind : "";
       if (!isTraced(target)) return arrow(point, { x: point.x + STEP, y: laneY(target) }, label, "unseen");
-      const y = point.y + Math.sign(laneY(target) - point.y) * laneHeight * 0.8;
-      return !arrived.has(event) && arrow(point, { x: point.x + STEP * 0.8, y }, label, "lost");
+      const y = laneY(target) - Math.sign(laneY(target) - point.y) * laneHeight * 0.2;
+      return arrow(point, { x: point.x + STEP * 0.8, y }, label, "lost");
     });
     return [...arrows, dot];
   }

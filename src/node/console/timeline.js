@@ -169,19 +169,22 @@ function eventDetails(event) {
 }
 
 function renderTrades() {
-  /** @type {Map<string, boolean>} Whether each trade was held back. */
+  /** @type {Map<string, Map<string, boolean>>} For each trade, whether each message that was held back still is. */
   const trades = new Map();
-  for (const { trade, event } of allEvents()) if (trade) trades.set(trade, trades.get(trade) || event === "held");
+  for (const { trade, event, node, kind } of allEvents()) {
+    if (!trade) continue;
+    const [holds, message] = [trades.get(trade) ?? new Map(), `${node} ${kind}`];
+    if (event === "held" || (event === "delivered" && holds.has(message))) holds.set(message, event === "held");
+    trades.set(trade, holds);
+  }
   const rows = [...trades]
     .slice(-ROWS_MAX)
     .toReversed()
-    .map(([id, held]) => {
+    .map(([id, holds]) => {
       const attributes = { type: "button", "data-trade": id, "aria-pressed": String(id === selection.trade) };
-      return html(
-        "li",
-        { "data-key": id },
-        html("button", attributes, `Trade ${id}`, held && html("span", { class: "pill warn" }, "held back")),
-      );
+      const [tone, label] = [...holds.values()].includes(true) ? ["warn", "held back"] : ["ok", "delivered late"];
+      const pill = holds.size > 0 && html("span", { class: `pill ${tone}` }, label);
+      return html("li", { "data-key": id }, html("button", attributes, `Trade ${id}`, pill));
     });
   show("traced", ...rows);
 }
