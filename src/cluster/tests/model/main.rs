@@ -9,7 +9,7 @@
 //! | `Mine`, `Seat`, `Reorganise` | `elect`, `seat` in `contracts/src/DstackMembershipNFT.sol`; a chain that takes an election back |
 //! | `Look`, `Lie` | `lib.rs` (`look`): what a node believes of the contract |
 //! | `Seek`, `Start` | `office.rs` (`take_office`): the engine elects the winner, which writes its TermStart |
-//! | `Append` | `src/counter/gate.rs` (`judge`), then Raft |
+//! | `Append` | `src/log/fencing.rs` (`check_request`), then Raft |
 //! | `Restart`, `Join` | `register` in the contract, `mute.rs`, `join.rs`: muted until caught up with the leader in office |
 //! | `Propose` | `handover.rs` (`pen_down`): a leader that its ballot binds writes nothing |
 //!

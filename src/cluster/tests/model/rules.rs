@@ -305,7 +305,7 @@ impl Synod {
         Some(())
     }
 
-    /// `src/counter/gate.rs`, `judge`: the one gate before the engine.
+    /// `src/log/fencing.rs`, `check_request`: the one gate before the engine.
     fn passes(&self, s: &State, from: Id, to: Id, term: u8) -> bool {
         let node = &s.nodes[to];
         let deposed = term < node.highest_term();

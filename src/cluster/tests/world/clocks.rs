@@ -8,7 +8,7 @@ use synod_wire::Token;
 
 /// `--stale-after`: an endpoint whose newest block is older counts as silent.
 const STALE_AFTER_MS: i64 = 300_000;
-/// `CLOCK_AHEAD_MAX_MS` in `src/counter/gate.rs`.
+/// `CLOCK_AHEAD_MAX_MS` in `src/log/fencing.rs`.
 const AHEAD_MAX_MS: u64 = 60_000;
 
 /// How far the clocks of one node are from the world's time.
@@ -51,8 +51,8 @@ impl World {
         }
     }
 
-    /// The gate's `clock_ahead` (`src/counter/request.rs`, `news_ms`). In production the leader's heartbeats pass all the same, and it rests when a
-    /// majority refuses what it writes (`src/node/driver/fencing.rs`); here nothing of it passes.
+    /// The gate's `clock_ahead` (`src/log/fencing/inspect.rs`, `news_ms`). In production the leader's heartbeats pass all the same, and it rests when a
+    /// majority refuses what it writes (`src/cluster/lifecycle.rs`); here nothing of it passes.
     pub fn is_ahead(&self, to: Token, log: &[Entry], committed: usize) -> bool {
         let held = &self.nodes[&to].engine.disk.log;
         let is_new = |at: usize| at >= committed && held.get(at) != Some(&log[at]);

@@ -178,7 +178,7 @@ impl Engine {
         self.push(0, body);
     }
 
-    /// No earlier than what the log says (`src/counter/propose.rs`, `Stamp`).
+    /// No earlier than what the log says (`src/log/raft/propose.rs`, `Stamp`).
     pub fn append_at(&mut self, clock_ms: u64, body: Body) {
         self.push(clock_ms.max(self.disk.log_time_ms()), body);
     }
@@ -385,7 +385,7 @@ impl World {
         }
     }
 
-    /// The winner of a cold start needs each of these voters, as in `src/counter/barrier.rs`.
+    /// The winner of a cold start needs each of these voters, as in `src/log/raft/barrier.rs`.
     fn required_votes(&self, token: Token) -> BTreeSet<Token> {
         let cluster = self.nodes[&token].cluster.iter();
         cluster.flat_map(Cluster::required_votes).collect()
