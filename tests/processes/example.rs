@@ -65,8 +65,9 @@ async fn the_registry_survives_failover_and_restart_and_a_stock_node_refuses_its
     let _turn = turn().await;
     let mut up = Up::of(program, 3, &[("SYNOD_SNAPSHOT_AFTER", "1")])?;
     up.ready().await?;
-    let first = leader(&up, &[1, 2, 3]).await?;
-    let (follower, other) = (first % 3 + 1, (first + 1) % 3 + 1);
+    // If another node wins the first election, it hands over to node 3.
+    let first = leader(&up, &[3]).await?;
+    let (follower, other) = (1, 2);
 
     let (status, alice) = put(&up, follower, "db", json!({ "owner": "alice" })).await?;
     assert_eq!((status, &alice["version"]), (200, &json!(1)), "{alice}");
@@ -105,7 +106,12 @@ async fn the_registry_survives_failover_and_restart_and_a_stock_node_refuses_its
     for node in 1..=3 {
         assert_eq!(get(&up, node, "db").await?, bob);
         assert_eq!(get(&up, node, "n0").await?["version"], 2);
-        assert_eq!(up.get(node, "counter").await?["value"], 1);
+        eventually(WITHIN, "the counter", async || {
+            let counter = up.get(node, "counter").await?;
+            ensure!(counter["value"] == 1, "{counter}");
+            Ok(())
+        })
+        .await?;
     }
     stop(&mut up)
 }

@@ -92,8 +92,9 @@ async fn delay_partition_and_pause_affect_a_real_cluster() -> Result<()> {
         "{problem}"
     );
     wait_for(&up, 2, "status", leads).await?;
+    ask(&mut up, "use 2\ncounter", "Counter: 5").await?;
     ask(&mut up, "resume 3", "Resumed node 3").await?;
-    ask(&mut up, "counter", "Counter: 5").await?;
+    wait_for(&up, 3, "status", |it| it["counter_value"] == 5).await?;
 
     ask(&mut up, "pause 1\nquit", "stopping").await?;
     ensure!(up.child.wait()?.success(), "{}", up.out());
