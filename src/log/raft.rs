@@ -188,7 +188,7 @@ impl Log {
         proven.unwrap_or_else(|why| Err(NoProof::Disk(why.to_string())))
     }
 
-    /// A member says what the root of its log is. Whoever differs from the majority is wrong: if it is we, this log stops.
+    /// Compares a member's Merkle root with this node's. If this node differs from the majority, its log stops.
     pub fn compare(&self, from: Token, index: u64, root: Hash) -> Option<Difference> {
         let voters = self.status().voters;
         if !voters.contains(&from) || self.fault().is_some() {

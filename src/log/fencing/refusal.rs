@@ -101,7 +101,7 @@ pub enum Refusal {
         /// How far.
         ahead_ms: u64,
     },
-    /// Never: only the contract moves the office.
+    /// Always refused: only the contract changes the leader.
     #[error("{0:?} is not supported: the contract decides which node leads")]
     Unsupported(RequestKind),
     /// Other content under an id that we hold: one of the two logs is not the log.
@@ -136,10 +136,10 @@ pub enum Refusal {
         /// Who asked.
         from: Token,
     },
-    /// A client's wish that came to the wrong node, or at the wrong time; nothing was done.
+    /// A client's request reached the wrong node, or came at the wrong time. Nothing was done.
     #[error("nothing was done: {0}")]
     NotDone(String),
-    /// A client's wish whose end is unknown.
+    /// The outcome of a client's request is unknown.
     #[error("{0}")]
     Unknown(String),
     /// We stopped.

@@ -6,7 +6,7 @@ use synod_wire::Token;
 /// A leadership operation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LogError {
-    /// Only the node that the highest known term names may do this, after it claimed the office.
+    /// Only the leader of the highest known term may do this, after it has claimed that term.
     #[error("this node is not the elected leader, so it cannot bootstrap a log or request votes")]
     NotInOffice,
     /// There is a log, or a vote.

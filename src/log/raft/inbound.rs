@@ -47,7 +47,7 @@ async fn admit(log: &Inner, from: Peer, bytes: &[u8]) -> Result<Request, Refusal
         return Err(Refusal::Stopped(why));
     }
     let (fence, own_log_id) = (&log.out.fence, log.out.applied.log_id.get().copied());
-    // whoever may not ask at all costs no look at the disk
+    // A request that fencing rejects causes no disk read.
     fence.check(wall_ms(), from, &bare_head, own_log_id)?;
     let stored = stored(log, request.entries()).await;
     let held = |entry: &LogEntry| stored.contains(&entry.log_id);
