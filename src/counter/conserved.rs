@@ -31,7 +31,8 @@ struct Faulty(Counter);
 
 impl StateMachine for Faulty {
     const NAME: &'static str = "faulty";
-    const TAG: u8 = 7;
+    const TAG: u8 = 127;
+    const LEVEL: synod_log::FeatureLevel = synod_log::FeatureLevel::V1;
     type Command = Command;
     type Response = crate::Response;
     type Snapshot = Counter;

@@ -10,7 +10,7 @@ use crate::keys::Keys;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use synod_ledger::{Accounts, Decision, Judgement, Session, Settlement};
-use synod_log::{BATCH_LEN_MAX, Context, Control, Event, LegacyFormat, StateMachine};
+use synod_log::{BATCH_LEN_MAX, Context, Control, Event, FeatureLevel, LegacyFormat, StateMachine};
 use synod_wire::trade::TradeRefusal;
 use synod_wire::{Address, Incarnation, Term, Token};
 
@@ -105,6 +105,7 @@ pub struct Counter {
 impl StateMachine for Counter {
     const NAME: &'static str = "counter";
     const TAG: u8 = 6;
+    const LEVEL: FeatureLevel = FeatureLevel::V1;
     const LEGACY: Option<LegacyFormat<Self>> = Some(format::RELEASED);
 
     type Command = Command;

@@ -2,6 +2,7 @@
 
 use crate::format::entry::{BadEntry, Control, Entry};
 use crate::format::extend;
+use crate::format::level::{FeatureLevel, RaiseLevel};
 use crate::format::types::Payload;
 use crate::machines::{State, StateRef, encode_commands};
 use crate::raft::{Batchable, Committed, Log, ProposeError, StartBatcher, Writer, start_batcher};
@@ -58,6 +59,10 @@ impl<M: StateMachine> Batchable for Plain<M> {
         M::validate(&self.0)
     }
 
+    fn level(&self) -> FeatureLevel {
+        M::level(&self.0)
+    }
+
     fn pack(_: Address, batch: Vec<Self>) -> Vec<M::Command> {
         batch.into_iter().map(|command| command.0).collect()
     }
@@ -75,12 +80,24 @@ pub enum Proposal<C> {
     Control(Control),
     /// A command for a state machine.
     Command(C),
+    /// Raises the feature level, without asking whether the voters support it.
+    RaiseLevel(RaiseLevel),
 }
 
 impl<C> Proposal<C> {
+    /// The entry that raises a new cluster to `level`. It must follow Genesis.
+    pub fn raise(level: FeatureLevel) -> Self {
+        let confirmed_by = None;
+        Self::RaiseLevel(RaiseLevel {
+            level,
+            confirmed_by,
+        })
+    }
+
     fn encode<M: StateMachine<Command = C>>(self) -> Result<Vec<u8>, BadEntry> {
         match self {
             Self::Control(control) => Ok(extend(Vec::new(), &control)),
+            Self::RaiseLevel(raise) => Ok(raise.encode()),
             Self::Command(command) => encode_commands::<M>(&[command]),
         }
     }
@@ -142,7 +159,12 @@ impl<M: StateMachine> Handle<M> {
         proposals: Vec<Proposal<M::Command>>,
         deadline: Duration,
     ) -> Vec<Result<Committed<M::Response>, ProposeError>> {
-        let bodies = proposals.into_iter().map(Proposal::encode::<M>);
+        let bodies = proposals.into_iter().map(|proposal| {
+            if let Proposal::Command(command) = &proposal {
+                self.ensure_level(M::level(command))?;
+            }
+            proposal.encode::<M>().map_err(|why| why.to_string())
+        });
         let results = self.append(bodies.collect(), deadline).await.into_iter();
         let typed = |Committed { index, outcome }: Committed<crate::Responses>| {
             let outcome = outcome.map(|responses| responses.of::<M>().remove(0));

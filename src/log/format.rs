@@ -2,6 +2,7 @@
 //! the format. `src/counter/golden.rs` compares these bytes with those of the last release.
 
 pub mod entry;
+pub mod level;
 pub mod record;
 pub mod rpc;
 pub mod snapshot;

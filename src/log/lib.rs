@@ -35,8 +35,10 @@ pub use fencing::{
 };
 pub use files::Files;
 pub use format::entry::{
-    BATCH_LEN_MAX, BadEntry, Control, ENTRY_LEN_MAX, Entry, MemberKey, Recovery,
+    BATCH_LEN_MAX, BadEntry, Control, ENTRY_LEN_MAX, Entry, LARGE_ENTRY_LEN_MAX, MemberKey,
+    Recovery,
 };
+pub use format::level::{FeatureLevel, RaiseLevel};
 pub use format::rpc::{REQUEST_LEN_MAX, decode_exact};
 pub use format::types::Payload;
 pub use machines::{Responses, State, StateRef};

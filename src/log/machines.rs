@@ -3,6 +3,7 @@
 
 use crate::format::entry::{BATCH_LEN_MAX, BadEntry, Entry, FIRST_MACHINE_TAG};
 use crate::format::extend;
+use crate::format::level::{FeatureLevel, LOG_TAG};
 use crate::format::snapshot::{
     SnapshotBytes, SnapshotHeader, VERSION_INTERLEAVED, VERSION_SECTIONS,
 };
@@ -11,6 +12,9 @@ use crate::state::{LogState, Outcome, Violation};
 use crate::state_machine::{Context, Event, StateMachine};
 use std::any::Any;
 use std::ops::Deref;
+
+/// Lower tags belong to built-in state machines, which follow the feature level.
+const FIRST_PROGRAM_TAG: u8 = 128;
 
 /// The responses to the commands of one entry.
 #[derive(Debug)]
@@ -54,7 +58,7 @@ impl State {
     pub fn with<M: StateMachine>(mut self) -> Self {
         let machine = M::default();
         for tag in (0..=u8::MAX).filter(|tag| machine.owns(*tag)) {
-            let is_free = tag >= FIRST_MACHINE_TAG && self.owner(tag).is_err();
+            let is_free = tag >= FIRST_MACHINE_TAG && tag != LOG_TAG && self.owner(tag).is_err();
             assert!(
                 is_free,
                 "{} cannot use entry tag {tag}, which is taken",
@@ -92,16 +96,29 @@ impl State {
         }
     }
 
-    /// Names the state machines and their tags. It is empty if the only one has a legacy format.
+    /// Names the program's own state machines and their tags. It is empty if there are only built-in ones.
     pub fn layout(&self) -> String {
-        if matches!(&self.machines[..], [only] if only.is_legacy()) {
-            return String::new();
-        }
         let ids = self.machines.iter().map(|machine| machine.id());
-        let names: Vec<_> = ids
+        let own = ids.filter(|(tag, _)| *tag >= FIRST_PROGRAM_TAG);
+        let names: Vec<_> = own
             .map(|(tag, name)| format!("{name} (tag {tag})"))
             .collect();
-        format!("[{}]", names.join(", "))
+        match names.is_empty() {
+            true => String::new(),
+            false => format!("[{}]", names.join(", ")),
+        }
+    }
+
+    /// The sum of [`StateMachine::size_bytes`].
+    pub fn size_bytes(&self) -> u64 {
+        let sizes = self.machines.iter().map(|machine| machine.estimate_bytes());
+        sizes.fold(0, u64::saturating_add)
+    }
+
+    /// Whether the only state machine of level 1 has a legacy format. The others are empty at that level.
+    fn is_legacy_at_level_1(&self) -> bool {
+        let is_later = |machine: &dyn Machine| machine.first_level() > FeatureLevel::V1;
+        matches!(&self.machines[..], [first, rest @ ..] if first.is_legacy() && rest.iter().all(|it| is_later(&**it)))
     }
 
     fn owner(&self, tag: u8) -> Result<usize, BadEntry> {
@@ -111,9 +128,10 @@ impl State {
 
     /// Checks that an entry holds valid commands in their canonical encoding. It does not look at the state.
     pub fn validate(&self, entry: &Entry) -> Result<(), BadEntry> {
-        match entry.control() {
-            Some(_) => Ok(()),
-            None => self.machines[self.owner(entry.tag())?].check(entry.body()),
+        match (entry.control(), entry.raise_level()) {
+            (Some(_), _) => Ok(()),
+            (None, Some(raise)) => check_known(raise.level),
+            (None, None) => self.machines[self.owner(entry.tag())?].check(entry.body()),
         }
     }
 
@@ -127,14 +145,24 @@ impl State {
         let Payload::Normal(entry) = payload else {
             return Ok((Outcome::Raft, true));
         };
-        let (outcome, event) = match self.log.apply(entry) {
-            Ok(None) => {
+        if let Some(raise) = entry.raise_level() {
+            check_known(raise.level)?;
+        }
+        let handled = match self.log.apply(entry).transpose() {
+            Some(handled) => handled,
+            None => {
                 let owner = self.owner(entry.tag())?;
                 let mut context = Context::new(&mut self.log, entry);
-                let responses = self.machines[owner].apply_entry(&mut context)?;
-                return Ok((Outcome::Applied(responses), context.notify));
+                if let Some(responses) = self.machines[owner].apply_entry(&mut context)? {
+                    return Ok((Outcome::Applied(responses), context.notify));
+                }
+                Err(Violation::AboveLevel)
             }
-            Ok(Some(outcome)) => (outcome, entry.control().map(Event::Control)),
+        };
+        let level = self.log.level;
+        let (outcome, event) = match handled {
+            Ok(raised @ Outcome::LevelRaised(true)) => (raised, Some(Event::LevelRaised(level))),
+            Ok(outcome) => (outcome, entry.control().map(Event::Control)),
             Err(why) => {
                 let outcome = match why {
                     // Its author only learns that it does not lead the term.
@@ -145,7 +173,9 @@ impl State {
             }
         };
         if let Some(event) = event {
-            for machine in &mut self.machines {
+            // A node that lacks a later state machine must reach the same state.
+            let machines = self.machines.iter_mut();
+            for machine in machines.filter(|machine| machine.first_level() <= level) {
                 machine.on_event(&mut Context::new(&mut self.log, entry), event);
             }
         }
@@ -155,7 +185,7 @@ impl State {
     /// Encodes a snapshot.
     pub fn encode(&self, header: &SnapshotHeader) -> Vec<u8> {
         let layout = self.layout();
-        if layout.is_empty() {
+        if self.log.level == FeatureLevel::V1 && self.is_legacy_at_level_1() {
             return self.machines[0]
                 .save_interleaved(extend(vec![VERSION_INTERLEAVED], header), &self.log);
         }
@@ -169,12 +199,9 @@ impl State {
     pub fn decode(&self, snapshot: &SnapshotBytes) -> Result<(SnapshotHeader, Self), String> {
         let (version, header, mut rest) = snapshot.split()?;
         let (mut state, layout) = (self.empty(), self.layout());
-        if version == VERSION_INTERLEAVED && layout.is_empty() {
+        if version == VERSION_INTERLEAVED && self.is_legacy_at_level_1() {
             state.log = state.machines[0].load_interleaved(rest)?;
-        } else if version == VERSION_SECTIONS
-            && !layout.is_empty()
-            && take::<String>(&mut rest)? == layout
-        {
+        } else if version == VERSION_SECTIONS && take::<String>(&mut rest)? == layout {
             state.log = take(&mut rest)?;
             for machine in &mut state.machines {
                 machine.load(&mut rest)?;
@@ -190,6 +217,13 @@ impl State {
         state.log.schedule.wrote(snapshot.bytes.len());
         state.log.trim_terms();
         Ok((header, state))
+    }
+}
+
+fn check_known(level: FeatureLevel) -> Result<(), BadEntry> {
+    match level <= FeatureLevel::LATEST {
+        true => Ok(()),
+        false => Err(BadEntry::Postcard(format!("unknown feature level {level}"))),
     }
 }
 
@@ -248,7 +282,10 @@ trait Machine: Any + Send + Sync {
     fn is_legacy(&self) -> bool;
     fn empty(&self) -> Box<dyn Machine>;
     fn check(&self, body: &[u8]) -> Result<(), BadEntry>;
-    fn apply_entry(&mut self, context: &mut Context) -> Result<Responses, BadEntry>;
+    fn first_level(&self) -> FeatureLevel;
+    fn estimate_bytes(&self) -> u64;
+    /// `None` if a command is above the cluster's level. Then none is applied.
+    fn apply_entry(&mut self, context: &mut Context) -> Result<Option<Responses>, BadEntry>;
     fn on_event(&mut self, context: &mut Context, event: Event);
     fn save(&self, out: Vec<u8>) -> Vec<u8>;
     fn load(&mut self, bytes: &mut &[u8]) -> Result<(), String>;
@@ -277,10 +314,22 @@ impl<M: StateMachine> Machine for M {
         check_commands::<M>(body)
     }
 
-    fn apply_entry(&mut self, context: &mut Context) -> Result<Responses, BadEntry> {
-        let commands = decode_commands::<M>(context.entry.body())?.into_iter();
-        let responses = commands.map(|command| self.apply(context, command));
-        Ok(Responses(Box::new(Vec::from_iter(responses))))
+    fn first_level(&self) -> FeatureLevel {
+        M::LEVEL
+    }
+
+    fn estimate_bytes(&self) -> u64 {
+        self.size_bytes()
+    }
+
+    fn apply_entry(&mut self, context: &mut Context) -> Result<Option<Responses>, BadEntry> {
+        let commands = decode_commands::<M>(context.entry.body())?;
+        let level = context.log().level;
+        if M::LEVEL > level || commands.iter().any(|command| M::level(command) > level) {
+            return Ok(None);
+        }
+        let responses = commands.into_iter().map(|it| self.apply(context, it));
+        Ok(Some(Responses(Box::new(Vec::from_iter(responses)))))
     }
 
     fn on_event(&mut self, context: &mut Context, event: Event) {

@@ -39,6 +39,7 @@ pub use propose::{Committed, PROPOSE_LEN_MAX};
 pub use status::{Role, Status};
 
 use crate::fencing::{Fence, Mute};
+use crate::format::level::FeatureLevel;
 use crate::format::types::LogId;
 use crate::machines::State;
 use crate::merkle::leaves::NoProof;
@@ -172,6 +173,20 @@ impl Log {
     /// Reads the applied state. No entry is applied while `look` runs.
     pub fn with_state<R>(&self, look: impl FnOnce(&State) -> R) -> R {
         look(&read(&self.0.out.applied.state))
+    }
+
+    /// The cluster's feature level, as far as this node has applied the log.
+    pub fn feature_level(&self) -> FeatureLevel {
+        self.0.log_state(|state| state.level)
+    }
+
+    pub(crate) fn ensure_level(&self, needed: FeatureLevel) -> Result<(), String> {
+        match self.feature_level() {
+            level if level >= needed => Ok(()),
+            level => Err(format!(
+                "this write needs feature level {needed}, but the cluster is at level {level}. Run `synod upgrade`"
+            )),
+        }
     }
 
     /// The applied index, and the Merkle root at that index.

@@ -9,6 +9,7 @@ pub use history::MembershipHistory;
 pub use records::{MembersRecord, Outcome, TermRecord, Violation};
 
 use crate::format::entry::{Control, Entry, MemberKey};
+use crate::format::level::FeatureLevel;
 use crate::format::types::Payload;
 use crate::merkle::tree::Tree;
 use crate::snapshot::schedule::Schedule;
@@ -47,6 +48,8 @@ pub struct LogState {
     pub tree: Tree,
     /// When the next snapshot is due.
     pub schedule: Schedule,
+    /// The cluster's feature level. It never falls.
+    pub level: FeatureLevel,
 }
 
 impl LogState {
@@ -84,9 +87,25 @@ impl LogState {
                 self.adopt(entry, *block, *roster_hash, members)?;
                 Outcome::Members
             }
-            None => return Ok(None),
+            None => match entry.raise_level() {
+                Some(raise) => Outcome::LevelRaised(self.raise(raise.level)),
+                None if entry.as_bytes().len() > self.level.entry_len_max() => {
+                    return Err(Violation::AboveLevel);
+                }
+                None => return Ok(None),
+            },
         };
         Ok(Some(outcome))
+    }
+
+    /// Two owners may confirm the same level, so an entry that changes nothing is not a violation.
+    fn raise(&mut self, level: FeatureLevel) -> bool {
+        let rises = level > self.level;
+        if rises {
+            self.level = level;
+            self.schedule.make_due();
+        }
+        rises
     }
 
     fn adopt(

@@ -1,6 +1,7 @@
 //! The interface between the log and an application.
 
 use crate::format::entry::{Control, Entry};
+use crate::format::level::FeatureLevel;
 use crate::state::{LogState, Violation};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -21,8 +22,10 @@ impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Message for T {}
 pub trait StateMachine: Default + Send + Sync + 'static {
     /// The name that is recorded in the data directory.
     const NAME: &'static str;
-    /// The tag of this state machine's entries, unique within a log. Tags 0 to 2 belong to the log.
+    /// The tag of this state machine's entries, unique within a log. Tags below 128 are reserved for Synod.
     const TAG: u8;
+    /// The feature level at which this state machine begins. Below it, it gets no commands and no events.
+    const LEVEL: FeatureLevel = FeatureLevel::V2;
     /// Formats that predate this trait. A new state machine has none.
     const LEGACY: Option<LegacyFormat<Self>> = None;
 
@@ -48,6 +51,16 @@ pub trait StateMachine: Default + Send + Sync + 'static {
         Ok(())
     }
 
+    /// The feature level that a command needs. Below it, the log refuses the command, and ignores an entry that holds it.
+    fn level(_command: &Self::Command) -> FeatureLevel {
+        Self::LEVEL
+    }
+
+    /// A deterministic estimate of the snapshot's size, in constant time. The log snapshots a large state less often.
+    fn size_bytes(&self) -> u64 {
+        0
+    }
+
     /// Reacts to an entry that the log has handled itself, such as a change of membership.
     fn observe(&mut self, _context: &mut Context, _event: Event) {}
 }
@@ -60,6 +73,8 @@ pub enum Event<'a> {
     Control(&'a Control),
     /// It ignored an invalid entry.
     Rejected(Violation),
+    /// It raised the cluster's feature level to this one.
+    LevelRaised(FeatureLevel),
 }
 
 /// The entry that is being applied, and the log's state at that entry. It is the same on every node.

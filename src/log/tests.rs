@@ -33,6 +33,7 @@ pub struct Up {
 impl StateMachine for Tally {
     const NAME: &'static str = "tally";
     const TAG: u8 = 3;
+    const LEVEL: crate::FeatureLevel = crate::FeatureLevel::V1;
     type Command = Up;
     type Response = u64;
     type Snapshot = Self;
@@ -65,6 +66,7 @@ pub struct Notes {
 impl StateMachine for Notes {
     const NAME: &'static str = "notes";
     const TAG: u8 = 200;
+    const LEVEL: crate::FeatureLevel = crate::FeatureLevel::V1;
     type Command = (u64, String);
     /// The entry's index and the previous text.
     type Response = (u64, Option<String>);
@@ -129,6 +131,7 @@ pub fn entry(time_ms: u64, proposal: Proposal<Up>) -> Entry {
     let body = match proposal {
         Proposal::Control(control) => extend(Vec::new(), &control),
         Proposal::Command(up) => encode_commands::<Tally>(&[up]).unwrap(),
+        Proposal::RaiseLevel(raise) => raise.encode(),
     };
     Entry::new(time_ms, &body)
 }

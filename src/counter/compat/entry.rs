@@ -164,6 +164,9 @@ impl Entry {
 
     /// Decodes untrusted bytes.
     pub fn decode(bytes: &[u8]) -> Result<Self, BadEntry> {
+        if bytes.len() > synod_log::ENTRY_LEN_MAX {
+            return Err(BadEntry::TooLong { found: bytes.len() });
+        }
         let entry = synod_log::Entry::parse(bytes)?;
         synod_log::State::default()
             .with::<Counter>()

@@ -99,6 +99,7 @@ impl State {
             let_go: self.let_go,
             tree: self.tree,
             schedule: self.pace,
+            level: synod_log::FeatureLevel::V1,
         };
         let counter = Counter {
             value: self.value,

@@ -3,7 +3,7 @@
 
 use super::{Command, Counter};
 use serde::Serialize;
-use synod_log::{LegacyFormat, LogState, StateMachine as _, decode_exact};
+use synod_log::{FeatureLevel, LegacyFormat, LogState, StateMachine as _, decode_exact};
 
 const INCREMENT: u8 = 3;
 const SETTLE: u8 = 4;
@@ -94,6 +94,7 @@ fn load(bytes: &[u8]) -> Result<(LogState, Counter), String> {
         let_go,
         tree,
         schedule,
+        level: FeatureLevel::V1,
     };
     let counter = Counter {
         value,

@@ -1,23 +1,36 @@
 //! The encoding of an entry: a version byte, the leader's time, and a body whose first byte is a tag. Tags 0 to 2 are
-//! the log's own [`Control`] entries, and every other tag belongs to a state machine.
+//! the log's own [`Control`] entries, tag 7 is its [`RaiseLevel`] entry, and every other tag belongs to a state machine.
 //!
 //! An entry has exactly one encoding, so that its hash identifies it. Bytes that decode but would encode differently
 //! are rejected.
 
 use super::extend;
+use super::level::{FeatureLevel, RaiseLevel};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 use sha2::{Digest, Sha256};
 use std::fmt;
 use synod_wire::{Anchor, BlockRef, ClusterId, Hash, Incarnation, SessionPublic, Term, Token, Wh};
 
-/// The largest encoded entry, in bytes.
+/// The largest encoded entry at feature level 1, in bytes.
 pub const ENTRY_LEN_MAX: usize = 64 * 1024;
+/// The largest encoded entry from feature level 2 on, in bytes.
+pub const LARGE_ENTRY_LEN_MAX: usize = 2 * 1024 * 1024;
 /// The most client writes that share an entry.
 pub const BATCH_LEN_MAX: usize = 1_024;
 /// The lowest tag that a state machine may use.
 pub const FIRST_MACHINE_TAG: u8 = 3;
 
 const VERSION: u8 = 4;
+
+impl FeatureLevel {
+    /// The largest encoded entry at this level, in bytes.
+    pub fn entry_len_max(self) -> usize {
+        match self {
+            Self::V1 => ENTRY_LEN_MAX,
+            _ => LARGE_ENTRY_LEN_MAX,
+        }
+    }
+}
 
 /// A member and its session key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,7 +111,9 @@ pub enum Control {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadEntry {
     /// Longer than any entry.
-    #[error("an entry has at most {ENTRY_LEN_MAX} bytes, found {found}")]
+    #[error(
+        "an entry has at most {ENTRY_LEN_MAX} bytes, or {LARGE_ENTRY_LEN_MAX} from feature level 2 on, found {found}"
+    )]
     TooLong {
         /// Its length.
         found: usize,
@@ -152,7 +167,7 @@ impl Entry {
 
     /// Parses untrusted bytes. The body of a state machine's entry is checked by [`crate::State::validate`].
     pub fn parse(bytes: &[u8]) -> Result<Self, BadEntry> {
-        if bytes.len() > ENTRY_LEN_MAX {
+        if bytes.len() > LARGE_ENTRY_LEN_MAX {
             return Err(BadEntry::TooLong { found: bytes.len() });
         }
         let Some((&VERSION, rest)) = bytes.split_first() else {
@@ -190,9 +205,14 @@ impl Entry {
         self.bytes[self.body_start]
     }
 
-    /// `None` for an entry of a state machine.
+    /// `None` unless the tag is 0 to 2.
     pub fn control(&self) -> Option<&Control> {
         self.control.as_deref()
+    }
+
+    /// `None` unless this entry raises the feature level.
+    pub fn raise_level(&self) -> Option<RaiseLevel> {
+        RaiseLevel::decode(self.body())
     }
 
     /// SHA-256 of the canonical encoding.

@@ -8,6 +8,7 @@ use super::network::CallError;
 use super::{Inner, Log};
 use crate::fencing::Refusal;
 use crate::format::entry::{BATCH_LEN_MAX, ENTRY_LEN_MAX};
+use crate::format::level::FeatureLevel;
 use crate::format::rpc::{Response, Rest, Rpc, decode_exact};
 use crate::format::{encoded_len, extend};
 use crate::machines::encode_commands;
@@ -49,6 +50,11 @@ pub trait Batchable: Message {
 
     /// Rejects a write that would invalidate the entry which it shares with others.
     fn validate(&self) -> Result<(), &'static str>;
+
+    /// The feature level that this write needs. The leader refuses it below that level.
+    fn level(&self) -> FeatureLevel {
+        Self::Machine::LEVEL
+    }
 
     /// An upper bound on the bytes that this write adds to an entry.
     fn len_max(&self) -> usize {
@@ -140,6 +146,7 @@ impl<W: Batchable> Writer<W> {
         let log = &self.log.0;
         log.ensure_elected().map_err(|_| log.not_leader())?;
         log.accepts_writes()?;
+        self.log.ensure_level(write.level()).map_err(unavailable)?;
         write.validate().map_err(unavailable)?;
         if write.len_max() > BATCH_BYTES_MAX {
             return Err(unavailable(format!(
@@ -332,6 +339,7 @@ async fn write_batch<W: Batchable>(
 ) -> Result<Vec<W::Response>, ProposeError> {
     log.0.accepts_writes()?;
     let body = encode_commands::<W::Machine>(&W::pack(wallet, batch));
+    let body = body.map_err(|why| why.to_string());
     let result = log.append(vec![body], ENTRY_WITHIN).await.pop();
     match result.expect("one entry has one result")?.outcome {
         Outcome::Applied(responses) => W::unpack(responses.of::<W::Machine>()).map_err(unavailable),

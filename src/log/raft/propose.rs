@@ -6,7 +6,7 @@ mod tests;
 use super::error::{ProposeError, not_leader, unavailable, unknown};
 use super::types::Types;
 use super::{Inner, Log};
-use crate::format::entry::{BadEntry, ENTRY_LEN_MAX, Entry};
+use crate::format::entry::Entry;
 use crate::format::types::log_index;
 use crate::machines::Responses;
 use crate::state::Outcome;
@@ -38,7 +38,7 @@ pub struct Committed<R> {
 }
 
 /// The encoded body of an entry, or the reason why it has none.
-type Body = Result<Vec<u8>, BadEntry>;
+type Body = Result<Vec<u8>, String>;
 type Results<E> = Vec<Result<Committed<Responses>, E>>;
 
 /// What Raft will say about an entry that it was handed.
@@ -163,11 +163,12 @@ impl Inner {
         let leader = leader.map_err(|to| not_leader(to.leader_id))?;
         let office = lock(&self.out.office).map(|(term, _)| term);
         let earliest = stamp.earliest(office, self.log_state(|state| state.log_time_ms));
-        let body = body.as_ref().map_err(|why| unavailable(why.to_string()))?;
+        let body = body.as_ref().map_err(unavailable)?;
         let entry = Entry::new(wall_ms().max(earliest), body);
         let found = entry.as_bytes().len();
-        if found > ENTRY_LEN_MAX {
-            let why = format!("the entry has {found} bytes, at most {ENTRY_LEN_MAX} are written");
+        let len_max = self.log_state(|state| state.level.entry_len_max());
+        if found > len_max {
+            let why = format!("the entry has {found} bytes, at most {len_max} are written");
             return Err(unavailable(why).into());
         }
         if !self.holds_lease() && self.leads() {

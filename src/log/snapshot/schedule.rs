@@ -43,6 +43,11 @@ impl Schedule {
         }
     }
 
+    /// Asks for a snapshot right after the current entry.
+    pub(crate) fn make_due(&mut self) {
+        self.since_bytes = u64::MAX;
+    }
+
     /// Before the state is encoded, so that all nodes write the same bytes.
     pub(crate) fn restart(&mut self) {
         self.since_bytes = 0;

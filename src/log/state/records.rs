@@ -62,6 +62,8 @@ pub enum Violation {
     RosterWentBack,
     /// A membership is empty, is not sorted, or does not match its hash.
     BadRoster,
+    /// An entry needs a higher feature level than the cluster has.
+    AboveLevel,
 }
 
 /// What applying an entry did. `R` is the response of a state machine.
@@ -76,6 +78,8 @@ pub enum Outcome<R> {
     TermStarted(bool),
     /// The membership has taken effect.
     Members,
+    /// `false` if the cluster already had this feature level or a higher one.
+    LevelRaised(bool),
     /// A state machine applied it.
     Applied(R),
     /// The log ignored this entry.
@@ -90,6 +94,7 @@ impl<R> Outcome<R> {
             Self::Genesis => Outcome::Genesis,
             Self::TermStarted(first) => Outcome::TermStarted(first),
             Self::Members => Outcome::Members,
+            Self::LevelRaised(rose) => Outcome::LevelRaised(rose),
             Self::Applied(response) => Outcome::Applied(convert(response)),
             Self::Rejected(violation, entry) => Outcome::Rejected(violation, entry),
         }

@@ -161,10 +161,7 @@ async fn a_program_with_other_state_machines_refuses_the_directory() {
         let other = Application::default().with::<Tally>();
         let opened = Files::open(dir.path().into(), CLUSTER, Token(3), other).await;
         let why = opened.err().unwrap().to_string();
-        assert!(
-            why.contains("[tally (tag 3), notes (tag 200)]") && why.contains("[tally (tag 3)]"),
-            "{why}"
-        );
+        assert!(why.contains("[notes (tag 200)]"), "{why}");
         world.restart(3, dir).await;
         world.engine(3).read_barrier(None, PATIENCE).await.unwrap();
     }

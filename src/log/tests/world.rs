@@ -385,6 +385,17 @@ impl World {
         self.engine(at).propose(body, PATIENCE).await
     }
 
+    /// The leader raises the cluster to the highest feature level, and every running node applies that.
+    pub async fn raise(&self) {
+        let raise = Body::raise(FeatureLevel::LATEST);
+        let done = self.propose(self.leader, raise).await.unwrap();
+        assert_eq!(done.outcome, Outcome::LevelRaised(true));
+        for node in self.nodes.values() {
+            let is_raised = || node.engine.feature_level() == FeatureLevel::LATEST;
+            eventually("the level is raised", is_raised).await;
+        }
+    }
+
     pub async fn count(&self, times: u64) {
         for _ in 0..times {
             let done = self.propose(self.leader, up(self.leader)).await.unwrap();

@@ -345,6 +345,18 @@ impl World {
         self.engine(at).propose(body, PATIENCE).await
     }
 
+    /// The leader raises the cluster to the highest feature level, and every running node applies that.
+    pub async fn raise(&self) {
+        let level = synod_log::FeatureLevel::LATEST;
+        let leader = Replica::from(self.engine(self.leader).clone());
+        let raise = synod_log::Proposal::raise(level);
+        leader.propose(raise, PATIENCE).await.unwrap();
+        for node in self.nodes.values() {
+            let is_raised = || node.engine.feature_level() == level;
+            eventually("the level is raised", is_raised).await;
+        }
+    }
+
     pub async fn count(&self, times: u64) {
         for _ in 0..times {
             let done = self.propose(self.leader, up(self.leader)).await.unwrap();

@@ -1,0 +1,70 @@
+//! Feature levels, and the entry that raises a cluster's level. See `docs/design/feature-levels.md`.
+
+use super::extend;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::num::NonZeroU8;
+use synod_wire::Token;
+
+/// The tag of the log's own entries from level 2 on. The next byte is the kind of entry.
+pub const LOG_TAG: u8 = 7;
+const RAISE_LEVEL: u8 = 0;
+
+/// The entry kinds, apply rules and file formats that a cluster uses. It can hold a level that this build does not know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct FeatureLevel(NonZeroU8);
+
+impl FeatureLevel {
+    /// The formats of release 9bb57b5. Every log begins at this level.
+    pub const V1: Self = Self(NonZeroU8::MIN);
+    /// Further state machines, large entries and streamed snapshots.
+    pub const V2: Self = Self(NonZeroU8::MIN.saturating_add(1));
+    /// The highest level that this build supports.
+    pub const LATEST: Self = Self::V2;
+
+    /// `None` for 0.
+    pub fn new(number: u8) -> Option<Self> {
+        NonZeroU8::new(number).map(Self)
+    }
+
+    /// The level's number.
+    pub fn get(self) -> u8 {
+        self.0.get()
+    }
+}
+
+impl Default for FeatureLevel {
+    fn default() -> Self {
+        Self::V1
+    }
+}
+
+impl fmt::Display for FeatureLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The entry that raises the level. Its encoding never changes, so that a node can tell that it is too old.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RaiseLevel {
+    /// The level from the next entry on.
+    pub level: FeatureLevel,
+    /// The member whose owner confirmed it. `None` at bootstrap.
+    pub confirmed_by: Option<Token>,
+}
+
+impl RaiseLevel {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        extend(vec![LOG_TAG, RAISE_LEVEL], self)
+    }
+
+    /// `None` unless `body` is the canonical encoding of such an entry.
+    pub(crate) fn decode(body: &[u8]) -> Option<Self> {
+        let fields = body.strip_prefix(&[LOG_TAG, RAISE_LEVEL])?;
+        let raise: Self = postcard::from_bytes(fields).ok()?;
+        (raise.encode() == body).then_some(raise)
+    }
+}
