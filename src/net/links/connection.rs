@@ -22,7 +22,9 @@ const MESSAGE_MAX: Duration = Duration::from_secs(20);
 /// Deadline for handling a request.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 /// Requests of one link that are handled concurrently. Further ones wait in the TCP window.
-pub(super) const ANSWERING_MAX: usize = 64;
+pub(super) const ANSWERING_MAX: usize = IN_FLIGHT_MAX;
+/// A request counts once more for each this many bytes, so those of one link hold at most 64 MiB.
+const BYTES_PER_PERMIT: usize = 256 << 10;
 /// Messages that wait for the writer.
 const OUT_LEN_MAX: usize = 64;
 /// A link is closed if the peer stays silent this long while requests are pending.
@@ -217,7 +219,9 @@ impl Connection {
             *lock(&self.silent_since) = None;
             match (self.side, message.kind) {
                 (Side::Acceptor, Kind::Request) => {
-                    let permit = Arc::clone(&answering).acquire_owned().await;
+                    let permits = 1 + message.body.len() / BYTES_PER_PERMIT;
+                    let permits = u32::try_from(permits).expect("the body's length is bounded");
+                    let permit = Arc::clone(&answering).acquire_many_owned(permits).await;
                     let (connection, service) = (Arc::clone(self), Arc::clone(&shared.service));
                     tokio::spawn(async move {
                         let work = service.answer(connection.peer, message.body);

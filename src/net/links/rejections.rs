@@ -33,7 +33,8 @@ impl Notice {
         })
     }
 
-    pub(super) fn new(check: &str, expected: &str, found: &str) -> Self {
+    /// Each text is cut to a limit, and made printable.
+    pub fn new(check: &str, expected: &str, found: &str) -> Self {
         Self([check, expected, found].map(|text| printable(text.as_bytes())))
     }
 
