@@ -5,8 +5,6 @@ mod samples;
 use crate::{Alarm, Counter};
 use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition};
 use samples::{CLUSTER, id};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::path::Path;
 use synod_log::format::rpc::{decode, encode};
@@ -50,7 +48,7 @@ fn assert_golden(kind: &str, found: &Samples) {
 }
 
 /// The messages have no `PartialEq`. Postcard encodes different values differently, so equal bytes stand in for it.
-fn assert_messages<T: Serialize + DeserializeOwned>(kind: &str, messages: &[(&str, T)]) {
+fn assert_messages<T: synod_log::format::rpc::Framed>(kind: &str, messages: &[(&str, T)]) {
     let encoded = |(name, message): &(&str, T)| ((*name).to_owned(), encode(message));
     assert_golden(kind, &messages.iter().map(encoded).collect());
     for (name, bytes) in golden(kind) {
@@ -81,6 +79,7 @@ fn open(dir: &Path) -> LogStore {
             cluster,
             token,
             layout,
+            highest: synod_log::FeatureLevel::LATEST,
         },
     )
     .unwrap()

@@ -16,7 +16,7 @@ use synod_wire::Address;
 /// Deadline of [`Handle::submit`] and [`Handle::read`].
 const DEADLINE: Duration = Duration::from_secs(5);
 
-/// The state machines of a log. They must be the same on every node, and at every start.
+/// The state machines of a log. From feature level 2 on, they must be the same on every node and at every start.
 #[derive(Default)]
 pub struct Application {
     pub(crate) state: State,
@@ -29,6 +29,13 @@ impl Application {
     pub fn with<M: StateMachine>(mut self) -> Self {
         self.state = self.state.with::<M>();
         self.with_batcher::<Plain<M>>()
+    }
+
+    /// Makes the log behave like that of an older program, which supports no feature level above this one.
+    #[must_use]
+    pub fn max_level(mut self, level: FeatureLevel) -> Self {
+        self.state.level_limit = Some(level);
+        self
     }
 
     /// Adds a kind of write that has its own batch format. [`Log::writer`] submits it. Panics if its tag is taken, or

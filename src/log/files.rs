@@ -33,6 +33,7 @@ impl Files {
                 cluster,
                 token,
                 layout: application.state.layout(),
+                highest: application.state.highest_level(),
             };
             let store = || LogStore::open(&dir, &owner);
             Self::of(&dir, Snapshots::open(&dir), store, application)

@@ -10,8 +10,10 @@ pub mod types;
 
 use serde::Serialize;
 
-/// The version of the log's database file.
+/// The version of the log's database file at feature level 1.
 pub const LOG_FORMAT: u8 = 4;
+/// Its version at any higher level. The level and the program's own state machines follow it.
+pub const LOG_FORMAT_WITH_LEVEL: u8 = 5;
 
 /// Appends the encoding of `value` to `out`.
 pub fn extend(out: Vec<u8>, value: &impl Serialize) -> Vec<u8> {

@@ -48,7 +48,8 @@ pub use merkle::roots::Difference;
 pub use merkle::tree::{Tree, entry_leaf};
 pub use raft::{
     Batchable, Changes, Committed, Log, LogError, MembersStep, PROPOSE_LEN_MAX, ProposeError,
-    Recalled, Role, Settings, Status, Transport, TransportError, WAITING_LEN_MAX, Writer,
+    RaiseError, Recalled, Role, Settings, Status, Support, Transport, TransportError,
+    WAITING_LEN_MAX, Writer,
 };
 pub use snapshot::schedule::Schedule;
 pub use state::{LogState, MembersRecord, MembershipHistory, Outcome, TermRecord, Violation};

@@ -50,6 +50,8 @@ pub struct State {
     pub log: LogState,
     /// Sorted by tag.
     machines: Vec<Box<dyn Machine>>,
+    /// Set to imitate an older program.
+    pub(crate) level_limit: Option<FeatureLevel>,
 }
 
 impl State {
@@ -93,6 +95,7 @@ impl State {
         Self {
             log: LogState::default(),
             machines: machines.collect(),
+            level_limit: self.level_limit,
         }
     }
 
@@ -106,6 +109,19 @@ impl State {
         match names.is_empty() {
             true => String::new(),
             false => format!("[{}]", names.join(", ")),
+        }
+    }
+
+    /// The highest feature level that this program supports.
+    pub fn highest_level(&self) -> FeatureLevel {
+        let limit = self.level_limit.unwrap_or(FeatureLevel::LATEST);
+        limit.min(FeatureLevel::LATEST)
+    }
+
+    fn check_supported(&self, level: FeatureLevel) -> Result<(), BadEntry> {
+        match level <= self.highest_level() {
+            true => Ok(()),
+            false => Err(BadEntry::Postcard(level.too_high_for(self.highest_level()))),
         }
     }
 
@@ -130,7 +146,7 @@ impl State {
     pub fn validate(&self, entry: &Entry) -> Result<(), BadEntry> {
         match (entry.control(), entry.raise_level()) {
             (Some(_), _) => Ok(()),
-            (None, Some(raise)) => check_known(raise.level),
+            (None, Some(raise)) => self.check_supported(raise.level),
             (None, None) => self.machines[self.owner(entry.tag())?].check(entry.body()),
         }
     }
@@ -146,7 +162,7 @@ impl State {
             return Ok((Outcome::Raft, true));
         };
         if let Some(raise) = entry.raise_level() {
-            check_known(raise.level)?;
+            self.check_supported(raise.level)?;
         }
         let handled = match self.log.apply(entry).transpose() {
             Some(handled) => handled,
@@ -217,13 +233,6 @@ impl State {
         state.log.schedule.wrote(snapshot.bytes.len());
         state.log.trim_terms();
         Ok((header, state))
-    }
-}
-
-fn check_known(level: FeatureLevel) -> Result<(), BadEntry> {
-    match level <= FeatureLevel::LATEST {
-        true => Ok(()),
-        false => Err(BadEntry::Postcard(format!("unknown feature level {level}"))),
     }
 }
 

@@ -14,6 +14,7 @@ mod changes;
 mod compaction;
 mod election;
 mod error;
+mod features;
 mod inbound;
 mod install;
 mod lease;
@@ -28,15 +29,20 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod types;
+mod upgrade;
 
+#[cfg(test)]
+pub(crate) use batcher::WAITING_BYTES_MAX;
 pub use batcher::{Batchable, Recalled, WAITING_LEN_MAX, Writer};
 pub(crate) use batcher::{StartBatcher, start_batcher};
 pub use changes::Changes;
 pub use error::{LogError, ProposeError};
+pub use features::Support;
 pub use membership::MembersStep;
 pub use network::{Transport, TransportError};
 pub use propose::{Committed, PROPOSE_LEN_MAX};
 pub use status::{Role, Status};
+pub use upgrade::RaiseError;
 
 use crate::fencing::{Fence, Mute};
 use crate::format::level::FeatureLevel;
@@ -62,7 +68,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use synod_wire::{Address, ClusterId, Hash, Token};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use types::Types;
 
 /// The settings of a log.
@@ -100,6 +106,9 @@ pub(crate) struct Inner {
     /// Held while entries are handed to Raft, so that log order is time order.
     stamp: tokio::sync::Mutex<propose::Stamp>,
     batchers: BTreeMap<Option<u8>, Box<dyn batcher::Queue>>,
+    /// Permits for writes that are on their way to the leader.
+    forwarding: Semaphore,
+    levels: features::Levels,
     confirmations: reads::Confirmations,
     /// The snapshot that is being received.
     incoming: Mutex<Option<install::Incoming>>,
@@ -158,6 +167,8 @@ impl Log {
                 .into_iter()
                 .map(|(tag, start)| (tag, start(weak.clone(), settings.wallet)))
                 .collect(),
+            forwarding: Semaphore::new(batcher::FORWARDED_MAX),
+            levels: features::Levels::default(),
             confirmations: reads::Confirmations::default(),
             incoming: Mutex::default(),
             closed: watch::Sender::default(),

@@ -103,7 +103,10 @@ impl LogState {
         let rises = level > self.level;
         if rises {
             self.level = level;
-            self.schedule.make_due();
+            // A new cluster has no state to convert, and without a snapshot a new member needs nobody's confirmation.
+            if self.term.is_some() {
+                self.schedule.make_due();
+            }
         }
         rises
     }

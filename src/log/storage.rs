@@ -12,8 +12,9 @@ pub use damage::{OpenError, told};
 pub use latency::CommitLatency;
 
 use crate::format::extend;
+use crate::format::level::FeatureLevel;
 use crate::format::record::Record;
-use crate::format::types::{LogEntry, LogId, Vote, log_index};
+use crate::format::types::{LogEntry, LogId, Payload, Vote, log_index};
 use crate::util::lock;
 use disk::{Disk, Flushed, Owner, Recovered, WriteOp};
 use latency::CommitTimer;
@@ -281,6 +282,14 @@ impl LogStore {
         Ok(())
     }
 
+    /// Marks the file with the level of a snapshot, before that snapshot is stored.
+    pub async fn record_level(&self, level: FeatureLevel) -> io::Result<()> {
+        match level {
+            FeatureLevel::V1 => Ok(()),
+            _ => self.0.disk.write(WriteOp::Level(level)).await,
+        }
+    }
+
     pub fn save_committed(&self, committed: Option<LogId>) {
         let mut s = lock(&self.0.shared);
         if committed > s.committed {
@@ -294,6 +303,11 @@ impl LogStore {
         if let Some(last) = entries.last() {
             self.0.commit_timer.appended(log_index(Some(last.log_id)));
         }
+        let levels = entries.iter().filter_map(|entry| match &entry.payload {
+            Payload::Normal(normal) => Some((entry.log_id, normal.raise_level()?.level)),
+            Payload::Blank | Payload::Membership(_) => None,
+        });
+        let levels = levels.collect();
         let records = {
             let mut s = lock(&self.0.shared);
             let chain = |entry: LogEntry| {
@@ -305,7 +319,10 @@ impl LogStore {
             };
             entries.into_iter().map(chain).collect()
         };
-        self.0.disk.order(WriteOp::Append(records), done).await
+        self.0
+            .disk
+            .order(WriteOp::Append(records, levels), done)
+            .await
     }
 
     pub async fn truncate_after(&self, last: Option<LogId>) -> io::Result<()> {

@@ -2,6 +2,7 @@
 
 pub mod alone;
 mod applications;
+mod levels;
 pub mod world;
 
 use crate::format::extend;
@@ -195,6 +196,7 @@ pub fn owner(token: Token) -> Owner {
         cluster: CLUSTER,
         token,
         layout,
+        highest: FeatureLevel::LATEST,
     }
 }
 

@@ -42,6 +42,8 @@ impl Request {
             | Rpc::Write { .. }
             | Rpc::LegacyWrite(_)
             | Rpc::LegacyWriteTraced(_)
+            | Rpc::Features
+            | Rpc::RaiseLevel(_)
             | Rpc::SnapshotAt(_)
             | Rpc::Leaves(_)
             | Rpc::LeavesUpTo { .. } => RequestKind::Client,

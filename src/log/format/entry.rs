@@ -178,10 +178,21 @@ impl Entry {
         let is_canonical = postcard::from_bytes::<u8>(body)? >= FIRST_MACHINE_TAG
             || extend(Vec::new(), &postcard::from_bytes::<Control>(body)?) == body;
         let entry = Self::new(time_ms, body);
+        if bytes.len() > entry.len_max(FeatureLevel::LATEST) {
+            return Err(BadEntry::TooLong { found: bytes.len() });
+        }
         // The time can be encoded with redundant bytes.
         match is_canonical && entry.bytes.len() == bytes.len() {
             true => Ok(entry),
             false => Err(BadEntry::NotCanonical),
+        }
+    }
+
+    /// The most bytes that this kind of entry may have at `level`. The state keeps control entries, so they stay small.
+    pub(crate) fn len_max(&self, level: FeatureLevel) -> usize {
+        match self.control {
+            Some(_) => ENTRY_LEN_MAX,
+            None => level.entry_len_max(),
         }
     }
 

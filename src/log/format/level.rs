@@ -32,6 +32,17 @@ impl FeatureLevel {
     pub fn get(self) -> u8 {
         self.0.get()
     }
+
+    /// The message of a node that has met this level, but supports only `highest`.
+    pub(crate) fn too_high_for(self, highest: Self) -> String {
+        let remedy = match self <= Self::LATEST {
+            true => "Start it without --max-feature-level",
+            false => "Start a newer version of Synod on the same data directory",
+        };
+        format!(
+            "the cluster uses feature level {self}, but this node supports only feature level {highest}. {remedy}"
+        )
+    }
 }
 
 impl Default for FeatureLevel {
@@ -67,4 +78,13 @@ impl RaiseLevel {
         let raise: Self = postcard::from_bytes(fields).ok()?;
         (raise.encode() == body).then_some(raise)
     }
+}
+
+/// What a node reports about its program. The encoding never changes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Features {
+    pub version: String,
+    pub highest: FeatureLevel,
+    /// As [`crate::State::layout`].
+    pub layout: String,
 }

@@ -1,12 +1,11 @@
 //! Requests and responses between nodes: a version byte, then postcard. New variants go at the end.
 
 use super::extend;
+use super::level::{FeatureLevel, Features};
 use super::snapshot::SnapshotId;
 use super::types::{LogEntry, LogId, Vote};
-use serde::de::{DeserializeOwned, SeqAccess, Visitor};
-use serde::ser::SerializeTuple as _;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use std::fmt;
 use synod_wire::{Hash, Term, TraceContext};
 
 /// The largest request or response, in bytes.
@@ -61,6 +60,10 @@ pub enum Rpc {
         is_traced: bool,
         body: Rest,
     },
+    /// Asks what the peer's program supports. Older nodes reject it as malformed.
+    Features,
+    /// Tells the leader that the sender's owner has confirmed this level.
+    RaiseLevel(FeatureLevel),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -85,6 +88,9 @@ pub enum Response {
     },
     /// Empty if the peer does not have them.
     Leaves(Vec<Hash>),
+    Features(Features),
+    /// Whether the level rose, or why it may not.
+    LevelRaised(Result<bool, String>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -128,57 +134,88 @@ pub struct Chunk {
 }
 
 /// All remaining bytes of a message, without a length. Only a state machine can decode them.
+///
+/// serde would handle them one at a time, so it skips them, and [`encode`] and [`decode`] copy them.
 pub struct Rest(pub Vec<u8>);
 
 impl Serialize for Rest {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut tuple = serializer.serialize_tuple(self.0.len())?;
-        self.0
-            .iter()
-            .try_for_each(|byte| tuple.serialize_element(byte))?;
-        tuple.end()
+        serializer.serialize_unit()
     }
 }
 
 impl<'de> Deserialize<'de> for Rest {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_tuple(REQUEST_LEN_MAX, Self(Vec::new()))
+        <()>::deserialize(deserializer).map(|()| Self(Vec::new()))
     }
 }
 
-impl<'de> Visitor<'de> for Rest {
-    type Value = Self;
+/// A request or a response, which may end in a [`Rest`].
+pub trait Framed: Serialize + DeserializeOwned {
+    fn rest(&self) -> Option<&Rest>;
+    fn rest_mut(&mut self) -> Option<&mut Rest>;
+}
 
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("bytes")
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(mut self, mut bytes: A) -> Result<Self, A::Error> {
-        // Reading a byte fails only at the end of the input.
-        while let Ok(Some(byte)) = bytes.next_element() {
-            self.0.push(byte);
+impl Framed for Request {
+    fn rest(&self) -> Option<&Rest> {
+        match &self.rpc {
+            Rpc::Write { body, .. } | Rpc::LegacyWrite(body) | Rpc::LegacyWriteTraced(body) => {
+                Some(body)
+            }
+            _ => None,
         }
-        Ok(self)
+    }
+
+    fn rest_mut(&mut self) -> Option<&mut Rest> {
+        match &mut self.rpc {
+            Rpc::Write { body, .. } | Rpc::LegacyWrite(body) | Rpc::LegacyWriteTraced(body) => {
+                Some(body)
+            }
+            _ => None,
+        }
     }
 }
 
-pub fn encode(message: &impl Serialize) -> Vec<u8> {
-    extend(vec![VERSION], message)
+impl Framed for Response {
+    fn rest(&self) -> Option<&Rest> {
+        match self {
+            Self::Written(body) => Some(body),
+            _ => None,
+        }
+    }
+
+    fn rest_mut(&mut self) -> Option<&mut Rest> {
+        match self {
+            Self::Written(body) => Some(body),
+            _ => None,
+        }
+    }
+}
+
+pub fn encode(message: &impl Framed) -> Vec<u8> {
+    let mut bytes = extend(vec![VERSION], message);
+    bytes.extend_from_slice(message.rest().map_or(&[], |rest| &rest.0));
+    bytes
 }
 
 /// Decodes untrusted bytes.
-pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+pub fn decode<T: Framed>(bytes: &[u8]) -> Result<T, String> {
     if bytes.len() > REQUEST_LEN_MAX {
         let found = bytes.len();
         return Err(format!("at most {REQUEST_LEN_MAX} bytes, found {found}"));
     }
-    match bytes.split_first() {
-        Some((&VERSION, rest)) => decode_exact(rest),
-        _ => Err(format!(
-            "version {VERSION} expected, found {:?}",
-            bytes.first()
-        )),
+    let Some((&VERSION, bytes)) = bytes.split_first() else {
+        let found = bytes.first();
+        return Err(format!("version {VERSION} expected, found {found:?}"));
+    };
+    let taken = postcard::take_from_bytes::<T>(bytes);
+    let (mut message, more) = taken.map_err(|why| why.to_string())?;
+    match message.rest_mut() {
+        Some(rest) => rest.0 = more.to_vec(),
+        None if more.is_empty() => {}
+        None => return Err(format!("{} trailing bytes", more.len())),
     }
+    Ok(message)
 }
 
 /// Decodes a value that takes up all of `bytes`.

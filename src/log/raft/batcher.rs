@@ -7,9 +7,9 @@ use super::error::{ProposeError, unavailable, unknown};
 use super::network::CallError;
 use super::{Inner, Log};
 use crate::fencing::Refusal;
-use crate::format::entry::{BATCH_LEN_MAX, ENTRY_LEN_MAX};
+use crate::format::entry::BATCH_LEN_MAX;
 use crate::format::level::FeatureLevel;
-use crate::format::rpc::{Response, Rest, Rpc, decode_exact};
+use crate::format::rpc::{REQUEST_LEN_MAX, Response, Rest, Rpc, decode_exact};
 use crate::format::{encoded_len, extend};
 use crate::machines::encode_commands;
 use crate::state::Outcome;
@@ -17,17 +17,25 @@ use crate::state_machine::{Message, StateMachine};
 use futures_util::future::BoxFuture;
 use linger::{BACK_WITHIN, Linger};
 use std::any::Any;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use synod_wire::{Address, Token, TraceContext};
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// Writes of one kind that may wait for an entry. More are refused at once.
 pub const WAITING_LEN_MAX: usize = 16_384;
-/// Bytes of writes in one entry. The rest is for its version, time, tag and length.
-const BATCH_BYTES_MAX: usize = ENTRY_LEN_MAX - 64;
+/// Their bytes together.
+pub(crate) const WAITING_BYTES_MAX: usize = 64 << 20;
+/// The bytes of an entry that are kept for its version, time, tag and length.
+const ENTRY_OVERHEAD: usize = 64;
+/// A batch takes no further write beyond this size, because heartbeats wait behind an entry on a slow link.
+const BATCH_BYTES_MAX: usize = 256 << 10;
+/// Writes that a follower has in flight to the leader; further ones wait. A link carries 256 requests, including reads.
+pub const FORWARDED_MAX: usize = 192;
+/// A forwarded response shares a message with a version and a variant.
+const RESPONSE_LEN_MAX: usize = REQUEST_LEN_MAX - 2;
 /// An entry that is not applied within this time has an unknown outcome.
 const ENTRY_WITHIN: Duration = Duration::from_secs(5);
 /// The leader responds to a forwarded read or write within this time.
@@ -84,13 +92,44 @@ pub enum Recalled<R> {
 
 struct Waiting<W: Batchable> {
     write: W,
+    /// Has one permit for each byte of the write.
+    bytes: OwnedSemaphorePermit,
     reply: oneshot::Sender<Result<W::Response, ProposeError>>,
+}
+
+/// The sending end of a batcher's queue.
+struct Inlet<W: Batchable> {
+    writes: mpsc::Sender<Waiting<W>>,
+    bytes: Arc<Semaphore>,
+}
+
+impl<W: Batchable> Clone for Inlet<W> {
+    fn clone(&self) -> Self {
+        let (writes, bytes) = (self.writes.clone(), Arc::clone(&self.bytes));
+        Self { writes, bytes }
+    }
+}
+
+impl<W: Batchable> Inlet<W> {
+    /// Counts a write against the queue's bytes, unless it is too large for an entry at `level`.
+    fn reserve(
+        &self,
+        write: &W,
+        level: FeatureLevel,
+    ) -> Result<OwnedSemaphorePermit, ProposeError> {
+        let (len, len_max) = (write.len_max(), level.entry_len_max() - ENTRY_OVERHEAD);
+        let len = u32::try_from(len).ok().filter(|_| len <= len_max);
+        let len =
+            len.ok_or_else(|| unavailable(format!("{} has at most {len_max} bytes", W::NOUN)))?;
+        let permit = Arc::clone(&self.bytes).try_acquire_many_owned(len);
+        permit.map_err(|_| unavailable(format!("the queue is full with {WAITING_BYTES_MAX} bytes")))
+    }
 }
 
 /// Submits writes of one kind.
 pub struct Writer<W: Batchable> {
     log: Log,
-    queue: mpsc::Sender<Waiting<W>>,
+    queue: Inlet<W>,
 }
 
 impl<W: Batchable> Clone for Writer<W> {
@@ -104,7 +143,7 @@ impl Log {
     /// Panics if `W` is not part of this log's [`crate::Application`].
     pub fn writer<W: Batchable>(&self) -> Writer<W> {
         let queue = self.0.batchers.get(&W::TAG);
-        let queue = queue.and_then(|it| (&**it as &dyn Any).downcast_ref::<mpsc::Sender<_>>());
+        let queue = queue.and_then(|it| (&**it as &dyn Any).downcast_ref::<Inlet<W>>());
         let queue = queue.expect("the application has this batcher");
         let (log, queue) = (self.clone(), queue.clone());
         Writer { log, queue }
@@ -118,7 +157,7 @@ impl<W: Batchable> Writer<W> {
 
     /// The number of queued writes, at most [`WAITING_LEN_MAX`].
     pub fn waiting(&self) -> u64 {
-        (self.queue.max_capacity() - self.queue.capacity()) as u64
+        (self.queue.writes.max_capacity() - self.queue.writes.capacity()) as u64
     }
 
     /// Submits a write on any node. A follower forwards it, and the leader logs `traced`.
@@ -131,7 +170,10 @@ impl<W: Batchable> Writer<W> {
         if self.log.0.ensure_elected().is_ok() {
             return self.submit_as_leader(write, deadline).await;
         }
+        // The leader checks the level, because this node may not have applied it yet.
+        let _bytes = self.queue.reserve(&write, FeatureLevel::LATEST)?;
         let body = extend(Vec::new(), &write);
+        drop(write);
         let response = self.log.0.forward(W::TAG, body, traced, deadline).await?;
         decode_exact(&response)
             .map_err(|why| unknown(format!("the leader sent a malformed response: {why}")))
@@ -148,12 +190,7 @@ impl<W: Batchable> Writer<W> {
         log.accepts_writes()?;
         self.log.ensure_level(write.level()).map_err(unavailable)?;
         write.validate().map_err(unavailable)?;
-        if write.len_max() > BATCH_BYTES_MAX {
-            return Err(unavailable(format!(
-                "{} has at most {BATCH_BYTES_MAX} bytes",
-                W::NOUN
-            )));
-        }
+        let bytes = self.queue.reserve(&write, self.log.feature_level())?;
         if let Some(recalled) = write.recall(&self.log) {
             // A new leader may have replaced this one, so the state counts only after a quorum's confirmation.
             return match (log.read_index(None, deadline).await, recalled) {
@@ -166,7 +203,11 @@ impl<W: Batchable> Writer<W> {
             };
         }
         let (reply, response) = oneshot::channel();
-        let sent = self.queue.try_send(Waiting { write, reply });
+        let sent = self.queue.writes.try_send(Waiting {
+            write,
+            bytes,
+            reply,
+        });
         sent.map_err(|why| match why {
             TrySendError::Full(_) => {
                 unavailable(format!("the queue is full with {WAITING_LEN_MAX} writes"))
@@ -188,7 +229,7 @@ impl<W: Batchable> Writer<W> {
 
 impl Inner {
     /// Writes are paused while a leader hands over, and until a new leader has written its TermStart.
-    fn accepts_writes(&self) -> Result<(), ProposeError> {
+    pub(super) fn accepts_writes(&self) -> Result<(), ProposeError> {
         match self.out.fence.read(|state| state.pen_down) {
             false => Ok(()),
             true => Err(unavailable("writes are paused during a leadership change")),
@@ -214,6 +255,11 @@ impl Inner {
             (None, true) => Rpc::LegacyWriteTraced(body),
         };
         Box::pin(async move {
+            let began = Instant::now();
+            let permit = timeout(deadline, self.forwarding.acquire()).await;
+            let _permit =
+                permit.map_err(|_| unavailable("too many writes wait to be forwarded"))?;
+            let deadline = deadline.saturating_sub(began.elapsed());
             match self.out.call_leader(rpc, deadline).await {
                 Ok(Response::Written(response)) => Ok(response.0),
                 Ok(_) => Err(unknown("the leader sent an unexpected response")),
@@ -237,6 +283,12 @@ impl Log {
         let queue = queue.ok_or_else(|| "no state machine takes this write".to_owned());
         let serving = queue.and_then(|queue| queue.serve(self, from, is_traced, &body.0));
         let response = serving.map_err(Refusal::Malformed)?.await?;
+        if response.len() > RESPONSE_LEN_MAX {
+            return Err(Refusal::Unknown(format!(
+                "the write was applied, but its response of {} bytes is too large to forward",
+                response.len()
+            )));
+        }
         Ok(Response::Written(Rest(response)))
     }
 }
@@ -250,7 +302,7 @@ pub trait Queue: Any + Send + Sync {
     fn serve(&self, log: &Log, from: Token, is_traced: bool, body: &[u8]) -> Serving;
 }
 
-impl<W: Batchable> Queue for mpsc::Sender<Waiting<W>> {
+impl<W: Batchable> Queue for Inlet<W> {
     fn serve(&self, log: &Log, from: Token, is_traced: bool, body: &[u8]) -> Serving {
         let write: W = if is_traced {
             let (write, context): (W, TraceContext) = decode_exact(body)?;
@@ -273,9 +325,10 @@ impl<W: Batchable> Queue for mpsc::Sender<Waiting<W>> {
 pub(crate) type StartBatcher = fn(Weak<Inner>, Address) -> Box<dyn Queue>;
 
 pub(crate) fn start_batcher<W: Batchable>(log: Weak<Inner>, wallet: Address) -> Box<dyn Queue> {
-    let (sender, queue) = mpsc::channel(WAITING_LEN_MAX);
+    let (writes, queue) = mpsc::channel(WAITING_LEN_MAX);
     tokio::spawn(run::<W>(log, wallet, queue));
-    Box::new(sender)
+    let bytes = Arc::new(Semaphore::new(WAITING_BYTES_MAX));
+    Box::new(Inlet { writes, bytes })
 }
 
 /// Writes batches until the log is dropped.
@@ -288,18 +341,20 @@ async fn run<W: Batchable>(
     while gather(&mut queue, &mut waiting, linger.awaited()).await {
         // A write whose client has gone need not be written.
         waiting.retain(|waiting| !waiting.reply.is_closed());
-        let mut bytes = 0;
-        let fitting = waiting.iter().take_while(|waiting| {
-            bytes += waiting.write.len_max();
-            bytes <= BATCH_BYTES_MAX
-        });
-        let len = fitting.count();
-        if len == 0 {
+        if waiting.is_empty() {
             continue;
         }
         let Some(log) = log.upgrade().map(Log) else {
             return;
         };
+        let bytes_max = BATCH_BYTES_MAX.min(log.feature_level().entry_len_max() - ENTRY_OVERHEAD);
+        let mut bytes = 0;
+        let fitting = waiting.iter().take_while(|waiting| {
+            bytes += waiting.bytes.num_permits();
+            bytes <= bytes_max
+        });
+        // A larger write gets an entry of its own.
+        let len = fitting.count().max(1);
         let (batch, replies): (Vec<_>, Vec<_>) =
             waiting.drain(..len).map(|w| (w.write, w.reply)).unzip();
         let mut responses = write_batch(log, wallet, batch).await.map(Vec::into_iter);
@@ -317,8 +372,10 @@ async fn run<W: Batchable>(
 
 /// Fills `batch` with at least one write, and with `awaited` writes if they arrive soon. Returns `false` at the end.
 async fn gather<T>(queue: &mut mpsc::Receiver<T>, batch: &mut Vec<T>, awaited: usize) -> bool {
-    // Writes that did not fit into the last entry go first.
+    // Writes that did not fit into the last entry go first, and wait for nobody.
     if !batch.is_empty() {
+        let queued = std::iter::from_fn(|| queue.try_recv().ok());
+        batch.extend(queued.take(BATCH_LEN_MAX - batch.len()));
         return true;
     }
     let until = Instant::now() + BACK_WITHIN;

@@ -1,5 +1,6 @@
 //! Serves requests from peers. A request passes the fence, validation and a comparison with the stored entries before
-//! Raft sees it. Every request gets a response, and only proof of divergence can stop this node.
+//! Raft sees it. Every request gets a response, and only proof of divergence or a feature level that
+//! is too high can stop this node.
 
 #[cfg(test)]
 mod tests;
@@ -33,7 +34,9 @@ impl Log {
 
 async fn admit(log: &Inner, from: Peer, bytes: &[u8]) -> Result<Request, Refusal> {
     let request: Request = decode(bytes).map_err(Refusal::Malformed)?;
-    for entry in request.entries() {
+    // The entries that follow an unsupported level may be of kinds that this node does not know.
+    let unsupported = log.unsupported_level(request.entries());
+    for entry in request.entries().iter().filter(|_| unsupported.is_none()) {
         if let Payload::Normal(entry) = &entry.payload {
             let valid = log.out.applied.schema.validate(entry);
             valid.map_err(|why| Refusal::Malformed(why.to_string()))?;
@@ -49,6 +52,9 @@ async fn admit(log: &Inner, from: Peer, bytes: &[u8]) -> Result<Request, Refusal
     let (fence, own_log_id) = (&log.out.fence, log.out.applied.log_id.get().copied());
     // A request that fencing rejects causes no disk read.
     fence.check(wall_ms(), from, &bare_head, own_log_id)?;
+    if let Some(level) = unsupported {
+        return Err(log.stop_as_too_old(level));
+    }
     let stored = stored(log, request.entries()).await;
     let held = |entry: &LogEntry| stored.contains(&entry.log_id);
     let committed = believed(log, from.token, &request.rpc);
@@ -102,6 +108,8 @@ async fn dispatch(handle: &Log, from: Peer, request: Request) -> Result<Response
         Rpc::SnapshotAt(index) => Ok(Response::SnapshotAt(log.out.snapshots.said(index))),
         Rpc::Leaves(first) => log.give_leaves(first, u64::MAX).await,
         Rpc::LeavesUpTo { first, count } => log.give_leaves(first, count).await,
+        Rpc::Features => Ok(Response::Features(log.features())),
+        Rpc::RaiseLevel(level) => handle.serve_raise(from.token, level).await,
         Rpc::Transfer => Err(Refusal::Unsupported(RequestKind::Transfer)),
     }
 }

@@ -7,6 +7,7 @@ use super::Inner;
 use super::apply::meta;
 use super::error::refuse_stopped;
 use crate::fencing::{FenceState, Refusal, check_voters};
+use crate::format::level::FeatureLevel;
 use crate::format::rpc::{Chunk, Response, Rpc};
 use crate::format::snapshot::{SnapshotBytes, SnapshotHeader, SnapshotId};
 use crate::format::types::{Vote, log_index};
@@ -115,10 +116,13 @@ impl Inner {
         let applied = Arc::clone(&self.out.applied);
         let checking = spawn_blocking(move || {
             let text = SnapshotBytes::new(bytes);
-            check(&applied.schema, &text, about, &vote).map(|header| (header, text))
+            check(&applied.schema, &text, about, &vote).map(|checked| (checked, text))
         });
         let checked = checking.await.map_err(|why| bad(why.to_string()))?;
-        let (header, text) = checked.map_err(bad)?;
+        let ((header, level), text) = checked.map_err(bad)?;
+        if level > self.out.applied.schema.highest_level() {
+            return Err(self.stop_as_too_old(level));
+        }
         let (last, chain, committed) = (header.last, header.chain, self.committed());
         // Raft only asserts it
         if last > committed && log_index(last) <= log_index(committed) {
@@ -136,6 +140,8 @@ impl Inner {
             let index = last.map_or(0, |last| last.index);
             return Err(self.diverged(index, from));
         }
+        let marked = self.out.store.record_level(level).await;
+        marked.map_err(refuse_stopped)?;
         tracing::info!(index = about.index, %from, "installing a snapshot");
         let snapshot = Snapshot {
             meta: meta(header),
@@ -196,7 +202,7 @@ fn check(
     text: &SnapshotBytes,
     about: SnapshotId,
     vote: &Vote,
-) -> Result<SnapshotHeader, String> {
+) -> Result<(SnapshotHeader, FeatureLevel), String> {
     let found = text.hash;
     if found != about.hash {
         return Err(format!(
@@ -216,7 +222,7 @@ fn check(
         ("term", last.term <= vote.term),
     ];
     match rules.iter().find(|(_, holds)| !holds) {
-        None => Ok(header),
+        None => Ok((header, state.level)),
         Some((what, _)) => Err(format!(
             "the snapshot at entry {index} has an inconsistent {what}"
         )),

@@ -1,6 +1,6 @@
 //! Makes Raft's voters follow the membership that the log has adopted, one configuration change at a time. A change
-//! that an earlier leader began is finished first. Only a learner that has caught up is promoted, and a leader never
-//! removes itself.
+//! that an earlier leader began is finished first. Only a learner that has caught up and supports the cluster's feature
+//! level is promoted, and a leader never removes itself.
 //!
 //! `next` is the rule, and is pure. `follow_members` carries it out.
 
@@ -121,8 +121,17 @@ impl Log {
         let Some(listed) = log.listed() else {
             return Ok(MembersStep::Waiting(log.token));
         };
+        let proposed = log.levels.proposed.lock().await;
         let metrics = log.metrics();
-        let (step, change) = next(&log.scene(&metrics, listed));
+        let mut scene = log.scene(&metrics, listed);
+        let level = self.feature_level().max(*proposed);
+        for id in scene.ready.clone() {
+            let is_voter = scene.sets.iter().any(|set| set.contains(&id));
+            if !is_voter && !log.may_vote_at(Token(id), level).await {
+                scene.ready.remove(&id);
+            }
+        }
+        let (step, change) = next(&scene);
         let (Some(change), Some(about)) = (change, step.about()) else {
             return Ok(step);
         };

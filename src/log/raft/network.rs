@@ -37,6 +37,9 @@ const BACKOFF: Duration = Duration::from_millis(50);
 /// The slowest link that chunk timeouts allow for: 128 kbit/s.
 const BYTES_PER_MS_MIN: usize = 16;
 
+/// A link gives up on a message after this long, so the largest entry needs 1 Mbit/s.
+const TRANSFER_MAX: Duration = Duration::from_secs(20);
+
 /// Carries requests to a member over an authenticated link.
 pub trait Transport: Send + Sync + 'static {
     /// One request, one answer, or an error at the deadline.
@@ -135,10 +138,16 @@ impl Outbound {
         self.lease + 2 * self.peers.longest_round_trip()
     }
 
-    /// Deadline for a paced chunk. Only a single entry can be larger than the link has been seen to carry quickly.
+    /// Deadline for a paced chunk, which the link has been seen to carry quickly.
     pub fn chunk_timeout(&self, to: Token, len: usize) -> Duration {
         let transfer_ms = len.min(ENTRY_LEN_MAX) / BYTES_PER_MS_MIN;
         self.peers.timeout(to.0) + Duration::from_millis(transfer_ms as u64)
+    }
+
+    /// Deadline for a single entry, which cannot be split to suit the link.
+    fn entry_timeout(&self, to: Token, len: usize) -> Duration {
+        let transfer = Duration::from_millis((len / BYTES_PER_MS_MIN) as u64);
+        self.peers.timeout(to.0) + transfer.min(TRANSFER_MAX)
     }
 
     async fn send(&self, to: Token, mut rpc: Rpc, ttl: Duration) -> Result<Response, CallError> {
@@ -237,7 +246,12 @@ impl Outbound {
         Ok(answer)
     }
 
-    fn request(&self, (term, block): (Term, u64), prev_hash: Option<Hash>, rpc: Rpc) -> Vec<u8> {
+    pub fn request(
+        &self,
+        (term, block): (Term, u64),
+        prev_hash: Option<Hash>,
+        rpc: Rpc,
+    ) -> Vec<u8> {
         encode(&Request {
             term,
             block,

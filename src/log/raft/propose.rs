@@ -166,7 +166,7 @@ impl Inner {
         let body = body.as_ref().map_err(unavailable)?;
         let entry = Entry::new(wall_ms().max(earliest), body);
         let found = entry.as_bytes().len();
-        let len_max = self.log_state(|state| state.level.entry_len_max());
+        let len_max = entry.len_max(self.log_state(|state| state.level));
         if found > len_max {
             let why = format!("the entry has {found} bytes, at most {len_max} are written");
             return Err(unavailable(why).into());

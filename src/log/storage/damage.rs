@@ -1,7 +1,7 @@
 //! Errors of opening a log, and detection of damaged pages. redb verifies its checksums only after a crash, and panics
 //! on inconsistent pages. So every page is verified at each start, and the error names the file.
 
-use crate::format::LOG_FORMAT;
+use crate::format::{LOG_FORMAT, LOG_FORMAT_WITH_LEVEL};
 use redb::{Database, Error};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -28,7 +28,7 @@ pub enum OpenError {
     },
     /// Another format.
     #[error(
-        "{path} was written by another version of Synod: expected log format {LOG_FORMAT}, found {found:?}. Run the version that wrote it"
+        "{path} was written by another version of Synod: expected log format {LOG_FORMAT} or {LOG_FORMAT_WITH_LEVEL}, found {found:?}. Run the version that wrote it"
     )]
     Format {
         /// The file.

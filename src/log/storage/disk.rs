@@ -1,14 +1,17 @@
 //! The log's redb file. One writer thread puts all queued operations into one transaction (group commit). The stored
 //! commit index may lag, but is never ahead of the stored entries.
 
+mod marker;
 mod writer;
 
 use super::damage::{self, OpenError};
 use super::space::{self, DiskSpace};
 use crate::format::LOG_FORMAT;
+use crate::format::level::FeatureLevel;
 use crate::format::record::Record;
 use crate::format::types::{LogId, Vote};
 use crate::util::lock;
+use marker::StoredLevels;
 use redb::Error::Corrupted;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use serde::de::DeserializeOwned;
@@ -37,14 +40,11 @@ pub struct Owner {
     pub token: Token,
     /// As [`crate::State::layout`].
     pub layout: String,
+    /// As [`crate::State::highest_level`].
+    pub highest: FeatureLevel,
 }
 
 impl Owner {
-    /// The layout follows the format's version, so a release that knows no layouts refuses the file too.
-    fn format(&self) -> Vec<u8> {
-        [&[LOG_FORMAT], self.layout.as_bytes()].concat()
-    }
-
     fn id(&self) -> Vec<u8> {
         [&self.cluster.0.0[..], &self.token.0.to_be_bytes()].concat()
     }
@@ -55,7 +55,10 @@ pub type Flushed = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// An operation for the writer thread.
 pub enum WriteOp {
-    Append(Vec<Record>),
+    /// Records, and the level entries among them.
+    Append(Vec<Record>, Vec<(LogId, FeatureLevel)>),
+    /// The level of a received snapshot.
+    Level(FeatureLevel),
     Vote(Vote),
     /// Removes the entries after this one, or all.
     Truncate(Option<LogId>),
@@ -71,6 +74,7 @@ pub struct Recovered {
     pub committed: Option<LogId>,
     pub purged: Option<(LogId, Hash)>,
     pub last: Option<Record>,
+    levels: StoredLevels,
 }
 
 /// Handle on the file; the writer thread holds the other one.
@@ -126,6 +130,8 @@ impl Disk {
                 at: Instant::now(),
             },
             durable: Box::new(durable),
+            levels: found.levels.clone(),
+            layout: owner.layout.clone(),
         };
         let writer = writer.spawn(queue).map_err(|e| OpenError::Disk {
             path,
@@ -210,23 +216,8 @@ fn make(dir: &Path, path: &Path, owner: &Owner) -> Result<(), redb::Error> {
 
 fn check_owner(db: &Database, path: &Path, owner: &Owner) -> Result<(), OpenError> {
     let (format, found) = claim_file(db, owner).map_err(|why| damage::told(path, why))?;
+    marker::check(path, &format, owner.highest, &owner.layout)?;
     let path = path.to_owned();
-    let Some((&LOG_FORMAT, layout)) = format.split_first() else {
-        let found = format;
-        return Err(OpenError::Format { path, found });
-    };
-    if layout != owner.layout.as_bytes() {
-        let describe = |layout: &str| match layout {
-            "" => "only the built-in application".to_owned(),
-            _ => format!("the state machines {layout}"),
-        };
-        let found = describe(&String::from_utf8_lossy(layout));
-        let own = describe(&owner.layout);
-        let why = format!(
-            "the log was written by a program that runs {found}, but this program runs {own}. Start the program that wrote it, or use another data directory"
-        );
-        return Err(OpenError::Disk { path, why });
-    }
     if found == owner.id() {
         return Ok(());
     }
@@ -251,9 +242,9 @@ fn claim_file(db: &Database, owner: &Owner) -> Result<(Vec<u8>, Vec<u8>), redb::
         let format = meta.get("format")?.map(|v| v.value().to_vec());
         let old = meta.get("owner")?.map(|v| v.value().to_vec());
         if format.is_none() && old.is_none() {
-            meta.insert("format", owner.format().as_slice())?;
+            meta.insert("format", [LOG_FORMAT].as_slice())?;
             meta.insert("owner", owner.id().as_slice())?;
-            (owner.format(), owner.id())
+            (vec![LOG_FORMAT], owner.id())
         } else {
             (format.unwrap_or_default(), old.unwrap_or_default())
         }
@@ -271,6 +262,7 @@ fn read_all(db: &Database, path: &Path) -> Result<Recovered, redb::Error> {
         purged: read_meta(&meta, "purged", "purge index")?,
         committed: read_meta(&meta, "committed", "commit index")?,
         vote: read_meta(&meta, "vote", "vote")?,
+        levels: StoredLevels::read(&meta)?,
     };
     let before = found.purged.map_or(Hash::ZERO, |(_, hash)| hash);
     check_chain(&log, before, path).map(|()| found)

@@ -6,8 +6,10 @@ use std::ops::{Range, RangeBounds};
 
 /// Durable records that stay in memory for replication.
 pub const TAIL_LEN: u64 = 1024;
-/// Their entries' bytes together: a busy leader writes entries of 64 KiB.
+/// Their entries' bytes together.
 const TAIL_BYTES_MAX: usize = 2 << 20;
+/// So many records stay whatever their size, or a large entry would be read back from the disk to be applied.
+const TAIL_LEN_MIN: usize = 2;
 
 /// By Raft's index.
 #[derive(Default)]
@@ -44,7 +46,8 @@ impl Tail {
 
     /// The disk has those before `unsynced`. What it has not stays, however much it is.
     pub fn forget_old(&mut self, unsynced: u64) {
-        while let Some(oldest) = self.records.first_entry()
+        while self.records.len() > TAIL_LEN_MIN
+            && let Some(oldest) = self.records.first_entry()
             && *oldest.key() < unsynced
             && (self.bytes > TAIL_BYTES_MAX || unsynced - oldest.key() > TAIL_LEN)
         {
@@ -82,6 +85,7 @@ mod tests {
     fn what_stays_in_memory_is_bounded_in_number_and_bytes() {
         assert_eq!(kept(100, Some(2_999)), 1_024);
         assert_eq!(kept(64 * 1024, Some(2_999)), 32);
+        assert_eq!(kept(2 << 20, Some(2_999)), 2);
     }
 
     #[test]

@@ -152,12 +152,14 @@ async fn state_survives_a_restart_and_reaches_a_new_member_by_snapshot() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_with_other_state_machines_refuses_the_directory() {
     let mut world = World::born().await;
-    // Once without a snapshot, and once with one.
+    world.raise().await;
+    // Once with the level entry in the log, and once after it is compacted.
     for (grow, value) in [(1, 1), (400, 401)] {
         world.grow(grow).await;
         world.agree(value).await;
+        let is_compacted = || world.engine(3).status().begins > 1;
+        eventually("the log is compacted", || is_compacted() == (grow > 1)).await;
         let dir = world.stop(3).await;
-        assert_eq!(dir.path().join("snapshot").exists(), grow > 1);
         let other = Application::default().with::<Tally>();
         let opened = Files::open(dir.path().into(), CLUSTER, Token(3), other).await;
         let why = opened.err().unwrap().to_string();

@@ -92,6 +92,7 @@ async fn say(engine: &Log, request: &Request) -> String {
         Response::SnapshotAt(said) => format!("{said:?}"),
         Response::Leaves(leaves) => format!("{} leaves", leaves.len()),
         Response::Refused { reason, .. } => reason,
+        Response::Features(_) | Response::LevelRaised(_) => "levels".to_owned(),
     }
 }
 

@@ -3,7 +3,7 @@
 use super::{CallError, Connection};
 use crate::format::encoded_len;
 use crate::format::rpc::{AppendRequest, AppendResponse, Response, Rpc};
-use crate::format::types::LogEntry;
+use crate::format::types::{LogEntry, Payload};
 use crate::util::lock;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::time::Instant;
@@ -43,7 +43,10 @@ impl Connection {
         let is_partial = count < request.entries.len();
         request.entries.truncate(count);
         let last = request.entries.last().map(|entry| entry.log_id);
-        let timeout = self.out.chunk_timeout(self.to, len);
+        let timeout = match count {
+            1 => self.out.entry_timeout(self.to, len),
+            _ => self.out.chunk_timeout(self.to, len),
+        };
         let answer = self.out.send(self.to, Rpc::Append(request), timeout).await;
         match &answer {
             Ok(_) => self.pacer.delivered(len, sent, Instant::now()),
@@ -84,6 +87,10 @@ fn prefix(entries: &[LogEntry], len_max: usize) -> (usize, usize) {
             break;
         }
         (count, len) = (count + 1, len + size);
+        // A node that is too old might not decode the entries after this one, and would never learn why.
+        if matches!(&entry.payload, Payload::Normal(entry) if entry.raise_level().is_some()) {
+            break;
+        }
     }
     (count, len)
 }

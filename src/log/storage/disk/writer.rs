@@ -1,10 +1,12 @@
 //! The writer thread. It drains its queue into one transaction, syncs once, and then completes every operation.
 
+use super::marker::StoredLevels;
 use super::{Flushed, LOG, META, WriteOp};
 use crate::format::extend;
+use crate::format::record::Record;
 use crate::format::types::{LogId, log_index};
 use crate::util::lock;
-use redb::{Database, Durability, WriteTransaction};
+use redb::{Database, Durability, ReadableTable, WriteTransaction};
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
@@ -26,6 +28,9 @@ pub struct Writer {
     pub noted: Noted,
     /// Told of the last entry after each flush.
     pub durable: Box<dyn Fn(Option<LogId>) + Send>,
+    pub levels: StoredLevels,
+    /// As [`crate::State::layout`].
+    pub layout: String,
 }
 
 /// The commit index in the file, and since when it stands there.
@@ -39,7 +44,7 @@ impl Noted {
     /// own. So appends, for which somebody waits, have it with them now and then. A vote always has: whoever stands next may have to show that
     /// the office before him is in what he has applied.
     fn due(&self, committed: Option<LogId>, batch: &[WriteOp], at_rest: bool) -> Option<LogId> {
-        let appends = |order: &WriteOp| matches!(order, WriteOp::Append(_));
+        let appends = |order: &WriteOp| matches!(order, WriteOp::Append(..));
         let is_due = at_rest || !batch.iter().all(appends) || self.at.elapsed() >= IDLE;
         committed.filter(|_| is_due && committed > self.id)
     }
@@ -109,26 +114,34 @@ impl Writer {
 
     /// One transaction, one fsync.
     fn write(&mut self, batch: &[WriteOp], committed: Option<LogId>) -> Result<(), redb::Error> {
-        let mut last = self.last;
+        let (mut last, mut levels) = (self.last, self.levels.clone());
         let mut txn = self.db.begin_write()?;
         txn.set_durability(Durability::Immediate)?;
         let noted = {
             let mut log = txn.open_table(LOG)?;
             for order in batch {
                 match order {
-                    WriteOp::Append(records) => {
+                    WriteOp::Append(records, raised) => {
+                        for (id, level) in raised {
+                            levels.appended(*id, *level);
+                        }
                         for record in records {
                             let value = [&record.hash.0[..], &record.bytes].concat();
                             log.insert(record.id.index, value.as_slice())?;
                             last = Some(record.id);
                         }
                     }
+                    WriteOp::Level(level) => levels.raise_floor(*level),
                     WriteOp::Vote(vote) => note(&txn, "vote", vote)?,
                     WriteOp::Truncate(after) => {
                         log.retain_in(log_index(*after).., |_, _| false)?;
+                        levels.truncated(log_index(*after));
                         last = *after;
                     }
                     WriteOp::Purge(upto, hash) => {
+                        let held = log.get(upto.index)?.map(|it| Record::parse(it.value()));
+                        let is_own = matches!(held, Some(Ok(record)) if record.id == *upto);
+                        levels.purged(upto.index, is_own);
                         log.retain_in(..=upto.index, |_, _| false)?;
                         note(&txn, "purged", &(upto, hash))?;
                         if last.is_none_or(|last| last.index <= upto.index) {
@@ -145,8 +158,11 @@ impl Writer {
             }
             noted
         };
+        if levels != self.levels {
+            levels.write(&txn, &self.layout)?;
+        }
         txn.commit()?;
-        self.last = last;
+        (self.last, self.levels) = (last, levels);
         if noted.is_some() {
             let at = Instant::now();
             self.noted = Noted { id: noted, at };
@@ -179,7 +195,7 @@ mod tests {
     }
 
     fn append() -> WriteOp {
-        WriteOp::Append(vec![])
+        WriteOp::Append(vec![], vec![])
     }
 
     fn purge() -> WriteOp {
