@@ -60,6 +60,9 @@ faults! {
     BAD_FAREWELL "bad-farewell" 400 "Bad farewell":
         "The body of POST /leave must be empty, or a JSON object with a boolean `refund`.",
         "Send an empty body, or {\"refund\":true}.";
+    BAD_UPGRADE "bad-upgrade" 400 "Bad upgrade":
+        "The body of POST /upgrade does not name a feature level.",
+        "Send {\"level\": 2}. `supported_level` in GET /upgrade is the highest level that the voters support.";
     TLS_EXPECTED "tls-expected" 400 "TLS expected":
         "This port requires TLS, but the request was sent unencrypted.",
         "Use https://. If the request contained a bearer token, replace that token.";
@@ -126,6 +129,9 @@ faults! {
     NOTHING_TO_ACCEPT "nothing-to-accept" 409 "Nothing to accept":
         "This node is not waiting for its owner to accept data loss.",
         "No action is needed. GET /status shows what the node is waiting for.";
+    UPGRADE_REFUSED "upgrade-refused" 409 "Upgrade refused":
+        "The feature level was not changed. Every voter must respond and support the level, and a level never falls.",
+        "Upgrade or start the nodes named in `detail`. GET /upgrade shows what each member supports.";
     NO_ADOPTION_AWAITED "no-adoption-awaited" 409 "No adoption is awaited":
         "This node is not waiting to be adopted.",
         "GET /status shows what the node is waiting for.";

@@ -6,6 +6,7 @@ mod events;
 mod responses;
 mod trace;
 mod trades;
+mod upgrade;
 mod verdict;
 mod views;
 
@@ -15,6 +16,7 @@ pub use events::*;
 pub use responses::*;
 pub use trace::*;
 pub use trades::*;
+pub use upgrade::*;
 pub use verdict::*;
 pub use views::*;
 

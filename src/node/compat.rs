@@ -93,17 +93,24 @@ mod config_methods {
         pub fn resolve(args: &Said, env: &dyn Fn(&str) -> Option<String>) -> Result<Self, Faults> {
             let options = Options::resolve(args, env)?;
             let defaults = Options::from(options.config);
-            match (options.rollback_tolerance, defaults.rollback_tolerance) {
-                (RollbackTolerance::Disks(1), RollbackTolerance::Default) => Ok(defaults.config),
-                (wanted, default) if wanted == default => Ok(defaults.config),
-                _ => Err(Faults(vec![Fault {
-                    origin: "rollback-tolerance".to_owned(),
-                    expected: String::new(),
-                    found: "This program cannot apply rollback-tolerance".to_owned(),
-                    remedy: "call Options::resolve and run_with instead of Config::resolve and run"
-                        .to_owned(),
-                }])),
-            }
+            let holds_tolerance = match (options.rollback_tolerance, defaults.rollback_tolerance) {
+                (RollbackTolerance::Disks(1), RollbackTolerance::Default) => true,
+                (wanted, default) => wanted == default,
+            };
+            let lost = if !holds_tolerance {
+                "rollback-tolerance"
+            } else if options.max_feature_level != defaults.max_feature_level {
+                "max-feature-level"
+            } else {
+                return Ok(defaults.config);
+            };
+            Err(Faults(vec![Fault {
+                origin: lost.to_owned(),
+                expected: String::new(),
+                found: format!("This program cannot apply {lost}"),
+                remedy: "call Options::resolve and run_with instead of Config::resolve and run"
+                    .to_owned(),
+            }]))
         }
     }
 }

@@ -246,6 +246,7 @@ impl Resolver<'_> {
         let link_port = self.port("link-port", udp_port.map(u64::from));
         let timing = self.timing();
         let rollback_tolerance = self.rollback_tolerance();
+        let max_feature_level = self.max_feature_level();
         let dstack_socket = self.optional("dstack-socket").map(|v| v.text.into());
         let agent_wait = self.milliseconds("agent-wait");
         let node_name = self.node_name(chain_id);
@@ -307,6 +308,9 @@ impl Resolver<'_> {
             log_level: log_level?,
             log_json,
         };
-        Some(Options::new(config, rollback_tolerance))
+        Some(Options {
+            max_feature_level,
+            ..Options::new(config, rollback_tolerance)
+        })
     }
 }

@@ -79,12 +79,13 @@ pub(crate) async fn serve(
     stop: watch::Receiver<bool>,
     opened: impl FnOnce(Replica, Arc<Identity>),
 ) -> Result<(), NodeError> {
+    let application = extension.application.max_level(options.max_feature_level);
     let (node, listeners, asks) = Node::open(options, stop).await?;
     let _api = node.serve_api(listeners.http, extension.routes).await?;
     let start = async {
         // A node that keeps restarting on a damaged log must not pay for a registration each time.
         let (cluster, token) = (node.config.cluster(), node.config.token);
-        let files = Files::open(node.disk.log_dir(), cluster, token, extension.application).await?;
+        let files = Files::open(node.disk.log_dir(), cluster, token, application).await?;
         Ok::<_, NodeError>((files, Member::register(&node).await?))
     };
     let (files, member) = tokio::select! {

@@ -22,6 +22,7 @@ mod harness;
 mod hostile;
 mod image;
 mod inputs;
+mod levels;
 mod looking;
 #[path = "../../src/chain/tests/chain/liar.rs"]
 mod lying_rpc;

@@ -24,7 +24,7 @@ fn home_of(world: &World, id: u64) -> PathBuf {
     world.dir.path().join(format!("node{id}"))
 }
 
-fn log_of(world: &World, id: u64) -> PathBuf {
+pub fn log_of(world: &World, id: u64) -> PathBuf {
     home_of(world, id).join("log")
 }
 

@@ -3,7 +3,7 @@
 use super::{Client, Error, Method};
 use crate::types::{
     Acknowledgement, Balances, ClockView, Consistency, Counter, Incremented, Members, Peers,
-    Status, Trade, TradeEnd, TradesPage,
+    Status, Trade, TradeEnd, TradesPage, UpgradeStatus,
 };
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -96,6 +96,17 @@ impl Client {
     /// `POST /election`: forces an election. It waits for a transaction, so it may need a longer time limit.
     pub async fn election(&self) -> Result<Acknowledgement, Error> {
         self.call(Method::POST, "/election", "").await
+    }
+
+    /// `GET /upgrade`.
+    pub async fn upgrade_status(&self) -> Result<UpgradeStatus, Error> {
+        self.get("/upgrade").await
+    }
+
+    /// `POST /upgrade`: raises the cluster's feature level for good. It needs the owner's signature or the control socket.
+    pub async fn raise_level(&self, level: u8) -> Result<Acknowledgement, Error> {
+        let body = json!({ "level": level }).to_string();
+        self.call(Method::POST, "/upgrade", &body).await
     }
 
     /// Reads replicated state with the client's consistency and minimum index.

@@ -23,6 +23,9 @@ pub struct FullStatus {
     /// How long this node's log entries take to commit.
     #[serde(default)]
     pub commit_latency: CommitLatency,
+    /// The cluster's feature level, as far as this node has applied the log. Null until the log is open.
+    #[serde(default)]
+    pub feature_level: Option<u8>,
 }
 
 /// Sampled times from this node's append of a log entry until it applies the entry, as totals since it started.

@@ -4,6 +4,7 @@ use super::development::DEVELOPMENT_CHAIN;
 use super::resolver::Resolver;
 use super::{Config, Faults, Said};
 use synod_cluster::RollbackTolerance;
+use synod_log::FeatureLevel;
 
 const ROLLBACK_TOLERANCE: &str = "rollback-tolerance";
 /// More than the voters of any cluster.
@@ -17,6 +18,8 @@ pub struct Options {
     pub config: Config,
     /// How many restarted voters may have stale disks without any acknowledged write being lost.
     pub rollback_tolerance: RollbackTolerance,
+    /// The highest feature level that this node supports.
+    pub max_feature_level: FeatureLevel,
 }
 
 impl Options {
@@ -36,6 +39,7 @@ impl Options {
         Self {
             config,
             rollback_tolerance: rollback_tolerance.unwrap_or(default),
+            max_feature_level: FeatureLevel::LATEST,
         }
     }
 }
@@ -48,6 +52,12 @@ impl From<Config> for Options {
 }
 
 impl Resolver<'_> {
+    pub(super) fn max_feature_level(&mut self) -> FeatureLevel {
+        let number = self.number("max-feature-level", 1..=FeatureLevel::LATEST.get().into());
+        let level = number.and_then(FeatureLevel::new);
+        level.unwrap_or(FeatureLevel::LATEST)
+    }
+
     pub(super) fn rollback_tolerance(&mut self) -> Option<RollbackTolerance> {
         let expected = format!("a number of disks from 0 to {STALE_DISKS_MAX}, or all");
         let remedy = "write 1 to survive one stale disk";
@@ -84,6 +94,16 @@ mod tests {
             let Faults(faults) = tolerance(&[(ROLLBACK_TOLERANCE, text)]).unwrap_err();
             assert_eq!(faults[0].origin, "--rollback-tolerance", "{text}");
         }
+    }
+
+    #[test]
+    fn the_highest_feature_level_can_only_be_lowered() {
+        let said = |text| said(&[("max-feature-level", text)]);
+        let level = |text| Options::resolve(&said(text), &none).map(|it| it.max_feature_level);
+        assert_eq!(level("").unwrap(), FeatureLevel::LATEST);
+        assert_eq!(level("1").unwrap(), FeatureLevel::V1);
+        assert!(level("0").is_err() && level("200").is_err());
+        assert!(Config::resolve(&said("1"), &none).is_err());
     }
 
     #[test]

@@ -119,6 +119,8 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
             "Each member's first balance; fixed at bootstrap").described_default("100"),
         option("snapshot-after", "SYNOD_SNAPSHOT_AFTER", Integer, "KIB",
             "Log growth between snapshots; fixed at bootstrap").described_default("8192"),
+        option("max-feature-level", "SYNOD_MAX_FEATURE_LEVEL", Integer, "LEVEL",
+            "Behave like an older node that supports only this feature level").described_default("the highest"),
         option("gossip-interval", "DS_GOSSIP_INTERVAL", Duration, "SECONDS", "No effect; accepted for compatibility"),
     ]),
     ("Development (chain 31337 only)", &[

@@ -151,7 +151,7 @@ impl BackgroundTasks {
         });
     }
 
-    /// Writes `Genesis` if there is none, then `TermStart` with the transaction that elected this node.
+    /// Writes `Genesis` and the feature level if the log is new, then `TermStart` with the transaction that elected this node.
     pub fn start_term(
         &self,
         view: &ChainView,
@@ -187,6 +187,7 @@ impl BackgroundTasks {
                     };
                     log.propose(genesis, PROPOSE_DEADLINE).await?;
                 }
+                log.set_initial_level(PROPOSE_DEADLINE).await?;
                 let (tx, block) = (record.tx, record.block);
                 let start = Control::TermStart {
                     term,

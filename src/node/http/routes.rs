@@ -18,6 +18,7 @@ mod prelude;
 pub(super) mod reference;
 mod status;
 mod trades;
+pub(super) mod upgrade;
 
 #[cfg(test)]
 use {
@@ -94,6 +95,10 @@ pub(super) fn all() -> Vec<Route> {
         POST "/election" Protected membership::election => "Call an election", message().errors(&[NO_ELECTION]);
         POST "/recovery" Owner membership::recover
             => "Accept data loss after a cold start (owner only)", message().errors(&[NOTHING_TO_ACCEPT]);
+        GET "/upgrade" Protected upgrade::show
+            => "Get the cluster's feature level and each member's version", json::<UpgradeStatus>().errors(&[NOT_NOW]);
+        POST "/upgrade" Owner upgrade::raise => "Raise the cluster's feature level (owner only)",
+            message().body(parts::upgrade()).errors(&[BAD_UPGRADE, UPGRADE_REFUSED, NOT_NOW, OUTCOME_UNKNOWN]);
         POST "/leave" Protected leave::leave => "Deactivate the node's registration and shut it down",
             message().body(parts::leave()).errors(&[BAD_FAREWELL, NOT_LEFT]);
         GET "/errors" Public reference::error_codes => "List all error codes", json::<Vec<Refusal>>().etag();

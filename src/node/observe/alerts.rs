@@ -69,6 +69,8 @@ pub(crate) enum Topic {
     /// This node does not see the cluster commit writes.
     WritesStalled,
     WritesResumed,
+    /// A member's program cannot run at the cluster's feature level.
+    Incompatible(Token),
 }
 
 impl From<Alert> for Topic {
@@ -84,12 +86,14 @@ impl Topic {
             Self::TcbUpdate => "tcb_update",
             Self::WritesStalled => "writes_stalled",
             Self::WritesResumed => "writes_resumed",
+            Self::Incompatible(_) => "incompatible",
         }
     }
 
     pub(crate) fn about(self) -> Option<Token> {
         match self {
             Self::Alert(alert) => alert.about(),
+            Self::Incompatible(token) => Some(token),
             Self::TcbUpdate | Self::WritesStalled | Self::WritesResumed => None,
         }
     }

@@ -124,6 +124,7 @@ struct Values {
     attestations_refused: LabelledCounters,
     renewals: LabelledCounters,
     evidence_until: Gauge<u64, AtomicU64>,
+    feature_level: Gauge,
     takes_writes: Gauge,
     writes_stalled: Gauge,
     gate_refusals: Mutex<Tally>,
@@ -212,6 +213,10 @@ impl Metrics {
     /// Reports the totals of invalid log entries, by kind.
     pub fn show_alarms(&self, alarms: &BTreeMap<&'static str, u64>) {
         lock(&self.values.alarms).clone_from(alarms);
+    }
+
+    pub(crate) fn show_feature_level(&self, level: u8) {
+        self.values.feature_level.set(level.into());
     }
 
     /// Updates the reported values.

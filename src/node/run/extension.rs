@@ -1,7 +1,7 @@
 //! What a program adds to a node: its own state machines and HTTP routes.
 
 use crate::http::Route;
-use synod_log::{Application, StateMachine};
+use synod_log::{Application, FeatureLevel, StateMachine};
 
 /// State machines and routes that run beside the built-in ones. The default has none.
 pub struct Extension {
@@ -20,12 +20,14 @@ impl Default for Extension {
 }
 
 impl Extension {
-    /// Adds a state machine to the node's log. Every node of a cluster must have the same ones, from its first start.
+    /// Adds a state machine to the node's log. Every node of a cluster must have the same ones, from feature level 2 on.
     ///
     /// # Panics
-    /// If its tag is taken. Tags below 128 are reserved for Synod.
+    /// If its tag is taken, or if its level is 1. Tags below 128 and level 1 are reserved for Synod.
     #[must_use]
     pub fn state_machine<M: StateMachine>(mut self) -> Self {
+        let begins_later = M::LEVEL > FeatureLevel::V1;
+        assert!(begins_later, "{} cannot run at feature level 1", M::NAME);
         self.application = self.application.with::<M>();
         self
     }

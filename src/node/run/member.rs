@@ -101,6 +101,7 @@ impl<'a> Member<'a> {
         let admitted = background.verify_peers(admissions, &links);
         let sights = background.watch_contract(&log.gate, &links);
         background.monitor_health();
+        background.monitor_compatibility(&log.replica, &log.gate, &links);
         background.renew_registration(reporter.clone());
         let (filter, datagrams) = self.receive_udp(&udp, &directory);
         let setup = Setup {

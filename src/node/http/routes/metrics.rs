@@ -15,6 +15,8 @@ impl NodeBackend {
         let (log, view) = (self.replica(), snapshot.view.as_ref());
         if let Some(registered) = self.registered.get() {
             self.metrics.show_gate(registered.gate.refusals());
+            let level = registered.log.feature_level();
+            self.metrics.show_feature_level(level.get());
         }
         let value = self.with_state(|state| state.value);
         self.metrics.show_progress(snapshot);

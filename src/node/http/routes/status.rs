@@ -26,6 +26,7 @@ pub(super) async fn status(
     let latency = registered.map(|it| it.log.commit_latency());
     let latency = latency.unwrap_or_default();
     let full = types::FullStatus {
+        feature_level: registered.map(|it| it.log.feature_level().get()),
         status: backend.status(reader),
         admission: node.map(|it| it.admission_status()).unwrap_or_default(),
         can_write: reader == Reader::Own,

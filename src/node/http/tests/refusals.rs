@@ -34,6 +34,8 @@ async fn each_refusal_of_the_catalogue_happens() {
     let never = guard::with_timeout(Duration::ZERO, std::future::pending()).await;
     codes.heard(&read(never).await);
     codes.heard(&read(too_many_signatures().into_response()).await);
+    let too_old = synod_log::RaiseError::Refused("node 3 is too old".to_owned());
+    codes.heard(&read(routes::upgrade::problem(too_old).into_response()).await);
     codes.heard(&slow.await.unwrap());
     let known = synod_api::errors::ALL
         .iter()
@@ -72,6 +74,7 @@ async fn of_requests(api: &Api, codes: &mut Codes) {
     let too_long = format!("{SELL}{}", " ".repeat(REQUEST_LEN_MAX));
     for (path, body) in [
         ("/increment", "7"),
+        ("/upgrade", "7"),
         ("/trades", "7"),
         ("/trades", r#"{"type":"sell","with":2,"amount":0}"#),
         ("/trades", too_long.as_str()),

@@ -67,6 +67,7 @@ impl Collector for Values {
         put("chain_block", &gauge(shown.chain_block), "Latest block number that this node has read")?;
         put("chain_reachable", &gauge(shown.chain_reachable), "1 while the RPC endpoint is reachable")?;
         put("applied_index", &gauge(shown.applied_index), "Last log index applied")?;
+        put("feature_level", &self.feature_level, "Feature level of the cluster; 0 until the log is open")?;
         put("cold_starts", &gauge(shown.cold_starts),
             "Elections in which restarted nodes voted using the log on their disk")?;
         put("recoveries", &gauge(shown.recoveries), "Recoveries in which owners accepted data loss")?;

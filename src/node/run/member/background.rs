@@ -10,9 +10,10 @@ use crate::identity::tcb;
 use crate::observe::webhook::{self, Webhook};
 use crate::peers::admission::appraiser::{self, Appraiser};
 use crate::peers::admission::{Admissions, Change};
+use crate::peers::compatibility;
 use crate::run::tasks::Tasks;
 use std::sync::Arc;
-use synod_log::Fence;
+use synod_log::{Fence, Log};
 use synod_net::links::Links;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -117,6 +118,19 @@ impl<'a> Background<'a> {
         self.tasks.spawn(tcb.run());
         let watchdog = watchdog::run(node.status.clone(), notifier());
         self.tasks.spawn(watchdog);
+    }
+
+    /// Warns of members whose program cannot follow the log.
+    pub fn monitor_compatibility(&mut self, log: &Log, fence: &Arc<Fence>, links: &Links) {
+        let node = self.member.node;
+        let monitor = compatibility::Monitor {
+            token: node.config.token,
+            log: log.clone(),
+            fence: fence.clone(),
+            links: links.clone(),
+            notifier: node.commands.notifier.clone(),
+        };
+        self.tasks.spawn(monitor.run());
     }
 
     /// Asks the driver for a restart if the registration expires.

@@ -343,6 +343,14 @@ pub(crate) fn leave() -> Value {
     json!({ "schema": schema, "example": { "refund": true } })
 }
 
+pub(crate) fn upgrade() -> Value {
+    let level = json!({ "type": "integer", "minimum": 1, "maximum": u8::MAX, "description": "The new feature level." });
+    let schema = json!({
+        "type": "object", "additionalProperties": false, "required": ["level"], "properties": { "level": level },
+    });
+    json!({ "schema": schema, "example": { "level": 2 } })
+}
+
 /// What became of it, in words.
 pub(super) fn done() -> Value {
     json!({

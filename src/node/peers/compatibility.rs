@@ -1,0 +1,71 @@
+//! On the leader, reports members that cannot run at the cluster's feature level. The log keeps them from voting.
+
+use crate::observe::alerts::{Notifier, Topic};
+use crate::observe::messages::Severity;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use synod_log::{FeatureLevel, Fence, Log};
+use synod_net::links::{Links, Notice};
+use synod_wire::{Incarnation, Token};
+
+/// A member is asked once per incarnation, so most rounds send nothing.
+const ROUND: Duration = Duration::from_secs(5);
+/// A member forgets a notice after 150 s.
+const NOTICE_EVERY_ROUNDS: u64 = 12;
+
+pub(crate) struct Monitor {
+    pub token: Token,
+    pub log: Log,
+    pub fence: Arc<Fence>,
+    pub links: Links,
+    pub notifier: Arc<Notifier>,
+}
+
+impl Monitor {
+    /// Runs until it is aborted.
+    pub(crate) async fn run(self) {
+        let mut reported: BTreeMap<Token, Incarnation> = BTreeMap::new();
+        for round in 0_u64.. {
+            tokio::time::sleep(ROUND).await;
+            let level = self.log.feature_level();
+            let (leader, members) = self.fence.read(|it| (it.leader, it.incarnations.clone()));
+            if leader != Some(self.token) || level == FeatureLevel::V1 {
+                continue;
+            }
+            reported.retain(|token, incarnation| members.get(token) == Some(incarnation));
+            let tokens = members.keys().copied().collect();
+            for (token, support) in self.log.support(tokens, ROUND).await {
+                let Some(obstacle) = support.as_ref().and_then(|it| it.obstacle(level)) else {
+                    continue;
+                };
+                let is_new = reported.insert(token, members[&token]).is_none();
+                if is_new {
+                    self.alert(token, level, &obstacle);
+                }
+                // Release 9bb57b5 reports no version, and cannot read a notice.
+                let reads_notices = support.is_some_and(|it| it.version.is_some());
+                if reads_notices && (is_new || round % NOTICE_EVERY_ROUNDS == 0) {
+                    self.notify(token, level, &obstacle).await;
+                }
+            }
+        }
+    }
+
+    fn alert(&self, token: Token, level: FeatureLevel, obstacle: &str) {
+        let text = format!(
+            "node {token} cannot follow the log: the cluster is at feature level {level}, but that node {obstacle}. \
+             Restart it with the program that the other nodes run"
+        );
+        self.notifier.report(self.token, Severity::Warn, &text);
+        self.notifier.raise(Topic::Incompatible(token), &text);
+    }
+
+    async fn notify(&self, token: Token, level: FeatureLevel, obstacle: &str) {
+        let expected = format!("feature level {level} and the leader's state machines");
+        let notice = Notice::new("program", &expected, &format!("a program that {obstacle}"));
+        if let Err(why) = self.links.notify_rejected(token, &notice).await {
+            tracing::debug!(%token, %why, "cannot tell the member that its program is incompatible");
+        }
+    }
+}
