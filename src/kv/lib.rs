@@ -1,1 +1,38 @@
 //! A multi-version key-value store with etcd's semantics, as a state machine of the log.
+//!
+//! [`Kv`] applies [`Command`]s and answers reads. Watchers pull their events with a [`WatchCursor`].
+
+mod budget;
+mod check;
+mod error;
+mod index;
+mod keyspace;
+mod leases;
+mod machine;
+mod nesting;
+mod range;
+mod request;
+mod response;
+mod snapshot;
+mod timeline;
+mod txn;
+mod version;
+mod watch;
+
+#[cfg(test)]
+mod tests;
+
+pub use check::{REQUEST_BYTES_MAX, TXN_OPS_MAX};
+pub use error::Error;
+pub use machine::{DEFAULT_QUOTA_BYTES, Kv};
+pub use nesting::TXN_DEPTH_MAX;
+pub use request::{
+    Command, Compare, CompareResult, CompareTarget, DeleteRequest, KeyRange, Op, PutRequest,
+    RangeRequest, SortOrder, SortTarget, Txn,
+};
+pub use response::{
+    DeleteResponse, KeyValue, LeaseStatus, OpResponse, PutResponse, RangeResponse, Response,
+    TxnResponse,
+};
+pub use snapshot::Snapshot;
+pub use watch::{WatchCursor, WatchEvent};

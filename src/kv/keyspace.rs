@@ -1,0 +1,289 @@
+//! The keys, their history and their revisions. A keyspace knows nothing of requests, quotas or time.
+
+mod compaction;
+mod hash;
+mod stored;
+
+pub(crate) use stored::{Loader, Record};
+
+use crate::budget::{Budget, HISTORY_STEPS, STEP_BYTES};
+use crate::error::Error;
+use crate::index::{self, CHUNK_LEN, Index};
+use crate::request::KeyRange;
+use crate::version::{ByKey, ByKeyAndRevision, ByLease, Metadata, Position, Version};
+use bytes::Bytes;
+use std::sync::Arc;
+
+/// A delete is recorded in blocks of this many keys, so that compaction can free it in small steps.
+const DELETE_BLOCK_LEN: usize = 256;
+/// The compacted revision before the first compaction, as in etcd.
+const NEVER_COMPACTED: i64 = -1;
+
+/// The revision that deleted a version, or [`NOT_DELETED`].
+type DeletedAt = i64;
+const NOT_DELETED: DeletedAt = i64::MAX;
+
+/// An entry of the history.
+#[derive(Clone)]
+pub(crate) enum Change {
+    Put(Version),
+    /// The deleted versions, in key order.
+    Delete(Arc<[Version]>),
+    /// A delete at the compacted revision. Its versions are gone, but a watcher may still need the keys.
+    Tombstones(Arc<[Bytes]>),
+}
+
+#[derive(Clone)]
+pub(crate) struct Keyspace {
+    revision: i64,
+    compacted: i64,
+    /// The next change for compaction to process, while there is one.
+    sweep_from: Option<Position>,
+    /// The newest version of each key. A deleted one stays until it is compacted.
+    latest: Index<ByKey, DeletedAt>,
+    /// All other versions.
+    older: Index<ByKeyAndRevision, DeletedAt>,
+    /// The live versions that have a lease.
+    leased: Index<ByLease, ()>,
+    /// Every change from the compacted revision on.
+    changes: Index<Position, Change>,
+    /// The cost of all versions and tombstones.
+    bytes: u64,
+    live_bytes: u64,
+    live_keys: u64,
+}
+
+impl Default for Keyspace {
+    fn default() -> Self {
+        Self {
+            revision: 1,
+            compacted: NEVER_COMPACTED,
+            sweep_from: None,
+            latest: Index::new(),
+            older: Index::new(),
+            leased: Index::new(),
+            changes: Index::new(),
+            bytes: 0,
+            live_bytes: 0,
+            live_keys: 0,
+        }
+    }
+}
+
+impl Keyspace {
+    pub(crate) fn revision(&self) -> i64 {
+        self.revision
+    }
+
+    pub(crate) fn compacted(&self) -> i64 {
+        self.compacted
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(crate) fn live_bytes(&self) -> u64 {
+        self.live_bytes
+    }
+
+    pub(crate) fn live_keys(&self) -> u64 {
+        self.live_keys
+    }
+
+    pub(crate) fn check_readable(&self, revision: i64) -> Result<(), Error> {
+        if revision > self.revision {
+            Err(Error::FutureRevision)
+        } else if revision < self.compacted {
+            Err(Error::Compacted)
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&Version> {
+        self.get_at(key, self.revision)
+    }
+
+    /// The version that was live at a readable revision.
+    pub(crate) fn get_at(&self, key: &[u8], revision: i64) -> Option<&Version> {
+        let (latest, deleted_at) = self.latest.get_full(key)?;
+        self.resolve(&latest.0, *deleted_at, revision)
+    }
+
+    fn resolve<'a>(
+        &'a self,
+        latest: &'a Version,
+        deleted_at: DeletedAt,
+        revision: i64,
+    ) -> Option<&'a Version> {
+        let (version, deleted_at) = match latest.mod_revision() <= revision {
+            true => (latest, deleted_at),
+            false => self.older_at(latest.key(), revision)?,
+        };
+        (revision < deleted_at).then_some(version)
+    }
+
+    /// The newest superseded version of `key` that is no newer than `revision`.
+    fn older_at(&self, key: &[u8], revision: i64) -> Option<(&Version, DeletedAt)> {
+        let found = index::last_before(&self.older, |older| older.order() <= (key, revision));
+        let (older, deleted_at) = found.filter(|(older, _)| older.0.key() == key)?;
+        Some((&older.0, *deleted_at))
+    }
+
+    /// Visits, in key order, the versions in `range` that were live at a readable revision.
+    pub(crate) fn scan<'a>(
+        &'a self,
+        range: &KeyRange,
+        revision: i64,
+        budget: &mut Budget,
+        mut visit: impl FnMut(&'a Version),
+    ) -> Result<(), Error> {
+        let mut step = |(latest, deleted_at): (&'a ByKey, &DeletedAt)| {
+            let found = self.resolve(&latest.0, *deleted_at, revision);
+            let history_steps = HISTORY_STEPS * u64::from(latest.0.mod_revision() > revision);
+            let data_bytes = found.unwrap_or(&latest.0).data_bytes();
+            budget.work(1 + history_steps + data_bytes / STEP_BYTES)?;
+            if let Some(version) = found {
+                visit(version);
+            }
+            Ok(())
+        };
+        if range.end.is_empty() {
+            return self.latest.get_full(&range.key[..]).map_or(Ok(()), step);
+        }
+        index::seek(&self.latest, |latest| latest.order() < &range.key[..])
+            .take_while(|(latest, _)| range.contains(latest.order()))
+            .try_for_each(&mut step)
+    }
+
+    /// The live versions with this lease, in key order.
+    pub(crate) fn leased_to(&self, lease: i64) -> impl Iterator<Item = &Version> {
+        index::seek(&self.leased, move |leased| leased.0.lease() < lease)
+            .map(|(leased, ())| &leased.0)
+            .take_while(move |version| version.lease() == lease)
+    }
+
+    /// The lease of each live key that has one.
+    pub(crate) fn leases_in_use(&self) -> impl Iterator<Item = i64> {
+        self.leased.into_iter().map(|(leased, ())| leased.0.lease())
+    }
+
+    pub(crate) fn changes_from(
+        &self,
+        from: Position,
+    ) -> impl Iterator<Item = (&Position, &Change)> {
+        index::seek(&self.changes, move |position| *position < from)
+    }
+
+    /// Begins the next revision. It exists only once something has changed.
+    pub(crate) fn writer(&mut self) -> Writer<'_> {
+        let next = Position::first_of(self.revision + 1);
+        let keyspace = self;
+        Writer { keyspace, next }
+    }
+
+    /// Makes `version` the latest one of its key.
+    fn install(&mut self, version: &Version, replaced: Option<(Version, DeletedAt)>) {
+        if let Some((replaced, deleted_at)) = replaced {
+            if deleted_at == NOT_DELETED {
+                self.retire(&replaced);
+            }
+            self.older
+                .insert_cow(ByKeyAndRevision(replaced), deleted_at);
+        }
+        self.latest.insert_cow(ByKey(version.clone()), NOT_DELETED);
+        if version.lease() != 0 {
+            self.leased.insert_cow(ByLease(version.clone()), ());
+        }
+        self.bytes += version.cost_bytes();
+        self.live_bytes += version.cost_bytes();
+        self.live_keys += 1;
+    }
+
+    /// The newest version of `key`, even if it is deleted.
+    fn latest_of(&self, key: &[u8]) -> Option<(Version, DeletedAt)> {
+        let (latest, deleted_at) = self.latest.get_full(key)?;
+        Some((latest.0.clone(), *deleted_at))
+    }
+
+    /// Accounts for a version that is no longer live.
+    fn retire(&mut self, version: &Version) {
+        if version.lease() != 0 {
+            self.leased.remove_cow(&ByLease(version.clone()));
+        }
+        self.live_bytes -= version.cost_bytes();
+        self.live_keys -= 1;
+    }
+
+    fn mark_deleted(&mut self, version: &Version, revision: i64) {
+        let deleted_at = self.latest.get_mut_cow(version.key());
+        *deleted_at.expect("a live version is the latest one") = revision;
+    }
+}
+
+/// Makes the changes of one revision. It may put each key only once.
+pub(crate) struct Writer<'a> {
+    keyspace: &'a mut Keyspace,
+    next: Position,
+}
+
+impl Writer<'_> {
+    /// The keyspace with the changes so far.
+    pub(crate) fn keyspace(&self) -> &Keyspace {
+        self.keyspace
+    }
+
+    pub(crate) fn put(&mut self, key: &[u8], value: &[u8], lease: i64) {
+        let replaced = self.keyspace.latest_of(key);
+        let (create_revision, version) = match &replaced {
+            Some((live, NOT_DELETED)) => (live.create_revision(), live.version() + 1),
+            _ => (self.next.revision, 1),
+        };
+        let metadata = Metadata {
+            position: self.next,
+            create_revision,
+            version,
+            lease,
+        };
+        let version = Version::new(metadata, key, value);
+        self.keyspace.install(&version, replaced);
+        self.record(Change::Put(version));
+    }
+
+    /// Deletes `versions`, which are all the live ones in `range`.
+    pub(crate) fn delete_range(&mut self, range: &KeyRange, versions: &[Version]) {
+        // The library's range may visit every chunk, which pays only if there are more keys to mark than chunks.
+        let is_large = versions.len() > 1 + self.keyspace.latest.len() / CHUNK_LEN;
+        let Some(bounds) = range.bounds().filter(|_| is_large) else {
+            return self.delete(versions);
+        };
+        for (_, deleted_at) in self.keyspace.latest.range_mut_cow::<[u8], _>(bounds) {
+            *deleted_at = self.next.revision.min(*deleted_at);
+        }
+        self.record_deletes(versions);
+    }
+
+    /// Deletes live versions, which are in key order.
+    pub(crate) fn delete(&mut self, versions: &[Version]) {
+        for version in versions {
+            self.keyspace.mark_deleted(version, self.next.revision);
+        }
+        self.record_deletes(versions);
+    }
+
+    fn record_deletes(&mut self, versions: &[Version]) {
+        for block in versions.chunks(DELETE_BLOCK_LEN) {
+            for version in block {
+                self.keyspace.retire(version);
+            }
+            self.record(Change::Delete(block.into()));
+        }
+    }
+
+    fn record(&mut self, change: Change) {
+        self.keyspace.revision = self.next.revision;
+        self.keyspace.changes.insert_cow(self.next, change);
+        self.next = self.next.next();
+    }
+}

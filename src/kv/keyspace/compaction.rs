@@ -1,0 +1,101 @@
+//! Compaction takes effect at once. Sweeps then free the discarded versions in bounded steps, oldest change first.
+//!
+//! A put frees the version that it replaced, and a delete frees the versions that it deleted. The changes of the
+//! compacted revision itself stay in the history, because a watch may start there.
+
+use super::{Change, Keyspace};
+use crate::error::Error;
+use crate::version::{ByKey, ByKeyAndRevision, Position, Version};
+use bytes::Bytes;
+
+/// A sweep ends once it has processed this many keys.
+const SWEEP_KEYS: usize = 2_048;
+/// What the quota charges for a tombstone on top of its key.
+const TOMBSTONE_OVERHEAD_BYTES: u64 = 128;
+
+pub(super) fn tombstone_bytes(keys: &[Bytes]) -> u64 {
+    let cost = |key: &Bytes| TOMBSTONE_OVERHEAD_BYTES + key.len() as u64;
+    keys.iter().map(cost).sum()
+}
+
+impl Keyspace {
+    pub(crate) fn compact(&mut self, revision: i64) -> Result<(), Error> {
+        if revision == self.compacted {
+            return Err(Error::Compacted);
+        }
+        self.check_readable(revision)?;
+        self.compacted = revision;
+        self.sweep_from = Some(Position::default());
+        Ok(())
+    }
+
+    pub(crate) fn is_sweeping(&self) -> bool {
+        self.sweep_from.is_some()
+    }
+
+    pub(crate) fn sweep(&mut self) {
+        self.sweep_keys(SWEEP_KEYS);
+    }
+
+    pub(crate) fn sweep_keys(&mut self, mut keys_left: usize) {
+        let Some(from) = self.sweep_from else {
+            return;
+        };
+        let (mut due, mut next) = (Vec::new(), None);
+        for (position, change) in self.changes_from(from) {
+            if position.revision > self.compacted {
+                break;
+            }
+            if keys_left == 0 {
+                next = Some(*position);
+                break;
+            }
+            keys_left = keys_left.saturating_sub(match change {
+                Change::Put(_) => 1,
+                Change::Delete(versions) => versions.len(),
+                Change::Tombstones(keys) => keys.len(),
+            });
+            due.push((*position, change.clone()));
+        }
+        self.sweep_from = next;
+        for (position, change) in due {
+            self.sweep_change(position, &change);
+        }
+    }
+
+    fn sweep_change(&mut self, position: Position, change: &Change) {
+        let is_kept = position.revision == self.compacted;
+        match change {
+            // It replaced nothing, or a version that a delete has freed.
+            Change::Put(version) if version.version() == 1 => {}
+            Change::Put(version) => {
+                if let Some((replaced, _)) = self.older_at(version.key(), position.revision - 1) {
+                    self.free(&replaced.clone());
+                }
+            }
+            Change::Delete(versions) => {
+                versions.iter().for_each(|version| self.free(version));
+                if is_kept {
+                    let copy = |version: &Version| Bytes::copy_from_slice(version.key());
+                    let keys: Vec<_> = versions.iter().map(copy).collect();
+                    self.bytes += tombstone_bytes(&keys);
+                    self.changes
+                        .insert_cow(position, Change::Tombstones(keys.into()));
+                }
+            }
+            Change::Tombstones(keys) => self.bytes -= tombstone_bytes(keys),
+        }
+        if !is_kept {
+            self.changes.remove_cow(&position);
+        }
+    }
+
+    /// Removes a version that is no longer live from the indexes of keys.
+    pub(super) fn free(&mut self, version: &Version) {
+        let older = ByKeyAndRevision(version.clone());
+        if self.older.remove_cow(&older).is_none() {
+            self.latest.remove_cow(&ByKey(older.0));
+        }
+        self.bytes -= version.cost_bytes();
+    }
+}

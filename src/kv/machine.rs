@@ -1,0 +1,306 @@
+//! The state machine: it applies commands under the quota, and answers reads.
+
+use crate::budget::Budget;
+use crate::check::{check_key, check_txn};
+use crate::error::Error;
+use crate::keyspace::Keyspace;
+use crate::leases::{LEASE_BYTES, Leases};
+use crate::request::{Command, PutRequest, RangeRequest, Txn};
+use crate::response::{LeaseStatus, PutResponse, RangeResponse, Response, TxnResponse};
+use crate::snapshot::{Contents, Snapshot};
+use crate::timeline::Timeline;
+use crate::txn::{self, Plan};
+use crate::version::Version;
+use crate::watch::{self, WatchCursor, WatchEvent};
+use bytes::Bytes;
+use synod_log::{Context, Control, Event, StateMachine};
+
+/// The quota until a leader sets another one.
+pub const DEFAULT_QUOTA_BYTES: u64 = 512 << 20;
+/// One `Expire` ends with the lease at which it reaches either limit.
+const EXPIRE_LEASES_MAX: u64 = 1_000;
+const EXPIRE_KEYS_MAX: usize = 4_096;
+
+/// The key-value store. A clone takes O(1), and later commands do not change it.
+#[derive(Clone)]
+pub struct Kv(pub(crate) Contents);
+
+impl Default for Kv {
+    fn default() -> Self {
+        Self(Contents {
+            keyspace: Keyspace::default(),
+            leases: Leases::default(),
+            timeline: Timeline::default(),
+            quota_bytes: DEFAULT_QUOTA_BYTES,
+            alarm: false,
+        })
+    }
+}
+
+impl StateMachine for Kv {
+    const NAME: &'static str = "kv";
+    const TAG: u8 = 8;
+
+    type Command = Command;
+    type Response = Result<Response, Error>;
+    type Snapshot = Snapshot;
+
+    fn apply(&mut self, context: &mut Context, command: Command) -> Self::Response {
+        self.execute(context.time_ms(), &command)
+    }
+
+    fn snapshot(&self) -> Snapshot {
+        Snapshot(Ok(self.0.clone()))
+    }
+
+    fn restore(snapshot: Snapshot) -> Result<Self, &'static str> {
+        snapshot.0.map(Self)
+    }
+
+    fn validate(command: &Command) -> Result<(), &'static str> {
+        command.check_limits().map_err(Error::message)
+    }
+
+    fn observe(&mut self, context: &mut Context, event: Event) {
+        // No client could renew a lease while there was no leader, however long that took.
+        if let Event::Control(Control::TermStart { .. }) = event {
+            self.0.leases.renew_all(context.time_ms());
+        }
+    }
+
+    fn size_bytes(&self) -> u64 {
+        self.used_bytes()
+    }
+}
+
+/// Commands.
+impl Kv {
+    pub(crate) fn execute(&mut self, now_ms: u64, command: &Command) -> Result<Response, Error> {
+        command.check_fields()?;
+        let before = self.revision();
+        let response = self.dispatch(now_ms, command);
+        if self.revision() != before {
+            self.0.timeline.record(now_ms, self.0.keyspace.revision());
+        }
+        response
+    }
+
+    fn dispatch(&mut self, now_ms: u64, command: &Command) -> Result<Response, Error> {
+        let budget = &mut Budget::for_write(self.used_bytes());
+        let revision = self.revision();
+        match *command {
+            Command::Put(ref put) => return self.put(put, budget).map(Response::Put),
+            Command::Delete(ref delete) => {
+                let writer = &mut self.0.keyspace.writer();
+                return txn::delete(writer, delete, budget).map(Response::Delete);
+            }
+            Command::Txn(ref txn) => return self.txn(txn, budget).map(Response::Txn),
+            Command::Grant { id, ttl } => {
+                self.reserve(LEASE_BYTES)?;
+                let (id, ttl) = self.0.leases.grant(now_ms, id, ttl)?;
+                return Ok(Response::Lease { revision, id, ttl });
+            }
+            Command::KeepAlive { id } => {
+                let ttl = self.0.leases.renew(now_ms, id).unwrap_or(0);
+                return Ok(Response::Lease { revision, id, ttl });
+            }
+            Command::SetAlarm { active } => {
+                let was_active = std::mem::replace(&mut self.0.alarm, active);
+                return Ok(Response::Alarm {
+                    revision,
+                    was_active,
+                });
+            }
+            Command::Expire => return self.expire(now_ms),
+            Command::Compact { revision } => {
+                self.0.keyspace.compact(revision)?;
+                self.0.keyspace.sweep();
+                self.0.timeline.forget_up_to(revision);
+            }
+            Command::Revoke { id } => _ = self.revoke(id)?,
+            Command::Sweep => self.0.keyspace.sweep(),
+            Command::RenewLeases => self.0.leases.renew_all(now_ms),
+            Command::SetQuota { bytes } => self.0.quota_bytes = bytes,
+        }
+        let revision = self.revision();
+        Ok(Response::Done { revision })
+    }
+
+    /// Raises the alarm if the store has no room for `bytes`, and fails while it is raised.
+    fn reserve(&mut self, bytes: u64) -> Result<(), Error> {
+        self.0.alarm |= self.used_bytes() + bytes > self.0.quota_bytes;
+        match self.0.alarm {
+            true => Err(Error::NoSpace),
+            false => Ok(()),
+        }
+    }
+
+    fn put(&mut self, put: &PutRequest, budget: &mut Budget) -> Result<PutResponse, Error> {
+        self.reserve(txn::put_cost_bytes(&self.0.keyspace, put))?;
+        txn::check_lease(&self.0.leases, put)?;
+        txn::put(&mut self.0.keyspace.writer(), put, budget)
+    }
+
+    fn txn(&mut self, txn: &Txn, budget: &mut Budget) -> Result<TxnResponse, Error> {
+        if self.0.alarm && txn::may_put(txn) {
+            return Err(Error::NoSpace);
+        }
+        let keyspace = &self.0.keyspace;
+        let plan = Plan::new(keyspace, txn, budget)?;
+        let costs = plan.puts().map(|put| txn::put_cost_bytes(keyspace, put));
+        let cost_bytes: u64 = costs.sum();
+        if cost_bytes > 0 {
+            self.reserve(cost_bytes)?;
+        }
+        plan.write(&mut self.0.keyspace, &self.0.leases, budget)
+    }
+
+    /// Returns the number of deleted keys.
+    fn revoke(&mut self, id: i64) -> Result<usize, Error> {
+        self.0.leases.remove(id)?;
+        let versions: Vec<Version> = self.0.keyspace.leased_to(id).cloned().collect();
+        self.0.keyspace.writer().delete(&versions);
+        Ok(versions.len())
+    }
+
+    fn expire(&mut self, now_ms: u64) -> Result<Response, Error> {
+        let (mut leases, mut keys) = (0, 0);
+        while leases < EXPIRE_LEASES_MAX && keys < EXPIRE_KEYS_MAX {
+            let earliest = self.0.leases.by_deadline().next();
+            let Some((_, id)) = earliest.filter(|(deadline_ms, _)| *deadline_ms <= now_ms) else {
+                break;
+            };
+            keys += self.revoke(id)?;
+            leases += 1;
+        }
+        let revision = self.revision();
+        Ok(Response::Expired { revision, leases })
+    }
+}
+
+/// Reads.
+impl Kv {
+    /// Reads keys. It may scan the whole store, so call it on a clone.
+    pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
+        self.range_within(request, &mut Budget::for_read(self.used_bytes()))
+    }
+
+    /// Like [`Self::range`], but gives up after about a thousand keys.
+    pub fn range_if_small(&self, request: &RangeRequest) -> Option<Result<RangeResponse, Error>> {
+        let result = self.range_within(request, &mut Budget::for_small_read());
+        (!matches!(result, Err(Error::TooMuchWork))).then_some(result)
+    }
+
+    fn range_within(
+        &self,
+        request: &RangeRequest,
+        budget: &mut Budget,
+    ) -> Result<RangeResponse, Error> {
+        check_key(&request.range.key)?;
+        crate::range::range(&self.0.keyspace, request, budget)
+    }
+
+    /// Evaluates a read-only transaction. It may scan the whole store, so call it on a clone.
+    pub fn read_txn(&self, txn: &Txn) -> Result<TxnResponse, Error> {
+        self.read_txn_within(txn, &mut Budget::for_read(self.used_bytes()))
+    }
+
+    /// Like [`Self::read_txn`], but gives up after about a thousand keys.
+    pub fn read_txn_if_small(&self, txn: &Txn) -> Option<Result<TxnResponse, Error>> {
+        let result = self.read_txn_within(txn, &mut Budget::for_small_read());
+        (!matches!(result, Err(Error::TooMuchWork))).then_some(result)
+    }
+
+    fn read_txn_within(&self, txn: &Txn, budget: &mut Budget) -> Result<TxnResponse, Error> {
+        check_txn(txn)?;
+        Plan::new(&self.0.keyspace, txn, budget)?.read(&self.0.keyspace, budget)
+    }
+
+    /// Returns the events of some whole revisions, and advances the cursor past them. There may be more, even if it
+    /// returns none, while `cursor.next_revision <= self.revision()`. It fails only with [`Error::Compacted`].
+    pub fn events(&self, cursor: &mut WatchCursor) -> Result<Vec<WatchEvent>, Error> {
+        watch::pull(&self.0.keyspace, cursor)
+    }
+
+    /// Hashes the history up to `revision`, or all of it for 0. Replicas with the same compacted revision agree. It reads
+    /// the whole store, so call it on a clone.
+    pub fn hash(&self, revision: i64) -> Result<u32, Error> {
+        self.0.keyspace.hash(revision)
+    }
+
+    /// The state of a lease at `now_ms`. A lease exists until `Expire` revokes it.
+    pub fn lease(&self, id: i64, now_ms: u64, with_keys: bool) -> Option<LeaseStatus> {
+        let lease = self.0.leases.get(id)?;
+        let left_s = lease.deadline_ms.saturating_sub(now_ms) / 1_000;
+        let key = |version: &Version| -> Bytes { version.to_key_value().key };
+        Some(LeaseStatus {
+            ttl: lease.ttl_s.min(left_s.cast_signed()),
+            granted_ttl: lease.ttl_s,
+            keys: match with_keys {
+                true => self.0.keyspace.leased_to(id).map(key).collect(),
+                false => Vec::new(),
+            },
+        })
+    }
+
+    /// The ids of all leases, earliest deadline first.
+    pub fn leases(&self) -> Vec<i64> {
+        self.0.leases.by_deadline().map(|(_, id)| id).collect()
+    }
+
+    /// The log time from which `Expire` has work to do.
+    pub fn next_expiry_ms(&self) -> Option<u64> {
+        let earliest = self.0.leases.by_deadline().next();
+        earliest.map(|(deadline_ms, _)| deadline_ms)
+    }
+
+    /// The current revision. It starts at 1.
+    pub fn revision(&self) -> i64 {
+        self.0.keyspace.revision()
+    }
+
+    /// The oldest readable revision, or -1 before the first compaction.
+    pub fn compacted_revision(&self) -> i64 {
+        self.0.keyspace.compacted()
+    }
+
+    /// A revision that had been reached by this log time. It is 0 if none is known, or may be if it is compacted.
+    pub fn revision_at(&self, time_ms: u64) -> i64 {
+        self.0.timeline.revision_at(time_ms)
+    }
+
+    /// Whether `Sweep` has work to do.
+    pub fn is_sweeping(&self) -> bool {
+        self.0.keyspace.is_sweeping()
+    }
+
+    /// Whether the NOSPACE alarm is raised.
+    pub fn alarm(&self) -> bool {
+        self.0.alarm
+    }
+
+    /// The replicated quota.
+    pub fn quota_bytes(&self) -> u64 {
+        self.0.quota_bytes
+    }
+
+    /// What counts against the quota: every stored version and lease, with its overhead.
+    pub fn used_bytes(&self) -> u64 {
+        self.0.keyspace.bytes() + self.lease_count() * LEASE_BYTES
+    }
+
+    /// The part of [`Self::used_bytes`] that replaced and deleted versions take.
+    pub fn history_bytes(&self) -> u64 {
+        self.0.keyspace.bytes() - self.0.keyspace.live_bytes()
+    }
+
+    /// The number of keys at the current revision.
+    pub fn key_count(&self) -> u64 {
+        self.0.keyspace.live_keys()
+    }
+
+    /// The number of leases.
+    pub fn lease_count(&self) -> u64 {
+        self.0.leases.len() as u64
+    }
+}

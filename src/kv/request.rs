@@ -1,0 +1,364 @@
+//! Requests and commands. They are stored in the log, so a released field never changes and new variants go at the end.
+
+use crate::nesting;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::ops::Bound;
+
+/// One key or an interval of keys, written as etcd's `key` and `range_end`.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct KeyRange {
+    /// The first key.
+    pub key: Bytes,
+    /// The exclusive end. Empty selects only `key`, and a single zero byte selects every key from `key` on.
+    pub end: Bytes,
+}
+
+impl KeyRange {
+    /// The range of etcd's `key` and `range_end`.
+    pub fn new(key: impl Into<Bytes>, end: impl Into<Bytes>) -> Self {
+        let (key, end) = (key.into(), end.into());
+        Self { key, end }
+    }
+
+    /// One key.
+    pub fn single(key: impl Into<Bytes>) -> Self {
+        Self::new(key, Bytes::new())
+    }
+
+    /// Every key that starts with `prefix`.
+    pub fn prefix(prefix: impl Into<Bytes>) -> Self {
+        let prefix: Bytes = prefix.into();
+        match prefix.iter().rposition(|byte| *byte < u8::MAX) {
+            Some(last) => {
+                let mut end = prefix[..=last].to_vec();
+                end[last] += 1;
+                Self::new(prefix, end)
+            }
+            None if prefix.is_empty() => Self::new(vec![0], vec![0]),
+            None => Self::new(prefix, vec![0]),
+        }
+    }
+
+    /// Whether `key` is in the range.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        match &self.end[..] {
+            [] => key == &self.key[..],
+            [0] => key >= &self.key[..],
+            end => key >= &self.key[..] && key < end,
+        }
+    }
+
+    /// `None` if the range ends before its first key.
+    pub(crate) fn bounds(&self) -> Option<KeyBounds<'_>> {
+        let key = &self.key[..];
+        let end = match &self.end[..] {
+            [] => Bound::Included(key),
+            [0] => Bound::Unbounded,
+            end if end <= key => return None,
+            end => Bound::Excluded(end),
+        };
+        Some((Bound::Included(key), end))
+    }
+}
+
+pub(crate) type KeyBounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
+
+impl fmt::Debug for KeyRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("KeyRange").finish_non_exhaustive()
+    }
+}
+
+/// The direction of a sort.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum SortOrder {
+    /// Ascending, but a limit is applied before the sort.
+    #[default]
+    None,
+    /// Lowest first.
+    Ascend,
+    /// Highest first.
+    Descend,
+}
+
+/// The field to sort by. Ties are in ascending order of their keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum SortTarget {
+    /// The key.
+    #[default]
+    Key,
+    /// The number of puts since the key was created.
+    Version,
+    /// The revision that created the key.
+    Create,
+    /// The revision of the last put.
+    Mod,
+    /// The value.
+    Value,
+}
+
+/// Reads keys. A number that is zero has no effect.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RangeRequest {
+    /// The keys to read.
+    pub range: KeyRange,
+    /// The most keys to return.
+    pub limit: i64,
+    /// Reads the store as it was at this revision.
+    pub revision: i64,
+    /// The direction of the sort.
+    pub sort_order: SortOrder,
+    /// The field to sort by.
+    pub sort_target: SortTarget,
+    /// Leaves the values out.
+    pub keys_only: bool,
+    /// Returns only the count.
+    pub count_only: bool,
+    /// Leaves out keys that were last put before this revision.
+    pub min_mod_revision: i64,
+    /// Leaves out keys that were last put after this revision.
+    pub max_mod_revision: i64,
+    /// Leaves out keys that were created before this revision.
+    pub min_create_revision: i64,
+    /// Leaves out keys that were created after this revision.
+    pub max_create_revision: i64,
+}
+
+impl RangeRequest {
+    /// Reads the current values of `range`.
+    pub fn new(range: KeyRange) -> Self {
+        Self {
+            range,
+            ..Self::default()
+        }
+    }
+}
+
+/// Writes one key.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PutRequest {
+    /// The key, which must not be empty.
+    pub key: Bytes,
+    /// The value.
+    pub value: Bytes,
+    /// The lease whose end deletes the key, or 0.
+    pub lease: i64,
+    /// Returns the previous version.
+    pub prev_kv: bool,
+    /// Keeps the current value.
+    pub ignore_value: bool,
+    /// Keeps the current lease.
+    pub ignore_lease: bool,
+}
+
+impl PutRequest {
+    /// A put without a lease.
+    pub fn new(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
+        Self {
+            key: key.into(),
+            value: value.into(),
+            ..Self::default()
+        }
+    }
+}
+
+impl fmt::Debug for PutRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PutRequest")
+            .field("lease", &self.lease)
+            .field("prev_kv", &self.prev_kv)
+            .field("ignore_value", &self.ignore_value)
+            .field("ignore_lease", &self.ignore_lease)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Deletes keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DeleteRequest {
+    /// The keys to delete.
+    pub range: KeyRange,
+    /// Returns the deleted keys and their values.
+    pub prev_kv: bool,
+}
+
+impl DeleteRequest {
+    /// Deletes `range`.
+    pub fn new(range: KeyRange, prev_kv: bool) -> Self {
+        Self { range, prev_kv }
+    }
+}
+
+/// How a key's field has to relate to the operand.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum CompareResult {
+    /// The field equals the operand.
+    Equal,
+    /// The field is greater.
+    Greater,
+    /// The field is less.
+    Less,
+    /// The field differs.
+    NotEqual,
+}
+
+/// The field to compare, and the operand.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum CompareTarget {
+    /// The number of puts since the key was created.
+    Version(i64),
+    /// The revision that created the key.
+    Create(i64),
+    /// The revision of the last put.
+    Mod(i64),
+    /// The value.
+    Value(Bytes),
+    /// The lease.
+    Lease(i64),
+}
+
+impl fmt::Debug for CompareTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Version(operand) => write!(f, "Version({operand})"),
+            Self::Create(operand) => write!(f, "Create({operand})"),
+            Self::Mod(operand) => write!(f, "Mod({operand})"),
+            Self::Value(_) => f.write_str("Value(..)"),
+            Self::Lease(operand) => write!(f, "Lease({operand})"),
+        }
+    }
+}
+
+/// A condition on every key of a range. If there is no key, numbers count as 0 and a comparison of values fails.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Compare {
+    /// The keys to test.
+    pub range: KeyRange,
+    /// The relation that has to hold.
+    pub result: CompareResult,
+    /// The field and the operand.
+    pub target: CompareTarget,
+}
+
+impl Compare {
+    /// A condition on `range`.
+    pub fn new(range: KeyRange, result: CompareResult, target: CompareTarget) -> Self {
+        Self {
+            range,
+            result,
+            target,
+        }
+    }
+}
+
+/// An operation of a transaction.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Op {
+    /// A read, which sees the transaction's earlier writes.
+    Range(RangeRequest),
+    /// A put.
+    Put(PutRequest),
+    /// A delete.
+    Delete(DeleteRequest),
+    /// A nested transaction. Its conditions see the store as it was before the outermost transaction.
+    Txn(#[serde(deserialize_with = "nesting::limited")] Txn),
+}
+
+/// An atomic if-then-else. All its writes share one revision.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Txn {
+    /// The conditions.
+    pub compare: Vec<Compare>,
+    /// Runs if all conditions hold.
+    pub success: Vec<Op>,
+    /// Runs otherwise.
+    pub failure: Vec<Op>,
+}
+
+impl Txn {
+    /// If all of `compare` hold then `success`, else `failure`.
+    pub fn new(compare: Vec<Compare>, success: Vec<Op>, failure: Vec<Op>) -> Self {
+        Self {
+            compare,
+            success,
+            failure,
+        }
+    }
+
+    /// Whether no branch has a put or a delete, so that [`crate::Kv::read_txn`] can evaluate it.
+    pub fn is_read_only(&self) -> bool {
+        self.ops().all(|op| match op {
+            Op::Range(_) => true,
+            Op::Put(_) | Op::Delete(_) => false,
+            Op::Txn(nested) => nested.is_read_only(),
+        })
+    }
+
+    /// The operations of both branches.
+    pub(crate) fn ops(&self) -> impl Iterator<Item = &Op> {
+        self.success.iter().chain(&self.failure)
+    }
+}
+
+/// A change of the store. Each variant names the [`crate::Response`] that it gets.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Command {
+    /// Writes a key: `Put`.
+    Put(PutRequest),
+    /// Deletes keys: `Delete`.
+    Delete(DeleteRequest),
+    /// Runs a transaction: `Txn`.
+    Txn(Txn),
+    /// Discards the history before a revision: `Done`. `Sweep` frees the memory of a large compaction.
+    Compact {
+        /// The oldest revision that stays readable.
+        revision: i64,
+    },
+    /// Creates a lease: `Lease`.
+    Grant {
+        /// The lease's id, or 0 for a generated one.
+        id: i64,
+        /// The time to live in seconds.
+        ttl: i64,
+    },
+    /// Ends a lease and deletes its keys: `Done`.
+    Revoke {
+        /// The lease.
+        id: i64,
+    },
+    /// Restarts a lease's time to live: `Lease`, with a TTL of 0 if the lease does not exist.
+    KeepAlive {
+        /// The lease.
+        id: i64,
+    },
+    /// Raises or disarms the NOSPACE alarm: `Alarm`.
+    SetAlarm {
+        /// The new state.
+        active: bool,
+    },
+    /// From the leader. Revokes a bounded number of the leases that are due at the entry's time: `Expired`.
+    Expire,
+    /// From the leader. Frees a bounded number of compacted versions: `Done`.
+    Sweep,
+    /// From the leader. Restarts every lease's time to live, after clients were unable to write: `Done`.
+    RenewLeases,
+    /// From the leader. Replicates its configured quota: `Done`.
+    SetQuota {
+        /// The quota.
+        bytes: u64,
+    },
+}

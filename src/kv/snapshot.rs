@@ -1,0 +1,124 @@
+//! The snapshot format: a header, the leases and the keyspace. Both directions stream, so neither holds a second copy of
+//! the data. The bytes depend only on the state, not on the shape of its trees.
+
+use crate::keyspace::{Keyspace, Loader, Record};
+use crate::leases::{Lease, Leases};
+use crate::timeline::{Sample, Timeline};
+use bytes::Bytes;
+use serde::de::{SeqAccess, Visitor};
+use serde::ser::SerializeSeq;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
+use std::fmt;
+
+/// Leaves room to generate further ids without an overflow.
+const GENERATED_ID_MAX: i64 = 3 << 61;
+
+/// Everything that the store replicates.
+#[derive(Clone)]
+pub(crate) struct Contents {
+    pub(crate) keyspace: Keyspace,
+    pub(crate) leases: Leases,
+    pub(crate) timeline: Timeline,
+    pub(crate) quota_bytes: u64,
+    pub(crate) alarm: bool,
+}
+
+/// A view of the store that later commands do not change. A decoded one may instead hold the reason why it is
+/// inconsistent, because postcard's errors cannot carry it.
+pub struct Snapshot(pub(crate) Result<Contents, &'static str>);
+
+#[derive(Serialize, Deserialize)]
+struct Header {
+    quota_bytes: u64,
+    alarm: bool,
+    last_generated_id: i64,
+    samples: Vec<Sample>,
+}
+
+/// A snapshot is a sequence of these. New variants go at the end.
+#[derive(Serialize, Deserialize)]
+enum Item<B> {
+    Header(Header),
+    Lease(i64, Lease),
+    Keyspace(Record<B>),
+}
+
+impl Serialize for Snapshot {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        let contents = self.0.as_ref().map_err(ser::Error::custom)?;
+        let (keyspace, leases) = (&contents.keyspace, &contents.leases);
+        let header = Item::Header(Header {
+            quota_bytes: contents.quota_bytes,
+            alarm: contents.alarm,
+            last_generated_id: leases.last_generated_id,
+            samples: contents.timeline.samples().collect(),
+        });
+        let mut out = out.serialize_seq(Some(1 + leases.len() + keyspace.record_count()))?;
+        std::iter::once(header)
+            .chain(leases.by_id().map(|(id, lease)| Item::Lease(id, lease)))
+            .chain(keyspace.records().map(Item::Keyspace))
+            .try_for_each(|item| out.serialize_element(&item))?;
+        out.end()
+    }
+}
+
+impl<'de> Deserialize<'de> for Snapshot {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        input.deserialize_seq(Reader::default())
+    }
+}
+
+#[derive(Default)]
+struct Reader {
+    header: Option<Header>,
+    leases: Leases,
+    keyspace: Loader,
+}
+
+impl<'de> Visitor<'de> for Reader {
+    type Value = Snapshot;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the items of a key-value snapshot")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<Snapshot, A::Error> {
+        let mut checked = Ok(());
+        while let Some(item) = items.next_element()? {
+            checked = checked.and_then(|()| self.add(item));
+        }
+        Ok(Snapshot(checked.and_then(|()| self.finish())))
+    }
+}
+
+impl Reader {
+    fn add(&mut self, item: Item<Bytes>) -> Result<(), &'static str> {
+        match item {
+            Item::Header(header) => match self.header.replace(header) {
+                Some(_) => Err("the header is repeated"),
+                None => Ok(()),
+            },
+            Item::Lease(id, lease) => self.leases.load(id, lease),
+            Item::Keyspace(record) => self.keyspace.add(record),
+        }
+    }
+
+    fn finish(self) -> Result<Contents, &'static str> {
+        let header = self.header.ok_or("the header is missing")?;
+        let (keyspace, mut leases) = (self.keyspace.finish()?, self.leases);
+        if keyspace.leases_in_use().any(|id| leases.get(id).is_none()) {
+            return Err("a key has a lease that does not exist");
+        }
+        if !(0..GENERATED_ID_MAX).contains(&header.last_generated_id) {
+            return Err("the last lease id is out of range");
+        }
+        leases.last_generated_id = header.last_generated_id;
+        Ok(Contents {
+            timeline: Timeline::load(header.samples, keyspace.revision())?,
+            keyspace,
+            leases,
+            quota_bytes: header.quota_bytes,
+            alarm: header.alarm,
+        })
+    }
+}
