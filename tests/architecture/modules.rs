@@ -5,7 +5,7 @@
 use super::tree::{none, rust_files};
 use std::collections::{BTreeMap, BTreeSet};
 
-const CRATES: [&str; 6] = ["log", "counter", "kv", "net", "api", "node"];
+const CRATES: [&str; 7] = ["log", "counter", "kv", "etcd", "net", "api", "node"];
 
 /// A path from the crate's root.
 type Path = Vec<String>;

@@ -1,0 +1,294 @@
+//! One call of a method: its metadata, and its reads and writes, which wait for a leader.
+
+use crate::error::{
+    Error, INTERNAL, NEEDS_UPGRADE, NO_LEADER, NOT_READY, Result, STOPPED, TIMED_OUT,
+    TOO_MANY_REQUESTS,
+};
+use crate::node::Access;
+use crate::pb::ResponseHeader;
+use crate::shared::{Health, Shared};
+use crate::transport::Protocol;
+use axum::http::HeaderMap;
+use axum::http::request::Parts;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use synod_kv::{Command, Kv, Response};
+use synod_log::{Handle, ProposeError, StateMachine as _};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, sleep, timeout_at};
+
+/// The pause between attempts doubles from the first of these to the second.
+const BACKOFF_MIN: Duration = Duration::from_millis(5);
+const BACKOFF_MAX: Duration = Duration::from_millis(200);
+/// A call waits this long for the node to catch up. Then the client is better off with another node.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub struct Call {
+    pub shared: Arc<Shared>,
+    pub access: Arc<dyn Access>,
+    pub protocol: Protocol,
+    /// The client's deadline, from `grpc-timeout`.
+    pub deadline: Option<Instant>,
+    /// The client prefers an error to waiting for a leader (`hasleader`).
+    pub requires_leader: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Consistency {
+    Linearizable,
+    Serializable,
+}
+
+/// Paces the attempts of one read or write.
+struct Retries {
+    until: Instant,
+    pause: Duration,
+}
+
+impl Retries {
+    fn within(timeout: Duration) -> Self {
+        let (until, pause) = (Instant::now() + timeout, BACKOFF_MIN);
+        Self { until, pause }
+    }
+
+    /// Returns `false` if there is no time for another attempt.
+    async fn pause(&mut self) -> bool {
+        if Instant::now() + self.pause >= self.until {
+            return false;
+        }
+        sleep(self.pause).await;
+        self.pause = BACKOFF_MAX.min(2 * self.pause);
+        true
+    }
+}
+
+impl Call {
+    pub fn new(shared: Arc<Shared>, access: Arc<dyn Access>, request: &Parts) -> Self {
+        let protocol = Protocol::of(&request.headers);
+        let has_leader = request.headers.get(match protocol {
+            Protocol::Grpc => "hasleader",
+            Protocol::Json => "grpc-metadata-hasleader",
+        });
+        Self {
+            shared,
+            access,
+            protocol,
+            deadline: grpc_timeout(&request.headers).and_then(|it| Instant::now().checked_add(it)),
+            requires_leader: has_leader.is_some_and(|value| value == "true"),
+        }
+    }
+
+    /// A call for work that goes on after the client has left.
+    pub fn detached(&self) -> Self {
+        Self {
+            shared: Arc::clone(&self.shared),
+            access: Arc::clone(&self.access),
+            protocol: self.protocol,
+            deadline: None,
+            requires_leader: false,
+        }
+    }
+
+    pub fn header(&self, revision: i64) -> Option<ResponseHeader> {
+        self.shared.header(revision)
+    }
+
+    pub fn check_leader(&self) -> Result<()> {
+        match self.requires_leader && self.shared.node.leader().is_none() {
+            true => Err(NO_LEADER),
+            false => Ok(()),
+        }
+    }
+
+    /// The log, once this node has caught up and the cluster has the store.
+    pub async fn log(&self) -> Result<&Handle<Kv>> {
+        match self.shared.readable_log() {
+            Some(log) if log.feature_level() >= Kv::LEVEL => Ok(log),
+            // The box keeps the future of an ordinary call small.
+            _ => Box::pin(self.wait_for_log()).await,
+        }
+    }
+
+    async fn wait_for_log(&self) -> Result<&Handle<Kv>> {
+        let mut retries = Retries::within(CATCH_UP_TIMEOUT);
+        let log = loop {
+            match self.shared.readable_log() {
+                Some(log) => break log,
+                None if retries.pause().await => {}
+                None => return Err(NOT_READY),
+            }
+        };
+        if log.feature_level() < Kv::LEVEL {
+            // This node may not have applied the upgrade yet.
+            self.barrier(log).await?;
+        }
+        match log.feature_level() >= Kv::LEVEL {
+            true => Ok(log),
+            false => Err(NEEDS_UPGRADE),
+        }
+    }
+
+    /// Replicates a command. It is sent again only if it was certainly not written, or is a keep-alive.
+    pub async fn write(&self, command: Command) -> Result<Response> {
+        command.check()?;
+        let log = self.log().await?;
+        let is_idempotent = matches!(command, Command::KeepAlive { .. });
+        let mut retries = Retries::within(self.shared.settings.request_timeout);
+        loop {
+            // The clone shares the keys and values.
+            match log.submit(command.clone()).await {
+                Ok(response) => return Ok(self.acknowledge(response?)),
+                Err(ProposeError::Unknown { why }) if !is_idempotent => {
+                    tracing::debug!(why, "the outcome of an etcd write is unknown");
+                    return Err(TIMED_OUT);
+                }
+                Err(why) => self.retry(&mut retries, why).await?,
+            }
+        }
+    }
+
+    fn acknowledge(&self, response: Response) -> Response {
+        let revision = match &response {
+            Response::Put(put) => put.revision,
+            Response::Delete(delete) => delete.revision,
+            Response::Txn(txn) => txn.revision,
+            Response::Done { revision } => *revision,
+            _ => return response,
+        };
+        let acknowledged = &self.shared.acknowledged;
+        acknowledged.fetch_max(revision, Ordering::Relaxed);
+        response
+    }
+
+    async fn retry(&self, retries: &mut Retries, why: ProposeError) -> Result<()> {
+        if self.shared.health.borrow().is_stopping {
+            return Err(STOPPED);
+        }
+        self.check_leader()?;
+        if retries.pause().await {
+            return Ok(());
+        }
+        tracing::debug!(%why, "an etcd request found no leader that could serve it");
+        Err(self.shared.node.leader().map_or(NO_LEADER, |_| TIMED_OUT))
+    }
+
+    /// The log, once its local state is fresh enough for a read.
+    pub async fn read(&self, consistency: Consistency) -> Result<&Handle<Kv>> {
+        let log = self.log().await?;
+        match consistency {
+            Consistency::Linearizable => self.barrier(log).await?,
+            Consistency::Serializable => self.apply_own_writes(log).await,
+        }
+        Ok(log)
+    }
+
+    async fn barrier(&self, log: &Handle<Kv>) -> Result<()> {
+        let mut left = self.shared.settings.request_timeout;
+        let mut retries = Retries::within(left);
+        while let Err(why) = log.read_barrier(None, left).await {
+            self.retry(&mut retries, why).await?;
+            left = retries.until.saturating_duration_since(Instant::now());
+        }
+        Ok(())
+    }
+
+    /// An etcd member applies a write before it responds, so even its local reads see that write.
+    async fn apply_own_writes(&self, log: &Handle<Kv>) {
+        let acknowledged = &self.shared.acknowledged;
+        let revision = acknowledged.load(Ordering::Relaxed);
+        let applied = wait_until(log, CATCH_UP_TIMEOUT, |kv| kv.revision() >= revision);
+        if applied.await.is_err() {
+            // The node is cut off, and local reads have to stay available.
+            (acknowledged.compare_exchange(revision, 0, Ordering::Relaxed, Ordering::Relaxed)).ok();
+        }
+    }
+
+    /// Runs a long read on a copy of the store, so that it holds up neither apply nor other tasks.
+    pub async fn scan<R: Send + 'static>(
+        &self,
+        log: &Handle<Kv>,
+        read: impl FnOnce(&Kv) -> R + Send + 'static,
+    ) -> Result<R> {
+        let turn = Arc::clone(&self.shared.scans).acquire_owned();
+        let turn = tokio::time::timeout(self.shared.settings.request_timeout, turn).await;
+        let turn = turn.map_err(|_| TOO_MANY_REQUESTS)?;
+        let kv = log.read_local(|kv| Kv::clone(kv));
+        let scanning = tokio::task::spawn_blocking(move || {
+            let _turn = turn;
+            read(&kv)
+        });
+        scanning.await.map_err(|_| INTERNAL)
+    }
+
+    /// One of the node's places for streams and waiting calls.
+    pub fn stream_place(&self) -> Result<OwnedSemaphorePermit> {
+        let place = Arc::clone(&self.shared.streams).try_acquire_owned();
+        place.map_err(|_| TOO_MANY_REQUESTS)
+    }
+
+    /// Runs work that has no end of its own, until the deadline or until the node can no longer serve it.
+    pub async fn until_interrupted<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        let mut health = self.shared.health.subscribe();
+        let interrupted = async {
+            let found = health.wait_for(|it| self.interruption(*it).is_some()).await;
+            let why = found.ok().and_then(|it| self.interruption(*it));
+            Err(why.unwrap_or(STOPPED))
+        };
+        tokio::select! {
+            biased;
+            why = within(self.deadline, interrupted) => why,
+            result = work => result,
+        }
+    }
+
+    fn interruption(&self, health: Health) -> Option<Error> {
+        match health {
+            _ if health.is_stopping => Some(STOPPED),
+            _ if health.is_unreadable && self.shared.readable_log().is_none() => Some(NOT_READY),
+            _ if health.is_leaderless => self.check_leader().err(),
+            _ => None,
+        }
+    }
+}
+
+/// Applies the client's deadline, if there is one.
+pub async fn within<T>(
+    deadline: Option<Instant>,
+    work: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    match deadline {
+        Some(deadline) => timeout_at(deadline, work).await.unwrap_or(Err(TIMED_OUT)),
+        None => work.await,
+    }
+}
+
+/// Waits until the local state satisfies a condition.
+pub async fn wait_until(
+    log: &Handle<Kv>,
+    timeout: Duration,
+    holds: impl Fn(&Kv) -> bool,
+) -> Result<()> {
+    let until = Instant::now() + timeout;
+    while let Some(applied) = log.read_local(|kv| (!holds(kv)).then_some(kv.log.applied_index)) {
+        let left = until.checked_duration_since(Instant::now());
+        let next = log.wait_applied(applied + 1, left.ok_or(TIMED_OUT)?).await;
+        next.map_err(|_| TIMED_OUT)?;
+    }
+    Ok(())
+}
+
+/// A number and a unit, as "gRPC over HTTP2" specifies.
+fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
+    let (unit, digits) = headers.get("grpc-timeout")?.as_bytes().split_last()?;
+    let unit = match unit {
+        b'H' => Duration::from_secs(3600),
+        b'M' => Duration::from_secs(60),
+        b'S' => Duration::from_secs(1),
+        b'm' => Duration::from_millis(1),
+        b'u' => Duration::from_micros(1),
+        b'n' => Duration::from_nanos(1),
+        _ => return None,
+    };
+    unit.checked_mul(str::from_utf8(digits).ok()?.parse().ok()?)
+}

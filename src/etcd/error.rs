@@ -1,0 +1,81 @@
+//! The errors that clients get. Clients recognise etcd's errors by their code and their exact text.
+//!
+//! No error has the code `DeadlineExceeded` or `Cancelled`: Go's client repeats any call that fails with one of them,
+//! even a write. After `Unavailable` it repeats only calls that it regards as safe to repeat.
+
+use crate::node::Denied;
+use std::borrow::Cow;
+use tonic::Code;
+
+pub type Result<T> = std::result::Result<T, Error>;
+
+/// A gRPC status. Its message never contains a key or a value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Error {
+    pub code: Code,
+    pub message: Cow<'static, str>,
+}
+
+/// Nothing was written.
+pub const NO_LEADER: Error = Error::new(Code::Unavailable, "etcdserver: no leader");
+/// A write may or may not take effect.
+pub const TIMED_OUT: Error = Error::new(Code::Unavailable, "etcdserver: request timed out");
+pub const STOPPED: Error = Error::new(Code::Unavailable, "etcdserver: server stopped");
+pub const TOO_MANY_REQUESTS: Error =
+    Error::new(Code::ResourceExhausted, "etcdserver: too many requests");
+pub const NOT_READY: Error = Error::new(
+    Code::Unavailable,
+    "synod: this node has not caught up with the cluster; try another node",
+);
+pub const NEEDS_UPGRADE: Error = Error::new(
+    Code::FailedPrecondition,
+    "synod: the key-value store needs feature level 2; update every node, then run `synod upgrade`",
+);
+/// A response that does not belong to its command, or a task that panicked.
+pub const INTERNAL: Error = Error::new(Code::Internal, "synod: internal error; see the node's log");
+
+impl Error {
+    pub const fn new(code: Code, message: &'static str) -> Self {
+        let message = Cow::Borrowed(message);
+        Self { code, message }
+    }
+
+    pub fn invalid(message: impl Into<Cow<'static, str>>) -> Self {
+        let (code, message) = (Code::InvalidArgument, message.into());
+        Self { code, message }
+    }
+
+    /// Whether the same request may succeed later, or on another node.
+    pub fn is_transient(&self) -> bool {
+        self.code == Code::Unavailable
+    }
+}
+
+impl From<synod_kv::Error> for Error {
+    fn from(why: synod_kv::Error) -> Self {
+        Self::new(Code::from_i32(why.code()), why.message())
+    }
+}
+
+impl From<Denied> for Error {
+    fn from(why: Denied) -> Self {
+        match why {
+            Denied::NoToken => Self::invalid("etcdserver: user name is empty"),
+            Denied::InvalidToken => {
+                Self::new(Code::Unauthenticated, "etcdserver: invalid auth token")
+            }
+            Denied::BadPassword => {
+                Self::invalid("etcdserver: authentication failed, invalid user ID or password")
+            }
+            Denied::AuthNotEnabled => Self::new(
+                Code::FailedPrecondition,
+                "etcdserver: authentication is not enabled",
+            ),
+            Denied::TooManyRequests => TOO_MANY_REQUESTS,
+            Denied::Forbidden(message) => Self {
+                code: Code::PermissionDenied,
+                message: message.into(),
+            },
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! What the services need from the node that mounts them: the state of the cluster, and decisions about access.
+
+use synod_wire::Token;
+
+/// This node's view of the cluster.
+pub trait Node: Send + Sync + 'static {
+    /// Succeeds once this process has caught up after its start, and while its state can be trusted. Every request
+    /// calls it.
+    fn readable(&self) -> Result<(), String>;
+
+    /// The leader, if this node believes that one is alive. A leader names itself only while it has a quorum.
+    fn leader(&self) -> Option<Token>;
+
+    /// The members. `authority` is the host and port that the client has dialled.
+    fn members(&self, authority: Option<&str>) -> Vec<Member>;
+}
+
+/// An entry of the member list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Member {
+    /// The token, which is also the member id.
+    pub token: Token,
+    /// The name that clients show.
+    pub name: String,
+    /// The addresses for other nodes.
+    pub peer_urls: Vec<String>,
+    /// The URLs of its API. Some clients dial them.
+    pub client_urls: Vec<String>,
+    /// Whether it has no vote.
+    pub is_learner: bool,
+}
+
+impl Member {
+    /// A voter without addresses.
+    pub fn new(token: Token) -> Self {
+        Self {
+            token,
+            name: format!("synod-{}", token.0),
+            peer_urls: Vec::new(),
+            client_urls: Vec::new(),
+            is_learner: false,
+        }
+    }
+}
+
+/// Checks the credentials of one connection.
+pub trait Access: Send + Sync + 'static {
+    /// Checks the token of a request, or of a stream when it opens. `/version`, `MemberList`, `Authenticate` and
+    /// `AuthStatus` skip this, because clients call them before they log in.
+    fn authorize(&self, token: Option<&[u8]>) -> Result<(), Denied>;
+
+    /// Checks a name and password, and returns a token.
+    fn authenticate(&self, name: &str, password: &str) -> Result<String, Denied>;
+
+    /// Whether clients need a token.
+    fn is_enabled(&self) -> bool;
+}
+
+/// Admits every request.
+#[derive(Clone, Copy, Debug)]
+pub struct Open;
+
+impl Access for Open {
+    fn authorize(&self, _: Option<&[u8]>) -> Result<(), Denied> {
+        Ok(())
+    }
+
+    fn authenticate(&self, _: &str, _: &str) -> Result<String, Denied> {
+        Err(Denied::AuthNotEnabled)
+    }
+
+    fn is_enabled(&self) -> bool {
+        false
+    }
+}
+
+/// Why a request is refused. Clients get etcd's error for each reason, and act on it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Denied {
+    /// There is no token. Clients then log in.
+    NoToken,
+    /// The token is wrong or has expired. Clients then log in again.
+    InvalidToken,
+    /// The name or the password is wrong.
+    BadPassword,
+    /// No login is needed. Clients then go on without a token.
+    AuthNotEnabled,
+    /// The client exceeds a rate limit.
+    TooManyRequests,
+    /// Any other reason, with the text for the client.
+    Forbidden(String),
+}

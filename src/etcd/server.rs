@@ -1,0 +1,189 @@
+//! The entry point: it routes a request, checks its token, and counts it.
+
+use crate::call::{Call, within};
+use crate::duties;
+use crate::error::{Error, Result};
+use crate::methods::{self, METHODS};
+use crate::metrics::{Counter, MethodCount, Metrics};
+use crate::node::{Access, Denied, Node};
+use crate::services::admin::{CLUSTER_VERSION, SERVER_VERSION};
+use crate::settings::Settings;
+use crate::shared::Shared;
+use crate::transport::{self, Protocol, Reader};
+use axum::body::{Body, HttpBody};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
+use bytes::Bytes;
+use std::sync::Arc;
+use synod_kv::Kv;
+use synod_log::Handle;
+use tonic::Code;
+
+/// Serves etcd's v3 API on one node. Clones refer to the same services.
+#[derive(Clone)]
+pub struct Etcd(Arc<Server>);
+
+struct Server {
+    shared: Arc<Shared>,
+    /// All calls and failed calls, in the order of [`METHODS`].
+    calls: Vec<(Counter, Counter)>,
+}
+
+impl Etcd {
+    /// Requests that need the log fail as unavailable until [`Self::run`] supplies it.
+    pub fn new(settings: Settings, node: Arc<dyn Node>) -> Self {
+        Self(Arc::new(Server {
+            shared: Arc::new(Shared::new(settings, node)),
+            calls: METHODS.iter().map(|_| Default::default()).collect(),
+        }))
+    }
+
+    /// Attaches the log, and then wakes watchers and does the leader's duties until [`Self::shutdown`]. Call it once.
+    pub async fn run(self, log: Handle<Kv>) {
+        let shared = &self.0.shared;
+        let log = shared.log.get_or_init(|| log);
+        let mut health = shared.health.subscribe();
+        tokio::select! {
+            _ = health.wait_for(|health| health.is_stopping) => {}
+            () = shared.monitor() => {}
+            () = shared.hub.run(log) => {}
+            () = duties::run(shared, log) => {}
+        }
+    }
+
+    /// Ends all streams, waiting calls and [`Self::run`]. Other calls finish their current attempt.
+    pub fn shutdown(&self) {
+        let health = &self.0.shared.health;
+        health.send_modify(|health| health.is_stopping = true);
+    }
+
+    /// Whether a request is for this API.
+    pub fn accepts<B>(request: &Request<B>) -> bool {
+        let path = request.uri().path();
+        Protocol::of(request.headers()) == Protocol::Grpc
+            || path.starts_with("/v3/")
+            || path == "/version"
+    }
+
+    /// Serves a request. Dropping the future or the response's body cancels the call. It needs no timeout around it:
+    /// locks and streams last as long as the client wants, and everything else has its own.
+    pub fn handle<B>(
+        &self,
+        request: Request<B>,
+        access: Arc<dyn Access>,
+    ) -> impl Future<Output = Response<Body>> + Send + 'static + use<B>
+    where
+        B: HttpBody<Data = Bytes> + Send + 'static,
+        B::Error: Into<axum::BoxError>,
+    {
+        let (request, body) = request.into_parts();
+        Arc::clone(&self.0).respond(request, Body::new(body), access)
+    }
+
+    /// The error for a request that the caller refuses itself, in the request's protocol.
+    pub fn refuse<B>(request: &Request<B>, why: Denied) -> Response<Body> {
+        transport::failure(Protocol::of(request.headers()), why.into())
+    }
+
+    /// The current counters and gauges.
+    pub fn metrics(&self) -> Metrics {
+        let shared = &self.0.shared;
+        let count =
+            |(method, (total, failed)): (&methods::Method, &(Counter, Counter))| MethodCount {
+                method: method.name,
+                total: total.get(),
+                failed: failed.get(),
+            };
+        let free_streams = shared.streams.available_permits() as u64;
+        let mut metrics = Metrics {
+            requests: METHODS.iter().zip(&self.0.calls).map(count).collect(),
+            streams: u64::from(shared.settings.streams_max) - free_streams,
+            watchers: shared.hub.watchers(),
+            buffered_bytes: shared.writer.buffered_bytes(),
+            events_sent: shared.events_sent.get(),
+            slow_watchers: shared.slow_watchers.get(),
+            leases_expired: shared.leases_expired.get(),
+            compactions: shared.compactions.get(),
+            ..Metrics::default()
+        };
+        if let Some(log) = shared.log.get() {
+            log.read_local(|kv| {
+                metrics.revision = u64::try_from(kv.revision()).unwrap_or(0);
+                metrics.compacted_revision = u64::try_from(kv.compacted_revision()).unwrap_or(0);
+                (metrics.keys, metrics.leases) = (kv.key_count(), kv.lease_count());
+                (metrics.size_bytes, metrics.quota_bytes) = (kv.used_bytes(), kv.quota_bytes());
+                metrics.no_space = kv.alarm();
+            });
+        }
+        metrics
+    }
+}
+
+impl Server {
+    async fn respond(
+        self: Arc<Self>,
+        request: Parts,
+        body: Body,
+        access: Arc<dyn Access>,
+    ) -> Response<Body> {
+        let call = Call::new(Arc::clone(&self.shared), access, &request);
+        let protocol = call.protocol;
+        if protocol == Protocol::Json && request.uri.path() == "/version" {
+            return version(&request.method);
+        }
+        let index = match methods::find(protocol, request.uri.path()) {
+            Ok(_) if request.method != Method::POST => return only_allow("POST", protocol),
+            Ok(index) => index,
+            Err(why) => return transport::failure(protocol, why),
+        };
+        let (total, failed) = &self.calls[index];
+        total.add(1);
+        let served = self.serve(&METHODS[index], call, &request, body).await;
+        served.unwrap_or_else(|why| {
+            failed.add(1);
+            transport::failure(protocol, why)
+        })
+    }
+
+    async fn serve(
+        &self,
+        method: &methods::Method,
+        call: Call,
+        request: &Parts,
+        body: Body,
+    ) -> Result<Response<Body>> {
+        if method.needs_token {
+            call.access.authorize(token(&request.headers))?;
+        }
+        call.check_leader()?;
+        let input = Reader::new(body, call.protocol, &self.shared.request_memory)?;
+        within(call.deadline, (method.serve)(call, input, request)).await
+    }
+}
+
+fn token(headers: &HeaderMap) -> Option<&[u8]> {
+    let value = headers
+        .get("token")
+        .or_else(|| headers.get(header::AUTHORIZATION))?;
+    Some(match value.as_bytes().split_at_checked("Bearer ".len()) {
+        Some((scheme, token)) if scheme.eq_ignore_ascii_case(b"Bearer ") => token,
+        _ => value.as_bytes(),
+    })
+}
+
+fn version(method: &Method) -> Response<Body> {
+    if method != Method::GET {
+        return only_allow("GET", Protocol::Json);
+    }
+    let body = format!(r#"{{"etcdserver":"{SERVER_VERSION}","etcdcluster":"{CLUSTER_VERSION}"}}"#);
+    transport::json(StatusCode::OK, body)
+}
+
+fn only_allow(method: &'static str, protocol: Protocol) -> Response<Body> {
+    let why = Error::new(Code::Unimplemented, "Method Not Allowed");
+    let mut response = transport::failure(protocol, why);
+    *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
+    let allow = HeaderValue::from_static(method);
+    response.headers_mut().insert(header::ALLOW, allow);
+    response
+}

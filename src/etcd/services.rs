@@ -1,0 +1,8 @@
+//! The methods of the API. Each is written once, and serves both protocols.
+
+pub mod admin;
+pub mod concurrency;
+mod convert;
+pub mod kv;
+pub mod lease;
+pub mod watch;

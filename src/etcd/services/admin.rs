@@ -1,0 +1,141 @@
+//! The Cluster, Maintenance and Auth services, as far as they apply to Synod.
+
+use crate::call::{Call, Consistency, wait_until};
+use crate::error::{Error, INTERNAL, NO_LEADER, Result};
+use crate::node::Member;
+use crate::pb::{self, AlarmAction, AlarmType};
+use synod_kv::{Command, Response};
+use tonic::Code;
+
+/// The etcd release whose API this is. kube-apiserver trusts progress requests from 3.5.13 on, and the gateway's
+/// error bodies are those of releases before 3.6.
+pub const SERVER_VERSION: &str = "3.5.13";
+/// Patroni chooses the `/v3` prefix by this.
+pub const CLUSTER_VERSION: &str = "3.5.0";
+
+/// It needs no leader and no log, because clients use it to find a node that works.
+pub fn member_list(call: &Call, authority: Option<&str>) -> pb::MemberListResponse {
+    let convert = |member: Member| pb::Member {
+        id: member.token.0,
+        name: member.name,
+        peer_urls: member.peer_urls,
+        client_urls: member.client_urls,
+        is_learner: member.is_learner,
+    };
+    let members = call.shared.node.members(authority);
+    pb::MemberListResponse {
+        header: call.header(0),
+        members: members.into_iter().map(convert).collect(),
+    }
+}
+
+pub async fn status(call: &Call, _: pb::StatusRequest) -> Result<pb::StatusResponse> {
+    let log = call.read(Consistency::Serializable).await?;
+    let (revision, used_bytes, has_alarm) =
+        log.read_local(|kv| (kv.revision(), kv.used_bytes(), kv.alarm()));
+    let (raft, leader) = (log.status(), call.shared.node.leader());
+    let token = call.shared.settings.token;
+    let errors = [
+        leader.is_none().then(|| NO_LEADER.message.into_owned()),
+        has_alarm.then(|| format!("memberID:{} alarm:NOSPACE ", token.0)),
+    ];
+    let db_size = i64::try_from(used_bytes).unwrap_or(i64::MAX);
+    Ok(pb::StatusResponse {
+        header: call.header(revision),
+        version: SERVER_VERSION.to_owned(),
+        db_size,
+        leader: leader.map_or(0, |leader| leader.0),
+        raft_index: raft.committed.max(raft.applied),
+        raft_term: call.shared.term(),
+        raft_applied_index: raft.applied,
+        errors: errors.into_iter().flatten().collect(),
+        db_size_in_use: db_size,
+        is_learner: !raft.voters.contains(&token),
+    })
+}
+
+/// The cluster has one NOSPACE alarm. Each node lists it under its own id, and any id disarms it.
+pub async fn alarm(call: &Call, request: pb::AlarmRequest) -> Result<pb::AlarmResponse> {
+    let action = AlarmAction::from_number(request.action);
+    let kind = AlarmType::from_number(request.alarm);
+    let (Some(action), Some(kind)) = (action, kind) else {
+        return Err(Error::invalid("the alarm or the action is unknown"));
+    };
+    let (revision, member_id) = match (action, kind) {
+        (AlarmAction::Activate | AlarmAction::Deactivate, AlarmType::NoSpace) => {
+            let active = action == AlarmAction::Activate;
+            let response = call.write(Command::SetAlarm { active }).await?;
+            let Response::Alarm {
+                revision,
+                was_active,
+            } = response
+            else {
+                return Err(INTERNAL);
+            };
+            (
+                revision,
+                (active || was_active).then_some(request.member_id),
+            )
+        }
+        (AlarmAction::Activate, AlarmType::Corrupt) => {
+            let why = "synod: there is no CORRUPT alarm; a node whose log differs stops by itself";
+            return Err(Error::new(Code::Unimplemented, why));
+        }
+        (_, AlarmType::None | AlarmType::NoSpace | AlarmType::Corrupt) => {
+            let log = call.read(Consistency::Linearizable).await?;
+            let (revision, is_active) = log.read_local(|kv| (kv.revision(), kv.alarm()));
+            let is_listed = is_active && action == AlarmAction::Get && kind != AlarmType::Corrupt;
+            (revision, is_listed.then_some(call.shared.settings.token.0))
+        }
+    };
+    let alarm = AlarmType::NoSpace as i32;
+    let alarms = member_id.map(|member_id| pb::AlarmMember { member_id, alarm });
+    Ok(pb::AlarmResponse {
+        header: call.header(revision),
+        alarms: alarms.into_iter().collect(),
+    })
+}
+
+pub async fn hash_kv(call: &Call, request: pb::HashKvRequest) -> Result<pb::HashKvResponse> {
+    // Tools compare the nodes at a revision that they have just read from one of them.
+    let log = call.read(Consistency::Linearizable).await?;
+    let hashing = call.scan(log, move |kv| {
+        let hash = kv.hash(request.revision);
+        (kv.revision(), hash, kv.compacted_revision())
+    });
+    let (revision, hash, compact_revision) = hashing.await?;
+    Ok(pb::HashKvResponse {
+        header: call.header(revision),
+        hash: hash?,
+        compact_revision,
+    })
+}
+
+/// There is no file to defragment. As in etcd, the space of earlier compactions is free afterwards.
+pub async fn defragment(call: &Call, _: pb::DefragmentRequest) -> Result<pb::DefragmentResponse> {
+    let log = call.read(Consistency::Linearizable).await?;
+    wait_until(log, call.shared.settings.request_timeout, |kv| {
+        !kv.is_sweeping()
+    })
+    .await?;
+    let header = call.header(log.read_local(|kv| kv.revision()));
+    Ok(pb::DefragmentResponse { header })
+}
+
+pub async fn authenticate(
+    call: &Call,
+    request: pb::AuthenticateRequest,
+) -> Result<pb::AuthenticateResponse> {
+    let token = call.access.authenticate(&request.name, &request.password)?;
+    let header = call.header(0);
+    Ok(pb::AuthenticateResponse { header, token })
+}
+
+pub async fn auth_status(call: &Call, _: pb::AuthStatusRequest) -> Result<pb::AuthStatusResponse> {
+    Ok(pb::AuthStatusResponse {
+        header: call.header(0),
+        enabled: call.access.is_enabled(),
+        // This is etcd's revision while no user or role has been changed.
+        auth_revision: 1,
+    })
+}

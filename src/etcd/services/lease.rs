@@ -1,0 +1,96 @@
+//! The Lease service. Keep-alives go through the log like other writes, so every node knows every deadline.
+
+use crate::call::{Call, Consistency};
+use crate::error::{INTERNAL, Result};
+use crate::pb;
+use crate::shared::now_ms;
+use crate::transport::{Reader, Sender};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesOrdered;
+use synod_kv::{Command, Kv, Response};
+
+/// Keep-alives of one stream that are in progress at one time, so that they can share a log entry.
+const KEEP_ALIVES_MAX: usize = 128;
+
+pub async fn grant(call: &Call, request: pb::LeaseGrantRequest) -> Result<pb::LeaseGrantResponse> {
+    let pb::LeaseGrantRequest { ttl, id } = request;
+    let Response::Lease { revision, id, ttl } = call.write(Command::Grant { id, ttl }).await?
+    else {
+        return Err(INTERNAL);
+    };
+    Ok(pb::LeaseGrantResponse {
+        header: call.header(revision),
+        id,
+        ttl,
+        error: String::new(),
+    })
+}
+
+pub async fn revoke(
+    call: &Call,
+    request: pb::LeaseRevokeRequest,
+) -> Result<pb::LeaseRevokeResponse> {
+    let Response::Done { revision } = call.write(Command::Revoke { id: request.id }).await? else {
+        return Err(INTERNAL);
+    };
+    let header = call.header(revision);
+    Ok(pb::LeaseRevokeResponse { header })
+}
+
+pub async fn keep_alive(call: &Call, mut input: Reader, mut output: Sender) -> Result<()> {
+    let (mut renewals, mut has_input) = (FuturesOrdered::new(), true);
+    loop {
+        tokio::select! {
+            request = input.next(), if has_input && renewals.len() < KEEP_ALIVES_MAX => match request? {
+                Some(request) => renewals.push_back(renew(call, request)),
+                None => has_input = false,
+            },
+            Some(response) = renewals.next() => output.send(&call.shared.writer, response?).await?,
+            else => return Ok(()),
+        }
+    }
+}
+
+async fn renew(
+    call: &Call,
+    request: pb::LeaseKeepAliveRequest,
+) -> Result<pb::LeaseKeepAliveResponse> {
+    let id = request.id;
+    let Response::Lease { revision, ttl, .. } = call.write(Command::KeepAlive { id }).await? else {
+        return Err(INTERNAL);
+    };
+    let header = call.header(revision);
+    Ok(pb::LeaseKeepAliveResponse { header, id, ttl })
+}
+
+pub async fn time_to_live(
+    call: &Call,
+    request: pb::LeaseTimeToLiveRequest,
+) -> Result<pb::LeaseTimeToLiveResponse> {
+    let log = call.read(Consistency::Linearizable).await?;
+    let now_ms = log.read_local(now_ms);
+    let pb::LeaseTimeToLiveRequest { id, keys } = request;
+    let read = move |kv: &Kv| (kv.revision(), kv.lease(id, now_ms, keys));
+    let (revision, lease) = match keys {
+        true => call.scan(log, read).await?,
+        false => log.read_local(|kv| read(kv)),
+    };
+    let missing = (-1, 0, Vec::new());
+    let (ttl, granted_ttl, keys) = lease.map_or(missing, |it| (it.ttl, it.granted_ttl, it.keys));
+    Ok(pb::LeaseTimeToLiveResponse {
+        header: call.header(revision),
+        id,
+        ttl,
+        granted_ttl,
+        keys,
+    })
+}
+
+pub async fn leases(call: &Call, _: pb::LeaseLeasesRequest) -> Result<pb::LeaseLeasesResponse> {
+    let log = call.read(Consistency::Linearizable).await?;
+    let (revision, ids) = call.scan(log, |kv| (kv.revision(), kv.leases())).await?;
+    Ok(pb::LeaseLeasesResponse {
+        header: call.header(revision),
+        leases: ids.into_iter().map(|id| pb::LeaseStatus { id }).collect(),
+    })
+}

@@ -1,0 +1,274 @@
+//! The Watch service. One task serves a stream and all its watchers, so its responses have one order.
+
+use super::convert;
+use crate::call::{Call, Consistency};
+use crate::error::Result;
+use crate::pb::{self, FilterType};
+use crate::transport::{Reader, Sender};
+use crate::watchers::{Batch, Subscription};
+use bytes::Bytes;
+use prost::Message as _;
+use std::collections::BTreeMap;
+use synod_kv::{KeyRange, Kv, WatchCursor};
+use synod_log::Handle;
+use tokio::time::{Instant, MissedTickBehavior};
+
+/// The id of a response that concerns no single watcher.
+const NO_WATCHER: i64 = -1;
+/// The size at which events are split into several responses. A revision is split only into fragments.
+const RESPONSE_BYTES_MAX: usize = 256 << 10;
+
+const TOO_MANY_WATCHERS: &str = "synod: too many watchers; cancel some, or watch a prefix";
+
+struct Stream<'a> {
+    call: &'a Call,
+    log: &'a Handle<Kv>,
+    output: Sender,
+    subscription: Subscription<'a>,
+    watchers: BTreeMap<i64, Watcher>,
+    next_id: i64,
+}
+
+struct Watcher {
+    start_revision: i64,
+    wants_fragments: bool,
+    wants_progress: bool,
+    /// Whether it has had an event since the last round of progress notifications.
+    had_events: bool,
+}
+
+pub async fn watch(call: &Call, mut input: Reader, output: Sender) -> Result<()> {
+    let log = call.log().await?;
+    let mut stream = Stream {
+        call,
+        log,
+        output,
+        subscription: Subscription::new(&call.shared.hub, log),
+        watchers: BTreeMap::new(),
+        next_id: 0,
+    };
+    let interval = call.shared.settings.progress_interval;
+    let mut progress = tokio::time::interval_at(Instant::now() + interval, interval);
+    progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut has_input = true;
+    loop {
+        tokio::select! {
+            request = input.next(), if has_input => match request? {
+                Some(request) => stream.serve(request).await?,
+                // A client of the gateway sends its requests, and then only reads.
+                None => has_input = false,
+            },
+            active = stream.subscription.next_active() => {
+                for id in active {
+                    stream.deliver(id, i64::MAX).await?;
+                }
+            }
+            _ = progress.tick() => stream.notify_progress().await?,
+        }
+    }
+}
+
+impl Stream<'_> {
+    async fn serve(&mut self, request: pb::WatchRequest) -> Result<()> {
+        if let Some(create) = request.create_request {
+            self.create(create).await?;
+        }
+        if let Some(cancel) = request.cancel_request {
+            self.cancel(cancel.watch_id).await?;
+        }
+        if request.progress_request.is_some() {
+            self.report_progress().await?;
+        }
+        Ok(())
+    }
+
+    fn revision(&self) -> i64 {
+        self.log.read_local(|kv| kv.revision())
+    }
+
+    fn response(&self, watch_id: i64, revision: i64) -> pb::WatchResponse {
+        pb::WatchResponse {
+            header: self.call.header(revision),
+            watch_id,
+            ..Default::default()
+        }
+    }
+
+    async fn send(&mut self, response: pb::WatchResponse) -> Result<()> {
+        self.output.send(&self.call.shared.writer, response).await
+    }
+
+    async fn create(&mut self, request: pb::WatchCreateRequest) -> Result<()> {
+        self.call.read(Consistency::Serializable).await?;
+        let revision = self.revision();
+        let added = self.add(request, revision);
+        let mut response = self.response(added.unwrap_or(NO_WATCHER), revision);
+        response.created = true;
+        if let Err(reason) = added {
+            (response.canceled, response.cancel_reason) = (true, reason.to_owned());
+        }
+        self.send(response).await
+    }
+
+    /// Returns the watcher's id, or the reason for refusing it.
+    fn add(
+        &mut self,
+        request: pb::WatchCreateRequest,
+        revision: i64,
+    ) -> std::result::Result<i64, &'static str> {
+        let key = match request.key.is_empty() {
+            true => Bytes::from_static(&[0]),
+            false => request.key,
+        };
+        if !matches!(request.range_end[..], [] | [0]) && request.range_end <= key {
+            return Err("mvcc: watcher range is empty");
+        }
+        if self.watchers.len() >= self.call.shared.settings.stream_watchers_max as usize {
+            return Err(TOO_MANY_WATCHERS);
+        }
+        let id = match request.watch_id {
+            0 => self.unused_id(),
+            id if self.watchers.contains_key(&id) => {
+                return Err("mvcc: duplicate watch ID provided on the WatchStream");
+            }
+            id => id,
+        };
+        let start_revision = match request.start_revision {
+            0 => revision + 1,
+            start => start,
+        };
+        let mut cursor = WatchCursor::new(KeyRange::new(key, request.range_end), start_revision);
+        cursor.prev_kv = request.prev_kv;
+        cursor.no_put = request.filters.contains(&(FilterType::NoPut as i32));
+        cursor.no_delete = request.filters.contains(&(FilterType::NoDelete as i32));
+        if !self.subscription.add(id, cursor) {
+            return Err(TOO_MANY_WATCHERS);
+        }
+        let watcher = Watcher {
+            start_revision,
+            wants_fragments: request.fragment,
+            wants_progress: request.progress_notify,
+            had_events: false,
+        };
+        self.watchers.insert(id, watcher);
+        Ok(id)
+    }
+
+    fn unused_id(&mut self) -> i64 {
+        while self.watchers.contains_key(&self.next_id) {
+            self.next_id += 1;
+        }
+        self.next_id += 1;
+        self.next_id - 1
+    }
+
+    /// As in etcd, an unknown id gets no response.
+    async fn cancel(&mut self, id: i64) -> Result<()> {
+        if self.watchers.remove(&id).is_none() {
+            return Ok(());
+        }
+        self.subscription.remove(id);
+        let mut response = self.response(id, self.revision());
+        response.canceled = true;
+        self.send(response).await
+    }
+
+    /// Sends the next batch of an active watcher's events, up to revision `limit`.
+    async fn deliver(&mut self, id: i64, limit: i64) -> Result<()> {
+        let (events, revision) = match self.subscription.read(id, limit).await {
+            Batch::Events { events, .. } if events.is_empty() => return Ok(()),
+            Batch::Events { events, revision } => (events, revision),
+            Batch::Compacted { oldest_revision } => {
+                self.watchers.remove(&id);
+                let mut response = self.response(id, 0);
+                (response.canceled, response.compact_revision) = (true, oldest_revision);
+                return self.send(response).await;
+            }
+        };
+        let watcher = self.watchers.get_mut(&id).expect("it was just read");
+        watcher.had_events = true;
+        let events = events.into_iter().map(convert::event).collect();
+        let mut parts = split(events, watcher.wants_fragments)
+            .into_iter()
+            .peekable();
+        while let Some(events) = parts.next() {
+            let (count, last) = (events.len(), events.last().map_or(0, revision_of));
+            let next = parts.peek().and_then(|part| part.first()).map(revision_of);
+            // A header is never ahead of an event that is still to come.
+            let mut response = self.response(id, next.map_or(revision, |_| last));
+            (response.events, response.fragment) = (events, next == Some(last));
+            self.send(response).await?;
+            self.call.shared.events_sent.add(count as u64);
+        }
+        Ok(())
+    }
+
+    /// Returns a revision such that every watcher has been sent all events up to it, and no later one.
+    async fn synchronize(&mut self) -> Result<i64> {
+        let revision = self.revision();
+        loop {
+            let behind = self.subscription.behind(revision).await;
+            if behind.is_empty() {
+                return Ok(revision);
+            }
+            for id in behind {
+                self.deliver(id, revision).await?;
+            }
+        }
+    }
+
+    /// Clients resume from the reported revision. As in etcd, there is no response while a watcher starts later.
+    async fn report_progress(&mut self) -> Result<()> {
+        self.call.read(Consistency::Serializable).await?;
+        let revision = self.synchronize().await?;
+        if self
+            .watchers
+            .values()
+            .any(|it| it.start_revision > revision + 1)
+        {
+            return Ok(());
+        }
+        self.send(self.response(NO_WATCHER, revision)).await
+    }
+
+    async fn notify_progress(&mut self) -> Result<()> {
+        if !self.watchers.values().any(|watcher| watcher.wants_progress) {
+            return Ok(());
+        }
+        let revision = self.synchronize().await?;
+        let mut idle = Vec::new();
+        for (id, watcher) in &mut self.watchers {
+            let had_events = std::mem::take(&mut watcher.had_events);
+            if watcher.wants_progress && !had_events && watcher.start_revision <= revision + 1 {
+                idle.push(*id);
+            }
+        }
+        for id in idle {
+            self.send(self.response(id, revision)).await?;
+        }
+        Ok(())
+    }
+}
+
+fn revision_of(event: &pb::Event) -> i64 {
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
+}
+
+/// Groups events into responses. Only a single event, or a revision that may not be split, exceeds the size limit.
+fn split(events: Vec<pb::Event>, may_fragment: bool) -> Vec<Vec<pb::Event>> {
+    let (mut lens, mut bytes) = (Vec::new(), 0);
+    for unit in events.chunk_by(|a, b| !may_fragment && revision_of(a) == revision_of(b)) {
+        let unit_bytes: usize = unit.iter().map(pb::Event::encoded_len).sum();
+        bytes += unit_bytes;
+        match lens.last_mut() {
+            Some(len) if bytes <= RESPONSE_BYTES_MAX => *len += unit.len(),
+            _ => {
+                lens.push(unit.len());
+                bytes = unit_bytes;
+            }
+        }
+    }
+    let mut events = events.into_iter();
+    let part = |len| events.by_ref().take(len).collect();
+    lens.into_iter().map(part).collect()
+}

@@ -1,0 +1,72 @@
+//! The settings of the services, and their defaults.
+
+use std::time::Duration;
+use synod_wire::{ClusterId, Token};
+
+/// The default of [`Settings::quota_bytes`].
+pub const QUOTA_BYTES_DEFAULT: u64 = synod_kv::DEFAULT_QUOTA_BYTES;
+
+/// How much history automatic compaction keeps. Unless it is off, it keeps less when the quota is near.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Retention {
+    /// Only clients compact.
+    Off,
+    /// The revisions of this period.
+    Age(Duration),
+    /// This many revisions.
+    Revisions(u64),
+}
+
+/// The settings of one node. The leader's quota and retention apply to the cluster.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The cluster. Its first eight bytes are etcd's cluster id.
+    pub cluster: ClusterId,
+    /// This node. The token is etcd's member id.
+    pub token: Token,
+    /// The size of the store at which writes raise the NOSPACE alarm.
+    pub quota_bytes: u64,
+    /// The history to keep.
+    pub retention: Retention,
+    /// Open streams, and waiting `Lock` and `Campaign` calls.
+    pub streams_max: u32,
+    /// Watchers on this node. A watcher counts once more for each KiB of its key range.
+    pub watchers_max: u32,
+    /// Watchers on one stream.
+    pub stream_watchers_max: u32,
+    /// Bytes of the requests in progress. Each counts as at least 4 KiB.
+    pub request_bytes_max: u32,
+    /// Bytes of large responses that clients have not read yet.
+    pub response_bytes_max: u32,
+    /// A request waits this long for a leader.
+    pub request_timeout: Duration,
+    /// A stream ends if its client accepts no message for this long.
+    pub stall_timeout: Duration,
+    /// A stream that requires a leader ends after this long without one.
+    pub leader_timeout: Duration,
+    /// The interval of progress notifications, for watchers that ask for them.
+    pub progress_interval: Duration,
+}
+
+impl Settings {
+    /// The defaults.
+    pub fn new(cluster: ClusterId, token: Token) -> Self {
+        Self {
+            cluster,
+            token,
+            quota_bytes: QUOTA_BYTES_DEFAULT,
+            retention: Retention::Age(Duration::from_secs(5 * 60)),
+            streams_max: 8_192,
+            watchers_max: 65_536,
+            stream_watchers_max: 16_384,
+            request_bytes_max: 128 << 20,
+            response_bytes_max: 256 << 20,
+            request_timeout: Duration::from_secs(7),
+            stall_timeout: Duration::from_secs(10),
+            leader_timeout: Duration::from_secs(5),
+            progress_interval: Duration::from_secs(30),
+        }
+    }
+}

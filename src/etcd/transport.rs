@@ -1,0 +1,33 @@
+//! Moves messages in and out of HTTP bodies, as gRPC or as JSON. The services above it do not know which.
+
+mod reader;
+mod response;
+mod shape;
+mod stream;
+mod writer;
+
+pub use reader::Reader;
+pub use response::{failure, json, unary};
+pub use stream::{SLOW_CLIENT, Sender, stream};
+pub use writer::Writer;
+
+use axum::http::{HeaderMap, header};
+
+/// The length of the compression flag and the length that precede a gRPC message.
+const GRPC_PREFIX_LEN: usize = 5;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    Grpc,
+    Json,
+}
+
+impl Protocol {
+    /// Like etcd's gateway, this takes every other content type for JSON.
+    pub fn of(headers: &HeaderMap) -> Self {
+        match headers.get(header::CONTENT_TYPE) {
+            Some(value) if value.as_bytes().starts_with(b"application/grpc") => Self::Grpc,
+            _ => Self::Json,
+        }
+    }
+}

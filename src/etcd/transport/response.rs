@@ -1,0 +1,101 @@
+//! HTTP responses for results and errors, in the form of gRPC or of etcd's gateway.
+
+use super::{Protocol, Writer};
+use crate::error::{Error, Result};
+use axum::body::Body;
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderMap, HeaderValue, Response, StatusCode};
+use bytes::Bytes;
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+use serde_json::json;
+use std::convert::Infallible;
+use tonic::{Code, Status};
+
+pub fn json(status: StatusCode, body: impl Into<Body>) -> Response<Body> {
+    let mut response = with_type("application/json", body.into());
+    *response.status_mut() = status;
+    response
+}
+
+pub(super) fn grpc(body: Body) -> Response<Body> {
+    with_type("application/grpc", body)
+}
+
+fn with_type(content_type: &'static str, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    let content_type = HeaderValue::from_static(content_type);
+    response.headers_mut().insert(CONTENT_TYPE, content_type);
+    response
+}
+
+/// The response of a call that returns one message.
+pub async fn unary<T: prost::Message + serde::Serialize + 'static>(
+    writer: &Writer,
+    protocol: Protocol,
+    message: T,
+) -> Result<Response<Body>> {
+    let bytes = writer.encode(protocol, ["", ""], message).await?;
+    Ok(match protocol {
+        Protocol::Grpc => grpc_unary(bytes),
+        Protocol::Json => json(StatusCode::OK, bytes),
+    })
+}
+
+fn grpc_unary(message: Bytes) -> Response<Body> {
+    let frames = [Frame::data(message), Frame::trailers(trailers(Ok(())))];
+    let frames = futures_util::stream::iter(frames.map(Ok::<_, Infallible>));
+    grpc(Body::new(StreamBody::new(frames)))
+}
+
+/// The end of a gRPC response.
+pub(super) fn trailers(result: Result<()>) -> HeaderMap {
+    let mut trailers = HeaderMap::new();
+    match result {
+        Ok(()) => drop(trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"))),
+        // The message is percent-encoded, so every text is a valid header.
+        Err(why) => drop(Status::new(why.code, why.message).add_header(&mut trailers)),
+    }
+    trailers
+}
+
+/// The response of a call that failed before it sent anything.
+pub fn failure(protocol: Protocol, Error { code, message }: Error) -> Response<Body> {
+    match protocol {
+        Protocol::Grpc => Status::new(code, message).into_http(),
+        Protocol::Json => {
+            let body = json!({ "error": message, "message": message, "code": code as i32 });
+            json(http_status(code), body.to_string())
+        }
+    }
+}
+
+/// The last line of a JSON stream that failed.
+pub(super) fn stream_failure(why: &Error) -> Bytes {
+    let status = http_status(why.code);
+    let error = json!({
+        "grpc_code": why.code as i32,
+        "http_code": status.as_u16(),
+        "message": why.message,
+        "http_status": status.canonical_reason(),
+    });
+    format!("{}\n", json!({ "error": error })).into()
+}
+
+pub(super) fn http_status(code: Code) -> StatusCode {
+    match code {
+        Code::Ok => StatusCode::OK,
+        Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::Cancelled => StatusCode::REQUEST_TIMEOUT,
+        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
+        Code::FailedPrecondition => StatusCode::PRECONDITION_FAILED,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+    }
+}

@@ -1,0 +1,160 @@
+//! Holds the watchers that have caught up, and wakes each at the first event in its range.
+
+use super::index::{Id, Index};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use synod_kv::{KeyRange, Kv, WatchCursor};
+use synod_log::Handle;
+use tokio::sync::{Notify, Semaphore};
+
+/// How long the hub waits for an entry in one go.
+const IDLE_WAIT: Duration = Duration::from_secs(3600);
+/// The pause after Raft has stopped.
+const STOPPED_WAIT: Duration = Duration::from_secs(1);
+
+pub struct Hub {
+    parking: Mutex<Parking>,
+    /// Notified when the first watcher parks.
+    occupied: Notify,
+    /// One permit for each watcher that the node can take.
+    pub(super) capacity: Arc<Semaphore>,
+    pub(super) watchers: AtomicU64,
+    pub(super) subscriptions: AtomicU64,
+}
+
+#[derive(Default)]
+struct Parking {
+    index: Index<Parked>,
+    /// No parked watcher is owed an event of this revision or an earlier one.
+    scanned: i64,
+}
+
+struct Parked {
+    next_revision: i64,
+    inbox: Arc<Inbox>,
+}
+
+/// The wake-ups of one subscription: a watcher's id, and the revision from which it has to read.
+#[derive(Default)]
+pub(super) struct Inbox {
+    woken: Mutex<Vec<(i64, i64)>>,
+    pub notify: Notify,
+}
+
+impl Inbox {
+    fn wake(&self, id: i64, revision: i64) {
+        lock(&self.woken).push((id, revision));
+        self.notify.notify_one();
+    }
+
+    pub fn take(&self) -> Vec<(i64, i64)> {
+        std::mem::take(&mut *lock(&self.woken))
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Hub {
+    pub fn new(watchers_max: u32) -> Self {
+        Self {
+            parking: Mutex::default(),
+            occupied: Notify::new(),
+            capacity: Arc::new(Semaphore::new(watchers_max as usize)),
+            watchers: AtomicU64::new(0),
+            subscriptions: AtomicU64::new(0),
+        }
+    }
+
+    pub fn watchers(&self) -> u64 {
+        self.watchers.load(Ordering::Relaxed)
+    }
+
+    /// Parks a watcher that has read up to the store's `revision`. Returns `false` if the hub is already further.
+    pub(super) fn park(
+        &self,
+        id: Id,
+        cursor: &WatchCursor,
+        revision: i64,
+        inbox: &Arc<Inbox>,
+    ) -> bool {
+        let mut parking = lock(&self.parking);
+        if cursor.next_revision <= parking.scanned {
+            return false;
+        }
+        if parking.index.is_empty() {
+            parking.scanned = parking.scanned.max(revision);
+            self.occupied.notify_one();
+        }
+        let parked = Parked {
+            next_revision: cursor.next_revision,
+            inbox: Arc::clone(inbox),
+        };
+        parking.index.insert(id, cursor.range.clone(), parked);
+        true
+    }
+
+    pub(super) fn unpark(&self, id: Id, range: &KeyRange) {
+        lock(&self.parking).index.remove(id, range);
+    }
+
+    /// Follows the log for ever. It does nothing while no watcher is parked.
+    pub async fn run(&self, log: &Handle<Kv>) {
+        loop {
+            let (applied, revision) = log.read_local(|kv| (kv.log.applied_index, kv.revision()));
+            self.scan_to(log, revision).await;
+            let is_occupied = !lock(&self.parking).index.is_empty();
+            tokio::select! {
+                // The first watcher may have read an older state than the one that was just scanned.
+                () = self.occupied.notified() => {}
+                next = log.wait_applied(applied + 1, IDLE_WAIT), if is_occupied => if next.is_err() {
+                    tokio::time::sleep(STOPPED_WAIT).await;
+                },
+            }
+        }
+    }
+
+    /// Wakes every parked watcher that has an event up to `revision`, which must be applied. Calls may overlap.
+    pub(super) async fn scan_to(&self, log: &Handle<Kv>, revision: i64) {
+        while !self.scan_batch(log, revision) {
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Returns whether `revision` has been reached.
+    fn scan_batch(&self, log: &Handle<Kv>, revision: i64) -> bool {
+        let mut cursor = {
+            let parking = lock(&self.parking);
+            if parking.index.is_empty() || parking.scanned >= revision {
+                return true;
+            }
+            WatchCursor::new(KeyRange::prefix(""), parking.scanned + 1)
+        };
+        let events = log.read_local(|kv| kv.events(&mut cursor));
+        let mut parking = lock(&self.parking);
+        let Ok(events) = events else {
+            // The history is gone, so any watcher may have missed an event. Each finds that out when it reads.
+            let unseen = parking.scanned + 1;
+            for ((_, id), parked) in parking.index.take_all() {
+                parked.inbox.wake(id, unseen.max(parked.next_revision));
+            }
+            return true;
+        };
+        for event in &events {
+            let at = event.kv.mod_revision;
+            parking
+                .index
+                .take_matching(&event.kv.key, |(_, id), parked| {
+                    let is_owed = at >= parked.next_revision;
+                    if is_owed {
+                        parked.inbox.wake(id, at);
+                    }
+                    is_owed
+                });
+        }
+        parking.scanned = parking.scanned.max(cursor.next_revision - 1);
+        parking.scanned >= revision
+    }
+}

@@ -1,0 +1,142 @@
+//! The watchers of one stream or one waiting call. Each is either parked in the hub, or active and due to read.
+
+use super::hub::{Hub, Inbox};
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use synod_kv::{KeyRange, Kv, WatchCursor, WatchEvent};
+use synod_log::Handle;
+use tokio::sync::OwnedSemaphorePermit;
+
+/// A watcher takes one more of the node's places for each this many bytes of its range.
+const RANGE_BYTES_PER_PLACE: usize = 1 << 10;
+
+pub struct Subscription<'a> {
+    hub: &'a Hub,
+    log: &'a Handle<Kv>,
+    number: u64,
+    inbox: Arc<Inbox>,
+    watchers: BTreeMap<i64, Watcher>,
+    active: BTreeSet<i64>,
+}
+
+struct Watcher {
+    cursor: WatchCursor,
+    _places: OwnedSemaphorePermit,
+}
+
+/// The result of one read.
+pub enum Batch {
+    /// Whole revisions in order. The watcher now has all its events up to `revision`.
+    Events {
+        events: Vec<WatchEvent>,
+        revision: i64,
+    },
+    /// The history that the watcher needs is gone, and the watcher has been removed.
+    Compacted { oldest_revision: i64 },
+}
+
+impl<'a> Subscription<'a> {
+    pub fn new(hub: &'a Hub, log: &'a Handle<Kv>) -> Self {
+        Self {
+            hub,
+            log,
+            number: hub.subscriptions.fetch_add(1, Ordering::Relaxed),
+            inbox: Arc::default(),
+            watchers: BTreeMap::new(),
+            active: BTreeSet::new(),
+        }
+    }
+
+    /// Adds a watcher with an unused id. Returns `false` if the node has too many.
+    #[must_use]
+    pub fn add(&mut self, id: i64, mut cursor: WatchCursor) -> bool {
+        let KeyRange { key, end, .. } = &cursor.range;
+        let places = 1 + (key.len() + end.len()) / RANGE_BYTES_PER_PLACE;
+        let places = u32::try_from(places).unwrap_or(u32::MAX);
+        let Ok(_places) = Arc::clone(&self.hub.capacity).try_acquire_many_owned(places) else {
+            return false;
+        };
+        // A slice would keep the whole request in memory.
+        cursor.range = KeyRange::new(Bytes::copy_from_slice(key), Bytes::copy_from_slice(end));
+        self.watchers.insert(id, Watcher { cursor, _places });
+        self.active.insert(id);
+        self.hub.watchers.fetch_add(1, Ordering::Relaxed);
+        true
+    }
+
+    pub fn remove(&mut self, id: i64) {
+        if let Some(watcher) = self.watchers.remove(&id) {
+            self.hub.unpark((self.number, id), &watcher.cursor.range);
+            self.hub.watchers.fetch_sub(1, Ordering::Relaxed);
+            // A pending wake-up must not reach a later watcher with the same id.
+            self.receive();
+            self.active.remove(&id);
+        }
+    }
+
+    fn receive(&mut self) {
+        for (id, revision) in self.inbox.take() {
+            if let Some(watcher) = self.watchers.get_mut(&id) {
+                watcher.cursor.next_revision = revision;
+                self.active.insert(id);
+            }
+        }
+    }
+
+    /// Waits for active watchers, and returns them. The caller must [`Self::read`] each. It is cancel-safe.
+    pub async fn next_active(&mut self) -> BTreeSet<i64> {
+        loop {
+            self.receive();
+            if !self.active.is_empty() {
+                return std::mem::take(&mut self.active);
+            }
+            self.inbox.notify.notified().await;
+        }
+    }
+
+    /// Like [`Self::next_active`], but returns at once with the watchers that may be owed an event up to `revision`.
+    pub async fn behind(&mut self, revision: i64) -> BTreeSet<i64> {
+        self.hub.scan_to(self.log, revision).await;
+        self.receive();
+        let is_behind = |id: &i64| self.watchers[id].cursor.next_revision <= revision;
+        self.active.extract_if(.., is_behind).collect()
+    }
+
+    /// Reads a bounded batch of an active watcher's events, up to revision `limit`.
+    pub async fn read(&mut self, id: i64, limit: i64) -> Batch {
+        // A long history must not keep other tasks waiting.
+        tokio::task::yield_now().await;
+        let watcher = self.watchers.get_mut(&id).expect("the watcher is active");
+        let cursor = &mut watcher.cursor;
+        let (events, current, oldest_revision) =
+            (self.log).read_local(|kv| (kv.events(cursor), kv.revision(), kv.compacted_revision()));
+        let Ok(mut events) = events else {
+            self.remove(id);
+            return Batch::Compacted { oldest_revision };
+        };
+        events.retain(|event| event.kv.mod_revision <= limit);
+        cursor.next_revision = cursor.next_revision.min(limit.saturating_add(1));
+        let revision = current.min(cursor.next_revision - 1);
+        let has_caught_up = revision == current;
+        if !(has_caught_up
+            && self
+                .hub
+                .park((self.number, id), cursor, current, &self.inbox))
+        {
+            self.active.insert(id);
+        }
+        Batch::Events { events, revision }
+    }
+}
+
+impl Drop for Subscription<'_> {
+    fn drop(&mut self) {
+        for (id, watcher) in &self.watchers {
+            self.hub.unpark((self.number, *id), &watcher.cursor.range);
+        }
+        let count = self.watchers.len() as u64;
+        self.hub.watchers.fetch_sub(count, Ordering::Relaxed);
+    }
+}
