@@ -1,7 +1,8 @@
 # The whole of Synod on one laptop with Docker (Linux on x86-64, or Docker Desktop with host networking): `docker compose up`. The first
 # time it compiles everything, 15 minutes or more. A development chain (anvil), the simulator (guest agents; it also deploys the
 # contract and owns the tokens), and three nodes from the very Dockerfile that a CVM's image is built from. SIMULATED: keys and
-# quotes prove nothing. The API of node 1 is at http://127.0.0.1:8081.
+# quotes prove nothing. The API of node 1 is at http://127.0.0.1:8081. The nodes listen on the host's loopback, so the etcd
+# API needs no password or TLS: `etcdctl --endpoints 127.0.0.1:8081 put foo bar`.
 x-node: &node
   build: .
   restart: on-failure

@@ -125,3 +125,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot deliver some messages in causal order"
           description: "An earlier message is missing. Check whether a member is down."
+  - name: synod-kv
+    rules:
+      - alert: SynodStoreFull
+        expr: max by (job) (synod_kv_no_space) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }}: the key-value store has raised NOSPACE and refuses puts"
+          description: "Delete keys and compact, or raise --kv-quota. Then run etcdctl alarm disarm."
+      - alert: SynodStoreNearlyFull
+        expr: max by (job) (synod_kv_size_bytes) > 0.8 * max by (job) (synod_kv_quota_bytes)
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the key-value store has used 80% of its quota"
+          description: "Delete keys, shorten --kv-retention, or raise --kv-quota."

@@ -1,5 +1,10 @@
 //! The TLS certificate of the HTTP API: either the operator's PEM files, which are reloaded when they change, or this
 //! boot's own certificate. Every quote binds the latter's key, so a client can pin it (`tls_spki`) without a CA.
+//! [`ClusterCa`] can certify that key for clients that need one.
+
+mod cluster;
+
+pub use cluster::ClusterCa;
 
 use crate::tls::{TlsFault, TlsIdentity};
 use rustls::ServerConfig;
@@ -12,8 +17,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
-/// What is spoken inside; a link's client names another protocol and is refused.
-const ALPN: &[u8] = b"http/1.1";
+/// In order of preference, so browsers and curl get HTTP/1.1, and gRPC clients get HTTP/2. A link's client names
+/// another protocol and is refused.
+const ALPN: [&[u8]; 2] = [b"http/1.1", b"h2"];
 const FILE_LEN_MAX: u64 = 64 * 1024;
 /// A renewed certificate is shown within this time, without a restart, which would cost a registration.
 const RELOAD_EVERY: Duration = Duration::from_secs(60);
@@ -53,11 +59,39 @@ impl Certificates {
     }
 }
 
+/// Replaces the certificate of this boot's own key. The key stays the same, so pins stay valid.
+pub struct Issuer {
+    own: TlsIdentity,
+    shown: watch::Sender<Arc<ServerConfig>>,
+}
+
+impl Issuer {
+    /// Starts with the self-signed certificate.
+    pub fn new(own: TlsIdentity) -> Result<(Self, Certificates), TlsFault> {
+        let (shown, certificates) = watch::channel(api_config(&own)?);
+        Ok((Self { own, shown }, Certificates(certificates)))
+    }
+
+    /// Gives new connections a certificate from `ca` for these DNS names and IP addresses.
+    pub fn issue(&self, ca: &ClusterCa, names: &[String], now_s: u64) -> Result<(), TlsFault> {
+        let certificate = ca.certify(self.own.public_point(), names, now_s)?;
+        let config = api_config(&self.own.with_certificate(certificate))?;
+        self.shown.send_replace(config);
+        Ok(())
+    }
+}
+
+fn api_config(own: &TlsIdentity) -> Result<Arc<ServerConfig>, TlsFault> {
+    let mut config = Arc::unwrap_or_clone(own.serving(ALPN[0])?);
+    config.alpn_protocols = ALPN.map(<[u8]>::to_vec).into();
+    Ok(Arc::new(config))
+}
+
 impl Certificate {
     /// Begins to look after files, if there are any, and ends with the last copy of what it returns.
     pub fn show(&self, own: &TlsIdentity) -> Result<Certificates, TlsFault> {
         let files = match self {
-            Self::Own => return Ok(Certificates(watch::channel(own.serving(ALPN)?).1)),
+            Self::Own => return Ok(Issuer::new(own.clone())?.1),
             Self::Files(files) => files.clone(),
         };
         let (sender, shown) = watch::channel(Arc::clone(&files.loaded.tls));
@@ -126,7 +160,7 @@ impl Loaded {
             .with_no_client_auth()
             .with_single_cert(certificates, secret)
             .map_err(fits)?;
-        tls.alpn_protocols = vec![ALPN.to_vec()];
+        tls.alpn_protocols = ALPN.map(<[u8]>::to_vec).into();
         Ok(Self {
             digest: digest.finalize().into(),
             tls: Arc::new(tls),

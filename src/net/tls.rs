@@ -27,13 +27,14 @@ pub const ALPN: &[u8] = b"synod/1";
 pub struct TlsIdentity {
     key: Arc<CertifiedKey>,
     spki: Hash,
+    point: Arc<[u8]>,
     provider: Arc<CryptoProvider>,
 }
 
 /// The certificate could not be made; a fault of this machine (no random numbers), not of a peer.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot generate this node's TLS certificate: {0}")]
-pub struct TlsFault(String);
+pub struct TlsFault(pub(crate) String);
 
 /// Another key than the one that this member's verified hello named.
 #[derive(Debug, thiserror::Error)]
@@ -56,21 +57,39 @@ impl TlsIdentity {
         let certificate = rcgen::CertificateParams::new(Vec::new())
             .and_then(|params| params.self_signed(&pair))
             .map_err(|e| fault(&e))?;
-        Self::from_parts(certificate.der().clone(), pair.serialized_der()).map_err(|e| fault(&e))
+        Self::from_parts(certificate.der().clone(), &pair).map_err(|e| fault(&e))
     }
 
     /// Does not check that the key matches the certificate.
-    fn from_parts(certificate: CertificateDer<'static>, pkcs8: &[u8]) -> Result<Self, Error> {
+    fn from_parts(
+        certificate: CertificateDer<'static>,
+        pair: &rcgen::KeyPair,
+    ) -> Result<Self, Error> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let secret = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(pkcs8));
+        let secret = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(pair.serialized_der()));
         let signer = rustls::crypto::ring::sign::any_ecdsa_type(&secret)?;
         let spki = spki_hash(&certificate)?;
         let key = Arc::new(CertifiedKey::new(vec![certificate], signer));
         Ok(Self {
             key,
             spki,
+            point: pair.public_key_raw().into(),
             provider,
         })
+    }
+
+    /// The public key as an uncompressed SEC1 point.
+    pub(crate) fn public_point(&self) -> &[u8] {
+        &self.point
+    }
+
+    /// The same key with another certificate.
+    pub(crate) fn with_certificate(&self, certificate: CertificateDer<'static>) -> Self {
+        let key = CertifiedKey::new(vec![certificate], Arc::clone(&self.key.key));
+        Self {
+            key: Arc::new(key),
+            ..self.clone()
+        }
     }
 
     /// SHA-256 of our SubjectPublicKeyInfo (DER); goes into every hello.
@@ -242,6 +261,6 @@ impl TlsIdentity {
     /// Shows `other`'s certificate but holds its own key: what a thief of a certificate can do.
     pub(crate) fn impostor_of(other: &Self) -> Self {
         let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
-        Self::from_parts(other.key.cert[0].clone(), pair.serialized_der()).expect("parts")
+        Self::from_parts(other.key.cert[0].clone(), &pair).expect("parts")
     }
 }

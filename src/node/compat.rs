@@ -101,6 +101,10 @@ mod config_methods {
                 "rollback-tolerance"
             } else if options.max_feature_level != defaults.max_feature_level {
                 "max-feature-level"
+            } else if options.kv != defaults.kv {
+                "kv-quota or kv-retention"
+            } else if options.cluster_ca {
+                "http-tls cluster"
             } else {
                 return Ok(defaults.config);
             };

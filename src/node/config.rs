@@ -10,6 +10,7 @@ mod fault;
 mod forms;
 #[cfg(test)]
 mod input_tests;
+mod kv;
 mod measured;
 mod network;
 mod options;
@@ -25,6 +26,7 @@ mod tuning;
 pub use crate::compat::SOURCES;
 pub(crate) use development::{DEVELOPMENT_CHAIN, instance_id};
 pub use fault::{Fault, Faults};
+pub(crate) use kv::KvOptions;
 pub use options::Options;
 pub use sources::from_environment;
 pub use table::{OPTION_GROUPS, OptionSpec, option_specs};
@@ -254,7 +256,8 @@ impl Resolver<'_> {
         let policy = self.appraisal(chain_id);
         let collateral = self.collateral(&policy);
         let http_names = self.http_names(&gateways);
-        let http_tls = self.http_tls();
+        let (http_tls, cluster_ca) = self.http_tls();
+        let kv = self.kv();
         let log_level = self.log_level();
         let log_json = self.choice("log-format", [("json", true), ("text", false)]);
         let trades = self.trades();
@@ -310,6 +313,8 @@ impl Resolver<'_> {
         };
         Some(Options {
             max_feature_level,
+            kv,
+            cluster_ca,
             ..Options::new(config, rollback_tolerance)
         })
     }

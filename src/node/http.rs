@@ -5,12 +5,14 @@
 //! - `backend`: the [`Backend`] trait, through which handlers read and change a node.
 //! - `request`: parsing of queries, bodies and headers.
 //! - `node`: [`NodeBackend`], which holds the parts of a running node.
+//! - `etcd_node`: what the etcd API needs to know about the node.
 //! - `replicated`: [`Replicated`], through which a handler uses a state machine.
 //! - `table`: [`Route`], one row of the route table.
 //! - `routes`: the route table, and the handlers with one file for each subject.
 //! - `server`: connections, access control and rate limits.
 
 mod backend;
+mod etcd_node;
 mod node;
 mod replicated;
 mod request;
@@ -30,6 +32,7 @@ pub use replicated::Replicated;
 pub use server::access::{Access, Callers};
 #[cfg(feature = "demo")]
 pub use server::local::serve_local;
+pub(crate) use server::serve_node;
 pub use server::{control, serve, serve_with};
 pub use table::Route;
 

@@ -3,6 +3,7 @@
 
 pub mod alerts;
 pub mod events;
+pub(crate) mod kv_space;
 pub mod messages;
 pub mod metrics;
 pub mod status;

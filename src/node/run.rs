@@ -1,5 +1,6 @@
 //! Starts and stops a node. The data directory, the ports and the log are opened before any gas is spent.
 
+mod certificate;
 mod extension;
 mod listeners;
 mod member;

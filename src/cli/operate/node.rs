@@ -6,7 +6,7 @@ use crate::options::{print, said, settings};
 use anyhow::Context;
 use clap::{ArgMatches, Command};
 use rustix::process::{
-    DumpableBehavior, Pid, Resource, Rlimit, Signal, getppid, set_dumpable_behavior,
+    DumpableBehavior, Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_dumpable_behavior,
     set_parent_process_death_signal, setrlimit,
 };
 use std::fs::File;
@@ -91,6 +91,7 @@ pub(crate) fn run(args: &ArgMatches, extension: Extension) -> anyhow::Result<()>
     let options = Options::resolve(&said, &crate::variable)?;
     let config = &options.config;
     keep_memory_inside()?;
+    allow_more_files();
     #[cfg(feature = "demo")]
     if args.get_flag("experiments") {
         crate::demo::lab::prepare_node(config.chain_id)?;
@@ -145,6 +146,14 @@ fn keep_memory_inside() -> anyhow::Result<()> {
         .context("cannot protect the process's memory from debuggers")
 }
 
+/// etcd clients may open thousands of connections, and the usual soft limit is 1,024 files.
+fn allow_more_files() {
+    let mut files = getrlimit(Resource::Nofile);
+    files.current = files.maximum;
+    // On failure the API sizes its connection pools for the current limit.
+    setrlimit(Resource::Nofile, files).ok();
+}
+
 /// The prompt beside the node: whoever leaves it asks the node to leave, by its control socket.
 #[cfg(feature = "demo")]
 async fn typed(node: u64, socket: PathBuf) {
@@ -159,7 +168,8 @@ async fn typed(_: u64, _: PathBuf) {}
 /// To stderr; with a directory everything goes to `node.log` in it, and only errors to stderr.
 fn log(level: &str, json: bool, quiet: Option<&PathBuf>) -> anyhow::Result<()> {
     // the engine talks to its own authors below "error"
-    let filter = |level: &str| EnvFilter::try_new(format!("openraft=error,{level}"));
+    // h2 logs every frame at its lower levels, and frames carry credentials and values.
+    let filter = |level: &str| EnvFilter::try_new(format!("openraft=error,h2=error,{level}"));
     let console = tracing_subscriber::fmt::layer()
         .with_writer(std::io::stderr)
         .with_ansi(crate::output::is_coloured(&std::io::stderr()))

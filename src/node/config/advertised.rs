@@ -15,7 +15,12 @@ pub(crate) fn own(config: &Config, instance: Option<Address>) -> Option<String> 
     if gateways.is_empty() || gateways.advertised().is_some() || config.http.ip().is_loopback() {
         return Some(without_gateway(config));
     }
-    let link = gateways.own_endpoint(instance?, config.link.port())?;
+    at_gateway(config, instance?)
+}
+
+/// The address at this node's gateway, if it has one.
+pub(crate) fn at_gateway(config: &Config, instance: Address) -> Option<String> {
+    let link = config.gateways.own_endpoint(instance, config.link.port())?;
     beside_link(&link, config.http.port(), config.http_tls.is_some())
 }
 

@@ -1,21 +1,29 @@
-//! TLS on the API's port: this boot's own certificate, or the operator's from files.
+//! TLS on the API's port: this boot's own key, self-signed or under the cluster's CA, or the operator's files.
 
-use super::resolver::Resolver;
+use super::resolver::{Resolver, Value};
 use std::path::PathBuf;
 use synod_net::certificate::{Certificate, CertificateFiles};
 
 impl Resolver<'_> {
-    /// None: requests are not encrypted here, though a gateway before this node may do so.
-    pub(super) fn http_tls(&mut self) -> Option<Certificate> {
+    /// The certificate, and whether the cluster's CA signs it. Without one, only a gateway can encrypt requests.
+    pub(super) fn http_tls(&mut self) -> (Option<Certificate>, bool) {
         let own = self.optional("http-tls");
+        let cluster_ca = own.as_ref().is_some_and(|own| own.text == "cluster");
+        (self.certificate(own), cluster_ca)
+    }
+
+    fn certificate(&mut self, own: Option<Value>) -> Option<Certificate> {
         let chain = self.optional("http-tls-cert");
         let key = self.optional("http-tls-key");
-        let remedy = "pass either --http-tls self, or both --http-tls-cert and --http-tls-key";
+        let remedy =
+            "pass either --http-tls cluster or self, or both --http-tls-cert and --http-tls-key";
         match (own, chain, key) {
             (None, None, None) => None,
-            (Some(own), None, None) if own.text == "self" => Some(Certificate::Own),
+            (Some(own), None, None) if ["self", "cluster"].contains(&own.text.as_str()) => {
+                Some(Certificate::Own)
+            }
             (Some(own), None, None) => {
-                self.fault(&own, "self", remedy);
+                self.fault(&own, "cluster or self", remedy);
                 None
             }
             (None, Some(_), Some(_)) if !self.has_files() => None,

@@ -1,6 +1,7 @@
 //! All of a node's options. [`Config`] has public fields, so further options go here.
 
 use super::development::DEVELOPMENT_CHAIN;
+use super::kv::KvOptions;
 use super::resolver::Resolver;
 use super::{Config, Faults, Said};
 use synod_cluster::RollbackTolerance;
@@ -20,6 +21,9 @@ pub struct Options {
     pub rollback_tolerance: RollbackTolerance,
     /// The highest feature level that this node supports.
     pub max_feature_level: FeatureLevel,
+    pub(crate) kv: KvOptions,
+    /// Whether the cluster's CA certifies the node's own TLS key (`--http-tls cluster`).
+    pub(crate) cluster_ca: bool,
 }
 
 impl Options {
@@ -40,6 +44,8 @@ impl Options {
             config,
             rollback_tolerance: rollback_tolerance.unwrap_or(default),
             max_feature_level: FeatureLevel::LATEST,
+            kv: KvOptions::default(),
+            cluster_ca: false,
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::measured;
 use super::resolver::Resolver;
+use hmac::{Hmac, Mac};
 use sha2::{Digest, Sha256};
 use std::path::Path;
 
@@ -9,8 +10,15 @@ use std::path::Path;
 const TOKEN_LEN: std::ops::RangeInclusive<usize> = 32..=512;
 
 /// What an operator's token is compared with; the token itself is not kept.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct TokenHash([u8; 32]);
+
+/// The hash is a secret too, because it is the key of etcd session tokens.
+impl std::fmt::Debug for TokenHash {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("TokenHash").finish_non_exhaustive()
+    }
+}
 
 impl TokenHash {
     /// Of 32 to 512 characters without spaces.
@@ -21,6 +29,11 @@ impl TokenHash {
 
     fn digest(token: &str) -> Self {
         Self(Sha256::digest(token).into())
+    }
+
+    /// A MAC that only those who know the token can compute.
+    pub(crate) fn mac(&self) -> Hmac<Sha256> {
+        Hmac::new_from_slice(&self.0).expect("HMAC takes a key of any length")
     }
 
     /// Is it this one? The hashes are compared, so the time that it takes says nothing about the token.

@@ -21,6 +21,7 @@ use synod_api::problem::Problem;
 use synod_chain::{Chain as ContractChain, Wallet};
 use synod_cluster::Health;
 use synod_counter::Replica;
+use synod_etcd::Etcd;
 use synod_log::{Fence, ProposeError};
 use synod_net::endpoint::Gateways;
 use synod_net::links::Links;
@@ -51,6 +52,9 @@ pub struct NodeBackend {
     pub(super) attester: OnceLock<Arc<Attester>>,
     pub(super) registered: OnceLock<Registered>,
     pub(super) events: Arc<Events>,
+    pub(super) etcd: OnceLock<Etcd>,
+    /// The cluster's CA in PEM format.
+    pub(super) ca: OnceLock<String>,
 }
 
 /// Each part is attached once per boot. A second call has no effect.
@@ -75,6 +79,8 @@ impl NodeBackend {
             attester: OnceLock::new(),
             registered: OnceLock::new(),
             events: Arc::default(),
+            etcd: OnceLock::new(),
+            ca: OnceLock::new(),
         }
     }
 
@@ -100,6 +106,10 @@ impl NodeBackend {
         self.replica()
             .map(|log| log.read_local(read))
             .unwrap_or_default()
+    }
+
+    pub(crate) fn show_ca(&self, pem: &str) {
+        let _ = self.ca.set(pem.to_owned());
     }
 
     /// Attaches the source of evidence.

@@ -90,6 +90,8 @@ pub(super) fn all() -> Vec<Route> {
             => "Get fresh attestation evidence for a nonce", evidence().errors(&[TOO_MANY_QUOTES, NO_QUOTE]);
         GET "/evidence" Public attestation::evidence
             => "Get the evidence document registered on chain", evidence().errors(&[NOT_REGISTERED]).etag();
+        GET "/ca.pem" Public attestation::ca
+            => "Get the CA certificate of --http-tls cluster", text("application/x-pem-file").errors(&[NO_ROUTE]);
         POST "/adoption" SelfSigned membership::adopt => "Submit the owner's adoption signature",
             message().body(parts::adoption()).errors(&[BAD_ADOPTION, NOT_THE_OWNER, NO_ADOPTION_AWAITED, NOT_NOW]);
         POST "/election" Protected membership::election => "Call an election", message().errors(&[NO_ELECTION]);

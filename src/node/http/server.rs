@@ -1,9 +1,11 @@
 //! The HTTP server. A request passes `connection`, `router` and `guard` before it reaches its handler. The guard calls
 //! `access`, which uses `origin`, `signatures` and `rate_limit`. Plain increments take `fast_path` instead of the router.
+//! etcd's requests have their own guard in `etcd`. `slots` limits the connections.
 
 pub(super) mod access;
 pub(super) mod connection;
 pub mod control;
+pub(super) mod etcd;
 pub(super) mod fast_path;
 pub(super) mod guard;
 #[cfg(feature = "demo")]
@@ -12,15 +14,18 @@ mod origin;
 mod rate_limit;
 mod router;
 pub(super) mod signatures;
+mod slots;
 
 use crate::http::backend::Backend;
 use crate::http::routes;
 use crate::http::table::{Permission, Route};
 use access::{Access, Authorizer, Callers};
 use connection::Served;
+use etcd::EtcdGuard;
 use fast_path::FastPath;
 use std::io;
 use std::sync::Arc;
+use synod_etcd::Etcd;
 use synod_net::certificate::Certificates;
 use tokio::net::TcpListener;
 
@@ -49,6 +54,33 @@ pub async fn serve_with(
     access: Access,
     shutdown: impl Future<Output = ()>,
 ) -> io::Result<()> {
+    serve_node(
+        listener,
+        certificate,
+        backend,
+        extra,
+        None,
+        access,
+        shutdown,
+    )
+    .await
+}
+
+/// Like [`serve_with`], and with the etcd API. Its streams are ended at shutdown, and when this future is dropped.
+pub(crate) async fn serve_node(
+    listener: TcpListener,
+    certificate: Option<Certificates>,
+    backend: Arc<dyn Backend>,
+    extra: Vec<Route>,
+    etcd: Option<Etcd>,
+    access: Access,
+    shutdown: impl Future<Output = ()>,
+) -> io::Result<()> {
+    let streams = EndStreams(etcd.clone());
+    let shutdown = async move {
+        shutdown.await;
+        drop(streams);
+    };
     let address = listener.local_addr()?;
     // The configuration rejects every other combination.
     assert!(
@@ -62,12 +94,23 @@ pub async fn serve_with(
     let health_checks = routes
         .iter()
         .filter(|route| route.permission == Permission::HealthCheck);
+    let router = router::build(&backend, &routes, Some(&authorizer));
     let served = Served {
         health_paths: health_checks.map(|route| route.path).collect(),
-        router: router::build(&backend, &routes, Some(&authorizer)),
+        http2_router: Some(router.clone()),
+        router,
+        etcd: etcd.map(|etcd| EtcdGuard::new(etcd, Some(Arc::clone(&authorizer)))),
         fast_path: FastPath::new(backend, &routes, authorizer),
         certificate,
     };
     connection::run(listener, served, connections_max, shutdown).await;
     Ok(())
+}
+
+struct EndStreams(Option<Etcd>);
+
+impl Drop for EndStreams {
+    fn drop(&mut self) {
+        self.0.iter().for_each(Etcd::shutdown);
+    }
 }

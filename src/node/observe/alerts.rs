@@ -71,6 +71,8 @@ pub(crate) enum Topic {
     WritesResumed,
     /// A member's program cannot run at the cluster's feature level.
     Incompatible(Token),
+    /// The key-value store has raised its NOSPACE alarm.
+    KvNoSpace,
 }
 
 impl From<Alert> for Topic {
@@ -87,6 +89,7 @@ impl Topic {
             Self::WritesStalled => "writes_stalled",
             Self::WritesResumed => "writes_resumed",
             Self::Incompatible(_) => "incompatible",
+            Self::KvNoSpace => "kv_no_space",
         }
     }
 
@@ -94,7 +97,7 @@ impl Topic {
         match self {
             Self::Alert(alert) => alert.about(),
             Self::Incompatible(token) => Some(token),
-            Self::TcbUpdate | Self::WritesStalled | Self::WritesResumed => None,
+            Self::TcbUpdate | Self::WritesStalled | Self::WritesResumed | Self::KvNoSpace => None,
         }
     }
 }

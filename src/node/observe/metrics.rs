@@ -131,6 +131,7 @@ struct Values {
     alarms: Mutex<Tally>,
     shown: Mutex<Shown>,
     tcb: Mutex<Option<Tcb>>,
+    kv: Mutex<synod_etcd::Metrics>,
     links: OnceLock<Links>,
     udp: OnceLock<Arc<Udp>>,
     chain: OnceLock<Chain>,
@@ -227,6 +228,10 @@ impl Metrics {
     pub(crate) fn show_progress(&self, status: &StatusSnapshot) {
         self.values.takes_writes.set(status.takes_writes().into());
         self.values.writes_stalled.set(status.is_stalled().into());
+    }
+
+    pub(crate) fn show_kv(&self, kv: synod_etcd::Metrics) {
+        *lock(&self.values.kv) = kv;
     }
 
     pub(crate) fn show_tcb(&self, tcb: Tcb) {

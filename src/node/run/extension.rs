@@ -11,7 +11,10 @@ pub struct Extension {
 
 impl Default for Extension {
     fn default() -> Self {
-        let (application, routes) = (synod_counter::application(), Vec::new());
+        let (application, routes) = (
+            synod_counter::application().with::<synod_kv::Kv>(),
+            Vec::new(),
+        );
         Self {
             application,
             routes,

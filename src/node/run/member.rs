@@ -102,6 +102,7 @@ impl<'a> Member<'a> {
         let sights = background.watch_contract(&log.gate, &links);
         background.monitor_health();
         background.monitor_compatibility(&log.replica, &log.gate, &links);
+        background.serve_etcd(&log.replica);
         background.renew_registration(reporter.clone());
         let (filter, datagrams) = self.receive_udp(&udp, &directory);
         let setup = Setup {

@@ -1,6 +1,7 @@
 //! The parts of a node that exist before it is registered: its data directory, status and API.
 
 use super::NodeError;
+use super::certificate;
 use super::listeners::Listeners;
 use super::tasks::Tasks;
 use crate::clock::Clock;
@@ -14,7 +15,9 @@ use crate::observe::metrics::Metrics;
 use crate::observe::status::SharedStatus;
 use std::sync::Arc;
 use synod_cluster::RollbackTolerance;
-use synod_net::tls::TlsIdentity;
+use synod_etcd::Etcd;
+use synod_net::certificate::{Certificates, Issuer};
+use synod_net::tls::{TlsFault, TlsIdentity};
 use synod_wire::ballot::Domain;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
@@ -29,7 +32,9 @@ pub(super) struct Node {
     pub metrics: Arc<Metrics>,
     pub commands: Arc<CommandQueue>,
     pub backend: Arc<NodeBackend>,
+    pub etcd: Etcd,
     pub tls: TlsIdentity,
+    cluster_ca: bool,
     /// Turns true when the caller or the prompt stops the node.
     pub stop: watch::Receiver<bool>,
 }
@@ -51,13 +56,13 @@ impl Node {
         let (config, commands) = (Arc::new(config), Arc::new(commands));
         let (status, metrics) = (Arc::<SharedStatus>::default(), Arc::<Metrics>::default());
         status.show_rollback_tolerance(rollback_tolerance);
-        let backend = NodeBackend::new(
+        let backend = Arc::new(NodeBackend::new(
             config.clone(),
             status.clone(),
             metrics.clone(),
             commands.clone(),
             adoption.clone(),
-        );
+        ));
         let node = Self {
             config,
             rollback_tolerance,
@@ -67,7 +72,9 @@ impl Node {
             status,
             metrics,
             commands,
-            backend: Arc::new(backend),
+            etcd: backend.open_etcd(&options.kv),
+            backend,
+            cluster_ca: options.cluster_ca,
             tls: TlsIdentity::generate().map_err(BootError::keys)?,
             stop,
         };
@@ -80,22 +87,35 @@ impl Node {
         listener: TcpListener,
         routes: Vec<Route>,
     ) -> Result<Tasks, NodeError> {
-        let certificates = self.config.http_tls.as_ref().map(|it| it.show(&self.tls));
-        let certificates = certificates.transpose().map_err(BootError::keys)?;
         let (mut tasks, backend) = (Tasks::default(), || self.backend.clone());
-        let socket = self.disk.control_socket();
-        tasks.add(&control::serve_with(&socket, backend(), routes.clone(), self.stopped()).await?);
+        let certificates = self.certificates(&mut tasks).map_err(BootError::keys)?;
+        let (socket, etcd) = (self.disk.control_socket(), || Some(self.etcd.clone()));
+        let control =
+            control::serve_node(&socket, backend(), routes.clone(), etcd(), self.stopped());
+        tasks.add(&control.await?);
         tasks.spawn(backend().tell());
         let (access, stopped) = (access(&self.config), self.stopped());
-        tasks.spawn(http::serve_with(
+        tasks.spawn(http::serve_node(
             listener,
             certificates,
             backend(),
             routes,
+            etcd(),
             access,
             stopped,
         ));
         Ok(tasks)
+    }
+
+    fn certificates(&self, tasks: &mut Tasks) -> Result<Option<Certificates>, TlsFault> {
+        if !self.cluster_ca {
+            let certificate = self.config.http_tls.as_ref();
+            return certificate.map(|it| it.show(&self.tls)).transpose();
+        }
+        let (issuer, certificates) = Issuer::new(self.tls.clone())?;
+        let (config, backend) = (self.config.clone(), self.backend.clone());
+        tasks.spawn(certificate::keep_valid(issuer, config, backend));
+        Ok(Some(certificates))
     }
 
     pub fn stopped(&self) -> impl Future<Output = ()> + use<> {

@@ -115,6 +115,11 @@ fn say_ready(plan: &Plan, console: &str, started: Instant) {
             plan.http_port(node)
         ));
     }
+    let endpoints = (1..=plan.nodes).map(|node| format!("127.0.0.1:{}", plan.http_port(node)));
+    say(&format!(
+        "etcdctl     export ETCDCTL_ENDPOINTS={}",
+        Vec::from_iter(endpoints).join(",")
+    ));
     say(&format!(
         "ready       after {:.1} s; stop with Ctrl-C",
         started.elapsed().as_secs_f64()

@@ -1,10 +1,11 @@
 //! `GET /evidence` returns the exact document whose SHA-256 the contract stores, with that hash as its `ETag`.
 //! `GET /attestation?nonce=…` returns a document with a fresh quote for the caller's nonce.
+//! `GET /ca.pem` returns the cluster's CA, which a client may trust if the connection has an attested key.
 
 use super::prelude::*;
 use crate::http::request::query::NONCE_USAGE;
 use crate::identity::attester::ChallengeRefused;
-use synod_api::errors::{BAD_QUERY, NO_QUOTE, NOT_REGISTERED, TOO_MANY_QUOTES};
+use synod_api::errors::{BAD_QUERY, NO_QUOTE, NO_ROUTE, NOT_REGISTERED, TOO_MANY_QUOTES};
 
 pub(super) async fn challenge(
     State(backend): State<Shared>,
@@ -52,4 +53,12 @@ pub(super) async fn evidence(State(backend): State<Shared>) -> Result<Response, 
     })?;
     let tag = format!("\"{}\"", document.hash);
     Ok(etag::tagged(tag, document.json))
+}
+
+pub(super) async fn ca(Node(node): Node) -> Result<Response, Problem> {
+    let pem = node.ca.get().cloned().ok_or_else(|| {
+        Problem::of(&NO_ROUTE)
+            .detail("This node has no CA. It needs --http-tls cluster, and a running guest agent.")
+    })?;
+    Ok(([(header::CONTENT_TYPE, "application/x-pem-file")], pem).into_response())
 }

@@ -200,6 +200,9 @@ impl Backend for NodeBackend {
 
     fn metrics(&self) -> String {
         self.update_metrics(&self.status.read());
+        if let Some(etcd) = self.etcd.get() {
+            self.metrics.show_kv(etcd.metrics());
+        }
         self.metrics.render()
     }
 

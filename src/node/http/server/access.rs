@@ -13,6 +13,7 @@ use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, header};
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 use synod_api::errors::TOKEN_MISSING;
 use synod_api::problem::Problem;
@@ -78,6 +79,26 @@ impl Authorizer {
         }
     }
 
+    pub(super) fn policy(&self) -> &Access {
+        &self.access
+    }
+
+    pub(super) fn check_origin<B>(
+        &self,
+        request: &Request<B>,
+        client: &Client,
+    ) -> Result<(), Problem> {
+        match &self.access.from {
+            Callers::Here(names) => origin::check(request, client, names),
+            Callers::Anywhere => Ok(()),
+        }
+    }
+
+    /// Counts a request without credentials. False if its address is over the rate limit.
+    pub(super) fn count(&self, address: Option<IpAddr>) -> bool {
+        self.limiter.take(Subject::of(address)).is_ok()
+    }
+
     /// Checks everything that does not need the body. `permission` is `None` if no route has the path.
     pub(super) fn admit<B>(
         &self,
@@ -86,9 +107,7 @@ impl Authorizer {
         permission: Option<Permission>,
     ) -> Result<Admitted, Problem> {
         let (access, headers) = (&self.access, request.headers());
-        if let Callers::Here(names) = &access.from {
-            origin::check(request, client, names)?;
-        }
+        self.check_origin(request, client)?;
         // A signature is verified even where none is required.
         if let Some(signature) = signature(headers) {
             let signature = Signature::read(signature)?;

@@ -2,6 +2,7 @@
 //! it, so `Host` and `Origin` are not checked. The limits on size and time still apply.
 
 use super::connection::{self, Served};
+use super::etcd::EtcdGuard;
 use super::router;
 use crate::http::backend::Backend;
 use crate::http::routes;
@@ -15,6 +16,7 @@ use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, PermissionsExt}
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use synod_etcd::Etcd;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
@@ -73,10 +75,22 @@ pub async fn serve_with(
     extra: Vec<Route>,
     until: impl Future<Output = ()> + Send + 'static,
 ) -> Result<JoinHandle<()>, ControlError> {
+    serve_node(path, backend, extra, None, until).await
+}
+
+/// Like [`serve_with`], and with etcd's JSON gateway.
+pub(crate) async fn serve_node(
+    path: &Path,
+    backend: Arc<dyn Backend>,
+    extra: Vec<Route>,
+    etcd: Option<Etcd>,
+    until: impl Future<Output = ()> + Send + 'static,
+) -> Result<JoinHandle<()>, ControlError> {
     let (listener, file) = open(path).await?;
     let router = router::build(&backend, &[routes::all(), extra].concat(), None);
     let served = Served {
         router: router.layer(Extension(Arc::new(Semaphore::new(READERS_MAX)))),
+        etcd: etcd.map(|etcd| EtcdGuard::new(etcd, None)),
         ..Served::default()
     };
     let shutdown = async move {

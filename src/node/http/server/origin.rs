@@ -3,7 +3,7 @@
 
 use crate::http::request::{Client, single_header, truncate};
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderValue, Method, header};
+use axum::http::{HeaderValue, Method, Version, header};
 use std::net::{IpAddr, Ipv6Addr};
 use synod_api::errors::{CROSS_SITE, FOREIGN_ORIGIN, UNKNOWN_HOST};
 use synod_api::problem::Problem;
@@ -15,7 +15,7 @@ pub(super) fn check<B>(
     names: &[String],
 ) -> Result<(), Problem> {
     let headers = request.headers();
-    let host = host(headers, names)?;
+    let host = host(request, names)?;
     let scheme = match client.encrypted {
         true => "https",
         false => "http",
@@ -44,10 +44,20 @@ pub(super) fn check<B>(
     Ok(())
 }
 
-fn host<'h>(headers: &'h HeaderMap, names: &[String]) -> Result<&'h str, Problem> {
-    let host = single_header(headers, header::HOST);
+/// HTTP/2 has `:authority` instead of `Host`. If a request has both, they must agree (RFC 9113, section 8.3.1).
+fn host<'r, B>(request: &'r Request<B>, names: &[String]) -> Result<&'r str, Problem> {
+    let headers = request.headers();
+    let named = single_header(headers, header::HOST);
+    let authority = request.uri().authority();
+    let authority = authority.filter(|_| request.version() == Version::HTTP_2);
+    let host = match authority.map(|authority| authority.as_str()) {
+        Some(authority) if !headers.contains_key(header::HOST) => Some(authority),
+        Some(authority) => named.filter(|named| named.eq_ignore_ascii_case(authority)),
+        None => named,
+    };
     host.filter(|host| is_ours(host, names)).ok_or_else(|| {
-            let found = shown(headers.get(header::HOST));
+            let authority = authority.and_then(|it| HeaderValue::from_str(it.as_str()).ok());
+            let found = shown(authority.as_ref().or(headers.get(header::HOST)));
             Problem::of(&UNKNOWN_HOST).detail(format!(
                 "The Host header must be an IP address, localhost or a name in --http-names, but is {found}."
             ))

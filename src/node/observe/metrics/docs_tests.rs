@@ -53,7 +53,8 @@ fn exported() -> BTreeSet<String> {
     assert!(links.get(&vec![("reason", "x".to_owned())]).is_some());
     let text = metrics.render();
     let labels = |name: &str| match name {
-        // These two have no series without a chain and links.
+        // These have no series without a chain, links and the etcd API.
+        "kv_requests" | "kv_requests_failed" => "`method`".to_owned(),
         "rpc_requests" => "`endpoint`, `method`, `outcome`".to_owned(),
         "links_refused" => "`reason`".to_owned(),
         _ => match text.split_once(&format!("\nsynod_{name}_total{{")) {

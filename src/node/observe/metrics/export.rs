@@ -13,6 +13,7 @@ use prometheus_client::metrics::{family::Family, gauge::ConstGauge};
 use std::fmt;
 use synod_api::types::TcbState;
 use synod_chain::Chain;
+use synod_etcd::MethodCount;
 use synod_net::links::LinkStats;
 use synod_net::udp::Tally;
 
@@ -83,6 +84,7 @@ impl Collector for Values {
         put("takes_writes", &self.takes_writes, "1 if this node is the leader and commits writes")?;
         put("writes_stalled", &self.writes_stalled, "1 if this node does not see the cluster commit writes")?;
 
+        self.encode_kv(&mut put)?;
         for (name, value, help) in self.optional_gauges() {
             value.map_or(Ok(()), |value| put(name, &gauge(value), help))?;
         }
@@ -91,6 +93,33 @@ impl Collector for Values {
 }
 
 impl Values {
+    #[rustfmt::skip]
+    fn encode_kv(&self, put: &mut impl FnMut(&str, &dyn EncodeMetric, &str) -> fmt::Result) -> fmt::Result {
+        let (kv, counter) = (lock(&self.kv), ConstCounter::<u64>::new);
+        let by_method = |pick: fn(&MethodCount) -> u64| {
+            family("method", &kv.requests.iter().map(|count| (count.method, pick(count))).collect())
+        };
+        put("kv_requests", &by_method(|count| count.total), "etcd API calls and streams")?;
+        put("kv_requests_failed", &by_method(|count| count.failed),
+            "etcd API calls and streams that got an error instead of a response")?;
+        put("kv_events_sent", &counter(kv.events_sent), "Watch events sent")?;
+        put("kv_slow_watchers", &counter(kv.slow_watchers), "Streams cancelled because their client did not read")?;
+        put("kv_leases_expired", &counter(kv.leases_expired), "Leases that this node expired as the leader")?;
+        put("kv_compactions", &counter(kv.compactions), "Automatic compactions that this node started as the leader")?;
+        put("kv_revision", &gauge(kv.revision), "Revision of the key-value store on this node")?;
+        put("kv_compacted_revision", &gauge(kv.compacted_revision), "Revision below which history is compacted")?;
+        put("kv_keys", &gauge(kv.keys), "Keys in the store")?;
+        put("kv_leases", &gauge(kv.leases), "Leases in the store")?;
+        put("kv_size_bytes", &gauge(kv.size_bytes),
+            "Size of the store with its history, as counted against the quota")?;
+        put("kv_quota_bytes", &gauge(kv.quota_bytes), "Storage quota of the cluster")?;
+        put("kv_no_space", &gauge(kv.no_space), "1 while the NOSPACE alarm is raised")?;
+        put("kv_streams", &gauge(kv.streams), "Open etcd API streams")?;
+        put("kv_watchers", &gauge(kv.watchers), "Watchers on this node")?;
+        put("kv_buffered_bytes", &gauge(kv.buffered_bytes), "Bytes of large responses that etcd clients have not read yet")?;
+        Ok(())
+    }
+
     /// Gauges that are absent until their value is known, because a zero would trigger alerts.
     #[rustfmt::skip]
     fn optional_gauges(&self) -> [(&'static str, Option<u64>, &'static str); 4] {

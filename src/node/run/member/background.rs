@@ -7,6 +7,7 @@ use crate::driver::tasks::Report;
 use crate::driver::watchdog;
 use crate::identity::renewal::Renewer;
 use crate::identity::tcb;
+use crate::observe::kv_space;
 use crate::observe::webhook::{self, Webhook};
 use crate::peers::admission::appraiser::{self, Appraiser};
 use crate::peers::admission::{Admissions, Change};
@@ -131,6 +132,16 @@ impl<'a> Background<'a> {
             notifier: node.commands.notifier.clone(),
         };
         self.tasks.spawn(monitor.run());
+    }
+
+    /// Gives the etcd API its log, which starts watches and the leader's duties, and reports the NOSPACE alarm.
+    pub fn serve_etcd(&mut self, log: &Log) {
+        let node = self.member.node;
+        let (etcd, notifier) = (node.etcd.clone(), node.commands.notifier.clone());
+        self.tasks.spawn(etcd.clone().run(log.handle()));
+        let is_full = move || etcd.metrics().no_space;
+        self.tasks
+            .spawn(kv_space::run(node.config.token, is_full, notifier));
     }
 
     /// Asks the driver for a restart if the registration expires.

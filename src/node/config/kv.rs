@@ -1,0 +1,93 @@
+//! Reads the options of the key-value store.
+
+use super::resolver::Resolver;
+use std::time::Duration;
+use synod_etcd::{QUOTA_BYTES_DEFAULT, Retention};
+
+/// The largest quota that etcd recommends.
+const QUOTA_MIB_MAX: u64 = 8_192;
+const RETENTION_DEFAULT: Retention = Retention::Age(Duration::from_secs(300));
+const AGE_MAX: Duration = Duration::from_secs(30 * 86_400);
+
+/// The options of the key-value store. Those of the current leader apply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct KvOptions {
+    pub quota_bytes: u64,
+    pub retention: Retention,
+}
+
+impl Default for KvOptions {
+    fn default() -> Self {
+        Self {
+            quota_bytes: QUOTA_BYTES_DEFAULT,
+            retention: RETENTION_DEFAULT,
+        }
+    }
+}
+
+impl Resolver<'_> {
+    pub(super) fn kv(&mut self) -> KvOptions {
+        let quota_mib: Option<u64> = self.number("kv-quota", 1..=QUOTA_MIB_MAX);
+        let help = (
+            "a duration with a unit from 1s to 30 days, a number of revisions, or off",
+            "write it as in 5m, 10000rev or off",
+        );
+        let retention = self.convert("kv-retention", help, retention);
+        KvOptions {
+            quota_bytes: quota_mib.map_or(QUOTA_BYTES_DEFAULT, |mib| mib << 20),
+            retention: retention.unwrap_or(RETENTION_DEFAULT),
+        }
+    }
+}
+
+/// A bare number is rejected, because etcd reads it as hours or revisions, and other options here as seconds.
+fn retention(text: &str) -> Option<Retention> {
+    if text == "off" {
+        return Some(Retention::Off);
+    }
+    if let Some(count) = text.strip_suffix("revisions").or(text.strip_suffix("rev")) {
+        let count = synod_input::integer(count).ok().filter(|count| *count > 0);
+        return count.map(Retention::Revisions);
+    }
+    let age = synod_input::duration(text).ok()?;
+    let has_unit = text.ends_with(|last: char| last.is_ascii_alphabetic());
+    (has_unit && (Duration::from_secs(1)..=AGE_MAX).contains(&age)).then_some(Retention::Age(age))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::tests::{none, said};
+    use crate::config::{Config, Faults, Options};
+
+    fn resolve(pairs: &[(&'static str, &str)]) -> Result<KvOptions, Faults> {
+        Options::resolve(&said(pairs), &none).map(|options| options.kv)
+    }
+
+    #[test]
+    fn retention_is_an_age_a_count_or_off() {
+        assert_eq!(resolve(&[]).unwrap(), KvOptions::default());
+        for (text, expected) in [
+            ("1H", Retention::Age(Duration::from_secs(3_600))),
+            ("10000rev", Retention::Revisions(10_000)),
+            ("50 revisions", Retention::Revisions(50)),
+            (" Off\r", Retention::Off),
+        ] {
+            let found = resolve(&[("kv-retention", text)]).expect(text);
+            assert_eq!(found.retention, expected);
+        }
+        for text in ["5", "0rev", "0s", "-1m", "rev", "1000h", "never"] {
+            let Faults(faults) = resolve(&[("kv-retention", text)]).expect_err(text);
+            assert_eq!(faults[0].origin, "--kv-retention");
+        }
+    }
+
+    #[test]
+    fn the_quota_is_in_mebibytes_and_is_never_dropped_silently() {
+        assert_eq!(resolve(&[("kv-quota", "2")]).unwrap().quota_bytes, 2 << 20);
+        for text in ["0", "8193", "536870912"] {
+            assert!(resolve(&[("kv-quota", text)]).is_err(), "{text}");
+        }
+        assert!(Config::resolve(&said(&[("kv-quota", "2")]), &none).is_err());
+    }
+}

@@ -1,0 +1,141 @@
+//! What the etcd API needs to know about the node: whether it may be read, the leader, and the members.
+
+use crate::config::{Config, KvOptions, advertised};
+use crate::http::backend::Backend;
+use crate::http::node::{NodeBackend, leader, peer_url};
+use crate::observe::status::StatusSnapshot;
+use reqwest::Url;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::{Arc, Weak};
+use synod_etcd::{Etcd, Member, Settings};
+use synod_net::endpoint::socket_address;
+use synod_wire::Token;
+
+/// The reference is weak, because the backend owns the API.
+struct EtcdNode(Weak<NodeBackend>);
+
+impl NodeBackend {
+    /// Creates the node's etcd API, which is unavailable until [`Etcd::run`] gives it the log.
+    pub(crate) fn open_etcd(self: &Arc<Self>, options: &KvOptions) -> Etcd {
+        let mut settings = Settings::new(self.config.cluster(), self.config.token);
+        (settings.quota_bytes, settings.retention) = (options.quota_bytes, options.retention);
+        let node = Arc::new(EtcdNode(Arc::downgrade(self)));
+        self.etcd.get_or_init(|| Etcd::new(settings, node)).clone()
+    }
+}
+
+impl synod_etcd::Node for EtcdNode {
+    fn readable(&self) -> Result<(), String> {
+        self.0.upgrade().ok_or("this node has stopped")?.readable()
+    }
+
+    fn leader(&self) -> Option<Token> {
+        let node = self.0.upgrade()?;
+        node.status.look(|snapshot| {
+            leader(snapshot).filter(|leader| *leader != node.config.token || snapshot.in_office)
+        })
+    }
+
+    fn members(&self, _: Option<&str>) -> Vec<Member> {
+        let Some(node) = self.0.upgrade() else {
+            return Vec::new();
+        };
+        node.status.look(|snapshot| members(&node.config, snapshot))
+    }
+}
+
+fn members(config: &Config, snapshot: &StatusSnapshot) -> Vec<Member> {
+    let own = own_url(config, advertised::own(config, snapshot.instance_id));
+    let members = snapshot.view.iter().flat_map(|view| &view.members);
+    let describe = |member: &synod_wire::Member| {
+        let url = match member.token == config.token {
+            true => Some(own.clone()),
+            false => peer_url(snapshot, member.token, &config.gateways),
+        };
+        let mut described = Member::new(member.token);
+        described.peer_urls = vec![format!("https://{}", member.endpoint)];
+        described.client_urls = Vec::from_iter(url.filter(|url| is_safe(url, &own)));
+        described.is_learner = !member.seated;
+        described
+    };
+    members.filter(|it| it.active).map(describe).collect()
+}
+
+/// Without its own TLS, a node serves the etcd API only on loopback.
+fn own_url(config: &Config, advertised: Option<String>) -> String {
+    let has_tls = config.http_tls.is_some();
+    let usable = |url: &String| has_tls && url.starts_with("https://") || is_loopback(url);
+    advertised.filter(usable).unwrap_or_else(|| {
+        let ip = Some(config.http.ip()).filter(|ip| !ip.is_unspecified());
+        let ip = ip.unwrap_or(Ipv4Addr::LOCALHOST.into());
+        let scheme = if has_tls && !ip.is_loopback() {
+            "https"
+        } else {
+            "http"
+        };
+        format!("{scheme}://{}", SocketAddr::new(ip, config.http.port()))
+    })
+}
+
+/// Clients send their password to every listed URL, and a member's host chooses that URL. Over TLS the client's CA
+/// rejects an impostor. Plain text has no such check, so it is listed only among nodes on this machine.
+fn is_safe(url: &str, own: &str) -> bool {
+    url.starts_with("https://") || own.starts_with("http://") && is_loopback(url)
+}
+
+fn is_loopback(url: &str) -> bool {
+    Url::parse(url).is_ok_and(|url| {
+        url.host_str() == Some("localhost")
+            || socket_address(&url).is_some_and(|address| address.ip().is_loopback())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Said;
+    use synod_wire::Address;
+
+    fn own(options: &[(&'static str, &str)]) -> String {
+        let least = [
+            ("token", "1"),
+            ("contract", "0x5fbdb2315678afecb367f032d93f642f64180aa3"),
+            ("data-dir", "d"),
+            ("chain-id", "1"),
+        ];
+        let said = least.iter().chain(options);
+        let said = Said(said.map(|(name, text)| (*name, (*text).into())).collect());
+        let config = Config::resolve(&said, &|_| None).unwrap();
+        own_url(&config, advertised::own(&config, Some(Address([0; 20]))))
+    }
+
+    #[test]
+    fn a_node_lists_an_address_at_which_it_serves_the_etcd_api() {
+        let (any, tls) = (("http-host", "0.0.0.0"), ("http-tls", "self"));
+        let gateway = ("gateway", "gw.example");
+        let passthrough = format!("https://{}-8081s.gw.example", "00".repeat(20));
+        assert_eq!(own(&[]), "http://127.0.0.1:8081");
+        assert_eq!(own(&[any, gateway, tls]), passthrough);
+        assert_eq!(own(&[any, gateway]), "http://127.0.0.1:8081");
+        let plain = ("advertise-url", "http://other.example");
+        let direct = ("http-host", "10.0.0.7");
+        assert_eq!(own(&[direct, tls, plain]), "https://10.0.0.7:8081");
+    }
+
+    #[test]
+    fn a_member_cannot_make_clients_send_their_password_in_plain_text() {
+        let (local, remote) = ("http://127.0.0.1:8081", "https://one.example");
+        for (url, own, expected) in [
+            ("http://127.0.0.1:8082", local, true),
+            ("http://[::1]:8082", local, true),
+            ("https://two.example", local, true),
+            ("https://two.example", remote, true),
+            ("http://two.example", local, false),
+            ("http://127.0.0.1.two.example", local, false),
+            ("http://10.0.0.2:8082", remote, false),
+            ("http://127.0.0.1:8082", remote, false),
+        ] {
+            assert_eq!(is_safe(url, own), expected, "{url} at {own}");
+        }
+    }
+}

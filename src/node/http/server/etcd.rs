@@ -1,0 +1,223 @@
+//! Access control for the etcd API. It runs before any of a request's body is read.
+//!
+//! A request from another machine must be encrypted up to this process. It needs the API token, or a session token from
+//! `Authenticate`, unless the API is open. Requests with a credential are not rate limited, and their connection
+//! becomes trusted. The others are limited in rate, size and number.
+
+mod tokens;
+
+use super::access::Authorizer;
+use super::guard::with_common_headers;
+use super::slots::{Slot, hold_until_sent};
+use crate::clock::unix_seconds;
+use crate::http::request::Client;
+use axum::body::Body;
+use axum::http::{HeaderMap, HeaderValue, Request, Version, header};
+use axum::response::Response;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use http_body_util::Limited;
+use hyper::body::Incoming;
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::sync::Arc;
+use synod_etcd::{Access, Denied, Etcd, Open};
+use tokens::{Credential, Tokens};
+
+/// The body of a request without a credential. A login has a name and at most 512 bytes of password.
+pub(crate) const ANONYMOUS_BODY_LEN_MAX: usize = 4 << 10;
+const LOGIN_PATHS: [&str; 2] = ["/etcdserverpb.Auth/Authenticate", "/v3/auth/authenticate"];
+/// etcd's JSON gateway passes a header with this prefix on as gRPC metadata.
+const TOKEN_HEADERS: [&str; 3] = ["token", "authorization", "grpc-metadata-token"];
+const NOT_ENCRYPTED: &str = "the etcd API needs TLS that ends inside the node, but this request arrived unencrypted. \
+    Run the node with --http-tls cluster and use https://. Behind a dstack gateway, use the passthrough name, which has \
+    an s after the port. If the request contained the API token, replace that token";
+const FOREIGN_ORIGIN: &str = "cross-site requests are not allowed, and the host name must be an IP address, localhost \
+    or a name in --http-names";
+const NO_API_TOKEN: &str =
+    "the etcd API needs a password, but this node has none. Start the node with --http-token";
+
+type Responding = BoxFuture<'static, Result<Response, Infallible>>;
+
+pub(super) struct EtcdGuard {
+    etcd: Etcd,
+    /// `None` on the control socket, where the file mode controls access.
+    authorizer: Option<Arc<Authorizer>>,
+    tokens: Option<Tokens>,
+}
+
+impl EtcdGuard {
+    pub(super) fn new(etcd: Etcd, authorizer: Option<Arc<Authorizer>>) -> Arc<Self> {
+        let access = authorizer.as_deref().map(Authorizer::policy);
+        let tokens = access.and_then(|it| Some(Tokens::new(it.token.clone()?, it.domain)));
+        Arc::new(Self {
+            etcd,
+            authorizer,
+            tokens,
+        })
+    }
+
+    pub(super) fn respond(
+        self: &Arc<Self>,
+        request: Request<Incoming>,
+        client: &Client,
+        slot: &Slot,
+    ) -> Responding {
+        let Some(authorizer) = &self.authorizer else {
+            // Watches must not use up the control socket's few connections.
+            slot.trust();
+            return self.handle(request, Arc::new(Open));
+        };
+        if let Err(why) = check_transport(authorizer, &request, client) {
+            return refuse(&request, why, slot);
+        }
+        if authorizer.policy().open {
+            slot.trust();
+            return self.handle(request, Arc::new(Open));
+        }
+        let Some(tokens) = &self.tokens else {
+            return refuse(&request, Denied::Forbidden(NO_API_TOKEN.to_owned()), slot);
+        };
+        let caller = Caller {
+            guard: Arc::clone(self),
+            address: client.address,
+            credential: tokens.check(presented(request.headers()), unix_seconds()),
+        };
+        match caller.authorize(None) {
+            Ok(()) => {
+                slot.trust();
+                self.handle(request, Arc::new(caller))
+            }
+            Err(why) => self.respond_anonymously(request, caller, why, slot),
+        }
+    }
+
+    fn handle(&self, request: Request<Incoming>, access: Arc<dyn Access>) -> Responding {
+        let version = request.version();
+        let response = self.etcd.handle(request, access);
+        Box::pin(response.map(move |response| Ok(finish(response, version))))
+    }
+
+    /// Serves the calls that precede a login, and tells other callers to log in.
+    fn respond_anonymously(
+        &self,
+        request: Request<Incoming>,
+        caller: Caller,
+        why: Denied,
+        slot: &Slot,
+    ) -> Responding {
+        // Behind a gateway all clients share one rate limit. Its exhaustion must not keep a valid client from logging in.
+        let is_login = LOGIN_PATHS.contains(&request.uri().path());
+        if !is_login && caller.credential != Credential::Expired && !caller.is_within_rate() {
+            return refuse(&request, Denied::TooManyRequests, slot);
+        }
+        let Some(permit) = slot.anonymous_request() else {
+            let why = if is_login {
+                Denied::TooManyRequests
+            } else {
+                why
+            };
+            return refuse(&request, why, slot);
+        };
+        let (version, is_overflow) = (request.version(), slot.is_overflow());
+        let request = request.map(|body| Body::new(Limited::new(body, ANONYMOUS_BODY_LEN_MAX)));
+        let response = self.etcd.handle(request, Arc::new(caller));
+        Box::pin(response.map(move |response| {
+            Ok(match version {
+                Version::HTTP_2 => hold_until_sent(finish(response, version), permit),
+                _ => close_if(is_overflow, finish(response, version)),
+            })
+        }))
+    }
+}
+
+fn check_transport(
+    authorizer: &Authorizer,
+    request: &Request<Incoming>,
+    client: &Client,
+) -> Result<(), Denied> {
+    if !client.encrypted && !client.is_local() {
+        return Err(Denied::Forbidden(NOT_ENCRYPTED.to_owned()));
+    }
+    let same_origin = authorizer.check_origin(request, client);
+    same_origin.map_err(|_| Denied::Forbidden(FOREIGN_ORIGIN.to_owned()))
+}
+
+/// Over HTTP/2 a refusal has a body only if the connection has room to buffer it. gRPC needs none.
+fn refuse(request: &Request<Incoming>, why: Denied, slot: &Slot) -> Responding {
+    let mut response = finish(Etcd::refuse(request, why), request.version());
+    response = match (request.version(), slot.anonymous_request()) {
+        (Version::HTTP_2, Some(permit)) => hold_until_sent(response, permit),
+        (Version::HTTP_2, None) => {
+            response.headers_mut().remove(header::CONTENT_LENGTH);
+            response.map(|_| Body::empty())
+        }
+        _ => close_if(slot.is_overflow(), response),
+    };
+    Box::pin(std::future::ready(Ok(response)))
+}
+
+/// Browsers get HTTP/1.1, so gRPC does without the headers that are meant for them.
+fn finish(response: Response, version: Version) -> Response {
+    match version {
+        Version::HTTP_2 => response,
+        _ => with_common_headers(response),
+    }
+}
+
+fn close_if(is_overflow: bool, mut response: Response) -> Response {
+    if is_overflow {
+        let close = HeaderValue::from_static("close");
+        response.headers_mut().insert(header::CONNECTION, close);
+    }
+    response
+}
+
+/// Go's client sends `token`, Patroni sends a bare `Authorization`, and curl sends `Authorization: Bearer`.
+fn presented(headers: &HeaderMap) -> Option<&str> {
+    let value = TOKEN_HEADERS.iter().find_map(|name| headers.get(*name))?;
+    let text = value.to_str().unwrap_or_default();
+    Some(match text.split_once(' ') {
+        Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token,
+        _ => text,
+    })
+}
+
+/// The sender of one request, whose credential has been checked.
+struct Caller {
+    guard: Arc<EtcdGuard>,
+    address: Option<IpAddr>,
+    credential: Credential,
+}
+
+impl Caller {
+    /// Counts a request against the rate limit of its address.
+    fn is_within_rate(&self) -> bool {
+        let authorizer = self.guard.authorizer.as_ref();
+        authorizer.is_none_or(|authorizer| authorizer.count(self.address))
+    }
+}
+
+impl Access for Caller {
+    fn authorize(&self, _: Option<&[u8]>) -> Result<(), Denied> {
+        match self.credential {
+            Credential::Valid => Ok(()),
+            Credential::Missing => Err(Denied::NoToken),
+            Credential::Expired | Credential::Invalid => Err(Denied::InvalidToken),
+        }
+    }
+
+    /// There are no users, so any name is accepted.
+    fn authenticate(&self, _: &str, password: &str) -> Result<String, Denied> {
+        let tokens = self.guard.tokens.as_ref();
+        match tokens.and_then(|tokens| tokens.issue(password, unix_seconds())) {
+            Some(token) => Ok(token),
+            None if self.is_within_rate() => Err(Denied::BadPassword),
+            None => Err(Denied::TooManyRequests),
+        }
+    }
+
+    fn is_enabled(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,199 @@
+//! Access to the etcd API. The API has no log here, so a call that passes the guard ends as `Unavailable`.
+
+use super::http2::{Sender, connect, send};
+use super::*;
+use crate::http::server::etcd::ANONYMOUS_BODY_LEN_MAX;
+use synod_etcd::{Etcd, Member, Node, Settings};
+use synod_wire::ClusterId;
+
+const PASSWORD: &str = "0123456789abcdef0123456789abcdef";
+const INVALID_ARGUMENT: u64 = 3;
+const PERMISSION_DENIED: u64 = 7;
+const RESOURCE_EXHAUSTED: u64 = 8;
+const FAILED_PRECONDITION: u64 = 9;
+const ADMITTED: u64 = 14;
+const UNAUTHENTICATED: u64 = 16;
+
+struct Starting;
+
+impl Node for Starting {
+    fn readable(&self) -> Result<(), String> {
+        Err("starting".to_owned())
+    }
+
+    fn leader(&self) -> Option<Token> {
+        None
+    }
+
+    fn members(&self, _: Option<&str>) -> Vec<Member> {
+        Vec::new()
+    }
+}
+
+async fn start(access: Access) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let settings = Settings::new(ClusterId::of(DOMAIN.chain_id, DOMAIN.contract), Token(1));
+    let etcd = Some(Etcd::new(settings, Arc::new(Starting)));
+    let (backend, never) = (Memory::new(), std::future::pending());
+    tokio::spawn(serve_node(
+        listener,
+        None,
+        backend,
+        Vec::new(),
+        etcd,
+        access,
+        never,
+    ));
+    address
+}
+
+/// The body of the gateway's response.
+async fn post(address: SocketAddr, path: &str, header: &str, body: Value) -> Value {
+    let request = String::from_utf8(posting(path, &body.to_string())).unwrap();
+    let request = request.replacen("\r\n", &format!("\r\n{header}\r\n"), 1);
+    raw(address, request.as_bytes()).await.json()
+}
+
+async fn range(address: SocketAddr, header: &str) -> Value {
+    post(address, "/v3/kv/range", header, json!({ "key": "YQ==" })).await
+}
+
+async fn login(address: SocketAddr, password: &str) -> Value {
+    let body = json!({ "name": "root", "password": password });
+    post(address, "/v3/auth/authenticate", "Accept: */*", body).await
+}
+
+/// The status of a gRPC `Range` for the key `a`.
+async fn grpc_range(sender: &mut Sender, host: &str, header: (&str, &str)) -> u64 {
+    let line = format!("POST http://{host}/etcdserverpb.KV/Range");
+    let headers = [("content-type", "application/grpc"), header];
+    let response = send(sender, &line, &headers, vec![0, 0, 0, 0, 3, 10, 1, b'a']).await;
+    let status = response.headers()["grpc-status"].to_str().unwrap();
+    status.parse().unwrap()
+}
+
+#[tokio::test]
+async fn an_open_api_needs_no_login_but_refuses_other_sites() {
+    let address = start(open_here(&[])).await;
+    assert_eq!(range(address, "Accept: */*").await["code"], ADMITTED);
+    assert_eq!(login(address, "any").await["code"], FAILED_PRECONDITION);
+    let foreign = range(address, "Origin: http://evil.example").await;
+    assert_eq!(foreign["code"], PERMISSION_DENIED);
+    let mut sender = connect(address).await;
+    for (host, expected) in [("localhost", ADMITTED), ("evil.example", PERMISSION_DENIED)] {
+        let found = grpc_range(&mut sender, host, ("te", "trailers")).await;
+        assert_eq!(found, expected, "{host}");
+    }
+}
+
+#[tokio::test]
+async fn without_an_api_token_a_production_node_admits_nobody() {
+    let access = Access {
+        open: false,
+        ..open_here(&[])
+    };
+    let address = start(access).await;
+    assert_eq!(
+        range(address, "Accept: */*").await["code"],
+        PERMISSION_DENIED
+    );
+    assert_eq!(login(address, "").await["code"], PERMISSION_DENIED);
+}
+
+#[tokio::test]
+async fn a_session_from_one_node_opens_the_etcd_api_of_another_and_nothing_else() {
+    let (one, two) = (
+        start(with_token(PASSWORD)).await,
+        start(with_token(PASSWORD)).await,
+    );
+    assert_eq!(login(one, "wrong").await["code"], INVALID_ARGUMENT);
+    let session = login(one, PASSWORD).await;
+    let session = session["token"].as_str().expect("a token");
+    for (header, expected) in [
+        ("Accept: */*".to_owned(), INVALID_ARGUMENT),
+        ("Authorization: wrong".to_owned(), UNAUTHENTICATED),
+        (format!("Authorization: {session}"), ADMITTED),
+        (format!("Authorization: Bearer {PASSWORD}"), ADMITTED),
+    ] {
+        assert_eq!(range(two, &header).await["code"], expected, "{header}");
+    }
+    let mut sender = connect(two).await;
+    for (header, expected) in [
+        (("token", session), ADMITTED),
+        (("te", "trailers"), INVALID_ARGUMENT),
+        (("token", "wrong"), UNAUTHENTICATED),
+    ] {
+        let found = grpc_range(&mut sender, "node", header).await;
+        assert_eq!(found, expected, "{header:?}");
+    }
+    let bearer = format!("Authorization: Bearer {session}");
+    assert_eq!(post(two, "/leave", &bearer, json!({})).await["status"], 401);
+}
+
+#[tokio::test]
+async fn failures_are_rate_limited_without_locking_valid_clients_out() {
+    let access = Access {
+        rate: 2,
+        ..with_token(PASSWORD)
+    };
+    let address = start(access).await;
+    let guess = async { while login(address, "wrong").await["code"] != RESOURCE_EXHAUSTED {} };
+    tokio::time::timeout(SOON, guess).await.expect("a limit");
+    assert!(login(address, PASSWORD).await["token"].is_string());
+    let mut sender = connect(address).await;
+    for _ in 0..100 {
+        let found = grpc_range(&mut sender, "node", ("token", PASSWORD)).await;
+        assert_eq!(found, ADMITTED);
+    }
+    let guess = async { while range(address, "Token: x").await["code"] != RESOURCE_EXHAUSTED {} };
+    tokio::time::timeout(SOON, guess).await.expect("a limit");
+}
+
+#[tokio::test]
+async fn no_large_body_is_read_without_a_credential() {
+    let address = start(with_token(PASSWORD)).await;
+    let name = "x".repeat(ANONYMOUS_BODY_LEN_MAX);
+    let body = json!({ "name": name, "password": PASSWORD });
+    let large = post(address, "/v3/auth/authenticate", "Accept: */*", body).await;
+    assert!(
+        large["token"].is_null() && large["code"].is_u64(),
+        "{large}"
+    );
+    let unsent = "POST /v3/kv/put HTTP/1.1\r\nHost: node\r\nConnection: close\r\nContent-Length: 1000000\r\n\r\n";
+    let refusal = raw(address, unsent.as_bytes()).await.json();
+    assert_eq!(refusal["error"], "etcdserver: user name is empty");
+}
+
+#[tokio::test]
+async fn clients_with_a_credential_get_past_the_connection_limit() {
+    let address = start(with_token(PASSWORD)).await;
+    let mut open = Vec::new();
+    for _ in 0..150 {
+        open.push(TcpStream::connect(address).await.unwrap());
+    }
+    let mut senders = Vec::new();
+    for _ in 0..70 {
+        let mut sender = connect(address).await;
+        let found = grpc_range(&mut sender, "node", ("token", PASSWORD)).await;
+        assert_eq!(found, ADMITTED);
+        senders.push(sender);
+    }
+    let bearer = format!("Authorization: Bearer {PASSWORD}");
+    assert_eq!(range(address, &bearer).await["code"], ADMITTED);
+}
+
+#[tokio::test]
+async fn an_idle_connection_stays_open_once_it_has_shown_a_credential() {
+    let address = start(with_token(PASSWORD)).await;
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    let request = format!("GET /version HTTP/1.1\r\nHost: node\r\nAuthorization: {PASSWORD}\r\n");
+    let first = format!("{request}\r\n");
+    stream.write_all(first.as_bytes()).await.unwrap();
+    while stream.read_u8().await.unwrap() != b'}' {}
+    tokio::time::pause();
+    tokio::time::sleep(Duration::from_secs(120)).await;
+    tokio::time::resume();
+    let second = format!("{request}Connection: close\r\n\r\n");
+    assert_eq!(speak(stream, second.as_bytes()).await.status, 200);
+}
