@@ -16,7 +16,7 @@ services:
       SYNOD_TOKEN: "${SYNOD_TOKEN:?the token id of this node}"
       SYNOD_RPC: "${SYNOD_RPC:?https:// RPC endpoints of the chain, separated by commas}"
       SYNOD_GATEWAY: "${SYNOD_GATEWAY:?the domain of the dstack gateway in front of this node}"
-      SYNOD_HTTP_TOKEN: "${SYNOD_HTTP_TOKEN:?a secret of at least 32 characters that authorises writes}"
+      SYNOD_HTTP_TOKEN: "${SYNOD_HTTP_TOKEN:?a secret of at least 32 characters that is the API token and the etcd password}"
       # Optional https:// URL that receives alerts.
       SYNOD_WEBHOOK: "${SYNOD_WEBHOOK:-}"
       SYNOD_CONFIG: |
@@ -32,6 +32,8 @@ services:
         host = "0.0.0.0"
         http-host = "0.0.0.0"
         http-port = 8081
+        # TLS ends inside the CVM. Clients use https://<instance id>-8081s.<gateway> and the CA from `synod verify --save-ca`.
+        http-tls = "cluster"
         link-port = 6001
         transport = "link"
         # In seconds. Long enough that a lost packet between data centres does not cause a failover.

@@ -1,23 +1,33 @@
-//! Turns a command's node address and `--tls-pin` into an API client.
+//! Turns a command's node address, `--tls-pin` and `--tls-ca` into an API client.
 
-use crate::args::value;
-use anyhow::{bail, ensure};
+use crate::args::{read_file, typed_path, value};
+use anyhow::{Context, anyhow, bail, ensure};
 use clap::{Arg, ArgAction, ArgMatches};
 use std::time::Duration;
 use synod_api::client::{Client, Url};
-use synod_chain::SCHEMES;
+use synod_chain::{Roots, SCHEMES};
 use synod_wire::Hash;
 
 /// A node has its status in memory, so a node that takes longer is stuck.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 const TLS_PIN: &str = "tls-pin";
+const TLS_CA: &str = "tls-ca";
+const TLS_CA_VARIABLE: &str = "SYNOD_TLS_CA";
+const CA_LEN_MAX: u64 = 1 << 20;
 
 /// The `--tls-pin` option, which every command that calls [`client`] must have.
 pub(crate) fn tls_pin_option() -> Arg {
     value(TLS_PIN, "HASH")
         .action(ArgAction::Append)
         .value_parser(hash)
-        .help("Trust only this TLS key: `tls_spki` in the evidence of a node with --http-tls self. Can be repeated")
+        .help("Trust only this TLS key: `tls_spki` in the evidence of a node with --http-tls. Can be repeated")
+}
+
+/// The `--tls-ca` option, which goes with [`tls_pin_option`].
+pub(crate) fn tls_ca_option() -> Arg {
+    value(TLS_CA, "FILE").conflicts_with(TLS_PIN).help(format!(
+        "Trust only the CAs in this PEM file, such as the one from synod verify --save-ca [env: {TLS_CA_VARIABLE}]"
+    ))
 }
 
 /// Parses 32 bytes of hex.
@@ -54,23 +64,51 @@ fn node_url(address: &str, default_scheme: &str) -> anyhow::Result<Url> {
     )
 }
 
-/// A client for the node at `address`, which is `HOST:PORT` or a URL. It applies the command's [`tls_pin_option`].
+/// A client for the node at `address`, which is `HOST:PORT` or a URL. It applies the command's [`tls_pin_option`] and
+/// [`tls_ca_option`].
 pub(crate) fn client(args: &ArgMatches, address: &str) -> anyhow::Result<Client> {
+    if let Some(path) = args.try_get_one::<String>(TLS_CA).ok().flatten() {
+        return with_ca(https_url(address, "--tls-ca")?, path).context("--tls-ca");
+    }
     let pins = args.get_many::<Hash>(TLS_PIN).into_iter().flatten();
-    with_pins(address, &pins.copied().collect::<Vec<_>>())
+    let pins: Vec<Hash> = pins.copied().collect();
+    // The variable applies only to https:// URLs, so that local nodes stay reachable while it is set.
+    let variable = crate::variable(TLS_CA_VARIABLE).filter(|path| !path.trim().is_empty());
+    match (variable, node_url(address, "http")) {
+        (Some(path), Ok(url)) if pins.is_empty() && url.scheme() == "https" => {
+            with_ca(url, &path).context(TLS_CA_VARIABLE)
+        }
+        _ => with_pins(address, &pins),
+    }
+}
+
+fn with_ca(url: Url, path: &str) -> anyhow::Result<Client> {
+    let bytes = read_file(&typed_path(path)?, CA_LEN_MAX);
+    let bytes = bytes.with_context(|| format!("cannot read {path}"))?;
+    ensure!(
+        bytes.len() as u64 <= CA_LEN_MAX,
+        "{path} is larger than the limit of {CA_LEN_MAX} bytes"
+    );
+    let transport = Roots::from_pem(&synod_input::text(&bytes)?).and_then(|roots| roots.client());
+    let transport = transport.map_err(|why| anyhow!("cannot use {path}: {why}"))?;
+    Ok(Client::with_transport(url, transport)?)
 }
 
 fn with_pins(address: &str, pins: &[Hash]) -> anyhow::Result<Client> {
     if pins.is_empty() {
         return Ok(Client::new(node_url(address, "http")?)?);
     }
+    Ok(Client::pinned(https_url(address, "--tls-pin")?, pins)?)
+}
+
+fn https_url(address: &str, option: &str) -> anyhow::Result<Url> {
     let url = node_url(address, "https")?;
     ensure!(
         url.scheme() == "https",
-        "--tls-pin needs TLS, which {} does not use. Give the node's https:// address",
+        "{option} needs TLS, which {} does not use. Give the node's https:// address",
         url.origin().ascii_serialization()
     );
-    Ok(Client::pinned(url, pins)?)
+    Ok(url)
 }
 
 #[cfg(test)]

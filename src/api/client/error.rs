@@ -116,6 +116,9 @@ impl fmt::Display for Error {
             ),
             ErrorKind::Certificate { pinned: false } => format!(
                 "the TLS certificate of {address} is not trusted ({cause}).\n\
+                 A node with --http-tls cluster has its own CA. Verify the node and save that CA:\n  \
+                 synod verify {address} --policy policy.toml --save-ca ca.pem\n  \
+                 synod status {address} --tls-ca ca.pem\n\
                  A node with --http-tls self has a self-signed certificate. Verify its evidence, then pin the key:\n  \
                  curl -sk {address}/evidence > node.json\n  \
                  synod verify node.json --any-age --policy policy.toml\n  \

@@ -54,7 +54,7 @@ pub(crate) fn command() -> Command {
             "Skip the checks that increment the counter",
         ))
         .arg(token)
-        .arg(api::tls_pin_option())
+        .args([api::tls_pin_option(), api::tls_ca_option()])
         .arg(output::json_flag())
 }
 

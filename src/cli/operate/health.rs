@@ -43,7 +43,7 @@ pub(crate) fn command() -> Command {
                 .value_parser(synod_input::integer)
                 .help("Check instead that a majority of voters holds the committed log without this node"),
         )
-        .arg(api::tls_pin_option())
+        .args([api::tls_pin_option(), api::tls_ca_option()])
         .arg(output::json_flag())
 }
 

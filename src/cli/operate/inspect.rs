@@ -41,7 +41,12 @@ pub(crate) fn commands() -> [Command; 2] {
     let members = Command::new("members")
         .about("List the cluster's members as one node sees them")
         .after_help(MEMBERS_HELP);
-    let arguments = [url, api::tls_pin_option(), output::json_flag()];
+    let arguments = [
+        url,
+        api::tls_pin_option(),
+        api::tls_ca_option(),
+        output::json_flag(),
+    ];
     [status, members].map(|command| command.args(&arguments))
 }
 

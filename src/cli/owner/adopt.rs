@@ -6,7 +6,7 @@
 use super::options::{address, text, wei};
 use super::send::Owner;
 use super::{cold, node, send, signer, typed, waiting};
-use crate::api::tls_pin_option;
+use crate::api::{tls_ca_option, tls_pin_option};
 use crate::args::value;
 use crate::output::plain;
 use anyhow::{Context, ensure};
@@ -35,7 +35,7 @@ pub(super) fn command(token: Arg) -> Command {
         .about("Authorise a node to run under a token, and fund it (token owner)")
         .args([token, node, wallet, instance, fund])
         .args(cold::arguments())
-        .arg(tls_pin_option().requires("node"))
+        .args([tls_pin_option(), tls_ca_option()].map(|arg| arg.requires("node")))
         .after_help(signer::help(
             "synod contract adopt 1 --node localhost:8081 --keystore owner.json\n\
              synod contract adopt 1 --wallet ADDRESS --instance HEX --fund 0.05 --keystore owner.json\n\

@@ -2,7 +2,7 @@
 
 use super::options::{self, text, yes_flag};
 use super::{cold, send, signer, typed, waiting};
-use crate::api::{self, tls_pin_option};
+use crate::api::{self, tls_ca_option, tls_pin_option};
 use crate::args::{switch, value};
 use crate::output::plain;
 use anyhow::{Context, ensure};
@@ -52,7 +52,7 @@ pub(super) fn place(command: Command) -> Command {
                 "A node anywhere, as HOST:PORT or a URL. The token's owner signs the request",
             ),
         )
-        .arg(tls_pin_option().conflicts_with("data-dir"))
+        .args([tls_pin_option(), tls_ca_option()].map(|arg| arg.conflicts_with("data-dir")))
 }
 
 /// Like [`place`], with the options for a cold wallet.
@@ -105,7 +105,7 @@ pub(super) fn request_command() -> Command {
         .arg(method.help("GET or POST"))
         .arg(url.help("Node and path, such as localhost:8081/increment"))
         .arg(body.help("Body of a POST request, signed (EIP-712) and sent exactly as given"))
-        .arg(tls_pin_option())
+        .args([tls_pin_option(), tls_ca_option()])
         .after_help(signer::help(
             "synod request --token 1 --keystore owner.json POST localhost:8081/increment\n\
              synod request --token 1 POST localhost:8081/trades '{\"type\":\"sell\",\"with\":2,\"amount\":1}'",

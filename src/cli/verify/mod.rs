@@ -6,6 +6,7 @@
 mod advice;
 mod ask;
 mod attestation;
+mod ca;
 mod options;
 mod subject;
 mod tls;
@@ -38,6 +39,7 @@ const EXAMPLES: &str = "\
 Examples:
   synod verify localhost:8081                       Show what a node runs, and a policy that would allow it
   synod verify https://node.example:8081 --policy policy.toml --token 1
+  synod verify https://node.example:8081 --policy policy.toml --save-ca ca.pem
   synod verify evidence.json --policy policy.toml --any-age";
 const EXIT_VERIFIED: u8 = 0;
 const EXIT_SIMULATED: u8 = 3;
@@ -142,6 +144,15 @@ fn look(args: &ArgMatches) -> anyhow::Result<u8> {
             .as_secs(),
     };
     let report = crate::runtime::block_on(judged(&options, now, Progress::start(args)))??;
+    if let (Some(path), Target::Node(url)) = (&options.save_ca, &options.target) {
+        let is_refused = matches!(report.verdict.class(), Class::Refused(_));
+        match report.whom.filter(|_| !is_refused) {
+            Some(whom) => crate::runtime::block_on(ca::save(url, whom.binding.tls_spki, path))??,
+            None => crate::output::warn(
+                "synod verify: the CA was not saved, because the node did not pass",
+            ),
+        }
+    }
     let shown = if options.json {
         view::json(&report)
     } else {

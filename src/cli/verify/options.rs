@@ -5,6 +5,7 @@ use crate::args::{fixed, read_file, switch, typed_path, value};
 use crate::operate::agent::report_data;
 use anyhow::{Context, anyhow, ensure};
 use clap::{Arg, ArgMatches, Command, builder::ValueParser};
+use std::path::PathBuf;
 use synod_attest::report_data::Nonce;
 use synod_attest::{Expected, Policy, date};
 use synod_collateral::Place;
@@ -29,6 +30,8 @@ pub(super) struct Options {
     pub expected: Expected,
     /// What the bytes have to be.
     pub evidence_hash: Option<[u8; 32]>,
+    /// Where to write the cluster's CA if the node passes.
+    pub save_ca: Option<PathBuf>,
 }
 
 pub(super) fn arguments(command: Command) -> Command {
@@ -45,6 +48,9 @@ pub(super) fn arguments(command: Command) -> Command {
             "Intel collateral: a file, a directory, unix:PATH or the URL of a PCCS [default: the copy in the evidence]",
         ))
         .arg(switch("stored", "Verify the node's registered evidence (GET /evidence) instead of a fresh quote"))
+        .arg(value("save-ca", "FILE").help(
+            "If an https:// node with --http-tls cluster passes, write its cluster's CA certificate to this file",
+        ))
         .arg(switch("json", "Print JSON, with every value at full length"))
         .next_help_heading("Expected values")
         .arg(typed("chain-id", "NUMBER", integer.into()).help("Require this chain id"))
@@ -102,6 +108,7 @@ impl Options {
         let collateral = text("collateral").map(|text| place(text).context("--collateral"));
         let compose = text("compose").map(compose);
         Ok(Self {
+            save_ca: save_ca(text("save-ca"), &target)?,
             target,
             stored,
             json: args.get_flag("json"),
@@ -124,6 +131,14 @@ impl Options {
             evidence_hash,
         })
     }
+}
+
+fn save_ca(path: Option<&str>, target: &Target) -> anyhow::Result<Option<PathBuf>> {
+    ensure!(
+        path.is_none() || matches!(target, Target::Node(url) if url.scheme() == "https"),
+        "--save-ca needs the https:// URL of a node, because only TLS binds the CA to the evidence"
+    );
+    path.map(typed_path).transpose().context("--save-ca")
 }
 
 /// Whether the age is waived, and when the challenge was sent. Time is what an answer to something of one's own has: to

@@ -1,6 +1,8 @@
 //! The shipped `app-compose.yaml`, deployed as in the guide: three guests on simulated dstack 0.6 hosts with two
 //! different MRTDs, reachable only through a gateway.
 
+mod etcd;
+
 use crate::support::gateway::{DOMAIN, Gateway};
 use crate::support::lan::Lan;
 use crate::support::web::tls_for;
@@ -10,6 +12,7 @@ use dstack_simulator::{HostVersion, InstanceConfig, Mrtd, WorldSpec, instance_se
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::Duration;
 use synod_chain::{Wallet, operator};
@@ -86,7 +89,7 @@ fn measured_compose(world: &World, rpc_root: &str) -> Result<String> {
     }
     let file = world.dir.path().join("app-compose.yaml");
     std::fs::write(&file, text)?;
-    let mut command = std::process::Command::new(SYNOD);
+    let mut command = Command::new(SYNOD);
     let output = command.arg("compose").arg(&file).output()?;
     ensure!(output.status.success(), "{output:?}");
     Ok(std::fs::read_to_string(file.with_extension("json"))?)
@@ -119,18 +122,34 @@ impl Deployment {
         Ok(dstack_simulator::serve_with_mrtds(Arc::new(hosts), guests).await?)
     }
 
-    /// Starts a node with only the variables that the compose file passes on.
-    fn start(&mut self, host: u8, config: &str) -> Result<()> {
-        let dir = self.world.dir.path();
+    /// A command on a host of the LAN, which resolves names through the gateway.
+    fn command(&self, host: u8, program: &str) -> Result<Command> {
+        let dir = self.world.dir.path().join(format!("guest{host}"));
+        std::fs::create_dir_all(&dir)?;
         let script = "mount --bind \"$0\" /etc/resolv.conf && exec \"$@\"";
         let mut command = self.lan.command(host, "unshare");
         command
             .args(["--mount", "bash", "-c", script])
-            .arg(self.gateway.resolver(&dir.join(format!("guest{host}")))?)
-            .args([build(), "node".to_owned()])
-            .current_dir(dir.join(format!("guest{host}")))
+            .arg(self.gateway.resolver(&dir)?)
+            .arg(program)
+            .current_dir(dir)
             .env_clear()
-            .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")
+            .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
+        Ok(command)
+    }
+
+    /// Runs a client outside the guests.
+    async fn client(&self, program: &str, args: &[&str]) -> Result<Output> {
+        let mut command = tokio::process::Command::from(self.command(GATEWAY_HOST, program)?);
+        let output = command.args(args).kill_on_drop(true).output();
+        Ok(tokio::time::timeout(TIMEOUT, output).await??)
+    }
+
+    /// Starts a node with only the variables that the compose file passes on.
+    fn start(&mut self, host: u8, config: &str) -> Result<()> {
+        let mut command = self.command(host, &build())?;
+        command
+            .arg("node")
             .env("SYNOD_TOKEN", host.to_string())
             .env("SYNOD_RPC", format!("https://{RPC_HOST}:8545"))
             .env("SYNOD_GATEWAY", DOMAIN)
@@ -150,15 +169,45 @@ impl Deployment {
         let text = |field: &str| status[field].as_str().context("a missing field");
         let (wallet, instance) = (text("wallet_address")?, text("instance_id")?);
         self.gateway.route(instance, host);
-        let url = format!("https://{instance}-8081.{DOMAIN}");
+        let url = format!("https://{instance}-8081s.{DOMAIN}");
         let command = status["missing"][0]["remedy"].to_string();
         ensure!(command.contains(&format!("--node {url}")), "{command}");
+        if host == 1 {
+            self.gateway.guest_root = self.save_ca(&url).await?;
+        }
         self.urls.insert(host.into(), url);
         let owner = Wallet::from_secret(&DEV_KEYS[usize::from(host) - 1])?;
         let (token, gas_wei) = (Token(host.into()), 10_u128.pow(18));
         let (wallet, instance) = (wallet.parse()?, instance.parse()?);
         operator::adopt(&self.world.chain, &owner, token, wallet, instance, gas_wei).await?;
         Ok(())
+    }
+
+    /// Gets the CA from a node that waits for its adoption, as the guide does.
+    async fn save_ca(&self, url: &str) -> Result<String> {
+        let home = self.world.dir.path().join(format!("guest{GATEWAY_HOST}"));
+        let refused = ["verify", url, "--json", "--save-ca", "ca.pem"];
+        let refused = self.client(SYNOD, &refused).await?;
+        ensure!(refused.status.code() == Some(4), "{refused:?}");
+        ensure!(!home.join("ca.pem").exists());
+        let report: Value = serde_json::from_slice(&refused.stdout)?;
+        let policy = report["advice"]["policy"].as_str().context("no policy")?;
+        std::fs::write(home.join("policy.toml"), policy)?;
+        let passing = [
+            "verify",
+            url,
+            "--policy",
+            "policy.toml",
+            "--save-ca",
+            "ca.pem",
+        ];
+        let passed = self.client(SYNOD, &passing).await?;
+        ensure!(passed.status.code() == Some(3), "{passed:?}");
+        let status = ["status", url, "--tls-ca", "ca.pem", "--json"];
+        let status = self.client(SYNOD, &status).await?;
+        let shown = String::from_utf8_lossy(&status.stdout);
+        ensure!(shown.contains("waiting_for_adoption"), "{status:?}");
+        Ok(std::fs::read_to_string(home.join("ca.pem"))?)
     }
 
     async fn request(&self, method: &str, url: &str, body: Option<&Value>) -> Result<(u16, Value)> {
@@ -258,7 +307,8 @@ impl Deployment {
         let leader = self.leader().await?;
         self.check_evidence().await?;
         self.increment_by_following_a_follower(leader).await?;
-        self.trade().await
+        self.trade().await?;
+        self.use_etcd(&config).await
     }
 }
 

@@ -32,7 +32,9 @@ pub struct Gateway {
     host: u8,
     address: Ipv4Addr,
     /// The root of its wildcard certificate, as PEM.
-    root: String,
+    pub root: String,
+    /// The CA that [`Gateway::request`] trusts instead for passthrough names.
+    pub guest_root: String,
     shared: Arc<Shared>,
 }
 
@@ -79,6 +81,7 @@ impl Gateway {
             host,
             address,
             root,
+            guest_root: String::new(),
             shared,
         })
     }
@@ -132,8 +135,9 @@ impl Gateway {
         let address = self.address;
         let tcp = lan.within(self.host, move || Ok(TcpStream::connect((address, 443))?))?;
         let exchange = async {
+            let connector = self.connector(name)?;
             let name = ServerName::try_from(name.to_owned())?;
-            let mut tls = self.connector()?.connect(name, asynchronous(tcp)?).await?;
+            let mut tls = connector.connect(name, asynchronous(tcp)?).await?;
             tls.write_all(request.as_bytes()).await?;
             tls.flush().await?;
             let mut response = Vec::new();
@@ -146,9 +150,13 @@ impl Gateway {
             .with_context(|| format!("{method} {url}"))
     }
 
-    fn connector(&self) -> Result<TlsConnector> {
+    fn connector(&self, name: &str) -> Result<TlsConnector> {
+        let root = match name.ends_with(&format!("s.{DOMAIN}")) {
+            true => &self.guest_root,
+            false => &self.root,
+        };
         let mut roots = RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_slice(self.root.as_bytes())?)?;
+        roots.add(CertificateDer::from_pem_slice(root.as_bytes())?)?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
