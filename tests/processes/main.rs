@@ -13,6 +13,7 @@ mod consent;
 mod devnet;
 mod doctor;
 mod durable;
+mod etcd;
 mod etcd_mount;
 mod example;
 mod experiments;

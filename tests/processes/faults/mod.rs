@@ -14,7 +14,7 @@ use std::time::Duration;
 const SOON: Duration = Duration::from_secs(60);
 
 /// Nodes 2 and up on a switch, and their leader. The chain runs alone on host 1, so cuts between nodes do not affect it.
-async fn cluster_on_switch(nodes: u8, options: &[String]) -> Result<Option<(Class, u64)>> {
+pub async fn cluster_on_switch(nodes: u8, options: &[String]) -> Result<Option<(Class, u64)>> {
     let Some(lan) = Lan::on_switch(1 + nodes)? else {
         return Ok(None);
     };
@@ -27,7 +27,7 @@ async fn cluster_on_switch(nodes: u8, options: &[String]) -> Result<Option<(Clas
 }
 
 /// Drops all packets between the node and each of the others.
-fn cut(class: &Class, node: u64, others: &[u64]) -> Result<()> {
+pub fn cut(class: &Class, node: u64, others: &[u64]) -> Result<()> {
     for other in others {
         let (a, b) = (u8::try_from(node)?, u8::try_from(*other)?);
         class.lan.one_way(a, b)?;
