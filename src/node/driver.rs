@@ -15,6 +15,7 @@ mod probes;
 pub(crate) mod proposals;
 mod publish;
 mod quorum;
+mod sources;
 mod stalls;
 pub mod tasks;
 #[cfg(test)]
@@ -24,6 +25,7 @@ pub(crate) mod watchdog;
 
 pub(crate) use context::Context;
 pub(crate) use outbound::Sockets;
+pub use sources::Sources;
 pub use synod_cluster::Ended;
 
 use crate::clock::Clock;
@@ -35,7 +37,6 @@ use crate::peers::admission::{Change, Standing, appraiser};
 use crate::peers::directory::PeerDirectory;
 use crate::peers::heartbeats::Heartbeats;
 use crate::peers::packet_filter::PacketFilter;
-use crate::peers::raft_transport::Waiting;
 use commands::Ask;
 use contract_view::ContractView;
 use election::Election;
@@ -50,13 +51,10 @@ use synod_cluster::{Effect, Event, Notice, RollbackTolerance, leader_confirmatio
 use synod_counter::Replica;
 use synod_ledger::Event as LedgerEvent;
 use synod_log::{Recovery, Status};
-use synod_net::links::LinkPeer;
 use synod_net::paths::PeerPath;
-use synod_net::udp::Datagram;
 use synod_wire::message::Join;
 use synod_wire::{Anchor, ChainView, Message, Token};
 use tasks::{BackgroundTasks, Report};
-use tokio::sync::{mpsc, watch};
 use trading::Trading;
 
 /// Datagrams that are handled in one turn of the loop: a few milliseconds of signature checks.
@@ -91,26 +89,6 @@ pub(crate) struct Setup {
     pub tasks: BackgroundTasks,
     pub me: synod_cluster::Identity,
     pub rollback_tolerance: RollbackTolerance,
-}
-
-/// The driver's inputs.
-pub struct Sources {
-    /// Decrypted frames from UDP.
-    pub datagrams: mpsc::Receiver<Datagram>,
-    /// Frames from links.
-    pub frames: mpsc::Receiver<Waiting>,
-    /// Peers whose port is closed.
-    pub refused: mpsc::Receiver<LinkPeer>,
-    /// Observations of the contract.
-    pub sights: mpsc::Receiver<Sight>,
-    /// Results of background tasks.
-    pub reports: mpsc::Receiver<Report>,
-    /// Changes of a peer's admission.
-    pub admitted: mpsc::Receiver<Change>,
-    /// Commands.
-    pub asks: mpsc::Receiver<Ask>,
-    /// Turns true to stop the driver.
-    pub stop: watch::Receiver<bool>,
 }
 
 impl Driver {
