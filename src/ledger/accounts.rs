@@ -2,8 +2,11 @@
 //! every node alike, by the sessions that the `Members` entry before it lists. A trade id is decided once, by the
 //! first entry that names it; the sum of all balances is what was issued, after every entry.
 
+mod format;
+
 use crate::OFFER_TTL_MAX_MS;
 use crate::checked::Checked;
+use crate::history::{Archived, History, Window};
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -85,7 +88,8 @@ pub struct TradeRecord {
 pub enum Judgement {
     /// Decided, now or by an earlier entry.
     Decided(Decision),
-    /// A signature is of an incarnation that has ended, or of a member that has left: nothing happened, the trade is still undecided.
+    /// Nothing happened. A signature is of an incarnation that has ended or of a member that has left, or the trade was
+    /// decided so long ago that its record has left the memory.
     Void,
     /// No honest leader writes this; nothing happened.
     Wrong(WrongTrade),
@@ -115,24 +119,18 @@ pub struct Session {
     pub key: SessionPublic,
 }
 
-/// All accounts, and every trade that was decided.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// All accounts, and the decided trades.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Accounts {
     cluster: Option<ClusterId>,
     initial_credit: Wh,
     issued: Wh,
     balances: BTreeMap<Token, Wh>,
     sessions: BTreeMap<Token, Session>,
-    decided: BTreeMap<TradeId, usize>,
-    /// By the first id of each wish.
-    wishes: BTreeMap<TradeId, usize>,
-    /// By what their owners call them.
-    names: BTreeMap<(Token, WishName), usize>,
-    trades: Vec<TradeRecord>,
+    pub(crate) history: History,
     /// Messages of this incarnation beyond the number are void.
     closed: BTreeMap<(Token, Incarnation), u64>,
     /// No part of what the log says: it saves time and changes no judgement.
-    #[serde(skip)]
     pub(crate) checked: Checked,
 }
 
@@ -147,6 +145,12 @@ impl Accounts {
     /// genesis credit. False = the sum would not fit; nothing was credited to that member.
     pub fn members(&mut self, listed: impl Iterator<Item = (Token, Session)>) -> bool {
         self.sessions = listed.collect();
+        if self.history.summary.is_some() {
+            // Every message of a replaced incarnation is void, whether or not it was closed.
+            let listed = |token: &Token| Some(self.sessions.get(token)?.incarnation);
+            self.closed
+                .retain(|(token, incarnation), _| listed(token) <= Some(*incarnation));
+        }
         let mut all = true;
         for token in self.sessions.keys() {
             if self.balances.contains_key(token) {
@@ -176,9 +180,7 @@ impl Accounts {
 
     /// The log root at this index, for the trade that was decided there.
     pub fn mark(&mut self, index: u64, root: Hash) {
-        if let Some(record) = self.trades.last_mut().filter(|r| r.index == index) {
-            record.root = root;
-        }
+        self.history.mark(index, root);
     }
 
     /// What [`Self::settle`] would answer now; a leader asks before it writes.
@@ -190,6 +192,9 @@ impl Accounts {
         } = settlement;
         if let Some(record) = self.decision(&offer.id) {
             return Judgement::Decided(record.decision);
+        }
+        if self.is_decided(&offer.id) {
+            return Judgement::Void;
         }
         let endless = offer.expires_ms > log_time_ms.saturating_add(OFFER_TTL_MAX_MS);
         if offer.check().is_err() || endless && answer.is_some() {
@@ -305,40 +310,69 @@ impl Accounts {
             .map(|(token, session)| (*token, *session))
     }
 
-    /// How this trade ended, if it has.
+    /// How this trade ended, if its record is in memory.
     pub fn decision(&self, id: &TradeId) -> Option<&TradeRecord> {
-        self.decided
-            .get(id)
-            .and_then(|place| self.trades.get(*place))
+        self.history.by_id(id)
+    }
+
+    /// Whether the log is done with this id, even if its record has left the memory. For an incarnation that has ended,
+    /// only the records in memory count.
+    pub fn is_decided(&self, id: &TradeId) -> bool {
+        self.history.is_decided(id)
     }
 
     /// Has the log decided an offer of this incarnation?
     pub fn has_spoken(&self, proposer: Token, incarnation: Incarnation) -> bool {
-        let id = |sequence| TradeId {
-            proposer,
-            incarnation,
-            sequence,
-        };
-        self.decided.range(id(0)..=id(u64::MAX)).next().is_some()
+        self.history.has_offers(proposer, incarnation)
     }
 
-    /// How this offer's wish ended, under whatever id.
+    /// How this offer's request ended, under any id, if its record is in memory.
     pub fn ending(&self, offer: &Offer) -> Option<&TradeRecord> {
-        let place = self.decided.get(&offer.id);
-        let place = place.or_else(|| self.wishes.get(&offer.wish()));
-        let ended = place.and_then(|place| self.trades.get(*place));
+        let ended = self.decision(&offer.id);
+        let ended = ended.or_else(|| self.history.by_request(&offer.wish()));
         ended.or_else(|| self.named(offer.id.proposer, offer.terms.name?))
     }
 
-    /// How the wish ended that its owner calls so.
+    /// How the request with this idempotency key ended, if its record is in memory.
     pub fn named(&self, proposer: Token, name: WishName) -> Option<&TradeRecord> {
-        let place = self.names.get(&(proposer, name))?;
-        self.trades.get(*place)
+        self.history.by_key(proposer, name)
     }
 
-    /// Every decided trade, in the log's order.
+    /// The decided trades that are in memory, in log order. These are all of them until archiving starts.
     pub fn trades(&self) -> &[TradeRecord] {
-        &self.trades
+        self.history.records()
+    }
+
+    /// The position of the first of [`Self::trades`]. Earlier trades are only in the archive.
+    pub fn first_position(&self) -> u64 {
+        self.history.first() as u64
+    }
+
+    /// The number of all decided trades.
+    pub fn trades_total(&self) -> u64 {
+        self.history.total() as u64
+    }
+
+    /// Where this member's offers are that have left the memory.
+    pub fn archived(&self, proposer: Token) -> Archived {
+        self.history.archived(proposer)
+    }
+
+    /// Bounds the memory of the accounts from now on. The caller has to call [`Self::archive`] now and after each
+    /// settlement. A second call changes nothing.
+    pub fn start_archiving(&mut self, window: Window) {
+        self.history.start_archiving(window);
+    }
+
+    /// Passes each new complete block of records to `store`, with its number, and drops the records outside the window.
+    /// It does nothing until archiving starts.
+    pub fn archive(&mut self, store: impl FnMut(u64, &[TradeRecord])) {
+        self.history.archive(store);
+    }
+
+    /// An estimate of the stored size, which takes a time proportional to the number of members.
+    pub fn size_bytes(&self) -> u64 {
+        self.history.size_bytes()
     }
 
     /// Balances of payer and payee after the trade.
@@ -360,13 +394,7 @@ impl Accounts {
             self.balances.insert(offer.payer(), payer);
             self.balances.insert(offer.payee(), payee);
         }
-        self.decided.insert(offer.id, self.trades.len());
-        self.wishes.entry(offer.wish()).or_insert(self.trades.len());
-        if let Some(name) = offer.terms.name {
-            let key = (offer.id.proposer, name);
-            self.names.entry(key).or_insert(self.trades.len());
-        }
-        self.trades.push(TradeRecord {
+        self.history.push(TradeRecord {
             offer: *offer,
             decision,
             index,

@@ -313,6 +313,10 @@ impl Causal {
     pub(crate) fn drop_void(&mut self, accounts: &Accounts) {
         for (token, author) in &mut self.authors {
             let voided = if ended(accounts, *token, author.incarnation) {
+                if accounts.session(*token).is_none() {
+                    // No later incarnation will replace the frames of a member that has left.
+                    author.kept.clear();
+                }
                 std::mem::take(&mut author.held)
             } else if let Some(last) = accounts.closed(*token, author.incarnation) {
                 author.shown = author.shown.min(last);

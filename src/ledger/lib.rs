@@ -10,22 +10,26 @@ mod causal;
 mod checked;
 mod gaps;
 mod hearsay;
+mod history;
 mod machine;
 mod outbox;
 mod plausible;
 mod proof;
 mod proposals;
 mod refusal;
+mod search;
 mod speak;
 mod trades;
 mod word;
 
 pub use accounts::{Accounts, Decision, Judgement, Session, Settlement, TradeRecord, WrongTrade};
 pub use hearsay::{Heard, Hearsay};
+pub use history::{Archived, Window};
 pub use machine::Ledger;
 pub use outbox::{Intent, Wish};
 pub use proof::{Contradiction, Twice};
 pub use refusal::{CausalStats, Refusal};
+pub use search::{Query, Search};
 pub use word::{NoWord, Word};
 
 use std::sync::Arc;

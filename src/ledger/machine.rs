@@ -1,19 +1,19 @@
 //! The machine: events in, effects out. What it says itself is made in `speak.rs`.
 
+mod report;
+
 use crate::causal::{Arrival, Causal, Delivery};
 use crate::gaps::{Dice, Gaps};
 use crate::trades::{Bounds, Fault, Trades};
 use crate::{
     Accounts, CausalStats, Contradiction, Effect, Event, Facts, Identity, Intent, Judgement, News,
-    OFFER_TTL_MAX_MS, OpenTrade, Refusal, Settings, Settlement,
+    OFFER_TTL_MAX_MS, OpenTrade, Query, Refusal, Search, Settings, Settlement,
 };
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use synod_wire::message::TradeRequest;
 use synod_wire::seal::Sealer;
 use synod_wire::{Authentic, Clock, Message, Token, TradeId, Wh};
 
-/// Who was away for long hears of so many trades at most; the others are history.
-const TOLD_LATE_MAX: usize = 100;
 /// Between two tries to hand on what too many others wait before. Each try judges a round of settlements.
 const NO_PLACE_MS: u64 = 20;
 /// Far enough away to be never.
@@ -28,6 +28,8 @@ pub struct Ledger {
     pub(crate) trades: Trades,
     /// Wishes of earlier incarnations that are neither decided nor offered anew.
     pub(crate) restored: Vec<Intent>,
+    /// Those of them that the archive has no record of.
+    pub(crate) undecided: BTreeSet<Query>,
     pub(crate) facts: Facts,
     gaps: Gaps,
     dice: Dice,
@@ -39,6 +41,8 @@ pub struct Ledger {
     listed: bool,
     /// Decided trades that people have been told of, or that are history.
     scanned: usize,
+    /// Records have left the memory unread since the last tick.
+    skipped: bool,
     /// Up to which entry an earlier boot told them.
     told: Option<u64>,
     /// The log knows numbers of this very incarnation that another session used: a reorganisation took back the registration in between.
@@ -62,6 +66,7 @@ impl Ledger {
             me,
             trades: Trades::default(),
             restored: Vec::new(),
+            undecided: BTreeSet::new(),
             facts: Facts::default(),
             gaps: Gaps::default(),
             dice: Dice(1),
@@ -69,6 +74,7 @@ impl Ledger {
             baseline: None,
             listed: false,
             scanned: 0,
+            skipped: false,
             told: None,
             reused: false,
             waiting: true,
@@ -80,11 +86,18 @@ impl Ledger {
 
     /// Something happened. `accounts` is what the log says now; poll until there is nothing left to do.
     pub fn handle(&mut self, now: u64, accounts: &Accounts, event: Event) {
-        self.stale = true;
+        self.step(now, accounts, |ledger| {
+            ledger.dispatch(now, accounts, event)
+        });
+    }
+
+    fn dispatch(&mut self, now: u64, accounts: &Accounts, event: Event) {
         match event {
             Event::Tick(facts) => self.tick(now, accounts, facts),
             Event::Frame { message, bytes } => self.frame(now, accounts, message, bytes),
-            Event::Wish { ticket, wish } => self.wish(now, accounts, ticket, wish),
+            Event::Wish { ticket, wish } => {
+                self.wish(now, accounts, ticket, wish, &Search::default());
+            }
             Event::Say { id, word } => self.say(now, accounts, id, word),
             Event::Restore(intents) => self.restored.extend(intents),
             Event::Told(index) => self.told = Some(index),
@@ -93,6 +106,12 @@ impl Ledger {
                 self.take_over(now, accounts);
             }
         }
+    }
+
+    /// Makes a change, and does what is due after any change.
+    pub(crate) fn step(&mut self, now: u64, accounts: &Accounts, change: impl FnOnce(&mut Self)) {
+        self.stale = true;
+        change(self);
         self.look_for_gaps(now, accounts);
         self.settle(now, accounts);
         self.waiting = !self.facts.may_speak
@@ -238,8 +257,11 @@ impl Ledger {
         let void = self
             .trades
             .prune(accounts, me, grace, facts.log_time_ms, log_now);
-        void.into_iter()
-            .for_each(|offer| self.news(News::Void(offer)));
+        // One of the unread records may have settled such an offer.
+        if !std::mem::take(&mut self.skipped) {
+            void.into_iter()
+                .for_each(|offer| self.news(News::Void(offer)));
+        }
         self.causal.drop_void(accounts);
         self.take_over(now, accounts);
         self.drain(now, accounts);
@@ -247,58 +269,6 @@ impl Ledger {
         self.answer_all(now, accounts);
         self.say_again(now);
         self.stale = false;
-    }
-
-    /// Tells people of every decided trade of ours, once and in the log's order. What the log decided before it listed
-    /// this session is history, unless an earlier boot has told of trades up to there: then of those after it. Wishes of the outbox are never history.
-    pub(crate) fn read_log(&mut self, accounts: &Accounts) {
-        if !self.listed {
-            if !self.is_listed(accounts) {
-                return;
-            }
-            self.listed = true;
-            let (me, ours, trades) = (self.me.token, self.me.incarnation, accounts.trades());
-            self.reused = accounts.has_spoken(me, ours);
-            let heard = |told| trades.partition_point(|record| record.index <= told);
-            let late = trades.len().saturating_sub(TOLD_LATE_MAX);
-            self.scanned = self.told.map_or(trades.len(), heard).max(late);
-            // what follows is news also after a restart
-            let newest = trades.last().map_or(0, |record| record.index);
-            self.effect(Effect::Told(newest));
-        }
-        let mut changed = self.history_of_restored(accounts, self.scanned);
-        let me = self.me.token;
-        let mut told = None;
-        for record in accounts.trades().get(self.scanned..).unwrap_or_default() {
-            let id = record.offer.id;
-            let known = self.trades.open.remove(&id);
-            let twin = known.as_ref().map(|trade| trade.offer);
-            if let Some(offer) = twin.filter(|offer| offer.with == me && *offer != record.offer) {
-                told = Some(record.index);
-                let by = record.offer;
-                self.effects
-                    .push_back(Effect::News(News::Outdone { offer, by }));
-            }
-            let proposal = known.and_then(|trade| trade.proposal);
-            let before = self.restored.len();
-            self.restored.retain(|intent| {
-                let same = |offer: synod_wire::Offer| offer.is_wish_of(&record.offer);
-                !intent.offered.is_some_and(same)
-            });
-            changed |= proposal.is_some() || self.restored.len() < before;
-            if id.proposer == me || record.offer.with == me {
-                let ticket = proposal.and_then(|sent| sent.ticket);
-                told = Some(record.index);
-                let record = *record;
-                self.effects
-                    .push_back(Effect::News(News::Decided { ticket, record }));
-            }
-        }
-        self.scanned = accounts.trades().len();
-        self.effects.extend(told.map(Effect::Told));
-        if changed {
-            self.note();
-        }
     }
 
     fn frame(

@@ -19,10 +19,7 @@ pub(crate) fn baseline_bound(
     if incarnation > listed {
         return None;
     }
-    let trades = accounts.trades().iter();
-    let decided = trades
-        .filter(|record| record.offer.id.proposer == about || record.offer.with == about)
-        .count() as u64;
+    let decided = accounts.history.trades_of(about);
     let incarnations = accounts.sessions().map(|(_, s)| s.incarnation.0);
     let incarnations = incarnations.fold(1, u64::saturating_add);
     let undecided = incarnations.saturating_mul(open_max as u64);

@@ -8,7 +8,7 @@ impl Accounts {
     /// Whether to write a settlement at `now_ms`, in Unix milliseconds. A duplicate would delay trades that may expire
     /// meanwhile. An expiry that is written too early raises an alarm about the leader.
     pub fn awaits(&self, settlement: &Settlement, now_ms: u64) -> bool {
-        settlement.is_due(now_ms) && self.decision(&settlement.offer.id).is_none()
+        settlement.is_due(now_ms) && !self.is_decided(&settlement.offer.id)
     }
 
     /// Whether this session may be closed. One that is not listed yet must wait, and an older one needs no closing.

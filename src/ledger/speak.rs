@@ -3,7 +3,9 @@
 
 use crate::machine::Ledger;
 use crate::trades::Sent;
-use crate::{Accounts, Declined, Effect, Intent, News, OFFER_TTL_MAX_MS, Wish};
+use crate::{
+    Accounts, Declined, Effect, Intent, News, OFFER_TTL_MAX_MS, Query, Search, TradeRecord, Wish,
+};
 use synod_wire::message::{Kind, TradeRequest};
 use synod_wire::trade::{Reply, Side, TradeRefusal};
 use synod_wire::{Clock, Message, Offer, TradeId, Wh};
@@ -13,15 +15,27 @@ const SLOWER: u64 = 5;
 
 impl Ledger {
     /// A person wants to trade.
-    pub(crate) fn wish(&mut self, now: u64, accounts: &Accounts, ticket: u64, wish: Wish) {
-        if let Some(offer) = self.asked_before(accounts, &wish) {
+    pub(crate) fn wish(
+        &mut self,
+        now: u64,
+        accounts: &Accounts,
+        ticket: u64,
+        wish: Wish,
+        search: &Search,
+    ) {
+        let outcome = wish.terms.name.map_or(Some(None), |key| {
+            accounts.outcome(&Query::by_key(self.token(), key), search)
+        });
+        if let Some(offer) = self.asked_before(&wish, outcome.flatten()) {
             return self.news(News::AskedBefore { ticket, offer });
         }
         if self.undecided() >= self.settings.open_per_author_max {
             // whoever has heard how a trade ended may offer the next one before we have read of it
             self.read_log(accounts);
         }
-        match self.check(accounts, &wish) {
+        // The archive may hold this key. No other reason for a refusal is true then.
+        let checked = outcome.ok_or(Declined::Muted);
+        match checked.and_then(|_| self.check(accounts, &wish)) {
             Err(why) => self.news(News::Declined { ticket, why }),
             Ok(clock) => {
                 let intent = Intent {
@@ -43,7 +57,7 @@ impl Ledger {
     }
 
     /// The offer that was made when its owner asked for a wish of this name first, decided or not.
-    fn asked_before(&self, accounts: &Accounts, wish: &Wish) -> Option<Offer> {
+    fn asked_before(&self, wish: &Wish, decided: Option<TradeRecord>) -> Option<Offer> {
         let name = wish.terms.name.filter(|_| self.facts.may_speak)?;
         let open = self.trades.open.values();
         let ours = open
@@ -51,9 +65,7 @@ impl Ledger {
             .map(|trade| trade.offer);
         let restored = self.restored.iter().filter_map(|intent| intent.offered);
         let mut undecided = ours.chain(restored);
-        let decided = accounts
-            .named(self.token(), name)
-            .map(|record| record.offer);
+        let decided = decided.map(|record| record.offer);
         decided.or_else(|| undecided.find(|offer| offer.terms.name == Some(name)))
     }
 
@@ -194,7 +206,7 @@ impl Ledger {
         }
         let speaks = self.speaks(accounts);
         let closed = accounts.closed(id.proposer, id.incarnation);
-        let decided = accounts.decision(&id).is_some()
+        let decided = accounts.is_decided(&id)
             || log_now > offer.expires_ms
             || closed.is_some_and(|last| id.sequence > last);
         if !speaks || decided {
@@ -352,6 +364,7 @@ impl Ledger {
             // the other side may have been a member of a log that was lost
             let lives = sane && !intent.cancelled && accounts.balance(with).is_some();
             match (void, anew.len() < room) {
+                _ if self.needs_search(accounts, &intent) => rest.push(intent),
                 (true, true) if lives => anew.push(intent),
                 (true, _) if !lives => ended.extend(intent.offered),
                 // no prompt made this line; it would never be decided

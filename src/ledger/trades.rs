@@ -89,7 +89,7 @@ impl Trades {
             let accepted = matches!(trade.said, Some((Reply::Accepted, _)));
             trade.offer.payer() == me && (trade.proposal.is_some() || accepted)
         });
-        let undecided = promised.filter(move |trade| accounts.decision(&trade.offer.id).is_none());
+        let undecided = promised.filter(move |trade| !accounts.is_decided(&trade.offer.id));
         undecided.map(|trade| (trade.offer.id, trade.offer.amount))
     }
 
@@ -189,7 +189,7 @@ impl Trades {
         let (Some(session), Some(cluster)) = (session, accounts.cluster()) else {
             return Ok(false);
         };
-        if accounts.decision(&offer.id).is_some() {
+        if accounts.is_decided(&offer.id) {
             return Ok(false);
         }
         let known = self.open.get(&offer.id);
@@ -286,7 +286,7 @@ impl Trades {
                 log_time_ms
             };
             let stale = time_ms > trade.offer.expires_ms.saturating_add(grace_ms);
-            let undecided = accounts.decision(id).is_none();
+            let undecided = !accounts.is_decided(id);
             let accepted = matches!(trade.said, Some((Reply::Accepted, _)));
             if ended && undecided && trade.offer.with == me && (accepted || trade.asked) {
                 void.push(trade.offer);

@@ -42,7 +42,7 @@ impl Ledger {
     /// Whether [`crate::Event::Say`] would do something.
     pub fn may_say(&self, accounts: &Accounts, id: TradeId, word: Word) -> Result<(), NoWord> {
         let trade = self.trades.open.get(&id);
-        let trade = trade.filter(|_| accounts.decision(&id).is_none());
+        let trade = trade.filter(|_| !accounts.is_decided(&id));
         let trade = trade.ok_or(NoWord::Unknown(id))?;
         let me = self.token();
         match word {

@@ -2,7 +2,9 @@
 #![allow(clippy::unwrap_used)] // tests: a panic is the report
 
 use proptest::prelude::*;
-use synod_ledger::{Accounts, Decision, Judgement, Session, Settlement, WrongTrade};
+use synod_ledger::{
+    Accounts, Decision, Judgement, Session, Settlement, TradeRecord, Window, WrongTrade,
+};
 use synod_wire::terms::WishName;
 use synod_wire::trade::{Answer, Reply, Side, Signature, TradeRefusal};
 use synod_wire::{ClusterId, Hash, Incarnation, Offer, SessionKey, Terms, Token, TradeId, Wh};
@@ -401,5 +403,116 @@ proptest! {
             prop_assert_eq!(&balances[..3], &own[..]);
             prop_assert_eq!(balances.iter().sum::<u64>(), 400);
         }
+    }
+}
+
+/// Accounts that archive, and their archive.
+struct Archiving(Accounts, Vec<TradeRecord>);
+
+impl Archiving {
+    fn of(mut accounts: Accounts, recent: usize) -> Self {
+        accounts.start_archiving(Window::new(3.try_into().unwrap(), recent));
+        let mut archiving = Self(accounts, Vec::new());
+        archiving.archive();
+        archiving
+    }
+
+    fn archive(&mut self) {
+        self.0.archive(|number, block| {
+            assert_eq!(number * 3, self.1.len() as u64);
+            self.1.extend(block);
+        });
+    }
+
+    fn settle(&mut self, index: u64, time_ms: u64, settlement: &Settlement) -> Judgement {
+        let judgement = self.0.settle(index, time_ms, settlement);
+        self.archive();
+        judgement
+    }
+
+    fn history(&self) -> Vec<TradeRecord> {
+        let first = usize::try_from(self.0.first_position()).unwrap();
+        [&self.1[..first], self.0.trades()].concat()
+    }
+}
+
+fn numbered(sequence: u64, side: Side, amount: u64, reply: Option<Reply>) -> Settlement {
+    let mut offer = offer(side, 2, amount);
+    offer.id.sequence = sequence;
+    offer.terms.name = sequence
+        .is_multiple_of(2)
+        .then(|| WishName::of(&sequence.to_string()));
+    signed(offer, reply)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    /// The settlements repeat ids, with other content too.
+    #[test]
+    fn archiving_changes_no_decision_and_no_position(
+        steps in prop::collection::vec((1..40_u64, any::<bool>(), 1..80_u64, 0..4_u8), 1..80),
+        (raised_at, recent) in (0..30_usize, 0..5_usize),
+    ) {
+        let (mut whole, mut windowed) = (accounts(100), None);
+        for (step, (sequence, sells, amount, kind)) in steps.into_iter().enumerate() {
+            if step == raised_at {
+                windowed = Some(Archiving::of(whole.clone(), recent));
+            }
+            let side = if sells { Side::Sell } else { Side::Buy };
+            let reply = (kind > 0).then_some(Reply::Accepted);
+            let settlement = numbered(sequence, side, amount, reply);
+            let (id, index, time_ms) = (settlement.offer.id, step as u64, NOW + step as u64 / 60);
+            let is_repeat = whole.is_decided(&id);
+            let expected = whole.settle(index, time_ms, &settlement);
+            let Some(windowed) = &mut windowed else { continue };
+            let is_archived = is_repeat && windowed.0.decision(&id).is_none();
+            let expected = if is_archived { Judgement::Void } else { expected };
+            prop_assert_eq!(windowed.settle(index, time_ms, &settlement), expected);
+            prop_assert_eq!(windowed.0.is_decided(&id), whole.is_decided(&id));
+            prop_assert_eq!(windowed.history(), whole.trades());
+            prop_assert!(windowed.0.balances().eq(whole.balances()));
+            prop_assert!(windowed.0.trades().len() < recent + 3);
+        }
+    }
+}
+
+#[test]
+fn a_settlement_that_is_repeated_long_afterwards_adds_no_record() {
+    let mut accounts = Archiving::of(accounts(100), 0);
+    let (old, day_ms) = (
+        numbered(1, Side::Sell, 10, Some(Reply::Accepted)),
+        86_400_000,
+    );
+    accounts.settle(1, NOW, &old);
+    for day in 1..=9 {
+        let expired = numbered(day * 5_000, Side::Sell, 1, None);
+        let judgement = accounts.settle(day + 1, day * day_ms, &expired);
+        assert_eq!(judgement, Judgement::Decided(Decision::Expired));
+    }
+    assert_eq!(accounts.settle(11, 9 * day_ms, &old), Judgement::Void);
+    assert!(accounts.0.size_bytes() < 1_000);
+    assert!(accounts.0.has_spoken(Token(1), Incarnation(2)));
+    // Nor after its proposer has left and come back, or restarted.
+    for members in [
+        vec![session(2, 2)],
+        vec![session(1, 2), session(2, 2)],
+        vec![session(1, 3), session(2, 2)],
+    ] {
+        assert!(accounts.0.members(members.into_iter()));
+        assert_eq!(accounts.settle(12, 9 * day_ms, &old), Judgement::Void);
+    }
+    assert_eq!(accounts.0.trades_total(), 10);
+}
+
+#[test]
+fn closings_of_replaced_incarnations_are_dropped_only_when_archiving() {
+    let mut whole = accounts(100);
+    (1..=2).for_each(|token| whole.close(Token(token), Incarnation(2), 7));
+    let mut windowed = Archiving::of(whole.clone(), 0).0;
+    for (accounts, expected) in [(&mut whole, Some(7)), (&mut windowed, None)] {
+        assert!(accounts.members([session(1, 3), session(2, 2)].into_iter()));
+        assert_eq!(accounts.closed(Token(1), Incarnation(2)), expected);
+        assert_eq!(accounts.closed(Token(2), Incarnation(2)), Some(7));
     }
 }

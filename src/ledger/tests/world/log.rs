@@ -1,7 +1,7 @@
 //! The log: entries of whoever is in office, applied by every node at its own pace. Log time never decreases.
 
 use std::collections::BTreeMap;
-use synod_ledger::{Accounts, Session, Settlement};
+use synod_ledger::{Accounts, Session, Settlement, Window};
 use synod_wire::{Incarnation, Token};
 
 #[derive(Clone)]
@@ -12,6 +12,8 @@ pub enum Entry {
     Members(BTreeMap<Token, Session>),
     Settle(Settlement),
     Close(Token, Incarnation, u64),
+    /// Feature level 2 begins.
+    Raise(Window),
 }
 
 #[derive(Default)]
@@ -36,6 +38,7 @@ impl Log {
         let (time, entry) = &self.entries[place];
         match entry {
             Entry::Term => {}
+            Entry::Raise(window) => accounts.start_archiving(*window),
             Entry::Members(sessions) => {
                 assert!(accounts.members(sessions.iter().map(|(t, s)| (*t, *s))));
             }

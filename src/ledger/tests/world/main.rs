@@ -3,6 +3,7 @@
 //! One seed, one history. `stories` and `seeds` say what must happen.
 #![allow(clippy::unwrap_used)] // tests: a panic is the report
 
+mod archive;
 mod deaths;
 mod dice;
 mod forger;

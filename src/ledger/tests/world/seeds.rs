@@ -2,10 +2,11 @@
 //! world asserts sums and causal order), and when the network is well again everything is decided and at rest.
 
 use crate::world::{World, cluster};
-use std::collections::BTreeSet;
-use synod_ledger::{Decision, Settings};
+use std::collections::{BTreeMap, BTreeSet};
+use synod_ledger::{Decision, Intent, Settings, Wish};
+use synod_wire::terms::WishName;
 use synod_wire::trade::Side;
-use synod_wire::{Token, Wh};
+use synod_wire::{Terms, Token, Wh};
 
 const TROUBLE_MS: u64 = 20_000;
 /// Longer than an offer lives and a gap stays.
@@ -77,6 +78,38 @@ impl Run {
         for _ in 0..self.world.dice.between(1, 3) {
             self.wishes += 1;
             self.world.wish(from, side, with, amount);
+        }
+    }
+
+    fn trouble_with_archives(&mut self, outboxes: &mut BTreeMap<Token, Vec<Intent>>) {
+        let world = &mut self.world;
+        let tokens = world.tokens();
+        let (token, with) = (world.dice.one_of(&tokens), world.dice.one_of(&tokens));
+        let (roll, key) = (world.dice.between(0, 19), world.dice.between(0, 11));
+        let node = world.node(token);
+        match roll {
+            0..=1 => node.archive.is_down = key < 4,
+            2..=5 if node.ledger.is_none() => {
+                node.outbox = outboxes.get(&token).cloned().unwrap_or_default();
+            }
+            2..=5 if !node.outbox.is_empty() => drop(outboxes.insert(token, node.outbox.clone())),
+            6..=13 => {
+                let terms = Terms {
+                    name: Some(WishName::of(&key.to_string())),
+                    ..Terms::default()
+                };
+                let (side, amount) = (Side::Buy, Wh(1));
+                world.ask(
+                    token,
+                    Wish {
+                        side,
+                        with,
+                        amount,
+                        terms,
+                    },
+                );
+            }
+            _ => {}
         }
     }
 
@@ -194,6 +227,40 @@ fn survive(seeds: std::ops::Range<u64>) {
         settled > 0,
         "a world in which nothing settles proves nothing"
     );
+}
+
+/// With a window of zero to four records, from a random moment on. Clients repeat keys, hosts put old outboxes back, and
+/// archives cannot always be searched.
+#[test]
+fn no_request_is_decided_twice_while_trades_are_archived() {
+    let (mut archived, mut repeated) = (0, 0);
+    for seed in 100..124 {
+        eprintln!("seed {seed}");
+        let (mut run, mut outboxes) = (Run::new(seed), BTreeMap::new());
+        let mut raise_at = Some(run.world.dice.between(0, TROUBLE_MS / 2));
+        while run.world.now < TROUBLE_MS {
+            if raise_at.take_if(|at| *at <= run.world.now).is_some() {
+                run.world.raise(usize::try_from(seed % 4).unwrap());
+            }
+            run.trouble();
+            run.trouble_with_archives(&mut outboxes);
+            let pause = run.world.dice.between(1, 40) * 5;
+            run.world.advance(pause);
+        }
+        for node in run.world.nodes.values_mut() {
+            node.archive.is_down = false;
+        }
+        run.heal();
+        // An old outbox has its trades reported again.
+        run.world.decided.clear();
+        run.judge(seed);
+        let history = run.world.history(Token(1));
+        assert_eq!(history, run.world.history(Token(2)));
+        archived += run.world.nodes[&Token(1)].accounts.first_position();
+        let lines = run.world.trace.iter();
+        repeated += lines.filter(|line| line.contains("asked before")).count();
+    }
+    assert!(archived > 500 && repeated > 50, "{archived}, {repeated}");
 }
 
 #[test]

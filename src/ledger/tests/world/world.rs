@@ -1,5 +1,6 @@
 //! Nodes, their disks, their network. Time goes in steps of 5 ms.
 
+use crate::archive::Archive;
 use crate::dice::Dice;
 use crate::judge::{Judge, Said};
 use crate::log::{Entry, Log};
@@ -30,6 +31,7 @@ pub struct Node {
     pub key: Arc<SessionKey>,
     pub ledger: Option<Ledger>,
     pub accounts: Accounts,
+    pub archive: Archive,
     pub applied: usize,
     /// Outlives the process.
     pub outbox: Vec<Intent>,
@@ -170,6 +172,7 @@ impl World {
             key: key(token, incarnation),
             ledger: None,
             accounts: Accounts::default(),
+            archive: Archive::default(),
             applied: 0,
             outbox: Vec::new(),
             synced: Vec::new(),
@@ -283,6 +286,8 @@ impl World {
     fn apply_one(&mut self, token: Token) {
         let node = self.nodes.get_mut(&token).unwrap();
         self.log.apply(node.applied, &mut node.accounts);
+        node.accounts
+            .archive(|n, block| node.archive.store(n, block));
         node.applied += 1;
         let sum: u64 = node.accounts.balances().map(|(_, wh)| wh.0).sum();
         assert_eq!(
@@ -431,7 +436,9 @@ impl World {
             return;
         };
         ledger.set_wall_clock(now, wall_ms);
-        ledger.handle(now, &node.accounts, event);
+        self.deliver(token, event);
+        let node = self.nodes.get_mut(&token).unwrap();
+        let ledger = node.ledger.as_mut().unwrap();
         let effects: Vec<Effect> = std::iter::from_fn(|| ledger.poll()).collect();
         let (clock, skipped) = (ledger.clock().clone(), ledger.stats().skipped);
         // a gap that became history in this very step: its deliveries cannot be told apart

@@ -1,0 +1,188 @@
+//! What a proposer must look up in the archive, because the accounts remember only recent trades.
+//!
+//! A request is offered only after its proposer has seen that no decided trade has its idempotency key or its first id.
+//! The search covers the positions below [`Search::covered`], and the accounts cover those in memory. If one of the
+//! proposer's offers lies in neither, the search does not count. Nothing can be decided behind its back afterwards: the
+//! log lists its session by then, so its earlier incarnations cannot settle, and it knows its own open offers.
+
+use crate::machine::Ledger;
+use crate::{Accounts, Intent, News, TradeRecord, Wish};
+use synod_wire::terms::WishName;
+use synod_wire::{Offer, Token, TradeId};
+
+/// Asks for the first decided trade of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct Query {
+    /// Whose request.
+    pub proposer: Token,
+    /// The id under which it was offered first.
+    pub first_id: Option<TradeId>,
+    /// Its idempotency key.
+    pub key: Option<WishName>,
+}
+
+impl Query {
+    /// Asks for the trade that has this idempotency key.
+    pub fn by_key(proposer: Token, key: WishName) -> Self {
+        Self {
+            proposer,
+            first_id: None,
+            key: Some(key),
+        }
+    }
+
+    /// Asks for the outcome of this offer's request, under any id.
+    pub fn of(offer: &Offer) -> Self {
+        Self {
+            proposer: offer.id.proposer,
+            first_id: Some(offer.wish()),
+            key: offer.terms.name,
+        }
+    }
+
+    /// Whether a record of this offer answers the query.
+    pub fn matches(&self, offer: &Offer) -> bool {
+        let has_key = self.key.is_some() && self.key == offer.terms.name;
+        offer.id.proposer == self.proposer && (has_key || self.first_id == Some(offer.wish()))
+    }
+}
+
+/// The result of a [`Query`] in the archive. The default has searched nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Search {
+    /// All of the proposer's trades below this position were searched.
+    pub covered: u64,
+    /// The first one that matches.
+    pub found: Option<TradeRecord>,
+}
+
+impl Search {
+    /// See the fields.
+    pub fn new(covered: u64, found: Option<TradeRecord>) -> Self {
+        Self { covered, found }
+    }
+}
+
+impl Accounts {
+    /// Completes a search with the trades in memory. `None` means that the search did not go far enough to tell, and
+    /// `Some(None)` that the request is undecided.
+    pub fn outcome(&self, query: &Query, search: &Search) -> Option<Option<TradeRecord>> {
+        let history = &self.history;
+        let recent = || {
+            let by_id = query.first_id.and_then(|id| history.by_request(&id));
+            let by_key = || history.by_key(query.proposer, query.key?);
+            by_id.or_else(by_key).copied()
+        };
+        let archived = history.archived(query.proposer);
+        let needed = match query {
+            Query {
+                first_id: Some(_), ..
+            } => archived.positions.end,
+            Query { key: Some(_), .. } => archived.keyed_end,
+            Query { .. } => 0,
+        };
+        let found = search.found.or_else(recent);
+        (found.is_some() || search.covered >= needed).then_some(found)
+    }
+}
+
+impl Ledger {
+    /// [`crate::Event::Wish`] with the result of [`Query::by_key`]. A request with a key is declined unless the search
+    /// and the accounts together prove that the key is new.
+    pub fn request(
+        &mut self,
+        now: u64,
+        accounts: &Accounts,
+        ticket: u64,
+        wish: Wish,
+        search: &Search,
+    ) {
+        self.step(now, accounts, |ledger| {
+            ledger.wish(now, accounts, ticket, wish, search);
+        });
+    }
+
+    /// This node's requests whose outcome only the archive can tell: those in the outbox of an earlier incarnation, and
+    /// those that were decided while this node lagged. Pass each result to [`Self::resolve`].
+    pub fn queries(&self, accounts: &Accounts) -> Vec<Query> {
+        if !self.is_listed(accounts) {
+            return Vec::new();
+        }
+        let restored = self.restored.iter();
+        let restored = restored.filter(|intent| self.needs_search(accounts, intent));
+        let restored = restored.map(|intent| self.query(intent));
+        let missed = self.missed(accounts).map(|offer| Query::of(&offer));
+        restored.chain(missed).collect()
+    }
+
+    /// Takes the result of one of [`Self::queries`]. A search that did not go far enough changes nothing.
+    pub fn resolve(&mut self, now: u64, accounts: &Accounts, query: &Query, search: &Search) {
+        let outcome = accounts.outcome(query, search);
+        let Some(record) = outcome.filter(|_| self.is_listed(accounts)) else {
+            return;
+        };
+        self.step(now, accounts, |ledger| {
+            // Recent trades are reported there, and must not be reported twice.
+            ledger.read_log(accounts);
+            ledger.resolve_restored(query, record);
+            ledger.resolve_missed(accounts, query, record);
+        });
+    }
+
+    fn resolve_restored(&mut self, query: &Query, record: Option<TradeRecord>) {
+        let is_asked = |intent: &Intent| self.query(intent) == *query;
+        let Some(place) = self.restored.iter().position(is_asked) else {
+            return;
+        };
+        let Some(record) = record else {
+            self.undecided.insert(*query);
+            return;
+        };
+        self.restored.remove(place);
+        let ticket = None;
+        self.news(News::Decided { ticket, record });
+        self.note();
+    }
+
+    fn resolve_missed(&mut self, accounts: &Accounts, query: &Query, record: Option<TradeRecord>) {
+        let is_asked = |offer: &Offer| Query::of(offer) == *query;
+        let Some(offer) = self.missed(accounts).find(is_asked) else {
+            return;
+        };
+        let trade = self.trades.open.remove(&offer.id);
+        let ticket = trade.and_then(|trade| trade.proposal?.ticket);
+        if let Some(record) = record {
+            self.news(News::Decided { ticket, record });
+            self.note();
+        } else {
+            // It expired so long ago that the log records nothing about it. A restart must not offer it again.
+            self.keep();
+            self.news(News::Void(offer));
+        }
+    }
+
+    /// Open offers of this incarnation that the log will not decide again, and whose record is not in memory.
+    fn missed<'a>(&'a self, accounts: &'a Accounts) -> impl Iterator<Item = Offer> + 'a {
+        let ours = self.trades.open.values().filter(|t| t.proposal.is_some());
+        let is_missed =
+            |o: &Offer| accounts.is_decided(&o.id) && accounts.decision(&o.id).is_none();
+        ours.map(|trade| trade.offer).filter(is_missed)
+    }
+
+    /// Whether a request of an earlier incarnation may have a record that is not in memory.
+    pub(crate) fn needs_search(&self, accounts: &Accounts, intent: &Intent) -> bool {
+        let query = self.query(intent);
+        let is_archiving = !accounts.archived(self.token()).positions.is_empty();
+        is_archiving && !self.undecided.contains(&query)
+    }
+
+    fn query(&self, intent: &Intent) -> Query {
+        Query {
+            proposer: self.token(),
+            first_id: intent.offered.map(|offer| offer.wish()),
+            key: intent.wish.terms.name,
+        }
+    }
+}
