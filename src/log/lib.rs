@@ -5,6 +5,7 @@
 //! [`Fence`] whom the contract has elected.
 
 mod application;
+mod archive;
 mod fencing;
 mod files;
 mod machines;
@@ -29,6 +30,8 @@ mod tests;
 extern crate self as synod_log;
 
 pub use application::{Application, Handle, Proposal};
+pub use archive::manifest::Manifest;
+pub use archive::{ArchiveError, ArchiveStatus};
 pub use fencing::{
     Before, Fence, FenceState, Mute, Now, Peer, Promise, Refusal, RequestHead, RequestKind,
     RosterAt, VoterSets, check_request,

@@ -7,6 +7,7 @@
 //! every crate that awaits it, together with the generic code of openraft that it uses.
 
 mod apply;
+mod archive;
 mod backfill;
 mod barrier;
 mod batcher;
@@ -178,6 +179,8 @@ impl Log {
         tokio::spawn(compaction::run(weak()));
         tokio::spawn(lease::send_heartbeats(weak(), inner.out.heartbeat));
         tokio::spawn(backfill::serve(weak()));
+        inner.archive().started();
+        tokio::spawn(archive::maintain(weak()));
         Ok(Self(inner))
     }
 
@@ -276,6 +279,9 @@ impl Log {
                 tracing::warn!(%why, "Raft did not shut down cleanly");
             }
             self.0.out.snapshots.idle().await;
+            let snapshots = Arc::clone(&self.0.out.snapshots);
+            // A panic there is already in the log output.
+            let _ = tokio::task::spawn_blocking(move || snapshots.archive.close()).await;
             self.0.out.store.close().await;
         })
     }

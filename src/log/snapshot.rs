@@ -3,6 +3,7 @@
 
 pub mod schedule;
 
+use crate::archive::Archive;
 use crate::format::snapshot::{SnapshotBytes, SnapshotHeader, SnapshotId};
 use crate::format::types::LogId;
 use crate::merkle::leaves::Leaves;
@@ -41,6 +42,7 @@ impl SnapshotIndexes {
 /// The newest snapshot on disk, and the leaves of the tree before it.
 pub struct Snapshots {
     pub leaves: Leaves,
+    pub(crate) archive: Archive,
     folder: Arc<dyn Folder>,
     /// For people.
     path: PathBuf,
@@ -66,6 +68,7 @@ impl Snapshots {
     pub fn within(folder: Arc<dyn Folder>, dir: &Path) -> Result<Self, String> {
         let snapshots = Self {
             leaves: Leaves::within(Arc::clone(&folder), dir),
+            archive: Archive::within(Arc::clone(&folder), dir),
             folder,
             path: dir.join(FILE),
             kept: Mutex::default(),

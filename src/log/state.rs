@@ -8,6 +8,7 @@ mod terms;
 pub use history::MembershipHistory;
 pub use records::{MembersRecord, Outcome, TermRecord, Violation};
 
+use crate::archive::manifest::Manifest;
 use crate::format::entry::{Control, Entry, MemberKey};
 use crate::format::level::FeatureLevel;
 use crate::format::types::Payload;
@@ -50,6 +51,8 @@ pub struct LogState {
     pub schedule: Schedule,
     /// The cluster's feature level. It never falls.
     pub level: FeatureLevel,
+    /// The blocks of the archive. There are none at level 1.
+    pub archive: Manifest,
 }
 
 impl LogState {

@@ -116,6 +116,16 @@ impl<'a> Context<'a> {
         term.is_some_and(|term| *term.author.get_or_insert(wallet) == wallet)
     }
 
+    /// Appends a block of history to the archive, which every node keeps on its disk. [`crate::Log::read_block`] reads it.
+    ///
+    /// A log has one archive, for one state machine, from feature level 2 on. This panics at level 1, or if `number` is
+    /// not the number of blocks so far.
+    pub fn archive(&mut self, number: u64, block: Vec<u8>) {
+        let is_next = self.log.level >= FeatureLevel::V2 && number == self.log.archive.count();
+        assert!(is_next, "cannot append block {number} to the archive");
+        self.log.archive.append(block);
+    }
+
     /// Wakes the log's subscribers ([`crate::Changes`]). Commands do not wake them otherwise.
     pub fn notify(&mut self) {
         self.notify = true;

@@ -57,6 +57,9 @@ impl StateMachine for Tally {
     }
 }
 
+/// At level 2, [`Notes`] archives the text of each key from this one on.
+pub const ARCHIVED: u64 = 1 << 62;
+
 /// A map that also counts the memberships which it has seen.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Notes {
@@ -74,10 +77,18 @@ impl StateMachine for Notes {
     type Snapshot = (BTreeMap<u64, String>, u64);
 
     fn apply(&mut self, context: &mut Context, (key, text): Self::Command) -> Self::Response {
+        if key >= ARCHIVED && context.log().level >= FeatureLevel::V2 {
+            context.archive(key - ARCHIVED, text.clone().into_bytes());
+        }
         (context.index(), self.notes.insert(key, text))
     }
 
-    fn observe(&mut self, _: &mut Context, event: Event) {
+    fn observe(&mut self, context: &mut Context, event: Event) {
+        if matches!(event, Event::LevelRaised(FeatureLevel::V2)) {
+            for (key, text) in self.notes.range(ARCHIVED..) {
+                context.archive(key - ARCHIVED, text.clone().into_bytes());
+            }
+        }
         self.memberships += u64::from(matches!(event, Event::Control(Control::Members { .. })));
     }
 

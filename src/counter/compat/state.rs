@@ -100,6 +100,7 @@ impl State {
             tree: self.tree,
             schedule: self.pace,
             level: synod_log::FeatureLevel::V1,
+            archive: synod_log::Manifest::default(),
         };
         let counter = Counter {
             value: self.value,

@@ -95,6 +95,7 @@ fn load(bytes: &[u8]) -> Result<(LogState, Counter), String> {
         tree,
         schedule,
         level: FeatureLevel::V1,
+        archive: synod_log::Manifest::default(),
     };
     let counter = Counter {
         value,

@@ -45,6 +45,7 @@ impl Request {
             | Rpc::Features
             | Rpc::RaiseLevel(_)
             | Rpc::SnapshotAt(_)
+            | Rpc::Block { .. }
             | Rpc::Leaves(_)
             | Rpc::LeavesUpTo { .. } => RequestKind::Client,
         };

@@ -64,6 +64,12 @@ pub enum Rpc {
     Features,
     /// Tells the leader that the sender's owner has confirmed this level.
     RaiseLevel(FeatureLevel),
+    /// Asks for part of a block of the archive, at feature level 2.
+    Block {
+        number: u64,
+        offset: u64,
+        len: u64,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -91,6 +97,8 @@ pub enum Response {
     Features(Features),
     /// Whether the level rose, or why it may not.
     LevelRaised(Result<bool, String>),
+    /// Part of a block of the archive.
+    Block(Vec<u8>),
 }
 
 #[derive(Serialize, Deserialize)]

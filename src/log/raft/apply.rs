@@ -87,6 +87,7 @@ impl Applier {
         let (outcome, notify) = state.apply(index, &entry.payload)?;
         // The leaf has to be there before anybody sees the new root.
         self.snapshots.leaves.push(index, state.log.tree.last());
+        self.snapshots.archive.follow(&mut state.log.archive);
         let (root, log_id) = (state.log.tree.root(), state.log.log_id);
         drop(state);
         lock(&self.shared.roots).applied(index, root);
@@ -129,7 +130,10 @@ impl Applier {
         self.writing = Some(spawn_blocking(move || {
             let text = SnapshotBytes::new(bytes);
             snapshots.say(text.about(header.last));
-            let written = snapshots.leaves.flush();
+            let written = snapshots
+                .leaves
+                .flush()
+                .and_then(|()| snapshots.archive.flush());
             let written = written.and_then(|()| snapshots.write(&text, header));
             drop(turn);
             if let Err(why) = written {
@@ -271,6 +275,9 @@ impl RaftStateMachine<Types> for Applier {
         }
         lock(&self.shared.roots).installed(index, state.log.tree.root());
         *write(&self.shared.state) = state;
+        self.snapshots
+            .archive
+            .follow(&mut write(&self.shared.state).log.archive);
         self.header = header;
         self.publish(index, log_id, true);
         Ok(())

@@ -110,6 +110,11 @@ async fn dispatch(handle: &Log, from: Peer, request: Request) -> Result<Response
         Rpc::LeavesUpTo { first, count } => log.give_leaves(first, count).await,
         Rpc::Features => Ok(Response::Features(log.features())),
         Rpc::RaiseLevel(level) => handle.serve_raise(from.token, level).await,
+        Rpc::Block {
+            number,
+            offset,
+            len,
+        } => handle.give_block(number, offset, len).await,
         Rpc::Transfer => Err(Refusal::Unsupported(RequestKind::Transfer)),
     }
 }

@@ -91,6 +91,7 @@ async fn say(engine: &Log, request: &Request) -> String {
         Response::Installed(_) => "installed".to_owned(),
         Response::SnapshotAt(said) => format!("{said:?}"),
         Response::Leaves(leaves) => format!("{} leaves", leaves.len()),
+        Response::Block(bytes) => format!("{} bytes", bytes.len()),
         Response::Refused { reason, .. } => reason,
         Response::Features(_) | Response::LevelRaised(_) => "levels".to_owned(),
     }

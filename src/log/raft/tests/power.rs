@@ -4,6 +4,7 @@
 mod copies;
 mod hung;
 mod log;
+mod migration;
 mod newcomer;
 mod whole;
 
