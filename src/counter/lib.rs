@@ -4,6 +4,7 @@
 mod alarm;
 #[doc(hidden)]
 mod compat;
+mod history;
 mod increment;
 mod keys;
 mod replica;

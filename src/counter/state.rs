@@ -2,6 +2,7 @@
 //!
 //! To add an operation, append a variant to [`Command`] and to [`Response`], and handle it in `validate` and `apply`.
 
+pub(crate) mod archive;
 mod format;
 
 use crate::alarm::{Alarm, AlarmKind};
@@ -156,6 +157,10 @@ impl StateMachine for Counter {
                 });
                 (!self.accounts.members(sessions)).then_some(AlarmKind::CreditFull)
             }
+            Event::LevelRaised(_) => {
+                archive::update(&mut self.accounts, context);
+                None
+            }
             Event::Rejected(violation) => AlarmKind::of(violation),
             _ => None,
         };
@@ -198,6 +203,7 @@ impl Counter {
         let index = context.index();
         let judgement = self.accounts.settle(index, context.time_ms(), settlement);
         self.accounts.mark(index, context.log().tree.root());
+        archive::update(&mut self.accounts, context);
         match judgement {
             Judgement::Decided(decision) => Ok(Response::Settled(decision.into())),
             Judgement::Void => Ok(Response::Void),

@@ -9,6 +9,7 @@ mod context;
 mod contract_view;
 pub mod departure;
 mod election;
+mod history;
 mod inbound;
 mod outbound;
 mod probes;
@@ -40,6 +41,7 @@ use crate::peers::packet_filter::PacketFilter;
 use commands::Ask;
 use contract_view::ContractView;
 use election::Election;
+use history::History;
 use inbound::{Inbound, Origin};
 use outbound::Outbound;
 use probes::Probes;
@@ -71,6 +73,7 @@ pub struct Driver {
     contract: ContractView,
     election: Election,
     trading: Trading,
+    history: History,
     inbound: Inbound,
     outbound: Outbound<Sockets>,
     publisher: Publisher,
@@ -112,6 +115,7 @@ impl Driver {
             .set_rollback_tolerance(setup.rollback_tolerance);
         Self {
             clock: setup.clock,
+            history: History::new(cx.clone(), setup.log.clone()),
             log: setup.log,
             directory: Arc::clone(&setup.sockets.directory),
             wallet: Arc::clone(&identity.wallet),
@@ -166,6 +170,7 @@ impl Driver {
                 Some(report) = from.reports.recv() => self.on_report(report),
                 Some(change) = from.admitted.recv() => self.on_admission(&change),
                 Some(ask) = from.asks.recv() => self.on_command(ask).await,
+                found = self.history.next() => self.trading.found(self.clock.now_ms(), &self.log, found),
                 () = changes.changed(), if follows_log => {
                     self.tasks.log_changed();
                     self.tick_trading(self.log.status().applied);
@@ -309,8 +314,8 @@ impl Driver {
         let (now, log) = (self.clock.now_ms(), &self.log);
         match ask {
             Ask::Trade { ticket, wish } => {
-                self.trading
-                    .handle(now, log, LedgerEvent::Wish { ticket, wish })
+                let found = self.history.order(ticket, wish);
+                self.trading.found(now, log, found);
             }
             Ask::Say { id, word, reply } => {
                 let decided = self.trading.decide(now, log, id, word);
@@ -344,6 +349,7 @@ impl Driver {
             self.directory.follow(view, &replicas);
         }
         self.tick_trading(raft.applied);
+        self.history.poll(now, self.trading.ledger());
     }
 
     /// Tells the log which Raft requests it may accept and send.

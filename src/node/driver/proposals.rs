@@ -85,4 +85,4 @@ fn name(command: &Command) -> String {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

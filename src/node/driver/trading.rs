@@ -9,6 +9,7 @@ use crate::contract::removals::Removals;
 use crate::datadir::{DataDirError, Outbox, Unsynced};
 use crate::driver::baseline::Baseline;
 use crate::driver::context::{Applied, Context};
+use crate::driver::history::Found;
 use crate::driver::outbound::{Network, Outbound, Route};
 use crate::driver::proposals::Proposals;
 use crate::observe::messages;
@@ -127,6 +128,20 @@ impl Trading {
         self.published = false;
         self.ledger.set_wall_clock(now, wall_ms());
         log.read_local(|state| self.ledger.handle(now, &state.accounts, event));
+    }
+
+    /// Passes on an order or an outcome that is done with the trade history on disk, if there is one.
+    pub fn found(&mut self, now: u64, log: &impl Applied, found: Option<Found>) {
+        let Some(found) = &found else { return };
+        self.published = false;
+        let ledger = &mut self.ledger;
+        ledger.set_wall_clock(now, wall_ms());
+        log.read_local(|state| match found {
+            Found::Order(ticket, wish, search) => {
+                ledger.request(now, &state.accounts, *ticket, *wish, search);
+            }
+            Found::Outcome(query, search) => ledger.resolve(now, &state.accounts, query, search),
+        });
     }
 
     /// Ticks the ledger if it is due, or if the log or the role has changed.
@@ -277,7 +292,7 @@ impl Trading {
 
     /// Returns the news unless it has to wait for the outbox. A trade that the log has decided needs no outbox.
     fn hold(&mut self, log: &impl Applied, news: News) -> Option<News> {
-        let is_decided = |id| log.read_local(|state| state.accounts.decision(id).is_some());
+        let is_decided = |id| log.read_local(|state| state.accounts.is_decided(id));
         match matches!(&news, News::AskedBefore { offer, .. } if is_decided(&offer.id)) {
             true => Some(news),
             false => self.outbox.hold(news),

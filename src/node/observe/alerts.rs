@@ -73,6 +73,8 @@ pub(crate) enum Topic {
     Incompatible(Token),
     /// The key-value store has raised its NOSPACE alarm.
     KvNoSpace,
+    /// Part of the trade history on this node's disk is damaged or missing.
+    HistoryDamaged,
 }
 
 impl From<Alert> for Topic {
@@ -90,6 +92,7 @@ impl Topic {
             Self::WritesResumed => "writes_resumed",
             Self::Incompatible(_) => "incompatible",
             Self::KvNoSpace => "kv_no_space",
+            Self::HistoryDamaged => "history_damaged",
         }
     }
 
@@ -98,6 +101,7 @@ impl Topic {
             Self::Alert(alert) => alert.about(),
             Self::Incompatible(token) => Some(token),
             Self::TcbUpdate | Self::WritesStalled | Self::WritesResumed | Self::KvNoSpace => None,
+            Self::HistoryDamaged => None,
         }
     }
 }

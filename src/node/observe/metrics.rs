@@ -19,6 +19,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock};
 use synod_api::types::{Tcb, TraceEvent};
 use synod_chain::Chain;
+use synod_log::ArchiveStatus;
 use synod_net::links::{LinkStats, Links};
 use synod_net::paths::PeerPath;
 use synod_net::udp::{Tally, Udp, UdpStats};
@@ -132,6 +133,7 @@ struct Values {
     shown: Mutex<Shown>,
     tcb: Mutex<Option<Tcb>>,
     kv: Mutex<synod_etcd::Metrics>,
+    archive: Mutex<ArchiveStatus>,
     links: OnceLock<Links>,
     udp: OnceLock<Arc<Udp>>,
     chain: OnceLock<Chain>,
@@ -232,6 +234,10 @@ impl Metrics {
 
     pub(crate) fn show_kv(&self, kv: synod_etcd::Metrics) {
         *lock(&self.values.kv) = kv;
+    }
+
+    pub(crate) fn show_archive(&self, status: ArchiveStatus) {
+        *lock(&self.values.archive) = status;
     }
 
     pub(crate) fn show_tcb(&self, tcb: Tcb) {

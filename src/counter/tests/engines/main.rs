@@ -5,6 +5,7 @@ mod changes;
 mod clients;
 mod cold_start;
 mod founding;
+mod history;
 mod membership;
 mod proofs;
 mod slow_links;

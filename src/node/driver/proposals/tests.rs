@@ -40,7 +40,7 @@ fn key() -> SessionKey {
 }
 
 /// The contract has elected the only voter, and the log lists somebody to trade with.
-async fn born(dir: &Path) -> Replica {
+pub(in crate::driver) async fn born(dir: &Path) -> Replica {
     let gate = Arc::new(Fence::new(ME));
     gate.update(|standing| {
         (standing.term, standing.leader, standing.mute) = (Term(1), Some(ME), Mute::Unmuted);

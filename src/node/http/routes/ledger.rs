@@ -4,6 +4,7 @@ use super::prelude::*;
 use crate::observe::messages;
 use crate::observe::status::LedgerStatus;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use synod_counter::Alarm;
 use synod_ledger::{Accounts, Contradiction, Decision, OpenTrade, TradeRecord};
 use synod_wire::trade::Reply;
@@ -22,10 +23,14 @@ pub(super) async fn trades(
     State(backend): State<Shared>,
     ReadBarrier(consistency): ReadBarrier,
     Page(from, limit): Page,
-) -> Response {
-    let mut body = backend.trades(from, limit);
+    node: Result<Node, Problem>,
+) -> Result<Response, Problem> {
+    let mut body = match node {
+        Ok(Node(node)) => node.trade_page(from, limit).await?,
+        Err(_) => backend.trades(from, limit),
+    };
     body.consistency = consistency;
-    etag::json(&body)
+    Ok(etag::json(&body))
 }
 
 pub(super) async fn clock(
@@ -98,33 +103,64 @@ pub(super) fn balance_sheet(node: &NodeBackend, snapshot: &StatusSnapshot) -> ty
 /// What our own undecided payments keep back. The log may have decided some since the driver has looked.
 fn reserved(accounts: &Accounts, ledger: &LedgerStatus) -> Wh {
     let promised = ledger.promised.iter();
-    let decided = promised.filter(|(id, _)| accounts.decision(id).is_some());
+    let decided = promised.filter(|(id, _)| accounts.is_decided(id));
     decided.fold(ledger.reserved, |kept, (_, wh)| {
         Wh(kept.0.saturating_sub(wh.0))
     })
 }
 
-pub(super) fn trade_page(
-    node: &NodeBackend,
-    snapshot: &StatusSnapshot,
-    from: u64,
-    limit: u32,
-) -> types::TradesPage {
-    node.with_state(|state| {
-        let all = state.accounts.trades();
-        let start = usize::try_from(from).unwrap_or(usize::MAX).min(all.len());
-        let end = start.saturating_add(limit as usize).min(all.len());
-        let undecided = |trade: &&OpenTrade| state.accounts.decision(&trade.offer.id).is_none();
-        let pending = snapshot.ledger.open.iter().filter(undecided);
-        types::TradesPage {
-            trades: all[start..end].iter().map(decided).collect(),
-            open: pending.map(open).collect(),
-            total_trades: all.len() as u64,
-            next: (end < all.len()).then_some(end as u64),
-            applied_index: state.log.applied_index,
-            ..types::TradesPage::default()
+impl NodeBackend {
+    /// The error is 503 if part of the page is on no disk that this node can reach.
+    async fn trade_page(&self, from: u64, limit: u32) -> Result<types::TradesPage, Problem> {
+        let (mut page, archived) = self.recent_trades(&self.status.read(), from, limit);
+        if let Some(log) = self.replica() {
+            let records = log.archived_trades(archived).await;
+            let records = records.map_err(|why| {
+                not_now(format!("{why}. Retry, or ask another node."), RETRY_AFTER_S)
+            })?;
+            page.trades.splice(..0, records.iter().map(decided));
         }
-    })
+        Ok(page)
+    }
+
+    /// As `trade_page`, for a caller that can neither wait nor fail. Without its block the page is empty, and `next`
+    /// stays at `from`.
+    pub(super) fn trade_page_now(&self, from: u64, limit: u32) -> types::TradesPage {
+        let (mut page, archived) = self.recent_trades(&self.status.read(), from, limit);
+        match self.replica().map(|log| log.archived_trades_now(archived)) {
+            Some(Ok(records)) => drop(page.trades.splice(..0, records.iter().map(decided))),
+            Some(Err(_)) => (page.trades, page.next) = (Vec::new(), Some(from)),
+            None => {}
+        }
+        page
+    }
+
+    /// The part of a page that is in memory, and the positions that go before it.
+    pub(super) fn recent_trades(
+        &self,
+        snapshot: &StatusSnapshot,
+        from: u64,
+        limit: u32,
+    ) -> (types::TradesPage, Range<u64>) {
+        self.with_state(|state| {
+            let accounts = &state.accounts;
+            let (first, total) = (accounts.first_position(), accounts.trades_total());
+            let positions = from.min(total)..from.saturating_add(limit.into()).min(total);
+            let place = |at: u64| usize::try_from(at.saturating_sub(first)).unwrap_or(usize::MAX);
+            let recent = &accounts.trades()[place(positions.start)..place(positions.end)];
+            let undecided = |trade: &&OpenTrade| !accounts.is_decided(&trade.offer.id);
+            let pending = snapshot.ledger.open.iter().filter(undecided);
+            let page = types::TradesPage {
+                trades: recent.iter().map(decided).collect(),
+                open: pending.map(open).collect(),
+                total_trades: total,
+                next: (positions.end < total).then_some(positions.end),
+                applied_index: state.log.applied_index,
+                ..types::TradesPage::default()
+            };
+            (page, positions.start..positions.end.min(first))
+        })
+    }
 }
 
 pub(super) fn vector_clock(node: &NodeBackend, snapshot: &StatusSnapshot) -> types::ClockView {

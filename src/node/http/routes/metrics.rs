@@ -17,6 +17,7 @@ impl NodeBackend {
             self.metrics.show_gate(registered.gate.refusals());
             let level = registered.log.feature_level();
             self.metrics.show_feature_level(level.get());
+            self.metrics.show_archive(registered.log.archive_status());
         }
         let value = self.with_state(|state| state.value);
         self.metrics.show_progress(snapshot);
@@ -45,7 +46,7 @@ impl Registered {
         self.log.read_local(|state| {
             shown.cold_starts = state.log.cold_starts;
             shown.recoveries = state.log.recoveries;
-            shown.trades = state.accounts.trades().len() as u64;
+            shown.trades = state.accounts.trades_total();
         });
         shown.disk_full = snapshot.full.is_some();
         shown.log_stopped = self.log.status().fault.is_some();

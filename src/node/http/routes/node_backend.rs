@@ -1,6 +1,6 @@
 //! Implements [`Backend`] for a real node, and leaves the longer methods to the subject files.
 
-use super::ledger::{balance_sheet, trade_page, vector_clock};
+use super::ledger::{balance_sheet, vector_clock};
 use super::prelude::*;
 use crate::config::advertised;
 use crate::http::backend::{
@@ -93,7 +93,7 @@ impl Backend for NodeBackend {
     }
 
     fn trades(&self, from: u64, limit: u32) -> types::TradesPage {
-        trade_page(self, &self.status.read(), from, limit)
+        self.trade_page_now(from, limit)
     }
 
     fn clock(&self) -> types::ClockView {

@@ -15,13 +15,15 @@ use synod_api::errors::{
 use synod_api::types::{Trade, TradeEnd, TradeStatus};
 use synod_cluster::Health;
 use synod_counter::Replica;
-use synod_ledger::{Declined, TradeRecord, Wish, Word};
+use synod_ledger::{Declined, Query, Search, TradeRecord, Wish, Word};
 use synod_wire::trade::BadTradeId;
 use synod_wire::{Offer, TradeId};
 use tokio::sync::mpsc;
 
 /// The time from an order to its offer, which includes a write of the outbox.
 const OFFERED_WITHIN: Duration = Duration::from_secs(5);
+const KEY_UNCHECKED: &str = "this node cannot check the Idempotency-Key yet, because it is catching up or rebuilding \
+    its trade history. Nothing was offered; retry with the same key";
 
 pub(super) async fn offer(
     State(backend): State<Shared>,
@@ -149,16 +151,24 @@ impl NodeBackend {
         if let Err(why) = self.readable().and_then(|()| snapshot.writable()) {
             return ready(Err(unavailable(&why))).boxed();
         }
-        let known = is_known(self, &snapshot, &wish);
-        if let Some(refused) = self
-            .unadmitted_counterparty(&wish, &snapshot)
-            .filter(|_| !known)
-        {
-            return ready(Err(refused)).boxed();
+        let barred = self.unadmitted_counterparty(&wish, &snapshot);
+        let barred = barred.filter(|_| !is_open(self, &snapshot, &wish));
+        let (me, active) = (self.config.token, active(self, &snapshot));
+        let (commands, log) = (Arc::clone(&self.commands), self.replica().cloned());
+        async move {
+            let log = log.ok_or_else(|| unavailable("this node is starting"))?;
+            // A key that was used before gets its outcome, whatever may be offered now.
+            if let Some(refused) = barred {
+                let Some(key) = wish.terms.name else {
+                    return Err(refused);
+                };
+                outcome(&log, Query::by_key(me, key))
+                    .await?
+                    .ok_or(refused)?;
+            }
+            submit(commands, log, active, wish).await
         }
-        let active = active(self, &snapshot);
-        let log = self.replica().cloned();
-        submit(Arc::clone(&self.commands), log, active, wish).boxed()
+        .boxed()
     }
 
     /// Nobody trades with a member whose evidence does not hold: its answer would not be read.
@@ -180,15 +190,22 @@ impl NodeBackend {
     }
 }
 
-/// A wish of this name was offered before: what became of it is told, whatever may be offered now.
-fn is_known(node: &NodeBackend, snapshot: &StatusSnapshot, wish: &types::TradeWish) -> bool {
-    let Some(name) = wish.terms.name else {
-        return false;
-    };
-    let me = node.config.token;
-    let decided = |state: &synod_counter::CounterState| state.accounts.named(me, name).is_some();
-    let ours = |offer: &Offer| offer.id.proposer == me && offer.terms.name == Some(name);
-    node.with_state(decided) || snapshot.ledger.open.iter().any(|trade| ours(&trade.offer))
+/// Whether an undecided offer of this node has the request's idempotency key.
+fn is_open(node: &NodeBackend, snapshot: &StatusSnapshot, wish: &types::TradeWish) -> bool {
+    let (me, key) = (node.config.token, wish.terms.name);
+    let ours = |offer: &Offer| offer.id.proposer == me && offer.terms.name == key;
+    key.is_some() && snapshot.ledger.open.iter().any(|trade| ours(&trade.offer))
+}
+
+/// The decision about one of this node's requests, from memory or from the archive.
+async fn outcome(log: &Replica, query: Query) -> Result<Option<TradeRecord>, TradeRefused> {
+    let complete = |search| log.read_local(|state| state.accounts.outcome(&query, &search));
+    if let Some(known) = complete(Search::default()) {
+        return Ok(known);
+    }
+    let (mut searches, _) = log.search(query.proposer, vec![query]).await;
+    let known = searches.pop().and_then(complete);
+    known.ok_or_else(|| unavailable(KEY_UNCHECKED))
 }
 
 /// Whom a trade may name: members that are heard, and this node itself.
@@ -203,7 +220,7 @@ fn active(node: &NodeBackend, snapshot: &StatusSnapshot) -> Vec<u64> {
 
 async fn submit(
     commands: Arc<CommandQueue>,
-    log: Option<Replica>,
+    log: Replica,
     active: Vec<u64>,
     asked: types::TradeWish,
 ) -> Result<(types::TradeEnd, bool), TradeRefused> {
@@ -220,9 +237,15 @@ async fn submit(
     let first = tokio::time::timeout(OFFERED_WITHIN, progress.recv()).await;
     let offer = match first {
         Ok(Some(Progress::Offered(offer))) => offer,
+        Ok(Some(Progress::Declined(Declined::Muted))) if wish.terms.name.is_some() => {
+            return Err(unavailable(KEY_UNCHECKED));
+        }
         Ok(Some(Progress::Declined(why))) => return Err(declined(why, active)),
         Ok(Some(Progress::Decided(record))) => return Ok((decided(&record).into(), false)),
         Ok(Some(Progress::AskedBefore(offer))) if wish.is_of(&offer) => {
+            if let Some(record) = outcome(&log, Query::of(&offer)).await? {
+                return Ok((decided(&record).into(), true));
+            }
             let patience = if asked.wait {
                 TRADE_WAIT_MAX
             } else {
@@ -247,8 +270,7 @@ async fn submit(
 }
 
 /// When the log has decided this wish, under whatever id; none = the engine stops.
-async fn ending(log: Option<Replica>, offer: &Offer) -> Option<TradeRecord> {
-    let log = log?;
+async fn ending(log: Replica, offer: &Offer) -> Option<TradeRecord> {
     loop {
         let (applied, record) = log.read_local(|state| {
             let record = state.accounts.ending(offer).copied();

@@ -57,6 +57,11 @@ impl Collector for Values {
         put("engine_timer_elections", &counter(shown.unasked_elections),
             "Elections that Raft started on its own timer; should stay 0")?;
         put("trades", &counter(shown.trades), "Trades with a committed outcome")?;
+        let archive = *lock(&self.archive);
+        put("history_blocks_damaged", &counter(archive.damaged),
+            "Blocks of the trade history that were found damaged or missing on this node's disk")?;
+        put("history_blocks_missing", &gauge(archive.missing),
+            "Blocks of the trade history that this node has yet to check or fetch; 0 if its copy is complete")?;
 
         put("links_open", &gauge(links.open), "Open peer links")?;
         put("counter_value", &gauge(shown.counter_value), "Counter value applied on this node")?;

@@ -3,7 +3,7 @@
 
 use super::LINE_LEN_MAX;
 use crate::http::node::leader;
-use crate::http::routes::ledger::{balance_sheet, trade_page};
+use crate::http::routes::ledger::balance_sheet;
 use crate::http::routes::prelude::*;
 use crate::observe::events::Subject;
 use std::collections::BTreeMap;
@@ -95,7 +95,8 @@ impl Published {
     fn look_at_trades(&mut self, node: &NodeBackend, snapshot: &StatusSnapshot) {
         // what was decided before the first look is the past
         let from = self.decided.unwrap_or(u64::MAX);
-        let page = trade_page(node, snapshot, from, TRADES_MAX);
+        // More than a page of trades follows any that has left the memory.
+        let (page, _) = node.recent_trades(snapshot, from, TRADES_MAX);
         let open = page.open.into_iter().map(|trade| (trade.id.clone(), trade));
         let open: BTreeMap<String, types::Trade> = open.collect();
         let is_new = |trade: &&types::Trade| self.open.get(&trade.id) != Some(*trade);

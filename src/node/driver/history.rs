@@ -1,0 +1,199 @@
+//! Searches the trade history on disk for the ledger core, one batch at a time and beside the event loop.
+//!
+//! An order with an idempotency key waits for its search, and later orders wait behind it, so a list is offered in its
+//! order. The ledger checks that a search went far enough, so a failure here can only cause a refusal.
+
+use crate::driver::context::Context;
+use crate::observe::alerts::Topic;
+use crate::observe::messages::Severity;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+use synod_counter::Replica;
+use synod_ledger::{Declined, Ledger, News, Query, Search, Wish};
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+/// Orders that may wait for a search.
+const ORDERS_MAX: usize = 1_024;
+/// Orders in one search. They have to reach the ledger before another block of trades leaves the memory.
+const BATCH_MAX: usize = 64;
+/// How long an order waits for an index that is being built.
+const INDEX_WITHIN: Duration = Duration::from_secs(2);
+/// The interval between looks for work that no client waits for.
+const POLL_MS: u64 = 100;
+
+/// A result for the ledger.
+pub(super) enum Found {
+    /// A client's order, with its ticket.
+    Order(u64, Wish, Search),
+    /// The answer to one of the ledger's queries.
+    Outcome(Query, Search),
+}
+
+struct Order {
+    ticket: u64,
+    wish: Wish,
+    since: Instant,
+    /// The result of the current search, once it is there.
+    search: Option<Search>,
+    is_retry: bool,
+}
+
+struct Running {
+    task: JoinHandle<(Vec<Search>, u64)>,
+    /// It searches for this many orders from the front of the queue, and then for the queries.
+    orders: usize,
+    queries: Vec<Query>,
+}
+
+pub(super) struct History {
+    cx: Arc<Context>,
+    log: Replica,
+    orders: VecDeque<Order>,
+    outcomes: Vec<(Query, Search)>,
+    running: Option<Running>,
+    /// The position below which the index is complete, and whether the last search has moved it.
+    indexed: (u64, bool),
+    poll_at: u64,
+    /// The archive's count of damaged blocks at the last look, and whether a repair is under way.
+    damaged: (u64, bool),
+}
+
+impl History {
+    pub fn new(cx: Arc<Context>, log: Replica) -> Self {
+        Self {
+            cx,
+            log,
+            orders: VecDeque::new(),
+            outcomes: Vec::new(),
+            running: None,
+            indexed: (0, false),
+            poll_at: 0,
+            damaged: (0, false),
+        }
+    }
+
+    /// Returns the order if it needs no search and none is ahead of it. Otherwise [`Self::next`] returns it later.
+    pub fn order(&mut self, ticket: u64, wish: Wish) -> Option<Found> {
+        let search = Search::default();
+        if self.orders.is_empty() && self.suffices(&wish, &search) {
+            return Some(Found::Order(ticket, wish, search));
+        }
+        if self.orders.len() >= ORDERS_MAX {
+            let why = Declined::Busy(ORDERS_MAX);
+            self.cx.commands.tell(&News::Declined { ticket, why });
+            return None;
+        }
+        self.orders.push_back(Order {
+            ticket,
+            wish,
+            since: Instant::now(),
+            search: None,
+            is_retry: false,
+        });
+        None
+    }
+
+    fn query(&self, wish: &Wish) -> Option<Query> {
+        Some(Query::by_key(self.cx.config.token, wish.terms.name?))
+    }
+
+    fn suffices(&self, wish: &Wish, search: &Search) -> bool {
+        self.query(wish).is_none_or(|query| {
+            let outcome =
+                |state: &synod_counter::CounterState| state.accounts.outcome(&query, search);
+            self.log.read_local(outcome).is_some()
+        })
+    }
+
+    /// Starts the next search, if there is a need for one. Call it in every turn of the event loop.
+    pub fn poll(&mut self, now: u64, ledger: &Ledger) {
+        let has_results = self.orders.front().is_some_and(|o| o.search.is_some());
+        if self.running.is_some() || has_results || !self.outcomes.is_empty() {
+            return;
+        }
+        let (me, (indexed, is_indexing)) = (self.cx.config.token, self.indexed);
+        let (mut queries, mut is_behind) = (Vec::new(), false);
+        if now >= self.poll_at || is_indexing {
+            (self.poll_at, self.indexed.1) = (now + POLL_MS, false);
+            self.report_damage();
+            self.log.read_local(|state| {
+                queries = ledger.queries(&state.accounts);
+                is_behind = indexed < state.accounts.archived(me).positions.end;
+            });
+        }
+        let orders = self.orders.len().min(BATCH_MAX);
+        if orders == 0 && queries.is_empty() && !is_behind {
+            return;
+        }
+        let keys = self.orders.range(..orders);
+        let keys = keys.filter_map(|order| self.query(&order.wish));
+        let (log, all) = (self.log.clone(), keys.chain(queries.clone()).collect());
+        self.running = Some(Running {
+            task: tokio::spawn(async move { log.search(me, all).await }),
+            orders,
+            queries,
+        });
+    }
+
+    /// Waits for the next result. `None` only asks for a call of [`Self::poll`]. It is safe to cancel.
+    pub async fn next(&mut self) -> Option<Found> {
+        if let Some((query, search)) = self.outcomes.pop() {
+            return Some(Found::Outcome(query, search));
+        }
+        if let Some(search) = self.orders.front().and_then(|order| order.search) {
+            return self.release(search);
+        }
+        let Some(running) = &mut self.running else {
+            return std::future::pending().await;
+        };
+        let (searches, indexed) = (&mut running.task).await.unwrap_or_default();
+        let Running {
+            orders, queries, ..
+        } = self.running.take()?;
+        self.indexed = (indexed, indexed > self.indexed.0);
+        let mut searches = searches.into_iter();
+        for order in self.orders.range_mut(..orders) {
+            let search = order.wish.terms.name.and_then(|_| searches.next());
+            order.search = Some(search.unwrap_or_default());
+        }
+        self.outcomes = queries.into_iter().zip(searches).collect();
+        None
+    }
+
+    /// Returns the first order, or has it searched again if that can still help.
+    fn release(&mut self, search: Search) -> Option<Found> {
+        let first = self.orders.front()?;
+        let may_retry = (self.indexed.1 || !first.is_retry) && first.since.elapsed() < INDEX_WITHIN;
+        if may_retry && !self.suffices(&first.wish, &search) {
+            for order in self.orders.iter_mut().take(BATCH_MAX) {
+                order.is_retry |= order.search.take().is_some();
+            }
+            return None;
+        }
+        let order = self.orders.pop_front()?;
+        Some(Found::Order(order.ticket, order.wish, search))
+    }
+
+    /// Raises one alert for each episode of damage.
+    fn report_damage(&mut self) {
+        let (status, (known, was_repairing)) = (self.log.archive_status(), self.damaged);
+        let is_damaged = status.damaged > known;
+        if is_damaged && !was_repairing {
+            let text = "part of the trade history on this node's disk is damaged or missing. The node fetches it \
+                from the other members; check the disk, and who can write to it";
+            self.cx.commands.notifier.raise(Topic::HistoryDamaged, text);
+            self.cx.say(Severity::Warn, text);
+        }
+        let is_repairing = is_damaged || was_repairing;
+        if is_repairing && status.missing == 0 {
+            self.cx
+                .say(Severity::Info, "the trade history is complete again");
+        }
+        self.damaged = (status.damaged, is_repairing && status.missing > 0);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,113 @@
+//! Searches the archive of a real log with one voter.
+
+use super::*;
+use crate::driver::proposals::tests::born;
+use crate::driver::testing::{Fixture, ME, ONE, key};
+use synod_counter::Command;
+use synod_ledger::{Identity, Settings, Settlement};
+use synod_log::{FeatureLevel, Proposal};
+use synod_wire::terms::WishName;
+use synod_wire::trade::Side;
+use synod_wire::{ClusterId, Incarnation, Offer, Terms, TradeId, Wh};
+
+const SOON: Duration = Duration::from_secs(30);
+const BOOT: Incarnation = Incarnation(1);
+
+fn wish(key: Option<u64>) -> Wish {
+    Wish {
+        side: Side::Sell,
+        with: ONE,
+        amount: Wh(1),
+        terms: Terms {
+            name: key.map(|key| WishName::of(&key.to_string())),
+            ..Terms::default()
+        },
+    }
+}
+
+fn expiry(cluster: ClusterId, sequence: u64) -> Proposal<Command> {
+    let wish = wish(Some(sequence));
+    let offer = Offer {
+        id: TradeId {
+            proposer: ME,
+            incarnation: BOOT,
+            sequence,
+        },
+        side: wish.side,
+        with: wish.with,
+        amount: wish.amount,
+        expires_ms: 1,
+        first: None,
+        terms: wish.terms,
+    };
+    Proposal::Command(Command::Settle(Settlement {
+        offer,
+        offered: offer.sign(cluster, &key()),
+        answer: None,
+    }))
+}
+
+/// Submits the orders, and returns for each the sequence number that has its key, or `Err` if that is unknown.
+async fn search(
+    history: &mut History,
+    ledger: &Ledger,
+    keys: &[Option<u64>],
+) -> Vec<Result<Option<u64>, ()>> {
+    let orders = (0..).zip(keys);
+    let mut found = Vec::from_iter(orders.filter_map(|(n, key)| history.order(n, wish(*key))));
+    while found.len() < keys.len() {
+        history.poll(0, ledger);
+        found.extend(tokio::time::timeout(SOON, history.next()).await.unwrap());
+    }
+    let result = |(place, found)| {
+        let Found::Order(ticket, wish, search) = found else {
+            panic!("the ledger has no query");
+        };
+        assert_eq!(ticket, place, "orders keep their order");
+        let sequence = search.found.map(|record| record.offer.id.sequence);
+        history
+            .suffices(&wish, &search)
+            .then_some(sequence)
+            .ok_or(())
+    };
+    (0..).zip(found).map(result).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_are_searched_in_order_and_a_damaged_block_makes_its_keys_unknown() {
+    let (dir, node) = (tempfile::tempdir().unwrap(), Fixture::new());
+    let log = born(dir.path()).await;
+    let cluster = log.read_local(|state| state.log.cluster).unwrap();
+    log.propose(Proposal::raise(FeatureLevel::V2), SOON)
+        .await
+        .unwrap();
+    for batch in 0..48 {
+        let entries = (0..64).map(|n| expiry(cluster, batch * 64 + n));
+        let written = log.propose_in_order(entries.collect(), SOON).await;
+        assert!(written.iter().all(Result::is_ok), "{written:?}");
+    }
+    let me = Identity {
+        token: ME,
+        incarnation: BOOT,
+        cluster,
+        session: key().into(),
+    };
+    let ledger = Ledger::new(Settings::default(), me);
+    let mut history = History::new(node.cx(), log.clone());
+    let keys = [Some(7), None, Some(1_000_000), Some(1_023)];
+    let found = search(&mut history, &ledger, &keys).await;
+    assert_eq!(found, [Ok(Some(7)), Ok(None), Ok(None), Ok(Some(1_023))]);
+
+    // A block is read from memory until it is synced.
+    let (mut alerts, deadline) = (node.cx.commands.notifier.topics(), Instant::now() + SOON);
+    while log.read_block_now(0).is_ok() {
+        assert!(Instant::now() < deadline);
+        std::fs::write(dir.path().join("archive"), b"edited").unwrap();
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    let found = search(&mut history, &ledger, &keys).await;
+    assert_eq!(found, [Err(()), Ok(None), Ok(None), Err(())]);
+    history.poll(POLL_MS, &ledger);
+    assert_eq!(alerts.try_recv().unwrap().0, Topic::HistoryDamaged);
+    log.close().await;
+}
