@@ -20,6 +20,8 @@ const ORDERS_MAX: usize = 1_024;
 const BATCH_MAX: usize = 64;
 /// How long an order waits for an index that is being built.
 const INDEX_WITHIN: Duration = Duration::from_secs(2);
+/// An order that has waited this long is refused. Its client would time out soon, without learning the outcome.
+const ORDER_WITHIN: Duration = Duration::from_secs(3);
 /// The interval between looks for work that no client waits for.
 const POLL_MS: u64 = 100;
 
@@ -162,9 +164,15 @@ impl History {
         None
     }
 
-    /// Returns the first order, or has it searched again if that can still help.
+    /// Returns the first order, unless it is too old or another search can still help.
     fn release(&mut self, search: Search) -> Option<Found> {
         let first = self.orders.front()?;
+        if first.since.elapsed() >= ORDER_WITHIN {
+            let (ticket, why) = (first.ticket, Declined::Busy(self.orders.len()));
+            self.cx.commands.tell(&News::Declined { ticket, why });
+            self.orders.pop_front();
+            return None;
+        }
         let may_retry = (self.indexed.1 || !first.is_retry) && first.since.elapsed() < INDEX_WITHIN;
         if may_retry && !self.suffices(&first.wish, &search) {
             for order in self.orders.iter_mut().take(BATCH_MAX) {

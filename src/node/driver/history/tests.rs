@@ -1,6 +1,7 @@
 //! Searches the archive of a real log with one voter.
 
 use super::*;
+use crate::driver::commands::{Ask, Progress};
 use crate::driver::proposals::tests::born;
 use crate::driver::testing::{Fixture, ME, ONE, key};
 use synod_counter::Command;
@@ -109,5 +110,26 @@ async fn keys_are_searched_in_order_and_a_damaged_block_makes_its_keys_unknown()
     assert_eq!(found, [Err(()), Ok(None), Ok(None), Err(())]);
     history.poll(POLL_MS, &ledger);
     assert_eq!(alerts.try_recv().unwrap().0, Topic::HistoryDamaged);
+    log.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_order_that_has_waited_too_long_is_refused_instead_of_offered() {
+    let (dir, mut node) = (tempfile::tempdir().unwrap(), Fixture::new());
+    let log = born(dir.path()).await;
+    let mut history = History::new(node.cx(), log.clone());
+    let mut client = node.cx.commands.trade(wish(None)).unwrap();
+    let Ok(Ask::Trade { ticket, wish }) = node.asks.try_recv() else {
+        panic!("the order is queued");
+    };
+    history.orders.push_back(Order {
+        ticket,
+        wish,
+        since: Instant::now() - ORDER_WITHIN,
+        search: Some(Search::default()),
+        is_retry: false,
+    });
+    assert!(history.next().await.is_none() && history.orders.is_empty());
+    assert_eq!(client.try_recv(), Ok(Progress::Declined(Declined::Busy(1))));
     log.close().await;
 }
