@@ -39,7 +39,7 @@ const SECTIONS: [(&str, &[&str]); 6] = [
     ),
     (
         "Own a node or the contract",
-        &["contract", "request", "leave", "recover"],
+        &["contract", "request", "leave", "recover", "upgrade"],
     ),
     ("Audit", &["verify", "compose-hash"]),
     ("Help", &["explain", "completions"]),
@@ -188,7 +188,7 @@ fn operator_commands() -> impl Iterator<Item = Command> {
         .num_args(..)
         .trailing_var_arg(true)
         .allow_hyphen_values(true);
-    let names = "contract leave recover request statement completions".split(' ');
+    let names = "contract leave recover request statement upgrade completions".split(' ');
     names.map(move |name| Command::new(name).about(NOT_BUILT).arg(anything.clone()))
 }
 
@@ -204,14 +204,16 @@ fn run(matches: &ArgMatches, extension: Extension) -> anyhow::Result<()> {
         Some(("agent", args)) => agent::run(args),
         Some(("compose-hash", args)) => compose::show_hash(args),
         #[cfg(feature = "operator")]
-        Some((name @ ("contract" | "leave" | "recover" | "request" | "statement"), args)) => {
-            owner::run(name, args)
-        }
+        Some((
+            name @ ("contract" | "leave" | "recover" | "request" | "statement" | "upgrade"),
+            args,
+        )) => owner::run(name, args),
         #[cfg(feature = "operator")]
         Some(("completions", args)) => operate::completions::run(args, command()),
         #[cfg(not(feature = "operator"))]
         Some((
-            name @ ("contract" | "leave" | "recover" | "request" | "statement" | "completions"),
+            name @ ("contract" | "leave" | "recover" | "request" | "statement" | "upgrade"
+            | "completions"),
             _,
         )) => {
             anyhow::bail!(

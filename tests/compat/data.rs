@@ -1,9 +1,12 @@
 //! A data directory that the release wrote opens whole and accepts new writes.
 
+mod migration;
+
 use crate::support::up::Up;
 use crate::support::{eventually, turn};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -18,15 +21,25 @@ async fn released_data_opens_whole_and_accepts_writes() -> Result<()> {
         return Ok(());
     };
     let _turn = turn().await;
+    let (up, expected) = open(&archive).await?;
+    holds_and_accepts_writes(&up, expected).await
+}
+
+/// Starts a cluster on the released directory, and returns it with the contents of expected.json.
+async fn open(archive: &Path) -> Result<(Up, Value)> {
     let dir = tempfile::tempdir()?;
     let mut tar = Command::new("tar");
     tar.args(["--strip-components=1", "-xzf"]).arg(archive);
     ensure!(tar.current_dir(&dir).status()?.success(), "tar failed");
     let expected = std::fs::read(dir.path().join("expected.json"))?;
-    let mut expected: Value = serde_json::from_slice(&expected)?;
+    let expected = serde_json::from_slice(&expected)?;
     let mut up = Up::on(NODES, dir)?;
     up.ready().await?;
-    all_show(&up, &expected).await?;
+    Ok((up, expected))
+}
+
+async fn holds_and_accepts_writes(up: &Up, mut expected: Value) -> Result<()> {
+    all_show(up, &expected).await?;
 
     for replay in list(&expected, "trade_replays")? {
         let node = u16::try_from(number(&replay["port"])? - RELEASED_PORT_BASE)?;
@@ -55,7 +68,7 @@ async fn released_data_opens_whole_and_accepts_writes() -> Result<()> {
     ] {
         expected[name].as_array_mut().context(name)?.push(new);
     }
-    all_show(&up, &expected).await
+    all_show(up, &expected).await
 }
 
 async fn all_show(up: &Up, expected: &Value) -> Result<()> {

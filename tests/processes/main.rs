@@ -40,6 +40,7 @@ mod support;
 mod switch;
 mod tcb_updates;
 mod up;
+mod upgrade;
 #[path = "../vectors/mod.rs"]
 mod vectors;
 mod verify_command;

@@ -1,4 +1,4 @@
-//! The commands for owners: `synod contract`, `leave`, `recover`, `request` and `statement`.
+//! The commands for owners: `synod contract`, `leave`, `recover`, `request`, `statement` and `upgrade`.
 //! No transaction is sent before its cost has been shown and confirmed.
 
 /// A line for people or programs; whoever closes our output ends the command, and nobody's panic.
@@ -19,6 +19,7 @@ mod show;
 mod signer;
 mod statement;
 mod typed;
+mod upgrade;
 
 use crate::args::{switch, value};
 use crate::progress::{Progress, above};
@@ -31,10 +32,17 @@ use synod_chain::governance::Decision;
 use synod_chain::{in_ether, operator, waiting_out_outages};
 use synod_wire::{Address, Token};
 
-pub(crate) fn commands() -> [Command; 5] {
+pub(crate) fn commands() -> [Command; 6] {
     let [leave, recover] = [node::leave_command(), node::recover_command()];
     let request = node::request_command();
-    [contract(), leave, recover, request, statement::command()]
+    [
+        contract(),
+        leave,
+        recover,
+        request,
+        statement::command(),
+        upgrade::command(),
+    ]
 }
 
 fn contract() -> Command {
@@ -139,6 +147,7 @@ pub(crate) fn run(name: &str, args: &ArgMatches) -> anyhow::Result<()> {
             "leave" => node::leave(args).await,
             "recover" => node::recover(args).await,
             "request" => node::request(args).await,
+            "upgrade" => upgrade::run(args).await,
             "statement" => statement::run(args).await,
             _ => on_the_contract(args).await,
         }

@@ -56,7 +56,7 @@ pub(super) fn place(command: Command) -> Command {
 }
 
 /// Like [`place`], with the options for a cold wallet.
-fn signed_place(command: Command) -> Command {
+pub(super) fn signed_place(command: Command) -> Command {
     let asked = value("asked", "ID")
         .value_parser(Moment::read)
         .requires("signature")
@@ -148,7 +148,7 @@ pub(super) async fn recover(args: &ArgMatches) -> anyhow::Result<()> {
 }
 
 /// Whoever signs with a cold wallet agrees by that.
-fn agreed(args: &ArgMatches, what: &str, question: &str) -> anyhow::Result<()> {
+pub(super) fn agreed(args: &ArgMatches, what: &str, question: &str) -> anyhow::Result<()> {
     if args.get_flag("print") {
         say!("action     {what}");
         return Ok(());
@@ -157,7 +157,7 @@ fn agreed(args: &ArgMatches, what: &str, question: &str) -> anyhow::Result<()> {
 }
 
 /// Sends a command, and prints the node's message.
-async fn tell(args: &ArgMatches, path: &str, body: &str) -> anyhow::Result<()> {
+pub(super) async fn tell(args: &ArgMatches, path: &str, body: &str) -> anyhow::Result<()> {
     let answer = match args.get_flag("print") {
         true => signed_cold(args, path, body).await?,
         false => Some(waiting(args, ANSWER, ask(args, &mut None, Method::POST, path, body)).await?),

@@ -97,7 +97,7 @@ pub(super) fn all() -> Vec<Route> {
         POST "/election" Protected membership::election => "Call an election", message().errors(&[NO_ELECTION]);
         POST "/recovery" Owner membership::recover
             => "Accept data loss after a cold start (owner only)", message().errors(&[NOTHING_TO_ACCEPT]);
-        GET "/upgrade" Protected upgrade::show
+        GET "/upgrade" Public upgrade::show
             => "Get the cluster's feature level and each member's version", json::<UpgradeStatus>().errors(&[NOT_NOW]);
         POST "/upgrade" Owner upgrade::raise => "Raise the cluster's feature level (owner only)",
             message().body(parts::upgrade()).errors(&[BAD_UPGRADE, UPGRADE_REFUSED, NOT_NOW, OUTCOME_UNKNOWN]);

@@ -1,0 +1,119 @@
+//! The released data directory migrates to feature level 2, even if every node is killed on the way. strace kills each
+//! node at a given call that changes its disk.
+
+use super::{NODES, SOON, all_show, holds_and_accepts_writes, open};
+use crate::support::up::Up;
+use crate::support::{client, eventually, skipped, turn};
+use anyhow::{Context, Result, ensure};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::json;
+use std::io::Write as _;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+const ARCHIVE: &str = "data-9bb57b5.tar.gz";
+const CALLS: [&str; 6] = [
+    "pwrite64",
+    "fdatasync",
+    "fsync",
+    "ftruncate",
+    "rename",
+    "unlink",
+];
+const CALLS_MAX: u32 = 200;
+
+/// strace counts each thread's calls separately.
+async fn kill_at(pid: u32, call: &str, count: u32) -> Result<Child> {
+    let mut strace = Command::new("strace");
+    strace.args(["-f", "-p", &pid.to_string(), &format!("--trace={call}")]);
+    strace.arg(format!("--inject={call}:signal=KILL:when={count}"));
+    let strace = strace.stderr(Stdio::null()).spawn()?;
+    eventually(SOON, "strace is attached", async || {
+        for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
+            let status = std::fs::read_to_string(thread?.path().join("status"))?;
+            ensure!(!status.contains("TracerPid:\t0\n"));
+        }
+        Ok(())
+    })
+    .await?;
+    Ok(strace)
+}
+
+/// Asks for level 2, and says whether every node has migrated its files.
+async fn migrate(up: &Up) -> bool {
+    let request = client().post(up.url(1, "upgrade"));
+    // The request fails if a node dies meanwhile.
+    let _ = request.json(&json!({ "level": 2 })).send().await;
+    (1..=NODES).all(|node| {
+        let log = up.dir.path().join(format!("node{node}/log"));
+        log.join("snapshot.v3").exists() && !log.join("snapshot").exists()
+    })
+}
+
+/// Returns whether a node was killed before the migration ended.
+async fn survives(archive: &Path, call: &str, count: u32) -> Result<bool> {
+    let (mut up, expected) = open(archive).await?;
+    all_show(&up, &expected).await?;
+    let (nodes, mut tracers) = (up.children(), Vec::new());
+    for pid in &nodes {
+        tracers.push(kill_at(*pid, call, count).await?);
+    }
+    let was_killed = eventually(SOON, "a node dies, or the migration ends", async || {
+        let has_ended = migrate(&up).await;
+        let was_killed = tracers
+            .iter_mut()
+            .any(|it| matches!(it.try_wait(), Ok(Some(_))));
+        ensure!(was_killed || has_ended);
+        Ok(was_killed)
+    });
+    let was_killed = was_killed.await.with_context(|| up.out())?;
+    for pid in up.children() {
+        // It may have died just now.
+        let _ = kill_process(Pid::from_raw(pid.try_into()?).context("pid")?, Signal::KILL);
+    }
+    up.child.kill()?;
+    up.child.wait()?;
+    for mut tracer in tracers {
+        tracer.wait()?;
+    }
+
+    up.again(NODES)?;
+    up.ready().await?;
+    all_show(&up, &expected).await?;
+    let migrated = async || migrate(&up).await.then_some(()).context("not yet");
+    let migrated = eventually(SOON, "the migration ends", migrated).await;
+    migrated.with_context(|| up.out())?;
+    holds_and_accepts_writes(&up, expected).await?;
+    Ok(was_killed)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn released_data_migrates_after_a_kill_at_its_first_new_snapshot() -> Result<()> {
+    let Some(archive) = crate::released("migration", ARCHIVE) else {
+        return Ok(());
+    };
+    let has_strace = Command::new("strace").arg("-V").output().is_ok();
+    if !has_strace || !rustix::process::geteuid().is_root() {
+        skipped("migration", "strace, and root to attach it");
+        return Ok(());
+    }
+    let _turn = turn().await;
+    ensure!(survives(&archive, "rename", 1).await?, "no node was killed");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "it takes minutes; `.ci/full upgrade` runs it"]
+async fn released_data_migrates_after_a_kill_at_any_call() -> Result<()> {
+    let archive = crate::released("migration", ARCHIVE).context("no released data")?;
+    let _turn = turn().await;
+    for call in CALLS {
+        let mut count = 1;
+        while (survives(&archive, call, count).await).with_context(|| format!("{call} {count}"))? {
+            count += 1;
+            ensure!(count <= CALLS_MAX, "the migration does not end");
+        }
+        writeln!(std::io::stderr(), "{call}: survived {} kills", count - 1)?;
+    }
+    Ok(())
+}
