@@ -16,18 +16,24 @@ abstract contract AppPolicy is IAppAuth, IAppAuthManagement, Ownable2Step {
     /// Whether devices are looked up at all, and whether the platform's TCB has to be up to date.
     event PlatformRuleSet(bool anyDevice, bool tcbUpToDate);
 
+    /// A mistyped delay cannot block upgrades for longer than this.
+    uint256 private constant DELAY_MAX = 30 days;
+
     mapping(address appId => bool) private _apps;
-    mapping(bytes32 composeHash => bool) private _composeHashes;
-    mapping(bytes32 osImageHash => bool) private _osImages;
+    mapping(bytes32 composeHash => uint256 allowedFrom) private _composeHashes;
+    mapping(bytes32 osImageHash => uint256 allowedFrom) private _osImages;
     mapping(bytes32 deviceId => bool) private _devices;
     bool private _anyDevice;
     bool private _tcbMayLag;
+    uint32 private _delay;
+    /// No hash that is added from now on counts before this time, so a shorter delay waits out the longer one.
+    uint64 private _notBefore;
 
     /// @inheritdoc IAppAuth
     function isAppAllowed(AppBootInfo calldata bootInfo) external view returns (bool isAllowed, string memory reason) {
         if (!appAllowed(bootInfo.appId)) return (false, "App not allowed");
-        if (!_composeHashes[bootInfo.composeHash]) return (false, "Compose hash not allowed");
-        if (!_osImages[bootInfo.osImageHash]) return (false, "OS image is not allowed");
+        if (!_counts(_composeHashes[bootInfo.composeHash])) return (false, "Compose hash not allowed");
+        if (!_counts(_osImages[bootInfo.osImageHash])) return (false, "OS image is not allowed");
         if (!_anyDevice && !_devices[bootInfo.deviceId]) return (false, "Device not allowed");
         if (!_tcbMayLag && keccak256(bytes(bootInfo.tcbStatus)) != keccak256("UpToDate")) {
             return (false, "TCB status is not up to date");
@@ -54,8 +60,7 @@ abstract contract AppPolicy is IAppAuth, IAppAuthManagement, Ownable2Step {
 
     /// @inheritdoc IAppAuthManagement
     function addComposeHash(bytes32 composeHash) external onlyOwner {
-        _add(_composeHashes, composeHash, "composeHash");
-        emit ComposeHashAdded(composeHash);
+        if (_add(_composeHashes, composeHash, "composeHash")) emit ComposeHashAdded(composeHash);
     }
 
     /// @inheritdoc IAppAuthManagement
@@ -65,8 +70,7 @@ abstract contract AppPolicy is IAppAuth, IAppAuthManagement, Ownable2Step {
     }
 
     function addOsImageHash(bytes32 osImageHash) external onlyOwner {
-        _add(_osImages, osImageHash, "osImageHash");
-        emit OsImageHashAdded(osImageHash);
+        if (_add(_osImages, osImageHash, "osImageHash")) emit OsImageHashAdded(osImageHash);
     }
 
     function removeOsImageHash(bytes32 osImageHash) external onlyOwner {
@@ -76,7 +80,8 @@ abstract contract AppPolicy is IAppAuth, IAppAuthManagement, Ownable2Step {
 
     /// @inheritdoc IAppAuthManagement
     function addDevice(bytes32 deviceId) external onlyOwner {
-        _add(_devices, deviceId, "deviceId");
+        if (deviceId == 0) revert ISynodMembership.IdZero("deviceId");
+        _devices[deviceId] = true;
         emit DeviceAdded(deviceId);
     }
 
@@ -101,9 +106,31 @@ abstract contract AppPolicy is IAppAuth, IAppAuthManagement, Ownable2Step {
         emit PlatformRuleSet(anyDevice, !_tcbMayLag);
     }
 
-    /// Whether the compose hash is on the list. This and the next two getters have the names of dstack's DstackApp.
+    /// Sets how long a newly added compose or image hash waits before `isAppAllowed` accepts it. Hashes that are already
+    /// listed keep their time. After a change, no new hash counts before the previous delay has passed.
+    /// @dev Repeats `PlatformRuleSet`, which makes nodes read the delay: released programs reject a new event.
+    function setUpgradeDelay(uint32 delay) external onlyOwner {
+        if (delay > DELAY_MAX) revert ISynodMembership.SettingRefused("upgradeDelay", delay);
+        // forge-lint: disable-next-line(unsafe-typecast) a timestamp plus at most 30 days
+        _notBefore = uint64(_earliest());
+        _delay = delay;
+        emit PlatformRuleSet(_anyDevice, !_tcbMayLag);
+    }
+
+    /// The delay in seconds, and the time before which no newly added hash counts.
+    function upgradeDelay() external view returns (uint32 delay, uint64 notBefore) {
+        return (_delay, _notBefore);
+    }
+
+    /// The times from which `hash` counts as a compose hash and as an image hash. Zero means that it is not listed.
+    function allowedFrom(bytes32 hash) external view returns (uint256 compose, uint256 osImage) {
+        return (_composeHashes[hash], _osImages[hash]);
+    }
+
+    /// Whether the compose hash is on the list, even if it is still inside its delay. This and the next two getters have
+    /// the names of dstack's DstackApp.
     function allowedComposeHashes(bytes32 composeHash) external view returns (bool) {
-        return _composeHashes[composeHash];
+        return _composeHashes[composeHash] != 0;
     }
 
     /// Whether the device is on the list, regardless of `allowAnyDevice`.
@@ -122,9 +149,23 @@ abstract contract AppPolicy is IAppAuth, IAppAuthManagement, Ownable2Step {
     }
 
     /// An agent that does not know a value sends zeros: zero is never on a list.
-    function _add(mapping(bytes32 value => bool) storage list, bytes32 value, string memory name) private {
+    /// Adding a listed hash again changes nothing and must emit nothing, because nodes count their delay from the event.
+    function _add(mapping(bytes32 value => uint256) storage list, bytes32 value, string memory name)
+        private
+        returns (bool added)
+    {
         if (value == 0) revert ISynodMembership.IdZero(name);
-        list[value] = true;
+        added = list[value] == 0;
+        if (added) list[value] = _earliest();
+    }
+
+    function _earliest() private view returns (uint256) {
+        uint256 delayed = block.timestamp + _delay;
+        return delayed > _notBefore ? delayed : _notBefore;
+    }
+
+    function _counts(uint256 from) private view returns (bool) {
+        return from != 0 && from <= block.timestamp;
     }
 
     /// What a KMS and dstack's tools look for (ERC-165).
