@@ -43,9 +43,12 @@ services:
         # One stale disk loses no acknowledged write. Set 0 for a cluster of one, or each restart needs its owner.
         rollback-tolerance = 1
 
-        # Admit only peers that run this same compose file and guest image on up-to-date hardware.
+        # Admit peers that run this same compose file and guest image on up-to-date hardware.
         [policy]
         same_as_own = true
+        # Also admit other files and images, this long after the membership contract allowed them. Without this line,
+        # every upgrade stops the cluster.
+        contract_delay_s = "24h"
         # Uncomment both lines to admit a host for 30 days after Intel demotes it. Read docs/tcb-updates.md first.
         # tcb_statuses = ["UpToDate", "OutOfDate"]
         # out_of_date_grace_s = 2592000

@@ -90,6 +90,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} will be rejected by the other members within 14 days"
           description: "Its platform is below Intel's TCB level. Update the host and restart the CVM; see docs/tcb-updates.md."
+      - alert: SynodUpgradePending
+        expr: synod_hashes_pending > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} will admit a new compose file or image when its delay ends"
+          description: "Inspect it, or leave the cluster before then. GET /admission has the hash and the time."
+      - alert: SynodAllowedHashesUnreadable
+        expr: synod_hashes_unreadable == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot see which hashes the contract adds or removes"
+          description: "Its RPC endpoints must serve eth_getLogs and agree. Its log has the cause."
       - alert: SynodGasLow
         expr: synod_gas_elections_left < 10
         for: 5m

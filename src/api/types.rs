@@ -1,6 +1,7 @@
 //! The JSON bodies of the API. They keep the prototype's names and shapes. Fields may be added, but never renamed.
 
 mod admission;
+mod allowed;
 mod checks;
 mod events;
 mod responses;
@@ -11,6 +12,7 @@ mod verdict;
 mod views;
 
 pub use admission::*;
+pub use allowed::*;
 pub use checks::*;
 pub use events::*;
 pub use responses::*;

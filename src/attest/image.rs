@@ -168,6 +168,18 @@ fn own_image(evidence: &Evidence<'_>) -> Option<Vec<Measured>> {
     measurements.contains(&own.measured).then_some(measurements)
 }
 
+/// The image hash that `vm_config` names, if its proof ties that hash to the `booted` registers.
+pub(crate) fn proved_hash(evidence: &Evidence<'_>, booted: &Measured) -> Result<[u8; 32], String> {
+    let vm_config = evidence.vm_config.filter(|it| it.len() <= VM_CONFIG_MAX);
+    let config = vm_config.and_then(|text| serde_json::from_str::<VmConfig>(text).ok());
+    let mut named = [0; 32];
+    let text = config.and_then(|config| config.os_image_hash);
+    hex::decode_to_slice(text.unwrap_or_default(), &mut named)
+        .map_err(|_| "vm_config names no image hash")?;
+    let (hash, image) = prove(vm_config, &[named])?;
+    image.check(booted, evidence.event_log).map(|()| hash)
+}
+
 /// Follows the hashes from an allowed image hash down to the image's measurement file.
 fn prove(vm_config: Option<&str>, allowed: &[[u8; 32]]) -> Result<([u8; 32], Image), String> {
     let vm_config = vm_config.ok_or("no vm_config in the evidence")?;

@@ -2,7 +2,8 @@
 //! hardware maker's endorsements, a policy, the anchors that count, and the time.
 //!
 //! Rule: pure (no socket, clock, environment or randomness), everything parsed is bounded, and a verdict carries every
-//! comparison that was made, with both values. Only [`appraise`] lets evidence through; `Simulated` comes out of the same
+//! comparison that was made, with both values. Only [`appraise`] lets evidence through, and [`contract`] builds on it;
+//! `Simulated` comes out of the same
 //! code as `Verified`, and only the class of the anchor tells them apart.
 
 pub mod anchor;
@@ -11,6 +12,7 @@ pub mod bare_quote;
 mod bench;
 mod binding;
 mod config_id;
+pub mod contract;
 pub mod date;
 mod dcap;
 pub mod document;
@@ -32,7 +34,7 @@ pub use appraisal::appraise;
 pub use document::{Document, DocumentRefused};
 pub use endorsements::{Endorsements, EndorsementsRefused, PckCa, PlatformId};
 pub use platform::{PlatformJudged, judge_platform};
-pub use policy::{Measured, Own, Policy, PolicyRefused};
+pub use policy::{Measured, NodePolicy, Own, Policy, PolicyRefused};
 pub use verdict::{
     Age, Check, Class, Evidence, Expected, KeyChain, Outcome, Platform, PlatformFault, Reason,
     Statement, Verdict,

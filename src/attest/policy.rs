@@ -4,6 +4,7 @@
 
 mod read;
 
+use crate::contract::ContractRule;
 use serde::{Deserialize, Deserializer, de::Error};
 
 /// One firmware and image, by what hardware measures of it.
@@ -76,6 +77,47 @@ pub struct Policy {
     pub any_age: bool,
 }
 
+/// A [`Policy`], and the rules that only a node can apply because they need the chain.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodePolicy {
+    /// The rules that need only the evidence.
+    pub policy: Policy,
+    /// Also admits the compose and image hashes that the membership contract allows.
+    pub contract: Option<ContractRule>,
+}
+
+impl From<Policy> for NodePolicy {
+    fn from(policy: Policy) -> Self {
+        let contract = None;
+        Self { policy, contract }
+    }
+}
+
+impl NodePolicy {
+    /// Reads a policy file. Its keys may be at the top level or under a `[policy]` header.
+    pub fn from_toml(text: &str) -> Result<Self, PolicyRefused> {
+        read::node_file(text)
+    }
+
+    /// Reads the `[policy]` table of another file.
+    pub fn read(part: &toml::Table) -> Result<Self, PolicyRefused> {
+        read::policy(part.iter())
+    }
+
+    /// Fails rather than dropping a rule.
+    fn without_chain(self) -> Result<Policy, PolicyRefused> {
+        match self.contract {
+            None => Ok(self.policy),
+            Some(_) => Err(PolicyRefused::Toml(
+                "contract_delay_s works only inside a node, which reads the chain. Remove it and list the hashes \
+                 that you have audited; `synod contract history` shows those that the contract allows"
+                    .to_owned(),
+            )),
+        }
+    }
+}
+
 /// Why a text is no policy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PolicyRefused {
@@ -144,14 +186,15 @@ impl Policy {
             .map_or_else(crate::Anchors::production, crate::Anchors::with_simulator)
     }
 
-    /// Reads a policy file. Its keys may be at the top level or under a `[policy]` header.
+    /// Reads a policy file. Its keys may be at the top level or under a `[policy]` header. A file with
+    /// `contract_delay_s` needs [`NodePolicy`].
     pub fn from_toml(text: &str) -> Result<Self, PolicyRefused> {
         read::file(text)
     }
 
     /// Reads the `[policy]` table of another file.
     pub fn read(part: toml::Table) -> Result<Self, PolicyRefused> {
-        read::policy(part.iter())
+        NodePolicy::read(&part)?.without_chain()
     }
 }
 

@@ -18,9 +18,9 @@ const WALK_CONCURRENCY: usize = 4;
 
 #[derive(Deserialize, PartialEq)]
 #[serde(rename_all = "camelCase")]
-struct Link {
-    hash: B256,
-    parent_hash: B256,
+pub(crate) struct Link {
+    pub hash: B256,
+    pub parent_hash: B256,
 }
 
 impl Chain {
@@ -47,7 +47,7 @@ impl Chain {
         Ok(Some(hash))
     }
 
-    async fn link(&self, number: u64) -> Result<Option<Link>, ChainError> {
+    pub(crate) async fn link(&self, number: u64) -> Result<Option<Link>, ChainError> {
         let params = json!([U64::from(number), false]);
         self.endpoints().ask(BLOCK, params).await
     }

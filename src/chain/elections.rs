@@ -68,7 +68,7 @@ impl Chain {
         term: Term,
         elected_block: u64,
     ) -> Result<Option<ElectionRecord>, ChainError> {
-        let depth = self.last_head().checked_sub(elected_block);
+        let depth = self.last_block().number.checked_sub(elected_block);
         let is_recent = depth.is_some_and(|depth| depth <= RECENT_BLOCKS);
         if is_recent && let Some(record) = self.election_in(term, elected_block).await? {
             return Ok(Some(record));

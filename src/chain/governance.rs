@@ -226,11 +226,79 @@ impl Decision {
     }
 }
 
+/// Anything that an owner can send. [`Decision`] is exhaustive, so further kinds go here.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Action {
+    /// One of the decisions.
+    Decision(Decision),
+    /// Takes a compose hash off the list, at once.
+    RemoveCompose(Hash),
+    /// Takes an image hash off the list, at once.
+    RemoveImage(Hash),
+    /// Sets the delay of `isAppAllowed`, in seconds. A contract of release 0.1.0 reverts.
+    SetDelay(u32),
+}
+
+impl From<&Decision> for Action {
+    fn from(decision: &Decision) -> Self {
+        Self::Decision(decision.clone())
+    }
+}
+
+impl Action {
+    /// The ether that goes along, in wei.
+    pub fn value_wei(&self) -> u128 {
+        match self {
+            Self::Decision(decision) => decision.value_wei(),
+            Self::RemoveCompose(_) | Self::RemoveImage(_) | Self::SetDelay(_) => 0,
+        }
+    }
+
+    /// The recipient and the call data as hex, for a wallet that sends by itself.
+    pub fn unsigned(&self, chain: &Chain) -> (Address, String) {
+        let order = self.order(chain);
+        let to = order.to.to().copied().unwrap_or_default();
+        (convert::address(to), order.input.to_string())
+    }
+
+    /// Sends it as [`decide`] does.
+    pub async fn send(&self, chain: &Chain, wallet: &Wallet) -> Result<Sent, ChainError> {
+        let receipt = wallet.send(chain.way(), &self.order(chain)).await?;
+        Ok(sent(&receipt))
+    }
+
+    pub(crate) fn order(&self, chain: &Chain) -> Order {
+        let (function, input) = match *self {
+            Self::Decision(ref decision) => return decision.order(chain),
+            Self::RemoveCompose(hash) => {
+                let composeHash = hash.0.into();
+                call(
+                    "removeComposeHash",
+                    &abi::removeComposeHashCall { composeHash },
+                )
+            }
+            Self::RemoveImage(hash) => {
+                let osImageHash = hash.0.into();
+                call(
+                    "removeOsImageHash",
+                    &abi::removeOsImageHashCall { osImageHash },
+                )
+            }
+            Self::SetDelay(delay) => call("setUpgradeDelay", &abi::setUpgradeDelayCall { delay }),
+        };
+        Order {
+            function,
+            to: TxKind::Call(convert::to_address(chain.contract())),
+            value_wei: 0,
+            input: input.into(),
+        }
+    }
+}
+
 /// For a wallet that sends by itself: to whom, and the call's data as hex text. See [`Decision::value_wei`].
 pub fn unsigned(chain: &Chain, decision: &Decision) -> (Address, String) {
-    let order = decision.order(chain);
-    let to = order.to.to().copied().unwrap_or_default();
-    (convert::address(to), order.input.to_string())
+    Action::from(decision).unsigned(chain)
 }
 
 /// What it would cost this account, besides what goes along. A decision that the contract refuses is refused here already.

@@ -7,6 +7,7 @@
 
 mod abi;
 mod act;
+pub mod allow_list;
 mod ancestry;
 mod convert;
 mod elections;

@@ -13,8 +13,7 @@ use alloy::primitives::{B256, Bytes, U64, U256};
 use alloy::sol_types::SolCall;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use synod_wire::ballot::Domain;
 use synod_wire::{Address, Anchor, Ballot, BlockRef, ChainView, Hash, Incarnation, Term, Token};
@@ -57,8 +56,8 @@ struct Inner {
     contract: Address,
     chain_id: u64,
     pace: Pace,
-    /// The number of the head that was read last.
-    last_head: AtomicU64,
+    /// The head that was read last.
+    last_head: Mutex<BlockRef>,
 }
 
 impl ChainSettings {
@@ -95,7 +94,7 @@ impl Chain {
             contract: settings.contract,
             chain_id: settings.chain_id,
             pace: settings.pace,
-            last_head: AtomicU64::new(0),
+            last_head: Mutex::default(),
         };
         let chain = Self {
             inner: Arc::new(inner),
@@ -192,7 +191,8 @@ impl Chain {
             })?,
         };
         fresh(&block, self.rpc(), stale, unix_s())?;
-        self.inner.last_head.store(block.number, Ordering::Relaxed);
+        let last_head = &self.inner.last_head;
+        *last_head.lock().unwrap_or_else(PoisonError::into_inner) = block;
         Ok(block)
     }
 
@@ -304,9 +304,10 @@ impl Chain {
         &self.inner.endpoints
     }
 
-    /// The number of the head that was read last, or 0.
-    pub(crate) fn last_head(&self) -> u64 {
-        self.inner.last_head.load(Ordering::Relaxed)
+    /// The head that this client or a clone of it read last, or zeros. It takes no request.
+    pub fn last_block(&self) -> BlockRef {
+        let last_head = &self.inner.last_head;
+        *last_head.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn nonsense(&self, function: &'static str, why: String) -> ChainError {

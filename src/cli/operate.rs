@@ -1,5 +1,6 @@
 //! Commands that run, prepare and inspect a node.
 
+mod admission;
 pub(crate) mod agent;
 pub(crate) mod check;
 #[cfg(feature = "operator")]

@@ -105,6 +105,8 @@ mod config_methods {
                 "kv-quota or kv-retention"
             } else if options.cluster_ca {
                 "http-tls cluster"
+            } else if options.contract_rule.is_some() {
+                "contract_delay_s"
             } else {
                 return Ok(defaults.config);
             };

@@ -40,7 +40,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
 use std::time::Duration;
-use synod_attest::Policy;
+use synod_attest::{NodePolicy, Policy};
 use synod_chain::Roots;
 use synod_cluster::Settings as Timing;
 use synod_ledger::Settings as TradeSettings;
@@ -182,6 +182,14 @@ pub fn measured_options(text: &str) -> Result<Vec<&'static str>, Faults> {
     Ok(fixed.map(|(name, _)| name).collect())
 }
 
+/// Whether this `--config` text sets `contract_delay_s`, but lets a single endpoint report the contract's events.
+pub fn one_endpoint_decides_delay(text: &str) -> bool {
+    let (measured, _) = Measured::read(&format!("{text}\n"));
+    let agree = measured.values.get("rpc-agree");
+    let agree = agree.and_then(|text| synod_input::integer(text).ok());
+    measured.policy.is_some_and(|it| it.contract.is_some()) && agree.is_none_or(|agree| agree < 2)
+}
+
 /// Validates a container's environment as [`Options::resolve`] would, before it is deployed. It skips the variables in
 /// `passed_on`, whose values are not known yet, and opens no files. Returns the values that are known.
 pub fn check_deployment(
@@ -253,7 +261,11 @@ impl Resolver<'_> {
         let agent_wait = self.milliseconds("agent-wait");
         let node_name = self.node_name(chain_id);
         let insecure_unattested_peers = self.insecure(chain_id);
-        let policy = self.appraisal(chain_id);
+        let NodePolicy {
+            policy,
+            contract: contract_rule,
+            ..
+        } = self.appraisal(chain_id);
         let collateral = self.collateral(&policy);
         let http_names = self.http_names(&gateways);
         let (http_tls, cluster_ca) = self.http_tls();
@@ -315,6 +327,7 @@ impl Resolver<'_> {
             max_feature_level,
             kv,
             cluster_ca,
+            contract_rule,
             ..Options::new(config, rollback_tolerance)
         })
     }

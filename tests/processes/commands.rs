@@ -116,7 +116,11 @@ async fn the_measured_file_of_a_compose_text_has_the_hash_that_is_shown() -> Res
         ours.replace("REPLACE-WITH-THE-DIGEST", &"0".repeat(64))
             .replace("REPLACE-WITH-THE-CHAIN-ID", "1")
             .replace("REPLACE-WITH-THE-CONTRACT-ADDRESS", &"1".repeat(40))
-            .replace("REPLACE-WITH-THEIR-MAJORITY", "1")
+            .replace(
+                "REPLACE-WITH-THE-HOSTS-OF-YOUR-ENDPOINTS",
+                "a.example,b.example",
+            )
+            .replace("REPLACE-WITH-THEIR-MAJORITY", "2")
             .replace("REPLACE-WITH-", "filled-"),
     )?;
     let (code, said) = synod(&["compose", &shown(&text)]).await?;

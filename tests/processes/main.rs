@@ -2,6 +2,7 @@
 //! since linking each apart took longer than running it: `cargo test --test processes trades::`.
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // tests are the outside world
 
+mod admission;
 mod agent_command;
 mod agents;
 mod alone;

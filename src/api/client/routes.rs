@@ -2,8 +2,8 @@
 
 use super::{Client, Error, Method};
 use crate::types::{
-    Acknowledgement, Balances, ClockView, Consistency, Counter, Incremented, Members, Peers,
-    Status, Trade, TradeEnd, TradesPage, UpgradeStatus,
+    Acknowledgement, Admission, Balances, ClockView, Consistency, Counter, Incremented, Members,
+    Peers, Status, Trade, TradeEnd, TradesPage, UpgradeStatus,
 };
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -32,6 +32,11 @@ impl Client {
     /// `GET /members`.
     pub async fn members(&self) -> Result<Members, Error> {
         self.get("/members").await
+    }
+
+    /// `GET /admission`.
+    pub async fn admission(&self) -> Result<Admission, Error> {
+        self.get("/admission").await
     }
 
     /// `GET /peers`.

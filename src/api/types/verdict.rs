@@ -19,7 +19,7 @@ pub struct MemberVerdict {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Check {
-    /// Its part of the chain of trust: `quote`, `platform`, `binding`, `guest`, `image`, `keys`.
+    /// Its part of the chain of trust: `quote`, `platform`, `binding`, `guest`, `image`, `keys`, `contract`.
     pub part: String,
     /// What was compared.
     pub name: String,

@@ -2,8 +2,9 @@
 //!
 //! A tolerated form never loosens the policy: an unknown key, a key given twice and an empty string are errors.
 
-use super::{Measured, Policy, PolicyRefused, STATUSES};
+use super::{Measured, NodePolicy, Policy, PolicyRefused, STATUSES};
 use crate::bench::printable;
+use crate::contract::ContractRule;
 use std::collections::BTreeSet;
 use toml::{Table, Value};
 
@@ -32,9 +33,16 @@ const FIELDS: [(&str, Setter); 16] = [
     ("verdict_lifetime_s", |p, v| seconds(v).map(|v| p.verdict_lifetime_s = v)),
 ];
 
+/// The one key that is not a field of [`Policy`].
+const CONTRACT_DELAY: &str = "contract_delay_s";
+
 const REGISTERS: [&str; 4] = ["mrtd", "rtmr0", "rtmr1", "rtmr2"];
 
 pub(super) fn file(text: &str) -> Result<Policy, PolicyRefused> {
+    node_file(text)?.without_chain()
+}
+
+pub(super) fn node_file(text: &str) -> Result<NodePolicy, PolicyRefused> {
     let text = synod_input::text(text.as_bytes());
     let text = text.map_err(|why| PolicyRefused::Toml(why.to_string()))?;
     let top: Table = text.parse().map_err(|why| syntax(&text, &why))?;
@@ -47,19 +55,31 @@ pub(super) fn file(text: &str) -> Result<Policy, PolicyRefused> {
 
 pub(super) fn policy<'a>(
     entries: impl Iterator<Item = (&'a String, &'a Value)>,
-) -> Result<Policy, PolicyRefused> {
-    let names = FIELDS.map(|(name, _)| name);
-    let mut policy = Policy::default();
+) -> Result<NodePolicy, PolicyRefused> {
+    let names = names();
+    let (mut policy, mut contract) = (Policy::default(), None);
     let mut seen = BTreeSet::new();
     for (key, value) in entries {
         let index = find(key, &names, &mut seen).map_err(PolicyRefused::Toml)?;
-        let (name, set) = FIELDS[index];
-        set(&mut policy, value).map_err(|why| PolicyRefused::Toml(format!("{name}: {why}")))?;
+        let set = match FIELDS.get(index) {
+            Some((_, set)) => set(&mut policy, value),
+            None => contract_rule(value).map(|rule| contract = Some(rule)),
+        };
+        set.map_err(|why| PolicyRefused::Toml(format!("{}: {why}", names[index])))?;
     }
     for status in &mut policy.tcb_statuses {
         *status = tcb_status(status)?.to_owned();
     }
-    Ok(policy)
+    Ok(NodePolicy { policy, contract })
+}
+
+fn names() -> Vec<&'static str> {
+    let fields = FIELDS.iter().map(|(name, _)| *name);
+    fields.chain([CONTRACT_DELAY]).collect()
+}
+
+fn contract_rule(value: &Value) -> Result<ContractRule, String> {
+    ContractRule::new(seconds(value)?).ok_or_else(|| "the longest delay is 30d".to_owned())
 }
 
 /// The index of `key` among `names`, if it was not `seen` before.
@@ -102,7 +122,7 @@ fn measurements(value: &Value) -> Result<Vec<Measured>, String> {
 }
 
 pub(super) fn measured(table: &Table) -> Result<Measured, String> {
-    let misplaced = |key: &&String| FIELDS.iter().any(|(name, _)| same_key(name, key));
+    let misplaced = |key: &&String| names().iter().any(|name| same_key(name, key));
     if let Some(key) = table.keys().find(misplaced) {
         return Err(format!(
             "{} is below a [[measurements]] header, so it belongs to that table; move it above the first table",
@@ -347,6 +367,23 @@ mod tests {
             let error = error(text);
             assert!(error.contains(phrase), "{text}: {error}");
         }
+    }
+
+    #[test]
+    fn the_contract_delay_is_a_bounded_duration_that_only_a_node_accepts() {
+        let delay = |text: &str| node_file(text).map(|it| it.contract.map(|rule| rule.delay_s));
+        assert_eq!(delay(""), Ok(None));
+        assert_eq!(
+            delay("[policy]\nContract-Delay-S = '24h'"),
+            Ok(Some(86_400))
+        );
+        for value in ["''", "true", "-1", "'31d'", "1\ncontract-delay-s = 2"] {
+            assert!(
+                delay(&format!("contract_delay_s = {value}")).is_err(),
+                "{value}"
+            );
+        }
+        assert!(error("contract_delay_s = 5").contains("only inside a node"));
     }
 
     #[test]

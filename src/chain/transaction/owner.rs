@@ -5,7 +5,7 @@ use crate::abi;
 use crate::act::{Sent, sent};
 use crate::convert;
 use crate::error::ChainError;
-use crate::governance::Decision;
+use crate::governance::Action;
 use crate::operator::{DeployParams, Ground, deployment};
 use crate::price::{Quote, RollupFee, quote};
 use crate::read::Chain;
@@ -126,10 +126,10 @@ impl<'a> Prepared<'a> {
     pub async fn decision(
         chain: &'a Chain,
         from: Address,
-        decision: &Decision,
+        decision: impl Into<Action>,
         nonce: Option<u64>,
     ) -> Result<Self, SendError> {
-        Self::new(chain.way(), from, decision.order(chain), nonce).await
+        Self::new(chain.way(), from, decision.into().order(chain), nonce).await
     }
 
     /// Prepares the deployment of the contract. See [`Self::decision`] for `nonce`.

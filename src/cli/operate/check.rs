@@ -124,6 +124,8 @@ async fn look(nodes: &[Client], writes: bool, progress: Progress) -> Vec<Finding
     }
     let (leader, led) = one_leader(&seen);
     let mut found = vec![all_answer(&seen, &silent), led];
+    let answering = seen.iter().map(|node| node.api);
+    found.extend(super::admission::look(answering).await);
     let leader = match leader {
         Ok(leader) if writes => leader,
         hidden => {

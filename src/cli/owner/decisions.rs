@@ -6,7 +6,7 @@ use super::signer;
 use crate::api::hash;
 use anyhow::Context;
 use clap::{Arg, ArgMatches, Command};
-use synod_chain::governance::Decision;
+use synod_chain::governance::{Action, Decision};
 use synod_wire::{Address, Hash, Token};
 
 /// What the word is.
@@ -14,12 +14,12 @@ use synod_wire::{Address, Hash, Token};
 enum Word {
     App(fn(Address) -> Decision),
     /// With the argument's help text.
-    Hash(fn(Hash) -> Decision, &'static str),
+    Hash(fn(Hash) -> Action, &'static str),
     Token(fn(Token) -> Decision),
 }
 
 /// Each command's name, its summary, the account that may send it, and its argument.
-const ALL: [(&str, &str, &str, Word); 5] = [
+const ALL: [(&str, &str, &str, Word); 7] = [
     (
         "allow-app",
         "Let the nodes of another dstack app register",
@@ -28,15 +28,33 @@ const ALL: [(&str, &str, &str, Word); 5] = [
     ),
     (
         "allow-compose",
-        "Let the KMS give keys to a compose file",
+        "Allow a compose file to get keys and join",
         "contract owner",
-        Word::Hash(Decision::AllowCompose, "Hash from `synod compose-hash`"),
+        Word::Hash(
+            |hash| Action::Decision(Decision::AllowCompose(hash)),
+            "Hash from `synod compose-hash`",
+        ),
     ),
     (
         "allow-image",
-        "Let the KMS give keys to a dstack OS image",
+        "Allow a dstack OS image to get keys and join",
         "contract owner",
-        Word::Hash(Decision::AllowImage, "Hash from the image's digest.txt"),
+        Word::Hash(
+            |hash| Action::Decision(Decision::AllowImage(hash)),
+            "Hash from the image's digest.txt",
+        ),
+    ),
+    (
+        "remove-compose",
+        "Stop allowing a compose file; nodes of other versions drop those that run it",
+        "contract owner",
+        Word::Hash(Action::RemoveCompose, "Hash from `synod compose-hash`"),
+    ),
+    (
+        "remove-image",
+        "Stop allowing a dstack OS image; nodes of other versions drop those that run it",
+        "contract owner",
+        Word::Hash(Action::RemoveImage, "Hash from the image's digest.txt"),
     ),
     (
         "deactivate",
@@ -53,6 +71,8 @@ const ALL: [(&str, &str, &str, Word); 5] = [
 ];
 
 const WORD: &str = "word";
+const REPEAT_WARNING: &str = "Warning: on this contract, allowing a hash again restarts its delay. Nodes of other \
+                              versions then drop the members that run it. See `synod contract history`.";
 
 pub(super) fn commands() -> impl Iterator<Item = Command> {
     ALL.into_iter().map(|(name, about, sender, word)| {
@@ -87,20 +107,26 @@ pub(super) async fn take(
         Word::App(decision) => args
             .get_one(WORD)
             .copied()
-            .map(|app| (decision(app), app.to_string())),
+            .map(|app| (Action::Decision(decision(app)), app.to_string())),
         Word::Hash(decision, _) => args
             .get_one(WORD)
             .copied()
             .map(|hash| (decision(hash), hash.to_string())),
         Word::Token(decision) => {
             let token = args.get_one::<u64>(WORD).copied().map(Token);
-            token.map(|token| (decision(token), token.to_string()))
+            token.map(|token| (Action::Decision(decision(token)), token.to_string()))
         }
     };
     let taken = async {
         let (decision, shown) = decision.context("the argument is missing")?;
         let what = format!("{name} {shown}: {about}");
-        owner.take(&decision, &what).await.map(drop)
+        if let Action::Decision(Decision::AllowCompose(_) | Decision::AllowImage(_)) = decision {
+            let chain = owner.chain;
+            if chain.upgrade_delay(chain.head().await?).await?.is_none() {
+                super::warn(REPEAT_WARNING);
+            }
+        }
+        owner.take(decision, &what).await.map(drop)
     };
     Some(taken.await)
 }

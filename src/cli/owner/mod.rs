@@ -11,6 +11,7 @@ macro_rules! say {
 mod adopt;
 mod cold;
 mod decisions;
+mod delay;
 mod deploy;
 mod node;
 mod options;
@@ -64,7 +65,12 @@ fn contract() -> Command {
             fund_command(),
         ])
         .subcommands(decisions::commands())
-        .subcommands([platform_command(), show::members_command(), vote_command()])
+        .subcommands([
+            delay::command(),
+            platform_command(),
+            show::members_command(),
+            vote_command(),
+        ])
         .subcommands([show::history_command(), show::gas_command()])
 }
 
@@ -171,6 +177,7 @@ async fn on_the_contract(args: &ArgMatches) -> anyhow::Result<()> {
         "members" => return show::members(&chain, args.get_flag("json")).await,
         "history" => return show::history(&chain, args).await,
         "gas" => return show::gas(&chain).await,
+        "delay" => return delay::run(&chain, args).await,
         "adopt" => return adopt::run(&chain, args).await,
         _ => {}
     }

@@ -6,7 +6,7 @@ use anyhow::{bail, ensure};
 use clap::ArgMatches;
 use serde_json::json;
 use std::io::{IsTerminal, Write, stdin, stdout};
-use synod_chain::governance::{Decision, unsigned};
+use synod_chain::governance::Action;
 use synod_chain::transaction::{Mined, Prepared};
 use synod_chain::{Chain, Wallet, in_ether};
 use synod_wire::Address;
@@ -39,17 +39,17 @@ impl<'a> Owner<'a> {
     /// Show, ask, send; or show what a cold wallet sends, and return nothing. What the contract would refuse ends here.
     pub(super) async fn take(
         &self,
-        decision: &Decision,
+        action: impl Into<Action>,
         what: &str,
     ) -> anyhow::Result<Option<Mined>> {
-        let domain = self.chain.domain();
+        let (decision, domain) = (action.into(), self.chain.domain());
         say!(
             "contract   {} on chain id {}",
             domain.contract,
             domain.chain_id
         );
         let Some(wallet) = &self.wallet else {
-            let (to, data) = unsigned(self.chain, decision);
+            let (to, data) = decision.unsigned(self.chain);
             say!("action     {what}");
             say!("Send this transaction from a wallet that is authorised for it:");
             let value = decision.value_wei().to_string();

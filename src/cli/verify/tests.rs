@@ -1,7 +1,7 @@
 //! The documented policy is the one in force without a file, and the documented exit codes are those of each class.
 
 use super::{EXIT_CODES, exit_code};
-use synod_attest::{Class, DocumentRefused, Policy, Verdict};
+use synod_attest::{Class, DocumentRefused, NodePolicy, Policy, Verdict};
 
 const DOCUMENTED: &str = include_str!("../../../docs/policy.toml");
 
@@ -87,7 +87,10 @@ fn the_examples_in_the_documented_policy_can_be_taken_over() {
         .filter(|line| example(line))
         .map(|line| &line[2..])
         .collect();
-    let policy = Policy::from_toml(&examples.join("\n")).unwrap();
+    let NodePolicy {
+        policy, contract, ..
+    } = NodePolicy::from_toml(&examples.join("\n")).unwrap();
+    assert!(contract.is_some());
     assert!(policy.insecure_simulator_root.is_some() && policy.kms_root.is_some());
     assert_eq!(policy.measurements.len(), 1);
     assert!(policy.measurements[0].rtmr0.is_some());

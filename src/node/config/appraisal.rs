@@ -2,22 +2,22 @@
 
 use super::measured;
 use super::resolver::{Resolver, Value};
-use synod_attest::Policy;
+use synod_attest::{NodePolicy, Policy};
 use synod_collateral::Place;
 
 /// Without a policy file: whoever runs what I run, on hardware, up to date.
-fn same_as_own() -> Policy {
-    Policy {
+fn same_as_own() -> NodePolicy {
+    NodePolicy::from(Policy {
         same_as_own: true,
         ..Policy::default()
-    }
+    })
 }
 
 impl Resolver<'_> {
-    pub(super) fn appraisal(&mut self, chain_id: Option<u64>) -> Policy {
+    pub(super) fn appraisal(&mut self, chain_id: Option<u64>) -> NodePolicy {
         let file = self.optional("policy");
         let inside = self.measured.policy.clone();
-        let mut policy = match (&file, inside) {
+        let mut rules = match (&file, inside) {
             (None, inside) => inside.unwrap_or_else(same_as_own),
             (Some(value), None) => self.policy_file(value).unwrap_or_default(),
             (Some(value), Some(inside)) => {
@@ -28,6 +28,7 @@ impl Resolver<'_> {
                 inside
             }
         };
+        let policy = &mut rules.policy;
         if let Some(value) = self.optional("insecure-simulator-root") {
             let mut root = [0; 32];
             let digits = value.text.strip_prefix("0x").unwrap_or(&value.text);
@@ -45,7 +46,7 @@ impl Resolver<'_> {
             };
             self.development_only(file.as_ref().unwrap_or(&inside), chain_id);
         }
-        policy
+        rules
     }
 
     /// A simulator has the collateral of its own root.
@@ -89,12 +90,12 @@ impl Resolver<'_> {
         notices
     }
 
-    fn policy_file(&mut self, value: &Value) -> Option<Policy> {
+    fn policy_file(&mut self, value: &Value) -> Option<NodePolicy> {
         if !self.has_files() {
             return None;
         }
         let read = measured::file(&value.text, synod_input::text)
-            .and_then(|text| Policy::from_toml(&text).map_err(|why| why.to_string()));
+            .and_then(|text| NodePolicy::from_toml(&text).map_err(|why| why.to_string()));
         if let Err(why) = &read {
             let problem = format!("cannot use the policy file {}: {why}", value.text);
             let remedy = "see docs/policy.toml for every field";

@@ -16,7 +16,7 @@ use super::forms::Form;
 use super::table::{OptionSpec, Secret, option_specs};
 use std::collections::BTreeMap;
 use std::io::Read;
-use synod_attest::Policy;
+use synod_attest::NodePolicy;
 use toml::{Table, Value};
 
 /// Size limit of a file that the configuration names, in bytes.
@@ -31,7 +31,7 @@ pub(super) struct Measured {
     /// As written, not yet in canonical form.
     pub values: BTreeMap<&'static str, String>,
     /// The `[policy]` table.
-    pub policy: Option<Policy>,
+    pub policy: Option<NodePolicy>,
     /// The text was given directly, as a compose file does.
     inline: bool,
 }
@@ -85,7 +85,7 @@ impl Measured {
         let text = match value {
             Value::Table(table) if name == "policy" => {
                 let remedy = "see docs/policy.toml for every field";
-                let policy = Policy::read(table)
+                let policy = NodePolicy::read(&table)
                     .map_err(|why| (format!("[policy]: {why}"), remedy.to_owned()))?;
                 self.policy = Some(policy);
                 return Ok(());

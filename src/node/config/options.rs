@@ -4,6 +4,7 @@ use super::development::DEVELOPMENT_CHAIN;
 use super::kv::KvOptions;
 use super::resolver::Resolver;
 use super::{Config, Faults, Said};
+use synod_attest::contract::ContractRule;
 use synod_cluster::RollbackTolerance;
 use synod_log::FeatureLevel;
 
@@ -24,6 +25,8 @@ pub struct Options {
     pub(crate) kv: KvOptions,
     /// Whether the cluster's CA certifies the node's own TLS key (`--http-tls cluster`).
     pub(crate) cluster_ca: bool,
+    /// The policy's `contract_delay_s`.
+    pub contract_rule: Option<ContractRule>,
 }
 
 impl Options {
@@ -46,6 +49,7 @@ impl Options {
             max_feature_level: FeatureLevel::LATEST,
             kv: KvOptions::default(),
             cluster_ca: false,
+            contract_rule: None,
         }
     }
 }
@@ -118,6 +122,18 @@ mod tests {
         config.chain_id = 1;
         let options = Options::from(config);
         assert_eq!(options.rollback_tolerance, RollbackTolerance::Default);
+    }
+
+    #[test]
+    fn the_contract_delay_comes_from_the_policy_and_is_not_dropped_silently() {
+        const TEXT: &str = "[policy]\nsame_as_own = true\ncontract_delay_s = '1h'\n";
+        let args = said(&[("config", TEXT)]);
+        let rule = Options::resolve(&args, &none).unwrap().contract_rule;
+        assert_eq!(rule.map(|rule| rule.delay_s), Some(3_600));
+        assert!(Config::resolve(&args, &none).is_err());
+        let warns = crate::config::one_endpoint_decides_delay;
+        assert!(warns(TEXT) && warns(&format!("rpc-agree = 1\n{TEXT}")));
+        assert!(!warns(&format!("rpc-agree = 2\n{TEXT}")) && !warns("rpc-agree = 1"));
     }
 
     #[test]

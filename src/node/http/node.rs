@@ -11,6 +11,7 @@ use crate::observe::events::Events;
 use crate::observe::metrics::Metrics;
 use crate::observe::status::{PeerStatus, SharedStatus, StatusSnapshot};
 use crate::peers::admission::Admissions;
+use crate::peers::admission::monitor::AllowedHashes;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use std::any::Any;
@@ -51,6 +52,8 @@ pub struct NodeBackend {
     pub(super) wallet: OnceLock<Arc<Wallet>>,
     pub(super) attester: OnceLock<Arc<Attester>>,
     pub(super) registered: OnceLock<Registered>,
+    /// Set if the policy follows the contract.
+    pub(crate) allowed_hashes: OnceLock<Arc<AllowedHashes>>,
     pub(super) events: Arc<Events>,
     pub(super) etcd: OnceLock<Etcd>,
     /// The cluster's CA in PEM format.
@@ -78,6 +81,7 @@ impl NodeBackend {
             wallet: OnceLock::new(),
             attester: OnceLock::new(),
             registered: OnceLock::new(),
+            allowed_hashes: OnceLock::new(),
             events: Arc::default(),
             etcd: OnceLock::new(),
             ca: OnceLock::new(),

@@ -1,6 +1,7 @@
 //! The route table. It yields the routers, the access rules, the accepted query parameters, the health-check paths, the
 //! route lists in errors, and the OpenAPI document. Each submodule has the handlers for one subject.
 
+mod admission;
 mod attestation;
 mod console;
 pub(super) mod counter;
@@ -49,6 +50,7 @@ macro_rules! routes {
 const READ: &[&str] = &["consistency", "min_index"];
 const PAGED_READ: &[&str] = &["from", "limit", "consistency", "min_index"];
 
+#[expect(clippy::too_many_lines, reason = "a table")]
 pub(super) fn all() -> Vec<Route> {
     let mut all = routes! {
         GET "/" Public console::page => "Web console", text("text/html");
@@ -63,6 +65,9 @@ pub(super) fn all() -> Vec<Route> {
         GET "/members/{token}/verdict" Public members::verdict
             => "Get the attestation verdict for a member, with every check",
             json::<MemberVerdict>().errors(&[NO_MEMBER]);
+        GET "/admission" Public admission::show
+            => "List the compose and image hashes that the contract allows, and what each member runs",
+            json::<Admission>();
         GET "/log" Protected counter::log, PAGED_READ
             => "List applied increments, oldest first", replicated::<LogPage>();
         GET "/balances" Protected ledger::balances, READ => "List all members' balances", replicated::<Balances>();

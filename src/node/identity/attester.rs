@@ -29,6 +29,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock};
 use store::EvidenceStore;
 use synod_agent::Agent;
+use synod_attest::contract::{Appraisal, BootInfo};
 use synod_attest::document::DOCUMENT_MAX;
 use synod_attest::report_data::{self, Binding, Nonce};
 use synod_attest::{
@@ -154,7 +155,7 @@ impl Attester {
             registered_until: None,
         };
         match self.appraise_by(policy, document, &expected, now).await {
-            Ok(verdict) => (verdict, None),
+            Ok(appraisal) => (appraisal.verdict, None),
             Err(trouble) => {
                 // This verdict says that collateral is missing.
                 let evidence = document.evidence();
@@ -171,21 +172,27 @@ impl Attester {
         expected: &Expected,
         now: u64,
     ) -> Result<Verdict, CollateralError> {
-        self.appraise_by(self.policy(), document, expected, now)
-            .await
+        let appraisal = self.appraise_by(self.policy(), document, expected, now);
+        Ok(appraisal.await?.verdict)
     }
 
-    async fn appraise_by(
+    /// What this node's registered evidence proves about it.
+    pub(crate) fn boot_info(&self) -> Option<BootInfo> {
+        let held = self.current()?;
+        BootInfo::of(&held.document.evidence(), &held.verdict)
+    }
+
+    pub(crate) async fn appraise_by(
         &self,
         policy: &Policy,
         document: &Document,
         expected: &Expected,
         now: u64,
-    ) -> Result<Verdict, CollateralError> {
+    ) -> Result<Appraisal, CollateralError> {
         let bytes = &document.quote;
         let own = self.collateral.fetch(bytes, &self.anchors, now).await?;
         let with = own.or_else(|| self.collateral.attached(document));
-        let verdict = appraise(
+        let appraisal = Appraisal::new(
             &document.evidence(),
             with.as_ref().map(|with| with.endorsements.as_ref()),
             expected,
@@ -194,9 +201,9 @@ impl Attester {
             now,
         );
         if let Some(with) = &with {
-            self.collateral.record(with, &verdict)?;
+            self.collateral.record(with, &appraisal.verdict)?;
         }
-        Ok(verdict)
+        Ok(appraisal)
     }
 
     /// Makes a document for a registration, bound to `block`. It lasts as long as contract, policy and collateral allow.

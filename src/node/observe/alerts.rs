@@ -2,6 +2,7 @@
 
 use crate::{lock, observe::messages::Severity};
 
+use sha2::{Digest, Sha256};
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use synod_wire::Token;
@@ -75,6 +76,8 @@ pub(crate) enum Topic {
     KvNoSpace,
     /// Part of the trade history on this node's disk is damaged or missing.
     HistoryDamaged,
+    /// A hash is inside its delay. The digest of the text keeps one such alert from suppressing another.
+    UpgradePending([u8; 32]),
 }
 
 impl From<Alert> for Topic {
@@ -84,6 +87,10 @@ impl From<Alert> for Topic {
 }
 
 impl Topic {
+    pub(crate) fn upgrade_pending(text: &str) -> Self {
+        Self::UpgradePending(Sha256::digest(text).into())
+    }
+
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Alert(alert) => alert.name(),
@@ -93,6 +100,7 @@ impl Topic {
             Self::Incompatible(_) => "incompatible",
             Self::KvNoSpace => "kv_no_space",
             Self::HistoryDamaged => "history_damaged",
+            Self::UpgradePending(_) => "upgrade_pending",
         }
     }
 
@@ -100,8 +108,12 @@ impl Topic {
         match self {
             Self::Alert(alert) => alert.about(),
             Self::Incompatible(token) => Some(token),
-            Self::TcbUpdate | Self::WritesStalled | Self::WritesResumed | Self::KvNoSpace => None,
-            Self::HistoryDamaged => None,
+            Self::TcbUpdate
+            | Self::WritesStalled
+            | Self::WritesResumed
+            | Self::KvNoSpace
+            | Self::HistoryDamaged
+            | Self::UpgradePending(_) => None,
         }
     }
 }

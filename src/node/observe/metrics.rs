@@ -128,6 +128,8 @@ struct Values {
     feature_level: Gauge,
     takes_writes: Gauge,
     writes_stalled: Gauge,
+    hashes_pending: Gauge,
+    hashes_unreadable: Gauge,
     gate_refusals: Mutex<Tally>,
     alarms: Mutex<Tally>,
     shown: Mutex<Shown>,
@@ -161,6 +163,15 @@ impl Metrics {
     /// Counts a sent frame.
     pub fn frame_sent(&self, kind: Kind) {
         self.values.sent.inc(kind);
+    }
+
+    pub(crate) fn show_hashes_pending(&self, count: usize) {
+        let count = i64::try_from(count).unwrap_or(i64::MAX);
+        self.values.hashes_pending.set(count);
+    }
+
+    pub(crate) fn show_hashes_unreadable(&self, unreadable: bool) {
+        self.values.hashes_unreadable.set(unreadable.into());
     }
 
     /// Counts a received and verified frame.

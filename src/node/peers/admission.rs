@@ -6,10 +6,13 @@
 //! it expires, also while renewed evidence is appraised. An unreachable chain or member never leads to admission.
 
 pub mod appraiser;
+mod contract;
+pub(crate) mod monitor;
 
 use crate::lock;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
+use synod_attest::contract::Software;
 use synod_attest::{Check, Verdict};
 use synod_wire::{ChainView, Hash, Incarnation, Member, Token};
 
@@ -104,6 +107,10 @@ struct Entry {
     challenge_failed: bool,
     /// Removed from the contract. Its verdict holds until the log has removed it too.
     ended: bool,
+    /// What its latest evidence proves that it runs.
+    software: Option<Software>,
+    /// Present if only the contract can admit that evidence.
+    case: Option<contract::Case>,
 }
 
 /// State that survives a member's restart, so that restarting gains it nothing.
@@ -131,6 +138,8 @@ impl Entry {
             last_error: None,
             challenge_failed: false,
             ended: false,
+            software: None,
+            case: None,
         }
     }
 
@@ -177,6 +186,8 @@ pub struct Admissions {
     me: Token,
     /// `--insecure-unattested-peers`.
     admit_all: bool,
+    /// The policy has `contract_delay_s`.
+    follows_contract: bool,
     inner: Mutex<Inner>,
 }
 
@@ -193,6 +204,7 @@ impl Admissions {
         Self {
             me,
             admit_all: insecure_unattested_peers,
+            follows_contract: false,
             inner: Mutex::default(),
         }
     }

@@ -153,7 +153,10 @@ impl<'a> Member<'a> {
 
     fn peer_directory(&self) -> (Arc<Admissions>, Arc<PeerDirectory>) {
         let (config, attester) = (&self.node.config, self.identity.attester.clone());
-        let admissions = Admissions::new(config.token, config.insecure_unattested_peers);
+        let mut admissions = Admissions::new(config.token, config.insecure_unattested_peers);
+        if self.node.backend.allowed_hashes.get().is_some() {
+            admissions = admissions.following_contract();
+        }
         let admissions = Arc::new(admissions);
         let directory = PeerDirectory::new(admissions.clone(), attester, config.gateways.clone());
         directory.hint(&config.peers);

@@ -13,7 +13,8 @@ use crate::identity::adoption::Adoption;
 use crate::identity::boot::BootError;
 use crate::observe::metrics::Metrics;
 use crate::observe::status::SharedStatus;
-use std::sync::Arc;
+use crate::peers::admission::monitor::AllowedHashes;
+use std::sync::{Arc, Mutex};
 use synod_cluster::RollbackTolerance;
 use synod_etcd::Etcd;
 use synod_net::certificate::{Certificates, Issuer};
@@ -63,6 +64,11 @@ impl Node {
             commands.clone(),
             adoption.clone(),
         ));
+        if let Some(rule) = options.contract_rule {
+            let published = Mutex::default();
+            let allowed = || Arc::new(AllowedHashes { rule, published });
+            backend.allowed_hashes.get_or_init(allowed);
+        }
         let node = Self {
             config,
             rollback_tolerance,

@@ -93,7 +93,11 @@ async fn compose_accepts_windows_files_and_writes_nothing_for_an_invalid_configu
         .replace("REPLACE-WITH-THE-DIGEST", &"0".repeat(64))
         .replace("REPLACE-WITH-THE-CHAIN-ID", "1")
         .replace("REPLACE-WITH-THE-CONTRACT-ADDRESS", CONTRACT)
-        .replace("REPLACE-WITH-THEIR-MAJORITY", "1")
+        .replace(
+            "REPLACE-WITH-THE-HOSTS-OF-YOUR-ENDPOINTS",
+            "a.example,b.example",
+        )
+        .replace("REPLACE-WITH-THEIR-MAJORITY", "2")
         .replace("REPLACE-WITH-", "filled-");
     let dir = tempfile::tempdir()?;
     let [yaml, json] =

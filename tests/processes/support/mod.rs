@@ -18,6 +18,7 @@ mod shape;
 pub mod switch;
 mod turns;
 pub mod up;
+pub mod upgrades;
 pub mod volume;
 pub mod web;
 

@@ -1,6 +1,7 @@
 //! Evidence and what is made of it. `hostile` and `cost` stand apart: they measure their own process.
 #![allow(clippy::unwrap_used)] // a test says what it expects by failing
 
+mod contract;
 mod dstack_0_6;
 mod faults;
 mod intel;

@@ -1,6 +1,7 @@
 //! A contract's life, what is refused, and the same transactions in another EVM. One binary: the linker's time counts.
 #![allow(clippy::unwrap_used)] // a test that cannot go on stops where it stands
 
+mod allow_list;
 mod common;
 mod fees;
 mod https;

@@ -12,7 +12,7 @@ use synod_wire::Hash;
 const INIT_CODE: &[u8] = include_bytes!("../../../../contracts/released/9bb57b5.bin");
 
 /// With the same arguments as `common::deploy`.
-async fn deploy_released(rpc: &str) -> Chain {
+pub async fn deploy_released(rpc: &str) -> Chain {
     let kms = Kms::new();
     let arguments = (
         Address::from(dev(0).address().0),

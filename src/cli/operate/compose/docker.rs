@@ -109,6 +109,11 @@ pub(super) fn unpinned_sources(text: &str) -> Vec<&'static str> {
             "the host can choose the RPC endpoint, and with it the node's view of members and time. Set rpc-hosts in SYNOD_CONFIG",
         );
     }
+    if config.is_some_and(|text| synod_node::config::one_endpoint_decides_delay(text)) {
+        warnings.push(
+            "one RPC endpoint could hide an event and so skip contract_delay_s. Set rpc-agree to at least 2 in SYNOD_CONFIG",
+        );
+    }
     if !is_fixed("collateral", "SYNOD_COLLATERAL") {
         warnings.push(
             "hosts can choose which of Intel's collateral the node sees, and so delay a TCB update. Set collateral in SYNOD_CONFIG",

@@ -76,6 +76,10 @@ async fn examine(config: &Config, progress: Progress) -> Vec<Finding> {
     found.push(machine::multicast(config).await);
     look(4, "the other members");
     found.push(peers::look(config, running.as_ref(), view.as_ref()).await);
+    let own = running
+        .as_ref()
+        .and_then(|_| Client::unix(&config.data_dir.join(CONTROL)).ok());
+    found.extend(super::admission::look(&own).await);
     look(5, "the disk");
     found.push(machine::disk(config));
     look(6, "Intel's TCB levels");

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 
 use std::sync::Arc;
 use std::time::Duration;
+use synod_attest::contract::Appraisal;
 use synod_attest::report_data::Nonce;
 use synod_attest::{Document, Expected, Verdict};
 use synod_chain::Chain;
@@ -55,17 +56,18 @@ pub async fn keep(
             }
         }
         let mut pending = admissions.lapsed(now_s);
+        let mut verdicts = Vec::new();
         tokio::select! {
             () = tokio::time::sleep(POLL_INTERVAL) => {}
             Some((due, outcome)) = in_flight.next() => {
                 let (now_ms, now_s) = (clock.now_ms(), appraiser.attester.now_s());
                 let token = due.member.token;
                 match outcome {
-                    Ok(verdict) => {
-                        if !admissions.admit_all {
-                            appraiser.notify_if_rejected(token, &verdict);
+                    Ok(appraisal) => {
+                        if let Some(verdict) = admissions.appraised(&due, appraisal, now_ms) {
+                            let change = admissions.judged(&due, &verdict, now_ms, now_s);
+                            verdicts.push((token, verdict, change));
                         }
-                        pending.extend(admissions.judged(&due, &verdict, now_ms, now_s));
                     }
                     Err(why) => {
                         tracing::debug!("cannot verify the evidence of node {token}: {why}");
@@ -73,6 +75,13 @@ pub async fn keep(
                     }
                 }
             }
+        }
+        verdicts.extend(admissions.apply_rulings(clock.now_ms(), appraiser.attester.now_s()));
+        for (token, verdict, change) in verdicts {
+            if !admissions.admit_all {
+                appraiser.notify_if_rejected(token, &verdict);
+            }
+            pending.extend(change);
         }
         for change in pending {
             if changes.send(change).await.is_err() {
@@ -85,7 +94,7 @@ pub async fn keep(
 /// Running appraisals, at most one for each member.
 #[derive(Default)]
 struct InFlight {
-    tasks: JoinSet<Result<Verdict, String>>,
+    tasks: JoinSet<Result<Appraisal, String>>,
     /// A task that panics returns only its id.
     by_task: BTreeMap<Id, Due>,
 }
@@ -99,14 +108,14 @@ impl InFlight {
     fn spawn(
         &mut self,
         due: Due,
-        appraisal: impl Future<Output = Result<Verdict, String>> + Send + 'static,
+        appraisal: impl Future<Output = Result<Appraisal, String>> + Send + 'static,
     ) {
         let task = self.tasks.spawn(appraisal);
         self.by_task.insert(task.id(), due);
     }
 
     /// The next appraisal to finish, or `None` if none is running.
-    async fn next(&mut self) -> Option<(Due, Result<Verdict, String>)> {
+    async fn next(&mut self) -> Option<(Due, Result<Appraisal, String>)> {
         let (task, outcome) = match self.tasks.join_next_with_id().await? {
             Ok((task, outcome)) => (task, outcome),
             Err(why) => (
@@ -132,7 +141,7 @@ impl Appraiser {
         });
     }
 
-    async fn appraise(&self, due: &Due) -> Result<Verdict, String> {
+    async fn appraise(&self, due: &Due) -> Result<Appraisal, String> {
         let member = &due.member;
         let now = self.attester.now_s();
         let wanted = if due.challenge {
@@ -157,7 +166,7 @@ impl Appraiser {
         }
         let document = match Document::parse(&fetched.document) {
             Ok(document) => document,
-            Err(why) => return Ok(Verdict::unreadable(why)),
+            Err(why) => return Ok(Verdict::unreadable(why).into()),
         };
         let (nonce, nonce_time) = match wanted {
             Wanted::Registered(_) => self.confirm_nonce(&document, member.token).await?,
@@ -177,8 +186,9 @@ impl Appraiser {
             // The contract enforces the registration's expiry. Peers do not.
             registered_until: None,
         };
-        let verdict = self.attester.appraise(&document, &expected, now).await;
-        verdict.map_err(|why| {
+        let policy = self.attester.policy();
+        let appraisal = self.attester.appraise_by(policy, &document, &expected, now);
+        appraisal.await.map_err(|why| {
             // The returned reason is public, so the details go only to the log.
             tracing::debug!("cannot verify the evidence of node {}: {why}", member.token);
             why.aloud().to_owned()

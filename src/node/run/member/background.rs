@@ -10,6 +10,7 @@ use crate::identity::tcb;
 use crate::observe::kv_space;
 use crate::observe::webhook::{self, Webhook};
 use crate::peers::admission::appraiser::{self, Appraiser};
+use crate::peers::admission::monitor::Monitor;
 use crate::peers::admission::{Admissions, Change};
 use crate::peers::compatibility;
 use crate::run::tasks::Tasks;
@@ -65,6 +66,19 @@ impl<'a> Background<'a> {
             links: links.clone(),
             attester: member.identity.attester.clone(),
         });
+        if let Some(allowed) = node.backend.allowed_hashes.get() {
+            let monitor = Monitor {
+                token: node.config.token,
+                chain: member.chain.clone(),
+                allowed: allowed.clone(),
+                admissions: admissions.clone(),
+                attester: member.identity.attester.clone(),
+                metrics: node.metrics.clone(),
+                notifier: node.commands.notifier.clone(),
+                frugal: member.polls.is_frugal(),
+            };
+            self.tasks.spawn(monitor.run());
+        }
         let (sender, changes) = mpsc::channel(CHANGES_MAX);
         let task = appraiser::keep(admissions, appraiser, node.clock, sender);
         self.tasks.spawn(task);
