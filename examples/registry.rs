@@ -94,6 +94,11 @@ impl StateMachine for Registry {
         Outcome::Updated(record)
     }
 
+    fn size_bytes(&self) -> u64 {
+        // A typical name, owner, version and time.
+        64 * self.names.len() as u64
+    }
+
     fn snapshot(&self) -> Self {
         self.clone()
     }

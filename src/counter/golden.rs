@@ -8,7 +8,7 @@ use samples::{CLUSTER, id};
 use std::collections::BTreeMap;
 use std::path::Path;
 use synod_log::format::rpc::{decode, encode};
-use synod_log::format::snapshot::{SnapshotBytes, SnapshotHeader};
+use synod_log::format::snapshot::SnapshotHeader;
 use synod_log::snapshot::Snapshots;
 use synod_log::storage::LogStore;
 use synod_log::storage::disk::{FILE, Owner};
@@ -137,7 +137,7 @@ async fn the_log_store_reads_the_released_rows() {
 #[test]
 fn applied_entries_give_the_released_snapshot() {
     let dir = TempDir::new().unwrap();
-    let snapshots = Snapshots::open(dir.path()).unwrap();
+    let snapshots = Snapshots::open(dir.path());
     let (mut state, entries) = (state(), samples::entries());
     for (index, entry) in (1..).zip(&entries) {
         state.apply(index, &entry.payload).unwrap();
@@ -162,14 +162,17 @@ fn applied_entries_give_the_released_snapshot() {
         voters: samples::joint_voters(),
     };
 
-    let text = SnapshotBytes::new(state.encode(&header));
-    snapshots.write(&text, header.clone()).unwrap();
+    let mut draft = snapshots.draft();
+    let id = state.encode(&header, &mut draft).unwrap();
+    snapshots.commit(draft, id, header.clone(), 0).unwrap();
     let written = std::fs::read(snapshots.path()).unwrap();
     assert_golden("snapshot", &[("file".to_owned(), written)].into());
 
     std::fs::write(snapshots.path(), &golden("snapshot")["file"]).unwrap();
-    let (found, released) = state.decode(&snapshots.read().unwrap().unwrap()).unwrap();
-    state.log.schedule.wrote(text.bytes.len());
+    let loaded = snapshots.load(|input, hash| state.decode(input, hash));
+    let loaded = loaded.unwrap().unwrap();
+    let (found, released) = (loaded.header, loaded.state);
+    state.log.schedule.wrote(id.len);
     assert_eq!((found, &released.log), (header, &state.log));
     assert_eq!(*released.get::<Counter>(), *state.get::<Counter>());
 }

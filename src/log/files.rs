@@ -2,7 +2,9 @@
 
 use crate::application::Application;
 use crate::fencing::Fence;
+use crate::format::snapshot::{Decoded, SnapshotError};
 use crate::format::types::log_index;
+use crate::machines::State;
 use crate::raft::{Log, Settings, Transport};
 use crate::snapshot::Snapshots;
 use crate::storage::disk::{FILE, Owner};
@@ -16,6 +18,8 @@ use synod_wire::{ClusterId, Token};
 pub struct Files {
     store: LogStore,
     snapshots: Arc<Snapshots>,
+    /// The content of the newest snapshot.
+    restored: Option<Decoded<State>>,
     application: Application,
 }
 
@@ -50,7 +54,7 @@ impl Files {
         transport: Arc<dyn Transport>,
     ) -> BoxFuture<'static, Result<Log, OpenError>> {
         let Application { state, batchers } = self.application;
-        let storage = (self.store, self.snapshots);
+        let storage = (self.store, self.snapshots, self.restored);
         Box::pin(Log::start(
             storage, state, batchers, settings, fence, transport,
         ))
@@ -59,20 +63,29 @@ impl Files {
     /// The snapshot is checked first, so that a damaged one leaves the directory untouched. `dir` is for messages.
     pub(crate) fn of(
         dir: &Path,
-        snapshots: Result<Snapshots, String>,
+        snapshots: Snapshots,
         store: impl FnOnce() -> Result<LogStore, OpenError>,
         application: Application,
     ) -> Result<Self, OpenError> {
         let damaged = |what: String| OpenError::Damaged {
-            path: dir.join("snapshot"),
+            path: snapshots.path(),
             what,
         };
-        let snapshots = snapshots.map_err(damaged)?;
+        let restored = match snapshots.load(|input, hash| application.state.decode(input, hash)) {
+            Err(why @ (SnapshotError::Io(_) | SnapshotError::Checksum { .. })) => {
+                return Err(damaged(why.to_string()));
+            }
+            intact => intact,
+        };
+        // The store explains best why a directory belongs to another application.
         let store = store()?;
-        // The store has just confirmed that the directory belongs to this application.
-        if let Some(snapshot) = snapshots.read().map_err(|why| damaged(why.to_string()))? {
-            application.state.decode(&snapshot).map_err(damaged)?;
-        }
+        let restored = restored.map_err(|why| match why {
+            SnapshotError::Level { .. } | SnapshotError::UnknownSection { .. } => OpenError::Disk {
+                path: snapshots.path(),
+                why: why.to_string(),
+            },
+            _ => damaged(why.to_string()),
+        })?;
         let last = snapshots.last().map(|(id, _)| id);
         if store.purged() > last {
             return Err(damaged(format!(
@@ -101,10 +114,12 @@ impl Files {
                 )));
             }
         }
+        snapshots.remove_draft();
         let snapshots = Arc::new(snapshots);
         Ok(Self {
             store,
             snapshots,
+            restored,
             application,
         })
     }

@@ -6,6 +6,7 @@ pub mod level;
 pub mod record;
 pub mod rpc;
 pub mod snapshot;
+pub mod stream;
 pub mod types;
 
 use serde::Serialize;

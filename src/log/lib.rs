@@ -43,6 +43,7 @@ pub use format::entry::{
 };
 pub use format::level::{FeatureLevel, RaiseLevel};
 pub use format::rpc::{REQUEST_LEN_MAX, decode_exact};
+pub use format::stream::{Decoder, Encoder};
 pub use format::types::Payload;
 pub use machines::{Responses, State, StateRef};
 pub use merkle::leaves::NoProof;

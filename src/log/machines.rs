@@ -1,16 +1,18 @@
 //! The whole replicated state: the log's own state and its state machines. Their types are erased here, so that neither
 //! Raft nor the node is generic over them.
 
+mod snapshot;
+
+pub use snapshot::View;
+
 use crate::format::entry::{BATCH_LEN_MAX, BadEntry, Entry, FIRST_MACHINE_TAG};
-use crate::format::extend;
 use crate::format::level::{FeatureLevel, LOG_TAG};
-use crate::format::snapshot::{
-    SnapshotBytes, SnapshotHeader, VERSION_INTERLEAVED, VERSION_SECTIONS,
-};
+use crate::format::stream::{Decoder, Encoder};
 use crate::format::types::Payload;
 use crate::state::{LogState, Outcome, Violation};
 use crate::state_machine::{Context, Event, StateMachine};
 use std::any::Any;
+use std::io;
 use std::ops::Deref;
 
 /// Lower tags belong to built-in state machines, which follow the feature level.
@@ -197,53 +199,10 @@ impl State {
         }
         Ok((outcome, true))
     }
-
-    /// Encodes a snapshot.
-    pub fn encode(&self, header: &SnapshotHeader) -> Vec<u8> {
-        let layout = self.layout();
-        if self.log.level == FeatureLevel::V1 && self.is_legacy_at_level_1() {
-            return self.machines[0]
-                .save_interleaved(extend(vec![VERSION_INTERLEAVED], header), &self.log);
-        }
-        let out = extend(vec![VERSION_SECTIONS], &(header, layout, &self.log));
-        self.machines
-            .iter()
-            .fold(out, |out, machine| machine.save(out))
-    }
-
-    /// Decodes a snapshot of the same state machines into a new state.
-    pub fn decode(&self, snapshot: &SnapshotBytes) -> Result<(SnapshotHeader, Self), String> {
-        let (version, header, mut rest) = snapshot.split()?;
-        let (mut state, layout) = (self.empty(), self.layout());
-        if version == VERSION_INTERLEAVED && self.is_legacy_at_level_1() {
-            state.log = state.machines[0].load_interleaved(rest)?;
-        } else if version == VERSION_SECTIONS && take::<String>(&mut rest)? == layout {
-            state.log = take(&mut rest)?;
-            for machine in &mut state.machines {
-                machine.load(&mut rest)?;
-            }
-            if !rest.is_empty() {
-                return Err(format!("{} trailing bytes", rest.len()));
-            }
-        } else {
-            return Err(
-                "the snapshot was written by a program with other state machines".to_owned(),
-            );
-        }
-        state.log.schedule.wrote(snapshot.bytes.len());
-        state.log.trim_terms();
-        Ok((header, state))
-    }
 }
 
 fn missing<M: StateMachine>() -> ! {
     panic!("{} is not part of the application", M::NAME)
-}
-
-fn take<T: serde::de::DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, String> {
-    let (value, rest) = postcard::take_from_bytes(bytes).map_err(|why| why.to_string())?;
-    *bytes = rest;
-    Ok(value)
 }
 
 /// Encodes commands as the body of one entry: the state machine's tag, and then the list.
@@ -284,6 +243,9 @@ fn check_commands<M: StateMachine>(body: &[u8]) -> Result<(), BadEntry> {
     }
 }
 
+/// Encodes the state that one state machine had when the section was made.
+type Section = Box<dyn Fn(&mut Encoder) -> io::Result<()> + Send>;
+
 /// [`StateMachine`] as a trait object.
 trait Machine: Any + Send + Sync {
     fn id(&self) -> (u8, &'static str);
@@ -296,10 +258,10 @@ trait Machine: Any + Send + Sync {
     /// `None` if a command is above the cluster's level. Then none is applied.
     fn apply_entry(&mut self, context: &mut Context) -> Result<Option<Responses>, BadEntry>;
     fn on_event(&mut self, context: &mut Context, event: Event);
-    fn save(&self, out: Vec<u8>) -> Vec<u8>;
-    fn load(&mut self, bytes: &mut &[u8]) -> Result<(), String>;
-    fn save_interleaved(&self, out: Vec<u8>, log: &LogState) -> Vec<u8>;
-    fn load_interleaved(&mut self, bytes: &[u8]) -> Result<LogState, String>;
+    fn section(&self) -> Section;
+    fn load(&mut self, input: &mut Decoder) -> Result<(), String>;
+    fn save_interleaved(&self, out: &mut Encoder, log: &LogState) -> io::Result<()>;
+    fn load_interleaved(&mut self, input: &mut Decoder) -> Result<LogState, String>;
 }
 
 impl<M: StateMachine> Machine for M {
@@ -345,21 +307,22 @@ impl<M: StateMachine> Machine for M {
         self.observe(context, event);
     }
 
-    fn save(&self, out: Vec<u8>) -> Vec<u8> {
-        extend(out, &self.snapshot())
+    fn section(&self) -> Section {
+        let snapshot = self.snapshot();
+        Box::new(move |out| out.put(&(M::TAG, M::NAME, &snapshot)))
     }
 
-    fn load(&mut self, bytes: &mut &[u8]) -> Result<(), String> {
-        *self = M::restore(take(bytes)?)?;
+    fn load(&mut self, input: &mut Decoder) -> Result<(), String> {
+        *self = M::restore(input.take()?)?;
         Ok(())
     }
 
-    fn save_interleaved(&self, out: Vec<u8>, log: &LogState) -> Vec<u8> {
-        (M::LEGACY.expect("the layout is empty").save)(out, log, self)
+    fn save_interleaved(&self, out: &mut Encoder, log: &LogState) -> io::Result<()> {
+        (M::LEGACY.expect("it has a legacy format").save)(out, log, self)
     }
 
-    fn load_interleaved(&mut self, bytes: &[u8]) -> Result<LogState, String> {
-        let (log, machine) = (M::LEGACY.expect("the layout is empty").load)(bytes)?;
+    fn load_interleaved(&mut self, input: &mut Decoder) -> Result<LogState, String> {
+        let (log, machine) = (M::LEGACY.expect("it has a legacy format").load)(input)?;
         *self = machine;
         Ok(log)
     }

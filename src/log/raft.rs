@@ -24,6 +24,7 @@ mod membership;
 mod network;
 mod pacing;
 mod peers;
+mod pins;
 mod propose;
 mod reads;
 mod status;
@@ -47,8 +48,9 @@ pub use upgrade::RaiseError;
 
 use crate::fencing::{Fence, Mute};
 use crate::format::level::FeatureLevel;
+use crate::format::snapshot::Decoded;
 use crate::format::types::LogId;
-use crate::machines::State;
+use crate::machines::{State, View};
 use crate::merkle::leaves::NoProof;
 use crate::merkle::proof::Proof;
 use crate::merkle::roots::Difference;
@@ -112,13 +114,13 @@ pub(crate) struct Inner {
     levels: features::Levels,
     confirmations: reads::Confirmations,
     /// The snapshot that is being received.
-    incoming: Mutex<Option<install::Incoming>>,
+    incoming: Arc<tokio::sync::Mutex<install::Incoming>>,
     closed: watch::Sender<bool>,
 }
 
 impl Log {
     pub(crate) async fn start(
-        (store, snapshots): (LogStore, Arc<Snapshots>),
+        (store, snapshots, restored): (LogStore, Arc<Snapshots>, Option<Decoded<State>>),
         schema: State,
         batchers: BTreeMap<Option<u8>, StartBatcher>,
         settings: Settings,
@@ -128,13 +130,21 @@ impl Log {
         let refused = |e: &dyn std::fmt::Display| OpenError::Engine(e.to_string());
         let config = Arc::new(config(&settings).validate().map_err(|e| refused(&e))?);
         fence.update(|state| state.lease_ms = millis(settings.lease));
+        if let Some(restored) = &restored {
+            // A leader's snapshot can reach the disk before the entry that raised the level.
+            let marked = store.record_level(restored.state.log.level).await;
+            marked.map_err(|e| refused(&e))?;
+        }
         if let Some((last, hash)) = snapshots.last() {
             let resumed = store.go_on_from(last, hash).await;
             resumed.map_err(|e| refused(&e))?;
         }
         // Until here, a full disk is an error for the caller.
         store.space().be_patient();
-        let applier = Applier::new(schema, store.clone(), Arc::clone(&snapshots));
+        let mut applier = Applier::new(schema, store.clone(), Arc::clone(&snapshots));
+        if let Some(restored) = restored {
+            applier.adopt(restored);
+        }
         let out = Arc::new(Outbound {
             transport,
             fence,
@@ -151,6 +161,7 @@ impl Log {
             heartbeat: settings.heartbeat.max(Duration::from_millis(1)),
             lease: settings.lease,
             readmitting: Mutex::default(),
+            pins: pins::Pins::default(),
         });
         let network = Network(Arc::clone(&out));
         let raft = Raft::new(settings.token.0, config, network, RaftStore(store), applier).await;
@@ -171,13 +182,14 @@ impl Log {
             forwarding: Semaphore::new(batcher::FORWARDED_MAX),
             levels: features::Levels::default(),
             confirmations: reads::Confirmations::default(),
-            incoming: Mutex::default(),
+            incoming: Arc::default(),
             closed: watch::Sender::default(),
         });
         // Each task ends when the log is closed or dropped.
         let weak = || Arc::downgrade(&inner);
         tokio::spawn(compaction::run(weak()));
         tokio::spawn(lease::send_heartbeats(weak(), inner.out.heartbeat));
+        tokio::spawn(install::expire_partials(weak()));
         tokio::spawn(backfill::serve(weak()));
         inner.archive().started();
         tokio::spawn(archive::maintain(weak()));
@@ -201,6 +213,15 @@ impl Log {
                 "this write needs feature level {needed}, but the cluster is at level {level}. Run `synod upgrade`"
             )),
         }
+    }
+
+    /// Captures the applied state for a backup. The schedule of the replicated snapshots does not change.
+    #[cfg_attr(not(test), expect(dead_code, reason = "the basis of backups"))]
+    pub(crate) async fn snapshot_view(&self) -> Result<View, LogError> {
+        let raft = &self.0.raft;
+        let view = raft.with_state_machine(|applier| Box::pin(applier.view()));
+        let view = view.await.map_err(error::stopped)?;
+        view.map_err(error::stopped)
     }
 
     /// The applied index, and the Merkle root at that index.
@@ -278,6 +299,8 @@ impl Log {
             if let Err(why) = self.0.raft.shutdown().await {
                 tracing::warn!(%why, "Raft did not shut down cleanly");
             }
+            drop(self.0.incoming.lock().await);
+            self.0.out.snapshots.queue.clear();
             self.0.out.snapshots.idle().await;
             let snapshots = Arc::clone(&self.0.out.snapshots);
             // A panic there is already in the log output.

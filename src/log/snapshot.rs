@@ -1,14 +1,21 @@
-//! The snapshot file. A snapshot replaces the entries before it, on this disk and for members that need compacted
-//! entries. This module stores its bytes with a checksum, and decodes only the header.
+//! The snapshot files of a log. A snapshot replaces the entries before it, on this disk and for members that need
+//! compacted entries. A file gets its final name only when it is complete and durable.
 
+pub(crate) mod file;
+pub(crate) mod queue;
 pub mod schedule;
 
 use crate::archive::Archive;
-use crate::format::snapshot::{SnapshotBytes, SnapshotHeader, SnapshotId};
+use crate::format::snapshot::{
+    Decoded, SnapshotError, SnapshotHeader, SnapshotId, VERSION_INTERLEAVED,
+};
 use crate::format::types::LogId;
 use crate::merkle::leaves::Leaves;
 use crate::storage::folder::{Directory, Folder};
+use crate::storage::space::DiskSpace;
 use crate::util::lock;
+use file::{Draft, Partial, Reader, SnapshotFile, read_prefix};
+use queue::{Queue, Ticket};
 use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -16,239 +23,247 @@ use std::sync::{Arc, Mutex};
 use synod_wire::Hash;
 use tokio::sync::{OwnedMutexGuard, watch};
 
-const FILE: &str = "snapshot";
+/// Snapshot version 2.
+const RELEASED_FILE: &str = "snapshot";
+/// Later versions. Under the released name, release 9bb57b5 would report them as damage and advise to discard the log.
+const FILE: &str = "snapshot.v3";
+/// The snapshot that this node is writing.
+const DRAFT: &str = "snapshot.new";
+/// The snapshot that this node is receiving.
+const PARTIAL: &str = "snapshot.part";
 /// The number of recent snapshots that this node can confirm to others.
-const SAID_LEN_MAX: usize = 8;
+const KNOWN_LEN_MAX: usize = 64;
+/// A transfer must leave this much space for the log, or the snapshot's size if that is less.
+const RESERVE_BYTES: u64 = 64 << 20;
 
-/// The newest snapshots on disk, by their last entries; 0 = none.
+/// The progress of the snapshots on this disk. An index is 0 if there is no such snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SnapshotIndexes {
-    pub last_but_one: u64,
+pub(crate) struct SnapshotIndexes {
     pub last: u64,
+    /// The snapshot that was due before `last`, whether or not this node wrote it.
+    pub previous: u64,
+    /// The number of snapshots since the start of the process.
+    pub count: u64,
 }
 
-impl SnapshotIndexes {
-    /// Another one is there.
-    pub fn and(self, last: u64) -> Self {
-        let last_but_one = if last == self.last {
-            self.last_but_one
-        } else {
-            self.last
-        };
-        Self { last_but_one, last }
-    }
-}
-
-/// The newest snapshot on disk, and the leaves of the tree before it.
+/// The newest snapshot on disk, and the Merkle leaves and archive blocks that it refers to.
 pub struct Snapshots {
     pub leaves: Leaves,
     pub(crate) archive: Archive,
+    pub(crate) queue: Queue,
     folder: Arc<dyn Folder>,
-    /// For people.
-    path: PathBuf,
-    kept: Mutex<Kept>,
-    /// Whoever writes holds it.
+    /// For messages.
+    dir: PathBuf,
+    /// The name of the newest snapshot.
+    name: Mutex<&'static str>,
     turn: Arc<tokio::sync::Mutex<()>>,
-    news: watch::Sender<SnapshotIndexes>,
-}
-
-#[derive(Default)]
-struct Kept {
-    newest: Option<(SnapshotId, SnapshotHeader)>,
-    said: VecDeque<SnapshotId>,
+    newest: Mutex<Option<Arc<SnapshotFile>>>,
+    known: Mutex<VecDeque<SnapshotId>>,
+    indexes: watch::Sender<SnapshotIndexes>,
 }
 
 impl Snapshots {
-    /// Looks at what is there; in words what is wrong with it.
-    pub fn open(dir: &Path) -> Result<Self, String> {
+    /// It has no snapshot until [`Self::load`] is called.
+    pub fn open(dir: &Path) -> Self {
         Self::within(Arc::new(Directory(dir.to_owned())), dir)
     }
 
-    /// In this folder, whatever it is made of.
-    pub fn within(folder: Arc<dyn Folder>, dir: &Path) -> Result<Self, String> {
-        let snapshots = Self {
+    /// As [`Self::open`], on any disk. `dir` is for messages.
+    pub fn within(folder: Arc<dyn Folder>, dir: &Path) -> Self {
+        Self {
             leaves: Leaves::within(Arc::clone(&folder), dir),
             archive: Archive::within(Arc::clone(&folder), dir),
+            queue: Queue::default(),
             folder,
-            path: dir.join(FILE),
-            kept: Mutex::default(),
+            dir: dir.to_owned(),
+            name: Mutex::new(RELEASED_FILE),
             turn: Arc::default(),
-            news: watch::channel(SnapshotIndexes::default()).0,
-        };
-        if let Some(text) = snapshots.read().map_err(|why| why.to_string())? {
-            let (_, header, _) = text.split()?;
-            snapshots.keep(text.about(header.last), header);
+            newest: Mutex::default(),
+            known: Mutex::default(),
+            indexes: watch::Sender::default(),
         }
-        Ok(snapshots)
     }
 
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// Told when another one is on disk.
-    pub fn news(&self) -> watch::Receiver<SnapshotIndexes> {
-        self.news.subscribe()
-    }
-
-    /// None but the holder writes.
-    pub async fn turn(&self) -> OwnedMutexGuard<()> {
-        Arc::clone(&self.turn).lock_owned().await
-    }
-
-    /// Waits until nothing is written any more.
-    pub async fn idle(&self) {
-        drop(self.turn().await);
-    }
-
-    /// Last entry of the newest one, and its chain hash.
-    pub fn last(&self) -> Option<(LogId, Hash)> {
-        let kept = lock(&self.kept);
-        let (_, newest) = kept.newest.as_ref()?;
-        newest.last.map(|last| (last, newest.chain))
-    }
-
-    pub fn is_newest(&self, text: &SnapshotBytes) -> bool {
-        let kept = lock(&self.kept);
-        kept.newest
-            .as_ref()
-            .is_some_and(|(about, _)| about.hash == text.hash)
-    }
-
-    /// What this node computed at that place, if it was lately.
-    pub fn said(&self, index: u64) -> Option<SnapshotId> {
-        let kept = lock(&self.kept);
-        kept.said.iter().find(|said| said.index == index).copied()
-    }
-
-    /// Of the newest one on disk; its checksum was compared.
-    pub fn read(&self) -> io::Result<Option<SnapshotBytes>> {
-        let Some(mut file) = self.folder.read(FILE, 0)? else {
+    /// Reads the stored snapshot, if there is one. `decode` must check the bytes against the hash.
+    pub fn load<S>(
+        &self,
+        decode: impl FnOnce(&mut dyn Read, Hash) -> Result<Decoded<S>, SnapshotError>,
+    ) -> Result<Option<Decoded<S>>, SnapshotError> {
+        // A crash can leave both files. The version never falls, so the later one is the newer.
+        let Some(name) = [FILE, RELEASED_FILE]
+            .into_iter()
+            .find(|name| self.exists(name))
+        else {
             return Ok(None);
         };
-        let mut hash = [0; 32];
-        let mut bytes = Vec::new();
-        file.read_exact(&mut hash)?;
-        file.read_to_end(&mut bytes)?;
-        let text = SnapshotBytes::new(bytes);
-        if text.hash != Hash(hash) {
-            let why = format!("checksum {} expected, found {}", Hash(hash), text.hash);
-            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
-        }
-        Ok(Some(text))
+        *lock(&self.name) = name;
+        let page = Arc::from(self.folder.open(name)?);
+        let (hash, len) = read_prefix(&*page)?;
+        let decoded = decode(&mut Reader::new(&page, len), hash)?;
+        let file = SnapshotFile::new(page, decoded.id, decoded.header.clone());
+        self.publish(Arc::new(file), 0);
+        Ok(Some(decoded))
     }
 
-    /// Whole or not at all: written beside, synced, renamed, directory synced.
-    pub fn write(&self, text: &SnapshotBytes, newest: SnapshotHeader) -> io::Result<()> {
-        let about = text.about(newest.last);
-        let beside = format!("{FILE}.new");
-        if let Err(why) = self.put(&beside, text) {
-            // half of it would keep all the room that the log has left; the first error is the one to tell
-            let _ = self.folder.remove(&beside);
-            return Err(why);
-        }
-        self.folder.rename(&beside, FILE)?;
-        self.folder.sync()?;
-        self.keep(about, newest);
+    pub fn path(&self) -> PathBuf {
+        self.dir.join(*lock(&self.name))
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<SnapshotIndexes> {
+        self.indexes.subscribe()
+    }
+
+    /// Waits for the writes that are due.
+    pub async fn idle(&self) {
+        self.queue.idle().await;
+    }
+
+    /// Keeps an installation, which marks data as missing, apart from a backfill, which marks it as complete.
+    /// [`Self::idle`] waits for the holder.
+    pub(crate) async fn turn(&self) -> (OwnedMutexGuard<()>, Ticket) {
+        let turn = Arc::clone(&self.turn).lock_owned().await;
+        (turn, self.queue.ticket())
+    }
+
+    pub(crate) fn newest(&self) -> Option<Arc<SnapshotFile>> {
+        lock(&self.newest).clone()
+    }
+
+    /// The last entry of the newest snapshot, and its chain hash.
+    pub fn last(&self) -> Option<(LogId, Hash)> {
+        let header = &self.newest()?.header;
+        header.last.map(|last| (last, header.chain))
+    }
+
+    /// The snapshot that this node computed or installed at `index`, if it is recent.
+    pub fn known_at(&self, index: u64) -> Option<SnapshotId> {
+        let known = lock(&self.known);
+        known.iter().find(|id| id.index == index).copied()
+    }
+
+    /// Begins a snapshot. There must be only one draft at a time.
+    pub fn draft(&self) -> Draft {
+        Draft::new(self.folder.open(DRAFT))
+    }
+
+    /// Makes a draft the newest snapshot. `previous` is the index at which the one before it was due.
+    pub fn commit(
+        &self,
+        draft: Draft,
+        id: SnapshotId,
+        header: SnapshotHeader,
+        previous: u64,
+    ) -> io::Result<()> {
+        // Other members may ask for it before it is durable, and even if it cannot be stored.
+        self.remember(id);
+        let committed = draft.finish(id, header).and_then(|file| {
+            self.sync_referenced_files()?;
+            let name = name_of(&file)?;
+            self.folder.rename(DRAFT, name)?;
+            self.folder.sync()?;
+            self.use_name(name);
+            self.publish(Arc::new(file), previous);
+            Ok(())
+        });
+        // A failed draft would keep the space that the log needs.
+        committed.inspect_err(|_| self.remove(DRAFT))
+    }
+
+    /// Makes the received file the newest snapshot. An error here stops Raft, so each step waits for disk space.
+    pub(crate) fn install(&self, file: Arc<SnapshotFile>, space: &DiskSpace) -> io::Result<()> {
+        space.patiently(|| self.sync_referenced_files())?;
+        // This node has not applied the entries before the snapshot.
+        space.patiently(|| self.leaves.miss(file.id.index))?;
+        let name = name_of(&file)?;
+        space.patiently(|| self.folder.rename(PARTIAL, name))?;
+        space.patiently(|| self.folder.sync())?;
+        self.use_name(name);
+        self.publish(file, 0);
         Ok(())
     }
 
-    fn put(&self, name: &str, text: &SnapshotBytes) -> io::Result<()> {
-        let page = self.folder.open(name)?;
-        // the power may have failed while another one was written
-        page.clear()?;
-        page.put(0, &text.hash.0)?;
-        page.put(text.hash.0.len() as u64, &text.bytes)?;
-        page.sync()
+    /// Syncs everything that is derived from entries and kept outside the snapshot. This precedes every rename of a
+    /// snapshot into place, because the entries may be deleted afterwards.
+    fn sync_referenced_files(&self) -> io::Result<()> {
+        self.leaves.flush()?;
+        self.archive.flush()
     }
 
-    /// Before it is on disk: others may ask for it at once.
-    pub fn say(&self, about: SnapshotId) {
-        let mut kept = lock(&self.kept);
-        kept.said.retain(|said| said.index != about.index);
-        if kept.said.len() == SAID_LEN_MAX {
-            kept.said.pop_front();
+    /// Opens the file for a transfer. It continues an earlier transfer of the same snapshot, and replaces any other.
+    pub(crate) fn receive(&self, id: SnapshotId) -> io::Result<Partial> {
+        let partial = Partial::resume(self.folder.open(PARTIAL)?, id)?;
+        let needed = (id.len - partial.offset()).saturating_add(id.len.min(RESERVE_BYTES));
+        match self.folder.free_bytes() {
+            Some(free) if free < needed => Err(io::Error::new(
+                io::ErrorKind::StorageFull,
+                format!(
+                    "it needs {needed} bytes of disk space, but {free} are free. Free some space, or enlarge the disk"
+                ),
+            )),
+            Some(_) | None => Ok(partial),
         }
-        kept.said.push_back(about);
     }
 
-    fn keep(&self, about: SnapshotId, newest: SnapshotHeader) {
-        self.say(about);
-        lock(&self.kept).newest = Some((about, newest));
-        self.news
-            .send_modify(|written| *written = written.and(about.index));
+    pub(crate) fn remove_partial(&self) {
+        self.remove(PARTIAL);
     }
+
+    /// Removes a draft that a crash left behind. The caller must hold the directory's lock.
+    pub(crate) fn remove_draft(&self) {
+        self.remove(DRAFT);
+    }
+
+    /// A snapshot is durable under this name.
+    fn use_name(&self, name: &'static str) {
+        *lock(&self.name) = name;
+        if name == FILE {
+            self.remove(RELEASED_FILE);
+        }
+    }
+
+    /// A file that cannot be opened may still exist.
+    fn exists(&self, name: &str) -> bool {
+        !matches!(self.folder.read(name, 0), Ok(None))
+    }
+
+    /// A file that cannot be removed only takes up space.
+    fn remove(&self, name: &str) {
+        if self.exists(name)
+            && let Err(why) = self.folder.remove(name)
+        {
+            tracing::debug!(name, %why, "cannot remove a snapshot file");
+        }
+    }
+
+    fn remember(&self, id: SnapshotId) {
+        let mut known = lock(&self.known);
+        known.retain(|other| other.index != id.index);
+        if known.len() == KNOWN_LEN_MAX {
+            known.pop_front();
+        }
+        known.push_back(id);
+    }
+
+    fn publish(&self, file: Arc<SnapshotFile>, previous: u64) {
+        let last = file.id.index;
+        self.remember(file.id);
+        let replaced = lock(&self.newest).replace(file);
+        self.indexes.send_modify(|indexes| {
+            (indexes.last, indexes.previous) = (last, previous);
+            indexes.count += 1;
+        });
+        if let Some(replaced) = replaced {
+            replaced.mark_replaced();
+        }
+    }
+}
+
+fn name_of(file: &SnapshotFile) -> io::Result<&'static str> {
+    Ok(match file.chunk(0, 1)?[..] {
+        [VERSION_INTERLEAVED] => RELEASED_FILE,
+        _ => FILE,
+    })
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::machines::State;
-    use crate::tests::{Tally, id};
-    use tempfile::TempDir;
-
-    fn text() -> (SnapshotBytes, SnapshotHeader) {
-        let header = SnapshotHeader {
-            last: Some(id(1, 0)),
-            ..SnapshotHeader::default()
-        };
-        let bytes = State::default().with::<Tally>().encode(&header);
-        (SnapshotBytes::new(bytes), header)
-    }
-
-    #[test]
-    fn the_last_but_one_is_known_however_seldom_somebody_looks() {
-        let written = [300, 600, 600, 900]
-            .into_iter()
-            .fold(SnapshotIndexes::default(), SnapshotIndexes::and);
-        let (last_but_one, last) = (600, 900);
-        assert_eq!(written, SnapshotIndexes { last_but_one, last });
-    }
-
-    #[test]
-    fn what_was_written_is_read_and_a_torn_one_beside_it_changes_nothing() {
-        let dir = TempDir::new().unwrap();
-        let snapshots = Snapshots::open(dir.path()).unwrap();
-        assert!(snapshots.read().unwrap().is_none());
-        let (text, newest) = text();
-        let last = newest.last;
-        snapshots.write(&text, newest).unwrap();
-        std::fs::write(dir.path().join("snapshot.new"), b"half a").unwrap();
-        let again = Snapshots::open(dir.path()).unwrap();
-        assert_eq!(again.read().unwrap().unwrap().bytes, text.bytes);
-        assert!(again.is_newest(&text));
-        assert_eq!(again.last().map(|(id, _)| id), last);
-        assert_eq!(again.said(1), Some(text.about(last)));
-        assert_eq!(again.said(2), None);
-    }
-
-    #[test]
-    fn one_that_cannot_be_written_keeps_no_room_and_the_next_one_is_written() {
-        let dir = TempDir::new().unwrap();
-        let snapshots = Snapshots::open(dir.path()).unwrap();
-        let beside = dir.path().join("snapshot.new");
-        std::os::unix::fs::symlink("/dev/full", &beside).unwrap();
-        let (text, newest) = text();
-        assert!(snapshots.write(&text, newest.clone()).is_err());
-        assert!(!beside.exists() && snapshots.last().is_none());
-        snapshots.write(&text, newest).unwrap();
-    }
-
-    #[test]
-    fn a_flipped_bit_is_refused_with_both_checksums() {
-        let dir = TempDir::new().unwrap();
-        let (text, newest) = text();
-        let snapshots = Snapshots::open(dir.path()).unwrap();
-        snapshots.write(&text, newest).unwrap();
-        let whole = std::fs::read(snapshots.path()).unwrap();
-        for byte in [0, 31, 32, whole.len() - 1] {
-            let mut bytes = whole.clone();
-            bytes[byte] ^= 1;
-            std::fs::write(snapshots.path(), bytes).unwrap();
-            let why = Snapshots::open(dir.path()).err().unwrap();
-            assert!(why.starts_with("checksum 0x"), "{byte}: {why}");
-        }
-        std::fs::write(snapshots.path(), &whole[..20]).unwrap();
-        assert!(Snapshots::open(dir.path()).is_err(), "cut");
-    }
-}
+mod tests;

@@ -2,9 +2,11 @@
 
 use crate::format::entry::{Control, Entry};
 use crate::format::level::FeatureLevel;
+use crate::format::stream::{Decoder, Encoder};
 use crate::state::{LogState, Violation};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::io;
 use std::ops::RangeInclusive;
 use synod_wire::Address;
 
@@ -39,7 +41,7 @@ pub trait StateMachine: Default + Send + Sync + 'static {
     /// Applies a committed command.
     fn apply(&mut self, context: &mut Context, command: Self::Command) -> Self::Response;
 
-    /// Captures the state.
+    /// Captures the state. No entry is applied meanwhile, so it should be cheap. Another thread encodes the result.
     fn snapshot(&self) -> Self::Snapshot;
 
     /// Rebuilds the state, or says why the snapshot is inconsistent.
@@ -141,9 +143,9 @@ pub struct LegacyFormat<M: StateMachine> {
     /// The inverse of `encode`.
     pub decode: fn(&[u8]) -> postcard::Result<M::Command>,
     /// Appends the state of a log that has only this state machine, in snapshot version 2.
-    pub save: fn(Vec<u8>, &LogState, &M) -> Vec<u8>,
+    pub save: fn(&mut Encoder, &LogState, &M) -> io::Result<()>,
     /// The inverse of `save`.
-    pub load: fn(&[u8]) -> Result<Loaded<M>, String>,
+    pub load: fn(&mut Decoder) -> Result<Loaded<M>, String>,
 }
 
 type Loaded<M> = (LogState, M);

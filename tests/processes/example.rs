@@ -92,7 +92,7 @@ async fn the_registry_survives_failover_and_restart_and_a_stock_node_refuses_its
     up.post(other, "increment?forward=true", "once", &json!({}))
         .await?;
     stop(&mut up)?;
-    ensure!(up.dir.path().join("node1/log/snapshot").exists());
+    ensure!(up.dir.path().join("node1/log/snapshot.v3").exists());
 
     let program = std::mem::replace(&mut up.program, SYNOD.into());
     up.again(3)?;

@@ -3,7 +3,8 @@
 
 use super::{Command, Counter};
 use serde::Serialize;
-use synod_log::{FeatureLevel, LegacyFormat, LogState, StateMachine as _, decode_exact};
+use std::io;
+use synod_log::{Decoder, Encoder, FeatureLevel, LegacyFormat, LogState, StateMachine as _};
 
 const INCREMENT: u8 = 3;
 const SETTLE: u8 = 4;
@@ -57,7 +58,7 @@ fn decode(body: &[u8]) -> postcard::Result<Command> {
 }
 
 /// Writes snapshot version 2, after its header. It interleaves the fields of the log and of the application.
-fn save(out: Vec<u8>, log: &LogState, app: &Counter) -> Vec<u8> {
+fn save(out: &mut Encoder, log: &LogState, app: &Counter) -> io::Result<()> {
     let fields = (
         (log.log_id, log.cluster),
         (app.value, &app.operations, app.operations_total, &app.keys),
@@ -66,10 +67,10 @@ fn save(out: Vec<u8>, log: &LogState, app: &Counter) -> Vec<u8> {
         (log.log_time_ms, log.cold_starts, log.recoveries, log.let_go),
         (&app.accounts, &log.tree, log.schedule),
     );
-    extend(out, fields)
+    out.put(&fields)
 }
 
-fn load(bytes: &[u8]) -> Result<(LogState, Counter), String> {
+fn load(input: &mut Decoder) -> Result<(LogState, Counter), String> {
     let (
         (log_id, cluster),
         (value, operations, operations_total, keys),
@@ -77,7 +78,7 @@ fn load(bytes: &[u8]) -> Result<(LogState, Counter), String> {
         (incarnations, alarms, applied_index),
         (log_time_ms, cold_starts, recoveries, let_go),
         (accounts, tree, schedule),
-    ) = decode_exact(bytes)?;
+    ) = input.take()?;
     // These literals are exhaustive, so a new field cannot be left out of the format by accident.
     let log = LogState {
         log_id,

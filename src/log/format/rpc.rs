@@ -13,6 +13,9 @@ pub const REQUEST_LEN_MAX: usize = 4 * 1024 * 1024;
 /// Trace contexts in one [`Rpc::ReadTraced`]. Further readers are served, but not logged by the leader.
 pub const TRACED_MAX: usize = 64;
 
+/// The offset in the announcement of a sender that understands [`Response::Resume`]. Older nodes ignore it.
+pub const RESUME: u64 = u64::MAX;
+
 const VERSION: u8 = 3;
 
 #[derive(Serialize, Deserialize)]
@@ -99,6 +102,8 @@ pub enum Response {
     LevelRaised(Result<bool, String>),
     /// Part of a block of the archive.
     Block(Vec<u8>),
+    /// The announced snapshot is wanted from this offset on.
+    Resume(u64),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -138,7 +143,17 @@ pub struct Chunk {
     pub vote: Vote,
     pub about: SnapshotId,
     pub offset: u64,
+    #[serde(serialize_with = "put_bytes", deserialize_with = "take_bytes")]
     pub bytes: Vec<u8>,
+}
+
+/// The encoding is that of any `Vec<u8>`, but the bytes are copied at once.
+fn put_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bytes(bytes)
+}
+
+fn take_bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+    <&[u8]>::deserialize(deserializer).map(<[u8]>::to_vec)
 }
 
 /// All remaining bytes of a message, without a length. Only a state machine can decode them.

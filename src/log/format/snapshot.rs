@@ -1,14 +1,16 @@
-//! The encoding of a snapshot: a version byte, a header, and then the state. All nodes produce the same bytes at the
-//! same index, so that they can compare hashes.
+//! The parts of a snapshot that do not depend on the state machines. All nodes produce the same bytes at the same
+//! index, so that they can compare hashes.
 
+use super::level::FeatureLevel;
 use super::types::{LogId, Membership, log_index};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
+use std::io;
 use synod_wire::Hash;
 
-/// The fields of the log and of its only state machine are interleaved, as [`crate::LegacyFormat`] defines.
+/// Feature level 1: the header, then the fields of the log and of one state machine, as [`crate::LegacyFormat`] defines.
 pub const VERSION_INTERLEAVED: u8 = 2;
-/// The names of the state machines, the log's state, and then each state machine's snapshot in the order of their tags.
+/// The feature level, the header, the log's state, the number of sections, and the sections in the order of their tags.
+/// A section is a state machine's tag, name and snapshot. The level comes first, because a later one may change the rest.
 pub const VERSION_SECTIONS: u8 = 3;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +23,13 @@ pub struct SnapshotHeader {
     pub voters: Membership,
 }
 
+impl SnapshotHeader {
+    pub(crate) fn id(&self, len: u64, hash: Hash) -> SnapshotId {
+        let index = log_index(self.last);
+        SnapshotId { index, len, hash }
+    }
+}
+
 /// What members compare to confirm a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotId {
@@ -30,37 +39,38 @@ pub struct SnapshotId {
     pub hash: Hash,
 }
 
-/// An encoded snapshot and its SHA-256.
-#[derive(Clone)]
-pub struct SnapshotBytes {
-    pub bytes: Vec<u8>,
-    pub hash: Hash,
+/// A snapshot whose bytes had the expected hash.
+pub struct Decoded<S> {
+    pub id: SnapshotId,
+    pub header: SnapshotHeader,
+    pub state: S,
 }
 
-impl SnapshotBytes {
-    pub fn new(bytes: Vec<u8>) -> Self {
-        let hash = Hash(Sha256::digest(&bytes).into());
-        Self { bytes, hash }
-    }
+/// Why a snapshot cannot be used. The last three are reported only for bytes that have the expected hash.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SnapshotError {
+    #[error("cannot read the snapshot: {0}")]
+    Io(#[from] io::Error),
+    #[error("checksum {expected} expected, found {found}")]
+    Checksum { expected: Hash, found: Hash },
+    #[error(
+        "the snapshot has feature level {found}, but this node supports only level {highest}. Upgrade this node"
+    )]
+    Level {
+        found: FeatureLevel,
+        highest: FeatureLevel,
+    },
+    #[error(
+        "the snapshot holds the state machine {name:?} (tag {tag}), which this program lacks. Run the same program as the other members"
+    )]
+    UnknownSection { tag: u8, name: String },
+    #[error("the snapshot is malformed: {0}")]
+    Malformed(String),
+}
 
-    /// The version, the header, and the encoded state.
-    pub fn split(&self) -> Result<(u8, SnapshotHeader, &[u8]), String> {
-        let found = self.bytes.first().copied();
-        let Some(version @ (VERSION_INTERLEAVED | VERSION_SECTIONS)) = found else {
-            return Err(format!(
-                "snapshot format {VERSION_INTERLEAVED} or {VERSION_SECTIONS} expected, found {found:?}"
-            ));
-        };
-        let (header, state) =
-            postcard::take_from_bytes(&self.bytes[1..]).map_err(|why| why.to_string())?;
-        Ok((version, header, state))
-    }
-
-    pub fn about(&self, last: Option<LogId>) -> SnapshotId {
-        SnapshotId {
-            index: log_index(last),
-            len: self.bytes.len() as u64,
-            hash: self.hash,
-        }
+impl From<String> for SnapshotError {
+    fn from(why: String) -> Self {
+        Self::Malformed(why)
     }
 }

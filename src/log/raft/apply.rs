@@ -3,11 +3,13 @@
 
 use super::types::{RaftLogId, Reply, Types};
 use crate::format::entry::BadEntry;
-use crate::format::snapshot::{SnapshotBytes, SnapshotHeader};
+use crate::format::snapshot::{Decoded, SnapshotHeader, SnapshotId};
 use crate::format::types::{LogEntry, Payload, log_index};
-use crate::machines::{Responses, State};
+use crate::machines::{Responses, State, View};
 use crate::merkle::roots::Roots;
 use crate::snapshot::Snapshots;
+use crate::snapshot::file::{Draft, SnapshotFile};
+use crate::snapshot::queue::Job;
 use crate::state::Outcome;
 use crate::storage::LogStore;
 use crate::util::{lock, read, write};
@@ -21,7 +23,7 @@ use std::sync::{Arc, Mutex, OnceLock, RwLock};
 use synod_wire::Hash;
 use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::spawn_blocking;
 
 /// What the applier shares with the rest of the log.
 pub struct Applied {
@@ -46,7 +48,15 @@ pub struct Applier {
     header: SnapshotHeader,
     store: LogStore,
     snapshots: Arc<Snapshots>,
-    writing: Option<JoinHandle<()>>,
+    /// The index at which the last snapshot was due.
+    last_due: u64,
+}
+
+/// What openraft passes around as a snapshot.
+pub struct SnapshotData {
+    pub file: Arc<SnapshotFile>,
+    /// The content of a file that has just been received, so that it is decoded only once.
+    pub state: Option<State>,
 }
 
 impl Applier {
@@ -66,7 +76,7 @@ impl Applier {
             header: SnapshotHeader::default(),
             store,
             snapshots,
-            writing: None,
+            last_due: 0,
         }
     }
 
@@ -107,48 +117,106 @@ impl Applier {
         Ok(outcome)
     }
 
-    /// Encodes the state. Hashing and writing it continue in the background, one snapshot at a time.
-    async fn take_snapshot(&mut self) -> io::Result<()> {
-        self.finish_writing().await;
-        let snapshots = Arc::clone(&self.snapshots);
-        // The turn comes first, so that a task which sees that no snapshot is due can wait for this one.
-        let turn = snapshots.turn().await;
-        write(&self.shared.state).log.schedule.restart();
-        let (shared, store) = (Arc::clone(&self.shared), self.store.clone());
+    /// Replaces the state with that of the newest snapshot, at start-up and after a transfer.
+    pub fn adopt(&mut self, Decoded { id, header, state }: Decoded<State>) {
+        let log_id = state.log.log_id;
+        if let Some(last) = header.last {
+            self.store.continue_at(last, header.chain);
+        }
+        lock(&self.shared.roots).installed(id.index, state.log.tree.root());
+        let mut live = write(&self.shared.state);
+        let old = std::mem::replace(&mut *live, state);
+        self.snapshots.archive.follow(&mut live.log.archive);
+        drop(live);
+        spawn_blocking(move || drop(old));
+        (self.header, self.last_due) = (header, id.index);
+        self.publish(id.index, log_id, true);
+    }
+
+    /// The header of a snapshot at the last applied entry.
+    async fn full_header(&self) -> io::Result<SnapshotHeader> {
         let mut header = self.header.clone();
-        // A large state takes long to encode, and links, clients and timers share this thread.
-        let encoding = spawn_blocking(move || -> io::Result<_> {
-            let held = header.last.map(|id| store.at(id.index)).transpose()?;
-            let held = held.flatten().filter(|(id, _)| Some(*id) == header.last);
-            // Only openraft's test suite applies entries that are not in the log.
-            header.chain = held.map_or(Hash::ZERO, |(_, hash)| hash);
-            let bytes = read(&shared.state).encode(&header);
-            Ok((header, bytes))
-        });
-        let (header, bytes) = encoding.await.map_err(io::Error::other)??;
-        write(&self.shared.state).log.schedule.wrote(bytes.len());
-        self.writing = Some(spawn_blocking(move || {
-            let text = SnapshotBytes::new(bytes);
-            snapshots.say(text.about(header.last));
-            let written = snapshots
-                .leaves
-                .flush()
-                .and_then(|()| snapshots.archive.flush());
-            let written = written.and_then(|()| snapshots.write(&text, header));
-            drop(turn);
-            if let Err(why) = written {
-                let path = snapshots.path();
-                tracing::warn!(path = %path.display(), %why, "cannot write a snapshot; the log grows until one is written");
-            }
-        }));
+        let held = match header.last {
+            Some(last) => self.store.id_at(last.index).await?,
+            None => None,
+        };
+        // Only openraft's test suite applies entries that are not in the log.
+        let held = held.filter(|(id, _)| Some(*id) == header.last);
+        header.chain = held.map_or(Hash::ZERO, |(_, hash)| hash);
+        Ok(header)
+    }
+
+    /// Captures the current state, and leaves the schedule as it is.
+    pub async fn view(&self) -> io::Result<View> {
+        let header = self.full_header().await?;
+        Ok(read(&self.shared.state).view(header))
+    }
+
+    /// Captures the state, and queues it for the background thread.
+    async fn take_snapshot(&mut self) -> io::Result<()> {
+        let header = self.full_header().await?;
+        let index = log_index(header.last);
+        let previous = std::mem::replace(&mut self.last_due, index);
+        if read(&self.shared.state).is_interleaved() {
+            return self.take_interleaved_snapshot(header, previous).await;
+        }
+        let snapshots = Arc::clone(&self.snapshots);
+        // The ticket comes first, so that a task which sees that no snapshot is due can wait for this one.
+        let ticket = snapshots.queue.ticket();
+        let view = {
+            let mut state = write(&self.shared.state);
+            let size_bytes = state.size_bytes();
+            state.log.schedule.restart();
+            state.log.schedule.wrote(size_bytes);
+            state.view(header)
+        };
+        self.snapshots
+            .queue
+            .push(Job::new(previous, index, move || {
+                let mut draft = snapshots.draft();
+                let (encoded, header) = (view.write_to(&mut draft), view.header.clone());
+                drop(view);
+                commit(&snapshots, draft, encoded, header, previous);
+                drop(ticket);
+            }));
         Ok(())
     }
 
-    async fn finish_writing(&mut self) {
-        if let Some(writing) = self.writing.take() {
-            // The task has logged its own error.
-            let _ = writing.await;
-        }
+    /// At feature level 1 the next snapshot is due according to this one's length, so apply waits for the encoding. The
+    /// last sync and the rename continue in the background.
+    async fn take_interleaved_snapshot(
+        &mut self,
+        header: SnapshotHeader,
+        previous: u64,
+    ) -> io::Result<()> {
+        self.snapshots.idle().await;
+        let ticket = self.snapshots.queue.ticket();
+        write(&self.shared.state).log.schedule.restart();
+        let (shared, snapshots) = (Arc::clone(&self.shared), Arc::clone(&self.snapshots));
+        let encoding = spawn_blocking(move || -> io::Result<()> {
+            let mut draft = snapshots.draft();
+            let id = read(&shared.state).encode(&header, &mut draft)?;
+            write(&shared.state).log.schedule.wrote(id.len);
+            spawn_blocking(move || {
+                commit(&snapshots, draft, Ok(id), header, previous);
+                drop(ticket);
+            });
+            Ok(())
+        });
+        encoding.await.map_err(io::Error::other)?
+    }
+}
+
+fn commit(
+    snapshots: &Snapshots,
+    draft: Draft,
+    encoded: io::Result<SnapshotId>,
+    header: SnapshotHeader,
+    previous: u64,
+) {
+    let encoded = encoded.inspect_err(|_| snapshots.remove_draft());
+    if let Err(why) = encoded.and_then(|id| snapshots.commit(draft, id, header, previous)) {
+        tracing::warn!(path = %snapshots.path().display(), %why, "cannot write a snapshot; the log grows until one is written");
     }
 }
 
@@ -172,28 +240,22 @@ pub fn meta(header: SnapshotHeader) -> SnapshotMetaOf<Types> {
 pub struct Builder(Arc<Snapshots>);
 
 impl RaftSnapshotBuilder<Types> for Builder {
-    type SnapshotData = SnapshotBytes;
+    type SnapshotData = SnapshotData;
 
-    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, SnapshotBytes>> {
-        let newest = newest(Arc::clone(&self.0)).await?;
-        newest.ok_or_else(|| io::Error::other("there is no snapshot"))
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, SnapshotData>> {
+        newest(&self.0).ok_or_else(|| io::Error::other("there is no snapshot"))
     }
 }
 
-async fn newest(snapshots: Arc<Snapshots>) -> io::Result<Option<SnapshotOf<Types, SnapshotBytes>>> {
-    // A rename that is not synced yet can still be undone.
-    snapshots.idle().await;
-    let reading = spawn_blocking(move || snapshots.read());
-    let Some(snapshot) = reading.await.map_err(io::Error::other)?? else {
-        return Ok(None);
-    };
-    let (_, header, _) = snapshot.split().map_err(io::Error::other)?;
-    let meta = meta(header);
-    Ok(Some(Snapshot { meta, snapshot }))
+fn newest(snapshots: &Snapshots) -> Option<SnapshotOf<Types, SnapshotData>> {
+    let file = snapshots.newest()?;
+    let meta = meta(file.header.clone());
+    let snapshot = SnapshotData { file, state: None };
+    Some(Snapshot { meta, snapshot })
 }
 
 impl RaftStateMachine<Types> for Applier {
-    type SnapshotData = SnapshotBytes;
+    type SnapshotData = SnapshotData;
     type SnapshotBuilder = Builder;
 
     async fn applied_state(
@@ -241,7 +303,7 @@ impl RaftStateMachine<Types> for Applier {
         if force {
             // The builder reports a missing snapshot.
             let _ = self.take_snapshot().await;
-            self.finish_writing().await;
+            self.snapshots.idle().await;
         }
         let any = force || self.snapshots.last().is_some();
         any.then(|| Builder(Arc::clone(&self.snapshots)))
@@ -250,81 +312,27 @@ impl RaftStateMachine<Types> for Applier {
     async fn install_snapshot(
         &mut self,
         _: &SnapshotMetaOf<Types>,
-        text: SnapshotBytes,
+        SnapshotData { file, state }: SnapshotData,
     ) -> io::Result<()> {
-        self.finish_writing().await;
-        let (snapshots, shared) = (Arc::clone(&self.snapshots), Arc::clone(&self.shared));
-        let space = Arc::clone(self.store.space());
+        let state = state.ok_or_else(|| io::Error::other("the snapshot was not received"))?;
+        // An older snapshot must not take the name afterwards.
+        self.snapshots.queue.clear();
+        self.snapshots.idle().await;
+        let (id, header) = (file.id, file.header.clone());
+        let (snapshots, space) = (Arc::clone(&self.snapshots), Arc::clone(self.store.space()));
         let turn = snapshots.turn().await;
-        let installing = spawn_blocking(move || -> io::Result<_> {
-            let (header, state) = shared.schema.decode(&text).map_err(io::Error::other)?;
-            // An error here stops Raft, so these writes wait for disk space.
-            space.patiently(|| snapshots.leaves.flush())?;
-            if !snapshots.is_newest(&text) {
-                // It came from the leader, so the earlier leaves are missing.
-                space.patiently(|| snapshots.leaves.miss(log_index(header.last)))?;
-                space.patiently(|| snapshots.write(&text, header.clone()))?;
-            }
-            drop(turn);
-            Ok((header, state))
+        let installing = spawn_blocking(move || {
+            let _turn = turn;
+            snapshots.install(file, &space)
         });
-        let (header, state) = installing.await.map_err(io::Error::other)??;
-        let (index, log_id) = (log_index(header.last), state.log.log_id);
-        if let Some(last) = header.last {
-            self.store.continue_at(last, header.chain);
-        }
-        lock(&self.shared.roots).installed(index, state.log.tree.root());
-        *write(&self.shared.state) = state;
-        self.snapshots
-            .archive
-            .follow(&mut write(&self.shared.state).log.archive);
-        self.header = header;
-        self.publish(index, log_id, true);
+        installing.await.map_err(io::Error::other)??;
+        self.adopt(Decoded { id, header, state });
         Ok(())
     }
 
     async fn get_current_snapshot(
         &mut self,
-    ) -> io::Result<Option<SnapshotOf<Types, SnapshotBytes>>> {
-        self.finish_writing().await;
-        newest(Arc::clone(&self.snapshots)).await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::tests::{Tally, open_store};
-    use futures_util::FutureExt as _;
-    use std::pin::pin;
-    use std::sync::mpsc;
-    use tempfile::TempDir;
-
-    /// With one thread for tasks, and one beside it that is busy until we let it go.
-    #[test]
-    fn while_the_state_is_written_down_tasks_go_on_and_can_read_it() {
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
-        let runtime = runtime.max_blocking_threads(1).build().unwrap();
-        runtime.block_on(async {
-            let dir = TempDir::new().unwrap();
-            let store = open_store(dir.path());
-            let snapshots = Arc::new(Snapshots::open(dir.path()).unwrap());
-            let schema = State::default().with::<Tally>();
-            let mut machine = Applier::new(schema, store, Arc::clone(&snapshots));
-            let shared = Arc::clone(&machine.shared);
-            let (let_go, told) = mpsc::channel();
-            let busy = spawn_blocking(move || told.recv());
-            {
-                let mut writing = pin!(machine.take_snapshot());
-                let done = writing.as_mut().now_or_never();
-                assert!(done.is_none(), "it was written down by this thread");
-                assert_eq!(read(&shared.state).log.applied_index, 0);
-                let_go.send(()).unwrap();
-                writing.await.unwrap();
-            }
-            busy.await.unwrap().unwrap();
-            machine.finish_writing().await;
-            assert!(snapshots.read().unwrap().is_some());
-        });
+    ) -> io::Result<Option<SnapshotOf<Types, SnapshotData>>> {
+        Ok(newest(&self.snapshots))
     }
 }

@@ -1,86 +1,127 @@
 //! Compacts the log up to the second-newest snapshot, so that a member that lags only a little receives entries instead
-//! of a snapshot.
+//! of a snapshot. Raft appends nothing during a purge, so a long one is split into steps.
 
 use super::Inner;
 use super::membership::matched;
 use super::types::Types;
 use crate::format::types::log_index;
+use crate::snapshot::SnapshotIndexes;
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use std::sync::Weak;
-use std::time::Duration;
-use tokio::time::timeout;
+use std::time::{Duration, Instant};
+use tokio::time::{sleep, timeout};
+
+/// The pause after each step, in which Raft appends.
+const PAUSE: Duration = Duration::from_millis(10);
+/// How often compaction that is held back is tried again.
+const RETRY: Duration = Duration::from_secs(1);
 
 /// Reacts to new snapshots until the log is closed or dropped.
 pub async fn run(log: Weak<Inner>) {
     let Some(inner) = log.upgrade() else { return };
     let (mut metrics, mut closed) = (inner.raft.metrics(), inner.closed.subscribe());
-    let mut snapshots = inner.out.snapshots.news();
+    let mut snapshots = inner.out.snapshots.subscribe();
     drop(inner);
-    let mut written = *snapshots.borrow_and_update();
-    // The newest snapshot that Raft knows, and the index up to which it was told to purge.
-    let (mut announced, mut purged) = (written.last, 0);
+    let mut requested = Request::default();
     loop {
+        let written = *snapshots.borrow_and_update();
+        let is_behind = match log.upgrade() {
+            Some(log) => log.compact(written, &mut requested).await,
+            None => return,
+        };
+        sleep(PAUSE).await;
         // The metrics change a dozen times for each entry, so they are watched only while there is work.
-        let is_behind = written.last != announced || purged < written.last_but_one;
-        let more = tokio::select! {
-            changed = metrics.changed(), if is_behind => changed.is_ok(),
-            changed = snapshots.changed() => changed.is_ok(),
+        let goes_on = tokio::select! {
+            biased;
             _ = closed.changed() => false,
+            changed = snapshots.changed() => changed.is_ok(),
+            changed = metrics.changed(), if is_behind => changed.is_ok(),
+            () = sleep(RETRY), if is_behind => true,
         };
-        let Some(log) = log.upgrade().filter(|_| more) else {
+        if !goes_on {
             return;
-        };
-        written = *snapshots.borrow_and_update();
-        let trigger = log.raft.trigger();
-        if written.last != announced {
-            match trigger.snapshot().await {
-                Ok(()) => announced = written.last,
-                Err(why) => tracing::debug!(%why, "cannot notify Raft of the snapshot"),
-            }
-        }
-        // Raft purges nothing before it has looked at the snapshot, which it does in its own time.
-        let upto = written.last_but_one;
-        if purged < upto && log_index(log.metrics().snapshot) >= upto {
-            match trigger.purge_log(upto - 1).await {
-                Ok(()) => purged = upto,
-                Err(why) => tracing::debug!(%why, "cannot compact the log"),
-            }
         }
     }
 }
 
+/// The last purge that Raft was asked for.
+#[derive(Default)]
+struct Request {
+    upto: u64,
+    /// The newest snapshot at that time.
+    snapshot: u64,
+}
+
 impl Inner {
-    /// Before a newcomer gets the log. Where no entry has gone yet he would be sent all of them, and check signatures that the others have checked. So at this
-    /// leader those before the newest snapshot go first, and he gets that, if most members vouch for it, and what follows. False: it is being written.
+    /// Takes one step, and returns whether more are needed.
+    async fn compact(&self, written: SnapshotIndexes, requested: &mut Request) -> bool {
+        let metrics = self.metrics();
+        let (known, purged) = (log_index(metrics.snapshot), log_index(metrics.purged));
+        // Raft purges only what a snapshot that it knows covers.
+        if known < written.last
+            && let Err(why) = self.raft.trigger().snapshot().await
+        {
+            tracing::debug!(%why, "cannot notify Raft of the snapshot");
+        }
+        let has = |member| log_index(matched(&metrics, member));
+        let pins = &self.out.pins;
+        let allowed = pins.limit(written.previous, written.count, Instant::now(), has);
+        // Raft postpones a purge while it replicates those entries, and forgets it if it stops leading.
+        let is_pending = purged < requested.upto && requested.snapshot == written.last;
+        let from = purged.max(requested.upto);
+        if !is_pending && from < allowed && allowed <= known {
+            let snapshot = written.last;
+            match self.purge_step(from, allowed).await {
+                Ok(upto) => *requested = Request { upto, snapshot },
+                Err(why) => tracing::debug!(%why, "cannot compact the log"),
+            }
+        }
+        known < written.last || purged < written.previous
+    }
+
+    /// Asks Raft to purge some entries after `from`, at most up to `upto`. Returns the last of them.
+    async fn purge_step(&self, from: u64, upto: u64) -> Result<u64, String> {
+        let end = self.out.store.purge_step(from..upto).await;
+        let end = end.map_err(|why| why.to_string())?;
+        let purging = self.raft.trigger().purge_log(end - 1).await;
+        purging.map(|()| end).map_err(|why| why.to_string())
+    }
+
+    /// Prepares the leader for a new member. If the log is still complete, its first entries are purged, so that the
+    /// member receives the newest snapshot instead of checking every old signature. Returns `false` while the snapshot
+    /// that the new membership made due is being written.
     ///
-    /// They stay while a voter lacks some of them, and the newcomer gets all: a state needs the word of others, and whoever could give it may be the next to fail.
+    /// The entries stay if a voter lacks some. It would need a snapshot too, and the members that could confirm one may
+    /// be the next to fail.
     pub async fn make_way(&self, deadline: Duration) -> bool {
-        let is_due = self.log_state(|state| state.schedule.is_due());
-        if is_due || timeout(deadline, self.out.snapshots.idle()).await.is_err() {
+        let snapshots = &self.out.snapshots;
+        let newest = || snapshots.last().map(|(last, _)| last);
+        let (is_due, listed) = self.log_state(|state| {
+            let listed = state.members.as_ref().map_or(0, |members| members.index);
+            (state.schedule.is_due(), listed)
+        });
+        if log_index(newest()) < listed
+            && (is_due || timeout(deadline, snapshots.idle()).await.is_err())
+        {
             return false;
         }
-        let newest = self.out.snapshots.last().map(|(last, _)| last);
-        let Some(last) = newest.filter(|_| self.out.store.purged().is_none()) else {
+        let Some(last) = newest().filter(|_| self.out.store.purged().is_none()) else {
             return true;
         };
         let me = self.token.0;
-        let may_go = move |metrics: &RaftMetrics<Types>| {
+        let may_purge = move |metrics: &RaftMetrics<Types>| {
             let mut voters = metrics.membership_config.voter_ids();
             let all_have = voters.all(|id| id == me || matched(metrics, id) >= Some(last.into()));
-            // Raft lets nothing go before it has heard of the snapshot
             all_have && metrics.snapshot >= Some(last.into())
         };
         let waiting = self.raft.wait(Some(deadline));
         let what = "compacting up to the newest snapshot that all voters have reached";
-        let gone = match waiting.metrics(may_go, what).await {
-            Ok(_) => {
-                let purging = self.raft.trigger().purge_log(last.index).await;
-                purging.map_err(|why| why.to_string())
-            }
+        let purged = match waiting.metrics(may_purge, what).await {
+            Ok(_) => self.purge_step(0, log_index(Some(last))).await,
             Err(why) => Err(why.to_string()),
         };
-        if let Err(why) = gone {
+        if let Err(why) = purged {
             tracing::debug!(%why, "the log is not compacted, so new members receive every entry");
         }
         true

@@ -91,7 +91,6 @@ async fn dispatch(handle: &Log, from: Peer, request: Request) -> Result<Response
             if request.term >= log.out.fence.read(|standing| standing.term) {
                 *lock(&log.last_append) = Some(Instant::now());
             }
-            lock(&log.incoming).take_if(|incoming| incoming.is_given_up());
             let answer = log.raft.append_entries(append.into()).await;
             Ok(Response::Append(answer.map_err(refuse_stopped)?.into()))
         }
@@ -104,8 +103,8 @@ async fn dispatch(handle: &Log, from: Peer, request: Request) -> Result<Response
         } => write(Some(tag), is_traced, body).await,
         Rpc::LegacyWrite(body) => write(None, false, body).await,
         Rpc::LegacyWriteTraced(body) => write(None, true, body).await,
-        Rpc::Snapshot(piece) => log.take_piece(from.token, piece).await,
-        Rpc::SnapshotAt(index) => Ok(Response::SnapshotAt(log.out.snapshots.said(index))),
+        Rpc::Snapshot(chunk) => handle.0.receive_chunk(from.token, chunk).await,
+        Rpc::SnapshotAt(index) => Ok(Response::SnapshotAt(log.out.snapshots.known_at(index))),
         Rpc::Leaves(first) => log.give_leaves(first, u64::MAX).await,
         Rpc::LeavesUpTo { first, count } => log.give_leaves(first, count).await,
         Rpc::Features => Ok(Response::Features(log.features())),

@@ -1,159 +1,280 @@
-//! Receives a snapshot in chunks and installs it. A leader could forge one, so more than half of the other voters,
-//! counting the leader, must report the same hash.
+//! Receives a snapshot into a file and installs it. A leader could forge one, so more than half of the other voters,
+//! counting the leader, must report the same hash. If the owner has accepted the loss of most disks, the members that
+//! can still vote suffice.
 //!
-//! If the owner has accepted the loss of most disks, the members that can still vote suffice.
+//! A transfer is identified by the snapshot's hash, so any leader can continue it, also after this node has restarted.
 
 use super::Inner;
-use super::apply::meta;
+use super::apply::{SnapshotData, meta};
 use super::error::refuse_stopped;
-use crate::fencing::{FenceState, Refusal, check_voters};
-use crate::format::level::FeatureLevel;
-use crate::format::rpc::{Chunk, Response, Rpc};
-use crate::format::snapshot::{SnapshotBytes, SnapshotHeader, SnapshotId};
+use crate::fencing::{FenceState, Refusal};
+use crate::format::rpc::{Chunk, RESUME, Response, Rpc};
+use crate::format::snapshot::{SnapshotError, SnapshotId};
 use crate::format::types::{Vote, log_index};
-use crate::machines::State;
+use crate::snapshot::Snapshots;
+use crate::snapshot::file::Partial;
 use crate::util::lock;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use openraft::Snapshot;
-use std::sync::Arc;
+use std::io;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use synod_wire::Token;
 use tokio::task::spawn_blocking;
 
-/// Bytes of the longest snapshot.
-const TEXT_LEN_MAX: u64 = 1 << 30;
-/// Pieces that are followed by none for so long are let go.
-const GIVEN_UP: Duration = Duration::from_secs(60);
+/// No file can be longer. The real limit is the free disk space.
+const LEN_MAX: u64 = i64::MAX as u64;
+/// A partial file is removed after this long without a chunk.
+pub const IDLE_MAX: Duration = Duration::from_secs(600);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What has come so far.
+/// The transfer to this node. Its lock also guards the partial file.
 pub struct Incoming {
-    from: Token,
-    about: SnapshotId,
-    bytes: Vec<u8>,
-    /// The newest piece.
-    since: Instant,
+    /// A snapshot that the members have confirmed.
+    partial: Option<Partial>,
+    /// The time of the last chunk or of the start. `None` if there is no file.
+    active: Option<Instant>,
+}
+
+impl Default for Incoming {
+    fn default() -> Self {
+        let (partial, active) = (None, Some(Instant::now()));
+        Self { partial, active }
+    }
 }
 
 impl Incoming {
-    /// Whoever sent it has died, or thinks of something else.
-    pub fn is_given_up(&self) -> bool {
-        self.since.elapsed() > GIVEN_UP
+    fn discard(&mut self, snapshots: &Snapshots) {
+        (self.partial, self.active) = (None, None);
+        snapshots.remove_partial();
     }
 }
 
-fn bad(why: impl Into<String>) -> Refusal {
-    Refusal::Malformed(why.into())
+fn malformed(why: impl ToString) -> Refusal {
+    Refusal::Malformed(why.to_string())
+}
+
+fn cannot_store(about: SnapshotId, why: &io::Error) -> Refusal {
+    let index = about.index;
+    tracing::warn!(index, %why, "cannot store the snapshot that this node needs");
+    Refusal::NotDone(format!("cannot store the snapshot at entry {index}: {why}"))
+}
+
+/// Removes abandoned partial files until the log is closed or dropped.
+pub async fn expire_partials(log: Weak<Inner>) {
+    loop {
+        tokio::time::sleep(EXPIRY_INTERVAL).await;
+        let Some(log) = log.upgrade() else { return };
+        if log.expire_partial(Instant::now()).await.is_err() {
+            return;
+        }
+    }
 }
 
 impl Inner {
-    /// First it is announced and the members are asked; with the last piece it is installed.
-    pub async fn take_piece(&self, from: Token, piece: Chunk) -> Result<Response, Refusal> {
+    /// Serves an announcement or a chunk. The last chunk is answered after the installation.
+    pub async fn receive_chunk(
+        self: &Arc<Self>,
+        from: Token,
+        chunk: Chunk,
+    ) -> Result<Response, Refusal> {
         *lock(&self.last_append) = Some(Instant::now());
-        if piece.bytes.is_empty() {
-            self.announced(from, piece.about).await?;
-            return Ok(Response::Chunk);
-        }
-        match self.collect(from, &piece)? {
-            None => Ok(Response::Chunk),
-            Some(bytes) => self.install(from, piece.about, piece.vote, bytes).await,
-        }
+        let mut incoming = Arc::clone(&self.incoming).lock_owned().await;
+        let log = Arc::clone(self);
+        // The work goes on if the link breaks or the sender's deadline passes.
+        let serving = tokio::spawn(async move {
+            if *log.closed.borrow() {
+                return Err(refuse_stopped("the log is closed"));
+            }
+            match chunk.bytes.is_empty() {
+                true => log.begin(&mut incoming, from, &chunk).await,
+                false => log.append_chunk(&mut incoming, from, chunk).await,
+            }
+        });
+        serving.await.map_err(refuse_stopped)?
     }
 
-    async fn announced(&self, from: Token, about: SnapshotId) -> Result<(), Refusal> {
-        if about.len > TEXT_LEN_MAX {
-            let len = about.len;
-            return Err(bad(format!(
-                "the snapshot has {len} bytes, and the limit is {TEXT_LEN_MAX}"
-            )));
+    /// Removes the partial file if its transfer has been idle for too long, or is no longer needed.
+    pub async fn expire_partial(&self, now: Instant) -> Result<(), Refusal> {
+        let mut incoming = self.incoming.lock().await;
+        if *self.closed.borrow() {
+            return Err(refuse_stopped("the log is closed"));
         }
-        self.vouched(from, about).await?;
-        *lock(&self.incoming) = Some(Incoming {
-            from,
-            about,
-            bytes: Vec::new(),
-            since: Instant::now(),
-        });
+        let applied = *self.out.applied.index.borrow();
+        let is_obsolete = |partial: &Partial| partial.id.index <= applied;
+        let is_idle = |active| now.duration_since(active) >= IDLE_MAX;
+        if incoming.active.is_some_and(is_idle)
+            || incoming.partial.as_ref().is_some_and(is_obsolete)
+        {
+            self.on_incoming(&mut incoming, Incoming::discard).await?;
+        }
         Ok(())
     }
 
-    /// All bytes, once they are here.
-    fn collect(&self, from: Token, piece: &Chunk) -> Result<Option<Vec<u8>>, Refusal> {
-        let mut slot = lock(&self.incoming);
-        let is_this =
-            |incoming: &&mut Incoming| incoming.from == from && incoming.about == piece.about;
-        let incoming = slot.as_mut().filter(is_this);
-        let incoming =
-            incoming.ok_or_else(|| bad("received a chunk of a snapshot that was not announced"))?;
-        let held = incoming.bytes.len() as u64;
-        let end = held + piece.bytes.len() as u64;
-        // The sender repeats a chunk whose answer was lost.
-        let start = held.checked_sub(piece.bytes.len() as u64);
-        if start == Some(piece.offset) && incoming.bytes.ends_with(&piece.bytes) {
-            return Ok(None);
+    /// Runs `work` on a blocking thread.
+    async fn on_incoming<T: Send + 'static>(
+        &self,
+        incoming: &mut Incoming,
+        work: impl FnOnce(&mut Incoming, &Snapshots) -> T + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let (mut taken, snapshots) = (std::mem::take(incoming), Arc::clone(&self.out.snapshots));
+        let working = spawn_blocking(move || (work(&mut taken, &snapshots), taken));
+        let (result, taken) = working.await.map_err(refuse_stopped)?;
+        *incoming = taken;
+        Ok(result)
+    }
+
+    async fn begin(
+        &self,
+        incoming: &mut Incoming,
+        from: Token,
+        announcement: &Chunk,
+    ) -> Result<Response, Refusal> {
+        let (about, resumes) = (announcement.about, announcement.offset == RESUME);
+        if about.len > LEN_MAX {
+            return Err(malformed(format!("a snapshot of {} bytes", about.len)));
         }
-        if piece.offset != held || end > piece.about.len {
-            return Err(bad(format!(
-                "expected a snapshot chunk from byte {held} up to byte {}, found bytes {} to {end}",
-                piece.about.len, piece.offset
+        let newest = self.out.snapshots.newest();
+        if let Some(file) = newest.filter(|file| resumes && file.id == about) {
+            // The answer to the last chunk was lost. Raft only compares the votes.
+            let data = SnapshotData { file, state: None };
+            return self.hand_to_raft(announcement.vote, data).await;
+        }
+        match incoming.partial.as_ref().filter(|it| it.id == about) {
+            Some(partial) if resumes => return Ok(Response::Resume(partial.offset())),
+            Some(_) | None => self.confirm_snapshot(from, about).await?,
+        }
+        let opening = self.on_incoming(incoming, move |incoming, snapshots| {
+            if !resumes {
+                incoming.discard(snapshots);
+            }
+            (incoming.partial, incoming.active) = (None, Some(Instant::now()));
+            let partial = snapshots.receive(about)?;
+            Ok(incoming.partial.insert(partial).offset())
+        });
+        let offset = opening.await?.map_err(|why| cannot_store(about, &why))?;
+        tracing::info!(index = about.index, bytes = about.len, offset, %from, "receiving a snapshot");
+        Ok(match resumes {
+            true => Response::Resume(offset),
+            false => Response::Chunk,
+        })
+    }
+
+    async fn append_chunk(
+        &self,
+        incoming: &mut Incoming,
+        from: Token,
+        chunk: Chunk,
+    ) -> Result<Response, Refusal> {
+        let (vote, about, offset) = (chunk.vote, chunk.about, chunk.offset);
+        let Some(mut partial) = incoming.partial.take_if(|partial| partial.id == about) else {
+            return Err(malformed("a chunk of a snapshot that was not announced"));
+        };
+        let (held, end) = (
+            partial.offset(),
+            offset.saturating_add(chunk.bytes.len() as u64),
+        );
+        if offset != held || end > about.len {
+            incoming.partial = Some(partial);
+            return Err(malformed(format!(
+                "expected a snapshot chunk from byte {held} up to byte {}, found bytes {offset} to {end}",
+                about.len
             )));
         }
-        incoming.bytes.extend(&piece.bytes);
-        incoming.since = Instant::now();
-        Ok(if end < piece.about.len {
-            None
-        } else {
-            slot.take().map(|whole| whole.bytes)
-        })
+        let writing = self.on_incoming(incoming, move |incoming, snapshots| {
+            incoming.active = Some(Instant::now());
+            let appended = partial.append(&chunk.bytes);
+            appended
+                .map(|()| partial)
+                .inspect_err(|_| incoming.discard(snapshots))
+        });
+        let partial = writing.await?.map_err(|why| cannot_store(about, &why))?;
+        if end < about.len {
+            incoming.partial = Some(partial);
+            return Ok(Response::Chunk);
+        }
+        let installed = self.install(from, vote, partial).await;
+        // A newer leader can use the file, and so can this node after a restart.
+        let is_useful = match &installed {
+            Ok(Response::Installed(own)) => own.term > vote.term,
+            other => matches!(other, Err(Refusal::Stopped(_))),
+        };
+        if !is_useful {
+            self.on_incoming(incoming, Incoming::discard).await?;
+        }
+        installed
     }
 
     async fn install(
         &self,
         from: Token,
-        about: SnapshotId,
         vote: Vote,
-        bytes: Vec<u8>,
+        partial: Partial,
     ) -> Result<Response, Refusal> {
-        let applied = Arc::clone(&self.out.applied);
-        let checking = spawn_blocking(move || {
-            let text = SnapshotBytes::new(bytes);
-            check(&applied.schema, &text, about, &vote).map(|checked| (checked, text))
+        let (about, applied) = (partial.id, Arc::clone(&self.out.applied));
+        let decoding = spawn_blocking(move || {
+            let decoded = applied.schema.decode(&mut partial.reader(), about.hash)?;
+            decoded.check()?;
+            if decoded.id != about
+                || decoded
+                    .header
+                    .last
+                    .is_some_and(|last| last.term > vote.term)
+            {
+                return Err("its index or term is not the announced one"
+                    .to_owned()
+                    .into());
+            }
+            let file = Arc::new(partial.finish(decoded.header)?);
+            let (level, state) = (decoded.state.log.level, Some(decoded.state));
+            Ok((level, SnapshotData { file, state }))
         });
-        let checked = checking.await.map_err(|why| bad(why.to_string()))?;
-        let ((header, level), text) = checked.map_err(bad)?;
-        if level > self.out.applied.schema.highest_level() {
-            return Err(self.stop_as_too_old(level));
-        }
-        let (last, chain, committed) = (header.last, header.chain, self.committed());
-        // Raft only asserts it
-        if last > committed && log_index(last) <= log_index(committed) {
+        let decoded = decoding.await.map_err(refuse_stopped)?;
+        let (level, data) = decoded.map_err(|why| self.reject_snapshot(about, why))?;
+        let (last, chain) = (data.file.header.last, data.file.header.chain);
+        let committed = self.committed();
+        // openraft only asserts this.
+        if last > committed && about.index <= log_index(committed) {
             return Err(Refusal::BelowCommit {
-                index: log_index(last),
+                index: about.index,
                 committed: log_index(committed),
                 from,
             });
         }
-        let held = match last {
-            Some(last) => self.out.store.id_at(last.index).await.ok().flatten(),
-            None => None,
-        };
+        let held = self.out.store.id_at(about.index - 1).await.ok().flatten();
         if held.is_some_and(|(id, hash)| Some(id) == last && hash != chain) {
-            let index = last.map_or(0, |last| last.index);
-            return Err(self.diverged(index, from));
+            return Err(self.diverged(about.index - 1, from));
         }
         let marked = self.out.store.record_level(level).await;
         marked.map_err(refuse_stopped)?;
         tracing::info!(index = about.index, %from, "installing a snapshot");
-        let snapshot = Snapshot {
-            meta: meta(header),
-            snapshot: text,
-        };
+        self.hand_to_raft(vote, data).await
+    }
+
+    fn reject_snapshot(&self, about: SnapshotId, why: SnapshotError) -> Refusal {
+        match why {
+            SnapshotError::Io(why) => cannot_store(about, &why),
+            SnapshotError::Checksum { .. } | SnapshotError::Malformed(_) => malformed(why),
+            // The members have confirmed it, so this program can never catch up.
+            SnapshotError::Level { found, .. } => self.stop_as_too_old(found),
+            SnapshotError::UnknownSection { .. } => {
+                tracing::error!(%why, "Raft is stopping on this node");
+                self.stop_taking_part(why.to_string());
+                refuse_stopped(why)
+            }
+        }
+    }
+
+    async fn hand_to_raft(&self, vote: Vote, snapshot: SnapshotData) -> Result<Response, Refusal> {
+        let meta = meta(snapshot.file.header.clone());
+        let snapshot = Snapshot { meta, snapshot };
         let installed = self.raft.install_full_snapshot(vote.into(), snapshot).await;
         let vote = installed.map_err(refuse_stopped)?.vote;
         Ok(Response::Installed(vote.into()))
     }
 
-    /// Do most of the other members, as our own view of the chain shows them, have the same? Nobody waits for the rest of them: one may be dead.
-    async fn vouched(&self, from: Token, about: SnapshotId) -> Result<(), Refusal> {
+    /// Asks the other voters, as this node sees them on the chain, until more than half have reported the same snapshot.
+    async fn confirm_snapshot(&self, from: Token, about: SnapshotId) -> Result<(), Refusal> {
         let (mut others, term, block) = self.out.fence.read(|s| {
             let active = s.incarnations.keys();
             let counted = active.filter(|token| s.seated.is_empty() || s.seated.contains(token));
@@ -168,12 +289,12 @@ impl Inner {
             (token, answer.await)
         });
         let mut answers: FuturesUnordered<_> = asked.collect();
-        let (mut same, mut doubters) = (usize::from(others.contains(&from)), Vec::new());
+        let (mut same, mut unconfirmed) = (usize::from(others.contains(&from)), Vec::new());
         while 2 * same <= others.len() {
             match answers.next().await {
-                Some((_, Ok(Response::SnapshotAt(Some(said))))) if said == about => same += 1,
-                Some((token, _)) => doubters.push(token),
-                None if self.out.fence.read(|s| does_without(s, &doubters)) => {
+                Some((_, Ok(Response::SnapshotAt(Some(id))))) if id == about => same += 1,
+                Some((token, _)) => unconfirmed.push(token),
+                None if self.out.fence.read(|s| may_do_without(s, &unconfirmed)) => {
                     tracing::warn!(index = about.index, %from, "too few members are left to confirm the snapshot; installing it because the owner approved the recovery");
                     break;
                 }
@@ -190,41 +311,9 @@ impl Inner {
     }
 }
 
-/// Our owner has accepted a loss, and all of these are muted or not heard: whoever may vote has the log, and would know an honest snapshot.
-fn does_without(standing: &FenceState, doubters: &[Token]) -> bool {
+/// Whether the owner has accepted a loss and none of these members may vote. One that may vote has the log, and would
+/// know an honest snapshot.
+fn may_do_without(standing: &FenceState, unconfirmed: &[Token]) -> bool {
     let may_vote = |token| standing.committed.contains_key(token);
-    standing.accepts_loss && !doubters.iter().any(may_vote)
-}
-
-/// Is it what was announced, and does it hold together?
-fn check(
-    schema: &State,
-    text: &SnapshotBytes,
-    about: SnapshotId,
-    vote: &Vote,
-) -> Result<(SnapshotHeader, FeatureLevel), String> {
-    let found = text.hash;
-    if found != about.hash {
-        return Err(format!(
-            "snapshot hash {} expected, found {found}",
-            about.hash
-        ));
-    }
-    let (header, state) = schema.decode(text)?;
-    check_voters(&header.voters)?;
-    let (state, index) = (&state.log, log_index(header.last));
-    let last = header.last.ok_or("the snapshot is empty")?;
-    let is_applied = state.applied_index == index && about.index == index;
-    let is_whole = state.tree.size() == index && state.tree.holds_together();
-    let rules = [
-        ("applied index", is_applied),
-        ("tree", is_whole),
-        ("term", last.term <= vote.term),
-    ];
-    match rules.iter().find(|(_, holds)| !holds) {
-        None => Ok((header, state.level)),
-        Some((what, _)) => Err(format!(
-            "the snapshot at entry {index} has an inconsistent {what}"
-        )),
-    }
+    standing.accepts_loss && !unconfirmed.iter().any(may_vote)
 }

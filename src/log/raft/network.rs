@@ -5,15 +5,15 @@ mod append;
 mod snapshot;
 
 use super::Log;
-use super::apply::Applied;
+use super::apply::{Applied, SnapshotData};
 use super::barrier::Barrier;
 use super::pacing::Pacer;
 use super::peers::Peers;
+use super::pins::Pins;
 use super::types::{RaftVote, Types};
 use crate::fencing::{Fence, is_about_entries};
 use crate::format::entry::ENTRY_LEN_MAX;
 use crate::format::rpc::{AppendRequest, Request, Response, Rpc, decode, encode};
-use crate::format::snapshot::SnapshotBytes;
 use crate::snapshot::Snapshots;
 use crate::storage::LogStore;
 use crate::util::lock;
@@ -25,7 +25,8 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::{EmptyNode, OptionalSend};
+use openraft::type_config::TypeConfigExt as _;
+use openraft::{EmptyNode, OptionalSend, StorageError};
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -96,6 +97,7 @@ pub struct Outbound {
     pub lease: Duration,
     /// One for each [`crate::Log::readmit`] that Raft has not heard of yet.
     pub readmitting: Mutex<Vec<Token>>,
+    pub pins: Pins,
 }
 
 /// Our newest election in Raft. It is asked for again and again, and would begin the next one while votes are on their way; answers to a pre-vote
@@ -300,7 +302,7 @@ impl RaftNetworkFactory<Types> for Network {
         Connection {
             out: Arc::clone(&self.0),
             to: Token(target),
-            state_again: snapshot::STATE_AGAIN_MIN,
+            retries: snapshot::Retries::default(),
             pacer: Pacer::default(),
         }
     }
@@ -310,8 +312,7 @@ impl RaftNetworkFactory<Types> for Network {
 pub struct Connection {
     out: Arc<Outbound>,
     to: Token,
-    /// After a snapshot that was not taken.
-    state_again: Duration,
+    retries: snapshot::Retries,
     pacer: Pacer,
 }
 
@@ -341,7 +342,7 @@ impl Connection {
 }
 
 impl RaftNetworkV2<Types> for Connection {
-    type SnapshotData = SnapshotBytes;
+    type SnapshotData = SnapshotData;
 
     async fn append_entries(
         &mut self,
@@ -387,15 +388,23 @@ impl RaftNetworkV2<Types> for Connection {
     async fn full_snapshot(
         &mut self,
         vote: RaftVote,
-        snapshot: SnapshotOf<Types, SnapshotBytes>,
+        snapshot: SnapshotOf<Types, SnapshotData>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        tokio::select! {
-            closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = self.send_state(vote.into(), snapshot) => sent.map(|vote| SnapshotResponse::new(vote.into())).map_err(|why| {
-                StreamingError::Unreachable(Unreachable::from_string(why))
-            }),
+        let sent = tokio::select! {
+            closed = cancel => return Err(StreamingError::Closed(closed)),
+            sent = self.send_snapshot(vote.into(), snapshot.snapshot.file) => sent,
+        };
+        match sent {
+            Ok(vote) => Ok(SnapshotResponse::new(vote.into())),
+            Err(snapshot::Failure::Peer(why)) => Err(Unreachable::from_string(why).into()),
+            // Raft stops, and a node with a sound file takes over.
+            Err(snapshot::Failure::Disk(why)) => {
+                let path = self.out.snapshots.path();
+                let why = Types::err_from_string(format!("{}: {why}", path.display()));
+                Err(StorageError::read_snapshot(None, why).into())
+            }
         }
     }
 

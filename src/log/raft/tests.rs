@@ -1,7 +1,9 @@
 //! Tests that look inside Raft: openraft's storage suite, the behaviour of openraft that the log relies on, and power loss.
 
+mod background;
 mod power;
 mod suite;
+mod transfer;
 mod traps;
 
 impl super::Log {

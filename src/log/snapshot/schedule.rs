@@ -13,20 +13,20 @@ const NEWCOMER_BYTES: u64 = 64 << 10;
 /// The snapshot interval, and the progress towards the next snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule {
-    /// As Genesis says; 0 before.
+    /// The interval from Genesis, or 0 before it.
     after_bytes: u64,
     since_bytes: u64,
-    /// Length of the newest snapshot.
+    /// The size of the newest snapshot: its length in version 2, and the state machines' estimate in version 3.
     written_bytes: u64,
 }
 
 impl Schedule {
-    /// Another entry of so many bytes.
+    /// Counts an entry of `len` bytes.
     pub(crate) fn applied(&mut self, len: u64) {
         self.since_bytes = self.since_bytes.saturating_add(len + ENTRY_BYTES);
     }
 
-    /// At least so many bytes of entries lie between two snapshots.
+    /// The shortest regular interval, in bytes of entries.
     pub fn after_bytes(&self) -> u64 {
         self.after_bytes
     }
@@ -35,8 +35,7 @@ impl Schedule {
         self.after_bytes = after_bytes.max(AFTER_BYTES_MIN);
     }
 
-    /// Somebody is listed for the first time, who has nothing of the log. What he would have to judge anew the others have judged: it is written down now.
-    /// Each token makes all write once at most.
+    /// A token is listed for the first time. A snapshot spares it from checking the signatures in old entries.
     pub(crate) fn newcomer(&mut self) {
         if self.since_bytes >= NEWCOMER_BYTES {
             self.since_bytes = u64::MAX;
@@ -48,17 +47,17 @@ impl Schedule {
         self.since_bytes = u64::MAX;
     }
 
-    /// Before the state is encoded, so that all nodes write the same bytes.
+    /// Starts the next interval. This precedes the encoding, so that a restored node has the same schedule.
     pub(crate) fn restart(&mut self) {
         self.since_bytes = 0;
     }
 
-    /// Records the length of the newest snapshot.
-    pub fn wrote(&mut self, len: usize) {
-        self.written_bytes = len as u64;
+    /// Records the size of the newest snapshot.
+    pub fn wrote(&mut self, bytes: u64) {
+        self.written_bytes = bytes;
     }
 
-    /// A large state is written as seldom as it is large: it costs no more than the log itself.
+    /// The interval grows with the state, so that snapshots cost no more disk writes than the log.
     pub(crate) fn is_due(&self) -> bool {
         self.after_bytes != 0 && self.since_bytes >= self.after_bytes.max(self.written_bytes)
     }

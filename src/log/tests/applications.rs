@@ -3,7 +3,6 @@
 use super::world::{CLUSTER, PATIENCE, World, eventually};
 use super::{Notes, Tally, Up};
 use crate::format::rpc::{Request, Rpc, decode};
-use crate::format::snapshot::{SnapshotBytes, SnapshotHeader};
 use crate::*;
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
@@ -168,16 +167,6 @@ async fn a_program_with_other_state_machines_refuses_the_directory() {
         world.engine(3).read_barrier(None, PATIENCE).await.unwrap();
     }
     world.end().await;
-}
-
-#[test]
-fn a_snapshot_of_other_state_machines_is_refused() {
-    let both = State::default().with::<Tally>().with::<Notes>();
-    let snapshot = SnapshotBytes::new(both.encode(&SnapshotHeader::default()));
-    assert!(both.decode(&snapshot).is_ok());
-    assert!(State::default().with::<Tally>().decode(&snapshot).is_err());
-    let longer = SnapshotBytes::new([&snapshot.bytes[..], &[0]].concat());
-    assert!(both.decode(&longer).is_err());
 }
 
 #[test]

@@ -89,7 +89,7 @@ async fn a_snapshot_crosses_one_megabit_without_a_false_failure() -> Result<()> 
         class.led().await
     })
     .await?;
-    let snapshot = std::fs::metadata(class.dir.path().join("node5/log/snapshot"))?;
+    let snapshot = std::fs::metadata(class.dir.path().join("node5/log/snapshot.v3"))?;
     ensure!(snapshot.len() > 250_000, "only {} bytes", snapshot.len());
     ensure!(log(&class, 5)?.matches("installing a snapshot").count() == 1);
     ensure!(failures(&class)? == before, "{}", class.logs());

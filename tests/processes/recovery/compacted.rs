@@ -125,7 +125,7 @@ async fn a_start_on_a_damaged_snapshot_is_refused_before_it_costs_a_registration
     let damaged = leader % 3 + 1;
     let value = compact(&world, leader).await?;
     world.kill(damaged)?;
-    let file = log_of(&world, damaged).join("snapshot");
+    let file = log_of(&world, damaged).join("snapshot.v3");
     let mut bytes = std::fs::read(&file)?;
     bytes[40] ^= 1;
     std::fs::write(file, bytes)?;
@@ -148,12 +148,13 @@ async fn a_start_on_a_damaged_snapshot_is_refused_before_it_costs_a_registration
 
 /// One other bit in the edge of the tree, under a checksum that fits: as if its memory had failed before it wrote the state down.
 fn bend_tree(world: &World, id: u64) -> Result<()> {
-    /// The state ends with the edge, the newest leaf (32 bytes) and three short numbers.
-    const FROM_THE_END: usize = 32 + 20;
-    let file = log_of(world, id).join("snapshot");
+    /// Before the name in the first section come the edge, the newest leaf (32 bytes) and six short numbers.
+    const BEFORE_THE_NAME: usize = 32 + 20;
+    let file = log_of(world, id).join("snapshot.v3");
     let mut bytes = std::fs::read(&file)?;
     let (checksum, text) = bytes.split_at_mut(32);
-    text[text.len() - FROM_THE_END] ^= 1;
+    let name = text.windows(8).position(|bytes| bytes == b"\x07counter");
+    text[name.context("the counter's section")? - BEFORE_THE_NAME] ^= 1;
     checksum.copy_from_slice(&Sha256::digest(text));
     Ok(std::fs::write(file, bytes)?)
 }

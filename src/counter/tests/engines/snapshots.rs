@@ -229,3 +229,31 @@ async fn a_snapshot_beside_the_log_of_another_history_is_refused() {
     let why = opened.err().expect("they were opened").to_string();
     assert!(why.contains("different disks"), "{why}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn raising_the_level_replaces_version_2_with_version_3() {
+    let mut world = compacted().await;
+    let file = |world: &World, token, name| world.nodes[&token].dir.path().join(name);
+    let released = std::fs::read(file(&world, 3, "snapshot")).unwrap();
+    assert_eq!(released[32], 2);
+    world.raise().await;
+    for token in 1..=3 {
+        let is_gone = || !file(&world, token, "snapshot").exists();
+        eventually("version 2 is removed", is_gone).await;
+    }
+    let read = |token| std::fs::read(file(&world, token, "snapshot.v3")).unwrap();
+    assert_eq!(read(1)[32..34], [3, 2]);
+    assert!(read(1) == read(2) && read(1) == read(3));
+
+    // As after a crash between the rename and the removal.
+    let dir = world.stop(3).await;
+    std::fs::write(dir.path().join("snapshot"), released).unwrap();
+    world.restart(3, dir).await;
+    world.join(4).await;
+    world.adopt(&[1, 2, 3, 4]).await;
+    world.follow(MembersStep::Promoted(Token(4))).await;
+    world.grow(MANY).await;
+    world.agree(2 * MANY).await;
+    assert!(file(&world, 4, "snapshot.v3").exists());
+    world.end().await;
+}

@@ -88,6 +88,7 @@ async fn say(engine: &Log, request: &Request) -> String {
         Response::Read(index) => format!("read {index}"),
         Response::Written(response) => format!("{:?}", response.0),
         Response::Chunk => "piece".to_owned(),
+        Response::Resume(offset) => format!("resume {offset}"),
         Response::Installed(_) => "installed".to_owned(),
         Response::SnapshotAt(said) => format!("{said:?}"),
         Response::Leaves(leaves) => format!("{} leaves", leaves.len()),

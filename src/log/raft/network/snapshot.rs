@@ -1,143 +1,198 @@
-//! Sends a snapshot to one peer in paced chunks. A transfer may take any time, as long as chunks keep arriving.
+//! Sends a snapshot to one peer in paced chunks, straight from the open file. After any failure the sender announces the
+//! same snapshot again, and continues at the offset that the receiver reports.
 
 use super::{CallError, Connection};
-use crate::format::rpc::{Chunk, Response, Rpc};
-use crate::format::snapshot::{SnapshotBytes, SnapshotId};
-use crate::format::types::{Vote, log_index};
-use crate::raft::types::Types;
-use openraft::alias::SnapshotOf;
+use crate::format::rpc::{Chunk, RESUME, Response, Rpc};
+use crate::format::stream::Decoder;
+use crate::format::types::Vote;
+use crate::snapshot::file::SnapshotFile;
+use std::io;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::task::spawn_blocking;
 
-/// First pause before a refused snapshot is offered again; it doubles each time. A new member is admitted quickly.
-pub(super) const STATE_AGAIN_MIN: Duration = Duration::from_millis(25);
-const STATE_AGAIN_MAX: Duration = Duration::from_secs(1);
-/// One snapshot is offered for this long before openraft is asked again what the member needs.
-const ANNOUNCED_MAX: Duration = Duration::from_secs(30);
-/// Deadline for the announcement, which the receiver checks with other members, and for the last chunk, which it
+/// The first pause after a failure. It doubles each time.
+const RETRY_MIN: Duration = Duration::from_millis(25);
+const RETRY_MAX: Duration = Duration::from_secs(1);
+/// The deadline for the announcement, which the receiver checks with other members, and for the last chunk, which it
 /// answers after the installation.
-const PIECE_WITHIN: Duration = Duration::from_secs(30);
+const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 /// A transfer without progress for this long is abandoned. The receiver keeps its chunks for longer.
-const STALLED_MAX: Duration = Duration::from_secs(20);
+const STALLED_MAX: Duration = Duration::from_secs(60);
+
+/// Why a transfer ended.
+pub(super) enum Failure {
+    /// The next attempt may succeed.
+    Peer(String),
+    /// This node's file is unreadable or damaged.
+    Disk(io::Error),
+}
+
+/// What the attempts to reach one peer have in common.
+pub(super) struct Retries {
+    pause: Duration,
+    /// How long a snapshot is still offered when a newer one exists. It doubles with each one that is abandoned, so
+    /// that members which write more slowly than this node get the time to confirm one.
+    linger: Duration,
+}
+
+impl Default for Retries {
+    fn default() -> Self {
+        let (pause, linger) = (RETRY_MIN, RETRY_MIN);
+        Self { pause, linger }
+    }
+}
+
+struct Transfer {
+    vote: Vote,
+    file: Arc<SnapshotFile>,
+    /// The number of snapshots that this node had written when it began.
+    count: u64,
+    /// The time that the delivered chunks took.
+    spent: Duration,
+    progressed: Instant,
+    /// The receiver has accepted the latest announcement.
+    is_wanted: bool,
+    /// The receiver has refused the last chunk.
+    is_rejected: bool,
+}
 
 impl Connection {
-    /// The receiver's vote once the snapshot is installed. First it is told what comes, without any of it; then piece by piece.
-    pub(super) async fn send_state(
+    /// Returns the receiver's vote once it has installed the snapshot.
+    pub(super) async fn send_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: SnapshotOf<Types, SnapshotBytes>,
-    ) -> Result<Vote, String> {
-        let (last, text) = (snapshot.meta.last_log_id, snapshot.snapshot);
-        let about = text.about(last.map(Into::into));
-        if let Err(why) = self.announce(vote, about).await {
-            drop(text);
-            self.wait_until_wanted(vote, about).await;
-            return Err(why);
-        }
-        let sent = self.send_pieces(vote, about, text).await;
-        if let Err(why) = &sent {
-            self.rest(why).await;
-        }
-        sent
-    }
-
-    /// Upon an error Raft tries again at once. It reads the whole snapshot for that, and applies nothing meanwhile: a member that is dead would stop all
-    /// clients again and again. So Raft hears of it when the member is ready, when there is a newer snapshot, or after [`ANNOUNCED_MAX`].
-    async fn wait_until_wanted(&mut self, vote: Vote, about: SnapshotId) {
-        let since = Instant::now();
+        file: Arc<SnapshotFile>,
+    ) -> Result<Vote, Failure> {
+        let indexes = self.out.snapshots.subscribe();
+        let mut transfer = Transfer {
+            vote,
+            file,
+            count: indexes.borrow().count,
+            spent: Duration::ZERO,
+            progressed: Instant::now(),
+            is_wanted: false,
+            is_rejected: false,
+        };
+        let index = transfer.file.id.index;
+        let is_newest = || indexes.borrow().last == index;
         loop {
-            let newest = self.out.snapshots.last().map(|(last, _)| last);
-            let is_over = log_index(newest) != about.index || since.elapsed() >= ANNOUNCED_MAX;
-            if is_over || self.announce(vote, about).await.is_ok() {
-                return;
+            let why = match self.send_chunks(&mut transfer).await {
+                Ok(vote) => {
+                    if is_newest() {
+                        self.out.pins.release(self.to.0);
+                    }
+                    return Ok(vote);
+                }
+                Err(Failure::Peer(why)) => why,
+                Err(disk @ Failure::Disk(_)) => return Err(disk),
+            };
+            tracing::info!(to = %self.to, %why, "a member that needs a snapshot has not accepted it yet");
+            tokio::time::sleep(self.retries.pause).await;
+            self.retries.pause = RETRY_MAX.min(self.retries.pause * 2);
+            if transfer.is_rejected {
+                blocking(&transfer.file, verify).await?;
+                return Err(Failure::Peer(why));
+            }
+            // Changing to a newer snapshot loses the chunks that have arrived.
+            let stalled_max = match is_newest() || transfer.is_wanted {
+                true => STALLED_MAX,
+                false => STALLED_MAX.min(self.retries.linger + transfer.spent),
+            };
+            if transfer.progressed.elapsed() >= stalled_max {
+                self.retries.linger = STALLED_MAX.min(self.retries.linger * 2);
+                return Err(Failure::Peer(why));
             }
         }
     }
 
-    /// A refusal takes its time.
-    async fn announce(&mut self, vote: Vote, about: SnapshotId) -> Result<(), String> {
-        let announced = self.send_piece(vote, about, 0, &[]).await;
-        let announced = announced.map_err(CallError::into_reason);
-        if let Err(why) = &announced {
-            self.rest(why).await;
-        }
-        announced.map(drop)
-    }
-
-    async fn rest(&mut self, why: &str) {
-        tracing::info!(to = %self.to, %why, "a member that needs a snapshot has not accepted it yet");
-        tokio::time::sleep(self.state_again).await;
-        self.state_again = STATE_AGAIN_MAX.min(self.state_again * 2);
-    }
-
-    async fn send_pieces(
-        &mut self,
-        vote: Vote,
-        about: SnapshotId,
-        text: SnapshotBytes,
-    ) -> Result<Vote, String> {
-        let mut offset = 0;
-        while offset < text.bytes.len() {
-            let len = self.pacer.chunk_len(Instant::now());
-            let chunk = &text.bytes[offset..text.bytes.len().min(offset + len)];
-            if let Some(vote) = self.deliver(vote, about, offset as u64, chunk).await? {
-                return Ok(vote);
-            }
-            offset += chunk.len();
-        }
-        Err("the peer received every chunk but did not install the snapshot".to_owned())
-    }
-
-    /// Repeats one chunk until it is answered, so that a broken connection does not restart the transfer.
-    async fn deliver(
-        &mut self,
-        vote: Vote,
-        about: SnapshotId,
-        offset: u64,
-        chunk: &[u8],
-    ) -> Result<Option<Vote>, String> {
-        let started = Instant::now();
+    /// Announces the snapshot, and sends what the receiver lacks.
+    async fn send_chunks(&mut self, transfer: &mut Transfer) -> Result<Vote, Failure> {
+        let len = transfer.file.id.len;
+        transfer.is_wanted = false;
+        let mut offset = match self.send_chunk(transfer, RESUME, Vec::new()).await? {
+            Response::Installed(vote) => return Ok(vote),
+            Response::Resume(offset) if offset < len => offset,
+            // Release 9bb57b5 always starts again.
+            Response::Chunk => 0,
+            _ => return Err(self.unexpected()),
+        };
+        transfer.is_wanted = true;
         loop {
-            let sent = Instant::now();
-            match self.send_piece(vote, about, offset, chunk).await {
-                Ok(installed) => {
-                    self.pacer.delivered(chunk.len(), sent, Instant::now());
-                    return Ok(installed);
-                }
-                Err(CallError::Lost(why) | CallError::Unsent(why))
-                    if started.elapsed() < STALLED_MAX =>
-                {
-                    self.pacer.lost();
-                    self.rest(&why).await;
-                }
-                Err(why) => return Err(why.into_reason()),
+            let len_max = self.pacer.chunk_len(Instant::now());
+            let bytes = blocking(&transfer.file, move |file| file.chunk(offset, len_max)).await?;
+            let (chunk_len, sent) = (bytes.len(), Instant::now());
+            let response = self.send_chunk(transfer, offset, bytes).await?;
+            offset += chunk_len as u64;
+            match response {
+                Response::Installed(vote) => return Ok(vote),
+                Response::Chunk if offset < len => {}
+                _ => return Err(self.unexpected()),
             }
+            transfer.progressed = Instant::now();
+            transfer.spent += transfer.progressed - sent;
+            self.pacer.delivered(chunk_len, sent, transfer.progressed);
+            self.retries.pause = RETRY_MIN;
         }
     }
 
-    /// The receiver's vote, if it has installed the snapshot.
-    async fn send_piece(
-        &self,
-        vote: Vote,
-        about: SnapshotId,
+    async fn send_chunk(
+        &mut self,
+        transfer: &mut Transfer,
         offset: u64,
-        bytes: &[u8],
-    ) -> Result<Option<Vote>, CallError> {
-        let timeout = match bytes.is_empty() || offset + bytes.len() as u64 == about.len {
-            true => PIECE_WITHIN,
+        bytes: Vec<u8>,
+    ) -> Result<Response, Failure> {
+        let (vote, about) = (transfer.vote, transfer.file.id);
+        let is_last = !bytes.is_empty() && offset + bytes.len() as u64 == about.len;
+        let timeout = match bytes.is_empty() || is_last {
+            true => ANSWER_WITHIN,
             false => self.out.chunk_timeout(self.to, bytes.len()),
         };
-        let piece = Rpc::Snapshot(Chunk {
+        let chunk = Rpc::Snapshot(Chunk {
             vote,
             about,
             offset,
-            bytes: bytes.to_vec(),
+            bytes,
         });
-        match self.out.send(self.to, piece, timeout).await? {
-            Response::Installed(vote) => Ok(Some(vote)),
-            Response::Chunk => Ok(None),
-            _ => Err(CallError::Refused(
-                "the peer sent an unexpected response to a snapshot chunk".to_owned(),
-            )),
+        let response = self.out.send(self.to, chunk, timeout).await;
+        match &response {
+            Ok(_) | Err(CallError::Refused(_)) => {
+                transfer.is_rejected = is_last && response.is_err();
+                self.out.pins.renew(self.to.0, about.index, transfer.count);
+            }
+            Err(CallError::Lost(_) | CallError::Unsent(_)) => self.pacer.lost(),
         }
+        response.map_err(|why| Failure::Peer(why.into_reason()))
+    }
+
+    fn unexpected(&self) -> Failure {
+        let to = self.to;
+        Failure::Peer(format!(
+            "token {to} sent an unexpected response to a snapshot chunk"
+        ))
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    file: &Arc<SnapshotFile>,
+    read: impl FnOnce(&SnapshotFile) -> io::Result<T> + Send + 'static,
+) -> Result<T, Failure> {
+    let file = Arc::clone(file);
+    let done = spawn_blocking(move || read(&file)).await;
+    done.map_err(|why| Failure::Peer(why.to_string()))?
+        .map_err(Failure::Disk)
+}
+
+/// The receiver checks the hash of what it gets. After a rejection, this finds out whether the fault is on this disk.
+fn verify(file: &SnapshotFile) -> io::Result<()> {
+    let (expected, found) = (
+        file.id.hash,
+        Decoder::new(&mut file.reader()).finish()?.hash,
+    );
+    match found == expected {
+        true => Ok(()),
+        false => Err(io::Error::other(format!(
+            "the snapshot file is damaged: checksum {expected} expected, found {found}"
+        ))),
     }
 }

@@ -6,6 +6,7 @@ mod hung;
 mod log;
 mod migration;
 mod newcomer;
+mod partial;
 mod whole;
 
 use crate::files::Files;
@@ -329,6 +330,14 @@ fn place(at: u64) -> usize {
 }
 
 impl Page for Sheet {
+    fn size(&self) -> io::Result<u64> {
+        StorageBackend::len(self)
+    }
+
+    fn get(&self, at: u64, bytes: &mut [u8]) -> io::Result<()> {
+        StorageBackend::read(self, at, bytes)
+    }
+
     fn clear(&self) -> io::Result<()> {
         self.change(Write::Len(0))
     }

@@ -1,5 +1,7 @@
 //! openraft's storage suite, and the log store's own rules.
 
+mod transfer;
+
 use crate::OpenError;
 use crate::format::types::LogEntry;
 use crate::raft::apply::Applier;
@@ -22,18 +24,13 @@ impl StoreBuilder<Types, RaftStore, Applier, TempDir> for Fresh {
     async fn build(&self) -> Result<(TempDir, RaftStore, Applier), StorageError<Types>> {
         let dir = TempDir::new().unwrap();
         let store = open(dir.path());
-        let snapshots = Arc::new(Snapshots::open(dir.path()).unwrap());
+        let snapshots = Arc::new(Snapshots::open(dir.path()));
         let machine = Applier::new(app::application().state, store.clone(), snapshots);
         Ok((dir, RaftStore(store), machine))
     }
 }
 
 type Theirs = Suite<Types, RaftStore, Applier, Fresh, TempDir>;
-
-#[tokio::test(flavor = "multi_thread")]
-async fn transfer_snapshot() {
-    Theirs::transfer_snapshot(&Fresh).await.unwrap();
-}
 
 macro_rules! suite {
     ($($name:ident),* $(,)?) => { $(
@@ -413,4 +410,17 @@ async fn a_log_of_the_format_before_is_refused_by_its_number() {
         "{why}"
     );
     assert!(why.to_string().contains("expected log format 4"), "{why}");
+}
+
+#[tokio::test]
+async fn a_step_of_compaction_is_bounded_in_entries_and_in_bytes() {
+    let dir = TempDir::new().unwrap();
+    let store = open(dir.path());
+    let small = (0..3_000).map(|index| up(1, index, 1));
+    let big = (3_000..3_100).map(|index| normal(id(1, index), index, large(60_000)));
+    append(&store, small.chain(big).collect()).await.unwrap();
+    assert_eq!(store.purge_step(0..3_100).await.unwrap(), 2_048);
+    assert_eq!(store.purge_step(10..20).await.unwrap(), 20);
+    let end = store.purge_step(3_000..3_100).await.unwrap();
+    assert!((3_001..3_050).contains(&end), "{end}");
 }

@@ -140,10 +140,11 @@ async fn goes_on(drive: &Drive, mut entries: Entries, when: &str) {
 /// The newest snapshot has the tree's root, and so have the leaves up to it, whose entries may be gone.
 fn leaves_are_kept(drive: &Drive, roots: &[Hash], when: &str) {
     let snapshots = Snapshots::within(Arc::new(drive.clone()), Path::new("a drive"));
-    let Some(text) = snapshots.unwrap().read().unwrap() else {
+    let loaded = snapshots.load(|input, hash| application().state.decode(input, hash));
+    let Some(loaded) = loaded.unwrap() else {
         return;
     };
-    let tree = application().state.decode(&text).unwrap().1.log.tree;
+    let tree = loaded.state.log.tree;
     let size = usize::try_from(tree.size()).unwrap();
     assert_eq!(tree.root(), roots[size], "{when}: the snapshot");
     let (mut again, mut bytes) = (Tree::default(), Vec::new());

@@ -1,0 +1,199 @@
+//! A snapshot on disk: its SHA-256, then its bytes. A file is open for reading, being written, or being received.
+
+use crate::format::snapshot::{SnapshotHeader, SnapshotId};
+use crate::storage::folder::Page;
+use crate::util::to_usize;
+use std::io::{self, Read, Write};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use synod_wire::Hash;
+
+const HASH_LEN: u64 = 32;
+/// A file is synced at every multiple of this, so that the log's own syncs never wait behind a large flush.
+pub const SYNC_BYTES: u64 = 2 << 20;
+/// A replaced file of this size is freed gradually.
+const LARGE_BYTES: u64 = 32 << 20;
+
+/// A complete snapshot. It stays readable after a newer one has taken its name.
+pub struct SnapshotFile {
+    pub id: SnapshotId,
+    pub header: SnapshotHeader,
+    page: Arc<dyn Page>,
+    is_replaced: AtomicBool,
+}
+
+impl SnapshotFile {
+    pub(super) fn new(page: Arc<dyn Page>, id: SnapshotId, header: SnapshotHeader) -> Self {
+        let is_replaced = AtomicBool::new(false);
+        Self {
+            id,
+            header,
+            page,
+            is_replaced,
+        }
+    }
+
+    /// The bytes may have changed on disk, so they must be hashed before they are used.
+    pub fn reader(&self) -> Reader {
+        Reader::new(&self.page, self.id.len)
+    }
+
+    /// As [`Self::reader`], for one chunk.
+    pub fn chunk(&self, offset: u64, len_max: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; len_max.min(to_usize(self.id.len - offset))];
+        self.page.get(HASH_LEN + offset, &mut bytes)?;
+        Ok(bytes)
+    }
+
+    /// Its successor is durable.
+    pub(super) fn mark_replaced(&self) {
+        self.is_replaced.store(true, Ordering::Release);
+    }
+}
+
+impl Drop for SnapshotFile {
+    fn drop(&mut self) {
+        if *self.is_replaced.get_mut() && self.id.len >= LARGE_BYTES {
+            let page = Arc::clone(&self.page);
+            // If either step fails, closing the file frees it at once.
+            let _ = std::thread::Builder::new().spawn(move || page.release());
+        }
+    }
+}
+
+/// The hash that a file begins with, and the number of bytes after it.
+pub(super) fn read_prefix(page: &dyn Page) -> io::Result<(Hash, u64)> {
+    let mut hash = Hash::ZERO;
+    page.get(0, &mut hash.0)?;
+    Ok((hash, page.size()?.saturating_sub(HASH_LEN)))
+}
+
+/// Reads the bytes after the hash.
+pub struct Reader {
+    page: Arc<dyn Page>,
+    at: u64,
+    len: u64,
+}
+
+impl Reader {
+    pub(super) fn new(page: &Arc<dyn Page>, len: u64) -> Self {
+        let page = Arc::clone(page);
+        Self { page, at: 0, len }
+    }
+}
+
+impl Read for Reader {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        let len = bytes.len().min(to_usize(self.len - self.at));
+        self.page.get(HASH_LEN + self.at, &mut bytes[..len])?;
+        self.at += len as u64;
+        Ok(len)
+    }
+}
+
+/// Writes no byte past a multiple of [`SYNC_BYTES`] until all before it are durable.
+struct Appender {
+    page: Arc<dyn Page>,
+    len: u64,
+}
+
+impl Appender {
+    fn empty(page: Box<dyn Page>) -> io::Result<Self> {
+        page.clear()?;
+        let page = page.into();
+        Ok(Self { page, len: 0 })
+    }
+
+    fn append(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        while !bytes.is_empty() {
+            let room = to_usize(SYNC_BYTES - self.len % SYNC_BYTES);
+            let (part, rest) = bytes.split_at(room.min(bytes.len()));
+            self.page.put(HASH_LEN + self.len, part)?;
+            self.len += part.len() as u64;
+            if part.len() == room {
+                self.page.sync()?;
+            }
+            bytes = rest;
+        }
+        Ok(())
+    }
+}
+
+/// A snapshot that this node is writing. A disk error is kept until the end, because the node needs the snapshot's
+/// length for its schedule and its hash for other members even when the disk is full.
+pub struct Draft(io::Result<Appender>);
+
+impl Draft {
+    pub(super) fn new(page: io::Result<Box<dyn Page>>) -> Self {
+        Self(page.and_then(Appender::empty))
+    }
+
+    pub(super) fn finish(self, id: SnapshotId, header: SnapshotHeader) -> io::Result<SnapshotFile> {
+        let page = self.0?.page;
+        page.put(0, &id.hash.0)?;
+        page.sync()?;
+        Ok(SnapshotFile::new(page, id, header))
+    }
+}
+
+impl Write for Draft {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if let Ok(file) = &mut self.0
+            && let Err(why) = file.append(bytes)
+        {
+            self.0 = Err(why);
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// A snapshot that this node is receiving.
+pub struct Partial {
+    pub id: SnapshotId,
+    file: Appender,
+}
+
+impl Partial {
+    pub(super) fn empty(page: Box<dyn Page>, id: SnapshotId) -> io::Result<Self> {
+        let file = Appender::empty(page)?;
+        file.page.put(0, &id.hash.0)?;
+        Ok(Self { id, file })
+    }
+
+    /// Keeps the synced part of an earlier transfer of the same snapshot. A power failure may have torn the rest.
+    pub(super) fn resume(page: Box<dyn Page>, id: SnapshotId) -> io::Result<Self> {
+        match read_prefix(&*page) {
+            Ok((hash, len)) if hash == id.hash && len <= id.len => {
+                let len = len.saturating_sub(1) / SYNC_BYTES * SYNC_BYTES;
+                let page = page.into();
+                let file = Appender { page, len };
+                Ok(Self { id, file })
+            }
+            Ok(_) | Err(_) => Self::empty(page, id),
+        }
+    }
+
+    /// The number of bytes that have arrived.
+    pub fn offset(&self) -> u64 {
+        self.file.len
+    }
+
+    pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.file.append(bytes)
+    }
+
+    /// As [`SnapshotFile::reader`].
+    pub fn reader(&self) -> Reader {
+        Reader::new(&self.file.page, self.file.len)
+    }
+
+    /// Makes the complete file durable. `header` must have been decoded from it.
+    pub fn finish(self, header: SnapshotHeader) -> io::Result<SnapshotFile> {
+        self.file.page.sync()?;
+        Ok(SnapshotFile::new(self.file.page, self.id, header))
+    }
+}
