@@ -6,6 +6,7 @@ mod args;
 #[cfg(feature = "demo")]
 mod demo;
 mod kms;
+mod log_file;
 mod operate;
 mod options;
 mod output;

@@ -2,6 +2,7 @@
 //! devnet runs as a child process instead; see `join`.
 
 use crate::args::{switch, value};
+use crate::log_file::{self, LogFile};
 use crate::options::{print, said, settings};
 use anyhow::Context;
 use clap::{ArgMatches, Command};
@@ -9,16 +10,16 @@ use rustix::process::{
     DumpableBehavior, Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_dumpable_behavior,
     set_parent_process_death_signal, setrlimit,
 };
-use std::fs::File;
 use std::io::IsTerminal;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
 use synod_node::datadir::CONTROL;
 use synod_node::{Extension, NodeError, Options};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer};
@@ -106,7 +107,7 @@ pub(crate) fn run(args: &ArgMatches, extension: Extension) -> anyhow::Result<()>
     let quiet = args.get_flag("quiet") || prompt && !args.get_flag("debug");
     let json = config.log_json;
     let json = json.unwrap_or(!supervised && !std::io::stderr().is_terminal());
-    log(level, json, quiet.then_some(&config.data_dir))?;
+    log(level, json, quiet, &config.data_dir)?;
     let (token, socket) = (config.token.0, config.data_dir.join(CONTROL));
     let (stop, stopped) = watch::channel(false);
     let asked = stopped.clone();
@@ -165,13 +166,24 @@ async fn typed(node: u64, socket: PathBuf) {
 #[cfg(not(feature = "demo"))]
 async fn typed(_: u64, _: PathBuf) {}
 
-/// To stderr; with a directory everything goes to `node.log` in it, and only errors to stderr.
-fn log(level: &str, json: bool, quiet: Option<&PathBuf>) -> anyhow::Result<()> {
+/// Logs to stderr. With `quiet`, everything goes to `node.log` in `dir`, and only errors go to stderr.
+fn log(level: &str, json: bool, quiet: bool, dir: &Path) -> anyhow::Result<()> {
     // the engine talks to its own authors below "error"
     // h2 logs every frame at its lower levels, and frames carry credentials and values.
     let filter = |level: &str| EnvFilter::try_new(format!("openraft=error,h2=error,{level}"));
+    let path = dir.join("node.log");
+    let open = || {
+        let file = LogFile::open(&path).map(Mutex::new);
+        file.with_context(|| format!("cannot open log file {}", path.display()))
+    };
+    // A supervisor sends stderr to node.log. Only one writer may rotate the file.
+    let is_redirected = log_file::is_stderr(&path);
+    let writer = match is_redirected {
+        true => BoxMakeWriter::new(open()?),
+        false => BoxMakeWriter::new(std::io::stderr),
+    };
     let console = tracing_subscriber::fmt::layer()
-        .with_writer(std::io::stderr)
+        .with_writer(writer)
         .with_ansi(crate::output::is_coloured(&std::io::stderr()))
         .with_target(false);
     let console = if json {
@@ -179,19 +191,17 @@ fn log(level: &str, json: bool, quiet: Option<&PathBuf>) -> anyhow::Result<()> {
     } else {
         console.boxed()
     };
-    let Some(dir) = quiet else {
+    if !quiet || is_redirected {
+        let level = if quiet { "debug" } else { level };
         tracing_subscriber::registry()
             .with(console.with_filter(filter(level)?))
             .init();
         return Ok(());
-    };
+    }
     std::fs::create_dir_all(dir)
         .with_context(|| format!("cannot create data directory {}", dir.display()))?;
-    let path = dir.join("node.log");
-    let file = File::options().create(true).append(true).open(&path);
-    let file = file.with_context(|| format!("cannot open log file {}", path.display()))?;
     let kept = tracing_subscriber::fmt::layer()
-        .with_writer(Mutex::new(file))
+        .with_writer(open()?)
         .with_ansi(false)
         .with_target(false);
     tracing_subscriber::registry()

@@ -1,9 +1,11 @@
 //! The log file of a supervised node. Each run appends to it, so the supervisor remembers where its own run starts and
-//! never shows errors of an earlier run.
+//! never shows errors of an earlier run. The node rotates the file.
 
+use crate::log_file::with_suffix;
 use anyhow::Context;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// No more of a log is looked at, from its end.
@@ -11,6 +13,8 @@ const END_MAX: u64 = 64 * 1024;
 
 pub(crate) struct Log {
     path: PathBuf,
+    /// This run starts at `begins` in the file with this inode.
+    inode: u64,
     begins: u64,
 }
 
@@ -19,9 +23,17 @@ impl Log {
         let shown = || path.display().to_string();
         let file = File::options().create(true).append(true).open(path);
         let file = file.with_context(shown)?;
-        let begins = file.metadata().with_context(shown)?.len();
+        let metadata = file.metadata().with_context(shown)?;
+        let (inode, begins) = (metadata.ino(), metadata.len());
         let path = path.to_owned();
-        Ok((Self { path, begins }, file))
+        Ok((
+            Self {
+                path,
+                inode,
+                begins,
+            },
+            file,
+        ))
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -30,8 +42,15 @@ impl Log {
 
     /// At most this many last lines of this run, indented under what stands before them.
     pub(crate) fn end(&self, lines_max: usize) -> String {
+        let is_first = |path: &Path| path.metadata().is_ok_and(|file| file.ino() == self.inode);
         // without a log there is only the exit status to tell
-        let log = end(&self.path, self.begins).unwrap_or_default();
+        let read = |path: &Path| {
+            end(path, if is_first(path) { self.begins } else { 0 }).unwrap_or_default()
+        };
+        let mut log = read(&self.path);
+        if !is_first(&self.path) && (log.len() as u64) < END_MAX {
+            log = [read(&with_suffix(&self.path, 1)), log].concat();
+        }
         let text = String::from_utf8_lossy(&log);
         let lines: Vec<&str> = text.lines().collect();
         lines[lines.len().saturating_sub(lines_max)..].join("\n  ")
@@ -68,6 +87,18 @@ mod tests {
         assert_eq!(log.end(2), "b\n  c");
         std::fs::write(&path, "emptied\n").expect("written");
         assert_eq!(log.end(8), "emptied");
+    }
+
+    #[test]
+    fn the_end_of_a_log_spans_a_rotation() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let path = dir.path().join("node.log");
+        std::fs::write(&path, "old\n").expect("written");
+        let (log, mut file) = Log::open(&path).expect("opened");
+        file.write_all(b"a\n").expect("written");
+        std::fs::rename(&path, with_suffix(&path, 1)).expect("renamed");
+        std::fs::write(&path, "b\nc\nd\n").expect("written");
+        assert_eq!(log.end(8), "a\n  b\n  c\n  d");
     }
 
     #[test]
