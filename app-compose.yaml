@@ -12,6 +12,7 @@ services:
     read_only: true
     cap_drop: ["ALL"]
     security_opt: ["no-new-privileges:true"]
+    logging: { driver: json-file, options: { max-size: "16m", max-file: "4" } }
     environment:
       SYNOD_TOKEN: "${SYNOD_TOKEN:?the token id of this node}"
       SYNOD_RPC: "${SYNOD_RPC:?https:// RPC endpoints of the chain, separated by commas}"

@@ -10,6 +10,7 @@ x-node: &node
   read_only: true
   cap_drop: ["ALL"]
   security_opt: ["no-new-privileges:true"]
+  logging: { driver: json-file, options: { max-size: "16m", max-file: "4" } }
   depends_on:
     simulator:
       condition: service_healthy
@@ -19,6 +20,7 @@ services:
     build: { context: ., dockerfile: simulator/Dockerfile, target: chain }
     network_mode: host
     command: ["--port", "8546", "--block-time", "1", "--state", "/state/anvil.json", "--state-interval", "5"]
+    logging: { driver: json-file, options: { max-size: "16m", max-file: "4" } }
     volumes: ["chain:/state"]
 
   simulator:
@@ -26,6 +28,7 @@ services:
     restart: on-failure
     network_mode: host
     command: ["up", "--no-nodes", "--nodes", "3", "--dev-chain", "8546", "--data-dir", "/world"]
+    logging: { driver: json-file, options: { max-size: "16m", max-file: "4" } }
     volumes: ["world:/world"]
     healthcheck:
       # the file that the nodes need is there and complete

@@ -47,6 +47,33 @@ struct Service {
     cap_drop: Vec<String>,
     #[serde(default)]
     security_opt: Vec<String>,
+    logging: Option<Logging>,
+}
+
+/// Limits Docker's own log files. Other drivers and options could send the log elsewhere.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Logging {
+    driver: String,
+    #[serde(default)]
+    options: BTreeMap<String, String>,
+}
+
+impl Logging {
+    fn check(&self) -> anyhow::Result<()> {
+        ensure!(
+            ["json-file", "local"].contains(&self.driver.as_str()),
+            "logging driver {:?} is not supported. Write json-file or local",
+            self.driver
+        );
+        for (name, value) in &self.options {
+            ensure!(
+                ["max-size", "max-file"].contains(&name.as_str()) && !value.contains('$'),
+                "logging option {name:?} cannot be {value:?}. Set only max-size and max-file, to literal values"
+            );
+        }
+        Ok(())
+    }
 }
 
 /// Variables that differ between the nodes of a cluster and that the host may set.
@@ -185,6 +212,7 @@ impl Service {
             "a node cannot run with network_mode {:?}. Write host or bridge",
             self.network_mode
         );
+        self.logging.iter().try_for_each(Logging::check)?;
         for mount in &self.volumes {
             let named = mount
                 .split_once(':')

@@ -146,6 +146,22 @@ fn whatever_leaves_a_decision_outside_of_the_text_is_refused() {
     assert!(made(&dollars).is_ok(), "an escaped dollar is one");
 }
 
+#[test]
+fn logging_may_only_limit_local_files() {
+    let passes = |logging: &str| {
+        let lines = format!("    logging: {logging}\n    environment:");
+        made(&TEXT.replace("    environment:", &lines)).is_ok()
+    };
+    assert!(passes("{driver: local, options: {max-size: 1m}}"));
+    for logging in [
+        "{driver: syslog}",
+        "{driver: json-file, options: {env: SYNOD_HTTP_TOKEN}}",
+        "{driver: json-file, options: {max-size: \"${SYNOD_PEERS}\"}}",
+    ] {
+        assert!(!passes(logging), "{logging}");
+    }
+}
+
 /// The project's own text, filled in, is one that may be deployed.
 #[test]
 fn the_projects_own_text_passes_once_it_is_filled_in() {
