@@ -35,7 +35,7 @@ impl StateMachine for Faulty {
     const LEVEL: synod_log::FeatureLevel = synod_log::FeatureLevel::V1;
     type Command = Command;
     type Response = crate::Response;
-    type Snapshot = Counter;
+    type Snapshot = <Counter as StateMachine>::Snapshot;
 
     fn apply(&mut self, context: &mut Context, command: Command) -> crate::Response {
         self.0.apply(context, command)
@@ -53,11 +53,11 @@ impl StateMachine for Faulty {
         self.0.accounts = postcard::from_bytes::<Accounts>(&bytes).unwrap();
     }
 
-    fn snapshot(&self) -> Counter {
+    fn snapshot(&self) -> Self::Snapshot {
         self.0.snapshot()
     }
 
-    fn restore(snapshot: Counter) -> Result<Self, &'static str> {
+    fn restore(snapshot: Self::Snapshot) -> Result<Self, &'static str> {
         Counter::restore(snapshot).map(Self)
     }
 }
@@ -128,7 +128,7 @@ async fn credits_from_nowhere_stop_the_node_before_it_answers() {
     .unwrap();
     let forged = log.read_local(|state| state.0.clone());
     assert_eq!(forged.accounts.balance(ME), Some(Wh(100_001)));
-    assert!(Counter::restore(forged).is_err());
+    assert!(Counter::restore(forged.snapshot()).is_err());
 
     // The next entry is the last one, although it does not touch the accounts.
     let (leader, adds) = (Address([1; 20]), vec![Add::ONE]);

@@ -74,6 +74,16 @@ pub struct Written {
     pub term: Term,
 }
 
+impl Written {
+    /// The result of a retry that asks for `count`.
+    pub(crate) fn repeated(self, count: u32) -> Added {
+        match self.count == count {
+            true => Added::Before(self),
+            false => Added::OtherCount(self.count),
+        }
+    }
+}
+
 /// What became of one client's increment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Added {

@@ -1,5 +1,5 @@
-//! The built-in application: a counter with idempotency keys, and the accounts of the ledger. [`Counter`] is its state
-//! machine, and [`Replica`] gives access to it in a running log.
+//! The built-in application: a counter with idempotency keys and client sessions, and the accounts of the ledger.
+//! [`Counter`] is its state machine, and [`Replica`] gives access to it in a running log.
 
 mod alarm;
 #[doc(hidden)]
@@ -7,7 +7,10 @@ mod compat;
 mod history;
 mod increment;
 mod keys;
+mod quota;
 mod replica;
+mod request;
+mod sessions;
 mod state;
 
 #[cfg(test)]
@@ -22,5 +25,8 @@ pub use alarm::{Alarm, AlarmKind};
 pub use compat::*;
 pub use increment::{Add, Added, COUNT_MAX, Operation, WriteKey, Written};
 pub use keys::KEYS_LEN_MAX;
+pub use quota::ClientId;
 pub use replica::{CounterState, Replica, application};
+pub use request::{Reply, Request};
+pub use sessions::{SESSION_TTL_MS, SESSION_WINDOW, SESSIONS_LEN_MAX, SessionId};
 pub use state::{Command, Counter, Decided, OPERATIONS_LEN_MAX, Response};

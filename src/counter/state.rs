@@ -4,21 +4,30 @@
 
 pub(crate) mod archive;
 mod format;
+mod increments;
+mod snapshot;
+#[cfg(test)]
+mod tests;
 
 use crate::alarm::{Alarm, AlarmKind};
-use crate::increment::{Add, Added, Operation, Written};
+use crate::increment::{Add, Added, Operation};
 use crate::keys::Keys;
+use crate::request::{Reply, Request};
+use crate::sessions::Sessions;
 use serde::{Deserialize, Serialize};
+use snapshot::Snapshot;
 use std::collections::VecDeque;
 use synod_ledger::{Accounts, Decision, Judgement, Session, Settlement};
-use synod_log::{BATCH_LEN_MAX, Context, Control, Event, FeatureLevel, LegacyFormat, StateMachine};
+use synod_log::{Context, Control, Event, FeatureLevel, LegacyFormat, StateMachine};
 use synod_wire::trade::TradeRefusal;
-use synod_wire::{Address, Incarnation, Term, Token};
+use synod_wire::{Address, Incarnation, Token};
 
 /// Older alarms are dropped.
 pub(crate) const ALARMS_LEN_MAX: usize = 256;
 /// Older increments are only counted.
 pub const OPERATIONS_LEN_MAX: usize = 10_000;
+/// The usual size of an [`Operation`] in a snapshot.
+const OPERATION_BYTES: u64 = 36;
 
 /// A replicated operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +41,7 @@ pub enum Command {
     Increment {
         /// The wallet of the leader that accepted the increments.
         leader: Address,
-        /// From 1 to [`BATCH_LEN_MAX`], applied in order.
+        /// From 1 to [`synod_log::BATCH_LEN_MAX`], applied in order.
         adds: Vec<Add>,
     },
     /// Decides a trade: settled, refused or expired.
@@ -45,6 +54,13 @@ pub enum Command {
         incarnation: Incarnation,
         /// The last message that counts.
         last: u64,
+    },
+    /// Serves the requests of one client or of many. It needs feature level 2.
+    Requests {
+        /// The wallet of the leader that accepted the requests.
+        leader: Address,
+        /// From 1 to [`synod_log::BATCH_LEN_MAX`], applied in order.
+        requests: Vec<Request>,
     },
 }
 
@@ -62,6 +78,8 @@ pub enum Response {
     Closed,
     /// The command is invalid.
     Refused(Alarm),
+    /// The reply to each request, in order.
+    Replies(Vec<Reply>),
 }
 
 /// [`Decision`] as a response carries it.
@@ -86,7 +104,7 @@ impl From<Decision> for Decided {
 }
 
 /// The state of the built-in application.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Counter {
     /// The counter's value.
@@ -97,6 +115,7 @@ pub struct Counter {
     pub operations_total: u64,
     /// The results of increments that had an idempotency key.
     pub keys: Keys,
+    pub(crate) sessions: Sessions,
     /// The newest alarms, including those about the log's own entries.
     pub alarms: VecDeque<Alarm>,
     /// Balances and decided trades.
@@ -111,19 +130,37 @@ impl StateMachine for Counter {
 
     type Command = Command;
     type Response = Response;
-    type Snapshot = Self;
+    type Snapshot = Snapshot;
 
     fn validate(command: &Command) -> Result<(), &'static str> {
         match command {
             Command::Increment { .. } | Command::Settle(_) | Command::Close { .. } => {
                 Err("only the leader writes this command, in an entry of its own")
             }
+            Command::Requests { requests, .. } => increments::are_valid(requests)
+                .then_some(())
+                .ok_or("the batch is empty or too long, or has an invalid count"),
         }
+    }
+
+    fn level(command: &Command) -> FeatureLevel {
+        match command {
+            Command::Increment { .. } | Command::Settle(_) | Command::Close { .. } => {
+                FeatureLevel::V1
+            }
+            Command::Requests { .. } => FeatureLevel::V2,
+        }
+    }
+
+    /// The first command of a term fixes the leader's wallet, so no other member may submit one that names it.
+    fn is_packed(command: &Command) -> bool {
+        matches!(command, Command::Requests { .. })
     }
 
     fn apply(&mut self, context: &mut Context, command: Command) -> Response {
         let result = match command {
             Command::Increment { leader, adds } => self.increment(context, leader, &adds),
+            Command::Requests { leader, requests } => self.serve(context, leader, &requests),
             Command::Settle(settlement) => self.settle(context, &settlement),
             Command::Close {
                 token,
@@ -170,19 +207,29 @@ impl StateMachine for Counter {
         self.accounts.assert_conserved();
     }
 
-    fn snapshot(&self) -> Self {
-        self.clone()
+    fn size_bytes(&self) -> u64 {
+        let operations = self.operations.len() as u64 * OPERATION_BYTES;
+        operations + self.keys.size_bytes() + self.sessions.size_bytes()
     }
 
-    fn restore(snapshot: Self) -> Result<Self, &'static str> {
-        match snapshot.accounts.is_conserved() {
-            true => Ok(snapshot),
-            false => Err("the snapshot has inconsistent accounts"),
-        }
+    fn snapshot(&self) -> Snapshot {
+        Snapshot::of(self)
+    }
+
+    fn restore(snapshot: Snapshot) -> Result<Self, &'static str> {
+        snapshot.restore()
     }
 }
 
 impl Counter {
+    /// Checks a state that comes from a snapshot.
+    fn checked(self) -> Result<Self, &'static str> {
+        match self.accounts.is_conserved() {
+            true => Ok(self),
+            false => Err("the snapshot has inconsistent accounts"),
+        }
+    }
+
     fn raise(&mut self, context: &mut Context, kind: AlarmKind) -> Alarm {
         context.notify();
         let alarm = Alarm::new(context.index(), context.entry(), kind);
@@ -230,58 +277,5 @@ impl Counter {
         }
         self.accounts.close(token, incarnation, last);
         Ok(Response::Closed)
-    }
-
-    fn increment(
-        &mut self,
-        context: &mut Context,
-        leader: Address,
-        adds: &[Add],
-    ) -> Result<Response, AlarmKind> {
-        let term = context.log().term.as_ref().ok_or(AlarmKind::NoTerm)?.term;
-        if !(1..=BATCH_LEN_MAX).contains(&adds.len()) || !adds.iter().all(Add::is_valid) {
-            return Err(AlarmKind::BadIncrement);
-        }
-        if !context.set_author(leader) {
-            return Err(AlarmKind::ForeignAuthor);
-        }
-        self.keys.advance(context.time_ms());
-        let added = adds.iter().map(|add| self.add(context, term, leader, add));
-        Ok(Response::Incremented(added.collect()))
-    }
-
-    /// An increment with a key takes effect once, however often it is written.
-    fn add(&mut self, context: &mut Context, term: Term, leader: Address, add: &Add) -> Added {
-        let (index, time_ms) = (context.index(), context.time_ms());
-        if let Some(added) = self.keys.known(add) {
-            return added;
-        }
-        let Some(value) = self.value.checked_add(u64::from(add.count)) else {
-            self.raise(context, AlarmKind::CounterFull);
-            return Added::Full;
-        };
-        self.value = value;
-        self.operations_total += 1;
-        if self.operations.len() == OPERATIONS_LEN_MAX {
-            self.operations.pop_front();
-        }
-        self.operations.push_back(Operation {
-            timestamp_ms: time_ms,
-            new_value: value,
-            leader,
-            index,
-            count: add.count,
-        });
-        let written = Written {
-            count: add.count,
-            new_value: value,
-            operation_id: self.operations_total,
-            index,
-            term,
-        };
-        if let Some(key) = add.key {
-            self.keys.remember(time_ms, key, written);
-        }
-        Added::Now(written)
     }
 }

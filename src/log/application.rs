@@ -63,6 +63,9 @@ impl<M: StateMachine> Batchable for Plain<M> {
     const NOUN: &'static str = "a command";
 
     fn validate(&self) -> Result<(), &'static str> {
+        if M::is_packed(&self.0) {
+            return Err("only the leader writes this command");
+        }
         M::validate(&self.0)
     }
 

@@ -63,6 +63,12 @@ pub trait StateMachine: Default + Send + Sync + 'static {
         0
     }
 
+    /// Whether only the leader's [`crate::Batchable::pack`] may create this command. The log then refuses it from a
+    /// [`crate::Handle`]'s `submit`, which any member can call.
+    fn is_packed(_command: &Self::Command) -> bool {
+        false
+    }
+
     /// Reacts to an entry that the log has handled itself, such as a change of membership.
     fn observe(&mut self, _context: &mut Context, _event: Event) {}
 }

@@ -4,6 +4,8 @@ use super::entry::{Body, Entry};
 use crate::alarm::{Alarm, AlarmKind};
 use crate::increment::{Add, Added, Operation};
 use crate::keys::Keys;
+use crate::quota::ClientId;
+use crate::sessions::Sessions;
 use crate::state::{Counter, Decided, Response};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -107,6 +109,7 @@ impl State {
             operations: self.operations,
             operations_total: self.operations_total,
             keys: self.keys,
+            sessions: Sessions::default(),
             alarms: self.alarms,
             accounts: self.accounts,
         };
@@ -141,7 +144,7 @@ impl State {
 
     /// The result that an increment would have at this time, if its key already determines it.
     pub fn answer(&self, add: &Add, time_ms: u64) -> Option<Added> {
-        self.keys.recall(add, time_ms)
+        self.keys.recall(ClientId::UNNAMED, add, time_ms)
     }
 
     /// Whether this anchor of the contract belongs to this log.

@@ -2,9 +2,10 @@
 //! entries, and compare the hashes of their snapshots.
 
 use super::{Command, Counter};
+use crate::sessions::Sessions;
 use serde::Serialize;
 use std::io;
-use synod_log::{Decoder, Encoder, FeatureLevel, LegacyFormat, LogState, StateMachine as _};
+use synod_log::{Decoder, Encoder, FeatureLevel, LegacyFormat, LogState};
 
 const INCREMENT: u8 = 3;
 const SETTLE: u8 = 4;
@@ -23,10 +24,6 @@ fn extend(out: Vec<u8>, value: impl Serialize) -> Vec<u8> {
 }
 
 fn encode(command: &Command) -> Option<Vec<u8>> {
-    #[allow(
-        unreachable_patterns,
-        reason = "later commands use the log's batch format"
-    )]
     Some(match command {
         Command::Increment { leader, adds } => extend(vec![INCREMENT], (leader, adds)),
         Command::Settle(settlement) => extend(vec![SETTLE], settlement),
@@ -35,7 +32,7 @@ fn encode(command: &Command) -> Option<Vec<u8>> {
             incarnation,
             last,
         } => extend(vec![CLOSE], (token, incarnation, last)),
-        _ => return None,
+        Command::Requests { .. } => return None,
     })
 }
 
@@ -103,8 +100,9 @@ fn load(input: &mut Decoder) -> Result<(LogState, Counter), String> {
         operations,
         operations_total,
         keys,
+        sessions: Sessions::default(),
         alarms,
         accounts,
     };
-    Ok((log, Counter::restore(counter)?))
+    Ok((log, counter.checked()?))
 }

@@ -8,6 +8,7 @@ mod founding;
 mod history;
 mod membership;
 mod proofs;
+mod sessions;
 mod slow_links;
 mod snapshots;
 mod three_engines;
