@@ -16,6 +16,7 @@ use synod_api::types::{Trade, TradeEnd, TradeStatus};
 use synod_cluster::Health;
 use synod_counter::Replica;
 use synod_ledger::{Declined, Query, Search, TradeRecord, Wish, Word};
+use synod_log::FeatureLevel;
 use synod_wire::trade::BadTradeId;
 use synod_wire::{Offer, TradeId};
 use tokio::sync::mpsc;
@@ -24,6 +25,16 @@ use tokio::sync::mpsc;
 const OFFERED_WITHIN: Duration = Duration::from_secs(5);
 const KEY_UNCHECKED: &str = "this node cannot check the Idempotency-Key yet, because it is catching up or rebuilding \
     its trade history. Nothing was offered; retry with the same key";
+
+/// At feature level 1 the snapshot holds every trade, and a member refuses a snapshot of more than 1 GiB. This leaves
+/// 200 bytes for each trade, beside a full table of keys.
+const LEVEL_1_TRADES_MAX: usize = 5_000_000;
+
+fn history_limit(level: FeatureLevel, trades: usize) -> Option<TradeRefused> {
+    (level == FeatureLevel::V1 && trades >= LEVEL_1_TRADES_MAX).then(|| TradeRefused::Barred {
+        why: format!("feature level 1 holds at most {LEVEL_1_TRADES_MAX} trades; run synod upgrade to see the next step"),
+    })
+}
 
 pub(super) async fn offer(
     State(backend): State<Shared>,
@@ -152,6 +163,7 @@ impl NodeBackend {
             return ready(Err(unavailable(&why))).boxed();
         }
         let barred = self.unadmitted_counterparty(&wish, &snapshot);
+        let barred = barred.or_else(|| self.full_history());
         let barred = barred.filter(|_| !is_open(self, &snapshot, &wish));
         let (me, active) = (self.config.token, active(self, &snapshot));
         let (commands, log) = (Arc::clone(&self.commands), self.replica().cloned());
@@ -169,6 +181,10 @@ impl NodeBackend {
             submit(commands, log, active, wish).await
         }
         .boxed()
+    }
+
+    fn full_history(&self) -> Option<TradeRefused> {
+        self.with_state(|state| history_limit(state.log.level, state.accounts.trades().len()))
     }
 
     /// Nobody trades with a member whose evidence does not hold: its answer would not be read.
@@ -322,4 +338,16 @@ fn declined(why: Declined, active: Vec<u64>) -> TradeRefused {
 fn shown(offer: &Offer, record: Option<TradeRecord>) -> TradeEnd {
     let trade = record.map_or_else(|| offered(offer), |record| decided(&record));
     trade.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_level_1_limits_the_number_of_trades() {
+        assert!(history_limit(FeatureLevel::V1, LEVEL_1_TRADES_MAX - 1).is_none());
+        assert!(history_limit(FeatureLevel::V1, LEVEL_1_TRADES_MAX).is_some());
+        assert!(history_limit(FeatureLevel::V2, usize::MAX).is_none());
+    }
 }
