@@ -54,6 +54,10 @@ faults! {
         "The idempotency key is empty, too long, or given more than once.",
         "Send one key of 1 to 200 characters, in the Idempotency-Key header or as \"key\" in the body. Use a new \
          key, such as a UUID, for each request.";
+    BAD_SESSION "bad-session" 400 "Bad session":
+        "The session id or sequence number is malformed, incomplete, or combined with an idempotency key.",
+        "Send the id from POST /sessions and a whole number, either in the headers Synod-Session and \
+         Synod-Sequence, or as \"session\" and \"sequence\" in the body.";
     BAD_ADOPTION "bad-adoption" 400 "Bad adoption":
         "The body of POST /adoption does not contain a signature in hex.",
         "Send {\"signature\":\"0x…\"}. To see what the owner must sign, run synod contract adopt --print.";
@@ -135,6 +139,17 @@ faults! {
     NO_ADOPTION_AWAITED "no-adoption-awaited" 409 "No adoption is awaited":
         "This node is not waiting to be adopted.",
         "GET /status shows what the node is waiting for.";
+    UPGRADE_NEEDED "upgrade-needed" 409 "Upgrade needed":
+        "The request needs a higher feature level than the cluster has. Nothing was done.",
+        "Run synod upgrade to see the next step.";
+    SEQUENCE_TOO_OLD "sequence-too-old" 409 "Sequence number too old":
+        "The sequence number has left the session's window. This request added nothing, but an earlier attempt may \
+         have.",
+        "Keep the unanswered numbers of a session within the `window` that POST /sessions returned.";
+    NO_SESSION "no-such-session" 410 "No such session":
+        "The session has expired, was closed, or never existed. This request added nothing, but an earlier attempt \
+         may have.",
+        "Open a new session with POST /sessions. Check /log before you repeat a write whose outcome is unknown.";
     DROPPED "dropped-route" 410 "This route was dropped":
         "This route of the prototype was removed because it let any client spend the operator's funds.",
         "See `detail` for the replacement.";
@@ -147,6 +162,12 @@ faults! {
     KEY_USED "key-used-before" 422 "Idempotency-Key used before":
         "This key was already used for a different request. Nothing was done.",
         "Use a new key for each new request.";
+    SEQUENCE_USED "sequence-used-before" 422 "Sequence number used before":
+        "This sequence number was already used with a different count. Nothing was added.",
+        "Use a new sequence number for each new increment.";
+    TOO_MANY_SESSIONS "too-many-sessions" 429 "Too many sessions":
+        "This address or key holds as many sessions as remain free.",
+        "Reuse a session, close one with DELETE /sessions/ID, or wait until an idle one expires.";
     TOO_MANY_REQUESTS "too-many-requests" 429 "Too many requests":
         "This address or key exceeded the rate limit.",
         "Wait for the time given in Retry-After. The operator can raise the limit with --http-rate.";
@@ -178,7 +199,8 @@ faults! {
         "Close a prompt or a web console that is connected to this node.";
     OUTCOME_UNKNOWN "outcome-unknown" 504 "Outcome unknown":
         "The request was submitted, but its outcome is not known yet. It may still be committed.",
-        "Retry with the same Idempotency-Key. If you sent none, check /log or /trades before you retry.";
+        "Retry with the same Idempotency-Key or sequence number. If you sent neither, check /log or /trades before \
+         you retry.";
     NO_ANSWER "no-answer-in-time" 504 "No answer in time":
         "The node did not finish the request in time. It may still take effect.",
         "Check GET /status before you retry.";

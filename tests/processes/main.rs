@@ -36,6 +36,7 @@ mod parting;
 mod providers;
 mod recovery;
 mod refusals;
+mod sessions;
 mod spine;
 mod support;
 mod switch;

@@ -3,7 +3,7 @@
 use super::{Client, Error, Method};
 use crate::types::{
     Acknowledgement, Admission, Balances, ClockView, Consistency, Counter, Incremented, Members,
-    Peers, Status, Trade, TradeEnd, TradesPage, UpgradeStatus,
+    Peers, Session, Status, Trade, TradeEnd, TradesPage, UpgradeStatus,
 };
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -68,6 +68,33 @@ impl Client {
     /// `POST /increment`: adds 1 to the counter. A follower responds with a problem that names the leader.
     pub async fn increment(&self) -> Result<Incremented, Error> {
         self.call(Method::POST, "/increment", "").await
+    }
+
+    /// `POST /sessions`: opens a session, in which increments can be retried safely at any rate.
+    pub async fn open_session(&self) -> Result<Session, Error> {
+        self.call(Method::POST, "/sessions", "").await
+    }
+
+    /// `POST /increment` in a session, at any node. It adds `count` once, however often it is called with this `sequence`.
+    pub async fn increment_in(
+        &self,
+        session: &Session,
+        sequence: u64,
+        count: u32,
+    ) -> Result<Incremented, Error> {
+        let body = json!({ "session": session.session, "sequence": sequence, "count": count });
+        self.call(Method::POST, "/increment?forward=true", &body.to_string())
+            .await
+    }
+
+    /// `DELETE /sessions/ID`. It also succeeds if the session has already ended.
+    pub async fn close_session(&self, session: &Session) -> Result<Acknowledgement, Error> {
+        // The id comes from a node, and must stay one segment of the path.
+        let id = session
+            .session
+            .replace(|c: char| !c.is_ascii_hexdigit(), "-");
+        self.call(Method::DELETE, &format!("/sessions/{id}"), "")
+            .await
     }
 
     /// `POST /trades`: offers a trade to node `with`, and returns without waiting for the outcome.

@@ -147,6 +147,12 @@ impl FromRequestParts<Shared> for Node {
     type Rejection = Problem;
 
     async fn from_request_parts(_: &mut Parts, backend: &Shared) -> Result<Self, Problem> {
+        Self::of(backend)
+    }
+}
+
+impl Node {
+    pub(super) fn of(backend: &Shared) -> Result<Self, Problem> {
         let any: Arc<dyn Any + Send + Sync> = backend.clone();
         let missing = |_| Problem::of(&NO_ROUTE).detail("This route needs the built-in backend.");
         any.downcast().map(Self).map_err(missing)

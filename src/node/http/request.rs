@@ -6,6 +6,8 @@ pub(super) mod etag;
 pub(super) mod idempotency;
 pub(super) mod paging;
 pub(super) mod query;
+pub(super) mod requester;
+pub(super) mod session;
 pub(super) mod trace;
 pub(super) mod trade;
 

@@ -58,8 +58,10 @@ pub(super) fn all() -> Vec<Route> {
         GET "/counter" Protected counter::read, READ => "Read the counter", replicated::<Counter>();
         POST "/increment" Protected counter::increment, &["forward"]
             => "Increment the counter (leader only, unless forwarded)",
-            json::<Incremented>().body(parts::increment()).idempotent()
-                .errors(&[BAD_INCREMENT, BAD_KEY, NOT_LEADER, KEY_USED, NOT_NOW, OUTCOME_UNKNOWN]);
+            json::<Incremented>().body(parts::increment()).idempotent().sequenced().errors(&[
+                BAD_INCREMENT, BAD_KEY, BAD_SESSION, NOT_LEADER, UPGRADE_NEEDED, SEQUENCE_TOO_OLD, NO_SESSION,
+                KEY_USED, SEQUENCE_USED, NOT_NOW, OUTCOME_UNKNOWN,
+            ]);
         GET "/members" Public members::list
             => "List the members and their attestation status", json::<Members>().etag();
         GET "/members/{token}/verdict" Public members::verdict
@@ -76,6 +78,10 @@ pub(super) fn all() -> Vec<Route> {
         POST "/trades" Protected trades::offer => "Offer one or more trades", trade_offer();
         POST "/trades/{id}/{word}" | "/trades/{id}/accept|reject|cancel" Protected trades::decide
             => "Accept, reject or cancel a pending trade", message().errors(&[NO_ROUTE, NOTHING_SAID]);
+        POST "/sessions" Protected counter::sessions::open => "Open a client session",
+            json::<Session>().errors(&[BAD_SESSION, UPGRADE_NEEDED, TOO_MANY_SESSIONS, NOT_NOW, OUTCOME_UNKNOWN]);
+        DELETE "/sessions/{session}" Protected counter::sessions::close => "Close a client session, if it is open",
+            message().errors(&[BAD_SESSION, UPGRADE_NEEDED, NOT_NOW, OUTCOME_UNKNOWN]);
         GET "/clock" Protected ledger::clock, READ => "Get the node's vector clock", replicated::<ClockView>();
         GET "/proofs" Protected ledger::proofs, &["from", "limit"]
             => "List proofs of misbehaviour by members", json::<Proofs>().etag();

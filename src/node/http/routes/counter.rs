@@ -1,16 +1,23 @@
 //! The replicated counter: `GET /counter`, `GET /log` and `POST /increment`.
 //!
 //! Only the leader increments. A follower names the leader, or forwards the request if it has `?forward=true`. Every
-//! error except 504 means that nothing was added. After a 504, a retry with the same idempotency key adds at most once.
+//! error except 504 means that nothing was added. After a 504, a retry with the same idempotency key or
+//! sequence number adds at most once.
+
+pub(crate) mod sessions;
 
 use super::prelude::*;
 use crate::http::backend::{Increment, IncrementRefused, LeaderHint};
 use crate::http::node::{heard_leader, peer_url};
+use crate::http::request::requester::Requester;
+use crate::http::request::session::{self, Sequenced};
 use crate::http::request::trace;
 use synod_api::errors::{BAD_INCREMENT, KEY_USED, NOT_LEADER, OUTCOME_UNKNOWN};
 use synod_api::types::Consistency;
-use synod_counter::{Add, Added, COUNT_MAX, Operation, Replica, WriteKey, Written};
-use synod_log::ProposeError;
+use synod_counter::{
+    Add, Added, COUNT_MAX, ClientId, Operation, Replica, Reply, Request, WriteKey, Written,
+};
+use synod_log::{Batchable, FeatureLevel, ProposeError, Writer};
 
 /// An increment that is not applied by then is answered with "unknown".
 const INCREMENT_DEADLINE: Duration = Duration::from_secs(5);
@@ -42,45 +49,69 @@ pub(super) async fn log(
 
 pub(super) async fn increment(
     State(backend): State<Shared>,
+    requester: Requester,
     uri: Uri,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
     let forward = Parameters::of(&uri)?.forward()?;
-    let (count, key) = read_increment(&body).map_err(|why| {
+    let bad = |why| {
         Problem::of(&BAD_INCREMENT).detail(format!(
             r#"{why}. Send an empty body, or {{"count": N}} with N from 1 to {COUNT_MAX}."#
         ))
-    })?;
+    };
+    let body = decode(&body).map_err(bad)?;
+    let fields = Object::parse(&body, &["count", "key", "session", "sequence"]).map_err(bad)?;
+    let (count, key) = read_increment(&fields).map_err(bad)?;
     let request = Increment {
         count,
         key: idempotency::key(&headers, key)?,
         forward,
         traced: trace::context(&headers),
     };
-    respond(&backend, request).await
+    match (session::from_request(&headers, &fields)?, &request.key) {
+        (Some(_), Some(_)) => Err(session::bad(
+            "A request cannot have both a session and an idempotency key.",
+        )),
+        (None, Some(_)) => Ok(response(match Node::of(&backend) {
+            Ok(Node(node)) => {
+                node.propose_increment(request, Some(requester.id()))
+                    .await?
+            }
+            Err(_) => backend.increment(request).await?,
+        })),
+        (sequenced, None) => respond(&backend, request, sequenced).await,
+    }
 }
 
-async fn respond(backend: &Shared, request: Increment) -> Result<Response, Problem> {
-    let (added, again) = backend.increment(request).await?;
-    Ok(idempotency::mark_hit(Json(added).into_response(), again))
+async fn respond(
+    backend: &Shared,
+    request: Increment,
+    sequenced: Option<Sequenced>,
+) -> Result<Response, Problem> {
+    Ok(response(match sequenced {
+        Some(sequenced) => sessions::increment(&Node::of(backend)?.0, request, sequenced).await?,
+        None => backend.increment(request).await?,
+    }))
+}
+
+fn response((added, again): (types::Incremented, bool)) -> Response {
+    idempotency::mark_hit(Json(added).into_response(), again)
 }
 
 /// Serves the fast path: a request without a body, key or parameters.
-pub(crate) async fn increment_by_one(backend: &Shared) -> Response {
+pub(crate) async fn increment_by_one(backend: &Shared, sequenced: Option<Sequenced>) -> Response {
     let request = Increment {
         count: 1,
         key: None,
         forward: false,
         traced: None,
     };
-    respond(backend, request).await.into_response()
+    respond(backend, request, sequenced).await.into_response()
 }
 
 /// The count and the idempotency key.
-fn read_increment(body: &[u8]) -> Result<(u32, Option<String>), String> {
-    let body = decode(body)?;
-    let fields = Object::parse(&body, &["count", "key"])?;
+fn read_increment(fields: &Object) -> Result<(u32, Option<String>), String> {
     let count = match fields.get("count") {
         None => 1,
         Some(field) => match u32::try_from(field.integer()?) {
@@ -143,30 +174,34 @@ impl NodeBackend {
         })
     }
 
+    /// From feature level 2 on, a new key counts against the quota of `client`.
     pub(super) fn propose_increment(
         &self,
         request: Increment,
+        client: Option<ClientId>,
     ) -> Pending<(types::Incremented, bool), IncrementRefused> {
-        let log = match self.replica_for(&request) {
+        let log = match self.replica_for(request.forward) {
             Ok(log) => log,
             Err(refused) => return ready(Err(refused)).boxed(),
         };
-        let add = Add {
-            count: request.count,
-            key: request.key.as_deref().map(WriteKey::of),
+        let (count, key) = (request.count, request.key.as_deref().map(WriteKey::of));
+        let client = client.filter(|_| log.feature_level() >= FeatureLevel::V2);
+        let Some((client, key)) = client.zip(key) else {
+            let add = Add { count, key };
+            return async move { outcome(submit(log.increments(), add, &request).await) }.boxed();
         };
         async move {
-            let (writer, traced) = (log.increments(), request.traced);
-            let added = match request.forward {
-                true => writer.submit(add, traced, INCREMENT_DEADLINE).await,
-                false => writer.submit_as_leader(add, INCREMENT_DEADLINE).await,
-            };
-            outcome(added)
+            let keyed = Request::Keyed { client, key, count };
+            let reply = submit(log.requests(), keyed, &request).await;
+            outcome(reply.and_then(|reply| match reply {
+                Reply::Added(added) => Ok(added),
+                other => Err(unexpected(other)),
+            }))
         }
         .boxed()
     }
 
-    fn replica_for(&self, request: &Increment) -> Result<Replica, IncrementRefused> {
+    fn replica_for(&self, forward: bool) -> Result<Replica, IncrementRefused> {
         self.status.look(|snapshot| {
             let Some(registered) = self.registered.get() else {
                 return Err(unavailable(&snapshot.summary));
@@ -177,7 +212,7 @@ impl NodeBackend {
             if leader.is_none() && unwritable {
                 return Err(unavailable(&snapshot.summary));
             }
-            if !leads && !request.forward {
+            if !leads && !forward {
                 let leader = leader.map(|leader| LeaderHint {
                     token: leader.token.0,
                     wallet: leader.wallet.to_string(),
@@ -206,6 +241,27 @@ impl NodeBackend {
     }
 }
 
+async fn submit<W: Batchable>(
+    writer: &Writer<W>,
+    write: W,
+    request: &Increment,
+) -> Result<W::Response, ProposeError> {
+    match request.forward {
+        true => {
+            writer
+                .submit(write, request.traced, INCREMENT_DEADLINE)
+                .await
+        }
+        false => writer.submit_as_leader(write, INCREMENT_DEADLINE).await,
+    }
+}
+
+/// A reply may come from another node, so a wrong one must not cause a panic.
+fn unexpected(reply: Reply) -> ProposeError {
+    let why = format!("the leader sent an unexpected reply: {reply:?}");
+    ProposeError::Unknown { why }
+}
+
 fn unavailable(why: &str) -> IncrementRefused {
     IncrementRefused::Unavailable {
         why: why.to_owned(),
@@ -222,8 +278,8 @@ fn outcome(
         Ok(Added::Before(written)) => Ok((incremented(written), true)),
         Ok(Added::OtherCount(count)) => Err(IncrementRefused::OtherBody { count }),
         Ok(Added::NoRoom) => Err(IncrementRefused::Unavailable {
-            why: "the idempotency key table is full, and keys are kept for a day; retry later, or send the request \
-                without a key".to_owned(),
+            why: "this client has no room for more idempotency keys, which are kept for a day; use a session (POST \
+                /sessions), which has no such limit, or retry later".to_owned(),
             retry_after_s: NO_ROOM_RETRY_AFTER_S,
         }),
         Ok(Added::Full) => Err(unavailable("the counter has reached its maximum value")),

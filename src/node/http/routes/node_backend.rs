@@ -85,7 +85,7 @@ impl Backend for NodeBackend {
     }
 
     fn increment(&self, wish: Increment) -> Pending<(types::Incremented, bool), IncrementRefused> {
-        self.propose_increment(wish)
+        self.propose_increment(wish, None)
     }
 
     fn balances(&self) -> types::Balances {

@@ -6,7 +6,7 @@ use super::rate_limit::{Permit, RateLimiter, Subject};
 use super::signatures::{SCHEME, Signature, Verifier};
 use crate::config::TokenHash;
 use crate::http::backend::Shared;
-use crate::http::request::{Client, idempotency, is_read, single_header};
+use crate::http::request::{Client, idempotency, is_read, session, single_header};
 use crate::http::table::{self, Permission, Route};
 use crate::observe::events::Reader;
 use axum::extract::Request;
@@ -116,6 +116,14 @@ impl Authorizer {
                     "A signature does not cover the Idempotency-Key header. Put \"key\" in the body instead.",
                 ));
             }
+            if session::HEADERS
+                .iter()
+                .any(|name| headers.contains_key(*name))
+            {
+                return Err(session::bad(
+                    "A signature does not cover headers, so the session must be in the body.",
+                ));
+            }
             return self.limit(Subject::of(client.address), Some(signature));
         }
         if access.open {
@@ -153,14 +161,14 @@ impl Authorizer {
         request: &Parts,
         body: &[u8],
         permission: Option<Permission>,
-    ) -> Result<Permit, Problem> {
+    ) -> Result<(Address, Permit), Problem> {
         let method = request.method.as_str();
         let path = request.uri.path_and_query().map_or("", |it| it.as_str());
         let signer = self.verifier.check(signature, method, path, body)?;
         if permission == Some(Permission::Owner) {
             self.verifier.is_owner(signer)?;
         }
-        self.limiter.take(Subject::Key(signer))
+        Ok((signer, self.limiter.take(Subject::Key(signer))?))
     }
 
     /// A mistyped path below a public route, such as `/members/1`, gets 404 instead of 401.

@@ -1,4 +1,5 @@
-//! The fast path for a plain `POST /increment`, which has no body, key, signature or trace context.
+//! The fast path for a plain `POST /increment`, which has no body, key, signature or trace context. It may name
+//! a session in its headers.
 //!
 //! A busy leader gets thousands of these a second, and the router would cost more than the rest of the request. The fast
 //! path uses the same access check and the same handler code. A test compares the responses of both paths.
@@ -6,7 +7,7 @@
 use super::access::{Authorizer, signature};
 use super::guard::{ANSWER_MAX, with_common_headers, with_timeout};
 use crate::http::backend::Shared;
-use crate::http::request::Client;
+use crate::http::request::{Client, session};
 use crate::http::routes::counter::increment_by_one;
 use crate::http::table::{Permission, Route};
 use axum::http::{HeaderName, Method, Request, header};
@@ -48,6 +49,7 @@ impl FastPath {
         if !is_eligible(request) {
             return None;
         }
+        let sequenced = session::from_headers(request.headers()).ok()?;
         let admitted = self
             .authorizer
             .admit(request, client, Some(self.permission));
@@ -57,7 +59,7 @@ impl FastPath {
                 Err(problem) => problem.into_response(),
                 Ok(admitted) => {
                     assert!(admitted.signature.is_none(), "only the guard verifies");
-                    with_timeout(ANSWER_MAX, increment_by_one(&backend)).await
+                    with_timeout(ANSWER_MAX, increment_by_one(&backend, sequenced)).await
                 }
             }))
         })
@@ -74,7 +76,7 @@ pub(crate) fn is_eligible<B: Body>(request: &Request<B>) -> bool {
         && signature(request.headers()).is_none()
 }
 
-/// Headers that no handler reads. Any other header might matter to the route.
+/// Headers that no handler reads, and those of a session. Any other header might matter to the route.
 fn is_plain_header(name: &HeaderName) -> bool {
     matches!(
         *name,
@@ -85,5 +87,5 @@ fn is_plain_header(name: &HeaderName) -> bool {
             | header::ACCEPT
             | header::ACCEPT_ENCODING
             | header::AUTHORIZATION
-    )
+    ) || session::HEADERS.contains(&name.as_str())
 }

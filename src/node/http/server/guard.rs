@@ -2,6 +2,7 @@
 //! checks the query parameters, and limits the time for the response.
 
 use super::access::{Admitted, Authorizer};
+use crate::http::request::requester::Requester;
 use crate::http::request::{Client, etag, query};
 use crate::http::table::Route;
 use axum::Extension;
@@ -53,7 +54,7 @@ impl Guard {
         };
         let (mut parts, body) = request.into_parts();
         let body = read_body(body).await?;
-        let _permit = match self.authorizer.as_ref().zip(admitted.signature.as_ref()) {
+        let signed = match self.authorizer.as_ref().zip(admitted.signature.as_ref()) {
             Some((authorizer, signature)) => {
                 Some(authorizer.verify(signature, &parts, &body, permission)?)
             }
@@ -63,6 +64,10 @@ impl Guard {
             query::check(&parts.method, &parts.uri, route.query)?;
         }
         parts.extensions.insert(admitted.reader);
+        parts.extensions.insert(match &signed {
+            Some((signer, _permit)) => Requester::Signer(*signer),
+            None => Requester::Address(client.address),
+        });
         let request = Request::from_parts(parts, Body::from(body));
         Ok(with_timeout(ANSWER_MAX, etag::compare(request, next)).await)
     }

@@ -6,13 +6,13 @@ use std::fmt::Write;
 use tokio::net::UnixStream;
 
 const RECORDED: &str = include_str!("access.txt");
-/// The released routes, and paths next to them that are not routes.
+/// The routes, and paths next to them that are not routes.
 const PATHS: &str = "/ /status /counter /increment /members /members/1/verdict /log /balances /trades \
     /trades/1-1-3/accept /clock /proofs /peers /info /wallet-info /health /livez /readyz /metrics /events \
     /attestation /evidence /adoption /leave /election /recovery /errors /errors/not-now /openapi.json /mint-nft \
     /register /register-instance /register-peer /control/lines /control/lines/all /control/quit /nothing /status/ \
     /members/ /members/1 /errors/ /errors/a/b /trades/1 /recovery/ /recovery?x=1 /adoption/ /%72ecovery //status \
-    /upgrade /ca.pem";
+    /upgrade /ca.pem /sessions /sessions/1";
 const LEGEND: &str = "# Groups: development chain | loopback | any address | control socket.\n\
     # Columns of a group: anonymous, wrong token, operator's token, listed key, owner.\n";
 const OWNER: u8 = 0x11;

@@ -183,6 +183,7 @@ async fn what_the_document_gives_as_an_example_is_answered() {
         let path = format!("{path}?{}", query.join("&"));
         let answer = match method(&route).as_str() {
             "get" => ask(&api, &format!("GET {path}"), &[]).await,
+            "delete" => ask(&api, &format!("DELETE {path}"), &[]).await,
             _ => {
                 let body = operation.body.as_ref().map(|body| &body["example"]);
                 let body = body.map_or(String::new(), Value::to_string);

@@ -28,6 +28,7 @@ async fn each_refusal_of_the_catalogue_happens() {
     of_requests(&api, &mut codes).await;
     of_the_node(&api, &mut codes).await;
     of_trades(&api, &mut codes).await;
+    of_sessions(&api, &mut codes).await;
     of_strangers(&mut codes).await;
     codes.heard(&control::one_reader_too_many().await);
     codes.heard(&read(server::connection::not_encrypted().into_response()).await);
@@ -84,6 +85,21 @@ async fn of_requests(api: &Api, codes: &mut Codes) {
         ("/leave", "7"),
     ] {
         codes.heard(&raw(api.address, &posting(path, body)).await);
+    }
+}
+
+async fn of_sessions(api: &Api, codes: &mut Codes) {
+    use routes::counter::sessions::{refusal, upgrade_needed};
+    use synod_counter::{Added, Reply};
+    codes.heard(&ask(api, "POST /increment", &["Synod-Sequence: 1"]).await);
+    codes.heard(&read(upgrade_needed().into_response()).await);
+    for reply in [
+        Reply::Added(Added::OtherCount(2)),
+        Reply::TooOld { lowest: 2 },
+        Reply::NoSession,
+        Reply::TooManySessions,
+    ] {
+        codes.heard(&read(refusal(reply).into_response()).await);
     }
 }
 

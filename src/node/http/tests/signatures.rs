@@ -82,6 +82,17 @@ async fn on_a_production_chain_whoever_is_here_reads_and_only_the_owner_writes()
 }
 
 #[tokio::test]
+async fn a_signed_request_cannot_name_a_session_in_its_headers() {
+    let api = guarded().await;
+    let signed = header(&increment(), OWNER, &DOMAIN);
+    let session = format!("Synod-Session: {}", "0".repeat(32));
+    let headers = [&signed, &session, "Synod-Sequence: 1"];
+    let refused = ask(&api, "POST /increment", &headers).await.problem(400);
+    assert_eq!(refused["code"], "bad-session");
+    assert_eq!(*api.memory.added.lock().unwrap(), 0);
+}
+
+#[tokio::test]
 async fn a_signature_serves_for_no_other_request_node_boot_chain_or_time() {
     let api = guarded().await;
     let good = increment();

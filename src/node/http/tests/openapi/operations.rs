@@ -37,6 +37,7 @@ pub(crate) struct Operation {
     /// It has an `ETag`.
     pub(super) tagged: bool,
     idempotent: bool,
+    sequenced: bool,
     pub(super) refuses: &'static [Fault],
 }
 
@@ -94,11 +95,19 @@ impl Operation {
         self
     }
 
+    pub(crate) fn sequenced(mut self) -> Self {
+        self.sequenced = true;
+        self
+    }
+
     /// Names of the path, query and header parameters.
     pub(super) fn parameters(&self, route: &Route) -> Vec<&'static str> {
         let mut names: Vec<&str> = route.path.split(['{', '}']).skip(1).step_by(2).collect();
         names.extend(route.query);
         names.extend(self.idempotent.then_some("Idempotency-Key"));
+        if self.sequenced {
+            names.extend(["Synod-Session", "Synod-Sequence"]);
+        }
         names.extend(self.tagged.then_some("If-None-Match"));
         names
     }

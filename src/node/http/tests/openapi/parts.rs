@@ -21,6 +21,8 @@ const CREDITS: &str =
     r"^([1-9][0-9]{0,11}(\.[0-9]{1,3}0{0,6})?|0\.([1-9][0-9]{0,2}|0[1-9][0-9]?|00[1-9])0{0,6})$";
 /// Prices as text: above 0, with at most two decimals before any trailing zeros.
 const PRICE: &str = r"^([1-9][0-9]{0,11}(\.[0-9]{1,2}0{0,6})?|0\.([1-9][0-9]?|0[1-9])0{0,6})$";
+const SESSION: &str = "^[0-9a-fA-F]{32}$";
+const SESSION_EXAMPLE: &str = "0000000000000001a1b2c3d4e5f60718";
 /// Nobody has more.
 const MOST: u64 = 999_999_999_999;
 
@@ -135,8 +137,29 @@ pub(super) fn parameters() -> Value {
             "query",
             "min_index",
             "Wait until this node has applied the log up to this index",
-            number,
+            number.clone(),
             json!(5),
+        ),
+        (
+            "header",
+            "Synod-Session",
+            "A session id from `POST /sessions`. It needs Synod-Sequence, and excludes Idempotency-Key",
+            json!({ "type": "string", "pattern": SESSION }),
+            json!(SESSION_EXAMPLE),
+        ),
+        (
+            "header",
+            "Synod-Sequence",
+            "The increment's number in its session. A retry with the same number takes effect only once",
+            number,
+            json!(1),
+        ),
+        (
+            "path",
+            "session",
+            "A session id from `POST /sessions`",
+            json!({ "type": "string", "pattern": SESSION }),
+            json!(SESSION_EXAMPLE),
         ),
         (
             "query",
@@ -232,6 +255,14 @@ pub(crate) fn increment() -> Value {
                 "default": 1,
             },
             "key": key(),
+            "session": {
+                "type": ["string", "null"], "pattern": SESSION,
+                "description": "Session id. Use either this field or the Synod-Session header.",
+            },
+            "sequence": {
+                "type": ["integer", "string", "null"], "minimum": 0, "maximum": u64::MAX, "pattern": "^[0-9]{1,19}$",
+                "description": "Sequence number. Use either this field or the Synod-Sequence header.",
+            },
         },
     });
     json!({ "schema": schema, "example": { "count": 1 } })
