@@ -5,29 +5,30 @@
 //! which avoids coordinated omission. Responses have size and time limits, and a request that starts too late is counted
 //! as left out, so a run always ends.
 
+mod connection;
+mod session;
+
 use crate::demo::simulation::flags::{flag, up_to};
 use crate::progress::Progress;
 use anyhow::{Context, bail, ensure};
 use clap::{Arg, ArgMatches, Command};
+use connection::{answer, connect};
 use hdrhistogram::Histogram;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::{Bytes, Incoming};
-use hyper::client::conn::http1::{self, SendRequest};
+use http_body_util::Full;
+use hyper::body::Bytes;
 use hyper::header::{AUTHORIZATION, HOST};
-use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
+use hyper::{Method, Request, StatusCode};
 use serde_json::{Value, json};
+use session::Session;
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use synod_api::client::{Client, ErrorKind};
 use synod_api::types::ProblemDetails;
-use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// Reads in every ten requests of the `mixed` workload.
 const READS_OF_TEN: u64 = 9;
@@ -43,10 +44,12 @@ const CLIENTS_MAX: u64 = 4_096;
 const SECOND: Duration = Duration::from_secs(1);
 const SECONDS_MAX: u64 = 3_600;
 const RATE_MAX: u64 = 10_000_000;
+const REQUESTS_MAX: u64 = 1_000_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum What {
     Counter,
+    Sessions,
     Read,
     Mixed,
     /// With this member.
@@ -61,14 +64,32 @@ struct Plan {
     lasts: Duration,
     /// Requests a second; none = closed loop.
     rate: Option<u64>,
+    /// The run ends early after this many requests.
+    requests: u64,
+}
+
+impl Plan {
+    fn request(
+        &self,
+        method: Method,
+        path: &str,
+        body: Full<Bytes>,
+    ) -> anyhow::Result<Request<Full<Bytes>>> {
+        let mut request = Request::builder().method(method).uri(path);
+        if let Some(token) = &self.token {
+            request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+        }
+        Ok(request.header(HOST, &self.host).body(body)?)
+    }
 }
 
 const WORKLOADS: &str = "\
 Workloads:
-  counter  Increment the counter
-  read     Read the counter linearizably
-  mixed    Nine reads for each increment
-  trades   Sell one watt-hour to another node, and buy it back
+  counter   Increment the counter
+  sessions  Increment the counter, with one session for each client
+  read      Read the counter linearizably
+  mixed     Nine reads for each increment
+  trades    Sell one watt-hour to another node, and buy it back
 
 Examples:
   synod bench counter                          Measure the cluster of `synod up` for 10 seconds
@@ -80,7 +101,7 @@ pub(crate) fn command() -> Command {
         .value_name("WORKLOAD")
         .required(true)
         .ignore_case(true)
-        .value_parser(["counter", "read", "mixed", "trades"])
+        .value_parser(["counter", "sessions", "read", "mixed", "trades"])
         .help("Requests to send. They change the counter or the ledger");
     let url =
         "API of any node; the load goes to its leader. With --http-token, this must be the leader";
@@ -108,6 +129,14 @@ pub(crate) fn command() -> Command {
             .value_parser(seconds),
         )
         .arg(flag("rate", "COUNT", rate).value_parser(|text: &str| up_to(RATE_MAX, text)))
+        .arg(
+            flag(
+                "requests",
+                "COUNT",
+                "End the run early after this many requests",
+            )
+            .value_parser(|text: &str| up_to(REQUESTS_MAX, text)),
+        )
 }
 
 fn seconds(text: &str) -> Result<u64, String> {
@@ -136,6 +165,7 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
         let plan = Plan {
             what: match text("what").map(|what| synod_input::word(&what)).as_deref() {
                 Some("counter") => What::Counter,
+                Some("sessions") => What::Sessions,
                 Some("read") => What::Read,
                 Some("trades") => What::Trades(partner(&host).await?),
                 _ => What::Mixed,
@@ -145,6 +175,7 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
             clients: number("clients").unwrap_or(1),
             lasts: Duration::from_secs(number("seconds").unwrap_or(1)),
             rate: number("rate"),
+            requests: number("requests").unwrap_or(u64::MAX),
         };
         drive(plan, &progress).await
     })?;
@@ -254,59 +285,6 @@ async fn partner(host: &str) -> anyhow::Result<u64> {
     })
 }
 
-/// A connection of the load generator, driven by the task that sends on it. [`Client`] has a pool and a task for each
-/// connection, which would take CPU time from the nodes that are measured.
-struct Connection {
-    requests: SendRequest<Full<Bytes>>,
-    /// None = it has ended.
-    bytes: Option<http1::Connection<TokioIo<TcpStream>, Full<Bytes>>>,
-}
-
-/// The whole answer, if it is neither too long nor too late.
-async fn answer(
-    connection: &mut Connection,
-    request: Request<Full<Bytes>>,
-) -> anyhow::Result<(StatusCode, Bytes)> {
-    let Connection { requests, bytes } = connection;
-    let answered = async {
-        requests.ready().await?;
-        let answer: Response<Incoming> = requests.send_request(request).await?;
-        let status = answer.status();
-        let body = Limited::new(answer.into_body(), ANSWER_LEN_MAX).collect();
-        let body = body.await.map_err(|why| anyhow::anyhow!(why))?;
-        anyhow::Ok((status, body.to_bytes()))
-    };
-    let answered = async {
-        let mut answered = pin!(answered);
-        if let Some(moving) = bytes {
-            tokio::select! {
-                biased;
-                answered = &mut answered => return answered,
-                ended = moving => {
-                    *bytes = None;
-                    ended?;
-                }
-            }
-        }
-        // what came before the end is still there
-        answered.await
-    };
-    let late = |_| anyhow::anyhow!("no response within {} s", ANSWER_MAX.as_secs());
-    timeout(ANSWER_MAX, answered).await.map_err(late)?
-}
-
-async fn connect(host: &str) -> anyhow::Result<Connection> {
-    let connected = timeout(ANSWER_MAX, TcpStream::connect(host)).await;
-    let nobody = || cannot_connect(host);
-    let stream = connected.with_context(nobody)?.with_context(nobody)?;
-    stream.set_nodelay(true)?;
-    let (requests, bytes) = http1::handshake(TokioIo::new(stream)).await?;
-    Ok(Connection {
-        requests,
-        bytes: Some(bytes),
-    })
-}
-
 struct Load {
     plan: Plan,
     started: Instant,
@@ -344,13 +322,15 @@ impl Load {
             None => now,
             Some(rate) => self.started + Duration::from_secs_f64(number as f64 / rate as f64),
         };
-        (due < self.started + lasts).then_some((number, due))
+        (due < self.started + lasts && number < self.plan.requests).then_some((number, due))
     }
 
     /// Requests that had their time and were never begun.
     fn left_out(&self) -> u64 {
         let appointed = self.plan.rate.unwrap_or(0) * self.plan.lasts.as_secs();
-        appointed.saturating_sub(self.begun.load(Ordering::Relaxed))
+        appointed
+            .min(self.plan.requests)
+            .saturating_sub(self.begun.load(Ordering::Relaxed))
     }
 
     /// Whole whoever panicked.
@@ -359,13 +339,13 @@ impl Load {
     }
 
     fn request(&self, number: u64) -> anyhow::Result<Request<Full<Bytes>>> {
-        let post = |path| Request::builder().method(Method::POST).uri(path);
-        let read = || Request::builder().uri("/counter?consistency=linearizable");
-        let mut body = Full::default();
-        let request = match self.plan.what {
+        let post = |path, body| self.plan.request(Method::POST, path, body);
+        let path = "/counter?consistency=linearizable";
+        let read = || self.plan.request(Method::GET, path, Full::default());
+        match self.plan.what {
             What::Mixed if number % 10 < READS_OF_TEN => read(),
             What::Read => read(),
-            What::Counter | What::Mixed => post("/increment"),
+            What::Counter | What::Sessions | What::Mixed => post("/increment", Full::default()),
             What::Trades(with) => {
                 let side = if number.is_multiple_of(2) {
                     "sell"
@@ -373,30 +353,35 @@ impl Load {
                     "buy"
                 };
                 let wish = json!({ "type": side, "with": with, "amount_wh": 1 });
-                body = Full::from(wish.to_string());
-                post("/trades")
+                post("/trades", Full::from(wish.to_string()))
             }
-        };
-        let request = match &self.plan.token {
-            Some(token) => request.header(AUTHORIZATION, format!("Bearer {token}")),
-            None => request,
-        };
-        Ok(request.header(HOST, &self.plan.host).body(body)?)
+        }
     }
 }
 
 async fn client(load: Arc<Load>) -> anyhow::Result<()> {
     let mut connection = connect(&load.plan.host).await?;
+    let mut session = None;
+    if load.plan.what == What::Sessions {
+        session = Some(Session::open(&load.plan, &mut connection).await?);
+    }
     while let Some((number, due)) = load.next(Instant::now()) {
         // a timer rounds up to its next millisecond
         if due > Instant::now() {
             sleep_until(due).await;
         }
-        let refusal = match answer(&mut connection, load.request(number)?).await {
+        let mut request = load.request(number)?;
+        if let Some(session) = &session {
+            session.label(&mut request);
+        }
+        let refusal = match answer(&mut connection, request).await {
             Ok((StatusCode::OK, _)) => {
                 let took = u64::try_from(due.elapsed().as_micros()).unwrap_or(u64::MAX);
                 let took = took.clamp(1, LATENCY_MAX_US);
                 load.tally().latencies.record(took)?;
+                if let Some(session) = &mut session {
+                    session.sequence += 1;
+                }
                 continue;
             }
             Ok((status, _)) => status.to_string(),
@@ -407,6 +392,9 @@ async fn client(load: Arc<Load>) -> anyhow::Result<()> {
         };
         *load.tally().refused.entry(refusal).or_default() += 1;
         sleep(AFTER_REFUSAL).await;
+    }
+    if let Some(session) = session {
+        session.close(&load.plan, &mut connection).await?;
     }
     Ok(())
 }

@@ -15,6 +15,7 @@ fn every_number_has_a_least_and_a_most() {
         ("--clients", CLIENTS_MAX),
         ("--seconds", SECONDS_MAX),
         ("--rate", RATE_MAX),
+        ("--requests", REQUESTS_MAX),
     ] {
         for fits in [1, most] {
             assert_eq!(read(option, &fits.to_string()), Ok(()));
@@ -47,6 +48,7 @@ fn a_cluster_that_is_slower_than_the_rate_ends_the_measurement_all_the_same() {
         clients: 1,
         lasts: Duration::from_secs(10),
         rate: Some(1_000),
+        requests: u64::MAX,
     })
     .unwrap();
     let (mut made, mut now) = (0, load.started);
