@@ -22,6 +22,8 @@ NODES = 3
 WRITES = 10_000_000
 PLAIN_WRITES = 1_000_000
 CLIENTS = 256
+# The number of connections that a node accepts grows with this.
+HTTP_RATE = 1_000_000
 SAMPLES = 10
 POLL_S = 0.2
 START_WITHIN_S = 120
@@ -76,6 +78,7 @@ def cluster(binary: str) -> Iterator[tuple[int, range, list[int]]]:
     with tempfile.TemporaryDirectory(prefix="synod-sessions-") as folder:
         command = [binary, "up", "--nodes", str(NODES), "--data-dir", f"{folder}/data", "--base-http-port", str(first)]
         command += ["--rpc-port", str(first + NODES), "--udp-port-base", str(first + NODES)]
+        command += ["--http-rate", str(HTTP_RATE)]
         output = Path(folder, "up.txt")
         with output.open("wb") as sink, running(command, stdout=sink, stderr=sink) as up:
             deadline = time.monotonic() + START_WITHIN_S
