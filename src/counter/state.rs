@@ -209,7 +209,10 @@ impl StateMachine for Counter {
 
     fn size_bytes(&self) -> u64 {
         let operations = self.operations.len() as u64 * OPERATION_BYTES;
-        operations + self.keys.size_bytes() + self.sessions.size_bytes()
+        operations
+            + self.keys.size_bytes()
+            + self.sessions.size_bytes()
+            + self.accounts.size_bytes()
     }
 
     fn snapshot(&self) -> Snapshot {
