@@ -80,7 +80,7 @@ test("the keyboard reaches the controls, and each has a name", async ({ page, op
   await page.getByLabel("Show full hex values").check();
   await expect(application).toContainText(/[0-9a-f]{64}/);
 
-  for (const view of ["Overview", "Timeline", "Attestation", "Ledger"]) {
+  for (const view of ["Overview", "Timeline", "Attestation", "Ledger", "Keys"]) {
     await goTo(page, view);
     await expect(page.locator(`#view-${view.toLowerCase()}`)).toBeVisible();
     const tree = await page.locator("body").ariaSnapshot();

@@ -51,7 +51,8 @@ export async function request(url, options) {
   const response = await fetch(url, { ...options, headers, cache: "no-store" }).catch(noResponse);
   if (response.ok) return response;
   const problem = await response.json().catch(() => ({}));
-  const message = problem.detail || problem.title || `The node responded with ${response.status}.`;
+  // The etcd API has its own error format.
+  const message = problem.detail || problem.title || problem.message || `The node responded with ${response.status}.`;
   throw new ApiError(message, response.status, problem.code);
 }
 

@@ -4,6 +4,7 @@ import { IN_LAB, post } from "./api.js";
 import * as attestation from "./attestation.js";
 import * as dom from "./dom.js";
 import { assess, clusterTrust } from "./health.js";
+import * as keys from "./keys.js";
 import * as ledger from "./ledger.js";
 import * as overview from "./overview.js";
 import { refresh, startPolling } from "./poll.js";
@@ -12,7 +13,7 @@ import { onChange, state } from "./state.js";
 import * as timeline from "./timeline.js";
 
 const { byId, field, html, show } = dom;
-const VIEWS = new Map(Object.entries({ overview, timeline, attestation, ledger }));
+const VIEWS = new Map(Object.entries({ overview, timeline, attestation, ledger, keys }));
 const EXPERIMENTS = "/lab/experiments.js";
 const FAVICON_COLOURS = {
   ok: "1a9b57",

@@ -102,6 +102,19 @@
  * @property {{ from: number, to: number, delay_ms: number }[]} held
  */
 
+/**
+ * A key of etcd's JSON gateway, which writes bytes in base64 and numbers as strings, and leaves out default values.
+ * @typedef {object} KeyValue
+ * @property {string} key
+ * @property {string} [value]
+ * @property {string} create_revision
+ * @property {string} mod_revision
+ * @property {string} version
+ * @property {string} [lease]
+ */
+
+/** @typedef {{ header: { revision: string }, kvs?: KeyValue[], count?: string, more?: boolean }} Range */
+
 /** @typedef {{ time: number, value: number }} Sample */
 
 /** @typedef {"ok" | "warn" | "bad" | "info" | "rejected" | "neutral"} Tone */

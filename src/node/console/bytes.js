@@ -1,0 +1,57 @@
+// Keys and values as text. Their bytes are held as `atob` returns them: a string with one character for each byte.
+
+const TEXT_BYTES_MAX = 16_384;
+const HEX_BYTES_MAX = 1024;
+/** Fits a phone. */
+const HEX_BYTES_PER_LINE = 8;
+
+/** Control characters, and others that are invisible or reorder the text around them. */
+const INVISIBLE = /[\p{C}\p{Zl}\p{Zp}]/gu;
+
+/** @param {string} text */
+export const utf8 = text => Array.from(new TextEncoder().encode(text), byte => String.fromCharCode(byte)).join("");
+
+/** @param {string} byte */
+const hex = byte => byte.charCodeAt(0).toString(16).padStart(2, "0");
+
+/** @param {string} text */
+const escaped = text => text.replaceAll(INVISIBLE, letter => `\\u{${letter.codePointAt(0)?.toString(16)}}`);
+
+/** Decodes at most `max` bytes. Returns null if they are not UTF-8. @param {string} bytes @param {number} max */
+function decode(bytes, max) {
+  const start = Uint8Array.from(bytes.slice(0, max), byte => byte.charCodeAt(0));
+  try {
+    // In a stream, a character that the limit cuts in two is not an error.
+    return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(start, { stream: bytes.length > max });
+  } catch {
+    return null;
+  }
+}
+
+/** One line, from at most `max` bytes. @param {string} bytes @param {number} max */
+export function keyText(bytes, max) {
+  const text = decode(bytes, max) ?? bytes.slice(0, max).replaceAll(/[^ -~]/g, byte => `\\x${hex(byte)}`);
+  return escaped(text) + (bytes.length > max ? "…" : "");
+}
+
+/** @param {string} bytes */
+function hexDump(bytes) {
+  const lines = [];
+  for (let start = 0; start < bytes.length; start += HEX_BYTES_PER_LINE) {
+    const line = bytes.slice(start, start + HEX_BYTES_PER_LINE);
+    const digits = Array.from(line, hex).join(" ");
+    const offset = start.toString(16).padStart(4, "0");
+    lines.push(`${offset}  ${digits.padEnd(3 * HEX_BYTES_PER_LINE)} ${line.replaceAll(/[^ -~]/g, ".")}`);
+  }
+  return lines.join("\n");
+}
+
+/** The start of a value, as text or as a hex dump, and how many bytes that covers. @param {string} bytes */
+export function preview(bytes) {
+  const text = decode(bytes, TEXT_BYTES_MAX);
+  if (text === null || text.includes("\0")) {
+    return { binary: true, shown: Math.min(bytes.length, HEX_BYTES_MAX), text: hexDump(bytes.slice(0, HEX_BYTES_MAX)) };
+  }
+  const visible = text.replaceAll("\r\n", "\n").replaceAll(/[^\t\n]+/g, escaped);
+  return { binary: false, shown: Math.min(bytes.length, TEXT_BYTES_MAX), text: visible };
+}
