@@ -6,6 +6,8 @@ mod args;
 #[cfg(feature = "demo")]
 mod demo;
 mod kms;
+#[cfg(feature = "operator")]
+mod kv;
 mod log_file;
 mod operate;
 mod options;
@@ -31,8 +33,9 @@ use synod_node::Extension;
 pub(crate) const EXIT_REFUSED: u8 = 1;
 
 /// The sections of `synod --help`, by audience.
-const SECTIONS: [(&str, &[&str]); 6] = [
+const SECTIONS: [(&str, &[&str]); 7] = [
     ("Try it locally", &["up", "devnet"]),
+    ("Store data", &["kv"]),
     ("Run a node", &["node", "doctor", "compose", "agent"]),
     (
         "Inspect a cluster",
@@ -57,7 +60,7 @@ Exit codes:
   0  Success, or stopped on request
   1  Failure, or a check found a problem; the reason is on stderr
   2  Invalid command line
-synod verify has its own exit codes; see synod verify --help.";
+synod verify and synod kv have more exit codes; see their --help.";
 
 /// The error of a command that needs the feature `demo`.
 #[cfg(not(feature = "demo"))]
@@ -85,6 +88,10 @@ pub fn main_with(extension: Extension) -> ExitCode {
         }
         Err(why) => {
             output::warn(&format!("synod: {}", output::told(&why)));
+            #[cfg(feature = "operator")]
+            if why.is::<kv::NoSuchKey>() {
+                return ExitCode::from(kv::EXIT_NO_SUCH_KEY);
+            }
             ExitCode::from(EXIT_REFUSED)
         }
     }
@@ -179,7 +186,7 @@ fn help_template(synod: &Command) -> String {
 #[cfg(feature = "operator")]
 fn operator_commands() -> impl Iterator<Item = Command> {
     let owners = owner::commands().into_iter();
-    owners.chain([operate::completions::command()])
+    owners.chain([kv::command(), operate::completions::command()])
 }
 
 /// Placeholders that accept any arguments, so that `run` can say what is missing.
@@ -189,7 +196,7 @@ fn operator_commands() -> impl Iterator<Item = Command> {
         .num_args(..)
         .trailing_var_arg(true)
         .allow_hyphen_values(true);
-    let names = "contract leave recover request statement upgrade completions".split(' ');
+    let names = "contract kv leave recover request statement upgrade completions".split(' ');
     names.map(move |name| Command::new(name).about(NOT_BUILT).arg(anything.clone()))
 }
 
@@ -210,11 +217,13 @@ fn run(matches: &ArgMatches, extension: Extension) -> anyhow::Result<()> {
             args,
         )) => owner::run(name, args),
         #[cfg(feature = "operator")]
+        Some(("kv", args)) => kv::run(args),
+        #[cfg(feature = "operator")]
         Some(("completions", args)) => operate::completions::run(args, command()),
         #[cfg(not(feature = "operator"))]
         Some((
             name @ ("contract" | "leave" | "recover" | "request" | "statement" | "upgrade"
-            | "completions"),
+            | "completions" | "kv"),
             _,
         )) => {
             anyhow::bail!(

@@ -6,6 +6,7 @@ use super::tree::{none, quoted, read, rows};
 fn codes(command: &str) -> &'static [&'static str] {
     match command {
         "verify" => &["0", "2", "3", "4"],
+        "kv" => &["0", "1", "3"],
         "completions" => &["0", "2"],
         _ => &["0", "1"],
     }

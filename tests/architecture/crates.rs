@@ -11,6 +11,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         &[
             "node",
             "api",
+            "etcd",
             "net",
             "chain",
             "agent",

@@ -25,6 +25,7 @@ mod harness;
 mod hostile;
 mod image;
 mod inputs;
+mod kv_command;
 mod levels;
 mod looking;
 #[path = "../../src/chain/tests/chain/liar.rs"]

@@ -6,7 +6,22 @@ use std::collections::VecDeque;
 impl Client {
     /// Follows a route that streams lines. A line is cut off after `len_max` bytes.
     pub async fn lines(&self, path: &str, len_max: usize) -> Result<Lines, Error> {
-        let opening = self.open(Method::GET, path, "");
+        self.stream(Method::GET, path, "", len_max).await
+    }
+
+    /// Like [`Client::lines`], for a read that has a request body, such as a watch.
+    pub async fn post_lines(&self, path: &str, body: &str, len_max: usize) -> Result<Lines, Error> {
+        self.stream(Method::POST, path, body, len_max).await
+    }
+
+    async fn stream(
+        &self,
+        method: Method,
+        path: &str,
+        body: &str,
+        len_max: usize,
+    ) -> Result<Lines, Error> {
+        let opening = self.open(method, path, body);
         let response = self.timed(path, false, opening).await?;
         if !response.status().is_success() {
             let response = self.timed(path, false, self.read(response)).await?;

@@ -34,11 +34,21 @@ Examples:
   synod check --read-only https://node1.example https://node2.example
   synod check --http-token file:token.txt https://node1.example https://node2.example";
 
-pub(crate) fn command() -> Command {
-    let token = value("http-token", "SECRET|file:PATH")
+pub(crate) fn token_option() -> Arg {
+    value("http-token", "SECRET|file:PATH")
         .env("SYNOD_HTTP_TOKEN")
         .hide_env_values(true)
-        .help("API token, if the nodes require one. Prefer file:PATH, since other users can see a command line");
+        .help("API token, if the nodes require one. Prefer file:PATH, since other users can see a command line")
+}
+
+/// The API token that [`token_option`] gives, if any.
+pub(crate) fn token(args: &ArgMatches) -> anyhow::Result<Option<String>> {
+    let token = args.get_one::<String>("http-token");
+    let token = token.filter(|text| !text.is_empty());
+    token.map(|text| secret(text)).transpose()
+}
+
+pub(crate) fn command() -> Command {
     Command::new("check")
         .about("Test a running cluster through its HTTP API")
         .after_help(HELP)
@@ -53,15 +63,13 @@ pub(crate) fn command() -> Command {
             "read-only",
             "Skip the checks that increment the counter",
         ))
-        .arg(token)
+        .arg(token_option())
         .args([api::tls_pin_option(), api::tls_ca_option()])
         .arg(output::json_flag())
 }
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
-    let token = args.get_one::<String>("http-token");
-    let token = token.filter(|text| !text.is_empty());
-    let token = token.map(|text| secret(text)).transpose()?;
+    let token = token(args)?;
     let named = args.get_many::<String>("url").into_iter().flatten();
     // a single argument may be a comma-separated list
     let named: Vec<&str> = named.flat_map(|text| synod_input::list(text)).collect();

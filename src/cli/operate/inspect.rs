@@ -50,10 +50,15 @@ pub(crate) fn commands() -> [Command; 2] {
     [status, members].map(|command| command.args(&arguments))
 }
 
+/// The node that the environment configures, or else node 1 of `synod up`.
+pub(crate) fn default_node() -> String {
+    health::own(&crate::variable).unwrap_or_else(|_| FIRST_OF_UP.to_owned())
+}
+
 pub(crate) fn run(name: &str, args: &ArgMatches) -> anyhow::Result<()> {
     let place = match args.get_one::<String>("url") {
         Some(url) => url.clone(),
-        None => health::own(&crate::variable).unwrap_or_else(|_| FIRST_OF_UP.to_owned()),
+        None => default_node(),
     };
     let node = api::client(args, &place)?;
     let page: Value = crate::runtime::block_on(node.get(&format!("/{name}")))??;
