@@ -20,6 +20,8 @@ const PAGES: [(&str, &str); 5] = [
     ("docs/api.md", include_str!("../../docs/api.md")),
     ("docs/cli.md", include_str!("../../docs/cli.md")),
 ];
+/// This page also needs `etcdctl`.
+const KV_PAGE: (&str, &str) = ("docs/kv.md", include_str!("../../docs/kv.md"));
 const README: &str = include_str!("../../README.md");
 const RUN: &str = "<!-- run -->";
 const OUTPUT: &str = "<!-- output -->";
@@ -200,7 +202,12 @@ async fn documented_commands_print_the_documented_output() -> Result<()> {
     let dir = tempfile::tempdir()?;
     // Without this option curl exits with 0 on an HTTP error.
     std::fs::write(dir.path().join(".curlrc"), "fail-with-body\n")?;
-    for (name, page) in PAGES {
+    let mut pages = PAGES.to_vec();
+    match Command::new("etcdctl").arg("version").output().await {
+        Ok(_) => pages.push(KV_PAGE),
+        Err(_) => skipped("docs/kv.md", "etcdctl is not installed"),
+    }
+    for (name, page) in pages {
         let found = mismatches(name, page, &up, dir.path()).await;
         reports.extend(found.unwrap_or_else(|error| vec![format!("{name}: {error:#}")]));
     }
