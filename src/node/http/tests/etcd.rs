@@ -67,7 +67,12 @@ async fn login(address: SocketAddr, password: &str) -> Value {
 /// The status of a gRPC `Range` for the key `a`.
 async fn grpc_range(sender: &mut Sender, host: &str, header: (&str, &str)) -> u64 {
     let line = format!("POST http://{host}/etcdserverpb.KV/Range");
-    let headers = [("content-type", "application/grpc"), header];
+    // With `hasleader`, an admitted call fails at once instead of waiting for the log.
+    let headers = [
+        ("content-type", "application/grpc"),
+        ("hasleader", "true"),
+        header,
+    ];
     let response = send(sender, &line, &headers, vec![0, 0, 0, 0, 3, 10, 1, b'a']).await;
     let status = response.headers()["grpc-status"].to_str().unwrap();
     status.parse().unwrap()
