@@ -4,10 +4,12 @@
 //! never retries. It needs a Tokio runtime, and `https://` needs the `tls` feature of `synod-chain`, whose trust rules
 //! it shares. Routes without a method here are reached through [`Client::get`] and [`Client::call`].
 
+mod backup;
 mod error;
 mod routes;
 mod stream;
 
+pub use backup::Download;
 pub use error::{Error, ErrorKind, escape};
 pub use reqwest::{Method, StatusCode, Url};
 pub use routes::Decision;

@@ -67,6 +67,9 @@ faults! {
     BAD_UPGRADE "bad-upgrade" 400 "Bad upgrade":
         "The body of POST /upgrade does not name a feature level.",
         "Send {\"level\": 2}. `supported_level` in GET /upgrade is the highest level that the voters support.";
+    BAD_BACKUP "bad-backup" 400 "Bad backup":
+        "The backup is damaged, was changed, or belongs to another cluster or app. Nothing was restored.",
+        "Restore an unchanged file that synod snapshot save wrote for this cluster.";
     TLS_EXPECTED "tls-expected" 400 "TLS expected":
         "This port requires TLS, but the request was sent unencrypted.",
         "Use https://. If the request contained a bearer token, replace that token.";
@@ -136,6 +139,9 @@ faults! {
     UPGRADE_REFUSED "upgrade-refused" 409 "Upgrade refused":
         "The feature level was not changed. Every voter must respond and support the level, and a level never falls.",
         "Upgrade or start the nodes named in `detail`. GET /upgrade shows what each member supports.";
+    BACKUP_REFUSED "backup-refused" 409 "Backup or restore refused":
+        "This node cannot save or restore a backup in its present state. Nothing was changed.",
+        "See `detail` for the reason and the remedy.";
     NO_ADOPTION_AWAITED "no-adoption-awaited" 409 "No adoption is awaited":
         "This node is not waiting to be adopted.",
         "GET /status shows what the node is waiting for.";

@@ -43,7 +43,9 @@ const SECTIONS: [(&str, &[&str]); 7] = [
     ),
     (
         "Own a node or the contract",
-        &["contract", "request", "leave", "recover", "upgrade"],
+        &[
+            "contract", "request", "leave", "recover", "snapshot", "upgrade",
+        ],
     ),
     ("Audit", &["verify", "compose-hash"]),
     ("Help", &["explain", "completions"]),
@@ -196,7 +198,8 @@ fn operator_commands() -> impl Iterator<Item = Command> {
         .num_args(..)
         .trailing_var_arg(true)
         .allow_hyphen_values(true);
-    let names = "contract kv leave recover request statement upgrade completions".split(' ');
+    let names =
+        "contract kv leave recover request snapshot statement upgrade completions".split(' ');
     names.map(move |name| Command::new(name).about(NOT_BUILT).arg(anything.clone()))
 }
 
@@ -213,7 +216,8 @@ fn run(matches: &ArgMatches, extension: Extension) -> anyhow::Result<()> {
         Some(("compose-hash", args)) => compose::show_hash(args),
         #[cfg(feature = "operator")]
         Some((
-            name @ ("contract" | "leave" | "recover" | "request" | "statement" | "upgrade"),
+            name @ ("contract" | "leave" | "recover" | "request" | "snapshot" | "statement"
+            | "upgrade"),
             args,
         )) => owner::run(name, args),
         #[cfg(feature = "operator")]
@@ -222,8 +226,8 @@ fn run(matches: &ArgMatches, extension: Extension) -> anyhow::Result<()> {
         Some(("completions", args)) => operate::completions::run(args, command()),
         #[cfg(not(feature = "operator"))]
         Some((
-            name @ ("contract" | "leave" | "recover" | "request" | "statement" | "upgrade"
-            | "completions" | "kv"),
+            name @ ("contract" | "leave" | "recover" | "request" | "snapshot" | "statement"
+            | "upgrade" | "completions" | "kv"),
             _,
         )) => {
             anyhow::bail!(

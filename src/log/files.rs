@@ -39,6 +39,7 @@ impl Files {
                 layout: application.state.layout(),
                 highest: application.state.highest_level(),
             };
+            crate::backup::activate(&dir, &owner)?;
             let store = || LogStore::open(&dir, &owner);
             Self::of(&dir, Snapshots::open(&dir), store, application)
         });

@@ -6,6 +6,7 @@
 
 mod application;
 mod archive;
+mod backup;
 mod fencing;
 mod files;
 mod machines;
@@ -32,6 +33,7 @@ extern crate self as synod_log;
 pub use application::{Application, Handle, Proposal};
 pub use archive::manifest::Manifest;
 pub use archive::{ArchiveError, ArchiveStatus};
+pub use backup::{Backup, RESTORED_MARKER, RestoredLog};
 pub use fencing::{
     Before, Fence, FenceState, Mute, Now, Peer, Promise, Refusal, RequestHead, RequestKind,
     RosterAt, VoterSets, check_request,

@@ -46,6 +46,7 @@ pub use propose::{Committed, PROPOSE_LEN_MAX};
 pub use status::{Role, Status};
 pub use upgrade::RaiseError;
 
+use crate::backup::{Backup, RestoredLog};
 use crate::fencing::{Fence, Mute};
 use crate::format::level::FeatureLevel;
 use crate::format::snapshot::Decoded;
@@ -56,6 +57,7 @@ use crate::merkle::proof::Proof;
 use crate::merkle::roots::Difference;
 use crate::snapshot::Snapshots;
 use crate::state::LogState;
+use crate::storage::disk::Owner;
 use crate::storage::{LogStore, OpenError};
 use crate::util::{lock, millis, read};
 use apply::Applier;
@@ -66,7 +68,8 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{Config, Raft, RaftMetrics, SnapshotPolicy, StepDownPolicy};
 use peers::TIMEOUT_MAX;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -216,12 +219,32 @@ impl Log {
     }
 
     /// Captures the applied state for a backup. The schedule of the replicated snapshots does not change.
-    #[cfg_attr(not(test), expect(dead_code, reason = "the basis of backups"))]
     pub(crate) async fn snapshot_view(&self) -> Result<View, LogError> {
         let raft = &self.0.raft;
         let view = raft.with_state_machine(|applier| Box::pin(applier.view()));
         let view = view.await.map_err(error::stopped)?;
         view.map_err(error::stopped)
+    }
+
+    /// Captures the applied state. Call [`Self::read_barrier`] first to include every acknowledged write.
+    pub fn backup(&self) -> BoxFuture<'_, Result<Backup, LogError>> {
+        Box::pin(async {
+            let (view, snapshots) = (self.snapshot_view().await?, self.0.out.snapshots.clone());
+            Ok(Backup { view, snapshots })
+        })
+    }
+
+    /// Builds a log from the content of a [`Backup`], beside this log's directory `dir`. Bad content is reported as
+    /// `InvalidData`. Call it on a blocking thread of the runtime, and only once at a time.
+    pub fn restore(&self, dir: &Path, input: &mut dyn io::Read) -> io::Result<RestoredLog> {
+        let schema = &self.0.out.applied.schema;
+        let owner = Owner {
+            cluster: self.0.cluster,
+            token: self.0.token,
+            layout: schema.layout(),
+            highest: schema.highest_level(),
+        };
+        RestoredLog::build(dir, &owner, schema, input)
     }
 
     /// The applied index, and the Merkle root at that index.

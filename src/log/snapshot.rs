@@ -105,6 +105,11 @@ impl Snapshots {
         Ok(Some(decoded))
     }
 
+    /// Whether the directory has a snapshot, loaded or not.
+    pub(crate) fn is_stored(&self) -> bool {
+        self.exists(FILE) || self.exists(RELEASED_FILE)
+    }
+
     pub fn path(&self) -> PathBuf {
         self.dir.join(*lock(&self.name))
     }

@@ -15,6 +15,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use synod_chain::Spent;
+use synod_log::RESTORED_MARKER;
 use synod_wire::{ClusterId, Token};
 
 /// An opened, locked data directory. The lock ends with the process, however it ends.
@@ -175,17 +176,19 @@ impl DataDir {
         self.write(REFILLING, b"the log was lost, and is not whole again\n")
     }
 
-    /// Whether the mark of [`Self::begin_refilling`] is set.
+    /// Whether the mark of [`Self::begin_refilling`] is set, or the log came from a backup and has not caught up since.
     pub fn is_refilling(&self) -> bool {
-        self.dir.join(REFILLING).exists()
+        self.dir.join(REFILLING).exists() || self.log_dir().join(RESTORED_MARKER).exists()
     }
 
-    /// Clears that mark, if it is set.
+    /// Clears both marks, if they are set.
     pub fn end_refilling(&self) -> Result<(), DataDirError> {
-        match std::fs::remove_file(self.dir.join(REFILLING)) {
-            Err(why) if why.kind() != io::ErrorKind::NotFound => Err(self.io(REFILLING, why)),
+        let remove = |path: PathBuf, name| match std::fs::remove_file(path) {
+            Err(why) if why.kind() != io::ErrorKind::NotFound => Err(self.io(name, why)),
             Ok(()) | Err(_) => Ok(()),
-        }
+        };
+        remove(self.log_dir().join(RESTORED_MARKER), RESTORED_MARKER)?;
+        remove(self.dir.join(REFILLING), REFILLING)
     }
 
     /// Gas spending of the last recorded day. An unreadable file counts as none, as on a new day.

@@ -1,9 +1,10 @@
 //! A Synod node. It connects the pure protocol cores (`synod-cluster`, `synod-ledger`) and the replicated log to
 //! sockets, files, the guest agent and the membership contract. [`run()`] starts one.
 //!
-//! Each module depends only on those that come before it: `clock`, `config`, `console`, `datadir`, `observe`, `contract`,
+//! Each module depends only on those that come before it: `backup`, `clock`, `config`, `console`, `datadir`, `observe`, `contract`,
 //! `identity`, `peers`, `driver`, `http`, `run`.
 
+pub mod backup;
 pub mod clock;
 mod compat;
 pub mod config;

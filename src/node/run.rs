@@ -11,6 +11,7 @@ mod tasks;
 pub use crate::compat::{Inside, run_around};
 pub use extension::Extension;
 
+use crate::backup::Backups;
 use crate::config::{Config, Faults, Options};
 use crate::driver::Ended;
 use crate::identity::boot::{BootError, Identity};
@@ -82,6 +83,8 @@ pub(crate) async fn serve(
 ) -> Result<(), NodeError> {
     let application = extension.application.max_level(options.max_feature_level);
     let (node, listeners, asks) = Node::open(options, stop).await?;
+    let backups = || Arc::new(Backups::new(node.disk.log_dir()));
+    let backups = node.backend.backups.get_or_init(backups);
     let _api = node.serve_api(listeners.http, extension.routes).await?;
     let start = async {
         // A node that keeps restarting on a damaged log must not pay for a registration each time.
@@ -94,6 +97,9 @@ pub(crate) async fn serve(
         () = node.stopped() => return Ok(()),
     };
     match member.run(files, listeners.peers, asks, opened).await? {
+        Ended::Stopped if backups.needs_restart() => {
+            Err(NodeError::Anew("a backup was restored".to_owned()))
+        }
         Ended::Stopped => Ok(()),
         // Not an error, or a supervisor would restart this process and displace the newer one.
         Ended::Superseded(why) => {

@@ -1,4 +1,4 @@
-//! The commands for owners: `synod contract`, `leave`, `recover`, `request`, `statement` and `upgrade`.
+//! The commands for owners: `synod contract`, `leave`, `recover`, `request`, `snapshot`, `statement` and `upgrade`.
 //! No transaction is sent before its cost has been shown and confirmed.
 
 /// A line for people or programs; whoever closes our output ends the command, and nobody's panic.
@@ -18,6 +18,7 @@ mod options;
 mod send;
 mod show;
 mod signer;
+mod snapshot;
 mod statement;
 mod typed;
 mod upgrade;
@@ -33,7 +34,7 @@ use synod_chain::governance::Decision;
 use synod_chain::{in_ether, operator, waiting_out_outages};
 use synod_wire::{Address, Token};
 
-pub(crate) fn commands() -> [Command; 6] {
+pub(crate) fn commands() -> [Command; 7] {
     let [leave, recover] = [node::leave_command(), node::recover_command()];
     let request = node::request_command();
     [
@@ -41,6 +42,7 @@ pub(crate) fn commands() -> [Command; 6] {
         leave,
         recover,
         request,
+        snapshot::command(),
         statement::command(),
         upgrade::command(),
     ]
@@ -154,6 +156,7 @@ pub(crate) fn run(name: &str, args: &ArgMatches) -> anyhow::Result<()> {
             "recover" => node::recover(args).await,
             "request" => node::request(args).await,
             "upgrade" => upgrade::run(args).await,
+            "snapshot" => snapshot::run(args).await,
             "statement" => statement::run(args).await,
             _ => on_the_contract(args).await,
         }

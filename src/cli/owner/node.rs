@@ -158,14 +158,37 @@ pub(super) fn agreed(args: &ArgMatches, what: &str, question: &str) -> anyhow::R
 
 /// Sends a command, and prints the node's message.
 pub(super) async fn tell(args: &ArgMatches, path: &str, body: &str) -> anyhow::Result<()> {
-    let answer = match args.get_flag("print") {
-        true => signed_cold(args, path, body).await?,
-        false => Some(waiting(args, ANSWER, ask(args, &mut None, Method::POST, path, body)).await?),
-    };
-    if let Some(answer) = answer {
+    if let Some(answer) = post(args, path, body).await? {
         say!("{}", plain(&answer.message));
     }
     Ok(())
+}
+
+/// Sends a command. `None` means that a cold wallet has yet to sign it.
+pub(super) async fn post(
+    args: &ArgMatches,
+    path: &str,
+    body: &str,
+) -> anyhow::Result<Option<Acknowledgement>> {
+    match args.get_flag("print") {
+        true => signed_cold(args, path, body).await,
+        false => waiting(args, ANSWER, ask(args, &mut None, Method::POST, path, body))
+            .await
+            .map(Some),
+    }
+}
+
+/// A client for the node that `--data-dir` or `--node` names.
+pub(super) fn unsigned(args: &ArgMatches) -> anyhow::Result<Client> {
+    if let Some(dir) = options::path(args, "data-dir")? {
+        return Ok(Client::unix(&dir.join(CONTROL))?.with_timeout(ANSWER_MAX));
+    }
+    let url = text(args, "node");
+    ensure!(
+        !url.is_empty(),
+        "no node given. Pass --node URL, or --data-dir DIR for a node on this machine"
+    );
+    client(args, url)
 }
 
 /// Sends a request over the control socket, or signed. A `GET` without `--token` is not signed.
@@ -177,17 +200,9 @@ pub(super) async fn ask<T: DeserializeOwned>(
     path: &str,
     body: &str,
 ) -> anyhow::Result<T> {
-    if let Some(dir) = options::path(args, "data-dir")? {
-        let node = Client::unix(&dir.join(CONTROL))?.with_timeout(ANSWER_MAX);
-        return Ok(node.call(method, path, body).await?);
-    }
-    let url = text(args, "node");
-    ensure!(
-        !url.is_empty(),
-        "no node given. Pass --node URL, or --data-dir DIR for a node on this machine"
-    );
-    let mut node = client(args, url)?;
-    if method != Method::GET || args.get_one::<u64>("token").is_some() {
+    let mut node = unsigned(args)?;
+    let is_remote = options::path(args, "data-dir")?.is_none();
+    if is_remote && (method != Method::GET || args.get_one::<u64>("token").is_some()) {
         node = signed(args, key, node, &method, path, body).await?;
     }
     Ok(node.call(method, path, body).await?)
@@ -276,7 +291,7 @@ async fn meant(args: &ArgMatches, node: &Client) -> anyhow::Result<(Domain, (Tok
 }
 
 /// Signs one request with a local key, and returns the client that sends it.
-async fn signed(
+pub(super) async fn signed(
     args: &ArgMatches,
     key: &mut Option<Wallet>,
     node: Client,

@@ -15,7 +15,7 @@ use synod_wire::Hash;
 /// The state at one index. Later entries do not change it, so another thread can encode it.
 pub struct View {
     pub header: SnapshotHeader,
-    log: LogState,
+    pub(crate) log: LogState,
     sections: Vec<Section>,
 }
 

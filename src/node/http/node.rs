@@ -2,6 +2,7 @@
 //!
 //! The files in `routes` add the methods for their subjects, and `routes::node_backend` implements `Backend` with them.
 
+use crate::backup::Backups;
 use crate::config::{Config, advertised};
 use crate::driver::commands::CommandQueue;
 use crate::http::backend::Shared;
@@ -54,6 +55,7 @@ pub struct NodeBackend {
     pub(super) registered: OnceLock<Registered>,
     /// Set if the policy follows the contract.
     pub(crate) allowed_hashes: OnceLock<Arc<AllowedHashes>>,
+    pub(crate) backups: OnceLock<Arc<Backups>>,
     pub(super) events: Arc<Events>,
     pub(super) etcd: OnceLock<Etcd>,
     /// The cluster's CA in PEM format.
@@ -82,6 +84,7 @@ impl NodeBackend {
             attester: OnceLock::new(),
             registered: OnceLock::new(),
             allowed_hashes: OnceLock::new(),
+            backups: OnceLock::new(),
             events: Arc::default(),
             etcd: OnceLock::new(),
             ca: OnceLock::new(),

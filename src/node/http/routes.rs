@@ -3,6 +3,7 @@
 
 mod admission;
 mod attestation;
+pub(super) mod backup;
 mod console;
 pub(super) mod counter;
 pub(super) mod events;
@@ -112,6 +113,12 @@ pub(super) fn all() -> Vec<Route> {
             => "Get the cluster's feature level and each member's version", json::<UpgradeStatus>().errors(&[NOT_NOW]);
         POST "/upgrade" Owner upgrade::raise => "Raise the cluster's feature level (owner only)",
             message().body(parts::upgrade()).errors(&[BAD_UPGRADE, UPGRADE_REFUSED, NOT_NOW, OUTCOME_UNKNOWN]);
+        POST "/backup" Protected backup::save => "Download an encrypted backup",
+            text("application/octet-stream").errors(&[BACKUP_REFUSED, NOT_NOW]);
+        POST "/restore" Owner backup::approve => "Approve the restore of one backup (owner only)",
+            message().body(parts::restore()).errors(&[BAD_BACKUP, BACKUP_REFUSED, NOT_NOW]);
+        POST "/restore/file" ApprovedUpload backup::upload => "Upload the approved backup as the raw request body",
+            message().errors(&[BAD_BACKUP, BACKUP_REFUSED, NOT_NOW]);
         POST "/leave" Protected leave::leave => "Deactivate the node's registration and shut it down",
             message().body(parts::leave()).errors(&[BAD_FAREWELL, NOT_LEFT]);
         GET "/errors" Public reference::error_codes => "List all error codes", json::<Vec<Refusal>>().etag();

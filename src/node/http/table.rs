@@ -17,6 +17,8 @@ pub(super) enum Permission {
     Protected,
     /// Anybody may write, because the body carries the owner's signature.
     SelfSigned,
+    /// Anybody may write, and the body is streamed without limits. The handler must check an earlier approval first.
+    ApprovedUpload,
     /// Like `Protected`, but only the owner's signature counts: not the operator's token, and not a listed key.
     Owner,
     /// Not served over TCP.

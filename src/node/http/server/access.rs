@@ -142,7 +142,7 @@ impl Authorizer {
         let admitted = self.limit(Subject::of(client.address), None)?;
         let here = matches!(access.from, Callers::Here(_));
         let allowed = match permission {
-            Some(Permission::SelfSigned) => true,
+            Some(Permission::SelfSigned | Permission::ApprovedUpload) => true,
             Some(Permission::HealthCheck | Permission::Public) => reads,
             Some(Permission::Protected | Permission::Owner) => reads && here,
             Some(Permission::ControlSocket) => false,

@@ -4,7 +4,7 @@
 use super::access::{Admitted, Authorizer};
 use crate::http::request::requester::Requester;
 use crate::http::request::{Client, etag, query};
-use crate::http::table::Route;
+use crate::http::table::{Permission, Route};
 use axum::Extension;
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
@@ -53,7 +53,10 @@ impl Guard {
             None => Admitted::TRUSTED,
         };
         let (mut parts, body) = request.into_parts();
-        let body = read_body(body).await?;
+        let (body, upload) = match permission {
+            Some(Permission::ApprovedUpload) => (Bytes::new(), Some(body)),
+            _ => (read_body(body).await?, None),
+        };
         let signed = match self.authorizer.as_ref().zip(admitted.signature.as_ref()) {
             Some((authorizer, signature)) => {
                 Some(authorizer.verify(signature, &parts, &body, permission)?)
@@ -68,6 +71,9 @@ impl Guard {
             Some((signer, _permit)) => Requester::Signer(*signer),
             None => Requester::Address(client.address),
         });
+        if let Some(upload) = upload {
+            return Ok(next.run(Request::from_parts(parts, upload)).await);
+        }
         let request = Request::from_parts(parts, Body::from(body));
         Ok(with_timeout(ANSWER_MAX, etag::compare(request, next)).await)
     }

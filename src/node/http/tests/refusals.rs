@@ -37,6 +37,7 @@ async fn each_refusal_of_the_catalogue_happens() {
     codes.heard(&read(too_many_signatures().into_response()).await);
     let too_old = synod_log::RaiseError::Refused("node 3 is too old".to_owned());
     codes.heard(&read(routes::upgrade::problem(too_old).into_response()).await);
+    codes.heard(&read(routes::backup::refused("This node has a log.").into_response()).await);
     codes.heard(&slow.await.unwrap());
     let known = synod_api::errors::ALL
         .iter()
@@ -76,6 +77,7 @@ async fn of_requests(api: &Api, codes: &mut Codes) {
     for (path, body) in [
         ("/increment", "7"),
         ("/upgrade", "7"),
+        ("/restore", "7"),
         ("/trades", "7"),
         ("/trades", r#"{"type":"sell","with":2,"amount":0}"#),
         ("/trades", too_long.as_str()),

@@ -374,6 +374,15 @@ pub(crate) fn leave() -> Value {
     json!({ "schema": schema, "example": { "refund": true } })
 }
 
+pub(crate) fn restore() -> Value {
+    let header = json!({ "type": "string", "description": "The first 138 bytes of the backup file, in hex." });
+    let schema = json!({
+        "type": "object", "additionalProperties": false, "required": ["header"], "properties": { "header": header },
+    });
+    let example = format!("{}0102{}", hex::encode("SYNODBAK"), "00".repeat(128));
+    json!({ "schema": schema, "example": { "header": example } })
+}
+
 pub(crate) fn upgrade() -> Value {
     let level = json!({ "type": "integer", "minimum": 1, "maximum": u8::MAX, "description": "The new feature level." });
     let schema = json!({

@@ -1,0 +1,164 @@
+//! `synod snapshot save` and `synod snapshot restore`.
+
+use super::options::{self, text, yes_flag};
+use super::{node, signer, waiting};
+use crate::args::value;
+use crate::operate::check::secret;
+use crate::output::plain;
+use anyhow::{Context, ensure};
+use clap::{Arg, ArgMatches, Command};
+use rand_core::{OsRng, RngCore};
+use serde_json::json;
+use std::fs::{self, File, OpenOptions};
+use std::io::{BufReader, Seek, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use synod_api::client::{Client, Method};
+use synod_node::backup::{Header, check_framing};
+
+/// An upload has this long, and a second for every `UPLOAD_RATE_MIN` bytes.
+const UPLOAD_BASE_S: u64 = 180;
+const UPLOAD_RATE_MIN: u64 = 100_000;
+
+pub(super) fn command() -> Command {
+    let file = || Arg::new("file").value_name("FILE").required(true);
+    let token = value("http-token", "SECRET|file:PATH")
+        .env("SYNOD_HTTP_TOKEN")
+        .hide_env_values(true)
+        .help("API token, instead of a signature. Prefer file:PATH, since other users can see a command line");
+    let save = node::place(Command::new("save"))
+        .about("Save an encrypted backup of the cluster's state from any node")
+        .arg(file().help("The file to write. It is replaced only by a complete backup"))
+        .arg(token)
+        .after_help(signer::help(
+            "synod snapshot save synod.backup --node localhost:8081\n\
+             synod snapshot save synod.backup --node https://node1.example --http-token file:token.txt",
+        ));
+    let restore = node::signed_place(Command::new("restore"))
+        .about("Upload a backup to one node after all disks are lost")
+        .arg(file().help("A file that synod snapshot save wrote"))
+        .arg(yes_flag())
+        .after_help(signer::help(
+            "synod snapshot restore synod.backup --data-dir DIR\n\
+             synod snapshot restore synod.backup --node https://node1.example --token 1 --contract ADDRESS --keystore owner.json",
+        ));
+    Command::new("snapshot")
+        .about("Save or restore an encrypted backup")
+        .after_help("Examples:\n  synod snapshot save synod.backup --node localhost:8081")
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+        .subcommands([save, restore])
+}
+
+pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
+    let (name, args) = args.subcommand().context("no subcommand given")?;
+    let path = options::path(args, "file")?.context("no file given")?;
+    match name {
+        "save" => save(args, &path).await,
+        _ => restore(args, &path).await,
+    }
+}
+
+async fn save(args: &ArgMatches, path: &Path) -> anyhow::Result<()> {
+    let unchanged = || format!("no backup was saved to {}", path.display());
+    let mut draft = Draft::create(path).with_context(unchanged)?;
+    let mut client = node::unsigned(args)?;
+    if options::path(args, "data-dir")?.is_none() {
+        let token = text(args, "http-token");
+        if !token.is_empty() {
+            client = client.with_token(&secret(token)?)?;
+        } else if args.get_one::<u64>("token").is_some() {
+            client = node::signed(args, &mut None, client, &Method::POST, "/backup", "").await?;
+        }
+    }
+    let saving = async {
+        let header = download(&client, &mut draft.file).await?;
+        draft.commit(path).map(|len| (header, len))
+    };
+    let saved = waiting(args, "downloading the backup", saving).await;
+    let (header, len) = saved.with_context(unchanged)?;
+    say!("saved      {} ({len} bytes)", path.display());
+    describe(&header)
+}
+
+async fn download(client: &Client, file: &mut File) -> anyhow::Result<Header> {
+    let mut download = client.backup().await?;
+    while let Some(chunk) = download.next().await? {
+        file.write_all(&chunk)?;
+    }
+    check(file).context("the node sent no complete backup. See its log, or use another node")
+}
+
+/// Checks that the file is complete, and rewinds it.
+fn check(file: &mut File) -> anyhow::Result<Header> {
+    file.rewind()?;
+    let header = check_framing(&mut BufReader::new(&*file))?;
+    file.rewind()?;
+    Ok(header)
+}
+
+fn describe(header: &Header) -> anyhow::Result<()> {
+    let time = synod_attest::date::utc(header.time_ms / 1_000);
+    say!("cluster    {}", header.cluster);
+    say!("log        {}", header.log_id);
+    say!("index      {}", header.index);
+    say!("level      {}", header.level);
+    say!("time       {time}");
+    Ok(())
+}
+
+async fn restore(args: &ArgMatches, path: &Path) -> anyhow::Result<()> {
+    let unusable = || format!("cannot restore {}", path.display());
+    let mut file = File::open(path).with_context(unusable)?;
+    let header = check(&mut file).with_context(unusable)?;
+    describe(&header)?;
+    let what =
+        "The cluster goes back to this backup, and all later writes are discarded permanently";
+    node::agreed(args, what, "Are all newer disks lost for good?")?;
+    let body = json!({ "header": hex::encode(header.to_bytes()) }).to_string();
+    if node::post(args, "/restore", &body).await?.is_none() {
+        return Ok(());
+    }
+    let limit = Duration::from_secs(UPLOAD_BASE_S + file.metadata()?.len() / UPLOAD_RATE_MIN);
+    let client = node::unsigned(args)?.with_timeout(limit);
+    let answer = waiting(args, "uploading the backup", client.upload_backup(file)).await?;
+    say!("{}", plain(&answer.message));
+    Ok(())
+}
+
+/// A temporary file beside the target. Dropping it removes it.
+struct Draft {
+    path: PathBuf,
+    file: File,
+}
+
+impl Draft {
+    fn create(target: &Path) -> anyhow::Result<Self> {
+        ensure!(
+            !target.exists() || target.is_file(),
+            "it is not a regular file. Give a file name"
+        );
+        let mut path = std::path::absolute(target)?.into_os_string();
+        path.push(format!(".{:08x}.part", OsRng.next_u32()));
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create_new(true).mode(0o600);
+        let (file, path) = (options.open(&path)?, path.into());
+        Ok(Self { path, file })
+    }
+
+    /// Returns the file's length.
+    fn commit(self, target: &Path) -> anyhow::Result<u64> {
+        self.file.sync_all()?;
+        fs::rename(&self.path, target)?;
+        File::open(self.path.parent().context("no directory")?)?.sync_all()?;
+        Ok(self.file.metadata()?.len())
+    }
+}
+
+impl Drop for Draft {
+    fn drop(&mut self) {
+        // After a commit there is nothing to remove.
+        let _ = fs::remove_file(&self.path);
+    }
+}

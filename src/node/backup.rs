@@ -1,0 +1,65 @@
+//! Encrypted backups. This file has the state that the routes share, and `format` has the file format.
+
+mod format;
+
+pub(crate) use format::{Decryptor, Encryptor, Key};
+pub use format::{Header, check_framing};
+
+use crate::lock;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// An upload must begin this soon after the owner's approval.
+const APPROVAL_LIFETIME: Duration = Duration::from_secs(60);
+
+/// The backup or restore in progress.
+pub(crate) struct Backups {
+    pub log_dir: PathBuf,
+    turn: Arc<Semaphore>,
+    approved: Mutex<Option<(Header, Instant)>>,
+    needs_restart: AtomicBool,
+}
+
+impl Backups {
+    pub fn new(log_dir: PathBuf) -> Self {
+        Self {
+            log_dir,
+            turn: Arc::new(Semaphore::new(1)),
+            approved: Mutex::default(),
+            needs_restart: AtomicBool::default(),
+        }
+    }
+
+    /// `None` while another backup or restore is in progress.
+    pub fn begin(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.turn).try_acquire_owned().ok()
+    }
+
+    pub fn approve(&self, header: Header) {
+        *lock(&self.approved) = Some((header, Instant::now()));
+    }
+
+    pub fn has_approval(&self) -> bool {
+        let approved = lock(&self.approved);
+        (approved.as_ref()).is_some_and(|(_, at)| at.elapsed() < APPROVAL_LIFETIME)
+    }
+
+    /// Uses up the approval, if it is for this file.
+    pub fn take_approval(&self, header: &Header) -> bool {
+        let mut approved = lock(&self.approved);
+        approved.take_if(|(known, _)| known == header).is_some()
+    }
+
+    /// A restored log is on disk, and the next start moves it into place.
+    pub fn set_needs_restart(&self) {
+        self.needs_restart.store(true, Ordering::Release);
+        self.turn.close();
+    }
+
+    pub fn needs_restart(&self) -> bool {
+        self.needs_restart.load(Ordering::Acquire)
+    }
+}

@@ -1,0 +1,300 @@
+//! `POST /backup` streams an encrypted backup. `POST /restore` is the owner's approval of one file, named by its header,
+//! and `POST /restore/file` uploads that file. The node then restarts with the backup as its log, and waits for
+//! `POST /recovery`.
+
+use super::prelude::*;
+use crate::backup::{Backups, Decryptor, Encryptor, Header, Key};
+use axum::body::Body;
+use futures_util::{StreamExt, stream};
+use std::collections::BTreeSet;
+use std::io::{self, Read, Write};
+use synod_agent::Agent;
+use synod_api::errors::{BACKUP_REFUSED, BAD_BACKUP};
+use synod_cluster::Health;
+use synod_log::{FeatureLevel, Log};
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+/// No registration accepts a key chain with this purpose.
+const KEY_PURPOSE: &str = "synod-backup-v1";
+const BARRIER_WITHIN: Duration = Duration::from_secs(5);
+/// A transfer ends if the client sends or accepts nothing for this long.
+const IDLE_MAX: Duration = Duration::from_secs(30);
+/// An upload is anonymous until its header has arrived.
+const HEADER_WITHIN: Duration = Duration::from_secs(5);
+const HEADER_LEN_MAX: usize = 1_024;
+/// Chunks between the connection and the thread that does the work.
+const QUEUE_LEN: usize = 4;
+/// Time for the response to leave before the node stops.
+const RESTART_AFTER: Duration = Duration::from_secs(1);
+
+pub(in crate::http) fn refused(why: impl Into<String>) -> Problem {
+    Problem::of(&BACKUP_REFUSED).detail(why)
+}
+
+fn bad(why: impl std::fmt::Display) -> Problem {
+    Problem::of(&BAD_BACKUP).detail(format!("Nothing was restored: {why}."))
+}
+
+fn restore_failed(why: &io::Error) -> Problem {
+    match why.kind() {
+        io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => bad(why),
+        _ => refused(format!(
+            "Nothing was restored: {why}. Check the node's disk, and try again."
+        )),
+    }
+}
+
+fn parts(node: &NodeBackend) -> Result<(&Log, &Arc<Backups>), Problem> {
+    let (Some(replica), Some(backups)) = (node.replica(), node.backups.get()) else {
+        return Err(not_now("this node is starting", RETRY_AFTER_S));
+    };
+    let log: &Log = replica;
+    Ok((log, backups))
+}
+
+fn begin(backups: &Backups) -> Result<OwnedSemaphorePermit, Problem> {
+    let busy = || not_now("another backup or restore is in progress", RETRY_AFTER_S);
+    backups.begin().ok_or_else(busy)
+}
+
+/// A key depends only on the app and the path, so it is the same for every node and compose hash.
+async fn key(node: &NodeBackend) -> Result<Key, Problem> {
+    let starting = || not_now("this node is starting", RETRY_AFTER_S);
+    let socket = node.attester.get().ok_or_else(starting)?.agent_socket();
+    let path = format!("synod/backup/{}", node.config.cluster());
+    let derived = async { Agent::new(socket)?.key(&path, KEY_PURPOSE).await };
+    let derived = derived.await.map_err(|why| {
+        tracing::warn!("cannot derive the backup key: {why}");
+        not_now("the guest agent did not derive the key", RETRY_AFTER_S)
+    })?;
+    Ok(Key::new(derived.secret.expose()))
+}
+
+pub(super) async fn save(Node(node): Node) -> Result<Response, Problem> {
+    let (log, backups) = parts(&node)?;
+    let (turn, key) = (begin(backups)?, key(&node).await?);
+    let later = |why: String| not_now(why, RETRY_AFTER_S);
+    if node.status.look(|status| status.muted) {
+        return Err(later("this node is recovering".to_owned()));
+    }
+    let barrier = log.read_barrier(None, BARRIER_WITHIN).await;
+    barrier.map_err(|why| later(why.to_string()))?;
+    if let Some(why) = log.fault() {
+        return Err(refused(format!("{why}. Use another node.")));
+    }
+    let backup = log.backup().await.map_err(|why| later(why.to_string()))?;
+    if backup.level() < FeatureLevel::V2 {
+        return Err(refused(
+            "Backups need feature level 2. Run synod upgrade first.",
+        ));
+    }
+    if log.archive_status().missing > 0 {
+        let why =
+            "this node is still checking or fetching the trade history. Wait, or use another node";
+        return Err(later(why.to_owned()));
+    }
+    let (level, cluster) = (backup.level().get(), node.config.cluster());
+    let header = Header::new(level, cluster, backup.log_id(), backup.index());
+    let (sender, chunks) = mpsc::channel(QUEUE_LEN);
+    spawn_blocking(move || {
+        let _turn = turn;
+        let written = Encryptor::new(&key, header, ChannelWriter(sender)).and_then(|mut file| {
+            backup.write_to(&mut file)?;
+            file.finish()
+        });
+        // The client sees that the last chunk is missing.
+        if let Err(why) = written {
+            tracing::warn!("a backup was not completed: {why}");
+        }
+    });
+    let media = [(header::CONTENT_TYPE, "application/octet-stream")];
+    Ok((media, response_body(chunks)).into_response())
+}
+
+/// Drops `chunks` if the client stops reading, which ends the backup.
+fn response_body(mut chunks: mpsc::Receiver<Bytes>) -> Body {
+    let (sender, mut accepted) = mpsc::channel(1);
+    tokio::spawn(async move {
+        while let Some(chunk) = chunks.recv().await
+            && sender.send_timeout(chunk, IDLE_MAX).await.is_ok()
+        {}
+    });
+    let chunks = stream::poll_fn(move |context| accepted.poll_recv(context));
+    Body::from_stream(chunks.map(io::Result::Ok))
+}
+
+pub(super) async fn approve(
+    node: Result<Node, Problem>,
+    body: Bytes,
+) -> Result<Json<Value>, Problem> {
+    let header = read_header(&body).map_err(bad)?;
+    let Node(node) = node?;
+    let (log, backups) = parts(&node)?;
+    let cluster = node.config.cluster();
+    if header.cluster != cluster {
+        let found = header.cluster;
+        return Err(bad(format!(
+            "the backup is from cluster {found}, but this node belongs to cluster {cluster}"
+        )));
+    }
+    Decryptor::new(&key(&node).await?, &header, io::empty()).map_err(bad)?;
+    let highest = log.with_state(synod_log::State::highest_level);
+    if header.level > highest.get() {
+        return Err(refused(format!(
+            "The backup has feature level {}, but this node supports only level {highest}. Upgrade this node.",
+            header.level
+        )));
+    }
+    ensure_log_is_lost(&node, &header)?;
+    backups.approve(header);
+    Ok(success("approved; send the file to POST /restore/file"))
+}
+
+fn read_header(body: &[u8]) -> Result<Header, String> {
+    let body = decode(body)?;
+    let field = Object::parse(&body, &["header"])?.required("header")?;
+    let bytes = hex::decode(field.string()?).map_err(|why| field.invalid(why))?;
+    Header::read(&mut &bytes[..]).map_err(|why| why.to_string())
+}
+
+/// A restore must not replace a log, and is pointless while a better one exists.
+fn ensure_log_is_lost(node: &NodeBackend, header: &Header) -> Result<(), Problem> {
+    let (status, raft) = (node.status.read(), parts(node)?.0.status());
+    let heard = status.peers.iter();
+    let heard = heard.filter(|(_, peer)| peer.health != Health::Failed);
+    let mut beats = heard.filter_map(|(token, peer)| Some((token, peer.beat.as_ref()?)));
+    let why = if raft.born {
+        "This node has a log, which a restore never replaces. To go back to the backup, stop all nodes, move the \
+         folder `log` out of each data directory, and start them again."
+            .to_owned()
+    } else if !status.muted {
+        "This node has not lost a log: it belongs to a new cluster.".to_owned()
+    } else if let Some((token, _)) =
+        beats.find(|(_, beat)| !beat.muted || beat.position.index > header.index)
+    {
+        format!(
+            "Node {token} is up to date or has a longer log than the backup. Let this node catch up from it, with \
+             synod recover if no leader is elected."
+        )
+    } else {
+        return Ok(());
+    };
+    Err(refused(why))
+}
+
+/// Raft's voters are part of the backup, and only they can elect its first leader.
+fn ensure_voters_exist(node: &NodeBackend, sets: &[BTreeSet<Token>]) -> Result<(), Problem> {
+    let view = node.status.read().view;
+    let member = |token: &Token| view.as_ref().and_then(|view| view.member(*token));
+    let can_elect = |set: &BTreeSet<Token>| {
+        let active = set.iter().filter(|it| member(it).is_some_and(|m| m.active));
+        set.contains(&node.config.token) && 2 * active.count() > set.len()
+    };
+    let Some(set) = sets.iter().find(|set| !can_elect(set)) else {
+        return Ok(());
+    };
+    let voters: Vec<String> = set.iter().map(Token::to_string).collect();
+    Err(refused(format!(
+        "The backup's voters are nodes {}. Start a majority of them, and restore on one of them.",
+        voters.join(", ")
+    )))
+}
+
+pub(super) async fn upload(Node(node): Node, body: Body) -> Result<Json<Value>, Problem> {
+    let backups = Arc::clone(parts(&node)?.1);
+    let unapproved = || refused("The owner has not approved this file. Send POST /restore first.");
+    if !backups.has_approval() {
+        return Err(unapproved());
+    }
+    let mut body = body.into_data_stream();
+    let mut start = Vec::new();
+    let arriving = async {
+        while start.len() < HEADER_LEN_MAX
+            && let Some(Ok(chunk)) = body.next().await
+        {
+            start.extend_from_slice(&chunk);
+        }
+    };
+    // The header may be complete even if the time is up.
+    let _ = timeout(HEADER_WITHIN, arriving).await;
+    let mut rest = io::Cursor::new(Bytes::from(start));
+    let header = Header::read(&mut rest).map_err(bad)?;
+    if !backups.take_approval(&header) {
+        return Err(unapproved());
+    }
+    let (turn, key) = (begin(&backups)?, key(&node).await?);
+    let (sender, chunks) = mpsc::channel(QUEUE_LEN);
+    let (index, runtime) = (header.index, tokio::runtime::Handle::current());
+    let restoring = spawn_blocking(move || {
+        let _turn = turn;
+        restore(&node, &key, &header, ChannelReader { rest, chunks })?;
+        // The node restarts even if the client has gone.
+        backups.set_needs_restart();
+        runtime.spawn(async move {
+            tokio::time::sleep(RESTART_AFTER).await;
+            node.commands.quit();
+        });
+        Ok::<_, Problem>(())
+    });
+    while let Ok(Some(Ok(chunk))) = timeout(IDLE_MAX, body.next()).await {
+        // After a failure the rest is discarded, because a client reads the response only when it has sent everything.
+        let _ = sender.send(chunk).await;
+    }
+    drop(sender);
+    restoring.await.map_err(|why| refused(why.to_string()))??;
+    Ok(success(&format!(
+        "the backup at log index {index} is stored, and the node is restarting. When its /status asks for it, run \
+         synod recover on this node first, and then on the others"
+    )))
+}
+
+fn restore(
+    node: &NodeBackend,
+    key: &Key,
+    header: &Header,
+    input: ChannelReader,
+) -> Result<(), Problem> {
+    let (log, backups) = parts(node)?;
+    let mut input = Decryptor::new(key, header, input).map_err(bad)?;
+    let restored = log.restore(&backups.log_dir, &mut input);
+    let restored = restored.map_err(|why| restore_failed(&why))?;
+    ensure_voters_exist(node, restored.voters())?;
+    ensure_log_is_lost(node, header)?;
+    restored.commit().map_err(|why| restore_failed(&why))
+}
+
+struct ChannelWriter(mpsc::Sender<Bytes>);
+
+impl Write for ChannelWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let sent = self.0.blocking_send(Bytes::copy_from_slice(bytes));
+        sent.map_err(|_| io::Error::other("the client stopped reading"))?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+struct ChannelReader {
+    rest: io::Cursor<Bytes>,
+    chunks: mpsc::Receiver<Bytes>,
+}
+
+impl Read for ChannelReader {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let len = self.rest.read(bytes)?;
+            if len > 0 || bytes.is_empty() {
+                return Ok(len);
+            }
+            match self.chunks.blocking_recv() {
+                Some(chunk) => self.rest = io::Cursor::new(chunk),
+                None => return Ok(0),
+            }
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! A cluster loses all its disks, and its owners restore it from a backup.
+
+use super::*;
+use std::os::unix::fs::PermissionsExt;
+
+/// Runs `synod snapshot` on a node's control socket.
+async fn snapshot(world: &World, id: u64, words: &[&str]) -> Result<(bool, String)> {
+    let mut command = Command::new(build());
+    command.arg("snapshot").args(words).arg("--data-dir");
+    let run = command.arg(home_of(world, id)).output().await?;
+    let said = String::from_utf8_lossy(&[run.stdout, run.stderr].concat()).into_owned();
+    Ok((run.status.success(), said))
+}
+
+async fn kv(world: &World, id: u64, method: &str, body: Value) -> Result<Value> {
+    let url = format!("http://127.0.0.1:{}/v3/kv/{method}", world.node(id).http);
+    eventually(SOON, method, async || {
+        let response = client().post(&url).json(&body).send().await?;
+        Ok(response.error_for_status()?.json().await?)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_restores_a_cluster_that_lost_all_disks() -> Result<()> {
+    let _turn = turn().await;
+    let mut world = World::led(3).await?;
+    let path = |name| world.dir.path().join(name).display().to_string();
+    let (file, edited) = (path("saved"), path("edited"));
+    // It is larger than a chunk of the file, and than an ordinary request body.
+    let value = "QUJD".repeat(50_000);
+    let saved = count(&world, world.leader(SOON).await?, 3).await?;
+    sells(&world, 1, 2, 10, 200).await?;
+    kv(&world, 1, "put", json!({ "key": "a2V5", "value": value })).await?;
+    eventually(SOON, "a backup is saved", async || {
+        let (works, said) = snapshot(&world, 2, &["save", &file]).await?;
+        ensure!(works && said.contains("index"), "{said}");
+        Ok(())
+    })
+    .await?;
+    let mut bytes = std::fs::read(&file)?;
+    assert_eq!(
+        std::fs::metadata(&file)?.permissions().mode() & 0o777,
+        0o600
+    );
+    assert!(!bytes.windows(9).any(|window| window == b"ABCABCABC"));
+    count(&world, world.leader(SOON).await?, 2).await?;
+    sells(&world, 1, 2, 20, 200).await?;
+    kv(&world, 1, "put", json!({ "key": "a2V5", "value": "bmV3" })).await?;
+    let (works, said) = snapshot(&world, 1, &["restore", "--yes", &file]).await?;
+    ensure!(!works && said.contains("has a log"), "{said}");
+
+    let term = world.chain.view().await?.term;
+    restart_all(&mut world, |world| {
+        (1..=3).try_for_each(|id| Ok(std::fs::remove_dir_all(home_of(world, id))?))
+    })
+    .await?;
+    for id in 1..=3 {
+        world.adopt(id).await?;
+    }
+    waits_for_its_owner(&world, 1, "lost its log").await?;
+    let (works, said) = snapshot(&world, 1, &["save", &file]).await?;
+    ensure!(!works && std::fs::read(&file)? == bytes, "{said}");
+    *bytes.last_mut().context("empty")? ^= 1;
+    std::fs::write(&edited, bytes)?;
+    let (works, said) = snapshot(&world, 1, &["restore", "--yes", &edited]).await?;
+    ensure!(!works && said.contains("changed or damaged"), "{said}");
+    let url = format!("http://127.0.0.1:{}", world.node(1).http);
+    let words = ["snapshot", "restore", &file, "--node", &url, "--token", "1"];
+    let (works, said) = by_cold_wallet(&world, 0, &words).await?;
+    ensure!(works && said.contains("synod recover"), "{said}");
+
+    eventually(SOON, "node 1 has the backup", async || {
+        let status = world.status(1).await?;
+        ensure!(status["log"]["begins"].as_u64() > Some(1), "{status}");
+        Ok(())
+    })
+    .await
+    .with_context(|| world.logs())?;
+    for id in 1..=2 {
+        waits_for_its_owner(&world, id, "lost its log").await?;
+        let url = format!("http://127.0.0.1:{}", world.node(id).http);
+        let read = client().get(url + "/counter?consistency=local").send();
+        assert_eq!(read.await?.status(), 503);
+        let (works, said) = recover(&world, id).await?;
+        ensure!(works, "{said}");
+    }
+    let leader = world.leader_after(term, SOON).await?;
+    world.all_speak(SOON).await?;
+    world.all_count(saved, SOON).await?;
+    all_have_sold(&world, 1, 2, 1, 90_000).await?;
+    for id in 1..=3 {
+        let range = kv(&world, id, "range", json!({ "key": "a2V5" })).await?;
+        assert!(range["kvs"][0]["value"] == value);
+        assert_eq!(world.status(id).await?["recoveries"], 1);
+    }
+    assert!(!log_of(&world, 1).join("leaves.missing").exists());
+    assert!(count(&world, leader, 1).await? > saved);
+    sells(&world, 1, 2, 30, 200).await?;
+    all_have_sold(&world, 1, 2, 2, 60_000).await
+}
