@@ -53,7 +53,7 @@ test("keys are filtered, paged and kept current, and any bytes stay text", async
 });
 
 test.describe(() => {
-  test.use({ env: { SYNOD_HTTP_TOKEN: TOKEN }, failedRequests: [400, 403, 412] });
+  test.use({ env: { SYNOD_HTTP_TOKEN: TOKEN }, failedRequests: [400, 401, 403, 412] });
 
   test("keys need the API token, and each refusal says what to do", async ({ page, cluster, open }) => {
     const note = page.locator("#keys-note");
