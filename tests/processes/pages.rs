@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::process::Command;
 
 /// The pages share one cluster and one directory, so a page may use what an earlier page wrote.
-const PAGES: [(&str, &str); 5] = [
+const PAGES: [(&str, &str); 6] = [
     (
         "docs/quick-start.md",
         include_str!("../../docs/quick-start.md"),
@@ -19,9 +19,13 @@ const PAGES: [(&str, &str); 5] = [
     ("docs/watch.md", include_str!("../../docs/watch.md")),
     ("docs/api.md", include_str!("../../docs/api.md")),
     ("docs/cli.md", include_str!("../../docs/cli.md")),
+    ("docs/upgrade.md", include_str!("../../docs/upgrade.md")),
 ];
-/// This page also needs `etcdctl`.
-const KV_PAGE: (&str, &str) = ("docs/kv.md", include_str!("../../docs/kv.md"));
+/// These pages also need `etcdctl`.
+const KV_PAGES: [(&str, &str); 2] = [
+    ("README.md", README),
+    ("docs/kv.md", include_str!("../../docs/kv.md")),
+];
 const README: &str = include_str!("../../README.md");
 const RUN: &str = "<!-- run -->";
 const OUTPUT: &str = "<!-- output -->";
@@ -204,7 +208,7 @@ async fn documented_commands_print_the_documented_output() -> Result<()> {
     std::fs::write(dir.path().join(".curlrc"), "fail-with-body\n")?;
     let mut pages = PAGES.to_vec();
     match Command::new("etcdctl").arg("version").output().await {
-        Ok(_) => pages.push(KV_PAGE),
+        Ok(_) => pages.extend(KV_PAGES),
         Err(_) => skipped("docs/kv.md", "etcdctl is not installed"),
     }
     for (name, page) in pages {
