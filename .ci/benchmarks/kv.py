@@ -85,7 +85,7 @@ def check_perf(scale: float) -> None:
     with clusters.synod() as cluster:
         endpoints = ",".join(f"127.0.0.1:{port}" for port in cluster.ports)
         command = ["etcdctl", "--endpoints", endpoints, "check", "perf", "--load", "m"]
-        result = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        result = subprocess.run(command, check=False, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     say("\n`etcdctl check perf --load m` against Synod:\n")
     for line in result.stdout.splitlines():
         if line.strip() and "%" not in line:

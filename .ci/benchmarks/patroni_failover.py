@@ -43,7 +43,7 @@ class Database:
 
     def sql(self, statement: str) -> str | None:
         command = [POSTGRES / "psql", "-AtX", "-h", "127.0.0.1", "-p", self.port, "-U", "postgres", "-c", statement]
-        result = subprocess.run([str(word) for word in command], capture_output=True, text=True)
+        result = subprocess.run([str(word) for word in command], check=False, capture_output=True, text=True)
         return result.stdout.strip() if result.returncode == 0 else None
 
     def kill(self) -> None:

@@ -118,9 +118,17 @@ async fn take_down(world: &mut World, load: &Load, id: u64) -> Result<()> {
     load.progresses(world).await
 }
 
+/// `.ci/full upgrade` builds the last release and names it in `SYNOD_RELEASED`. Otherwise this build imitates an old one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_nodes_roll_to_another_compose_hash_and_level_under_load() -> Result<()> {
+async fn three_nodes_roll_forward_under_load() -> Result<()> {
     let _turn = turn().await;
+    match std::env::var("SYNOD_RELEASED") {
+        Ok(released) => roll_from_release(released).await,
+        Err(_) => roll_to_another_compose_hash().await,
+    }
+}
+
+async fn roll_to_another_compose_hash() -> Result<()> {
     let mut world = World::on(TestChain::Instant, 3).await?;
     world.follow_contract(DELAY_S)?;
     for node in &mut world.nodes {
@@ -171,11 +179,7 @@ async fn trade(world: &World, id: u64, key: &str) -> Result<Value> {
     settled.await.with_context(|| world.logs())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "`.ci/full upgrade` builds the released binary and runs this"]
-async fn the_released_binary_shares_a_cluster_and_rolls_forward() -> Result<()> {
-    let released = std::env::var("SYNOD_RELEASED").context("SYNOD_RELEASED")?;
-    let _turn = turn().await;
+async fn roll_from_release(released: String) -> Result<()> {
     let mut world = World::new(3).await?;
     for id in 1..=3 {
         world.nodes[id as usize - 1]

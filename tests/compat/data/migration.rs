@@ -87,8 +87,9 @@ async fn survives(archive: &Path, call: &str, count: u32) -> Result<bool> {
     Ok(was_killed)
 }
 
+/// The nodes die as they rename the first new snapshot. `.ci/full upgrade` sets `SYNOD_EVERY_CALL`, which takes minutes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn released_data_migrates_after_a_kill_at_its_first_new_snapshot() -> Result<()> {
+async fn released_data_migrates_after_a_kill() -> Result<()> {
     let Some(archive) = crate::released("migration", ARCHIVE) else {
         return Ok(());
     };
@@ -98,15 +99,10 @@ async fn released_data_migrates_after_a_kill_at_its_first_new_snapshot() -> Resu
         return Ok(());
     }
     let _turn = turn().await;
-    ensure!(survives(&archive, "rename", 1).await?, "no node was killed");
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "it takes minutes; `.ci/full upgrade` runs it"]
-async fn released_data_migrates_after_a_kill_at_any_call() -> Result<()> {
-    let archive = crate::released("migration", ARCHIVE).context("no released data")?;
-    let _turn = turn().await;
+    if std::env::var_os("SYNOD_EVERY_CALL").is_none() {
+        ensure!(survives(&archive, "rename", 1).await?, "no node was killed");
+        return Ok(());
+    }
     for call in CALLS {
         let mut count = 1;
         while (survives(&archive, call, count).await).with_context(|| format!("{call} {count}"))? {
