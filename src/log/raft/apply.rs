@@ -50,6 +50,8 @@ pub struct Applier {
     snapshots: Arc<Snapshots>,
     /// The index at which the last snapshot was due.
     last_due: u64,
+    /// The last snapshot had version 2. Its draft is committed outside the queue.
+    was_interleaved: bool,
 }
 
 /// What openraft passes around as a snapshot.
@@ -77,6 +79,7 @@ impl Applier {
             store,
             snapshots,
             last_due: 0,
+            was_interleaved: false,
         }
     }
 
@@ -157,8 +160,14 @@ impl Applier {
         let header = self.full_header().await?;
         let index = log_index(header.last);
         let previous = std::mem::replace(&mut self.last_due, index);
-        if read(&self.shared.state).is_interleaved() {
+        let is_interleaved = read(&self.shared.state).is_interleaved();
+        let was_interleaved = std::mem::replace(&mut self.was_interleaved, is_interleaved);
+        if is_interleaved {
             return self.take_interleaved_snapshot(header, previous).await;
+        }
+        if was_interleaved {
+            // All drafts share one file, so the last one of level 1 must be renamed before the next begins.
+            self.snapshots.idle().await;
         }
         let snapshots = Arc::clone(&self.snapshots);
         // The ticket comes first, so that a task which sees that no snapshot is due can wait for this one.
