@@ -132,7 +132,8 @@ impl Hub {
             }
             WatchCursor::new(KeyRange::prefix(""), parking.scanned + 1)
         };
-        let events = log.read_local(|kv| kv.events(&mut cursor));
+        // One revision can delete every key, so it is read from a copy and not under the state lock.
+        let events = log.read_local(|kv| Kv::clone(kv)).events(&mut cursor);
         let mut parking = lock(&self.parking);
         let Ok(events) = events else {
             // The history is gone, so any watcher may have missed an event. Each finds that out when it reads.

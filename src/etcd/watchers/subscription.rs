@@ -110,9 +110,10 @@ impl<'a> Subscription<'a> {
         tokio::task::yield_now().await;
         let watcher = self.watchers.get_mut(&id).expect("the watcher is active");
         let cursor = &mut watcher.cursor;
-        let (events, current, oldest_revision) =
-            (self.log).read_local(|kv| (kv.events(cursor), kv.revision(), kv.compacted_revision()));
-        let Ok(mut events) = events else {
+        // One revision can delete every key, so it is read from a copy and not under the state lock.
+        let kv = self.log.read_local(|kv| Kv::clone(kv));
+        let (current, oldest_revision) = (kv.revision(), kv.compacted_revision());
+        let Ok(mut events) = kv.events(cursor) else {
             self.remove(id);
             return Batch::Compacted { oldest_revision };
         };
