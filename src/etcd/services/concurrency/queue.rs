@@ -157,9 +157,8 @@ async fn join(
     let response = persist(|| write_txn(&call, txn.clone())).await?;
     let own = found(&response, 1).ok_or(INTERNAL)?;
     let is_head = found(&response, 2).is_some_and(|head| head.key == own.key);
-    // An earlier call may have returned this lock to the client, which then relies on it.
-    let was_held = is_head && own.version > 1;
-    let cleanup = (!was_held).then_some((call, place));
+    // An earlier call with this lease may have returned the lock, or may yet. Its client then relies on the key.
+    let cleanup = (own.version == 1).then_some((call, place));
     Ok((
         Waiter { own, cleanup },
         is_head.then_some(response.revision),
