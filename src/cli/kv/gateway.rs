@@ -69,6 +69,7 @@ pub(super) enum Error {
 }
 
 fn with_advice(message: &str) -> String {
+    let message = message.strip_prefix("synod: ").unwrap_or(message);
     match ADVICE.iter().find(|(text, _)| message.contains(text)) {
         Some((_, advice)) => format!("{}. {advice}", plain(message)),
         None => plain(message),

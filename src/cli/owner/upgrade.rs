@@ -43,8 +43,7 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
     }
     let key = &mut None;
     let status = node::ask(args, key, Method::GET, "/upgrade", "").await;
-    let status =
-        status.context("cannot get the upgrade status, which nodes of release 9bb57b5 lack")?;
+    let status = status.context("cannot get the upgrade status")?;
     let admission = node::ask(args, key, Method::GET, "/admission", "").await?;
     let plan = Plan::new(&status, admission);
     let text = match args.get_flag("json") {

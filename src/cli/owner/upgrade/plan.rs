@@ -177,7 +177,8 @@ impl fmt::Display for Step {
                 "Run `synod upgrade --raise {level}` once you are sure that you will not go back."
             ),
             Self::None => f.write_str(
-                "Nothing. If the contract still allows an old hash, run `synod contract remove-compose`.",
+                "Nothing. A higher feature level needs a higher MAX LEVEL on every voter: a newer release, without \
+                 --max-feature-level. Remove old hashes with `synod contract remove-compose`.",
             ),
         }
     }

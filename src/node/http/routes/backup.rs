@@ -245,8 +245,8 @@ pub(super) async fn upload(Node(node): Node, body: Body) -> Result<Json<Value>, 
     drop(sender);
     restoring.await.map_err(|why| refused(why.to_string()))??;
     Ok(success(&format!(
-        "the backup at log index {index} is stored, and the node is restarting. When its /status asks for it, run \
-         synod recover on this node first, and then on the others"
+        "the backup at log index {index} is stored, and the node is restarting. Wait until its /status shows that \
+         index. It then reports a lost log: run synod recover on this node first, and then on the others"
     )))
 }
 
