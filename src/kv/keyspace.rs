@@ -10,7 +10,7 @@ use crate::budget::{Budget, HISTORY_STEPS, STEP_BYTES};
 use crate::error::Error;
 use crate::index::{self, CHUNK_LEN, Index};
 use crate::request::KeyRange;
-use crate::version::{ByKey, ByKeyAndRevision, ByLease, Metadata, Position, Version};
+use crate::version::{ByKey, ByLease, KeyId, Metadata, Position, Version};
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -42,7 +42,8 @@ pub(crate) struct Keyspace {
     /// The newest version of each key. A deleted one stays until it is compacted.
     latest: Index<ByKey, DeletedAt>,
     /// All other versions.
-    older: Index<ByKeyAndRevision, DeletedAt>,
+    older: Index<(KeyId, Position), (Version, DeletedAt)>,
+    next_key_id: KeyId,
     /// The live versions that have a lease.
     leased: Index<ByLease, ()>,
     /// Every change from the compacted revision on.
@@ -61,6 +62,7 @@ impl Default for Keyspace {
             sweep_from: None,
             latest: Index::new(),
             older: Index::new(),
+            next_key_id: KeyId::default(),
             leased: Index::new(),
             changes: Index::new(),
             bytes: 0,
@@ -119,16 +121,26 @@ impl Keyspace {
     ) -> Option<&'a Version> {
         let (version, deleted_at) = match latest.mod_revision() <= revision {
             true => (latest, deleted_at),
-            false => self.older_at(latest.key(), revision)?,
+            false => self.older_before(latest, Position::first_of(revision + 1))?,
         };
         (revision < deleted_at).then_some(version)
     }
 
-    /// The newest superseded version of `key` that is no newer than `revision`.
-    fn older_at(&self, key: &[u8], revision: i64) -> Option<(&Version, DeletedAt)> {
-        let found = index::last_before(&self.older, |older| older.order() <= (key, revision));
-        let (older, deleted_at) = found.filter(|(older, _)| older.0.key() == key)?;
-        Some((&older.0, *deleted_at))
+    /// The newest superseded version before `end` that has the key of `version`.
+    fn older_before(&self, version: &Version, end: Position) -> Option<(&Version, DeletedAt)> {
+        let id = version.key_id();
+        let found = index::last_before(&self.older, |older| *older < (id, end));
+        let (_, (older, deleted_at)) = found.filter(|((older_id, _), _)| *older_id == id)?;
+        Some((older, *deleted_at))
+    }
+
+    /// The id for the version that follows `latest`.
+    fn key_id_after(&mut self, latest: Option<&(Version, DeletedAt)>) -> KeyId {
+        if let Some((latest, _)) = latest {
+            return latest.key_id();
+        }
+        self.next_key_id.0 += 1;
+        self.next_key_id
     }
 
     /// Visits, in key order, the versions in `range` that were live at a readable revision.
@@ -189,8 +201,8 @@ impl Keyspace {
             if deleted_at == NOT_DELETED {
                 self.retire(&replaced);
             }
-            self.older
-                .insert_cow(ByKeyAndRevision(replaced), deleted_at);
+            let place = (replaced.key_id(), replaced.position());
+            self.older.insert_cow(place, (replaced, deleted_at));
         }
         self.latest.insert_cow(ByKey(version.clone()), NOT_DELETED);
         if version.lease() != 0 {
@@ -246,7 +258,8 @@ impl Writer<'_> {
             version,
             lease,
         };
-        let version = Version::new(metadata, key, value);
+        let id = self.keyspace.key_id_after(replaced.as_ref());
+        let version = Version::new(metadata, id, key, value);
         self.keyspace.install(&version, replaced);
         self.record(Change::Put(version));
     }

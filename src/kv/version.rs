@@ -15,7 +15,13 @@ const VERSION_AT: usize = 16;
 const LEASE_AT: usize = 24;
 const SEQUENCE_AT: usize = 32;
 const KEY_LEN_AT: usize = 36;
-const KEY_AT: usize = 40;
+const KEY_ID_AT: usize = 40;
+const KEY_AT: usize = 48;
+
+/// Stands for a key while the store has a version of it, so that an index need not compare keys. It differs between
+/// replicas, so no snapshot, hash or response may depend on it.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct KeyId(pub(crate) u64);
 
 /// The place of a change in the history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -52,15 +58,16 @@ pub(crate) struct Version(Arc<[u8]>);
 
 impl Version {
     /// Copies the bytes, so that the store never keeps a request's buffer alive.
-    pub(crate) fn new(metadata: Metadata, key: &[u8], value: &[u8]) -> Self {
+    pub(crate) fn new(metadata: Metadata, id: KeyId, key: &[u8], value: &[u8]) -> Self {
         let key_len = u32::try_from(key.len()).expect("a key is no longer than a request");
-        let fields: [&[u8]; 8] = [
+        let fields: [&[u8]; 9] = [
             &metadata.position.revision.to_le_bytes(),
             &metadata.create_revision.to_le_bytes(),
             &metadata.version.to_le_bytes(),
             &metadata.lease.to_le_bytes(),
             &metadata.position.sequence.to_le_bytes(),
             &key_len.to_le_bytes(),
+            &id.0.to_le_bytes(),
             key,
             value,
         ];
@@ -80,6 +87,10 @@ impl Version {
     #[inline]
     pub(crate) fn key(&self) -> &[u8] {
         &self.0[KEY_AT..self.value_at()]
+    }
+
+    pub(crate) fn key_id(&self) -> KeyId {
+        KeyId(u64::from_le_bytes(self.field(KEY_ID_AT)))
     }
 
     pub(crate) fn value(&self) -> &[u8] {
@@ -184,11 +195,6 @@ macro_rules! ordered_version {
 ordered_version! {
     /// Ordered by key.
     ByKey, |version| -> &[u8] { version.key() }
-}
-
-ordered_version! {
-    /// Ordered by key, and then by revision.
-    ByKeyAndRevision, |version| -> (&[u8], i64) { (version.key(), version.mod_revision()) }
 }
 
 ordered_version! {

@@ -5,7 +5,7 @@
 
 use super::{Change, Keyspace};
 use crate::error::Error;
-use crate::version::{ByKey, ByKeyAndRevision, Position, Version};
+use crate::version::{ByKey, Position, Version};
 use bytes::Bytes;
 
 /// A sweep ends once it has processed this many keys.
@@ -69,7 +69,7 @@ impl Keyspace {
             // It replaced nothing, or a version that a delete has freed.
             Change::Put(version) if version.version() == 1 => {}
             Change::Put(version) => {
-                if let Some((replaced, _)) = self.older_at(version.key(), position.revision - 1) {
+                if let Some((replaced, _)) = self.older_before(version, position) {
                     self.free(&replaced.clone());
                 }
             }
@@ -92,9 +92,9 @@ impl Keyspace {
 
     /// Removes a version that is no longer live from the indexes of keys.
     pub(super) fn free(&mut self, version: &Version) {
-        let older = ByKeyAndRevision(version.clone());
+        let older = (version.key_id(), version.position());
         if self.older.remove_cow(&older).is_none() {
-            self.latest.remove_cow(&ByKey(older.0));
+            self.latest.remove_cow(&ByKey(version.clone()));
         }
         self.bytes -= version.cost_bytes();
     }

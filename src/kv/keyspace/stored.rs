@@ -62,13 +62,15 @@ impl Keyspace {
         std::iter::once(revisions).chain(base).chain(changes)
     }
 
-    /// The versions that precede the first change. A key has at most one.
+    /// The versions that precede the first change, in key order. A key has at most one.
     fn base(&self) -> impl Iterator<Item = &Version> {
-        let first = self.first_position();
-        let latest = self.latest.into_iter().map(|(latest, _)| &latest.0);
-        let older = self.older.into_iter().map(|(older, _)| &older.0);
-        let versions = latest.chain(older);
-        versions.filter(move |version| Some(version.position()) < first)
+        let first = self.first_position().unwrap_or_default();
+        self.latest.into_iter().filter_map(move |(latest, _)| {
+            if latest.0.position() < first {
+                return Some(&latest.0);
+            }
+            Some(self.older_before(&latest.0, first)?.0)
+        })
     }
 
     /// `None` only before the first write, because the newest revision always stays in the history.
@@ -143,13 +145,15 @@ impl Loader {
         Ok(keyspace)
     }
 
-    fn version(&self, of: Metadata, key: &[u8], value: &[u8]) -> Result<Version, &'static str> {
+    fn version(&mut self, of: Metadata, key: &[u8], value: &[u8]) -> Result<Version, &'static str> {
         let is_valid = (1..=REQUEST_BYTES_MAX).contains(&key.len())
             && of.position.revision <= self.keyspace.revision
             && (2..=of.position.revision).contains(&of.create_revision)
             && (1..=of.position.revision - of.create_revision + 1).contains(&of.version);
         ensure(is_valid, "a version has an impossible key or revision")?;
-        Ok(Version::new(of, key, value))
+        let latest = self.keyspace.latest_of(key);
+        let id = self.keyspace.key_id_after(latest.as_ref());
+        Ok(Version::new(of, id, key, value))
     }
 
     /// Checks that no change is missing before the one at `position`.

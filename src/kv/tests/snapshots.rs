@@ -24,8 +24,8 @@ fn the_stored_format_does_not_change() {
         // Revision 7, compacted at 5.
         &[2, 0, 14, 10, 0],
         // Two versions from before the compaction.
-        &[2, 1, 8, 0, 8, 2, 0, 1, b'c', 1, b'3'],
         &[2, 1, 4, 0, 4, 2, 0, 1, b'a', 1, b'1'],
+        &[2, 1, 8, 0, 8, 2, 0, 1, b'c', 1, b'3'],
         // A tombstone, a put and a delete.
         &[2, 4, 10, 0, 1, 1, b'b'],
         &[2, 2, 12, 0, 4, 4, 14, 1, b'a', 1, b'v'],
