@@ -21,6 +21,17 @@ async fn kv(world: &World, id: u64, method: &str, body: Value) -> Result<Value> 
     .await
 }
 
+async fn lose_all_disks(world: &mut World) -> Result<()> {
+    restart_all(world, |world| {
+        (1..=3).try_for_each(|id| Ok(std::fs::remove_dir_all(home_of(world, id))?))
+    })
+    .await?;
+    for id in 1..=3 {
+        world.adopt(id).await?;
+    }
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_restores_a_cluster_that_lost_all_disks() -> Result<()> {
     let _turn = turn().await;
@@ -51,13 +62,7 @@ async fn a_backup_restores_a_cluster_that_lost_all_disks() -> Result<()> {
     ensure!(!works && said.contains("has a log"), "{said}");
 
     let term = world.chain.view().await?.term;
-    restart_all(&mut world, |world| {
-        (1..=3).try_for_each(|id| Ok(std::fs::remove_dir_all(home_of(world, id))?))
-    })
-    .await?;
-    for id in 1..=3 {
-        world.adopt(id).await?;
-    }
+    lose_all_disks(&mut world).await?;
     waits_for_its_owner(&world, 1, "lost its log").await?;
     let (works, said) = snapshot(&world, 1, &["save", &file]).await?;
     ensure!(!works && std::fs::read(&file)? == bytes, "{said}");
