@@ -173,7 +173,7 @@ fn a_request_is_found_in_the_logs_by_its_own_name(
 ) -> Result<()> {
     for (id, what) in [
         (follower, "answered POST /increment"),
-        (leader, "serving an increment forwarded by a peer"),
+        (leader, "serving a client request forwarded by a peer"),
         (leader, "serving a read forwarded by a peer"),
     ] {
         let log = std::fs::read_to_string(&world.node(id).log)?;
