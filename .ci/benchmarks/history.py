@@ -123,7 +123,7 @@ class Cluster:
 
     def memory_mb(self, node: int, field: str) -> float:
         status = pathlib.Path(f"/proc/{self.pid(node)}/status").read_text()
-        return int(status.split(f"{field}:")[1].split()[0]) / 1024
+        return int(status.split(f"{field}:")[1].split()[0]) * 1024 / 1e6
 
     def disk_mb(self, node: int) -> float:
         size = 0
@@ -131,7 +131,7 @@ class Cluster:
             # A snapshot may be renamed meanwhile.
             with contextlib.suppress(FileNotFoundError):
                 size += path.stat().st_blocks * 512
-        return size / 2**20
+        return size / 1e6
 
     def trades(self, node: int) -> Iterator[dict[str, Any]]:
         position = 0
