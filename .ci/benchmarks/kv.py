@@ -7,6 +7,7 @@ SYNOD_BINARY and KV_LOAD name the two programs.
 import argparse
 import json
 import os
+import re
 import statistics
 import subprocess
 import sys
@@ -87,9 +88,9 @@ def check_perf(scale: float) -> None:
         command = ["etcdctl", "--endpoints", endpoints, "check", "perf", "--load", "m"]
         result = subprocess.run(command, check=False, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     say("\n`etcdctl check perf --load m` against Synod:\n")
-    for line in result.stdout.splitlines():
-        if line.strip() and "%" not in line:
-            say(f"    {line}")
+    # The first verdict shares its line with the progress bar.
+    for verdict in re.findall(r"(?:PASS|FAIL).*", result.stdout):
+        say(f"    {verdict}")
     if result.returncode != 0:
         sys.exit("etcdctl check perf failed.")
 
