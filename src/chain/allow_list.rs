@@ -193,7 +193,7 @@ impl AllowListReader {
         Ok(!same)
     }
 
-    /// Extends the range to just below the tip, or starts anew if a reorganisation replaced its last block.
+    /// Extends the range to just below the tip, or starts again if a reorganisation replaced its last block.
     async fn scan_forward(&mut self, head: BlockRef) -> Result<(), ChainError> {
         let (chain, target) = (&self.chain, head.number.saturating_sub(WALK_BLOCKS_MAX));
         while let Some(scanned) = &mut self.scanned {
