@@ -1,76 +1,14 @@
-//! Inclusion proofs (RFC 9162, section 2.1.3). Verifying one needs no file and no node.
+//! Inclusion proofs, tested against the log's tree.
 
-use super::tree::above;
-use std::ops::Range;
-use synod_wire::Hash;
-
-/// The way from one leaf to the root.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Proof {
-    /// Where the entry stands, from 1.
-    pub index: u64,
-    /// So many entries have that root.
-    pub size: u64,
-    /// Its neighbours on the way, the leaf's own first.
-    pub path: Vec<Hash>,
-}
-
-impl Proof {
-    /// For an index from 1 to `size`. `root_of` is asked for the roots over other leaves, counted from 0.
-    pub(crate) fn make<E>(
-        index: u64,
-        size: u64,
-        mut root_of: impl FnMut(Range<u64>) -> Result<Hash, E>,
-    ) -> Result<Self, E> {
-        let (mut from, mut to) = (0, size);
-        let mut path = Vec::new();
-        while to - from > 1 {
-            // on the left stand as many as the largest power of two that leaves something on the right
-            let middle = from + (1_u64 << (to - from - 1).ilog2());
-            if index <= middle {
-                path.push(root_of(middle..to)?);
-                to = middle;
-            } else {
-                path.push(root_of(from..middle)?);
-                from = middle;
-            }
-        }
-        path.reverse();
-        Ok(Self { index, size, path })
-    }
-
-    /// The root of the tree in which this leaf stands there; none: no tree of that size has such a path.
-    pub fn root(&self, leaf: Hash) -> Option<Hash> {
-        let mut place = self.index.checked_sub(1)?;
-        let mut last = self.size.checked_sub(1)?;
-        if place > last {
-            return None;
-        }
-        let mut root = leaf;
-        for neighbour in &self.path {
-            if last == 0 {
-                return None;
-            }
-            if place % 2 == 1 || place == last {
-                root = above(*neighbour, root);
-                // the last one of its level rises until somebody stands on its left
-                while place != 0 && place % 2 == 0 {
-                    (place, last) = (place / 2, last / 2);
-                }
-            } else {
-                root = above(root, *neighbour);
-            }
-            (place, last) = (place / 2, last / 2);
-        }
-        (last == 0).then_some(root)
-    }
-}
+pub use synod_proof::merkle::Proof;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::merkle::tree::Tree;
+    use crate::merkle::tree::{Tree, above};
     use std::convert::Infallible;
+    use std::ops::Range;
+    use synod_wire::Hash;
 
     /// MTH of RFC 9162 section 2.1.1, as it stands there.
     fn root_over(leaves: &[Hash]) -> Hash {

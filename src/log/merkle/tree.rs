@@ -7,7 +7,10 @@
 use crate::format::types::{Membership, Payload};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use synod_proof::merkle::leaf;
 use synod_wire::Hash;
+
+pub use synod_proof::merkle::above;
 
 /// The kind of an entry of ours.
 const ENTRY: u8 = 1;
@@ -84,18 +87,6 @@ impl Tree {
 /// The leaf of an entry of ours, by its place in the log and its canonical bytes.
 pub fn entry_leaf(index: u64, bytes: &[u8]) -> Hash {
     leaf(&[&index.to_be_bytes(), &[ENTRY], bytes])
-}
-
-fn leaf(parts: &[&[u8]]) -> Hash {
-    let mut digest = Sha256::new().chain_update([0]);
-    parts.iter().for_each(|part| digest.update(part));
-    Hash(digest.finalize().into())
-}
-
-/// What stands over two neighbours.
-pub fn above(left: Hash, right: Hash) -> Hash {
-    let digest = Sha256::new().chain_update([1]).chain_update(left.0);
-    Hash(digest.chain_update(right.0).finalize().into())
 }
 
 /// The size and ids of each voter set, and then of all nodes.

@@ -1,0 +1,1 @@
+//! Named monotonic counters.

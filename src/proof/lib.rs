@@ -1,0 +1,14 @@
+//! Signed checkpoints, and Merkle proofs that a log contains an operation.
+//!
+//! A [`ProvenOperation`] leads from an [`Operation`] to the root of a [`Checkpoint`] that a majority of its voters has
+//! signed. This crate does not decide whether those voters are trustworthy: `synod-receipt` checks their evidence.
+
+mod checkpoint;
+mod inclusion;
+pub mod json;
+pub mod merkle;
+mod operation;
+
+pub use checkpoint::{Checkpoint, ProofError, Signature, SignedCheckpoint, VOTERS_MAX, Voter};
+pub use inclusion::{EntryLeaf, Inclusion, ProvenOperation, operation_leaf};
+pub use operation::{CounterAction, CounterOperation, CounterOutcome, CounterState, Operation};
