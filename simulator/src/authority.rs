@@ -132,6 +132,11 @@ impl Authority {
             .collect())
     }
 
+    /// The last certificate of the chain, as PEM.
+    pub fn root_certificate(&self) -> Option<&str> {
+        self.chain.last().map(String::as_str)
+    }
+
     /// DER SubjectPublicKeyInfo of the last certificate of the chain.
     pub fn root_public(&self) -> &[u8] {
         &self.root_public

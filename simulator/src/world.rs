@@ -198,6 +198,17 @@ impl World {
         keys::point(&self.kms_root)
     }
 
+    /// The root CA of the certificates from `GetTlsKey`, as PEM. Worlds with one seed share it, whatever their app.
+    /// `None` if each instance has its own CA.
+    pub fn kms_root_certificate(&self) -> Option<&str> {
+        self.app_ca.as_ref()?.root_certificate()
+    }
+
+    /// That root's public key as a DER SubjectPublicKeyInfo.
+    pub fn kms_root_public_key_info(&self) -> Option<&[u8]> {
+        self.app_ca.as_ref().map(Authority::root_public)
+    }
+
     /// DER certificate that anchors the quotes. Not Intel's.
     pub fn quote_root(&self) -> &[u8] {
         &self.quote_root

@@ -1,10 +1,11 @@
 //! Client of the dstack guest agent: keys, quotes and facts about this instance, over its Unix socket.
 //!
 //! Rule: whatever the agent answers is bounded, checked and turned into types here, once; a caller never sees hex.
-//! It needs nothing beyond `GetKey`, `GetQuote`, `Info` and `Version` of agent 0.5.7 and later. It does not judge:
+//! It needs nothing beyond `GetKey`, `GetTlsKey`, `GetQuote`, `Info` and `Version` of agent 0.5.7. It does not judge:
 //! a quote is appraised in `synod-attest`, and what the key chain proves is computed in `synod_attest::keychain`, without I/O.
 
 mod answer;
+mod certificate;
 mod error;
 mod find;
 #[doc(hidden)]
@@ -16,6 +17,7 @@ mod transport;
 mod wait;
 
 pub use answer::{Info, Quote, Version};
+pub use certificate::ClientCertificate;
 pub use error::{AgentError, Family, printable};
 pub use find::socket_path;
 pub use key::{DerivedKey, SecretKey};
@@ -92,6 +94,14 @@ impl Agent {
             serde_json::json!({"path": path, "purpose": purpose, "algorithm": "secp256k1"});
         let answer = self.transport.call("GetKey", &arguments).await?;
         answer::key(&answer.body)
+    }
+
+    /// A new random key, with a certificate for TLS client authentication. Under a KMS the chain names the app id. The
+    /// agent asks the KMS over the network for each certificate.
+    pub async fn client_certificate(&self, subject: &str) -> Result<ClientCertificate, AgentError> {
+        let arguments = serde_json::json!({"subject": subject, "usage_client_auth": true});
+        let answer = self.transport.call("GetTlsKey", &arguments).await?;
+        certificate::parse(&answer.body)
     }
 
     /// A quote over exactly these 64 bytes. A quote over other bytes is an error, not an answer.

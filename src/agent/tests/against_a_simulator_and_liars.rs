@@ -60,6 +60,27 @@ async fn info_gives_the_ids_of_the_simulated_instance() {
 }
 
 #[tokio::test]
+async fn applications_of_one_kms_get_certificates_under_one_root() {
+    let first = simulated().await;
+    let other = World::new(&[3; 32], DEVELOPMENT_COMPOSE.to_owned(), Some([9; 20])).unwrap();
+    let socket = first.agent.socket().with_file_name("b.sock");
+    let config = InstanceConfig::new(socket.clone(), [5; 32]);
+    let _running = serve(Arc::new(other), vec![config]).await.unwrap();
+    let second = Agent::new(&socket).unwrap();
+
+    let ours = first.agent.client_certificate("a").await.unwrap();
+    let theirs = second.client_certificate("b").await.unwrap();
+    let names = |der: &[u8], id: [u8; 20]| der.windows(20).any(|window| window == id);
+    assert_eq!((ours.chain.len(), theirs.chain.len()), (3, 3));
+    assert!(names(&ours.chain[0], first.world.app_id()) && !names(&ours.chain[0], [9; 20]));
+    assert!(names(&theirs.chain[0], [9; 20]) && names(&theirs.chain[1], [9; 20]));
+    let root = first.world.kms_root_certificate().unwrap();
+    let (_, root) = pem_rfc7468::decode_vec(root.as_bytes()).unwrap();
+    assert_eq!((&ours.chain[2], &theirs.chain[2]), (&root, &root));
+    assert_ne!(*ours.key, *theirs.key);
+}
+
+#[tokio::test]
 async fn a_key_comes_with_a_chain_that_holds_for_its_purpose_and_app_only() {
     let s = simulated().await;
     let key = s.agent.key("synod/wallet/x", PURPOSE).await.unwrap();

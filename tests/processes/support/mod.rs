@@ -3,6 +3,7 @@
 #![allow(dead_code)] // each test file uses its part
 
 pub mod anvil;
+pub mod app;
 pub mod class;
 pub mod container;
 pub mod events;
