@@ -14,12 +14,13 @@ use synod_wire::Address;
 /// The applied state. It dereferences to the [`Counter`].
 pub type CounterState<'a> = StateRef<'a, Counter>;
 
-/// An application with the built-in state machine. Others can be added to it.
+/// Every built-in state machine. A log must run them all to open a node's snapshots. Others can be added.
 pub fn application() -> Application {
     Application::default()
         .with::<Counter>()
         .with_batcher::<Add>()
         .with_batcher::<Request>()
+        .with::<synod_kv::Kv>()
 }
 
 /// This node's replica of the built-in application. It is cheap to clone, and dereferences to its [`Handle`].

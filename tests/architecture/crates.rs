@@ -49,7 +49,10 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("client", &["receipt", "proof", "agent", "attest", "wire"]),
-    ("counter", &["log", "ledger", "proof", "wire"]),
+    (
+        "counter",
+        &["kv", "monotonic", "log", "ledger", "proof", "wire"],
+    ),
     ("monotonic", &["log", "proof", "wire"]),
     ("receipt", &["proof", "attest", "wire"]),
     ("proof", &["wire"]),

@@ -11,13 +11,9 @@ pub struct Extension {
 
 impl Default for Extension {
     fn default() -> Self {
-        let (application, routes) = (
-            synod_counter::application().with::<synod_kv::Kv>(),
-            Vec::new(),
-        );
         Self {
-            application,
-            routes,
+            application: synod_counter::application(),
+            routes: Vec::new(),
         }
     }
 }

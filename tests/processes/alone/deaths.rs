@@ -135,8 +135,8 @@ async fn anybody_dies_at_any_moment_and_what_was_acknowledged_counts_once() -> R
     let times = std::env::var("SYNOD_DEATHS").map_or(5, |n| n.parse().expect("a number"));
     let since = SystemTime::now().duration_since(UNIX_EPOCH)?;
     let mut dice = Dice(u64::from(since.subsec_nanos()) | 1);
-    // every few hundred increments a snapshot: deaths meet those too
-    let mut world = World::led_with(&["--http-rate", "100000", "--snapshot-after", "32"]).await?;
+    // Even a slow machine writes snapshots at this interval, so that crashes and the final comparison include them.
+    let mut world = World::led_with(&["--http-rate", "100000", "--snapshot-after", "8"]).await?;
     let (load, mut deaths) = (Load::start(&world, READERS), Vec::new());
     while (deaths.len() as u64) < times {
         dice.sleep().await;
