@@ -7,6 +7,7 @@
 mod application;
 mod archive;
 mod backup;
+mod checkpoints;
 mod fencing;
 mod files;
 mod machines;
@@ -57,6 +58,7 @@ pub use raft::{
     RaiseError, Recalled, Role, Settings, Status, Support, Transport, TransportError,
     WAITING_LEN_MAX, Writer,
 };
+pub use raft::{CheckpointError, CheckpointStats};
 pub use snapshot::schedule::Schedule;
 pub use state::{LogState, MembersRecord, MembershipHistory, Outcome, TermRecord, Violation};
 pub use state_machine::{Context, Event, LegacyFormat, Message, StateMachine};

@@ -13,6 +13,7 @@ mod barrier;
 mod batcher;
 mod changes;
 mod compaction;
+mod cosign;
 mod election;
 mod error;
 mod features;
@@ -27,6 +28,7 @@ mod peers;
 mod pins;
 mod propose;
 mod reads;
+mod signer;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -38,6 +40,7 @@ pub(crate) use batcher::WAITING_BYTES_MAX;
 pub use batcher::{Batchable, Recalled, WAITING_LEN_MAX, Writer};
 pub(crate) use batcher::{StartBatcher, start_batcher};
 pub use changes::Changes;
+pub use cosign::{CheckpointError, CheckpointStats};
 pub use error::{LogError, ProposeError};
 pub use features::Support;
 pub use membership::MembersStep;
@@ -71,7 +74,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use synod_wire::{Address, ClusterId, Hash, Token};
 use tokio::sync::{Semaphore, watch};
@@ -116,6 +119,8 @@ pub(crate) struct Inner {
     forwarding: Semaphore,
     levels: features::Levels,
     confirmations: reads::Confirmations,
+    keys: OnceLock<signer::Keys>,
+    collector: cosign::Collector,
     /// The snapshot that is being received.
     incoming: Arc<tokio::sync::Mutex<install::Incoming>>,
     closed: watch::Sender<bool>,
@@ -185,17 +190,12 @@ impl Log {
             forwarding: Semaphore::new(batcher::FORWARDED_MAX),
             levels: features::Levels::default(),
             confirmations: reads::Confirmations::default(),
+            keys: OnceLock::new(),
+            collector: cosign::Collector::default(),
             incoming: Arc::default(),
             closed: watch::Sender::default(),
         });
-        // Each task ends when the log is closed or dropped.
-        let weak = || Arc::downgrade(&inner);
-        tokio::spawn(compaction::run(weak()));
-        tokio::spawn(lease::send_heartbeats(weak(), inner.out.heartbeat));
-        tokio::spawn(install::expire_partials(weak()));
-        tokio::spawn(backfill::serve(weak()));
-        inner.archive().started();
-        tokio::spawn(archive::maintain(weak()));
+        inner.spawn_tasks();
         Ok(Self(inner))
     }
 
@@ -360,6 +360,18 @@ fn config(settings: &Settings) -> Config {
 }
 
 impl Inner {
+    /// Each task ends when the log is closed or dropped.
+    fn spawn_tasks(self: &Arc<Self>) {
+        let weak = || Arc::downgrade(self);
+        tokio::spawn(compaction::run(weak()));
+        tokio::spawn(lease::send_heartbeats(weak(), self.out.heartbeat));
+        tokio::spawn(install::expire_partials(weak()));
+        tokio::spawn(backfill::serve(weak()));
+        tokio::spawn(cosign::collect(weak()));
+        self.archive().started();
+        tokio::spawn(archive::maintain(weak()));
+    }
+
     /// The highest id known to be committed, whether or not it is applied.
     fn committed(&self) -> Option<LogId> {
         let known = self.raft.metrics().borrow_watched().local_committed;

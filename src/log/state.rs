@@ -16,6 +16,7 @@ use crate::merkle::tree::Tree;
 use crate::snapshot::schedule::Schedule;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use synod_proof::Voter;
 use synod_wire::{Anchor, BlockRef, ClusterId, Hash, Incarnation, Token};
 
 /// The state that the log keeps for itself. It is exhaustive, because every snapshot format has to name each field.
@@ -61,6 +62,17 @@ impl LogState {
         self.applied_index = index;
         let len = self.tree.applied(index, payload);
         self.schedule.applied(len);
+    }
+
+    /// The seated members of the current membership, in ascending order of their tokens. They sign checkpoints.
+    pub fn voters(&self) -> Vec<Voter> {
+        let members = self.members.iter().flat_map(|record| &record.members);
+        let voter = |member: &MemberKey| Voter {
+            token: member.token,
+            incarnation: member.incarnation,
+            session: member.session,
+        };
+        members.filter(|member| member.seated).map(voter).collect()
     }
 
     /// Applies an entry that has been recorded. `None` means that it is for a state machine.

@@ -2,6 +2,7 @@
 
 pub mod alone;
 mod applications;
+mod checkpoints;
 mod levels;
 pub mod world;
 

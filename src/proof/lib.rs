@@ -7,8 +7,10 @@ mod checkpoint;
 mod inclusion;
 pub mod json;
 pub mod merkle;
+mod note;
 mod operation;
 
 pub use checkpoint::{Checkpoint, ProofError, Signature, SignedCheckpoint, VOTERS_MAX, Voter};
 pub use inclusion::{EntryLeaf, Inclusion, ProvenOperation, operation_leaf};
+pub use note::{NoteKey, NoteSignature, SignedNote};
 pub use operation::{CounterAction, CounterOperation, CounterOutcome, CounterState, Operation};

@@ -46,6 +46,7 @@ impl Request {
             | Rpc::RaiseLevel(_)
             | Rpc::SnapshotAt(_)
             | Rpc::Block { .. }
+            | Rpc::Sign { .. }
             | Rpc::Leaves(_)
             | Rpc::LeavesUpTo { .. } => RequestKind::Client,
         };

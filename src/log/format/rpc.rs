@@ -6,6 +6,7 @@ use super::snapshot::SnapshotId;
 use super::types::{LogEntry, LogId, Vote};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use synod_proof::NoteSignature;
 use synod_wire::{Hash, Term, TraceContext};
 
 /// The largest request or response, in bytes.
@@ -73,6 +74,12 @@ pub enum Rpc {
         offset: u64,
         len: u64,
     },
+    /// Asks a voter to sign its own checkpoint of this size, at feature level 2.
+    Sign {
+        size: u64,
+        /// The Ed25519 signature is wanted too.
+        as_note: bool,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -104,6 +111,30 @@ pub enum Response {
     Block(Vec<u8>),
     /// The announced snapshot is wanted from this offset on.
     Resume(u64),
+    Signed(Box<Cosignature>),
+}
+
+/// A secp256k1 signature in the compact form of EIP-2098. It has two halves, because serde's arrays end at 32.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Compact([[u8; 32]; 2]);
+
+impl From<[u8; 64]> for Compact {
+    fn from(bytes: [u8; 64]) -> Self {
+        Self([0, 32].map(|start| std::array::from_fn(|at| bytes[start + at])))
+    }
+}
+
+impl From<Compact> for [u8; 64] {
+    fn from(Compact(halves): Compact) -> Self {
+        std::array::from_fn(|at| halves[at / 32][at % 32])
+    }
+}
+
+/// One voter's signatures of a checkpoint.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct Cosignature {
+    pub signature: Compact,
+    pub note: Option<NoteSignature>,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -2,6 +2,7 @@
 //! loads the newest snapshot and replays the log up to the saved commit index.
 
 use super::types::{RaftLogId, Reply, Types};
+use crate::checkpoints::Recent;
 use crate::format::entry::BadEntry;
 use crate::format::snapshot::{Decoded, SnapshotHeader, SnapshotId};
 use crate::format::types::{LogEntry, Payload, log_index};
@@ -32,6 +33,7 @@ pub struct Applied {
     /// The same state machines without entries. It validates entries and decodes snapshots without the lock.
     pub schema: State,
     pub roots: Mutex<Roots>,
+    pub checkpoints: Mutex<Recent>,
     /// The applier owns the sender, so that waiting tasks notice when Raft stops.
     pub index: watch::Receiver<u64>,
     /// Wakes [`crate::Changes`].
@@ -68,6 +70,7 @@ impl Applier {
             state: RwLock::new(schema.empty()),
             schema,
             roots: Mutex::default(),
+            checkpoints: Mutex::default(),
             index: index.subscribe(),
             events: watch::Sender::default(),
             log_id: OnceLock::new(),
@@ -102,6 +105,8 @@ impl Applier {
         self.snapshots.leaves.push(index, state.log.tree.last());
         self.snapshots.archive.follow(&mut state.log.archive);
         let (root, log_id) = (state.log.tree.root(), state.log.log_id);
+        let is_control = matches!(&entry.payload, Payload::Normal(it) if it.control().is_some());
+        lock(&self.shared.checkpoints).applied(&state.log, root, is_control);
         drop(state);
         lock(&self.shared.roots).applied(index, root);
         self.header.last = id;
@@ -130,6 +135,7 @@ impl Applier {
         let mut live = write(&self.shared.state);
         let old = std::mem::replace(&mut *live, state);
         self.snapshots.archive.follow(&mut live.log.archive);
+        lock(&self.shared.checkpoints).installed(&live.log);
         drop(live);
         spawn_blocking(move || drop(old));
         (self.header, self.last_due) = (header, id.index);

@@ -34,6 +34,10 @@ impl Log {
 
 async fn admit(log: &Inner, from: Peer, bytes: &[u8]) -> Result<Request, Refusal> {
     let request: Request = decode(bytes).map_err(Refusal::Malformed)?;
+    // `signer` says why this one needs no fencing.
+    if matches!(request.rpc, Rpc::Sign { .. }) {
+        return Ok(request);
+    }
     // The entries that follow an unsupported level may be of kinds that this node does not know.
     let unsupported = log.unsupported_level(request.entries());
     for entry in request.entries().iter().filter(|_| unsupported.is_none()) {
@@ -114,6 +118,7 @@ async fn dispatch(handle: &Log, from: Peer, request: Request) -> Result<Response
             offset,
             len,
         } => handle.give_block(number, offset, len).await,
+        Rpc::Sign { size, as_note } => handle.serve_sign(size, as_note).await,
         Rpc::Transfer => Err(Refusal::Unsupported(RequestKind::Transfer)),
     }
 }

@@ -7,7 +7,7 @@
 use super::LogState;
 use super::records::{TermRecord, Violation};
 use crate::format::entry::{Control, Entry};
-use synod_wire::Anchor;
+use synod_wire::{Anchor, Term};
 
 /// Of the newest terms, and of older ones with a loss: each at most so many. An election every six minutes fills a day.
 const TERMS_LEN_MAX: usize = 256;
@@ -17,6 +17,16 @@ impl LogState {
     pub fn has_anchor(&self, anchor: Anchor) -> bool {
         let mut terms = self.term.iter().chain(self.terms.iter().rev());
         self.let_go == Some(anchor) || terms.any(|term| term.anchor == anchor)
+    }
+
+    /// The last term that began with a recovery, or 0. Trimming the list of terms never drops that one.
+    pub fn recovery_term(&self) -> Term {
+        if self.recoveries == 0 {
+            return Term(0);
+        }
+        let mut terms = self.term.iter().chain(self.terms.iter().rev());
+        let last = terms.find(|term| !term.recovered.is_empty());
+        last.map_or(Term(0), |record| record.term)
     }
 
     /// Returns whether this is the first TermStart of its term.
@@ -146,6 +156,14 @@ mod tests {
         let (state, _) = grown(MANY, |term| term < MANY - 1);
         let newest = MANY + 1 - 2 * TERMS_LEN_MAX as u64..=MANY;
         assert_eq!(kept(&state), newest.collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn the_recovery_term_outlasts_any_number_of_later_terms() {
+        for last in [0, 2, TERMS_LEN_MAX as u64 + 9, MANY + 1] {
+            let (state, _) = grown(MANY, |term| term <= last);
+            assert_eq!(state.recovery_term(), Term(last));
+        }
     }
 
     /// As written by a version that had no limit.

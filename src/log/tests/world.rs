@@ -269,6 +269,7 @@ impl World {
     /// The others reach it, and it knows what the contract says.
     pub fn enter(&mut self, token: u64, node: Node) {
         let engine = node.engine.clone();
+        engine.sign_with(Arc::new(key(token)), &[u8::try_from(token).unwrap(); 32]);
         self.links.engines.lock().unwrap().insert(token, engine);
         self.nodes.insert(token, node);
         self.announce();

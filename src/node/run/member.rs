@@ -29,6 +29,7 @@ use synod_net::udp::{Datagram, Udp};
 use synod_wire::LogPosition;
 use synod_wire::seal::Opener;
 use tokio::sync::mpsc;
+use zeroize::Zeroizing;
 
 /// Capacity of the channel that reports peers' closed ports to the driver.
 const REFUSALS_MAX: usize = 256;
@@ -183,6 +184,9 @@ impl<'a> Member<'a> {
         let log = files
             .start(settings, gate.clone(), transport.clone())
             .await?;
+        let mut note_seed = Zeroizing::new([0; 32]);
+        OsRng.fill_bytes(&mut *note_seed);
+        log.sign_with(self.identity.session.clone(), &note_seed);
         Ok(OpenLog {
             replica: Replica::new(&log),
             gate,
