@@ -133,8 +133,9 @@ pub fn reason(returned: &[u8]) -> String {
     if returned.is_empty() {
         return "no reason given (out of gas, or not a function of this contract)".to_owned();
     }
-    if let Ok(error) = abi::ContractErrors::abi_decode(returned) {
-        let shown = format!("{error:?}");
+    let membership = abi::ContractErrors::abi_decode(returned).map(|error| format!("{error:?}"));
+    let anchor = || abi::anchor::ContractErrors::abi_decode(returned);
+    if let Ok(shown) = membership.or_else(|_| anchor().map(|error| format!("{error:?}"))) {
         // `Name(Name { facts })`: once is enough
         let inner = shown
             .split_once('(')

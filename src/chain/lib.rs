@@ -9,6 +9,7 @@ mod abi;
 mod act;
 pub mod allow_list;
 mod ancestry;
+pub mod anchor;
 mod convert;
 mod elections;
 mod endings;

@@ -202,6 +202,21 @@ impl Budget {
         Ok(())
     }
 
+    /// Like [`Self::fear`], but half of the day's budget must remain afterwards.
+    pub(crate) fn reserve_optional(
+        &mut self,
+        now: u64,
+        nonce: u64,
+        wei: u128,
+    ) -> Result<(), (u128, u128)> {
+        let more = wei.saturating_sub(self.feared(nonce));
+        let available = self.left(now).saturating_sub(self.wei_a_day.div_ceil(2));
+        if more > available {
+            return Err((more, available));
+        }
+        self.fear(now, nonce, wei)
+    }
+
     /// This was signed under the nonce, and goes out now.
     pub(crate) fn send(&mut self, nonce: u64, version: B256) {
         if let Some(feared) = self.spent.feared.get_mut(&nonce) {
@@ -331,6 +346,23 @@ mod tests {
         budget.pay(tomorrow, 8, 1);
         assert_eq!(budget.fear(tomorrow, 9, 99), Ok(()));
         assert_eq!((budget.spent.day, budget.spent.wei), (2, 100));
+    }
+
+    #[test]
+    fn optional_transactions_leave_half_of_the_budget() {
+        let mut budget = Budget {
+            wei_a_day: 100,
+            ..Budget::default()
+        };
+        assert_eq!(budget.reserve_optional(0, 1, 51), Err((51, 50)));
+        assert_eq!(budget.reserve_optional(0, 1, 40), Ok(()));
+        assert_eq!(budget.reserve_optional(0, 1, 50), Ok(()), "a higher fee");
+        assert_eq!(budget.reserve_optional(0, 1, 51), Err((1, 0)));
+        assert_eq!(budget.reserve_optional(0, 2, 1), Err((1, 0)));
+        assert_eq!(budget.fear(0, 2, 50), Ok(()));
+        budget.pay(0, 1, 50);
+        budget.pay(0, 2, 50);
+        assert_eq!(budget.reserve_optional(86_400, 3, 50), Ok(()));
     }
 
     #[test]

@@ -280,8 +280,19 @@ impl Chain {
         call: &C,
         at: Hash,
     ) -> Result<C::Return, ChainError> {
+        self.call_to(self.contract(), function, call, at).await
+    }
+
+    /// Like [`Self::call`], for any contract.
+    pub(crate) async fn call_to<C: SolCall>(
+        &self,
+        to: Address,
+        function: &'static str,
+        call: &C,
+        at: Hash,
+    ) -> Result<C::Return, ChainError> {
         let endpoints = self.endpoints();
-        let params = &self.call_params(call, json!({ "blockHash": at.to_string() }));
+        let params = &call_params(to, call, json!({ "blockHash": at.to_string() }));
         let quorum = endpoints.quorum();
         let ask = |rpc| async move {
             match call_on::<C>(rpc, function, params).await? {
@@ -296,8 +307,7 @@ impl Chain {
 
     /// The parameters of an `eth_call` to the contract.
     pub(crate) fn call_params<C: SolCall>(&self, call: &C, block: Value) -> Value {
-        let data = Bytes::from(call.abi_encode());
-        json!([{ "to": self.contract().to_string(), "data": data }, block])
+        call_params(self.contract(), call, block)
     }
 
     pub(crate) fn endpoints(&self) -> &Endpoints {
@@ -334,6 +344,11 @@ impl Chain {
     pub(crate) fn chain_id(&self) -> u64 {
         self.inner.chain_id
     }
+}
+
+fn call_params<C: SolCall>(to: Address, call: &C, block: Value) -> Value {
+    let data = Bytes::from(call.abi_encode());
+    json!([{ "to": to.to_string(), "data": data }, block])
 }
 
 /// What a call returned, or why it reverted.

@@ -25,7 +25,7 @@ pub struct Receipt {
     /// For so many wei each.
     #[serde(default)]
     pub effective_gas_price: U256,
-    /// Made by it; only `operator::deploy` makes any.
+    /// The contract that it deployed.
     #[cfg(feature = "operator")]
     pub contract_address: Option<alloy::primitives::Address>,
     /// Said by it.

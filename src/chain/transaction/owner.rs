@@ -3,6 +3,7 @@
 
 use crate::abi;
 use crate::act::{Sent, sent};
+use crate::anchor;
 use crate::convert;
 use crate::error::ChainError;
 use crate::governance::Action;
@@ -140,6 +141,15 @@ impl<'a> Prepared<'a> {
         nonce: Option<u64>,
     ) -> Result<Self, SendError> {
         Self::new(ground.way(), from, deployment(params), nonce).await
+    }
+
+    /// Prepares the deployment of an anchor contract for `chain`. See [`Self::decision`] for `nonce`.
+    pub async fn anchor_deployment(
+        chain: &'a Chain,
+        from: Address,
+        nonce: Option<u64>,
+    ) -> Result<Self, SendError> {
+        Self::new(chain.way(), from, anchor::deployment(chain), nonce).await
     }
 
     async fn new(

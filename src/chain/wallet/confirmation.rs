@@ -63,7 +63,7 @@ impl Sender<'_> {
     fn pause(&self, round: usize) -> Duration {
         let steady = match self.policy {
             Policy::Election => ELECTION_PAUSE,
-            Policy::Routine | Policy::Approved { .. } => PAUSE,
+            Policy::Routine | Policy::Optional | Policy::Approved { .. } => PAUSE,
         };
         FIRST_PAUSES.get(round).copied().unwrap_or(steady)
     }

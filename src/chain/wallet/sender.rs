@@ -31,6 +31,8 @@ pub enum Policy {
     Routine,
     /// Like `Routine`, without the requests that a failover need not wait for.
     Election,
+    /// Like `Routine`, but it must leave half of the daily budget to the others.
+    Optional,
     /// A person approved these terms. Exactly one transaction is signed.
     #[cfg_attr(not(feature = "operator"), expect(dead_code))]
     Approved { quote: Quote, nonce: u64 },
@@ -103,8 +105,8 @@ impl<'a> Sender<'a> {
                 Err(why) if previous.is_none() => return Err(why),
                 // The previous attempt may be mined, which also makes an estimate revert.
                 Err(why) => {
-                    let likely =
-                        previous == Some(Refusal::NonceUsed) && self.policy == Policy::Routine;
+                    let likely = previous == Some(Refusal::NonceUsed)
+                        && matches!(self.policy, Policy::Routine | Policy::Optional);
                     let patience = if likely {
                         self.way.pace.give_up
                     } else {
@@ -235,7 +237,12 @@ impl<'a> Sender<'a> {
         within_limits(self.way.endpoints.first(), order.function, fees, most_wei)?;
         let signed = {
             let mut purse = self.wallet.purse();
-            let reserved = purse.budget.fear(unix_s(), nonce, most_wei);
+            let reserved = match self.policy {
+                Policy::Optional => purse.budget.reserve_optional(unix_s(), nonce, most_wei),
+                Policy::Routine | Policy::Election | Policy::Approved { .. } => {
+                    purse.budget.fear(unix_s(), nonce, most_wei)
+                }
+            };
             reserved.map_err(|(needed, left)| ChainError::OverBudget {
                 wallet: self.wallet.address(),
                 function: order.function,

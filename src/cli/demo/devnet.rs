@@ -221,11 +221,13 @@ async fn open(
     };
     let rpc = format!("http://127.0.0.1:{}", plan.rpc_port);
     let client = simulation::contract(&dir.join("contract"), &rpc, &wanted, &progress).await?;
+    let anchor_contract = simulation::anchor_contract(dir, &client).await?;
     drop(progress);
     let contract = client.domain().contract;
     let told = json!({
         "chain_id": DEV_CHAIN_ID,
         "contract": contract.to_string(),
+        "anchor_contract": anchor_contract.to_string(),
         "kms_root": simulated.authority.kms_root.to_string(),
         "founders": plan.founders,
         "simulated": true,
@@ -246,6 +248,7 @@ async fn open(
         ));
     }
     say(&format!("contract    {contract}"));
+    say(&format!("anchor      {anchor_contract}"));
     say(&simulated.shown());
     say(&format!("data        {}", dir.display()));
     say(&format!(

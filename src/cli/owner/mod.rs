@@ -9,6 +9,7 @@ macro_rules! say {
 }
 
 mod adopt;
+mod anchor;
 mod cold;
 mod decisions;
 mod delay;
@@ -62,6 +63,7 @@ fn contract() -> Command {
     options::arguments(command)
         .subcommands([
             deploy::command(),
+            anchor::deploy_command(),
             mint_command(),
             adopt::command(token()),
             fund_command(),
@@ -73,7 +75,11 @@ fn contract() -> Command {
             show::members_command(),
             vote_command(),
         ])
-        .subcommands([show::history_command(), show::gas_command()])
+        .subcommands([
+            show::history_command(),
+            show::gas_command(),
+            anchor::show_command(),
+        ])
 }
 
 /// With a line for whoever waits.
@@ -180,6 +186,8 @@ async fn on_the_contract(args: &ArgMatches) -> anyhow::Result<()> {
         "members" => return show::members(&chain, args.get_flag("json")).await,
         "history" => return show::history(&chain, args).await,
         "gas" => return show::gas(&chain).await,
+        "anchor" => return anchor::show(&chain, args).await,
+        "deploy-anchor" => return anchor::deploy(&chain, args).await,
         "delay" => return delay::run(&chain, args).await,
         "adopt" => return adopt::run(&chain, args).await,
         _ => {}

@@ -2,6 +2,7 @@
 //! real binary. Tests wait *for something* with a deadline, never for a time.
 #![allow(dead_code)] // each test file uses its part
 
+mod anchor;
 pub mod anvil;
 pub mod app;
 pub mod class;

@@ -16,6 +16,7 @@ use dstack_simulator::{HostVersion, InstanceConfig, WorldSpec};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use synod_chain::anchor::{self, AnchorContract};
 use synod_chain::operator::{self, DeployParams};
 use synod_chain::{Chain, ChainSettings, Pace, Roots, Wallet};
 use synod_devchain::{DEV_ADDRESSES, DEV_CHAIN_ID, DEV_KEYS};
@@ -194,6 +195,27 @@ async fn deploy(
     }
     std::fs::write(path, format!("{contract} {}", wanted.founders))?;
     Ok(chain)
+}
+
+/// The anchor contract of a data directory. It is deployed on first use, also for a chain of an earlier release.
+pub(crate) async fn anchor_contract(dir: &Path, chain: &Chain) -> anyhow::Result<Address> {
+    let path = dir.join("anchor-contract");
+    if path.exists() {
+        let unusable = || format!("{} is unusable. Use another --data-dir", path.display());
+        let text = std::fs::read_to_string(&path).with_context(unusable)?;
+        let address = text.trim().parse().with_context(unusable)?;
+        let contract = AnchorContract::connect(chain, address).await;
+        return Ok(contract.with_context(unusable)?.address());
+    }
+    // Scripts rely on the nonces of the first account and of the one for tools, so the last owner deploys it.
+    let address = anchor::deploy(chain, &owner(OWNERS)?)
+        .await
+        .context("cannot deploy the anchor contract")?;
+    let temporary = path.with_extension("new");
+    std::fs::write(&temporary, address.to_string())
+        .and_then(|()| std::fs::rename(&temporary, &path))
+        .with_context(|| format!("cannot write {}", path.display()))?;
+    Ok(address)
 }
 
 /// The development account that owns node N's token.

@@ -58,6 +58,7 @@ async fn up(plan: &Plan, dir: &Path, until: &str, progress: Progress) -> anyhow:
     let rpc = format!("http://127.0.0.1:{}", plan.rpc_port);
     say(&chain_shown(&rpc, plan.other_chain));
     say(&format!("contract    {}", services.contract));
+    say(&format!("anchor      {}", services.anchor_contract));
     say(&format!(
         "owners      export SYNOD_RPC={rpc} SYNOD_CONTRACT={}",
         services.contract

@@ -14,6 +14,7 @@ use synod_wire::Address;
 
 pub(crate) struct Services {
     pub contract: Address,
+    pub anchor_contract: Address,
     pub agents: Agents,
     chain: synod_devchain::Running,
     client: Chain,
@@ -38,6 +39,7 @@ impl Services {
         let client = simulation::contract(&dir.join("contract"), &rpc, &wanted, progress).await?;
         Ok(Self {
             contract: client.domain().contract,
+            anchor_contract: simulation::anchor_contract(dir, &client).await?,
             agents,
             chain,
             client,

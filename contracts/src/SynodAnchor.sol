@@ -1,0 +1,68 @@
+// SPDX-License-Identifier: MIT OR Apache-2.0
+pragma solidity ^0.8.37;
+
+import {ISynodMembership} from "./ISynodMembership.sol";
+import {SynodCheckpoints} from "./SynodCheckpoints.sol";
+
+/// @title The latest signed checkpoint of one Synod cluster
+/// @notice Anchors are ordered by (recovery term, size). The contract has no owner, and anyone may submit an anchor.
+/// @dev It does not check that a root extends the previous one, because a voter signs only its own log. A dishonest
+///      majority can record a false anchor, and the first anchor after a recovery replaces it.
+contract SynodAnchor {
+    /// Three storage slots. The size is 0 before the first anchor.
+    struct Anchor {
+        bytes32 logId;
+        bytes32 root;
+        uint64 size;
+        uint64 recoveryTerm;
+        uint64 blockTime; // Unix seconds
+    }
+
+    /// The contract whose voters sign.
+    ISynodMembership public immutable membership;
+
+    Anchor private _latest;
+
+    event CheckpointAnchored(uint64 indexed recoveryTerm, uint64 size, bytes32 logId, bytes32 root);
+
+    error NoMembershipContract(address found);
+    error EmptyCheckpoint();
+    /// The facts are those of the latest anchor.
+    error NotNewer(uint64 recoveryTerm, uint64 size);
+    /// Only a recovery may start another log.
+    error LogChanged(bytes32 expected, bytes32 found);
+
+    constructor(ISynodMembership membership_) {
+        if (address(membership_).code.length == 0) revert NoMembershipContract(address(membership_));
+        membership = membership_;
+    }
+
+    /// Records a checkpoint that a majority of the current voters has signed.
+    function anchor(SynodCheckpoints.Checkpoint calldata checkpoint, SynodCheckpoints.Signature[] calldata signatures)
+        external
+    {
+        _requireNewer(checkpoint);
+        SynodCheckpoints.requireSigned(membership, checkpoint, signatures);
+        _latest = Anchor({
+            logId: checkpoint.logId,
+            root: checkpoint.root,
+            size: checkpoint.size,
+            recoveryTerm: checkpoint.recoveryTerm,
+            blockTime: uint64(block.timestamp)
+        });
+        emit CheckpointAnchored(checkpoint.recoveryTerm, checkpoint.size, checkpoint.logId, checkpoint.root);
+    }
+
+    /// All zeros before the first anchor.
+    function latest() external view returns (Anchor memory) {
+        return _latest;
+    }
+
+    function _requireNewer(SynodCheckpoints.Checkpoint calldata checkpoint) private view {
+        if (checkpoint.size == 0) revert EmptyCheckpoint();
+        (uint64 term, uint64 size) = (_latest.recoveryTerm, _latest.size);
+        if (size == 0 || checkpoint.recoveryTerm > term) return;
+        if (checkpoint.recoveryTerm < term || checkpoint.size <= size) revert NotNewer(term, size);
+        if (checkpoint.logId != _latest.logId) revert LogChanged(_latest.logId, checkpoint.logId);
+    }
+}
