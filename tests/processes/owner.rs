@@ -620,3 +620,24 @@ async fn the_owners_lines_work_as_they_stand() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_anchor_contract_is_deployed_and_shown() -> Result<()> {
+    let world = World::new(1).await?;
+    let unsigned = done(&world, None, &["contract", "deploy-anchor", "--unsigned"]).await?;
+    let (unsigned, membership) = (printed(&unsigned)?, hex::encode(world.contract.0));
+    let data = unsigned["data"].as_str().context("data")?;
+    ensure!(unsigned["to"].is_null() && data.ends_with(&membership));
+    refused(&world, Some(1), &["contract", "deploy-anchor"], &["--yes"]).await?;
+
+    let said = done(&world, Some(1), &["contract", "deploy-anchor", "--yes"]).await?;
+    let address = said.lines().find_map(|line| line.strip_prefix("anchor "));
+    let address = address.with_context(|| said.clone())?.trim();
+    let shown = done(&world, None, &["contract", "anchor", address, "--json"]).await?;
+    ensure!(
+        printed(&shown)?.get("anchor") == Some(&Value::Null),
+        "{shown}"
+    );
+    let wrong = ["contract", "anchor", &membership];
+    refused(&world, None, &wrong, &["not a Synod anchor contract"]).await
+}

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)] // a test that cannot go on stops where it stands
 
 mod allow_list;
+mod anchor;
 mod common;
 mod fees;
 mod https;
