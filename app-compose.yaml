@@ -35,6 +35,10 @@ services:
         http-port = 8081
         # TLS ends inside the CVM. Clients use https://<instance id>-8081s.<gateway> and the CA from `synod verify --save-ca`.
         http-tls = "cluster"
+        # Uncomment to give each app of this KMS its own counters and keys, without a token. docs/api.md shows how to compute
+        # the hash. Anybody can create an app under a public KMS, so list yours.
+        # app-kms-roots = ["<SHA-256 of the KMS root's public key>"]
+        # app-ids = ["<app id>"]
         link-port = 6001
         transport = "link"
         # In seconds. Long enough that a lost packet between data centres does not cause a failover.

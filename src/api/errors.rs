@@ -93,6 +93,9 @@ faults! {
     NOT_THE_OWNER "not-the-owner" 403 "Not the owner's signature":
         "The signature is not from the token's owner, or it covers a different adoption.",
         "Ask the owner to sign the output of synod contract adopt --print.";
+    APP_FORBIDDEN "app-forbidden" 403 "Forbidden for this app":
+        "The client certificate names an app that the node does not allow, or the route is for operators.",
+        "Have the app added to --app-ids. For an operator's route, connect without the client certificate.";
     NO_ROUTE "no-such-route" 404 "No such route":
         "No route matches this path.",
         "`detail` lists the routes, and /openapi.json describes them.";

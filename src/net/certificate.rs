@@ -1,19 +1,22 @@
 //! The TLS certificate of the HTTP API: either the operator's PEM files, which are reloaded when they change, or this
 //! boot's own certificate. Every quote binds the latter's key, so a client can pin it (`tls_spki`) without a CA.
-//! [`ClusterCa`] can certify that key for clients that need one.
+//! [`ClusterCa`] can certify that key for clients that need one. [`AppPolicy`] identifies clients by their certificates.
 
+mod apps;
 mod cluster;
 
+pub use apps::{AppPolicy, NoApp};
 pub use cluster::ClusterCa;
 
-use crate::tls::{TlsFault, TlsIdentity};
-use rustls::ServerConfig;
+use crate::tls::{TlsFault, TlsIdentity, asking_for_certificate};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::{ServerConfig, ServerConnection};
 use sha2::{Digest, Sha256};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use synod_wire::Address;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
@@ -50,12 +53,42 @@ struct Loaded {
 
 /// The newest certificate, for each connection that begins.
 #[derive(Clone)]
-pub struct Certificates(watch::Receiver<Arc<ServerConfig>>);
+pub struct Certificates {
+    shown: watch::Receiver<Arc<ServerConfig>>,
+    apps: Option<Arc<AppPolicy>>,
+}
 
 impl Certificates {
+    fn new(shown: watch::Receiver<Arc<ServerConfig>>) -> Self {
+        Self { shown, apps: None }
+    }
+
+    /// With a policy, each handshake asks for an optional client certificate. The handshake accepts any chain, so the
+    /// server must then call [`Self::identify`].
+    #[must_use]
+    pub fn with_apps(self, policy: Option<AppPolicy>) -> Self {
+        let apps = policy.map(Arc::new);
+        Self { apps, ..self }
+    }
+
+    /// The policy of [`Self::with_apps`].
+    pub fn apps(&self) -> Option<&AppPolicy> {
+        self.apps.as_deref()
+    }
+
+    /// The app of a finished handshake. `None` if there is no policy or no client certificate.
+    pub fn identify(&self, session: &ServerConnection) -> Option<Result<Address, NoApp>> {
+        let (apps, chain) = self.apps().zip(session.peer_certificates())?;
+        Some(apps.identify(chain, UnixTime::now()))
+    }
+
     /// Accepts connections with the current certificate.
     pub fn acceptor(&self) -> TlsAcceptor {
-        TlsAcceptor::from(Arc::clone(&self.0.borrow()))
+        let shown = Arc::clone(&self.shown.borrow());
+        TlsAcceptor::from(match self.apps {
+            Some(_) => Arc::new(asking_for_certificate(&shown)),
+            None => shown,
+        })
     }
 }
 
@@ -69,7 +102,7 @@ impl Issuer {
     /// Starts with the self-signed certificate.
     pub fn new(own: TlsIdentity) -> Result<(Self, Certificates), TlsFault> {
         let (shown, certificates) = watch::channel(api_config(&own)?);
-        Ok((Self { own, shown }, Certificates(certificates)))
+        Ok((Self { own, shown }, Certificates::new(certificates)))
     }
 
     /// Gives new connections a certificate from `ca` for these DNS names and IP addresses.
@@ -96,7 +129,7 @@ impl Certificate {
         };
         let (sender, shown) = watch::channel(Arc::clone(&files.loaded.tls));
         tokio::spawn(files.reload(sender, RELOAD_EVERY));
-        Ok(Certificates(shown))
+        Ok(Certificates::new(shown))
     }
 }
 

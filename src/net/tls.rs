@@ -147,8 +147,29 @@ impl TlsIdentity {
         KeyVerifier {
             algorithms: self.provider.signature_verification_algorithms,
             pin,
+            optional: false,
         }
     }
+}
+
+/// The same server, but it asks for a client certificate and accepts any or none. It resumes no sessions, so a client
+/// proves its key on every connection.
+pub(crate) fn asking_for_certificate(server: &ServerConfig) -> ServerConfig {
+    let provider = server.crypto_provider();
+    let verifier = KeyVerifier {
+        algorithms: provider.signature_verification_algorithms,
+        pin: None,
+        optional: true,
+    };
+    let mut config = ServerConfig::builder_with_provider(Arc::clone(provider))
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .expect("the server has the same provider and version")
+        .with_client_cert_verifier(Arc::new(verifier))
+        .with_cert_resolver(Arc::clone(&server.cert_resolver));
+    config.alpn_protocols.clone_from(&server.alpn_protocols);
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    config
 }
 
 /// SHA-256 of the SubjectPublicKeyInfo of a certificate that parses.
@@ -162,6 +183,8 @@ pub fn spki_hash(certificate: &CertificateDer<'_>) -> Result<Hash, Error> {
 struct KeyVerifier {
     algorithms: WebPkiSupportedAlgorithms,
     pin: Option<Hash>,
+    /// Whether a client may show no certificate.
+    optional: bool,
 }
 
 impl KeyVerifier {
@@ -219,6 +242,10 @@ impl ServerCertVerifier for KeyVerifier {
 }
 
 impl ClientCertVerifier for KeyVerifier {
+    fn client_auth_mandatory(&self) -> bool {
+        !self.optional
+    }
+
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

@@ -103,6 +103,8 @@ mod config_methods {
                 "max-feature-level"
             } else if options.kv != defaults.kv {
                 "kv-quota or kv-retention"
+            } else if options.apps.is_some() {
+                "app-kms-roots"
             } else if options.cluster_ca {
                 "http-tls cluster"
             } else if options.contract_rule.is_some() {

@@ -3,6 +3,7 @@
 
 pub(crate) mod advertised;
 mod appraisal;
+mod apps;
 mod certificate;
 mod chain;
 mod development;
@@ -269,6 +270,7 @@ impl Resolver<'_> {
         let collateral = self.collateral(&policy);
         let http_names = self.http_names(&gateways);
         let (http_tls, cluster_ca) = self.http_tls();
+        let apps = self.apps();
         let kv = self.kv();
         let log_level = self.log_level();
         let log_json = self.choice("log-format", [("json", true), ("text", false)]);
@@ -327,6 +329,7 @@ impl Resolver<'_> {
             max_feature_level,
             kv,
             cluster_ca,
+            apps,
             contract_rule,
             ..Options::new(config, rollback_tolerance)
         })

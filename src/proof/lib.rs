@@ -14,3 +14,4 @@ pub use checkpoint::{Checkpoint, ProofError, Signature, SignedCheckpoint, VOTERS
 pub use inclusion::{EntryLeaf, Inclusion, ProvenOperation, operation_leaf};
 pub use note::{NoteKey, NoteSignature, SignedNote};
 pub use operation::{CounterAction, CounterOperation, CounterOutcome, CounterState, Operation};
+pub use operation::{CounterBody, CounterRequest};

@@ -4,9 +4,11 @@
 //! follows its length as a u32. Receipts outlive releases, so a kind never changes.
 
 mod counter;
+mod counter_request;
 mod fields;
 
 pub use counter::{CounterAction, CounterOperation, CounterOutcome, CounterState};
+pub use counter_request::{CounterBody, CounterRequest};
 
 use serde::{Deserialize, Serialize};
 use synod_wire::bytes::{BadBytes, Reader, Writer};

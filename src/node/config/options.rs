@@ -7,6 +7,7 @@ use super::{Config, Faults, Said};
 use synod_attest::contract::ContractRule;
 use synod_cluster::RollbackTolerance;
 use synod_log::FeatureLevel;
+use synod_net::certificate::AppPolicy;
 
 const ROLLBACK_TOLERANCE: &str = "rollback-tolerance";
 /// More than the voters of any cluster.
@@ -25,6 +26,7 @@ pub struct Options {
     pub(crate) kv: KvOptions,
     /// Whether the cluster's CA certifies the node's own TLS key (`--http-tls cluster`).
     pub(crate) cluster_ca: bool,
+    pub(crate) apps: Option<AppPolicy>,
     /// The policy's `contract_delay_s`.
     pub contract_rule: Option<ContractRule>,
 }
@@ -49,6 +51,7 @@ impl Options {
             max_feature_level: FeatureLevel::LATEST,
             kv: KvOptions::default(),
             cluster_ca: false,
+            apps: None,
             contract_rule: None,
         }
     }

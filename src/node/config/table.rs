@@ -58,6 +58,13 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
         option("advertise-url", "SYNOD_ADVERTISE_URL", Text, "URL", "API URL given to clients")
             .described_default("from --gateway, --http-host or --host").host_may_set().secret(Secret::UrlPath),
     ]),
+    ("Attested callers", &[
+        option("app-kms-roots", "SYNOD_APP_KMS_ROOTS", Words, "HASHES",
+            "Identify apps by client certificates under these KMS roots (SHA-256 of each public key)"),
+        option("app-ids", "SYNOD_APP_IDS", Words, "IDS", "Apps that may call this node")
+            .described_default("every app of those KMSs"),
+        option("app-rate", "SYNOD_APP_RATE", Integer, "COUNT", "Requests per second per app").described_default("500"),
+    ]),
     ("Peer network", &[
         option("host", "DS_HOST", Ip, "IP", "IPv4 address at which peers reach this node")
             .default("127.0.0.1").host_may_set(),

@@ -16,6 +16,7 @@ use axum::http::{HeaderMap, Method};
 use std::net::IpAddr;
 use synod_api::errors::NOT_NOW;
 use synod_api::problem::Problem;
+use synod_wire::Address;
 use tokio::sync::watch;
 
 /// The connection that a request arrived on. The server adds it to the extensions of every request.
@@ -24,6 +25,8 @@ pub(crate) struct Client {
     /// `None` on the control socket.
     pub address: Option<IpAddr>,
     pub encrypted: bool,
+    /// The app that the client certificate names. Such a connection is never an operator's.
+    pub app: Option<Address>,
     pub stop: watch::Receiver<bool>,
 }
 

@@ -90,7 +90,10 @@ pub(crate) async fn serve_node(
     let connections_max = (access.rate / 4).clamp(CONNECTIONS_MAX, CONNECTIONS_MOST);
     let mut routes = [routes::all(), extra].concat();
     routes.retain(|route| route.permission != Permission::ControlSocket);
-    let authorizer = Arc::new(Authorizer::new(access, &routes, Arc::clone(&backend)));
+    let apps = certificate.as_ref().and_then(Certificates::apps);
+    let app_rate = apps.map_or(0, |apps| apps.rate);
+    let authorizer = Authorizer::new(access, app_rate, &routes, Arc::clone(&backend));
+    let authorizer = Arc::new(authorizer);
     let health_checks = routes
         .iter()
         .filter(|route| route.permission == Permission::HealthCheck);

@@ -15,6 +15,12 @@ pub(super) enum Permission {
     Public,
     /// Reads need credentials unless the API listens on loopback. Writes need them except on a development chain.
     Protected,
+    /// Like `Protected`, and attested apps may call it too. The handler must keep each in its own namespace.
+    #[allow(dead_code)]
+    ProtectedOrApp,
+    /// Like `ProtectedOrApp`, but a read needs the credentials of a write, because it appends to the log.
+    #[allow(dead_code)]
+    Namespaced,
     /// Anybody may write, because the body carries the owner's signature.
     SelfSigned,
     /// Anybody may write, and the body is streamed without limits. The handler must check an earlier approval first.

@@ -1,6 +1,7 @@
 //! The API over real sockets, spoken by hand: what a browser, a script and an attacker can send.
 
 mod access;
+mod apps;
 mod attestation;
 mod console;
 mod control;

@@ -17,7 +17,7 @@ use crate::peers::admission::monitor::AllowedHashes;
 use std::sync::{Arc, Mutex};
 use synod_cluster::RollbackTolerance;
 use synod_etcd::Etcd;
-use synod_net::certificate::{Certificates, Issuer};
+use synod_net::certificate::{AppPolicy, Certificates, Issuer};
 use synod_net::tls::{TlsFault, TlsIdentity};
 use synod_wire::ballot::Domain;
 use tokio::net::TcpListener;
@@ -36,6 +36,7 @@ pub(super) struct Node {
     pub etcd: Etcd,
     pub tls: TlsIdentity,
     cluster_ca: bool,
+    apps: Option<AppPolicy>,
     /// Turns true when the caller or the prompt stops the node.
     pub stop: watch::Receiver<bool>,
 }
@@ -81,6 +82,7 @@ impl Node {
             etcd: backend.open_etcd(&options.kv),
             backend,
             cluster_ca: options.cluster_ca,
+            apps: options.apps,
             tls: TlsIdentity::generate().map_err(BootError::keys)?,
             stop,
         };
@@ -95,6 +97,7 @@ impl Node {
     ) -> Result<Tasks, NodeError> {
         let (mut tasks, backend) = (Tasks::default(), || self.backend.clone());
         let certificates = self.certificates(&mut tasks).map_err(BootError::keys)?;
+        let certificates = certificates.map(|it| it.with_apps(self.apps.clone()));
         let (socket, etcd) = (self.disk.control_socket(), || Some(self.etcd.clone()));
         let control =
             control::serve_node(&socket, backend(), routes.clone(), etcd(), self.stopped());

@@ -26,7 +26,7 @@ pub enum CounterAction {
 pub enum CounterOutcome {
     /// It succeeded, now or in an earlier attempt with the same nonce.
     Ok = 1,
-    /// The counter exists already, or has another value than the expected one.
+    /// The counter exists already, or has another value or digest than the expected one.
     Conflict = 2,
     /// The counter does not exist.
     NotFound = 3,
@@ -70,6 +70,9 @@ pub struct CounterOperation {
     pub outcome: CounterOutcome,
     /// The counter after the request. It is all zeros if the counter does not exist.
     pub state: CounterState,
+    /// The hash of the whole request, which [`Self::answers`] compares.
+    #[serde(with = "json::one")]
+    pub request_hash: Hash,
     /// The counter's name.
     pub name: String,
 }
@@ -81,35 +84,46 @@ impl CounterOperation {
         let out = out.u64(self.state.value).fixed(&self.state.digest.0);
         let out = out
             .u64(self.state.cold_starts)
-            .u64(self.state.recovery_term.0);
+            .u64(self.state.recovery_term.0)
+            .fixed(&self.request_hash.0);
         write_bytes(write_bytes(out, &self.state.note), self.name.as_bytes())
     }
 
     pub(super) fn read(input: &mut Reader) -> Result<Self, BadBytes> {
+        let app = read_app(input)?;
+        let action = match input.u8("action")? {
+            1 => CounterAction::Create,
+            2 => CounterAction::Advance,
+            3 => CounterAction::Read,
+            other => return Err(unknown("action", other)),
+        };
+        let nonce = input.hash("nonce")?;
+        let outcome = match input.u8("outcome")? {
+            1 => CounterOutcome::Ok,
+            2 => CounterOutcome::Conflict,
+            3 => CounterOutcome::NotFound,
+            4 => CounterOutcome::QuotaExceeded,
+            5 => CounterOutcome::Recovered,
+            other => return Err(unknown("outcome", other)),
+        };
+        let (value, digest) = (input.u64("value")?, input.hash("digest")?);
+        let cold_starts = input.u64("cold starts")?;
+        let recovery_term = Term(input.u64("recovery term")?);
+        let request_hash = input.hash("request hash")?;
+        let state = CounterState {
+            value,
+            digest,
+            cold_starts,
+            recovery_term,
+            note: read_bytes(input, "note")?,
+        };
         Ok(Self {
-            app: read_app(input)?,
-            action: match input.u8("action")? {
-                1 => CounterAction::Create,
-                2 => CounterAction::Advance,
-                3 => CounterAction::Read,
-                other => return Err(unknown("action", other)),
-            },
-            nonce: input.hash("nonce")?,
-            outcome: match input.u8("outcome")? {
-                1 => CounterOutcome::Ok,
-                2 => CounterOutcome::Conflict,
-                3 => CounterOutcome::NotFound,
-                4 => CounterOutcome::QuotaExceeded,
-                5 => CounterOutcome::Recovered,
-                other => return Err(unknown("outcome", other)),
-            },
-            state: CounterState {
-                value: input.u64("value")?,
-                digest: input.hash("digest")?,
-                cold_starts: input.u64("cold starts")?,
-                recovery_term: Term(input.u64("recovery term")?),
-                note: read_bytes(input, "note")?,
-            },
+            app,
+            action,
+            nonce,
+            outcome,
+            state,
+            request_hash,
             name: read_text(input, "name")?,
         })
     }

@@ -1,4 +1,4 @@
-//! The client whose quota of idempotency keys and sessions a request uses: its signer, or else its address.
+//! The client whose quota of idempotency keys and sessions a request uses: its app, its signer or its address.
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
@@ -11,14 +11,26 @@ use synod_wire::Address;
 /// The server adds it to the extensions of a request, after it has verified any signature.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Requester {
+    /// An attested caller.
+    App(Address),
     Signer(Address),
     /// `None` on the control socket.
     Address(Option<IpAddr>),
 }
 
 impl Requester {
+    /// The namespace that the request may see. `None` is the one that operators share.
+    #[allow(dead_code)]
+    pub(crate) fn app(self) -> Option<Address> {
+        match self {
+            Self::App(app) => Some(app),
+            Self::Signer(_) | Self::Address(_) => None,
+        }
+    }
+
     pub(crate) fn id(self) -> ClientId {
         ClientId::of(&match self {
+            Self::App(app) => format!("app {app}"),
             Self::Signer(account) => format!("account {account}"),
             Self::Address(Some(address)) => format!("address {}", client_key(address)),
             Self::Address(None) => "control socket".to_owned(),

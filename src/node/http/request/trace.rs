@@ -1,7 +1,7 @@
 //! W3C Trace Context. Log lines that a request causes carry the ids of its `traceparent` header, on this node and on
 //! the leader that it is forwarded to.
 
-use crate::http::request::{single_header, truncate};
+use crate::http::request::{Client, single_header, truncate};
 use axum::Router;
 use axum::http::{HeaderMap, Request};
 use axum::response::Response;
@@ -25,7 +25,11 @@ pub(crate) fn follow(
     let traced = context(request.headers()).map(|context| {
         let (trace_id, parent_id) = (context.trace(), context.parent());
         let method = truncate(request.method().as_str(), 20);
-        let line = format!("{method} {}", truncate(request.uri().path(), 80));
+        // Operators read the log, and an app's path may hold the name of a counter.
+        let line = match request.extensions().get::<Client>().and_then(|it| it.app) {
+            Some(_) => format!("{method} of an app"),
+            None => format!("{method} {}", truncate(request.uri().path(), 80)),
+        };
         // The span has the highest level, so that no log filter removes the ids.
         (tracing::error_span!("request", trace_id, parent_id), line)
     });

@@ -1,5 +1,6 @@
-//! Authentication and authorization. A client presents the operator's bearer token, a signature, or nothing. The route's
-//! `Permission` says what is enough. Every admitted request counts against a rate limit, except on a development chain.
+//! Authentication and authorization. A client presents an app's certificate, the operator's bearer token, a signature, or
+//! nothing. The route's `Permission` says what is enough. Every admitted request counts against a rate limit, except an
+//! operator's on a development chain.
 
 use super::origin;
 use super::rate_limit::{Permit, RateLimiter, Subject};
@@ -15,7 +16,7 @@ use axum::http::{HeaderMap, header};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
-use synod_api::errors::TOKEN_MISSING;
+use synod_api::errors::{APP_FORBIDDEN, TOKEN_MISSING};
 use synod_api::problem::Problem;
 use synod_wire::Address;
 use synod_wire::ballot::Domain;
@@ -50,6 +51,8 @@ pub(super) struct Authorizer {
     access: Access,
     verifier: Verifier,
     limiter: Arc<RateLimiter>,
+    /// Separate, because anybody can create apps under a public KMS.
+    app_limiter: Arc<RateLimiter>,
     public: Vec<Route>,
 }
 
@@ -70,10 +73,11 @@ impl Admitted {
 }
 
 impl Authorizer {
-    pub(super) fn new(access: Access, routes: &[Route], backend: Shared) -> Self {
+    pub(super) fn new(access: Access, app_rate: u32, routes: &[Route], backend: Shared) -> Self {
         Self {
             verifier: Verifier::new(access.domain, access.keys.clone(), backend),
             limiter: Arc::new(RateLimiter::new(access.rate)),
+            app_limiter: Arc::new(RateLimiter::new(app_rate)),
             public: routes.iter().filter(|r| r.is_public()).cloned().collect(),
             access,
         }
@@ -99,6 +103,11 @@ impl Authorizer {
         self.limiter.take(Subject::of(address)).is_ok()
     }
 
+    /// Counts a request against its app's rate limit.
+    pub(super) fn admit_app(&self, app: Address) -> Result<Permit, Problem> {
+        self.app_limiter.take(Subject::App(app))
+    }
+
     /// Checks everything that does not need the body. `permission` is `None` if no route has the path.
     pub(super) fn admit<B>(
         &self,
@@ -108,6 +117,14 @@ impl Authorizer {
     ) -> Result<Admitted, Problem> {
         let (access, headers) = (&self.access, request.headers());
         self.check_origin(request, client)?;
+        if let Some(app) = client.app {
+            let admitted = Admitted {
+                _permit: Some(self.admit_app(app)?),
+                signature: None,
+                reader: Reader::Stranger,
+            };
+            return check_app_route(permission).map(|()| admitted);
+        }
         // A signature is verified even where none is required.
         if let Some(signature) = signature(headers) {
             let signature = Signature::read(signature)?;
@@ -144,8 +161,10 @@ impl Authorizer {
         let allowed = match permission {
             Some(Permission::SelfSigned | Permission::ApprovedUpload) => true,
             Some(Permission::HealthCheck | Permission::Public) => reads,
-            Some(Permission::Protected | Permission::Owner) => reads && here,
-            Some(Permission::ControlSocket) => false,
+            Some(Permission::Protected | Permission::ProtectedOrApp | Permission::Owner) => {
+                reads && here
+            }
+            Some(Permission::Namespaced | Permission::ControlSocket) => false,
             None => reads && (here || self.is_below_public(request.uri().path())),
         };
         match allowed {
@@ -195,7 +214,7 @@ impl Authorizer {
             None => "",
         };
         let open = match self.access.from {
-            Callers::Here(_) => "everything can be read".to_owned(),
+            Callers::Here(_) => "everything except named counters can be read".to_owned(),
             Callers::Anywhere => {
                 format!(
                     "only these routes are available: {}",
@@ -207,6 +226,20 @@ impl Authorizer {
             "Send an Authorization header: {bearer}{SCHEME} with a signature of the node's owner (see synod \
              request). Without it, {open}."
         )
+    }
+}
+
+/// An app's other credentials are ignored. A path that no route has gets 404.
+fn check_app_route(permission: Option<Permission>) -> Result<(), Problem> {
+    use Permission::*;
+    match permission {
+        None | Some(HealthCheck | Public | ProtectedOrApp | Namespaced) => Ok(()),
+        Some(Protected | SelfSigned | ApprovedUpload | Owner | ControlSocket) => Err(Problem::of(
+            &APP_FORBIDDEN,
+        )
+        .detail(
+            "This route is for operators. Connect without the app's client certificate to use it.",
+        )),
     }
 }
 

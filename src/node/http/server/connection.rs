@@ -1,5 +1,5 @@
-//! Accepts connections on TCP and on the control socket. It starts TLS, selects the HTTP version, and lets responses
-//! finish at shutdown.
+//! Accepts connections on TCP and on the control socket. It starts TLS, identifies attested apps, selects the HTTP
+//! version, and lets responses finish at shutdown.
 
 mod overflow;
 mod protocols;
@@ -14,7 +14,7 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use synod_api::errors::TLS_EXPECTED;
+use synod_api::errors::{APP_FORBIDDEN, TLS_EXPECTED};
 use synod_api::problem::Problem;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
@@ -126,6 +126,7 @@ async fn accept_loop<D: Listener>(
         let client = Client {
             address,
             encrypted: false,
+            app: None,
             stop: stop.subscribe(),
         };
         let slot = slots.enter(address);
@@ -152,7 +153,20 @@ async fn handshake<D: Listener>(
             match in_time(&mut client, certificate.acceptor().accept(stream)).await {
                 Some(Ok(stream)) => {
                     client.encrypted = true;
-                    let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+                    let session = stream.get_ref().1;
+                    let is_http2 = session.alpn_protocol() == Some(b"h2");
+                    match certificate.identify(session) {
+                        Some(Ok(app)) => client.app = Some(app),
+                        // The client is treated like one without a certificate.
+                        Some(Err(why)) => {
+                            tracing::debug!(%why, "a client certificate names no app")
+                        }
+                        None => {}
+                    }
+                    let app = certificate.apps().zip(client.app);
+                    if app.is_some_and(|(policy, app)| !policy.allows(app)) {
+                        served = refusing(app_not_allowed);
+                    }
                     protocols::serve(stream, is_http2, client, slot, served).await;
                 }
                 Some(Err(why)) => tracing::debug!(%why, "TLS handshake on the API port failed"),
@@ -162,17 +176,29 @@ async fn handshake<D: Listener>(
         }
         Some(_) if !client.is_local() => {
             // The client may have exposed its token, and should learn that from the first response.
-            let router = Router::new().fallback(|| async { not_encrypted() });
             served = Served {
-                http2_router: Some(router.clone()),
-                router,
                 etcd: served.etcd,
-                ..Served::default()
+                ..refusing(not_encrypted)
             };
         }
         Some(_) | None => {}
     }
     protocols::serve(stream, opening == Opening::Http2, client, slot, served).await;
+}
+
+/// Answers every request with this problem.
+fn refusing(problem: fn() -> Problem) -> Served {
+    let router = Router::new().fallback(move || async move { problem() });
+    Served {
+        http2_router: Some(router.clone()),
+        router,
+        ..Served::default()
+    }
+}
+
+pub(crate) fn app_not_allowed() -> Problem {
+    Problem::of(&APP_FORBIDDEN)
+        .detail("This app is not in the node's --app-ids. Ask the cluster's owners to add it.")
 }
 
 /// Gives up if the client is too slow, or if the server stops.

@@ -71,6 +71,10 @@ impl EtcdGuard {
         if let Err(why) = check_transport(authorizer, &request, client) {
             return refuse(&request, why, slot);
         }
+        if client.app.is_some() {
+            let why = Denied::Forbidden("the etcd API is for operators".to_owned());
+            return refuse(&request, why, slot);
+        }
         if authorizer.policy().open {
             slot.trust();
             return self.handle(request, Arc::new(Open));

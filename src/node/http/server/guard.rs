@@ -67,9 +67,10 @@ impl Guard {
             query::check(&parts.method, &parts.uri, route.query)?;
         }
         parts.extensions.insert(admitted.reader);
-        parts.extensions.insert(match &signed {
-            Some((signer, _permit)) => Requester::Signer(*signer),
-            None => Requester::Address(client.address),
+        parts.extensions.insert(match (client.app, &signed) {
+            (Some(app), _) => Requester::App(app),
+            (None, Some((signer, _permit))) => Requester::Signer(*signer),
+            (None, None) => Requester::Address(client.address),
         });
         if let Some(upload) = upload {
             return Ok(next.run(Request::from_parts(parts, upload)).await);

@@ -1,4 +1,4 @@
-//! Token-bucket rate limits for each key or address. A bucket holds two seconds of requests, and the number of
+//! Token-bucket rate limits for each key, app or address. A bucket holds two seconds of requests, and the number of
 //! concurrent requests is limited too. `Buckets` has no clock, and [`RateLimiter`] supplies the time.
 
 use crate::lock;
@@ -22,6 +22,7 @@ const SUBJECTS_MAX: usize = 4_096;
 pub(super) enum Subject {
     Operator,
     Key(Address),
+    App(Address),
     /// An IP address, or the network that one IPv6 customer has.
     Network(IpAddr),
     /// Health checks from this machine, which other local clients must not crowd out.
@@ -137,12 +138,16 @@ impl RateLimiter {
             let taken = buckets.take(now_ms, subject);
             (buckets.per_s, buckets.at_once(), taken)
         };
+        let (each, option) = match subject {
+            Subject::App(_) => ("app", "app-rate"),
+            _ => ("key or address", "http-rate"),
+        };
         match taken {
             Ok(subject) => Ok(Permit(Arc::clone(self), subject)),
             Err(seconds) => Err(Problem::of(&TOO_MANY_REQUESTS)
                 .detail(format!(
-                    "Rate limit exceeded. Each key or address may send {per_s} requests per second and {at_once} \
-                     at once (--http-rate)."
+                    "Rate limit exceeded. Each {each} may send {per_s} requests per second and {at_once} \
+                     at once (--{option})."
                 ))
                 .retry_after(seconds)),
         }

@@ -32,6 +32,7 @@ async fn each_refusal_of_the_catalogue_happens() {
     of_strangers(&mut codes).await;
     codes.heard(&control::one_reader_too_many().await);
     codes.heard(&read(server::connection::not_encrypted().into_response()).await);
+    codes.heard(&read(server::connection::app_not_allowed().into_response()).await);
     let never = guard::with_timeout(Duration::ZERO, std::future::pending()).await;
     codes.heard(&read(never).await);
     codes.heard(&read(too_many_signatures().into_response()).await);

@@ -23,7 +23,7 @@ pub(super) const EVERYWHERE: &[Fault] = &[
     NO_ANSWER,
 ];
 /// What no described route refuses: another method, a dropped route, a port that has a certificate.
-pub(super) const NOWHERE: &[Fault] = &[WRONG_METHOD, DROPPED, TLS_EXPECTED];
+pub(super) const NOWHERE: &[Fault] = &[WRONG_METHOD, DROPPED, TLS_EXPECTED, APP_FORBIDDEN];
 
 /// The OpenAPI description of a route, without what its row already says.
 #[derive(Default)]

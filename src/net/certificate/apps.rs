@@ -1,0 +1,103 @@
+//! Identifies a dstack app by the client certificate that its guest agent's `GetTlsKey` returns.
+//!
+//! The chain is a leaf, the app's CA and the KMS's root. The KMS holds the keys of both CAs, and writes the app id that
+//! it has verified into the leaf and the app's CA. The app chooses the leaf's names, usages and dates, so none of these
+//! identifies it. A root is pinned by its key, because each instance of a KMS signs a root certificate of its own.
+
+use crate::tls::spki_hash;
+use rustls::RootCertStore;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::WebPkiClientVerifier;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use synod_wire::{Address, Hash};
+use x509_cert::Certificate;
+use x509_cert::der::Decode;
+use x509_cert::der::oid::ObjectIdentifier;
+
+/// dstack's extension for the app id.
+const APP_ID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.4.1.62397.1.3");
+/// The DER tag and length of an OCTET STRING of 20 bytes.
+const APP_ID_PREFIX: [u8; 2] = [4, 20];
+
+/// Which apps may call the API.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AppPolicy {
+    /// SHA-256 of the SubjectPublicKeyInfo of each trusted KMS root.
+    pub kms_roots: BTreeSet<Hash>,
+    /// `None` allows every app of these KMSs.
+    pub allowed: Option<BTreeSet<Address>>,
+    /// Requests a second of one app.
+    pub rate: u32,
+}
+
+/// Why a client certificate names no app.
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum NoApp {
+    /// The chain is not the three certificates that a KMS returns.
+    #[error("the chain is not a leaf, an app's CA and a root")]
+    Shape,
+    /// The policy does not name the root.
+    #[error("the root's key {0} is not in --app-kms-roots")]
+    UnknownRoot(Hash),
+    /// A signature, a date or a usage is wrong.
+    #[error(transparent)]
+    Invalid(#[from] rustls::Error),
+    /// An app id is missing or malformed, or the two differ.
+    #[error("the leaf and the app's CA do not have the same app id")]
+    AppId,
+}
+
+impl AppPolicy {
+    /// Allows every app of these KMSs.
+    pub fn new(kms_roots: BTreeSet<Hash>, rate: u32) -> Self {
+        Self {
+            kms_roots,
+            allowed: None,
+            rate,
+        }
+    }
+
+    /// Whether an identified app may call the API.
+    pub fn allows(&self, app: Address) -> bool {
+        self.allowed.as_ref().is_none_or(|ids| ids.contains(&app))
+    }
+
+    /// The app id in a client's chain. The handshake must have proved that the client holds the leaf's key.
+    pub(super) fn identify(
+        &self,
+        chain: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<Address, NoApp> {
+        let [leaf, app_ca, root] = chain else {
+            return Err(NoApp::Shape);
+        };
+        let root_key = spki_hash(root)?;
+        if !self.kms_roots.contains(&root_key) {
+            return Err(NoApp::UnknownRoot(root_key));
+        }
+        let mut roots = RootCertStore::empty();
+        roots.add(root.clone())?;
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
+        let verifier = verifier.build().expect("there is a root, and no CRL");
+        // If the root had signed the leaf itself, nothing would verify the certificate between them.
+        if verifier.verify_client_cert(leaf, &[], now).is_ok() {
+            return Err(NoApp::Shape);
+        }
+        verifier.verify_client_cert(leaf, std::slice::from_ref(app_ca), now)?;
+        let app = app_id(app_ca).filter(|app| app_id(leaf) == Some(*app));
+        app.ok_or(NoApp::AppId)
+    }
+}
+
+fn app_id(certificate: &CertificateDer<'_>) -> Option<Address> {
+    let certificate = Certificate::from_der(certificate).ok()?;
+    let extensions = certificate.tbs_certificate().extensions()?;
+    let mut ids = extensions.iter().filter(|it| it.extn_id == APP_ID);
+    let only = ids.next().filter(|_| ids.next().is_none())?;
+    let id = only.extn_value.as_bytes().strip_prefix(&APP_ID_PREFIX)?;
+    id.try_into().ok().map(Address)
+}
