@@ -102,6 +102,9 @@ faults! {
     NO_MEMBER "no-such-member" 404 "No such member":
         "No member has this token id.",
         "GET /members lists the members.";
+    NO_EVIDENCE "no-evidence" 404 "No evidence":
+        "This node has not verified evidence of that member or session key.",
+        "Ask the member itself, or retry when GET /members shows it as admitted.";
     WRONG_METHOD "wrong-method" 405 "Wrong method":
         "The route exists, but does not support this method.",
         "Use a method listed in the Allow header.";

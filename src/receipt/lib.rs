@@ -1,1 +1,12 @@
-//! Offline verification of receipts.
+//! Receipts: an operation's proof, with the attestation evidence of the nodes that signed its checkpoint.
+//!
+//! A node makes one with [`Receipt::issue`], and a [`Verifier`] checks it without a network or a clock. A client that
+//! checks many answers calls [`verify_signer`] once for each signer instead.
+
+mod file;
+mod signer;
+mod verifier;
+
+pub use file::{Evidence, IssueError, Issuer, ParseError, RECEIPT_MAX, Receipt};
+pub use signer::{DEVELOPMENT_CHAIN, Signer, distinct_instances, verify_signer};
+pub use verifier::{Class, Verdict, Verifier};

@@ -68,6 +68,9 @@ pub(super) fn all() -> Vec<Route> {
         GET "/members/{token}/verdict" Public members::verdict
             => "Get the attestation verdict for a member, with every check",
             json::<MemberVerdict>().errors(&[NO_MEMBER]);
+        GET "/members/{token}/evidence" Public attestation::member_evidence, &["session_key"]
+            => "Get a member's evidence, with the collateral that this node verified it with",
+            evidence().errors(&[NO_EVIDENCE]);
         GET "/admission" Public admission::show
             => "List the compose and image hashes that the contract allows, and what each member runs",
             json::<Admission>();

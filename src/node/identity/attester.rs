@@ -10,6 +10,7 @@ mod queue;
 mod self_check;
 mod store;
 mod time;
+mod verified;
 
 pub use challenge::{Asker, ChallengeRefused};
 pub(crate) use collateral::collateral_place;
@@ -36,8 +37,10 @@ use synod_attest::{
     Anchors, Class, Document, Expected, KeyChain, Own, Policy, Reason, Statement, Verdict, appraise,
 };
 use synod_collateral::CollateralError;
-use synod_wire::{Address, BlockRef, Hash};
+use synod_receipt::Evidence;
+use synod_wire::{Address, BlockRef, Hash, SessionPublic, Token};
 use time::ChainTime;
+use verified::VerifiedEvidence;
 
 /// A registration expires this long before the contract's limit, to allow for clock skew. At most a tenth of it.
 const MARGIN_S: u64 = 60;
@@ -70,6 +73,7 @@ pub struct Attester {
     policy: OnceLock<Policy>,
     pub(crate) anchors: Anchors,
     store: Mutex<EvidenceStore>,
+    verified: Mutex<VerifiedEvidence>,
 }
 
 impl Attester {
@@ -88,6 +92,7 @@ impl Attester {
             metrics: OnceLock::new(),
             policy: OnceLock::new(),
             store: Mutex::default(),
+            verified: Mutex::default(),
         })
     }
 
@@ -202,8 +207,24 @@ impl Attester {
         );
         if let Some(with) = &with {
             self.collateral.record(with, &appraisal.verdict)?;
+            // A candidate lacks only the contract's approval, without which it cannot become a signer.
+            if appraisal.verdict.is_admissible() || appraisal.candidate.is_some() {
+                let mut document = document.clone();
+                document.endorsements = Some(with.endorsements.as_ref().clone());
+                lock(&self.verified).add(Evidence::new(now, document));
+            }
         }
         Ok(appraisal)
+    }
+
+    /// The verified evidence that binds this session key, with the collateral that was used.
+    pub(crate) fn evidence_of(&self, session: &SessionPublic) -> Option<Arc<Evidence>> {
+        lock(&self.verified).find(session)
+    }
+
+    /// Like [`Self::evidence_of`], for the member's latest boot.
+    pub(crate) fn newest_evidence_of(&self, token: Token) -> Option<Arc<Evidence>> {
+        lock(&self.verified).newest(token)
     }
 
     /// Makes a document for a registration, bound to `block`. It lasts as long as contract, policy and collateral allow.

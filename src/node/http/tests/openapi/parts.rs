@@ -218,6 +218,13 @@ pub(super) fn parameters() -> Value {
             json!(1),
         ),
         (
+            "query",
+            "session_key",
+            "The session key of one of the member's boots. The default is its latest boot",
+            json!({ "type": "string", "pattern": "^(0x)?[0-9a-fA-F]{66}$" }),
+            json!("02".repeat(33)),
+        ),
+        (
             "path",
             "code",
             "An error `code`",

@@ -1,0 +1,235 @@
+//! Verifies a receipt, and lists every check.
+//!
+//! Evidence is appraised at the time of the issuer's own verification, or at the time that the receipt claims if that
+//! is later. Hosts' clocks supply both, but Intel's collateral must be valid then. So a receipt stays valid for years,
+//! and an old platform cannot sign for a date after its collateral has expired.
+
+use crate::file::{Evidence, Receipt, voter_of};
+use crate::signer::{DEVELOPMENT_CHAIN, Rules, Signer, distinct_instances};
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use synod_attest::date::utc;
+use synod_attest::{Check, Endorsements, Outcome, PlatformId, Policy, quote};
+use synod_proof::Voter;
+use synod_wire::{Address, ClusterId, Token};
+
+const MEMBERSHIP: &str = "membership";
+
+/// What a receipt must meet.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Verifier {
+    /// The rules for each signer's evidence. Its limits on a quote's age do not apply.
+    pub policy: Policy,
+    /// The chain that the cluster must use.
+    pub chain_id: Option<u64>,
+    /// The cluster's membership contract.
+    pub contract: Option<Address>,
+    /// The contract's seated voters, as the verifier has read them from the chain. A majority of them must have signed.
+    /// Without them, attested nodes on a private fork of the chain pass too. Such a fork can have the same log id.
+    pub members: Option<Vec<Voter>>,
+    /// Replaces the time at which the issuer verified the evidence. In Unix seconds.
+    pub at: Option<u64>,
+    /// Replaces the receipt's collateral for these platforms, so that Intel's later revocations apply. Set `at` too.
+    pub collateral: BTreeMap<PlatformId, Endorsements>,
+}
+
+/// How far a receipt can be trusted, from weakest to strongest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Class {
+    /// A check failed.
+    Refused,
+    /// No check failed, but a simulator made some of the evidence.
+    Simulated,
+    /// No check failed, and all evidence is from TDX hardware.
+    Verified,
+}
+
+impl Class {
+    /// The class of one node's evidence.
+    pub fn of(verdict: &synod_attest::Verdict) -> Self {
+        match verdict.class() {
+            synod_attest::Class::Verified => Self::Verified,
+            synod_attest::Class::Simulated => Self::Simulated,
+            synod_attest::Class::Refused(_) => Self::Refused,
+        }
+    }
+}
+
+/// The result of verifying a receipt.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Verdict {
+    /// The checks of the receipt itself.
+    pub checks: Vec<Check>,
+    /// The signers, and then the issuer if it is not one of them. Each has its own checks.
+    pub signers: Vec<Signer>,
+}
+
+impl Verdict {
+    /// The class of the weakest signer, unless a check of the receipt failed.
+    pub fn class(&self) -> Class {
+        let classes = self.signers.iter().map(|it| Class::of(&it.verdict));
+        let weakest = classes.min().filter(|_| self.failed().is_none());
+        weakest.unwrap_or(Class::Refused)
+    }
+
+    /// The first check of the receipt itself that failed.
+    pub fn failed(&self) -> Option<&Check> {
+        self.checks.iter().find(|it| it.outcome == Outcome::Failed)
+    }
+
+    /// Whether the signers were compared with the contract's members.
+    pub fn membership_checked(&self) -> bool {
+        let mut checks = self.checks.iter();
+        checks.any(|it| it.name == MEMBERSHIP && it.outcome != Outcome::NotConfigured)
+    }
+
+    /// Adds a check. `None` means that nothing was expected.
+    pub fn check(
+        &mut self,
+        name: &'static str,
+        expected: impl Display,
+        found: impl Display,
+        passed: impl Into<Option<bool>>,
+    ) {
+        self.checks.push(Check {
+            part: "receipt",
+            name,
+            expected: expected.to_string(),
+            found: found.to_string(),
+            outcome: match passed.into() {
+                Some(true) => Outcome::Passed,
+                Some(false) => Outcome::Failed,
+                None => Outcome::NotConfigured,
+            },
+        });
+    }
+
+    fn pinned<T: Display + PartialEq>(&mut self, name: &'static str, pin: Option<T>, found: T) {
+        match pin {
+            Some(pin) => self.check(name, &pin, &found, pin == found),
+            None => self.check(name, "nothing", found, None),
+        }
+    }
+}
+
+impl Verifier {
+    /// Accepts any cluster whose signers meet the policy.
+    pub fn new(policy: Policy) -> Self {
+        Self {
+            policy,
+            chain_id: None,
+            contract: None,
+            members: None,
+            at: None,
+            collateral: BTreeMap::new(),
+        }
+    }
+
+    /// Makes every check, also after one has failed.
+    pub fn verify(&self, receipt: &Receipt) -> Verdict {
+        let rules = Rules::new(receipt.chain_id, receipt.contract, &self.policy);
+        self.verify_by(&rules, receipt)
+    }
+
+    pub(crate) fn verify_by(&self, rules: &Rules, receipt: &Receipt) -> Verdict {
+        let mut verdict = Verdict {
+            checks: Vec::new(),
+            signers: Vec::new(),
+        };
+        self.check_cluster(receipt, &mut verdict);
+        check_proof(receipt, &mut verdict);
+        let signed = &receipt.proof.signed;
+        let voters = signed.signatures.iter();
+        let voters = voters.filter_map(|signature| voter_of(&signed.voters, signature));
+        let voters: Vec<&Voter> = voters.collect();
+        self.check_evidence(rules, receipt, &voters, &mut verdict);
+        self.check_membership(&voters, &mut verdict);
+        verdict
+    }
+
+    fn check_cluster(&self, receipt: &Receipt, verdict: &mut Verdict) {
+        let chain_id = receipt.chain_id;
+        verdict.pinned("chain id", self.chain_id, chain_id);
+        verdict.pinned("contract", self.contract, receipt.contract);
+        let cluster = ClusterId::of(chain_id, receipt.contract);
+        let signed_for = receipt.proof.signed.checkpoint.cluster;
+        verdict.pinned("cluster id", Some(cluster), signed_for);
+        let is_simulated = |it: &Evidence| {
+            let root = quote::parse(&it.document.quote).map(|quote| quote.root_hash());
+            root.is_ok_and(|root| Some(root) == self.policy.insecure_simulator_root)
+        };
+        if receipt.evidence.iter().any(is_simulated) {
+            verdict.pinned("simulator's chain id", Some(DEVELOPMENT_CHAIN), chain_id);
+        }
+    }
+
+    fn check_evidence(
+        &self,
+        rules: &Rules,
+        receipt: &Receipt,
+        voters: &[&Voter],
+        verdict: &mut Verdict,
+    ) {
+        let issuer = receipt.issuer;
+        let mut nodes: Vec<_> = voters.iter().map(|it| (it.token, it.session)).collect();
+        if !voters.iter().any(|voter| voter.session == issuer.session) {
+            let last = receipt.evidence.last();
+            let token = last.map_or(0, |it| it.document.statement.binding.token);
+            nodes.push((Token(token), issuer.session));
+        }
+        let count = receipt.evidence.len();
+        verdict.pinned("evidence documents", Some(nodes.len()), count);
+        let is_valid = (issuer.session).verify_compact(&receipt.digest(), &issuer.signature);
+        let found = if is_valid { "valid" } else { "invalid" };
+        verdict.pinned("issuer's signature", Some("valid"), found);
+
+        let proof = &receipt.proof;
+        let claimed = proof.inclusion.time_ms.max(proof.signed.checkpoint.time_ms) / 1_000;
+        for ((token, session), evidence) in nodes.into_iter().zip(&receipt.evidence) {
+            let document = &evidence.document;
+            let platform = quote::platform_id(&document.quote).ok();
+            let collateral = platform.and_then(|platform| self.collateral.get(&platform));
+            let collateral = collateral.or(document.endorsements.as_ref());
+            let at = self.at.unwrap_or(evidence.verified_at).max(claimed);
+            let signer = rules.appraise(document, collateral, token, session, at);
+            verdict.signers.push(signer);
+        }
+        let is_distinct = distinct_instances(verdict.signers.iter().take(voters.len()));
+        let found = if is_distinct { "distinct" } else { "repeated" };
+        verdict.pinned("signers' instances", Some("distinct"), found);
+
+        // A signer whose collateral is not valid at that time has no platform, and its own verdict says why.
+        let expiry = |it: &Signer| it.verdict.platform().map(|it| it.collateral_until);
+        if let Some(until) = verdict.signers.iter().map(expiry).min().flatten() {
+            let expected = format!("before the collateral expired on {}", utc(until));
+            verdict.check("log time", expected, utc(claimed), claimed <= until);
+        }
+    }
+
+    fn check_membership(&self, voters: &[&Voter], verdict: &mut Verdict) {
+        let Some(members) = &self.members else {
+            let found = "attested nodes that name this contract";
+            return verdict.check(MEMBERSHIP, "nothing", found, None);
+        };
+        let signed = voters.iter().filter(|voter| members.contains(voter));
+        let (signed, all) = (signed.count(), members.len());
+        let expected = format!("signatures of a majority of the {all} given voters");
+        verdict.check(MEMBERSHIP, expected, signed, 2 * signed > all);
+    }
+}
+
+fn check_proof(receipt: &Receipt, verdict: &mut Verdict) {
+    let (proof, signed) = (&receipt.proof, &receipt.proof.signed);
+    let expected = "a Merkle path from the operation to the checkpoint's root";
+    match proof.inclusion.verify(&proof.operation, &signed.checkpoint) {
+        Ok(()) => verdict.check("inclusion", expected, "a valid path", true),
+        Err(why) => verdict.check("inclusion", expected, why, false),
+    }
+    let expected = format!("a majority of {} voters", signed.voters.len());
+    match signed.verify() {
+        Ok(signers) => verdict.check("signatures", expected, signers.len(), true),
+        Err(why) => verdict.check("signatures", expected, why, false),
+    }
+}
