@@ -26,8 +26,8 @@ use crate::util::{lock, millis};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
-use synod_wire::{Hash, Incarnation, Term, Token};
-use tokio::sync::Notify;
+use synod_wire::{Hash, Incarnation, SessionPublic, Term, Token};
+use tokio::sync::{Notify, watch};
 
 /// A follower passes on nothing further ahead of its own clock.
 pub const CLOCK_AHEAD_MAX_MS: u64 = 60_000;
@@ -251,6 +251,7 @@ pub struct Fence {
     passed_by: Mutex<Option<u64>>,
     /// Who refuses what we write, because it does not see the members that we see, or because of our clock: since when, and last.
     disputed: Mutex<BTreeMap<Token, (Instant, Instant)>>,
+    pub(crate) voter_keys: watch::Sender<BTreeMap<Token, SessionPublic>>,
 }
 
 impl Fence {
@@ -269,12 +270,27 @@ impl Fence {
             behind: Arc::new(Notify::new()),
             passed_by: Mutex::new(None),
             disputed: Mutex::default(),
+            voter_keys: watch::Sender::default(),
         }
     }
 
     /// Upon news from the chain, the log or the ballots, say so here.
     pub fn update(&self, change: impl FnOnce(&mut FenceState)) {
         change(&mut lock(&self.standing));
+    }
+
+    /// Sets the session keys of the active, seated members in this node's own view of the chain. Only their signatures of
+    /// a snapshot count.
+    pub fn set_voter_keys(&self, keys: BTreeMap<Token, SessionPublic>) {
+        self.voter_keys.send_if_modified(|known| {
+            let differs = *known != keys;
+            *known = keys;
+            differs
+        });
+    }
+
+    pub(crate) fn voter_keys(&self) -> BTreeMap<Token, SessionPublic> {
+        self.voter_keys.borrow().clone()
     }
 
     /// Look at the standing.

@@ -29,6 +29,7 @@ mod pins;
 mod propose;
 mod reads;
 mod signer;
+mod snapshot_signatures;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -325,6 +326,7 @@ impl Log {
             drop(self.0.incoming.lock().await);
             self.0.out.snapshots.queue.clear();
             self.0.out.snapshots.idle().await;
+            lock(&self.0.out.snapshots.signatures).release();
             let snapshots = Arc::clone(&self.0.out.snapshots);
             // A panic there is already in the log output.
             let _ = tokio::task::spawn_blocking(move || snapshots.archive.close()).await;
@@ -368,6 +370,7 @@ impl Inner {
         tokio::spawn(install::expire_partials(weak()));
         tokio::spawn(backfill::serve(weak()));
         tokio::spawn(cosign::collect(weak()));
+        tokio::spawn(snapshot_signatures::collect(weak()));
         self.archive().started();
         tokio::spawn(archive::maintain(weak()));
     }

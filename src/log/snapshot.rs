@@ -4,6 +4,7 @@
 pub(crate) mod file;
 pub(crate) mod queue;
 pub mod schedule;
+pub(crate) mod signatures;
 
 use crate::archive::Archive;
 use crate::format::snapshot::{
@@ -16,10 +17,11 @@ use crate::storage::space::DiskSpace;
 use crate::util::lock;
 use file::{Draft, Partial, Reader, SnapshotFile, read_prefix};
 use queue::{Queue, Ticket};
+use signatures::Signatures;
 use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use synod_wire::Hash;
 use tokio::sync::{OwnedMutexGuard, watch};
 
@@ -51,6 +53,9 @@ pub struct Snapshots {
     pub leaves: Leaves,
     pub(crate) archive: Archive,
     pub(crate) queue: Queue,
+    pub(crate) signatures: Mutex<Signatures>,
+    /// An older, signed file that Raft gets instead of the newest when it next begins a transfer.
+    pub(crate) fallback: Mutex<Weak<SnapshotFile>>,
     folder: Arc<dyn Folder>,
     /// For messages.
     dir: PathBuf,
@@ -74,6 +79,8 @@ impl Snapshots {
             leaves: Leaves::within(Arc::clone(&folder), dir),
             archive: Archive::within(Arc::clone(&folder), dir),
             queue: Queue::default(),
+            signatures: Mutex::default(),
+            fallback: Mutex::default(),
             folder,
             dir: dir.to_owned(),
             name: Mutex::new(RELEASED_FILE),

@@ -8,6 +8,7 @@ mod agents;
 mod alone;
 mod attested;
 mod beside;
+mod checkpoint;
 mod clients;
 mod commands;
 mod consent;

@@ -76,7 +76,12 @@ async fn level_1_has_keys_and_points_sessions_to_the_upgrade() -> Result<()> {
     let post = |path| client().post(url(&world, 1, path));
     let increment = || post("/increment?forward=true");
     let write = json!({ "session": "0".repeat(32), "sequence": 1 });
-    for request in [post("/sessions"), increment().body(write.to_string())] {
+    let checkpoint = client().get(url(&world, 1, "/checkpoint"));
+    for request in [
+        checkpoint,
+        post("/sessions"),
+        increment().body(write.to_string()),
+    ] {
         let (body, _) = settled(request).await?;
         assert_eq!(body["code"], "upgrade-needed");
         ensure!(

@@ -45,6 +45,7 @@ impl Request {
             | Rpc::Features
             | Rpc::RaiseLevel(_)
             | Rpc::SnapshotAt(_)
+            | Rpc::SnapshotSignatures(_)
             | Rpc::Block { .. }
             | Rpc::Sign { .. }
             | Rpc::Leaves(_)

@@ -6,8 +6,9 @@ use super::snapshot::SnapshotId;
 use super::types::{LogEntry, LogId, Vote};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::collections::BTreeMap;
 use synod_proof::NoteSignature;
-use synod_wire::{Hash, Term, TraceContext};
+use synod_wire::{Hash, Term, Token, TraceContext};
 
 /// The largest request or response, in bytes.
 pub const REQUEST_LEN_MAX: usize = 4 * 1024 * 1024;
@@ -80,6 +81,8 @@ pub enum Rpc {
         /// The Ed25519 signature is wanted too.
         as_note: bool,
     },
+    /// Asks for the signatures of the peer's snapshot at this index. Older nodes reject it as malformed.
+    SnapshotSignatures(u64),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -112,6 +115,8 @@ pub enum Response {
     /// The announced snapshot is wanted from this offset on.
     Resume(u64),
     Signed(Box<Cosignature>),
+    /// `None` if the peer has no such snapshot.
+    SnapshotSignatures(Option<SnapshotSignatures>),
 }
 
 /// A secp256k1 signature in the compact form of EIP-2098. It has two halves, because serde's arrays end at 32.
@@ -128,6 +133,13 @@ impl From<Compact> for [u8; 64] {
     fn from(Compact(halves): Compact) -> Self {
         std::array::from_fn(|at| halves[at / 32][at % 32])
     }
+}
+
+/// A snapshot, and the signatures that a node has collected for it.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct SnapshotSignatures {
+    pub id: SnapshotId,
+    pub signatures: BTreeMap<Token, Compact>,
 }
 
 /// One voter's signatures of a checkpoint.

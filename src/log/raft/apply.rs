@@ -191,6 +191,9 @@ impl Applier {
                 let mut draft = snapshots.draft();
                 let (encoded, header) = (view.write_to(&mut draft), view.header.clone());
                 drop(view);
+                if let Ok(id) = &encoded {
+                    lock(&snapshots.signatures).computed(*id);
+                }
                 commit(&snapshots, draft, encoded, header, previous);
                 drop(ticket);
             }));
@@ -258,15 +261,17 @@ impl RaftSnapshotBuilder<Types> for Builder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, SnapshotData>> {
-        newest(&self.0).ok_or_else(|| io::Error::other("there is no snapshot"))
+        self.0
+            .newest()
+            .map(for_raft)
+            .ok_or_else(|| io::Error::other("there is no snapshot"))
     }
 }
 
-fn newest(snapshots: &Snapshots) -> Option<SnapshotOf<Types, SnapshotData>> {
-    let file = snapshots.newest()?;
+fn for_raft(file: Arc<SnapshotFile>) -> SnapshotOf<Types, SnapshotData> {
     let meta = meta(file.header.clone());
     let snapshot = SnapshotData { file, state: None };
-    Some(Snapshot { meta, snapshot })
+    Snapshot { meta, snapshot }
 }
 
 impl RaftStateMachine<Types> for Applier {
@@ -348,6 +353,7 @@ impl RaftStateMachine<Types> for Applier {
     async fn get_current_snapshot(
         &mut self,
     ) -> io::Result<Option<SnapshotOf<Types, SnapshotData>>> {
-        Ok(newest(&self.snapshots))
+        let fallback = std::mem::take(&mut *lock(&self.snapshots.fallback)).upgrade();
+        Ok(fallback.or_else(|| self.snapshots.newest()).map(for_raft))
     }
 }

@@ -67,6 +67,7 @@ impl Inner {
         let has = |member| log_index(matched(&metrics, member));
         let pins = &self.out.pins;
         let allowed = pins.limit(written.previous, written.count, Instant::now(), has);
+        let allowed = allowed.min(self.hold_for_signed_snapshots());
         // Raft postpones a purge while it replicates those entries, and forgets it if it stops leading.
         let is_pending = purged < requested.upto && requested.snapshot == written.last;
         let from = purged.max(requested.upto);

@@ -51,6 +51,8 @@ pub struct CheckpointStats {
     pub failures: u64,
     /// The size of the newest signed checkpoint, or 0.
     pub size: u64,
+    /// The index of the newest snapshot that this node keeps with the signatures of a majority, or 0.
+    pub snapshot_index: u64,
 }
 
 type Latest = Option<Arc<SignedCheckpoint>>;
@@ -143,8 +145,11 @@ impl Log {
 
     /// Totals for metrics.
     pub fn checkpoint_stats(&self) -> CheckpointStats {
-        let collector = &self.0.collector;
+        let (collector, out) = (&self.0.collector, &self.0.out);
+        let keys = out.fence.voter_keys();
+        let snapshot_index = lock(&out.snapshots.signatures).signed_index(&keys);
         CheckpointStats {
+            snapshot_index,
             rounds: collector.rounds.load(Ordering::Relaxed),
             failures: collector.failures.load(Ordering::Relaxed),
             size: size_of(&collector.latest.borrow()),

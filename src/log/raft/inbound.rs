@@ -107,7 +107,14 @@ async fn dispatch(handle: &Log, from: Peer, request: Request) -> Result<Response
         } => write(Some(tag), is_traced, body).await,
         Rpc::LegacyWrite(body) => write(None, false, body).await,
         Rpc::LegacyWriteTraced(body) => write(None, true, body).await,
-        Rpc::Snapshot(chunk) => handle.0.receive_chunk(from.token, chunk).await,
+        Rpc::Snapshot(chunk) => {
+            (handle.0)
+                .receive_chunk(from.token, request.log_id, chunk)
+                .await
+        }
+        Rpc::SnapshotSignatures(index) => {
+            Ok(Response::SnapshotSignatures(log.signatures_at(index)))
+        }
         Rpc::SnapshotAt(index) => Ok(Response::SnapshotAt(log.out.snapshots.known_at(index))),
         Rpc::Leaves(first) => log.give_leaves(first, u64::MAX).await,
         Rpc::LeavesUpTo { first, count } => log.give_leaves(first, count).await,

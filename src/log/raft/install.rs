@@ -1,6 +1,6 @@
 //! Receives a snapshot into a file and installs it. A leader could forge one, so more than half of the other voters,
-//! counting the leader, must report the same hash. If the owner has accepted the loss of most disks, the members that
-//! can still vote suffice.
+//! counting the leader, must report or have signed the same hash. If the owner has accepted the loss of most disks,
+//! the members that can still vote suffice.
 //!
 //! A transfer is identified by the snapshot's hash, so any leader can continue it, also after this node has restarted.
 
@@ -14,12 +14,14 @@ use crate::format::types::{Vote, log_index};
 use crate::snapshot::Snapshots;
 use crate::snapshot::file::Partial;
 use crate::util::lock;
+use futures_util::future::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use openraft::Snapshot;
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
-use synod_wire::Token;
+use synod_wire::{Hash, Token};
 use tokio::task::spawn_blocking;
 
 /// No file can be longer. The real limit is the free disk space.
@@ -76,6 +78,7 @@ impl Inner {
     pub async fn receive_chunk(
         self: &Arc<Self>,
         from: Token,
+        log_id: Option<Hash>,
         chunk: Chunk,
     ) -> Result<Response, Refusal> {
         *lock(&self.last_append) = Some(Instant::now());
@@ -87,7 +90,7 @@ impl Inner {
                 return Err(refuse_stopped("the log is closed"));
             }
             match chunk.bytes.is_empty() {
-                true => log.begin(&mut incoming, from, &chunk).await,
+                true => log.begin(&mut incoming, from, log_id, &chunk).await,
                 false => log.append_chunk(&mut incoming, from, chunk).await,
             }
         });
@@ -128,6 +131,7 @@ impl Inner {
         &self,
         incoming: &mut Incoming,
         from: Token,
+        log_id: Option<Hash>,
         announcement: &Chunk,
     ) -> Result<Response, Refusal> {
         let (about, resumes) = (announcement.about, announcement.offset == RESUME);
@@ -142,7 +146,7 @@ impl Inner {
         }
         match incoming.partial.as_ref().filter(|it| it.id == about) {
             Some(partial) if resumes => return Ok(Response::Resume(partial.offset())),
-            Some(_) | None => self.confirm_snapshot(from, about).await?,
+            Some(_) | None => self.confirm_snapshot(from, log_id, about).await?,
         }
         let opening = self.on_incoming(incoming, move |incoming, snapshots| {
             if !resumes {
@@ -273,27 +277,49 @@ impl Inner {
         Ok(Response::Installed(vote.into()))
     }
 
-    /// Asks the other voters, as this node sees them on the chain, until more than half have reported the same snapshot.
-    async fn confirm_snapshot(&self, from: Token, about: SnapshotId) -> Result<(), Refusal> {
+    /// Asks the other voters, as this node sees them on the chain, until more than half have reported or signed the same
+    /// snapshot. The sender supplies the signatures. The hash covers the log id, so a false `log_id` gains it nothing.
+    async fn confirm_snapshot(
+        &self,
+        from: Token,
+        log_id: Option<Hash>,
+        about: SnapshotId,
+    ) -> Result<(), Refusal> {
         let (mut others, term, block) = self.out.fence.read(|s| {
             let active = s.incarnations.keys();
             let counted = active.filter(|token| s.seated.is_empty() || s.seated.contains(token));
             (counted.copied().collect::<Vec<_>>(), s.term, s.block)
         });
         others.retain(|token| *token != self.token);
-        let asked = others.iter().filter(|token| **token != from);
-        let asked = asked.copied().map(|token| async move {
+        let mut unconfirmed = others.clone();
+        unconfirmed.retain(|token| *token != from);
+        let ask = |token: Token| async move {
             let rpc = Rpc::SnapshotAt(about.index);
             let timeout = self.out.peers.timeout(token.0);
-            let answer = self.out.call(token, (term, block), None, rpc, timeout);
-            (token, answer.await)
-        });
-        let mut answers: FuturesUnordered<_> = asked.collect();
-        let (mut same, mut unconfirmed) = (usize::from(others.contains(&from)), Vec::new());
-        while 2 * same <= others.len() {
+            match self
+                .out
+                .call(token, (term, block), None, rpc, timeout)
+                .await
+            {
+                Ok(Response::SnapshotAt(Some(id))) if id == about => BTreeSet::from([token]),
+                Ok(_) | Err(_) => BTreeSet::new(),
+            }
+        };
+        let mut answers: FuturesUnordered<_> =
+            unconfirmed.iter().map(|it| ask(*it).boxed()).collect();
+        if let Some(log_id) = log_id {
+            answers.push(Box::pin(async move {
+                let signed = self.ask_signatures(from, log_id, about.index).await;
+                let signed = signed.filter(|(id, _)| *id == about);
+                signed
+                    .into_iter()
+                    .flat_map(|(_, it)| it.into_keys())
+                    .collect()
+            }));
+        }
+        while 2 * unconfirmed.len() >= others.len() {
             match answers.next().await {
-                Some((_, Ok(Response::SnapshotAt(Some(id))))) if id == about => same += 1,
-                Some((token, _)) => unconfirmed.push(token),
+                Some(confirmed) => unconfirmed.retain(|token| !confirmed.contains(token)),
                 None if self.out.fence.read(|s| may_do_without(s, &unconfirmed)) => {
                     tracing::warn!(index = about.index, %from, "too few members are left to confirm the snapshot; installing it because the owner approved the recovery");
                     break;
@@ -301,7 +327,7 @@ impl Inner {
                 None => {
                     return Err(Refusal::Unvouched {
                         index: about.index,
-                        same,
+                        same: others.len() - unconfirmed.len(),
                         others: others.len(),
                     });
                 }

@@ -2,6 +2,7 @@
 
 mod background;
 mod power;
+mod signed;
 mod suite;
 mod transfer;
 mod traps;

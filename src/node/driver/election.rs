@@ -126,6 +126,8 @@ impl Election {
             Some((token, beat.committed))
         });
         let accepts_writes = self.accepts_writes(now);
+        let voters = active().filter(|m| m.seated);
+        gate.set_voter_keys(voters.map(|m| (m.token, m.session)).collect());
         gate.update(|standing| {
             standing.term = cluster.highest_term();
             standing.leader = cluster.leader();

@@ -4,6 +4,7 @@
 mod admission;
 mod attestation;
 pub(super) mod backup;
+mod checkpoint;
 mod console;
 pub(super) mod counter;
 pub(super) mod events;
@@ -74,6 +75,9 @@ pub(super) fn all() -> Vec<Route> {
         GET "/admission" Public admission::show
             => "List the compose and image hashes that the contract allows, and what each member runs",
             json::<Admission>();
+        GET "/checkpoint" Public checkpoint::show
+            => "Get a checkpoint that a majority has signed: a C2SP note, or JSON with Accept: application/json",
+            text_or_object().errors(&[UPGRADE_NEEDED, NOT_NOW]);
         GET "/log" Protected counter::log, PAGED_READ
             => "List applied increments, oldest first", replicated::<LogPage>();
         GET "/balances" Protected ledger::balances, READ => "List all members' balances", replicated::<Balances>();

@@ -19,7 +19,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock};
 use synod_api::types::{Tcb, TraceEvent};
 use synod_chain::Chain;
-use synod_log::ArchiveStatus;
+use synod_log::{ArchiveStatus, CheckpointStats};
 use synod_net::links::{LinkStats, Links};
 use synod_net::paths::PeerPath;
 use synod_net::udp::{Tally, Udp, UdpStats};
@@ -136,6 +136,7 @@ struct Values {
     tcb: Mutex<Option<Tcb>>,
     kv: Mutex<synod_etcd::Metrics>,
     archive: Mutex<ArchiveStatus>,
+    checkpoints: Mutex<CheckpointStats>,
     links: OnceLock<Links>,
     udp: OnceLock<Arc<Udp>>,
     chain: OnceLock<Chain>,
@@ -249,6 +250,10 @@ impl Metrics {
 
     pub(crate) fn show_archive(&self, status: ArchiveStatus) {
         *lock(&self.values.archive) = status;
+    }
+
+    pub(crate) fn show_checkpoints(&self, stats: CheckpointStats) {
+        *lock(&self.values.checkpoints) = stats;
     }
 
     pub(crate) fn show_tcb(&self, tcb: Tcb) {

@@ -172,7 +172,13 @@ async fn a_quorum_of_seats_without_a_quorum_of_the_log_pays_for_no_election() ->
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_only_follower_needs_a_snapshot_reports_the_stall() -> Result<()> {
     let _turn = turn().await;
-    let (mut world, receiver) = with_webhook(3, &["--snapshot-after", "4", "--no-preempt"]).await?;
+    // From feature level 2 on, the dead member's signature of the snapshot would prevent the stall.
+    let options = [
+        "--snapshot-after=4",
+        "--no-preempt",
+        "--max-feature-level=1",
+    ];
+    let (mut world, receiver) = with_webhook(3, &options).await?;
     let leader = world.leader(SOON).await?;
     let (behind, dead) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     world.kill(behind)?;

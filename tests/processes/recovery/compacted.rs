@@ -66,12 +66,44 @@ async fn upon_its_owners_word_a_node_takes_the_state_from_the_only_disk_that_is_
     Ok(())
 }
 
-/// The limit that SECURITY.md names, and the way out that docs/operate.md tells.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dead_members_signature_lets_a_returning_one_install_a_snapshot() -> Result<()> {
+    let _turn = turn().await;
+    let (mut world, leader) = hasty().await?;
+    let (away, dead) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    world.all_speak(SOON).await?;
+    world.kill(away)?;
+    let value = compact(&world, leader).await?;
+    let begins = world.status(leader).await?["log"]["begins"].as_u64();
+    let url = format!("http://127.0.0.1:{}/metrics", world.node(leader).http);
+    eventually(SOON, "a signed snapshot", async || {
+        let metrics = client().get(&url).send().await?.text().await?;
+        let mut lines = metrics.lines();
+        let index = lines.find_map(|line| line.strip_prefix("synod_snapshot_signed_index "));
+        let index: u64 = index.context("the metric")?.parse()?;
+        ensure!(Some(index + 1) >= begins, "{index}");
+        Ok(())
+    })
+    .await?;
+    world.kill(dead)?;
+    world.start(away)?;
+    says(&world, away, "installing a snapshot").await?;
+    assert_eq!(count(&world, leader, 1).await?, value + 1);
+    world.all_count(value + 1, SOON).await
+}
+
+/// Feature level 1 has no snapshot signatures. This is the way out that docs/operate.md tells.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whoever_needs_the_word_of_a_dead_member_says_so_and_goes_on_when_its_seat_has_ended()
 -> Result<()> {
     let _turn = turn().await;
-    let (mut world, leader) = hasty().await?;
+    let options = [
+        "--snapshot-after=4",
+        "--no-preempt",
+        "--max-feature-level=1",
+    ];
+    let mut world = World::led_with(&options).await?;
+    let leader = world.leader(SOON).await?;
     let (away, dead) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     world.kill(away)?;
     let value = compact(&world, leader).await?;

@@ -1,14 +1,17 @@
 //! Sends a snapshot to one peer in paced chunks, straight from the open file. After any failure the sender announces the
-//! same snapshot again, and continues at the offset that the receiver reports.
+//! same snapshot again, and continues at the offset that the receiver reports. If the receiver keeps refusing the newest
+//! snapshot, the sender changes to an older one that enough voters have signed.
 
 use super::{CallError, Connection};
 use crate::format::rpc::{Chunk, RESUME, Response, Rpc};
 use crate::format::stream::Decoder;
 use crate::format::types::Vote;
 use crate::snapshot::file::SnapshotFile;
+use crate::util::lock;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use synod_wire::Token;
 use tokio::task::spawn_blocking;
 
 /// The first pause after a failure. It doubles each time.
@@ -19,6 +22,9 @@ const RETRY_MAX: Duration = Duration::from_secs(1);
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 /// A transfer without progress for this long is abandoned. The receiver keeps its chunks for longer.
 const STALLED_MAX: Duration = Duration::from_secs(60);
+
+/// How long the newest snapshot is refused before a signed, older one is offered. Live voters confirm it by then.
+const FALLBACK_AFTER: Duration = Duration::from_secs(1);
 
 /// Why a transfer ended.
 pub(super) enum Failure {
@@ -55,6 +61,8 @@ struct Transfer {
     is_wanted: bool,
     /// The receiver has refused the last chunk.
     is_rejected: bool,
+    /// The receiver has refused the latest request.
+    is_refused: bool,
 }
 
 impl Connection {
@@ -73,6 +81,7 @@ impl Connection {
             progressed: Instant::now(),
             is_wanted: false,
             is_rejected: false,
+            is_refused: false,
         };
         let index = transfer.file.id.index;
         let is_newest = || indexes.borrow().last == index;
@@ -94,6 +103,9 @@ impl Connection {
                 blocking(&transfer.file, verify).await?;
                 return Err(Failure::Peer(why));
             }
+            if self.prepare_fallback(&transfer) {
+                return Err(Failure::Peer(why));
+            }
             // Changing to a newer snapshot loses the chunks that have arrived.
             let stalled_max = match is_newest() || transfer.is_wanted {
                 true => STALLED_MAX,
@@ -104,6 +116,22 @@ impl Connection {
                 return Err(Failure::Peer(why));
             }
         }
+    }
+
+    /// Raft must know which snapshot the receiver gets, so this transfer has to end, and Raft begins the next.
+    fn prepare_fallback(&self, transfer: &Transfer) -> bool {
+        let is_stuck = transfer.is_refused && !transfer.is_wanted;
+        if !is_stuck || transfer.progressed.elapsed() < FALLBACK_AFTER {
+            return false;
+        }
+        let (snapshots, keys) = (&self.out.snapshots, self.out.fence.voter_keys());
+        let me = Token(transfer.vote.voted_for);
+        let offer = lock(&snapshots.signatures).offer(self.to, me, &keys);
+        let Some(older) = offer.filter(|it| it.id.index < transfer.file.id.index) else {
+            return false;
+        };
+        *lock(&snapshots.fallback) = Arc::downgrade(&older);
+        true
     }
 
     /// Announces the snapshot, and sends what the receiver lacks.
@@ -155,6 +183,7 @@ impl Connection {
             bytes,
         });
         let response = self.out.send(self.to, chunk, timeout).await;
+        transfer.is_refused = matches!(response, Err(CallError::Refused(_)));
         match &response {
             Ok(_) | Err(CallError::Refused(_)) => {
                 transfer.is_rejected = is_last && response.is_err();

@@ -18,6 +18,8 @@ impl NodeBackend {
             let level = registered.log.feature_level();
             self.metrics.show_feature_level(level.get());
             self.metrics.show_archive(registered.log.archive_status());
+            self.metrics
+                .show_checkpoints(registered.log.checkpoint_stats());
         }
         let value = self.with_state(|state| state.value);
         self.metrics.show_progress(snapshot);

@@ -92,6 +92,7 @@ impl Collector for Values {
         put("writes_stalled", &self.writes_stalled, "1 if this node does not see the cluster commit writes")?;
 
         self.encode_kv(&mut put)?;
+        self.encode_checkpoints(&mut put)?;
         for (name, value, help) in self.optional_gauges() {
             value.map_or(Ok(()), |value| put(name, &gauge(value), help))?;
         }
@@ -124,6 +125,20 @@ impl Values {
         put("kv_streams", &gauge(kv.streams), "Open etcd API streams")?;
         put("kv_watchers", &gauge(kv.watchers), "Watchers on this node")?;
         put("kv_buffered_bytes", &gauge(kv.buffered_bytes), "Bytes of large responses that etcd clients have not read yet")?;
+        Ok(())
+    }
+
+    #[rustfmt::skip]
+    fn encode_checkpoints(&self, put: &mut impl FnMut(&str, &dyn EncodeMetric, &str) -> fmt::Result) -> fmt::Result {
+        let (stats, counter) = (*lock(&self.checkpoints), ConstCounter::<u64>::new);
+        put("checkpoint_rounds", &counter(stats.rounds),
+            "Rounds in which this node asked the voters to sign a checkpoint")?;
+        put("checkpoint_failures", &counter(stats.failures),
+            "Checkpoint rounds that ended without a majority")?;
+        put("checkpoint_size", &gauge(stats.size),
+            "Log entries in the newest checkpoint that this node has collected")?;
+        put("snapshot_signed_index", &gauge(stats.snapshot_index),
+            "Log index of the newest snapshot that this node keeps with the signatures of a majority")?;
         Ok(())
     }
 

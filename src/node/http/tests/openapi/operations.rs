@@ -189,6 +189,10 @@ pub(crate) fn text(media: &'static str) -> Operation {
     Operation::default().or(200, media, json!({ "type": "string" }))
 }
 
+pub(crate) fn text_or_object() -> Operation {
+    text(TEXT).or(200, JSON, json!({ "type": "object" }))
+}
+
 pub(crate) fn console_file() -> Operation {
     text("text/javascript").or(200, "text/css", json!({ "type": "string" }))
 }
