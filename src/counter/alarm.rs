@@ -80,7 +80,7 @@ impl AlarmKind {
     }
 }
 
-/// An entry that did not fit. Its place and its bytes are the proof: they make a leaf of the tree.
+/// An invalid entry. At feature level 1, its index and its bytes make its Merkle leaf.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alarm {
     /// Where it stands.

@@ -8,6 +8,7 @@ use crate::increment::Written;
 use crate::quota::{ClientId, Quota};
 use immutable_chunkmap::map::Map;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 use std::collections::VecDeque;
 use std::fmt;
 
@@ -42,6 +43,15 @@ impl SessionId {
             serial: number(&text[..16])?,
             nonce: number(&text[16..])?.to_be_bytes(),
         })
+    }
+
+    /// What a receipt shows instead of the id, which would let its reader use the session.
+    pub(crate) fn hash(&self) -> [u8; 16] {
+        let digest = Sha256::new_with_prefix(b"synod/session/v1\0")
+            .chain_update(self.serial.to_be_bytes())
+            .chain_update(self.nonce);
+        let digest: [u8; 32] = digest.finalize().into();
+        *digest.first_chunk().expect("32 is more than 16")
     }
 }
 

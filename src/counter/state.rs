@@ -8,6 +8,7 @@ mod increments;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod trades;
 
 use crate::alarm::{Alarm, AlarmKind};
 use crate::increment::{Add, Added, Operation};
@@ -17,8 +18,10 @@ use crate::sessions::Sessions;
 use serde::{Deserialize, Serialize};
 use snapshot::Snapshot;
 use std::collections::VecDeque;
+use std::ops::Range;
 use synod_ledger::{Accounts, Decision, Judgement, Session, Settlement};
 use synod_log::{Context, Control, Event, FeatureLevel, LegacyFormat, StateMachine};
+use synod_proof::Series;
 use synod_wire::trade::TradeRefusal;
 use synod_wire::{Address, Incarnation, Token};
 
@@ -207,6 +210,14 @@ impl StateMachine for Counter {
         self.accounts.assert_conserved();
     }
 
+    fn serials(&self, series: Series) -> Option<Range<u64>> {
+        match series {
+            Series::Increments => Some(1..self.value.saturating_add(1)),
+            Series::Trades => Some(0..self.accounts.trades_total()),
+            _ => None,
+        }
+    }
+
     fn size_bytes(&self) -> u64 {
         let operations = self.operations.len() as u64 * OPERATION_BYTES;
         operations
@@ -250,9 +261,13 @@ impl Counter {
         settlement: &Settlement,
     ) -> Result<Response, AlarmKind> {
         context.notify();
-        let index = context.index();
+        let (index, position) = (context.index(), self.accounts.trades_total());
         let judgement = self.accounts.settle(index, context.time_ms(), settlement);
-        self.accounts.mark(index, context.log().tree.root());
+        let is_new = self.accounts.trades_total() > position;
+        if let Some(record) = self.accounts.trades().last().filter(|_| is_new) {
+            context.record(&trades::operation(position, record));
+        }
+        self.accounts.mark(index, context.seal());
         archive::update(&mut self.accounts, context);
         match judgement {
             Judgement::Decided(decision) => Ok(Response::Settled(decision.into())),

@@ -10,6 +10,7 @@ mod keyspace;
 mod leases;
 mod machine;
 mod nesting;
+mod operations;
 mod range;
 mod request;
 mod response;

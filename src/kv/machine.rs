@@ -5,6 +5,7 @@ use crate::check::{check_key, check_txn};
 use crate::error::Error;
 use crate::keyspace::Keyspace;
 use crate::leases::{LEASE_BYTES, Leases};
+use crate::operations;
 use crate::request::{Command, PutRequest, RangeRequest, Txn};
 use crate::response::{LeaseStatus, PutResponse, RangeResponse, Response, TxnResponse};
 use crate::snapshot::{Contents, Snapshot};
@@ -13,7 +14,10 @@ use crate::txn::{self, Plan};
 use crate::version::Version;
 use crate::watch::{self, WatchCursor, WatchEvent};
 use bytes::Bytes;
+use std::ops::Range;
 use synod_log::{Context, Control, Event, StateMachine};
+use synod_proof::{KvOperation, Operation, Series};
+use synod_wire::Address;
 
 /// The quota until a leader sets another one.
 pub const DEFAULT_QUOTA_BYTES: u64 = 512 << 20;
@@ -46,7 +50,11 @@ impl StateMachine for Kv {
     type Snapshot = Snapshot;
 
     fn apply(&mut self, context: &mut Context, command: Command) -> Self::Response {
-        self.execute(context.time_ms(), &command)
+        self.apply_as(context, None, command)
+    }
+
+    fn serials(&self, series: Series) -> Option<Range<u64>> {
+        (series == Series::Revisions(None)).then(|| self.revisions())
     }
 
     fn snapshot(&self) -> Snapshot {
@@ -75,6 +83,30 @@ impl StateMachine for Kv {
 
 /// Commands.
 impl Kv {
+    /// Runs a command, and records each revision that it makes as an operation in the namespace of `app`.
+    pub(crate) fn apply_as(
+        &mut self,
+        context: &mut Context,
+        app: Option<Address>,
+        command: Command,
+    ) -> Result<Response, Error> {
+        let before = self.revision();
+        let response = self.execute(context.time_ms(), &command)?;
+        for revision in before + 1..=self.revision() {
+            context.record(&Operation::Kv(KvOperation {
+                app,
+                revision: revision.cast_unsigned(),
+                changes: operations::changes(&self.0.keyspace, revision, &command, &response),
+            }));
+        }
+        Ok(response)
+    }
+
+    /// The revisions that writes have made. An empty store has revision 1.
+    pub(crate) fn revisions(&self) -> Range<u64> {
+        2..self.revision().cast_unsigned() + 1
+    }
+
     pub(crate) fn execute(&mut self, now_ms: u64, command: &Command) -> Result<Response, Error> {
         command.check_fields()?;
         let before = self.revision();

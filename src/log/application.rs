@@ -97,11 +97,7 @@ pub enum Proposal<C> {
 impl<C> Proposal<C> {
     /// The entry that raises a new cluster to `level`. It must follow Genesis.
     pub fn raise(level: FeatureLevel) -> Self {
-        let confirmed_by = None;
-        Self::RaiseLevel(RaiseLevel {
-            level,
-            confirmed_by,
-        })
+        Self::RaiseLevel(RaiseLevel::new(level, None))
     }
 
     fn encode<M: StateMachine<Command = C>>(self) -> Result<Vec<u8>, BadEntry> {

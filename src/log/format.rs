@@ -5,6 +5,7 @@ pub mod entry;
 pub mod level;
 pub mod record;
 pub mod rpc;
+pub mod salt;
 pub mod snapshot;
 pub mod stream;
 pub mod types;

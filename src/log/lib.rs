@@ -12,6 +12,7 @@ mod fencing;
 mod files;
 mod machines;
 mod merkle;
+mod operations;
 mod raft;
 mod state;
 mod state_machine;
@@ -46,6 +47,7 @@ pub use format::entry::{
 };
 pub use format::level::{FeatureLevel, RaiseLevel};
 pub use format::rpc::{REQUEST_LEN_MAX, decode_exact};
+pub use format::salt::SaltSecret;
 pub use format::stream::{Decoder, Encoder};
 pub use format::types::Payload;
 pub use machines::{Responses, State, StateRef};
@@ -53,6 +55,8 @@ pub use merkle::leaves::NoProof;
 pub use merkle::proof::Proof;
 pub use merkle::roots::Difference;
 pub use merkle::tree::{Tree, entry_leaf};
+pub use operations::error::OperationError;
+pub use operations::recorder::OperationId;
 pub use raft::{
     Batchable, Changes, Committed, Log, LogError, MembersStep, PROPOSE_LEN_MAX, ProposeError,
     RaiseError, Recalled, Role, Settings, Status, Support, Transport, TransportError,

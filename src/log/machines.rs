@@ -9,11 +9,13 @@ use crate::format::entry::{BATCH_LEN_MAX, BadEntry, Entry, FIRST_MACHINE_TAG};
 use crate::format::level::{FeatureLevel, LOG_TAG};
 use crate::format::stream::{Decoder, Encoder};
 use crate::format::types::Payload;
+use crate::operations::recorder::Recorder;
 use crate::state::{LogState, Outcome, Violation};
 use crate::state_machine::{Context, Event, StateMachine};
 use std::any::Any;
 use std::io;
-use std::ops::Deref;
+use std::ops::{Deref, Range};
+use synod_proof::Series;
 
 /// Lower tags belong to built-in state machines, which follow the feature level.
 const FIRST_PROGRAM_TAG: u8 = 128;
@@ -54,6 +56,7 @@ pub struct State {
     machines: Vec<Box<dyn Machine>>,
     /// Set to imitate an older program.
     pub(crate) level_limit: Option<FeatureLevel>,
+    pub(crate) recorder: Recorder,
 }
 
 impl State {
@@ -98,6 +101,7 @@ impl State {
             log: LogState::default(),
             machines: machines.collect(),
             level_limit: self.level_limit,
+            recorder: Recorder::default(),
         }
     }
 
@@ -133,6 +137,12 @@ impl State {
         sizes.fold(0, u64::saturating_add)
     }
 
+    /// As [`StateMachine::serials`].
+    pub(crate) fn serials(&self, series: Series) -> Option<Range<u64>> {
+        let mut machines = self.machines.iter();
+        machines.find_map(|machine| machine.used_serials(series))
+    }
+
     /// Whether the only state machine of level 1 has a legacy format. The others are empty at that level.
     fn is_legacy_at_level_1(&self) -> bool {
         let is_later = |machine: &dyn Machine| machine.first_level() > FeatureLevel::V1;
@@ -159,24 +169,35 @@ impl State {
         index: u64,
         payload: &Payload,
     ) -> Result<(Outcome<Responses>, bool), BadEntry> {
-        self.log.record(index, payload);
-        let Payload::Normal(entry) = payload else {
-            return Ok((Outcome::Raft, true));
+        self.log.begin(index, payload, &mut self.recorder);
+        let applied = match payload {
+            Payload::Normal(entry) => self.interpret(entry),
+            Payload::Blank | Payload::Membership(_) => Ok((Outcome::Raft, true)),
         };
+        self.recorder.seal(&mut self.log.tree);
+        applied
+    }
+
+    fn interpret(&mut self, entry: &Entry) -> Result<(Outcome<Responses>, bool), BadEntry> {
         if let Some(raise) = entry.raise_level() {
             self.check_supported(raise.level)?;
+        }
+        if entry.control().is_some() {
+            // A term's anchor is the root that includes its TermStart.
+            self.recorder.seal(&mut self.log.tree);
         }
         let handled = match self.log.apply(entry).transpose() {
             Some(handled) => handled,
             None => {
                 let owner = self.owner(entry.tag())?;
-                let mut context = Context::new(&mut self.log, entry);
+                let mut context = Context::new(&mut self.log, &mut self.recorder, entry);
                 if let Some(responses) = self.machines[owner].apply_entry(&mut context)? {
                     return Ok((Outcome::Applied(responses), context.notify));
                 }
                 Err(Violation::AboveLevel)
             }
         };
+        self.recorder.seal(&mut self.log.tree);
         let level = self.log.level;
         let (outcome, event) = match handled {
             Ok(raised @ Outcome::LevelRaised(true)) => (raised, Some(Event::LevelRaised(level))),
@@ -194,7 +215,8 @@ impl State {
             // A node that lacks a later state machine must reach the same state.
             let machines = self.machines.iter_mut();
             for machine in machines.filter(|machine| machine.first_level() <= level) {
-                machine.on_event(&mut Context::new(&mut self.log, entry), event);
+                let mut context = Context::new(&mut self.log, &mut self.recorder, entry);
+                machine.on_event(&mut context, event);
             }
         }
         Ok((outcome, true))
@@ -255,6 +277,7 @@ trait Machine: Any + Send + Sync {
     fn check(&self, body: &[u8]) -> Result<(), BadEntry>;
     fn first_level(&self) -> FeatureLevel;
     fn estimate_bytes(&self) -> u64;
+    fn used_serials(&self, series: Series) -> Option<Range<u64>>;
     /// `None` if a command is above the cluster's level. Then none is applied.
     fn apply_entry(&mut self, context: &mut Context) -> Result<Option<Responses>, BadEntry>;
     fn on_event(&mut self, context: &mut Context, event: Event);
@@ -291,6 +314,10 @@ impl<M: StateMachine> Machine for M {
 
     fn estimate_bytes(&self) -> u64 {
         self.size_bytes()
+    }
+
+    fn used_serials(&self, series: Series) -> Option<Range<u64>> {
+        self.serials(series)
     }
 
     fn apply_entry(&mut self, context: &mut Context) -> Result<Option<Responses>, BadEntry> {

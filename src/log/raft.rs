@@ -23,6 +23,7 @@ mod lease;
 mod log_store;
 mod membership;
 mod network;
+mod operations;
 mod pacing;
 mod peers;
 mod pins;
@@ -327,6 +328,8 @@ impl Log {
             self.0.out.snapshots.queue.clear();
             self.0.out.snapshots.idle().await;
             lock(&self.0.out.snapshots.signatures).release();
+            self.0.out.snapshots.operations.flush();
+            self.0.out.snapshots.operations.idle().await;
             let snapshots = Arc::clone(&self.0.out.snapshots);
             // A panic there is already in the log output.
             let _ = tokio::task::spawn_blocking(move || snapshots.archive.close()).await;

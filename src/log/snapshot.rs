@@ -12,6 +12,7 @@ use crate::format::snapshot::{
 };
 use crate::format::types::LogId;
 use crate::merkle::leaves::Leaves;
+use crate::operations::store::Operations;
 use crate::storage::folder::{Directory, Folder};
 use crate::storage::space::DiskSpace;
 use crate::util::lock;
@@ -52,6 +53,7 @@ pub(crate) struct SnapshotIndexes {
 pub struct Snapshots {
     pub leaves: Leaves,
     pub(crate) archive: Archive,
+    pub(crate) operations: Arc<Operations>,
     pub(crate) queue: Queue,
     pub(crate) signatures: Mutex<Signatures>,
     /// An older, signed file that Raft gets instead of the newest when it next begins a transfer.
@@ -78,6 +80,7 @@ impl Snapshots {
         Self {
             leaves: Leaves::within(Arc::clone(&folder), dir),
             archive: Archive::within(Arc::clone(&folder), dir),
+            operations: Operations::within(Arc::clone(&folder)),
             queue: Queue::default(),
             signatures: Mutex::default(),
             fallback: Mutex::default(),

@@ -10,9 +10,11 @@ pub use records::{MembersRecord, Outcome, TermRecord, Violation};
 
 use crate::archive::manifest::Manifest;
 use crate::format::entry::{Control, Entry, MemberKey};
-use crate::format::level::FeatureLevel;
+use crate::format::level::{FeatureLevel, RaiseLevel};
+use crate::format::salt::SaltSecret;
 use crate::format::types::Payload;
-use crate::merkle::tree::Tree;
+use crate::merkle::tree::{Tree, content};
+use crate::operations::recorder::Recorder;
 use crate::snapshot::schedule::Schedule;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -54,14 +56,32 @@ pub struct LogState {
     pub level: FeatureLevel,
     /// The blocks of the archive. There are none at level 1.
     pub archive: Manifest,
+    /// The secret that salts the Merkle leaves from level 2 on.
+    pub salt_secret: SaltSecret,
 }
 
 impl LogState {
     /// Adds an entry to the Merkle tree and the snapshot schedule, without interpreting it.
     pub fn record(&mut self, index: u64, payload: &Payload) {
+        let mut recorder = Recorder::default();
+        self.begin(index, payload, &mut recorder);
+        recorder.seal(&mut self.tree);
+    }
+
+    /// Moves on to an entry. From level 2 on, the entry has no leaf until the recorder is sealed.
+    pub(crate) fn begin(&mut self, index: u64, payload: &Payload, recorder: &mut Recorder) {
+        let (kind, bytes) = content(payload);
         self.applied_index = index;
-        let len = self.tree.applied(index, payload);
-        self.schedule.applied(len);
+        self.schedule.applied(bytes.len() as u64);
+        if self.level == FeatureLevel::V1 {
+            return self.tree.push(&[&index.to_be_bytes(), &[kind], &bytes]);
+        }
+        let time_ms = match payload {
+            Payload::Normal(entry) => self.log_time_ms.max(entry.time_ms()),
+            Payload::Blank | Payload::Membership(_) => self.log_time_ms,
+        };
+        let entry_hash = self.salt_secret.entry_hash(index, kind, &bytes);
+        recorder.open(self.salt_secret, index, time_ms, entry_hash);
     }
 
     /// The seated members of the current membership, in ascending order of their tokens. They sign checkpoints.
@@ -103,7 +123,7 @@ impl LogState {
                 Outcome::Members
             }
             None => match entry.raise_level() {
-                Some(raise) => Outcome::LevelRaised(self.raise(raise.level)),
+                Some(raise) => Outcome::LevelRaised(self.raise(raise)),
                 None if entry.as_bytes().len() > self.level.entry_len_max() => {
                     return Err(Violation::AboveLevel);
                 }
@@ -114,10 +134,13 @@ impl LogState {
     }
 
     /// Two owners may confirm the same level, so an entry that changes nothing is not a violation.
-    fn raise(&mut self, level: FeatureLevel) -> bool {
-        let rises = level > self.level;
+    fn raise(&mut self, raise: RaiseLevel) -> bool {
+        let rises = raise.level > self.level;
         if rises {
-            self.level = level;
+            if self.level == FeatureLevel::V1 {
+                self.salt_secret = raise.salt_secret;
+            }
+            self.level = raise.level;
             // A new cluster has no state to convert, and without a snapshot a new member needs nobody's confirmation.
             if self.term.is_some() {
                 self.schedule.make_due();

@@ -3,12 +3,14 @@
 use crate::format::entry::{Control, Entry};
 use crate::format::level::FeatureLevel;
 use crate::format::stream::{Decoder, Encoder};
+use crate::operations::recorder::{OperationId, Recorder};
 use crate::state::{LogState, Violation};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::io;
-use std::ops::RangeInclusive;
-use synod_wire::Address;
+use std::ops::{Range, RangeInclusive};
+use synod_proof::{Operation, Series};
+use synod_wire::{Address, Hash};
 
 /// A value that is stored or sent. It is encoded with postcard, so new enum variants go at the end. Equal values must
 /// have equal encodings: use `BTreeMap`, not `HashMap`.
@@ -69,6 +71,11 @@ pub trait StateMachine: Default + Send + Sync + 'static {
         false
     }
 
+    /// The serial numbers that a series has used so far, if this state machine records that series.
+    fn serials(&self, _series: Series) -> Option<Range<u64>> {
+        None
+    }
+
     /// Reacts to an entry that the log has handled itself, such as a change of membership.
     fn observe(&mut self, _context: &mut Context, _event: Event) {}
 }
@@ -88,14 +95,20 @@ pub enum Event<'a> {
 /// The entry that is being applied, and the log's state at that entry. It is the same on every node.
 pub struct Context<'a> {
     log: &'a mut LogState,
+    recorder: &'a mut Recorder,
     pub(crate) entry: &'a Entry,
     pub(crate) notify: bool,
 }
 
 impl<'a> Context<'a> {
-    pub(crate) fn new(log: &'a mut LogState, entry: &'a Entry) -> Self {
+    pub(crate) fn new(log: &'a mut LogState, recorder: &'a mut Recorder, entry: &'a Entry) -> Self {
         let notify = false;
-        Self { log, entry, notify }
+        Self {
+            log,
+            recorder,
+            entry,
+            notify,
+        }
     }
 
     /// The entry's index. The commands of a batch share it.
@@ -108,7 +121,7 @@ impl<'a> Context<'a> {
         self.log.log_time_ms
     }
 
-    /// Terms, members and the Merkle tree, including this entry.
+    /// Terms and members, including this entry. The Merkle tree may lack it until [`Self::seal`] is called.
     pub fn log(&self) -> &LogState {
         self.log
     }
@@ -116,6 +129,21 @@ impl<'a> Context<'a> {
     /// The encoded entry.
     pub fn entry(&self) -> &'a Entry {
         self.entry
+    }
+
+    /// Commits the entry's Merkle leaf to an operation, so that [`crate::Log::prove_operation`] can prove it.
+    ///
+    /// Nothing is recorded at feature level 1, in [`StateMachine::observe`], or after [`Self::seal`]. The position in
+    /// the result is then 0.
+    pub fn record(&mut self, operation: &Operation) -> OperationId {
+        OperationId::new(self.index(), self.recorder.record(operation))
+    }
+
+    /// Ends the entry's operations, and returns the Merkle root that includes the entry. Only a command that has an
+    /// entry of its own should call it.
+    pub fn seal(&mut self) -> Hash {
+        self.recorder.seal(&mut self.log.tree);
+        self.log.tree.root()
     }
 
     /// Records the wallet of the current term's leader. Returns `false` if there is no term, or if it has another author.

@@ -13,5 +13,8 @@ mod operation;
 pub use checkpoint::{Checkpoint, ProofError, Signature, SignedCheckpoint, VOTERS_MAX, Voter};
 pub use inclusion::{EntryLeaf, Inclusion, ProvenOperation, operation_leaf};
 pub use note::{NoteKey, NoteSignature, SignedNote};
-pub use operation::{CounterAction, CounterOperation, CounterOutcome, CounterState, Operation};
+pub use operation::{
+    CounterAction, CounterOperation, CounterOutcome, CounterState, IncrementOperation,
+    IncrementRequest, KvChange, KvOperation, Operation, Series, TradeOperation, TradeOutcome,
+};
 pub use operation::{CounterBody, CounterRequest};

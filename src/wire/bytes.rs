@@ -7,6 +7,13 @@ use crate::ids::{Address, Hash};
 #[derive(Default)]
 pub struct Writer(Vec<u8>);
 
+impl From<Vec<u8>> for Writer {
+    /// Appends to these bytes.
+    fn from(bytes: Vec<u8>) -> Self {
+        Self(bytes)
+    }
+}
+
 impl Writer {
     /// Empty.
     pub fn new() -> Self {

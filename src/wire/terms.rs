@@ -42,6 +42,13 @@ impl Terms {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Price(NonZeroU64);
 
+impl Price {
+    /// 420 for the price 4.20.
+    pub fn hundredths(self) -> u64 {
+        self.0.get()
+    }
+}
+
 /// `4.20`.
 impl fmt::Display for Price {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -103,6 +103,7 @@ impl State {
             schedule: self.pace,
             level: synod_log::FeatureLevel::V1,
             archive: synod_log::Manifest::default(),
+            salt_secret: synod_log::SaltSecret::default(),
         };
         let counter = Counter {
             value: self.value,

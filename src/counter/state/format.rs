@@ -94,6 +94,7 @@ fn load(input: &mut Decoder) -> Result<(LogState, Counter), String> {
         schedule,
         level: FeatureLevel::V1,
         archive: synod_log::Manifest::default(),
+        salt_secret: synod_log::SaltSecret::default(),
     };
     let counter = Counter {
         value,

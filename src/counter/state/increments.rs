@@ -7,6 +7,7 @@ use crate::quota::ClientId;
 use crate::request::{Reply, Request};
 use crate::sessions::SessionId;
 use synod_log::{BATCH_LEN_MAX, Context};
+use synod_proof::{IncrementOperation, IncrementRequest};
 use synod_wire::{Address, Term};
 
 /// The leader that wrote an entry.
@@ -91,7 +92,11 @@ impl Counter {
         if let Some(added) = self.keys.known(client, &add) {
             return added;
         }
-        let added = self.add(context, author, add.count);
+        let request = match add.key {
+            Some(key) => IncrementRequest::Key { hash: key.0 },
+            None => IncrementRequest::Anonymous,
+        };
+        let added = self.add(context, author, add.count, request);
         if let (Added::Now(written), Some(key)) = (added, add.key) {
             self.keys.remember(client, context.time_ms(), key, written);
         }
@@ -117,7 +122,9 @@ impl Counter {
         if let Some(written) = session.find(sequence) {
             return Reply::Added(written.repeated(count));
         }
-        let added = self.add(context, author, count);
+        let hash = id.hash();
+        let request = IncrementRequest::Session { hash, sequence };
+        let added = self.add(context, author, count, request);
         if let Added::Now(written) = added {
             let session = self.sessions.touch(id, time_ms).expect("found above");
             session.remember(sequence, written);
@@ -125,12 +132,23 @@ impl Counter {
         Reply::Added(added)
     }
 
-    fn add(&mut self, context: &mut Context, author: Author, count: u32) -> Added {
+    fn add(
+        &mut self,
+        context: &mut Context,
+        author: Author,
+        count: u32,
+        request: IncrementRequest,
+    ) -> Added {
         let Some(value) = self.value.checked_add(u64::from(count)) else {
             self.raise(context, AlarmKind::CounterFull);
             return Added::Full;
         };
         self.value = value;
+        context.record(&synod_proof::Operation::Increment(IncrementOperation {
+            value,
+            count,
+            request,
+        }));
         self.operations_total += 1;
         if self.operations.len() == OPERATIONS_LEN_MAX {
             self.operations.pop_front();

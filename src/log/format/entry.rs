@@ -139,7 +139,7 @@ impl From<postcard::Error> for BadEntry {
 }
 
 /// An entry. It is encoded once, and those bytes are stored, sent and hashed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Entry {
     bytes: Vec<u8>,
     time_ms: u64,
@@ -229,6 +229,18 @@ impl Entry {
     /// SHA-256 of the canonical encoding.
     pub fn hash(&self) -> Hash {
         Hash(Sha256::digest(&self.bytes).into())
+    }
+}
+
+/// The bytes are left out, because they may hold a client's values or the log's salt secret.
+impl fmt::Debug for Entry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Entry")
+            .field("time_ms", &self.time_ms)
+            .field("tag", &self.body().first())
+            .field("len", &self.bytes.len())
+            .field("control", &self.control)
+            .finish_non_exhaustive()
     }
 }
 

@@ -1,6 +1,7 @@
 //! Feature levels, and the entry that raises a cluster's level. See `docs/design/feature-levels.md`.
 
 use super::extend;
+use super::salt::SaltSecret;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::num::NonZeroU8;
@@ -65,9 +66,20 @@ pub struct RaiseLevel {
     pub level: FeatureLevel,
     /// The member whose owner confirmed it. `None` at bootstrap.
     pub confirmed_by: Option<Token>,
+    /// It becomes the log's secret if this entry ends level 1.
+    pub(crate) salt_secret: SaltSecret,
 }
 
 impl RaiseLevel {
+    /// Draws the secret from the operating system.
+    pub(crate) fn new(level: FeatureLevel, confirmed_by: Option<Token>) -> Self {
+        Self {
+            level,
+            confirmed_by,
+            salt_secret: SaltSecret::random(),
+        }
+    }
+
     pub(crate) fn encode(&self) -> Vec<u8> {
         extend(vec![LOG_TAG, RAISE_LEVEL], self)
     }

@@ -6,6 +6,7 @@
 
 use super::blocks::Blocks;
 use super::proof::Proof;
+use super::tree::above;
 use crate::storage::folder::Folder;
 use crate::util::{lock, to_usize};
 use std::collections::VecDeque;
@@ -178,6 +179,26 @@ impl Leaves {
 
     /// Proves entry `index` against the root of the first `size` entries.
     pub fn prove(&self, index: u64, size: u64, root: Hash) -> Result<Proof, NoProof> {
+        self.checked_path(index, size, root).map(|(_, proof)| proof)
+    }
+
+    /// The root of the first `earlier` entries, checked against the root of the first `size`.
+    pub fn root_at(&self, earlier: u64, size: u64, root: Hash) -> Result<Hash, NoProof> {
+        if earlier == size {
+            return Ok(root);
+        }
+        // The siblings to the left of an entry cover all entries before it.
+        let (leaf, mut proof) = self.checked_path(earlier, size, root)?;
+        let mut left = Vec::new();
+        Proof::make(earlier, size, |range| {
+            let sibling = proof.path.pop().ok_or(NoProof::Missing)?;
+            left.extend((range.start < earlier).then_some(sibling));
+            Ok::<_, NoProof>(sibling)
+        })?;
+        Ok(left.iter().rfold(leaf, |right, left| above(*left, right)))
+    }
+
+    fn checked_path(&self, index: u64, size: u64, root: Hash) -> Result<(Hash, Proof), NoProof> {
         if !(1..=size).contains(&index) {
             let applied = size;
             return Err(NoProof::NotApplied { index, applied });
@@ -188,7 +209,7 @@ impl Leaves {
         let disk = |why: io::Error| NoProof::Disk(why.to_string());
         let proven = self.path(index, size);
         match proven {
-            Ok((leaf, proof)) if proof.root(leaf) == Some(root) => return Ok(proof),
+            Ok((leaf, proof)) if proof.root(leaf) == Some(root) => return Ok((leaf, proof)),
             Err(why) if why.kind() != io::ErrorKind::UnexpectedEof => return Err(disk(why)),
             // what was made of them is worth nothing either
             Ok(_) | Err(_) => *lock(&self.blocks) = Blocks::default(),

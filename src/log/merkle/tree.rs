@@ -1,12 +1,14 @@
 //! The Merkle tree of RFC 6962, section 2.1. Only the right edge is kept: the roots of its perfect subtrees, largest
 //! first.
 //!
-//! A leaf is the entry's index (u64, big-endian), one byte for its kind, and its canonical bytes. The kinds are 0 for a
-//! blank entry, 1 for a normal entry and 2 for a Raft configuration.
+//! At feature level 1, a leaf is the entry's index (u64, big-endian), one byte for its kind, and its canonical bytes.
+//! The kinds are 0 for a blank entry, 1 for a normal entry and 2 for a Raft configuration. At a higher level, a leaf is
+//! a [`synod_proof::EntryLeaf`].
 
 use crate::format::types::{Membership, Payload};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use std::borrow::Cow;
 use synod_proof::merkle::leaf;
 use synod_wire::Hash;
 
@@ -72,19 +74,22 @@ impl Tree {
         self.size += 1;
     }
 
-    /// Appends the leaf of the entry at `index`, and returns the length of the entry's bytes.
-    pub(crate) fn applied(&mut self, index: u64, payload: &Payload) -> u64 {
-        let (kind, bytes): (u8, &[u8]) = match payload {
-            Payload::Blank => (0, &[]),
-            Payload::Normal(entry) => (ENTRY, entry.as_bytes()),
-            Payload::Membership(voters) => (2, &of_voters(voters)),
-        };
-        self.push(&[&index.to_be_bytes(), &[kind], bytes]);
-        bytes.len() as u64
+    /// The roots of its perfect subtrees, largest first.
+    pub(crate) fn edge(&self) -> &[Hash] {
+        &self.edge
     }
 }
 
-/// The leaf of an entry of ours, by its place in the log and its canonical bytes.
+/// The kind and the canonical bytes of an entry.
+pub fn content(payload: &Payload) -> (u8, Cow<'_, [u8]>) {
+    match payload {
+        Payload::Blank => (0, Cow::default()),
+        Payload::Normal(entry) => (ENTRY, entry.as_bytes().into()),
+        Payload::Membership(voters) => (2, of_voters(voters).into()),
+    }
+}
+
+/// The leaf of a normal entry that was applied at feature level 1, from its index and its canonical bytes.
 pub fn entry_leaf(index: u64, bytes: &[u8]) -> Hash {
     leaf(&[&index.to_be_bytes(), &[ENTRY], bytes])
 }

@@ -103,6 +103,9 @@ impl Applier {
         let (outcome, notify) = state.apply(index, &entry.payload)?;
         // The leaf has to be there before anybody sees the new root.
         self.snapshots.leaves.push(index, state.log.tree.last());
+        if let Some(recorded) = state.recorder.take() {
+            self.snapshots.operations.push(recorded);
+        }
         self.snapshots.archive.follow(&mut state.log.archive);
         let (root, log_id) = (state.log.tree.root(), state.log.log_id);
         let is_control = matches!(&entry.payload, Payload::Normal(it) if it.control().is_some());
@@ -137,6 +140,7 @@ impl Applier {
         self.snapshots.archive.follow(&mut live.log.archive);
         lock(&self.shared.checkpoints).installed(&live.log);
         drop(live);
+        self.snapshots.operations.flush();
         spawn_blocking(move || drop(old));
         (self.header, self.last_due) = (header, id.index);
         self.publish(id.index, log_id, true);
@@ -165,6 +169,7 @@ impl Applier {
     async fn take_snapshot(&mut self) -> io::Result<()> {
         let header = self.full_header().await?;
         let index = log_index(header.last);
+        self.snapshots.operations.flush();
         let previous = std::mem::replace(&mut self.last_due, index);
         let is_interleaved = read(&self.shared.state).is_interleaved();
         let was_interleaved = std::mem::replace(&mut self.was_interleaved, is_interleaved);

@@ -154,10 +154,7 @@ impl Log {
         confirmed_by: Option<Token>,
         deadline: Duration,
     ) -> Result<bool, ProposeError> {
-        let raise = RaiseLevel {
-            level,
-            confirmed_by,
-        };
+        let raise = RaiseLevel::new(level, confirmed_by);
         let result = self.append(vec![Ok(raise.encode())], deadline).await.pop();
         match result.expect("one entry has one result")?.outcome {
             Outcome::LevelRaised(rose) => Ok(rose),

@@ -157,17 +157,20 @@ fn the_level_entry_has_one_encoding() {
     let body = RaiseLevel {
         level,
         confirmed_by,
+        salt_secret: SaltSecret([9; 32]),
     }
     .encode();
-    assert_eq!(body, [7, 0, 2, 1, 3]);
+    let with_secret = |head: &[u8]| [head, &[9; 32]].concat();
+    assert_eq!(body, with_secret(&[7, 0, 2, 1, 3]));
     let state = program(V2).state;
     assert_eq!(state.validate(&Entry::new(0, &body)), Ok(()));
-    let invalid: [&[u8]; 5] = [
+    let invalid: [&[u8]; 6] = [
         &[7],
-        &[7, 1, 2, 0],
-        &[7, 0, 0, 0],
-        &[7, 0, 2, 0, 0],
-        &[7, 0, 200, 0],
+        &[7, 0, 2, 0],
+        &with_secret(&[7, 1, 2, 0]),
+        &with_secret(&[7, 0, 0, 0]),
+        &with_secret(&[7, 0, 2, 0, 0]),
+        &with_secret(&[7, 0, 200, 0]),
     ];
     for body in invalid {
         assert!(state.validate(&Entry::new(0, body)).is_err(), "{body:?}");

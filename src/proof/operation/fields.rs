@@ -8,9 +8,13 @@ pub fn unknown(field: &'static str, found: u8) -> BadBytes {
     BadBytes::Value { field, found }
 }
 
+pub fn write_len(out: Writer, len: usize) -> Writer {
+    let len = u32::try_from(len).expect("entries and receipts are far below 4 GiB");
+    out.fixed(&len.to_be_bytes())
+}
+
 pub fn write_bytes(out: Writer, bytes: &[u8]) -> Writer {
-    let len = u32::try_from(bytes.len()).expect("entries and receipts are far below 4 GiB");
-    out.fixed(&len.to_be_bytes()).fixed(bytes)
+    write_len(out, bytes.len()).fixed(bytes)
 }
 
 pub fn read_bytes(input: &mut Reader, field: &'static str) -> Result<Vec<u8>, BadBytes> {
@@ -30,5 +34,8 @@ pub fn write_app(out: Writer, app: Option<Address>) -> Writer {
 
 pub fn read_app(input: &mut Reader) -> Result<Option<Address>, BadBytes> {
     let (is_some, app) = (input.flag("app")?, input.address("app")?);
-    Ok(is_some.then_some(app))
+    match is_some || app == Address::default() {
+        true => Ok(is_some.then_some(app)),
+        false => Err(unknown("app", 0)),
+    }
 }

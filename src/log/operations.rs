@@ -1,0 +1,12 @@
+//! The operations that state machines record, from feature level 2 on: their part in the Merkle tree, their storage
+//! and their proofs. See `docs/design/log.md`.
+
+mod chunk;
+pub mod error;
+mod recent;
+pub mod recorder;
+mod segments;
+pub mod store;
+#[cfg(test)]
+mod tests;
+mod tree;
