@@ -5,6 +5,8 @@
 
 use super::{Inner, Log};
 use crate::format::rpc::{Cosignature, Response, Rpc};
+use crate::operations::error::OperationError;
+use crate::operations::recorder::OperationId;
 use crate::util::lock;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -12,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
-use synod_proof::{Checkpoint, Signature, SignedCheckpoint, SignedNote, Voter};
+use synod_proof::{Checkpoint, ProvenOperation, Signature, SignedCheckpoint, SignedNote, Voter};
 use synod_wire::Token;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -35,6 +37,9 @@ pub enum CheckpointError {
     /// No majority has signed in time, or this node is behind or has stopped. A retry may succeed.
     #[error("no signed checkpoint: {0}")]
     Unavailable(String),
+    /// There is a checkpoint, but this node cannot prove the operation.
+    #[error(transparent)]
+    Operation(#[from] OperationError),
 }
 
 fn unavailable(why: impl ToString) -> CheckpointError {
@@ -106,6 +111,21 @@ impl Log {
                 let silent = || format!("no majority signed within {} ms", deadline.as_millis());
                 unavailable(lock(&collector.failure).clone().unwrap_or_else(silent))
             })
+        })
+    }
+
+    /// An operation with its proof under a signed checkpoint.
+    pub async fn proven(
+        &self,
+        id: OperationId,
+        deadline: Duration,
+    ) -> Result<ProvenOperation, CheckpointError> {
+        let signed = self.checkpoint(id.index, deadline).await?;
+        let (operation, inclusion) = self.prove_operation(id, signed.checkpoint.size).await?;
+        Ok(ProvenOperation {
+            operation,
+            inclusion,
+            signed: Arc::unwrap_or_clone(signed),
         })
     }
 
