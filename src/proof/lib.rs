@@ -9,6 +9,8 @@ pub mod json;
 pub mod merkle;
 mod note;
 mod operation;
+#[cfg(test)]
+mod tests;
 
 pub use checkpoint::{Checkpoint, ProofError, Signature, SignedCheckpoint, VOTERS_MAX, Voter};
 pub use inclusion::{EntryLeaf, Inclusion, ProvenOperation, operation_leaf};

@@ -7,6 +7,7 @@ mod cold_start;
 mod founding;
 mod history;
 mod membership;
+mod operations;
 mod proofs;
 mod sessions;
 mod slow_links;

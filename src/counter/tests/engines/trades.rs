@@ -16,7 +16,7 @@ fn wall_ms() -> u64 {
     u64::try_from(since.unwrap().as_millis()).unwrap()
 }
 
-fn trade(sequence: u64) -> Settlement {
+pub fn trade(sequence: u64) -> Settlement {
     let id = TradeId {
         proposer: Token(1),
         incarnation: Incarnation(1),

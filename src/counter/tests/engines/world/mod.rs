@@ -233,6 +233,8 @@ impl World {
     /// The others reach it, and it knows what the contract says.
     pub fn enter(&mut self, token: u64, node: Node) {
         let engine = node.engine.clone();
+        let note_seed = [u8::try_from(token).unwrap(); 32];
+        Replica::from(engine.clone()).sign_with(Arc::new(key(token)), &note_seed);
         self.links.engines.lock().unwrap().insert(token, engine);
         self.nodes.insert(token, node);
         self.announce();
