@@ -100,9 +100,10 @@ library SynodReceipts {
         uint256 offset = position - 1;
         for (uint256 last = size - 1; last > 0; last >>= 1) {
             // The last node of a level with an odd length has no sibling, and moves up unchanged.
-            if ((offset ^ 1) <= last) {
+            bool isRight = offset % 2 == 1;
+            if (isRight || offset < last) {
                 if (used == path.length) revert BadPath(position, size);
-                node = (offset & 1) == 1 ? _parent(path[used], node) : _parent(node, path[used]);
+                node = isRight ? _parent(path[used], node) : _parent(node, path[used]);
                 ++used;
             }
             offset >>= 1;
