@@ -32,6 +32,7 @@ library SynodReceipts {
         bytes32 digest;
         uint64 coldStarts;
         uint64 recoveryTerm;
+        bytes32 requestHash;
         bytes note;
         string name;
     }
@@ -49,7 +50,7 @@ library SynodReceipts {
     uint8 private constant INCREMENT_KIND = 1;
     uint8 private constant COUNTER_KIND = 4;
     uint256 private constant INCREMENT_LENGTH = 38;
-    uint256 private constant COUNTER_NOTE_OFFSET = 112;
+    uint256 private constant COUNTER_NOTE_OFFSET = 144;
 
     /// A path has the wrong length for this position in a tree of this size, or the position is outside the tree.
     error BadPath(uint64 position, uint64 size);
@@ -125,6 +126,7 @@ library SynodReceipts {
         counter.digest = bytes32(operation[64:96]);
         counter.coldStarts = uint64(bytes8(operation[96:104]));
         counter.recoveryTerm = uint64(bytes8(operation[104:112]));
+        counter.requestHash = bytes32(operation[112:144]);
         (bytes calldata field, bytes calldata rest) = _counterField(operation[COUNTER_NOTE_OFFSET:]);
         counter.note = field;
         (field, rest) = _counterField(rest);

@@ -2,6 +2,7 @@
 
 use crate::common::{Kms, Node, certificate, deploy, dev, devchain, registered, session, url};
 use crate::released::deploy_released;
+use std::collections::BTreeMap;
 use synod_chain::anchor::{self, AnchorContract, AnchorError};
 use synod_chain::governance::{Decision, decide};
 use synod_chain::{Budget, Chain, ChainError, Wallet};
@@ -162,4 +163,19 @@ async fn an_anchor_leaves_enough_ether_for_a_registration_and_an_election() {
     decide(&chain, &dev(0), &payment).await.unwrap();
     let sent = contract.send(&wallet, &checkpoint, &signatures).await;
     sent.unwrap();
+}
+
+#[test]
+fn the_documented_gas_is_the_measured_gas() {
+    let read = |path: &str| std::fs::read_to_string(format!("../../{path}")).unwrap();
+    let page = read("docs/design/checkpoints.md").replace(',', "");
+    for table in ["Anchor", "Receipts"] {
+        let measured = read(&format!("contracts/snapshots/{table}.json"));
+        let measured: BTreeMap<String, String> = serde_json::from_str(&measured).unwrap();
+        assert!(!measured.is_empty());
+        for (call, gas) in measured {
+            let row = format!("| {} | {gas} |", call.replace(',', ""));
+            assert!(page.contains(&row), "the page lacks {row}");
+        }
+    }
 }

@@ -9,6 +9,7 @@ mod https;
 mod liar;
 mod lies;
 mod life;
+mod receipts;
 mod reference;
 mod refusals;
 mod released;
