@@ -105,6 +105,12 @@ faults! {
     NO_EVIDENCE "no-evidence" 404 "No evidence":
         "This node has not verified evidence of that member or session key.",
         "Ask the member itself, or retry when GET /members shows it as admitted.";
+    NO_OPERATION "no-such-operation" 404 "No such operation":
+        "The log has no such operation, or it belongs to another namespace.",
+        "Use the new value, trade id, revision, or index and position from the write's response.";
+    NOT_APPLIED "not-applied-yet" 404 "Not applied yet":
+        "The cluster has not reached this value, revision, log index or size.",
+        "Ask for the receipt after the write has been acknowledged.";
     WRONG_METHOD "wrong-method" 405 "Wrong method":
         "The route exists, but does not support this method.",
         "Use a method listed in the Allow header.";
@@ -162,6 +168,9 @@ faults! {
         "The session has expired, was closed, or never existed. This request added nothing, but an earlier attempt \
          may have.",
         "Open a new session with POST /sessions. Check /log before you repeat a write whose outcome is unknown.";
+    NOT_KEPT "operation-not-kept" 410 "Operation not kept":
+        "This node cannot prove the operation. Nodes keep only recent operations, from feature level 2 on.",
+        "Ask another node. Fetch receipts soon after the write.";
     DROPPED "dropped-route" 410 "This route was dropped":
         "This route of the prototype was removed because it let any client spend the operator's funds.",
         "See `detail` for the replacement.";

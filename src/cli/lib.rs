@@ -5,6 +5,8 @@ mod api;
 mod args;
 #[cfg(feature = "demo")]
 mod demo;
+#[cfg(feature = "operator")]
+mod draft;
 mod kms;
 #[cfg(feature = "operator")]
 mod kv;
@@ -17,6 +19,8 @@ mod owner;
 mod progress;
 #[cfg(feature = "demo")]
 mod prompt;
+#[cfg(feature = "operator")]
+mod receipt;
 mod runtime;
 mod status;
 mod verify;
@@ -47,7 +51,7 @@ const SECTIONS: [(&str, &[&str]); 7] = [
             "contract", "request", "leave", "recover", "snapshot", "upgrade",
         ],
     ),
-    ("Audit", &["verify", "compose-hash"]),
+    ("Audit", &["verify", "receipt", "compose-hash"]),
     ("Help", &["explain", "completions"]),
 ];
 
@@ -188,7 +192,11 @@ fn help_template(synod: &Command) -> String {
 #[cfg(feature = "operator")]
 fn operator_commands() -> impl Iterator<Item = Command> {
     let owners = owner::commands().into_iter();
-    owners.chain([kv::command(), operate::completions::command()])
+    owners.chain([
+        kv::command(),
+        receipt::command(),
+        operate::completions::command(),
+    ])
 }
 
 /// Placeholders that accept any arguments, so that `run` can say what is missing.
@@ -198,8 +206,8 @@ fn operator_commands() -> impl Iterator<Item = Command> {
         .num_args(..)
         .trailing_var_arg(true)
         .allow_hyphen_values(true);
-    let names =
-        "contract kv leave recover request snapshot statement upgrade completions".split(' ');
+    let names = "contract kv leave receipt recover request snapshot statement upgrade completions"
+        .split(' ');
     names.map(move |name| Command::new(name).about(NOT_BUILT).arg(anything.clone()))
 }
 
@@ -223,11 +231,13 @@ fn run(matches: &ArgMatches, extension: Extension) -> anyhow::Result<()> {
         #[cfg(feature = "operator")]
         Some(("kv", args)) => kv::run(args),
         #[cfg(feature = "operator")]
+        Some(("receipt", args)) => receipt::run(args),
+        #[cfg(feature = "operator")]
         Some(("completions", args)) => operate::completions::run(args, command()),
         #[cfg(not(feature = "operator"))]
         Some((
             name @ ("contract" | "leave" | "recover" | "request" | "snapshot" | "statement"
-            | "upgrade" | "completions" | "kv"),
+            | "upgrade" | "completions" | "kv" | "receipt"),
             _,
         )) => {
             anyhow::bail!(

@@ -10,3 +10,6 @@ mod verifier;
 pub use file::{Evidence, IssueError, Issuer, ParseError, RECEIPT_MAX, Receipt};
 pub use signer::{DEVELOPMENT_CHAIN, Signer, distinct_instances, verify_signer};
 pub use verifier::{Class, Verdict, Verifier};
+
+#[cfg(test)]
+mod tests;

@@ -36,6 +36,7 @@ mod owner;
 mod pages;
 mod parting;
 mod providers;
+mod receipts;
 mod recovery;
 mod refusals;
 mod sessions;

@@ -76,6 +76,17 @@ fn bytes_argument(name: &'static str, value_name: &'static str) -> Arg {
 }
 
 fn subcommand(name: &'static str, about: &'static str) -> Command {
+    let key = bytes_argument("key", "KEY").required(true);
+    Command::new(name)
+        .about(about)
+        .after_help(HELP)
+        .arg(key.help("The key, exactly as written"))
+        .args(node_options())
+        .arg(output::json_flag())
+}
+
+/// The options that [`client`] reads.
+pub(crate) fn node_options() -> impl Iterator<Item = Arg> {
     let remote = [
         flag(
             "node",
@@ -85,19 +96,13 @@ fn subcommand(name: &'static str, about: &'static str) -> Command {
         api::tls_pin_option(),
         api::tls_ca_option(),
     ];
-    let key = bytes_argument("key", "KEY").required(true);
-    Command::new(name)
-        .about(about)
-        .after_help(HELP)
-        .arg(key.help("The key, exactly as written"))
-        .args(remote.map(|arg| arg.conflicts_with("data-dir")))
-        .arg(flag(
-            "data-dir",
-            "DIR",
-            "Data directory of a node on this machine. Needs no token",
-        ))
-        .arg(check::token_option())
-        .arg(output::json_flag())
+    let local = flag(
+        "data-dir",
+        "DIR",
+        "Data directory of a node on this machine. Needs no token",
+    );
+    let remote = remote.map(|arg| arg.conflicts_with("data-dir"));
+    remote.into_iter().chain([local, check::token_option()])
 }
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
@@ -130,7 +135,7 @@ fn bytes(args: &ArgMatches, name: &str) -> Option<Vec<u8>> {
     text.cloned().map(OsString::into_vec)
 }
 
-fn client(args: &ArgMatches) -> anyhow::Result<Client> {
+pub(crate) fn client(args: &ArgMatches) -> anyhow::Result<Client> {
     if let Some(dir) = args.get_one::<String>("data-dir") {
         let dir = typed_path(dir).with_context(|| format!("--data-dir {dir}"))?;
         return Ok(Client::unix(&dir.join(CONTROL))?);

@@ -79,6 +79,7 @@ pub(super) async fn members(chain: &Chain, as_json: bool) -> anyhow::Result<()> 
             json!({
                 "token_id": a.token.0, "name": a.name, "owner": a.owner.to_string(), "state": state(a), "incarnation": a.incarnation.0,
                 "wallet": a.wallet.to_string(), "expires_at": a.expires_at, "endpoint": a.endpoint, "leader": view.leader == Some(a.token),
+                "seated": a.seated, "session_key": view.member(a.token).map(|member| member.session.to_string()),
             })
         };
         let rows: Vec<Value> = tokens.iter().map(row).collect();

@@ -3,16 +3,15 @@
 use super::options::{self, text, yes_flag};
 use super::{node, signer, waiting};
 use crate::args::value;
+use crate::draft::Draft;
 use crate::operate::check::secret;
 use crate::output::plain;
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use clap::{Arg, ArgMatches, Command};
-use rand_core::{OsRng, RngCore};
 use serde_json::json;
-use std::fs::{self, File, OpenOptions};
+use std::fs::File;
 use std::io::{BufReader, Seek, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 use synod_api::client::{Client, Method};
 use synod_node::backup::{Header, check_framing};
@@ -125,40 +124,4 @@ async fn restore(args: &ArgMatches, path: &Path) -> anyhow::Result<()> {
     let answer = waiting(args, "uploading the backup", client.upload_backup(file)).await?;
     say!("{}", plain(&answer.message));
     Ok(())
-}
-
-/// A temporary file beside the target. Dropping it removes it.
-struct Draft {
-    path: PathBuf,
-    file: File,
-}
-
-impl Draft {
-    fn create(target: &Path) -> anyhow::Result<Self> {
-        ensure!(
-            !target.exists() || target.is_file(),
-            "it is not a regular file. Give a file name"
-        );
-        let mut path = std::path::absolute(target)?.into_os_string();
-        path.push(format!(".{:08x}.part", OsRng.next_u32()));
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create_new(true).mode(0o600);
-        let (file, path) = (options.open(&path)?, path.into());
-        Ok(Self { path, file })
-    }
-
-    /// Returns the file's length.
-    fn commit(self, target: &Path) -> anyhow::Result<u64> {
-        self.file.sync_all()?;
-        fs::rename(&self.path, target)?;
-        File::open(self.path.parent().context("no directory")?)?.sync_all()?;
-        Ok(self.file.metadata()?.len())
-    }
-}
-
-impl Drop for Draft {
-    fn drop(&mut self) {
-        // After a commit there is nothing to remove.
-        let _ = fs::remove_file(&self.path);
-    }
 }

@@ -90,7 +90,7 @@ pub(super) async fn look(options: &Options) -> anyhow::Result<Seen> {
                 "{} is a directory. Pass the evidence file in it",
                 path.display()
             );
-            let bytes = read_file(path, DOCUMENT_MAX as u64);
+            let bytes = read_file(path, synod_receipt::RECEIPT_MAX as u64);
             return Ok(Seen {
                 bytes: bytes.with_context(|| format!("cannot read {origin}"))?,
                 origin,

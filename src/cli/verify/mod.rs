@@ -8,6 +8,7 @@ mod ask;
 mod attestation;
 mod ca;
 mod options;
+mod receipt;
 mod subject;
 mod tls;
 mod tree;
@@ -16,13 +17,14 @@ mod view;
 use crate::progress::Progress;
 use advice::Advice;
 use anyhow::Context;
-use ask::Target;
+use ask::{Seen, Target};
 use clap::{ArgMatches, Command};
 use options::Options;
 use std::io::{self, ErrorKind, Write};
 use std::process::ExitCode;
 use std::time::SystemTime;
 use subject::{Format, Subject};
+use synod_attest::document::DOCUMENT_MAX;
 use synod_attest::{
     Class, DocumentRefused, Endorsements, Evidence, Expected, Outcome, Policy, Statement, Verdict,
     appraise, bare_quote,
@@ -40,7 +42,8 @@ Examples:
   synod verify localhost:8081                       Show what a node runs, and a policy that would allow it
   synod verify https://node.example:8081 --policy policy.toml --token 1
   synod verify https://node.example:8081 --policy policy.toml --save-ca ca.pem
-  synod verify evidence.json --policy policy.toml --any-age";
+  synod verify evidence.json --policy policy.toml --any-age
+  synod verify receipt.json --policy policy.toml --contract ADDRESS --members members.json";
 const EXIT_VERIFIED: u8 = 0;
 const EXIT_SIMULATED: u8 = 3;
 const EXIT_REFUSED: u8 = 4;
@@ -49,11 +52,10 @@ const EXIT_NO_VERDICT: u8 = 2;
 const PARTS: u64 = 3;
 
 pub(crate) fn command() -> Command {
-    options::arguments(
-        Command::new("verify")
-            .about("Verify a node's attestation evidence against a policy")
-            .after_help(format!("{EXAMPLES}\n\n{EXIT_CODES}")),
-    )
+    let command = Command::new("verify")
+        .about("Verify a node's attestation evidence, or a receipt, against a policy")
+        .after_help(format!("{EXAMPLES}\n\n{EXIT_CODES}"));
+    receipt::arguments(options::arguments(command))
 }
 
 pub(crate) fn run(args: &ArgMatches) -> ExitCode {
@@ -143,7 +145,20 @@ fn look(args: &ArgMatches) -> anyhow::Result<u8> {
             .duration_since(SystemTime::UNIX_EPOCH)?
             .as_secs(),
     };
-    let report = crate::runtime::block_on(judged(&options, now, Progress::start(args)))??;
+    let progress = Progress::start(args);
+    progress.step(0, PARTS, "waiting for the evidence");
+    let mut seen = crate::runtime::block_on(ask::look(&options))??;
+    if matches!(options.target, Target::File(_))
+        && let Some(text) = receipt::recognise(&seen.bytes)?
+    {
+        let (shown, code) = receipt::run(args, &options, &seen.origin, &text, now)?;
+        drop(progress);
+        return print(&shown).map(|()| code);
+    }
+    receipt::reject_options(args)?;
+    // Only a receipt may be larger.
+    seen.bytes.truncate(DOCUMENT_MAX + 1);
+    let report = crate::runtime::block_on(judged(&options, seen, now, progress))??;
     if let (Some(path), Target::Node(url)) = (&options.save_ca, &options.target) {
         let is_refused = matches!(report.verdict.class(), Class::Refused(_));
         match report.whom.filter(|_| !is_refused) {
@@ -158,12 +173,15 @@ fn look(args: &ArgMatches) -> anyhow::Result<u8> {
     } else {
         tree::text(&report)
     };
+    print(&shown).map(|()| exit_code(report.verdict.class()))
+}
+
+fn print(shown: &str) -> anyhow::Result<()> {
     match io::stdout().write_all(shown.as_bytes()) {
         // whoever closed the pipe has read enough
-        Err(why) if why.kind() == ErrorKind::BrokenPipe => (),
-        written => written?,
+        Err(why) if why.kind() == ErrorKind::BrokenPipe => Ok(()),
+        written => Ok(written?),
     }
-    Ok(exit_code(report.verdict.class()))
 }
 
 /// Scripts believe in 0, so nothing but hardware ends with it.
@@ -175,10 +193,12 @@ fn exit_code(class: &Class) -> u8 {
     }
 }
 
-async fn judged(options: &Options, now: u64, progress: Progress) -> anyhow::Result<Report<'_>> {
-    let evidence = "waiting for the evidence";
-    progress.step(0, PARTS, evidence);
-    let seen = ask::look(options).await?;
+async fn judged(
+    options: &Options,
+    seen: Seen,
+    now: u64,
+    progress: Progress,
+) -> anyhow::Result<Report<'_>> {
     let evidence_hash = subject::hash(&seen.bytes);
     let report = |collateral: &str, whom, verdict, advice| Report {
         options,

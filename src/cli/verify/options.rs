@@ -37,9 +37,9 @@ pub(super) struct Options {
 pub(super) fn arguments(command: Command) -> Command {
     command
         .arg(Arg::new("what").value_name("URL|FILE").required(true).help(
-            "A node (HOST:PORT or http(s)://HOST:PORT), which is asked for a fresh quote. Or a file: an evidence \
-             document, a guest agent's GetQuote or Attest response, or a bare quote (binary or hex). A self-signed \
-             HTTPS certificate is accepted only if the evidence names its key",
+            "A node (HOST:PORT or http(s)://HOST:PORT), which is asked for a fresh quote. Or a file: a receipt, \
+             an evidence document, a guest agent's GetQuote or Attest response, or a bare quote (binary or hex). A \
+             self-signed HTTPS certificate is accepted only if the evidence names its key",
         ))
         .arg(value("policy", "FILE").help(
             "Policy file, as in docs/policy.toml [default: refuse every node, and suggest a policy]",
@@ -190,7 +190,7 @@ fn compose(path: &str) -> anyhow::Result<String> {
     })
 }
 
-fn file(option: &str, path: &str, len_max: u64) -> anyhow::Result<Vec<u8>> {
+pub(super) fn file(option: &str, path: &str, len_max: u64) -> anyhow::Result<Vec<u8>> {
     let context = || format!("cannot read {option} {path}");
     let bytes =
         read_file(&typed_path(path).with_context(context)?, len_max).with_context(context)?;

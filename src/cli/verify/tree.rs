@@ -62,7 +62,7 @@ pub(super) fn text(report: &Report<'_>) -> String {
     if !not_checked.is_empty() {
         fact(&mut out, "not checked", &not_checked.join(", "));
     }
-    chain(&mut out, verdict.checks());
+    checks(&mut out, "chain of trust", verdict.checks(), how_to_compare);
     to_do(&mut out, report);
     line(&mut out, &format!("\n{said}"));
     out
@@ -121,8 +121,11 @@ fn platform_facts(out: &mut String, platform: &Platform) {
     fact(out, "", &source);
 }
 
+/// Says how to have a check made that is not configured.
+type Hint = fn(&str) -> &'static str;
+
 /// Parts in the order in which they were judged, from the root down.
-fn chain(out: &mut String, checks: &[Check]) {
+pub(super) fn checks(out: &mut String, heading: &str, checks: &[Check], hint: Hint) {
     let mut parts: Vec<&str> = Vec::new();
     for check in checks {
         if !parts.contains(&check.part) {
@@ -130,7 +133,7 @@ fn chain(out: &mut String, checks: &[Check]) {
         }
     }
     if !parts.is_empty() {
-        line(out, "\nchain of trust");
+        line(out, &format!("\n{heading}"));
     }
     let branch = |is_last: bool| if is_last { "└─" } else { "├─" };
     for (place, part) in parts.iter().enumerate() {
@@ -141,7 +144,7 @@ fn chain(out: &mut String, checks: &[Check]) {
         for (place, check) in of_part.iter().enumerate() {
             let branch = branch(place + 1 == of_part.len());
             let (mark, name) = (mark(check.outcome), check.name);
-            let values = compared(check);
+            let values = compared_with(check, hint);
             line(out, &format!("{stem} {branch} {mark:<14} {name}: {values}"));
         }
     }
@@ -157,10 +160,14 @@ pub(super) fn mark(outcome: Outcome) -> &'static str {
     }
 }
 
-fn compared(check: &Check) -> String {
+pub(super) fn compared(check: &Check) -> String {
+    compared_with(check, how_to_compare)
+}
+
+fn compared_with(check: &Check, hint: Hint) -> String {
     let (expected, found) = (shown(&check.expected), shown(&check.found));
     if check.outcome == Outcome::NotConfigured && expected.starts_with("nothing") {
-        return format!("found {found}; {}", how_to_compare(check.name));
+        return format!("found {found}; {}", hint(check.name));
     }
     if check.expected == check.found {
         return format!("expected and found {expected}");
@@ -174,7 +181,7 @@ fn compared(check: &Check) -> String {
 }
 
 /// Nobody has said what it should be: who can, and how.
-fn how_to_compare(name: &str) -> &'static str {
+pub(super) fn how_to_compare(name: &str) -> &'static str {
     match name {
         "chain id" => "to check it, pass --chain-id NUMBER",
         "contract" => "to check it, pass --contract ADDRESS",
@@ -224,12 +231,12 @@ fn to_do(out: &mut String, report: &Report<'_>) {
     line(out, &format!("With this policy{option}: {}", rules.then));
 }
 
-fn line(out: &mut String, text: &str) {
+pub(super) fn line(out: &mut String, text: &str) {
     out.push_str(text);
     out.push('\n');
 }
 
-fn fact(out: &mut String, name: &str, value: &str) {
+pub(super) fn fact(out: &mut String, name: &str, value: &str) {
     // a String takes everything
     let _ = writeln!(out, "{name:<13} {value}");
 }

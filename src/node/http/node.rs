@@ -27,7 +27,7 @@ use synod_etcd::Etcd;
 use synod_log::{Fence, ProposeError};
 use synod_net::endpoint::Gateways;
 use synod_net::links::Links;
-use synod_wire::{Member, Token};
+use synod_wire::{Member, SessionKey, Token};
 use tokio::sync::Semaphore;
 
 pub(super) const RETRY_AFTER_S: u64 = 1;
@@ -52,6 +52,8 @@ pub struct NodeBackend {
     pub(super) chain: OnceLock<ContractChain>,
     pub(super) wallet: OnceLock<Arc<Wallet>>,
     pub(super) attester: OnceLock<Arc<Attester>>,
+    /// Signs receipts.
+    pub(crate) session: OnceLock<Arc<SessionKey>>,
     pub(super) registered: OnceLock<Registered>,
     /// Set if the policy follows the contract.
     pub(crate) allowed_hashes: OnceLock<Arc<AllowedHashes>>,
@@ -82,6 +84,7 @@ impl NodeBackend {
             chain: OnceLock::new(),
             wallet: OnceLock::new(),
             attester: OnceLock::new(),
+            session: OnceLock::new(),
             registered: OnceLock::new(),
             allowed_hashes: OnceLock::new(),
             backups: OnceLock::new(),

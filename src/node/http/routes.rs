@@ -18,6 +18,7 @@ mod membership;
 mod metrics;
 mod node_backend;
 mod prelude;
+mod receipts;
 pub(super) mod reference;
 mod status;
 mod trades;
@@ -90,6 +91,14 @@ pub(super) fn all() -> Vec<Route> {
             json::<Session>().errors(&[BAD_SESSION, UPGRADE_NEEDED, TOO_MANY_SESSIONS, NOT_NOW, OUTCOME_UNKNOWN]);
         DELETE "/sessions/{session}" Protected counter::sessions::close => "Close a client session, if it is open",
             message().errors(&[BAD_SESSION, UPGRADE_NEEDED, NOT_NOW, OUTCOME_UNKNOWN]);
+        GET "/receipts/increments/{value}" ProtectedOrApp receipts::increment, &["size"]
+            => "Get the receipt for an increment", receipt();
+        GET "/receipts/trades/{id}" ProtectedOrApp receipts::trade, &["size"]
+            => "Get the receipt for a finished trade", receipt();
+        GET "/receipts/revisions/{revision}" Namespaced receipts::revision, &["size"]
+            => "Get the receipt for a key-value write", receipt();
+        GET "/receipts/operations/{index}/{position}" Namespaced receipts::operation, &["size"]
+            => "Get the receipt for any operation, such as a named counter's update", receipt();
         GET "/clock" Protected ledger::clock, READ => "Get the node's vector clock", replicated::<ClockView>();
         GET "/proofs" Protected ledger::proofs, &["from", "limit"]
             => "List proofs of misbehaviour by members", json::<Proofs>().etag();

@@ -59,6 +59,7 @@ impl<'a> Member<'a> {
         let identity = boot::identify(config, disk, &chain, status, node.tls.clone()).await?;
         node.backend.attest(identity.attester.clone());
         node.backend.identify(&identity.wallet);
+        let _ = node.backend.session.set(identity.session.clone());
         let membership =
             boot::register(config, &identity, &chain, disk, status, &node.adoption).await?;
         Ok(Self {

@@ -210,6 +210,10 @@ pub(crate) fn evidence() -> Operation {
     Operation::default().or(200, JSON, parts::evidence())
 }
 
+pub(crate) fn receipt() -> Operation {
+    object().errors(&[NO_OPERATION, NOT_APPLIED, UPGRADE_NEEDED, NOT_KEPT, NOT_NOW])
+}
+
 pub(crate) fn readiness() -> Operation {
     text(TEXT)
         .or_json::<Vec<Part>>(200)

@@ -1,0 +1,99 @@
+//! `synod receipt`: fetches the receipt for one operation from a node.
+
+use crate::args::{flag, typed_path};
+use crate::draft::Draft;
+use crate::{kv, output};
+use anyhow::{Context, anyhow};
+use clap::{Arg, ArgMatches, Command};
+use serde_json::value::RawValue;
+use std::io::Write;
+use std::time::Duration;
+use synod_receipt::{RECEIPT_MAX, Receipt};
+use synod_wire::TradeId;
+
+/// Longer than a node waits for a quorum and then for the signatures, so that its own error arrives first.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+const HELP: &str = "\
+Fetch a receipt soon after the write, because nodes keep only recent operations. synod verify checks it.
+
+Examples:
+  synod receipt increment 7 --output receipt.json
+  synod receipt trade 1-1-3 --node localhost:8082 > receipt.json
+  synod receipt revision 12 --node https://node1.example --tls-ca ca.pem --http-token file:token.txt -o put.json
+  synod verify receipt.json --policy policy.toml";
+
+pub(crate) fn command() -> Command {
+    let argument = |name, help| Arg::new(name).required(true).help(help);
+    let number = |name, help| argument(name, help).value_parser(synod_input::integer);
+    let trade_id = |text: &str| synod_input::value(text).parse::<TradeId>();
+    let kinds = [
+        subcommand("increment", "An increment of the counter")
+            .arg(number("VALUE", "The increment's new_value")),
+        subcommand("trade", "A finished trade")
+            .arg(argument("ID", "The trade's id, such as 1-1-3").value_parser(trade_id)),
+        subcommand("revision", "A put, delete or transaction")
+            .arg(number("REVISION", "The revision in the write's response")),
+        subcommand(
+            "operation",
+            "Any operation, such as a named counter's update",
+        )
+        .arg(number("INDEX", "inclusion.index in a counter's answer"))
+        .arg(number("POSITION", "inclusion.position in that answer")),
+    ];
+    Command::new("receipt")
+        .about("Fetch a receipt that proves a write and its result")
+        .after_help(HELP)
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+        .subcommands(kinds)
+}
+
+fn subcommand(name: &'static str, about: &'static str) -> Command {
+    let output = flag("output", "FILE", "Write to this file [default: stdout]");
+    Command::new(name)
+        .about(about)
+        .after_help(HELP)
+        .arg(output.short('o'))
+        .args(kv::node_options())
+}
+
+pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
+    let (name, args) = args.subcommand().context("See synod receipt --help.")?;
+    let number = |name| args.get_one::<u64>(name).copied().unwrap_or_default();
+    let path = match name {
+        "increment" => format!("increments/{}", number("VALUE")),
+        "trade" => format!("trades/{}", args.get_one::<TradeId>("ID").context("no id")?),
+        "revision" => format!("revisions/{}", number("REVISION")),
+        _ => format!("operations/{}/{}", number("INDEX"), number("POSITION")),
+    };
+    let target = args.get_one::<String>("output").map(|it| typed_path(it));
+    let target = target.transpose().context("--output")?;
+    let client = kv::client(args)?.with_timeout(TIMEOUT);
+    let (client, path) = (
+        client.with_body_limit(RECEIPT_MAX),
+        format!("/receipts/{path}"),
+    );
+    let json: Box<RawValue> = crate::runtime::block_on(client.get(&path))??;
+    let receipt = Receipt::parse(json.get()).map_err(|why| {
+        anyhow!(
+            "cannot use the response: {}",
+            output::plain(&why.to_string())
+        )
+    })?;
+    // Without control characters, the file is safe to print.
+    let text = output::ascii(&receipt.to_json());
+    let Some(target) = target else {
+        return Ok(output::write(&text)?);
+    };
+    let save = || {
+        let mut draft = Draft::create(&target)?;
+        draft.file.write_all(text.as_bytes())?;
+        draft.commit(&target)
+    };
+    let name = output::plain(&target.display().to_string());
+    save().with_context(|| format!("no receipt was saved to {name}"))?;
+    Ok(output::write(&format!(
+        "Saved {name}. It is not verified yet: run synod verify with your policy\n"
+    ))?)
+}

@@ -1,0 +1,213 @@
+//! `GET /receipts/…`: the receipt for an operation, or with `?size=` its Merkle proof against an earlier checkpoint.
+//!
+//! A caller sees only the operations of its own namespace. Any other gets the same error as one that does not exist.
+
+use super::prelude::*;
+use crate::http::node::read_failure;
+use crate::http::request::requester::Requester;
+use crate::http::request::truncate;
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use std::str::FromStr;
+use synod_api::errors::{BAD_QUERY, NO_OPERATION, NOT_APPLIED, NOT_KEPT, UPGRADE_NEEDED};
+use synod_counter::Replica;
+use synod_ledger::TradeRecord;
+use synod_log::{CheckpointError, FeatureLevel, OperationError, OperationId};
+use synod_proof::{Operation, Series};
+use synod_receipt::Receipt;
+use synod_wire::{Address, TradeId};
+
+/// For the read barrier, and again for the voters' signatures.
+const DEADLINE: Duration = Duration::from_secs(5);
+/// How many trades are searched for an id, besides those in memory.
+const ARCHIVED_TRADES_MAX: u64 = 32 * 1_024;
+
+type Segment<T = String> = Result<Path<T>, PathRejection>;
+
+/// A request for a receipt, on a node that has applied every write that was acknowledged before it.
+pub(super) struct Request {
+    node: Arc<NodeBackend>,
+    log: Replica,
+    app: Option<Address>,
+    /// The etcd API's rule: keys need an encrypted connection, and a wallet's signature gives no access to them.
+    may_see_keys: bool,
+    size: Option<u64>,
+}
+
+impl FromRequestParts<Shared> for Request {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, backend: &Shared) -> Result<Self, Problem> {
+        let Node(node) = Node::of(backend)?;
+        let size = Parameters::of(&parts.uri)?.single("size", synod_input::integer)?;
+        let Ok(requester) = Requester::from_request_parts(parts, backend).await;
+        let client = parts.extensions.get::<Client>();
+        let is_private = client.is_some_and(|client| client.encrypted || client.is_local());
+        let retry = |why| not_now(why, RETRY_AFTER_S);
+        backend.readable().map_err(retry)?;
+        let log = node.replica().cloned();
+        let log = log.ok_or_else(|| retry("this node is starting".to_owned()))?;
+        let barrier = log.read_barrier(None, DEADLINE).await;
+        barrier.map_err(|why| retry(read_failure(why)))?;
+        if log.feature_level() < FeatureLevel::V2 {
+            return Err(Problem::of(&UPGRADE_NEEDED).detail(
+                "Receipts need feature level 2, and this cluster is at level 1. Run synod upgrade to see the next step.",
+            ));
+        }
+        Ok(Self {
+            node,
+            log,
+            app: requester.app(),
+            may_see_keys: is_private && !matches!(requester, Requester::Signer(_)),
+            size,
+        })
+    }
+}
+
+pub(super) async fn increment(request: Request, value: Segment) -> Result<Response, Problem> {
+    let value = parse(&segment(value), "a counter value")?;
+    request.require_operator()?;
+    let id = request.log.find_operation(Series::Increments, value).await;
+    request.respond(id.map_err(failure)?).await
+}
+
+pub(super) async fn trade(request: Request, id: Segment) -> Result<Response, Problem> {
+    let id = parse(&segment(id), "a trade id, such as 1-1-3")?;
+    request.require_operator()?;
+    let record = find_trade(&request.log, id).await?;
+    request.respond(OperationId::new(record.index, 1)).await
+}
+
+pub(super) async fn revision(request: Request, revision: Segment) -> Result<Response, Problem> {
+    let revision = parse(&segment(revision), "a revision")?;
+    if !request.may_see_keys {
+        return Err(Problem::of(&NO_OPERATION).detail(
+            "Receipts for keys need what the etcd API needs: the API token or an app's certificate, and TLS from \
+             another machine.",
+        ));
+    }
+    let series = Series::Revisions(request.app);
+    let id = request.log.find_operation(series, revision).await;
+    request.respond(id.map_err(failure)?).await
+}
+
+pub(super) async fn operation(
+    request: Request,
+    place: Segment<(String, String)>,
+) -> Result<Response, Problem> {
+    let (index, position) = segment(place);
+    let index = parse(&index, "a log index")?;
+    let id = OperationId::new(index, parse(&position, "a position")?);
+    request.respond(id).await
+}
+
+impl Request {
+    /// The counter and the ledger are in no app's namespace.
+    fn require_operator(&self) -> Result<(), Problem> {
+        match self.app {
+            None => Ok(()),
+            Some(_) => Err(failure(OperationError::NoSuchOperation)),
+        }
+    }
+
+    async fn respond(&self, id: OperationId) -> Result<Response, Problem> {
+        // This comes first, so that no later error tells a hidden operation from a missing one.
+        let found = self.log.prove_operation(id, id.index).await;
+        let (operation, _) = found.map_err(failure)?;
+        let is_hidden = matches!(operation, Operation::Kv(_)) && !self.may_see_keys;
+        if is_hidden || operation.app() != self.app {
+            return Err(failure(OperationError::NoSuchOperation));
+        }
+        match self.size {
+            Some(size) => self.inclusion(id, size).await,
+            None => self.receipt(id).await,
+        }
+    }
+
+    async fn inclusion(&self, id: OperationId, size: u64) -> Result<Response, Problem> {
+        if size < id.index {
+            return Err(Problem::of(&BAD_QUERY).detail(format!(
+                "The operation is at log index {}, so a checkpoint of size {size} does not contain it. Use a later one.",
+                id.index
+            )));
+        }
+        let proved = self.log.prove_operation(id, size).await;
+        let (operation, inclusion) = proved.map_err(failure)?;
+        Ok(Json(json!({ "operation": operation, "inclusion": inclusion })).into_response())
+    }
+
+    async fn receipt(&self, id: OperationId) -> Result<Response, Problem> {
+        let node = &self.node;
+        let proof = self.log.proven(id, DEADLINE).await;
+        let proof = proof.map_err(|why| match why {
+            CheckpointError::Operation(why) => failure(why),
+            why => unavailable(why),
+        })?;
+        let identity = node.attester.get().zip(node.session.get());
+        let (attester, key) = identity.ok_or_else(|| unavailable("this node is starting"))?;
+        let (chain_id, contract) = (node.config.chain_id, node.config.contract);
+        let receipt = Receipt::issue(chain_id, contract, proof, key, |session| {
+            attester.evidence_of(session).map(Arc::unwrap_or_clone)
+        });
+        let receipt = receipt.map_err(|why| {
+            let remedy = "An UNATTESTED node cannot take part in a receipt. Check GET /members";
+            not_now(format!("{why}. {remedy}, and retry."), RETRY_AFTER_S)
+        })?;
+        let kind = [(header::CONTENT_TYPE, "application/json")];
+        Ok((kind, receipt.to_json()).into_response())
+    }
+}
+
+async fn find_trade(log: &Replica, id: TradeId) -> Result<TradeRecord, Problem> {
+    let (recent, archived) = log.read_local(|state| {
+        let archived = state.accounts.archived(id.proposer).positions;
+        (state.accounts.decision(&id).copied(), archived)
+    });
+    if let Some(record) = recent {
+        return Ok(record);
+    }
+    let from = (archived.end.saturating_sub(ARCHIVED_TRADES_MAX)).max(archived.start);
+    let records = log.archived_trades(from..archived.end).await;
+    let mut records = records.map_err(unavailable)?.into_iter();
+    records.find(|it| it.offer.id == id).ok_or_else(|| {
+        if from > archived.start {
+            return Problem::of(&NOT_KEPT).detail(format!(
+                "No recent trade has the id {id}. For an older one, find its log index in GET /trades, and use \
+                 /receipts/operations/INDEX/1."
+            ));
+        }
+        Problem::of(&NO_OPERATION).detail(format!(
+            "The log has no trade with the id {id}. It may still be pending: see GET /trades."
+        ))
+    })
+}
+
+/// A path that is not text names no operation.
+fn segment<T: Default>(segment: Segment<T>) -> T {
+    segment.map(|Path(text)| text).unwrap_or_default()
+}
+
+fn parse<T: FromStr>(text: &str, what: &str) -> Result<T, Problem> {
+    text.parse().map_err(|_| {
+        let text = truncate(text, 64);
+        Problem::of(&NO_OPERATION).detail(format!("{text:?} is not {what}."))
+    })
+}
+
+fn unavailable(why: impl std::fmt::Display) -> Problem {
+    not_now(format!("{why}. Retry, or ask another node."), RETRY_AFTER_S)
+}
+
+fn failure(why: OperationError) -> Problem {
+    match why {
+        OperationError::NotApplied => Problem::of(&NOT_APPLIED)
+            .detail("The cluster has not reached this value, revision, index or size yet."),
+        OperationError::NotKept => Problem::of(&NOT_KEPT).detail(
+            "This node does not keep the operation. It is too old, or precedes feature level 2 or the snapshot that \
+             this node started from. Ask another node.",
+        ),
+        OperationError::NoSuchOperation => Problem::of(&NO_OPERATION)
+            .detail("Your namespace has no such operation. Use the numbers from the write's response."),
+        why => unavailable(why),
+    }
+}
