@@ -116,13 +116,13 @@ def scratch(prefix: str) -> Iterator[Path]:
 
 
 @contextlib.contextmanager
-def synod(*options: object) -> Iterator[Cluster]:
+def synod(*options: object, binary: str | None = None) -> Iterator[Cluster]:
     """Runs `synod up` until every node serves linearizable reads."""
     first = free_ports(2 * NODES + 1)
     ports = range(first, first + NODES)
     with scratch("synod-") as folder, (folder / "up.log").open("wb") as log:
-        command = [synod_binary(), "up", "--nodes", NODES, "--data-dir", folder / "data", "--base-http-port", first]
-        command += ["--rpc-port", first + NODES, "--udp-port-base", first + NODES, *options]
+        command = [binary or synod_binary(), "up", "--nodes", NODES, "--data-dir", folder / "data"]
+        command += ["--base-http-port", first, "--rpc-port", first + NODES, "--udp-port-base", first + NODES, *options]
         with running(command, stdout=log, stderr=log) as up:
             wait_for("Synod", lambda: all(request(port, "/counter?consistency=linearizable") for port in ports))
             yield Cluster(ports, children(up.pid))
