@@ -58,6 +58,9 @@ faults! {
         "The session id or sequence number is malformed, incomplete, or combined with an idempotency key.",
         "Send the id from POST /sessions and a whole number, either in the headers Synod-Session and \
          Synod-Sequence, or as \"session\" and \"sequence\" in the body.";
+    BAD_COUNTER "bad-counter-request" 400 "Bad counter request":
+        "The name or the body of a request to a named counter is invalid. Nothing was changed.",
+        "Correct what `detail` names. An advance needs {\"expected\": n}. The nonce, the digests and the note are hex.";
     BAD_ADOPTION "bad-adoption" 400 "Bad adoption":
         "The body of POST /adoption does not contain a signature in hex.",
         "Send {\"signature\":\"0x…\"}. To see what the owner must sign, run synod contract adopt --print.";

@@ -21,6 +21,7 @@ pub fn application() -> Application {
         .with_batcher::<Add>()
         .with_batcher::<Request>()
         .with::<synod_kv::Kv>()
+        .with::<synod_monotonic::NamedCounters>()
 }
 
 /// This node's replica of the built-in application. It is cheap to clone, and dereferences to its [`Handle`].

@@ -31,6 +31,7 @@ mod levels;
 mod looking;
 #[path = "../../src/chain/tests/chain/liar.rs"]
 mod lying_rpc;
+mod named_counters;
 mod official_simulator;
 mod owner;
 mod pages;

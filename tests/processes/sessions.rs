@@ -79,6 +79,7 @@ async fn level_1_has_keys_and_points_sessions_to_the_upgrade() -> Result<()> {
     let checkpoint = client().get(url(&world, 1, "/checkpoint"));
     for request in [
         checkpoint,
+        client().get(url(&world, 1, "/counters/a")),
         post("/sessions"),
         increment().body(write.to_string()),
     ] {

@@ -15,9 +15,10 @@ use crate::peers::admission::Admissions;
 use crate::peers::admission::monitor::AllowedHashes;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
+use serde_json::value::RawValue;
 use std::any::Any;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use synod_api::errors::NO_ROUTE;
 use synod_api::problem::Problem;
 use synod_chain::{Chain as ContractChain, Wallet};
@@ -27,6 +28,7 @@ use synod_etcd::Etcd;
 use synod_log::{Fence, ProposeError};
 use synod_net::endpoint::Gateways;
 use synod_net::links::Links;
+use synod_proof::SignedCheckpoint;
 use synod_wire::{Member, SessionKey, Token};
 use tokio::sync::Semaphore;
 
@@ -62,6 +64,8 @@ pub struct NodeBackend {
     pub(super) etcd: OnceLock<Etcd>,
     /// The cluster's CA in PEM format.
     pub(super) ca: OnceLock<String>,
+    /// The checkpoint in the last answer of a named counter, and its JSON.
+    pub(super) checkpoint_json: Mutex<Option<(Arc<SignedCheckpoint>, Arc<RawValue>)>>,
 }
 
 /// Each part is attached once per boot. A second call has no effect.
@@ -91,6 +95,7 @@ impl NodeBackend {
             events: Arc::default(),
             etcd: OnceLock::new(),
             ca: OnceLock::new(),
+            checkpoint_json: Mutex::default(),
         }
     }
 

@@ -19,7 +19,6 @@ pub(super) enum Permission {
     #[allow(dead_code)]
     ProtectedOrApp,
     /// Like `ProtectedOrApp`, but a read needs the credentials of a write, because it appends to the log.
-    #[allow(dead_code)]
     Namespaced,
     /// Anybody may write, because the body carries the owner's signature.
     SelfSigned,

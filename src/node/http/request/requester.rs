@@ -20,7 +20,6 @@ pub(crate) enum Requester {
 
 impl Requester {
     /// The namespace that the request may see. `None` is the one that operators share.
-    #[allow(dead_code)]
     pub(crate) fn app(self) -> Option<Address> {
         match self {
             Self::App(app) => Some(app),

@@ -201,7 +201,7 @@ impl NodeBackend {
         .boxed()
     }
 
-    fn replica_for(&self, forward: bool) -> Result<Replica, IncrementRefused> {
+    pub(super) fn replica_for(&self, forward: bool) -> Result<Replica, IncrementRefused> {
         self.status.look(|snapshot| {
             let Some(registered) = self.registered.get() else {
                 return Err(unavailable(&snapshot.summary));

@@ -77,6 +77,7 @@ async fn of_requests(api: &Api, codes: &mut Codes) {
     let too_long = format!("{SELL}{}", " ".repeat(REQUEST_LEN_MAX));
     for (path, body) in [
         ("/increment", "7"),
+        ("/counters/a", "7"),
         ("/upgrade", "7"),
         ("/restore", "7"),
         ("/trades", "7"),

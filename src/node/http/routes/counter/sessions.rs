@@ -98,7 +98,7 @@ pub(crate) fn upgrade_needed() -> Problem {
     )
 }
 
-fn failure(why: ProposeError) -> Problem {
+pub(in crate::http::routes) fn failure(why: ProposeError) -> Problem {
     match why {
         ProposeError::Unknown { why } => Problem::of(&OUTCOME_UNKNOWN).detail(format!(
             "{why}. The request may still be committed. Send it again unchanged."

@@ -38,6 +38,7 @@ pub(crate) struct Operation {
     pub(super) tagged: bool,
     idempotent: bool,
     sequenced: bool,
+    nonce_optional: bool,
     pub(super) refuses: &'static [Fault],
 }
 
@@ -142,6 +143,11 @@ impl Operation {
         if !takes.is_empty() {
             let shared = parts::parameters();
             let named = |name: &&str| match shared.get(name) {
+                Some(nonce) if self.nonce_optional && *name == "nonce" => {
+                    let mut nonce = nonce.clone();
+                    nonce["required"] = json!(false);
+                    nonce
+                }
                 Some(_) => json!({ "$ref": format!("#/components/parameters/{name}") }),
                 None => {
                     let in_path = !route.query.contains(name);
@@ -220,6 +226,17 @@ pub(crate) fn readiness() -> Operation {
         .or_json::<Vec<Part>>(503)
         .or(503, "application/problem+json", parts::problem_ref())
         .errors(&[NOT_READY])
+}
+
+/// The answer of a named counter. It has one of the statuses in `refusals` if the counter refuses the request.
+pub(crate) fn signed_answer(refusals: &[u16]) -> Operation {
+    let mut operation = Operation::default().or(200, JSON, parts::proven_operation());
+    for &status in refusals {
+        operation = operation.or(status, JSON, parts::proven_operation());
+        operation = operation.or(status, "application/problem+json", parts::problem_ref());
+    }
+    operation.nonce_optional = true;
+    operation.errors(&[BAD_COUNTER, UPGRADE_NEEDED, NOT_NOW, OUTCOME_UNKNOWN])
 }
 
 pub(crate) fn trade_offer() -> Operation {

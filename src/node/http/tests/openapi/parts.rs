@@ -93,6 +93,7 @@ pub(super) fn status_in_words(status: u16) -> &'static str {
         200 => "OK",
         202 => "Offered, but not yet settled",
         304 => "Not modified",
+        403 | 404 | 409 | 412 => "A signed refusal, or an error",
         503 => "Not ready",
         other => panic!("{other} has no words here"),
     }
@@ -261,6 +262,13 @@ pub(super) fn parameters() -> Value {
         ),
         (
             "path",
+            "name",
+            "A counter's name",
+            json!({ "type": "string", "pattern": "^[A-Za-z0-9._~-]{1,128}$" }),
+            json!("disk"),
+        ),
+        (
+            "path",
             "code",
             "An error `code`",
             json!({ "type": "string" }),
@@ -391,6 +399,48 @@ pub(super) fn trades_offered() -> Value {
                 "description": "One result per request, in order, with its HTTP status in `status`.",
             },
         },
+    })
+}
+
+fn hash(description: &str) -> Value {
+    json!({ "type": ["string", "null"], "pattern": "^(0x)?[0-9a-fA-F]{64}$", "description": description })
+}
+
+pub(crate) fn counter_create() -> Value {
+    let schema = json!({
+        "type": "object", "additionalProperties": false,
+        "properties": {
+            "nonce": hash("32 random bytes. Repeat them only in a retry."),
+            "digest": hash("The digest of the caller's state."),
+            "note": { "type": ["string", "null"], "pattern": "^(0x)?([0-9a-fA-F]{2}){0,256}$" },
+        },
+    });
+    json!({ "schema": schema, "example": { "nonce": "5d".repeat(32) } })
+}
+
+pub(crate) fn counter_advance() -> Value {
+    let number = |types: Value, description: &str| {
+        json!({
+            "type": types, "minimum": 0, "maximum": u64::MAX, "pattern": "^[0-9]{1,19}$", "description": description,
+        })
+    };
+    let mut body = counter_create();
+    body["example"]["expected"] = json!(0);
+    body["schema"]["required"] = json!(["expected"]);
+    let fields = &mut body["schema"]["properties"];
+    fields["expected"] = number(json!(["integer", "string"]), "The counter's current value.");
+    fields["expected_digest"] = hash("The counter's current digest.");
+    fields["accept_recovery"] = number(
+        json!(["integer", "string", "null"]),
+        "The cluster's recovery term.",
+    );
+    body
+}
+
+pub(super) fn proven_operation() -> Value {
+    json!({
+        "type": "object", "required": ["operation", "inclusion", "signed"],
+        "description": "The request's result, its Merkle proof, and a checkpoint that a majority has signed.",
     })
 }
 
