@@ -14,8 +14,9 @@ import sys
 from collections import defaultdict
 
 import clusters
-import kv
 from clusters import Cluster, say
+
+import kv
 
 LOAD = os.environ.get("COUNTER_LOAD", str(clusters.ROOT / "target/benches/release/counter_load"))
 # The number of connections that a node accepts grows with this.

@@ -16,7 +16,6 @@ pub(super) enum Permission {
     /// Reads need credentials unless the API listens on loopback. Writes need them except on a development chain.
     Protected,
     /// Like `Protected`, and attested apps may call it too. The handler must keep each in its own namespace.
-    #[allow(dead_code)]
     ProtectedOrApp,
     /// Like `ProtectedOrApp`, but a read needs the credentials of a write, because it appends to the log.
     Namespaced,
