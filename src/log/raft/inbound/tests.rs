@@ -95,6 +95,7 @@ async fn say(engine: &Log, request: &Request) -> String {
         Response::Block(bytes) => format!("{} bytes", bytes.len()),
         Response::Refused { reason, .. } => reason,
         Response::Features(_) | Response::LevelRaised(_) => "levels".to_owned(),
+        Response::Signed(_) | Response::SnapshotSignatures(_) => "signatures".to_owned(),
     }
 }
 
