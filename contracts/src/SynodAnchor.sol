@@ -16,6 +16,7 @@ contract SynodAnchor {
         uint64 size;
         uint64 recoveryTerm;
         uint64 blockTime; // Unix seconds
+        uint64 term; // the membership contract's term at that time; only a later recovery gives this anchor up
     }
 
     /// The contract whose voters sign.
@@ -48,7 +49,8 @@ contract SynodAnchor {
             root: checkpoint.root,
             size: checkpoint.size,
             recoveryTerm: checkpoint.recoveryTerm,
-            blockTime: uint64(block.timestamp)
+            blockTime: uint64(block.timestamp),
+            term: membership.office().term
         });
         emit CheckpointAnchored(checkpoint.recoveryTerm, checkpoint.size, checkpoint.logId, checkpoint.root);
     }

@@ -70,14 +70,14 @@ contract AnchorTest is Cluster {
     }
 
     function test_anyone_records_a_checkpoint_that_a_majority_signed() public {
-        assertEq(abi.encode(anchors.latest()), new bytes(160));
+        assertEq(abi.encode(anchors.latest()), new bytes(192));
         Checkpoints.Checkpoint memory it = checkpoint(1, 10);
         Checkpoints.Signature[] memory signatures = sign(it, pair(b, c));
         vm.expectEmit(address(anchors));
         emit SynodAnchor.CheckpointAnchored(1, 10, it.logId, it.root);
         vm.prank(stranger);
         anchors.anchor(it, signatures);
-        assertEq(abi.encode(anchors.latest()), abi.encode(it.logId, it.root, 10, 1, block.timestamp));
+        assertEq(abi.encode(anchors.latest()), abi.encode(it.logId, it.root, 10, 1, block.timestamp, synod.office().term));
     }
 
     function test_the_membership_address_must_have_code() public {

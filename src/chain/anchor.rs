@@ -30,6 +30,8 @@ pub struct Anchored {
     pub recovery_term: Term,
     /// The time of the block that recorded it, in Unix seconds.
     pub block_time: u64,
+    /// The membership contract's term when it was recorded.
+    pub term: Term,
 }
 
 /// Why the anchor contract cannot be used, or why an anchor was not recorded.
@@ -153,6 +155,7 @@ impl AnchorContract {
             root: convert::hash(latest.root),
             recovery_term: Term(latest.recoveryTerm),
             block_time: latest.blockTime,
+            term: Term(latest.term),
         }))
     }
 

@@ -211,6 +211,15 @@ impl Chain {
         self.view_of(block).await
     }
 
+    /// As [`Self::view`], and concurrently reads something else at the same block.
+    pub async fn view_with<T, F: Future<Output = Result<T, ChainError>>>(
+        &self,
+        read: impl FnOnce(BlockRef) -> F,
+    ) -> Result<(ChainView, T), ChainError> {
+        let block = self.head().await?;
+        tokio::try_join!(self.view_of(block), read(block))
+    }
+
     /// The same at an earlier block; none = the endpoint's chain is not that long. Endpoints keep some hundred blocks.
     pub async fn view_at(&self, number: u64) -> Result<Option<ChainView>, ChainError> {
         match self.block(number).await? {

@@ -64,6 +64,7 @@ async fn the_released_membership_contract_gets_anchors_that_can_be_read_at_any_b
         assert_eq!((found.log_id, found.root), (sent.log_id, sent.root));
         assert_eq!((found.size, found.recovery_term), (sent.size, Term(1)));
         assert_eq!(found.block_time, block.time);
+        assert_eq!(found.term, chain.view().await.unwrap().term);
     }
 }
 
