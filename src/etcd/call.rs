@@ -165,6 +165,9 @@ impl Call {
         if self.shared.health.borrow().is_stopping {
             return Err(STOPPED);
         }
+        if let Some(reason) = why.pause_reason() {
+            return Err(Error::paused(reason));
+        }
         self.check_leader()?;
         if retries.pause().await {
             return Ok(());

@@ -45,6 +45,14 @@ impl Error {
         Self { code, message }
     }
 
+    /// Nothing was written.
+    pub fn paused(reason: &str) -> Self {
+        Self {
+            code: Code::Unavailable,
+            message: format!("synod: writes are paused because {reason}").into(),
+        }
+    }
+
     /// Whether the same request may succeed later, or on another node.
     pub fn is_transient(&self) -> bool {
         self.code == Code::Unavailable

@@ -252,6 +252,7 @@ pub struct Fence {
     /// Who refuses what we write, because it does not see the members that we see, or because of our clock: since when, and last.
     disputed: Mutex<BTreeMap<Token, (Instant, Instant)>>,
     pub(crate) voter_keys: watch::Sender<BTreeMap<Token, SessionPublic>>,
+    paused: Mutex<Option<&'static str>>,
 }
 
 impl Fence {
@@ -271,6 +272,7 @@ impl Fence {
             passed_by: Mutex::new(None),
             disputed: Mutex::default(),
             voter_keys: watch::Sender::default(),
+            paused: Mutex::default(),
         }
     }
 
@@ -296,6 +298,16 @@ impl Fence {
     /// Look at the standing.
     pub fn read<R>(&self, look: impl FnOnce(&FenceState) -> R) -> R {
         look(&lock(&self.standing))
+    }
+
+    /// While there is a reason, the leader refuses every submitted write. Entries that it proposes itself still pass.
+    pub fn pause_writes(&self, reason: Option<&'static str>) {
+        *lock(&self.paused) = reason;
+    }
+
+    /// The reason that [`Self::pause_writes`] has set.
+    pub fn paused(&self) -> Option<&'static str> {
+        *lock(&self.paused)
     }
 
     /// How often was what refused?

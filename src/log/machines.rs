@@ -105,6 +105,24 @@ impl State {
         }
     }
 
+    /// Captures the state as cheaply as a snapshot does, so that the copy can be built without the lock.
+    pub(crate) fn fork(&self) -> Fork {
+        let (log, level_limit) = (self.log.clone(), self.level_limit);
+        let forks = Vec::from_iter(self.machines.iter().map(|machine| machine.fork()));
+        Box::new(move || {
+            let machines = forks
+                .into_iter()
+                .map(|fork| fork())
+                .collect::<Result<_, _>>()?;
+            Ok(Self {
+                log,
+                machines,
+                level_limit,
+                recorder: Recorder::default(),
+            })
+        })
+    }
+
     /// Names the program's own state machines and their tags. It is empty if there are only built-in ones.
     pub fn layout(&self) -> String {
         let ids = self.machines.iter().map(|machine| machine.id());
@@ -268,6 +286,9 @@ fn check_commands<M: StateMachine>(body: &[u8]) -> Result<(), BadEntry> {
 /// Encodes the state that one state machine had when the section was made.
 type Section = Box<dyn Fn(&mut Encoder) -> io::Result<()> + Send>;
 
+/// Builds a copy of a captured state.
+pub(crate) type Fork<T = State> = Box<dyn FnOnce() -> Result<T, &'static str>>;
+
 /// [`StateMachine`] as a trait object.
 trait Machine: Any + Send + Sync {
     fn id(&self) -> (u8, &'static str);
@@ -282,6 +303,7 @@ trait Machine: Any + Send + Sync {
     fn apply_entry(&mut self, context: &mut Context) -> Result<Option<Responses>, BadEntry>;
     fn on_event(&mut self, context: &mut Context, event: Event);
     fn section(&self) -> Section;
+    fn fork(&self) -> Fork<Box<dyn Machine>>;
     fn load(&mut self, input: &mut Decoder) -> Result<(), String>;
     fn save_interleaved(&self, out: &mut Encoder, log: &LogState) -> io::Result<()>;
     fn load_interleaved(&mut self, input: &mut Decoder) -> Result<LogState, String>;
@@ -337,6 +359,11 @@ impl<M: StateMachine> Machine for M {
     fn section(&self) -> Section {
         let snapshot = self.snapshot();
         Box::new(move |out| out.put(&(M::TAG, M::NAME, &snapshot)))
+    }
+
+    fn fork(&self) -> Fork<Box<dyn Machine>> {
+        let snapshot = self.snapshot();
+        Box::new(move || Ok(Box::new(M::restore(snapshot)?) as Box<dyn Machine>))
     }
 
     fn load(&mut self, input: &mut Decoder) -> Result<(), String> {

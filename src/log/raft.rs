@@ -25,6 +25,7 @@ mod membership;
 mod network;
 mod operations;
 mod pacing;
+mod past_root;
 mod peers;
 mod pins;
 mod propose;

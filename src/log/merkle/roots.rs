@@ -42,6 +42,14 @@ impl Roots {
         self.recent.push_back((index, root));
     }
 
+    /// This node's root at a recent index.
+    pub fn at(&self, index: u64) -> Option<Hash> {
+        let place = self
+            .recent
+            .binary_search_by_key(&index, |(index, _)| *index);
+        Some(self.recent.get(place.ok()?)?.1)
+    }
+
     /// One of the `voters`, of whom we are one too, says what its root at `index` is.
     pub fn hear(
         &mut self,
@@ -54,12 +62,7 @@ impl Roots {
         self.named.retain(|token, _| voters.contains(token));
         self.ahead.retain(|token, _| voters.contains(token));
         let (index, root) = self.reached(from, (index, root))?;
-        let place = self
-            .recent
-            .binary_search_by_key(&index, |(index, _)| *index)
-            .ok()?;
-        let (_, own) = self.recent.get(place)?;
-        if *own == root {
+        if self.at(index)? == root {
             self.differ.remove(&from);
             return None;
         }

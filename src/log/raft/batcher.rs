@@ -187,7 +187,7 @@ impl<W: Batchable> Writer<W> {
     ) -> Result<W::Response, ProposeError> {
         let log = &self.log.0;
         log.ensure_elected().map_err(|_| log.not_leader())?;
-        log.accepts_writes()?;
+        log.accepts_client_writes()?;
         self.log.ensure_level(write.level()).map_err(unavailable)?;
         write.validate().map_err(unavailable)?;
         let bytes = self.queue.reserve(&write, self.log.feature_level())?;
@@ -234,6 +234,12 @@ impl Inner {
             false => Ok(()),
             true => Err(unavailable("writes are paused during a leadership change")),
         }
+    }
+
+    fn accepts_client_writes(&self) -> Result<(), ProposeError> {
+        self.accepts_writes()?;
+        let reason = self.out.fence.paused();
+        reason.map_or(Ok(()), |reason| Err(ProposeError::paused(reason)))
     }
 
     /// Sends an encoded write to the leader, and returns the encoded response.
@@ -394,7 +400,7 @@ async fn write_batch<W: Batchable>(
     wallet: Address,
     batch: Vec<W>,
 ) -> Result<Vec<W::Response>, ProposeError> {
-    log.0.accepts_writes()?;
+    log.0.accepts_client_writes()?;
     let body = encode_commands::<W::Machine>(&W::pack(wallet, batch));
     let body = body.map_err(|why| why.to_string());
     let result = log.append(vec![body], ENTRY_WITHIN).await.pop();

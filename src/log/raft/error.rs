@@ -43,6 +43,24 @@ pub enum ProposeError {
     },
 }
 
+/// A forwarded error is only text, so these words identify a pause.
+const PAUSED: &str = "writes are paused because ";
+
+impl ProposeError {
+    /// The error for a write while [`crate::Fence::pause_writes`] has this reason.
+    pub fn paused(reason: &str) -> Self {
+        unavailable(format!("{PAUSED}{reason}"))
+    }
+
+    /// The reason, if the leader has paused writes. That can last much longer than a change of leader.
+    pub fn pause_reason(&self) -> Option<&str> {
+        match self {
+            Self::Unavailable { why } => Some(why.split_once(PAUSED)?.1),
+            Self::NotLeader { .. } | Self::Unknown { .. } => None,
+        }
+    }
+}
+
 pub fn not_leader(leader_id: Option<u64>) -> ProposeError {
     let leader = leader_id.map(Token);
     ProposeError::NotLeader { leader }

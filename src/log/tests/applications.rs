@@ -44,6 +44,21 @@ async fn followers_forward_writes_and_read_them_linearizably() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_pause_refuses_local_and_forwarded_writes_but_not_the_leaders_own_entries() {
+    let world = World::born().await;
+    world.nodes[&1].fence.pause_writes(Some("of a test"));
+    for token in [1, 2] {
+        let refused = notes(&world, token).submit((7, String::new())).await;
+        assert_eq!(refused.unwrap_err().pause_reason(), Some("of a test"));
+    }
+    world.count(1).await;
+    world.nodes[&1].fence.pause_writes(None);
+    assert!(copy(&world, 1).notes.is_empty());
+    write(&notes(&world, 2), 1, 1).await;
+    world.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_a_quorum_serves_no_linearizable_read() {
     let world = World::born().await;
     world.agree(0).await;

@@ -1,0 +1,170 @@
+//! Computes the Merkle root that this node's log has at a given size, whether or not it has applied that much.
+
+use super::Log;
+use crate::format::types::log_index;
+use crate::machines::Fork;
+use crate::merkle::leaves::NoProof;
+use crate::merkle::proof::Proof;
+use crate::merkle::tree::{Tree, above};
+use crate::storage::LogStore;
+use crate::util::lock;
+use futures_util::future::BoxFuture;
+use std::sync::Arc;
+use synod_wire::Hash;
+use tokio::runtime::Handle;
+use tokio::task::spawn_blocking;
+
+impl Log {
+    /// The root over the first `size` entries.
+    ///
+    /// An earlier root is proved against the current one, so an edited leaves file causes an error and never a wrong
+    /// root. A later root depends on the results of entries that may not be committed. They are applied to a copy of the
+    /// state, which is expensive, and the root holds only as long as they are not truncated.
+    pub fn root_at(&self, size: u64) -> BoxFuture<'static, Result<Hash, NoProof>> {
+        let out = Arc::clone(&self.0.out);
+        let (log, runtime) = (self.clone(), Handle::current());
+        let compute = move || {
+            let (applied, root, fork) = log.with_state(|state| {
+                let fork = (state.log.applied_index < size).then(|| state.fork());
+                (state.log.applied_index, state.log.tree.root(), fork)
+            });
+            if let Some(fork) = fork {
+                return replay(&runtime, &out.store, fork, size);
+            }
+            let recent = lock(&out.applied.roots).at(size);
+            match recent.or((size == applied).then_some(root)) {
+                Some(root) => Ok(root),
+                None => Ok(root_before(&out.snapshots.leaves.prove(
+                    size + 1,
+                    applied,
+                    root,
+                )?)),
+            }
+        };
+        Box::pin(async { spawn_blocking(compute).await.map_err(failed)? })
+    }
+}
+
+fn failed(why: impl ToString) -> NoProof {
+    NoProof::Disk(why.to_string())
+}
+
+/// Blocks the thread.
+fn replay(runtime: &Handle, store: &LogStore, fork: Fork, size: u64) -> Result<Hash, NoProof> {
+    let mut state = fork().map_err(failed)?;
+    while state.log.applied_index < size {
+        let applied = state.log.applied_index;
+        let entries = runtime.block_on(store.first_entries(applied..size));
+        let entries = entries.map_err(failed)?;
+        // The log is too short, or was compacted meanwhile.
+        if entries
+            .first()
+            .is_none_or(|entry| entry.log_id.index != applied)
+        {
+            return Err(NoProof::NotApplied {
+                index: size,
+                applied,
+            });
+        }
+        for entry in entries {
+            let index = log_index(Some(entry.log_id));
+            state.apply(index, &entry.payload).map_err(failed)?;
+        }
+    }
+    Ok(state.log.tree.root())
+}
+
+/// The root over the leaves before the proved one. The left siblings on its path are their perfect subtrees.
+fn root_before(proof: &Proof) -> Hash {
+    let (mut from, mut to, mut left) = (0, proof.size, Vec::new());
+    for sibling in proof.path.iter().rev() {
+        let middle = from + (1_u64 << (to - from - 1).ilog2());
+        if proof.index <= middle {
+            to = middle;
+        } else {
+            left.push(*sibling);
+            from = middle;
+        }
+    }
+    let root = left
+        .into_iter()
+        .rev()
+        .reduce(|right, left| above(left, right));
+    root.unwrap_or_else(|| Tree::default().root())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Mute;
+    use crate::tests::world::{PATIENCE, World, eventually, up};
+    use std::convert::Infallible;
+    use std::ops::Range;
+
+    #[test]
+    fn the_proof_of_the_next_leaf_gives_every_earlier_root() {
+        let tree = |range: Range<u64>| {
+            let mut tree = Tree::default();
+            range.for_each(|leaf| tree.push(&[&leaf.to_be_bytes()]));
+            tree.root()
+        };
+        for applied in 1..=34 {
+            for size in 0..applied {
+                let Ok(proof) = Proof::make(size + 1, applied, |it| Ok::<_, Infallible>(tree(it)));
+                assert_eq!(root_before(&proof), tree(0..size), "{size} of {applied}");
+            }
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn an_unapplied_entry_gives_the_leaders_root_and_changes_no_state() {
+        let mut world = World::born().await;
+        world.raise().await;
+        world.count(2).await;
+        world.agree(2).await;
+        let before = world.engine(3).root();
+        // Node 3 stores the next entry, and is cut off before it learns that the entry is committed.
+        let follower = Log::clone(world.engine(3));
+        world.tap(move |_, to, _, answer| {
+            let has_entry = log_index(follower.0.out.store.last()) > before.0;
+            to == 1 || to == 3 && (answer.is_some() || !has_entry)
+        });
+        world.engine(1).propose(up(1), PATIENCE).await.unwrap();
+        let (size, root) = world.engine(1).root();
+        world.tap(|_, _, _, _| false);
+        let dir = world.stop(3).await;
+        world.start(3, dir, Mute::Muted).await;
+
+        let log = world.engine(3);
+        assert_eq!((log.root(), size), (before, before.0 + 1));
+        assert_eq!(log.root_at(size).await, Ok(root));
+        assert_eq!(log.root(), before);
+        assert!(log.root_at(size + 1).await.is_err());
+        world.end().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_root_before_the_snapshot_is_proved_and_edited_leaves_give_none() {
+        let mut world = World::born().await;
+        world.raise().await;
+        world.count(1).await;
+        let (size, root) = world.engine(1).root();
+        world.grow(600).await;
+        let snapshots = Arc::clone(&Log::clone(world.engine(1)).0.out.snapshots);
+        let has_snapshot = move || log_index(snapshots.last().map(|(id, _)| id)) > size;
+        eventually("a later snapshot", has_snapshot).await;
+        world.tap(|_, _, _, _| false);
+        let dir = world.stop(1).await;
+        world.start(1, dir, Mute::Muted).await;
+        assert_eq!(world.engine(1).root_at(size).await, Ok(root));
+
+        let dir = world.stop(1).await;
+        let file = dir.path().join("leaves");
+        let mut leaves = std::fs::read(&file).unwrap();
+        leaves[0] ^= 1;
+        std::fs::write(&file, leaves).unwrap();
+        world.start(1, dir, Mute::Muted).await;
+        assert_eq!(world.engine(1).root_at(size).await, Err(NoProof::Missing));
+        world.end().await;
+    }
+}
