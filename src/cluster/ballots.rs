@@ -84,6 +84,7 @@ impl Cluster {
             BallotRefusal::Behind,
         )?;
         need(!self.view_outdated, BallotRefusal::Deadline)?;
+        need(!self.anchor_is_unread(), BallotRefusal::Deadline)?;
         Ok(voice)
     }
 

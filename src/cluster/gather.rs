@@ -107,6 +107,7 @@ impl Cluster {
         let (ballot, votes) = (gathering.ballot, &gathering.votes);
         let is_enough = gathering.signed.len() as u64 >= view.quorum()
             && self.rules_out_loss(ballot.term, votes)
+            && self.anchor_allows_votes(ballot.term, votes)
             && self.could_win_raft_vote(votes);
         if !is_enough {
             return;

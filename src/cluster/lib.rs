@@ -7,6 +7,7 @@
 //! The leader in office hands over to the highest id that keeps up: when people force an election, and by itself to a higher id that has been well
 //! for a while (`handover.rs`).
 
+mod anchor;
 mod ballots;
 mod candidate;
 mod certificate;
@@ -30,6 +31,7 @@ mod settings;
 mod stall;
 mod unseated;
 
+pub use anchor::AnchorCheck;
 pub use detector::{Detector, Health};
 pub use events::{CallRefusal, Effect, EngineFacts, Event, Identity, Notice, Promise};
 pub use lifecycle::{Ended, Lifecycle, affords_restart, removal_timeout};
@@ -61,6 +63,7 @@ pub struct Cluster {
     chain: Option<ChainView>,
     chain_silent: bool,
     view_outdated: bool,
+    anchor_check: AnchorCheck,
     /// Between two blocks, as seen last.
     block_ms: Option<u64>,
     /// When this term was first seen here.
@@ -150,6 +153,7 @@ impl Cluster {
             chain: None,
             chain_silent: false,
             view_outdated: false,
+            anchor_check: AnchorCheck::Passed,
             block_ms: None,
             term_since: now,
             engine: EngineFacts::default(),

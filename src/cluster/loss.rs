@@ -21,13 +21,7 @@ pub enum Loss {
 impl Cluster {
     /// What an owner is asked to accept; none = nothing is lost, as far as we know, or others may still mend it.
     pub fn loss(&self) -> Option<Loss> {
-        // the others may do without us
-        let turn = self.settings.cold_start_wait_ms + self.settings.gather_ms;
-        let waits = self.cold_since.is_some_and(|at| self.now - at >= turn);
-        let muted = !self.mute.may_speak() && self.is_voter();
-        // whoever was elected a moment ago may go on without us
-        let nobody_leads = self.leader_gone();
-        if !muted || !waits || !nobody_leads || !self.starts_cold() {
+        if !self.cold_start_is_late() {
             return None;
         }
         if self.me.lost {
@@ -39,6 +33,15 @@ impl Cluster {
         let anchor = self.log_anchor().index;
         let known = others.iter().any(|(.., committed)| *committed >= anchor);
         (!self.has_anchor() && !known).then_some(Loss::Short { found })
+    }
+
+    /// Whether this node is a recovering voter, and the others have had time to finish the cold start without it.
+    pub(crate) fn cold_start_is_late(&self) -> bool {
+        let turn = self.settings.cold_start_wait_ms + self.settings.gather_ms;
+        let waits = self.cold_since.is_some_and(|at| self.now - at >= turn);
+        let muted = !self.mute.may_speak() && self.is_voter();
+        // A node that was elected a moment ago may still start its term.
+        muted && waits && self.leader_gone() && self.starts_cold()
     }
 
     /// The owner's word: until it is unmuted, this boot votes in a cold start whatever is lost, and takes a snapshot that only unmuted members vouch for. False: it is no cold start, and nothing changes.
@@ -66,19 +69,21 @@ impl Cluster {
 
     /// How we ask for ballots; none = we do not stand.
     pub(crate) fn stands(&self) -> Option<Cold> {
+        if self.anchor_is_unread() {
+            return None;
+        }
         if self.mute.may_speak() {
-            return Some(if self.starts_cold() {
-                Cold::Yes
-            } else {
-                Cold::No
-            });
+            return match self.starts_cold() {
+                true => self.cold_request(),
+                false => Some(Cold::No),
+            };
         }
         // with our log, or in order to begin one where none is left
         let offers = self.engine.born || !self.me.lost || self.is_log_gone();
         if !offers || !self.starts_cold() {
             return None;
         }
-        if !self.me.lost && self.has_anchor() {
+        if !self.me.lost && self.has_anchor() && self.passes_anchor_check() {
             let position = self.engine.position;
             let could_win =
                 self.owner_approves(position) || self.cold_start_could_succeed(position);
@@ -175,7 +180,7 @@ impl Cluster {
     }
 
     /// The other voters that are here: how long each log is, and how much of it is committed.
-    fn present(&self) -> Vec<(Token, LogPosition, u64)> {
+    pub(crate) fn present(&self) -> Vec<(Token, LogPosition, u64)> {
         let others = self.voters().into_iter().filter_map(|token| {
             let here = self.detector.health(token) != Health::Failed && token != self.me.token;
             let beat = self.peers.get(&token).filter(|_| here)?;

@@ -157,6 +157,9 @@ impl Cluster {
         {
             return;
         }
+        if !self.anchor_allows_term(term) {
+            return;
+        }
         if !self.engine.born {
             self.birth(term);
         } else if !self.leads() {

@@ -19,6 +19,9 @@ impl Cluster {
         let Some(term) = self.won().filter(|_| waits && self.log_lacks_voices()) else {
             return;
         };
+        if !self.passes_anchor_check() && self.recovered.is_empty() {
+            return;
+        }
         let Some(view) = &self.chain else { return };
         let position = self.engine.position;
         let ballot = Ballot {

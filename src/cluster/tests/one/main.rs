@@ -1,5 +1,6 @@
 //! One machine, told by hand what the contract and its engine say.
 
+mod anchor;
 mod cold_winner;
 mod full_disk;
 mod idle;
