@@ -47,6 +47,11 @@ services:
         election-timeout = 2
         # One stale disk loses no acknowledged write. Set 0 for a cluster of one, or each restart needs its owner.
         rollback-tolerance = 1
+        # Records checkpoints on chain, so that a rollback of all disks undoes only what came after the last one. Run
+        # `synod contract deploy-anchor` for the address, and read docs/anchors.md.
+        # anchor-contract = "0x..."
+        # anchor-interval = "1h"
+        # anchor-pause = false
 
         # Admit peers that run this same compose file and guest image on up-to-date hardware.
         [policy]

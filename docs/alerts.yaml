@@ -139,6 +139,22 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot deliver some messages in causal order"
           description: "An earlier message is missing. Check whether a member is down."
+  - name: synod-anchors
+    rules:
+      - alert: SynodAnchorOverdue
+        expr: max by (job) (synod_anchor_overdue) == 1
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }}: the anchor is overdue, so a rollback of all disks could undo more writes"
+          description: "See anchor.error in the leader's /status. Check its gas, its RPC endpoints and its host."
+      - alert: SynodAnchorConflict
+        expr: synod_anchor_conflict == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has a log that does not contain the anchor"
+          description: "Its disk may have been rolled back. See its /status and docs/anchors.md."
   - name: synod-kv
     rules:
       - alert: SynodStoreFull

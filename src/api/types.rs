@@ -2,6 +2,7 @@
 
 mod admission;
 mod allowed;
+mod anchor;
 mod checks;
 mod events;
 mod responses;
@@ -14,6 +15,7 @@ mod views;
 
 pub use admission::*;
 pub use allowed::*;
+pub use anchor::*;
 pub use checks::*;
 pub use events::*;
 pub use responses::*;

@@ -2,6 +2,7 @@
 
 mod admission;
 pub(crate) mod agent;
+mod anchor;
 pub(crate) mod check;
 #[cfg(feature = "operator")]
 pub(crate) mod completions;

@@ -105,6 +105,8 @@ mod config_methods {
                 "kv-quota or kv-retention"
             } else if options.apps.is_some() {
                 "app-kms-roots"
+            } else if options.anchor.is_some() {
+                "anchor-contract"
             } else if options.cluster_ca {
                 "http-tls cluster"
             } else if options.contract_rule.is_some() {

@@ -2,6 +2,7 @@
 //! its origin, and all errors are reported at once.
 
 pub(crate) mod advertised;
+mod anchor;
 mod appraisal;
 mod apps;
 mod certificate;
@@ -25,6 +26,7 @@ mod tuning;
 
 #[doc(hidden)]
 pub use crate::compat::SOURCES;
+pub(crate) use anchor::{AnchorOptions, LAST_ANCHOR_TIMEOUT};
 pub(crate) use development::{DEVELOPMENT_CHAIN, instance_id};
 pub use fault::{Fault, Faults};
 pub(crate) use kv::KvOptions;
@@ -233,6 +235,7 @@ impl Resolver<'_> {
         let stale_after = self.stale_after(chain_id);
         let confirmations = self.confirmations(chain_id);
         let gas_budget_wei = self.gas_budget();
+        let anchor = self.anchor(chain_id);
         let webhook = self.webhook(chain_id);
         let webhook_roots = self.roots("webhook-ca");
         let data_dir = self.value("data-dir").map(|v| PathBuf::from(v.text));
@@ -327,6 +330,7 @@ impl Resolver<'_> {
         };
         Some(Options {
             max_feature_level,
+            anchor,
             kv,
             cluster_ca,
             apps,

@@ -3,6 +3,7 @@
 //! `synod_cluster` and `synod_ledger`.
 
 mod alarms;
+mod anchors;
 mod baseline;
 pub mod commands;
 mod context;
@@ -26,6 +27,7 @@ pub(crate) mod watchdog;
 
 pub(crate) use context::Context;
 pub(crate) use outbound::Sockets;
+pub(crate) use sources::Setup;
 pub use sources::Sources;
 pub use synod_cluster::Ended;
 
@@ -36,8 +38,7 @@ use crate::observe::alerts::Alert;
 use crate::observe::messages::Severity;
 use crate::peers::admission::{Change, Standing, appraiser};
 use crate::peers::directory::PeerDirectory;
-use crate::peers::heartbeats::Heartbeats;
-use crate::peers::packet_filter::PacketFilter;
+use anchors::{Anchors, Stopping};
 use commands::Ask;
 use contract_view::ContractView;
 use election::Election;
@@ -49,7 +50,7 @@ use proposals::Proposals;
 use publish::{Observed, Publisher};
 use std::sync::Arc;
 use synod_chain::Wallet;
-use synod_cluster::{Effect, Event, Notice, RollbackTolerance, leader_confirmations};
+use synod_cluster::{Effect, Event, Notice, leader_confirmations};
 use synod_counter::Replica;
 use synod_ledger::Event as LedgerEvent;
 use synod_log::{Recovery, Status};
@@ -72,6 +73,7 @@ pub struct Driver {
     wallet: Arc<Wallet>,
     contract: ContractView,
     election: Election,
+    anchors: Option<Anchors>,
     trading: Trading,
     history: History,
     inbound: Inbound,
@@ -80,18 +82,6 @@ pub struct Driver {
     probes: Probes,
     tasks: BackgroundTasks,
     ended: Option<Ended>,
-}
-
-/// What a driver needs beside its [`Context`].
-pub(crate) struct Setup {
-    pub clock: Clock,
-    pub log: Replica,
-    pub sockets: Sockets,
-    pub filter: Arc<PacketFilter>,
-    pub heartbeats: Heartbeats,
-    pub tasks: BackgroundTasks,
-    pub me: synod_cluster::Identity,
-    pub rollback_tolerance: RollbackTolerance,
 }
 
 impl Driver {
@@ -116,6 +106,7 @@ impl Driver {
         Self {
             clock: setup.clock,
             history: History::new(cx.clone(), setup.log.clone()),
+            anchors: Anchors::new(&cx, setup.anchor, &setup.log, &identity.wallet),
             log: setup.log,
             directory: Arc::clone(&setup.sockets.directory),
             wallet: Arc::clone(&identity.wallet),
@@ -192,13 +183,25 @@ impl Driver {
                 self.publish();
             }
         };
+        self.stop(ended == Ended::Stopped).await;
+        ended
+    }
+
+    async fn stop(&mut self, is_clean: bool) {
+        let stopping = match self.anchors.take().filter(|_| is_clean) {
+            Some(anchors) => {
+                anchors
+                    .stop(&self.contract.view, &self.election.cluster)
+                    .await
+            }
+            None => Stopping::default(),
+        };
         for _ in 0..self.cx.config.timing.join_copies.min(LEAVE_COPIES_MAX) {
             self.send(None, Message::Leave).await;
         }
         self.trading.save_reported();
         self.log.claim(None);
-        self.log.close().await;
-        ended
+        stopping.close(&self.log).await;
     }
 
     fn tell_cluster(&mut self, event: Event) {
@@ -278,7 +281,15 @@ impl Driver {
         self.directory.follow(&view, &raft.replicas());
         self.contract.confirm_roster(&view);
         self.tell_cluster(Event::Chain(view));
+        self.update_anchors(&raft);
         self.update_log(&raft);
+    }
+
+    fn update_anchors(&mut self, raft: &Status) {
+        if let Some(anchors) = &mut self.anchors {
+            let cluster = &mut self.election.cluster;
+            anchors.update(self.clock.now_ms(), &self.contract.view, raft, cluster);
+        }
     }
 
     fn on_report(&mut self, report: Report) {
@@ -328,8 +339,10 @@ impl Driver {
     }
 
     fn tick(&mut self) {
-        let (now, raft, view) = (self.clock.now_ms(), self.log.status(), &self.contract.view);
+        let (now, raft) = (self.clock.now_ms(), self.log.status());
         if now >= self.election.cluster.deadline() {
+            self.update_anchors(&raft);
+            let view = &self.contract.view;
             self.election.request_polls(view, &self.log);
             self.probes.poll(now, &mut self.election.cluster, &self.log);
             self.election.tick(now, view, &raft, &self.log);

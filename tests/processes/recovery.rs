@@ -1,5 +1,6 @@
 //! Most disks are lost, or old copies: nobody leads unasked, owners decide, and the log says so for ever. One old copy, or two live ones, need nobody.
 
+mod anchors;
 mod backup;
 mod compacted;
 

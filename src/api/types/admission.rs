@@ -1,6 +1,6 @@
 //! The part of `GET /status` that says whether this node is admitted, and whether it will stay so.
 
-use super::Status;
+use super::{AnchorStatus, Status};
 use serde::{Deserialize, Serialize};
 
 /// `GET /status`.
@@ -26,6 +26,9 @@ pub struct FullStatus {
     /// The cluster's feature level, as far as this node has applied the log. Null until the log is open.
     #[serde(default)]
     pub feature_level: Option<u8>,
+    /// The latest anchor. Null without an anchor contract, and until the node has read it.
+    #[serde(default)]
+    pub anchor: Option<AnchorStatus>,
 }
 
 /// Sampled times from this node's append of a log entry until it applies the entry, as totals since it started.

@@ -13,7 +13,7 @@ use clap::{Arg, ArgMatches, Command};
 use serde::Deserialize;
 use std::time::Instant;
 use synod_api::client::{Client, Error, Method};
-use synod_api::types::Status;
+use synod_api::types::{FullStatus, Status};
 
 /// More nodes than a cluster has that trades.
 const NODES_MAX: usize = 100;
@@ -122,11 +122,15 @@ impl Seen<'_> {
 async fn look(nodes: &[Client], writes: bool, progress: Progress) -> Vec<Finding> {
     let asked = nodes.len() as u64;
     let all = if writes { asked + 2 } else { asked };
-    let (mut seen, mut silent) = (Vec::new(), Vec::new());
+    let (mut seen, mut silent, mut statuses) = (Vec::new(), Vec::new(), Vec::new());
     for (done, api) in (0..).zip(nodes) {
         progress.step(done, all, &format!("asking {}", api.address()));
-        match api.status().await {
-            Ok(status) => seen.push(Seen { api, status }),
+        match api.get::<FullStatus>("/status").await {
+            Ok(full) => {
+                let status = full.status.clone();
+                seen.push(Seen { api, status });
+                statuses.push(full);
+            }
             Err(why) => silent.push(why.to_string()),
         }
     }
@@ -134,6 +138,7 @@ async fn look(nodes: &[Client], writes: bool, progress: Progress) -> Vec<Finding
     let mut found = vec![all_answer(&seen, &silent), led];
     let answering = seen.iter().map(|node| node.api);
     found.extend(super::admission::look(answering).await);
+    found.extend(super::anchor::look(&statuses));
     let leader = match leader {
         Ok(leader) if writes => leader,
         hidden => {

@@ -24,7 +24,8 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer};
 
-/// After the second signal, or this long after the first, the process ends whatever is still running.
+/// After the second signal, or this long after the first, the process ends whatever is still running. A last anchor gets
+/// extra time.
 const STOP_WITHIN: Duration = Duration::from_secs(3);
 
 const EXAMPLES: &str = "\
@@ -110,9 +111,9 @@ pub(crate) fn run(args: &ArgMatches, extension: Extension) -> anyhow::Result<()>
     log(level, json, quiet, &config.data_dir)?;
     let (token, socket) = (config.token.0, config.data_dir.join(CONTROL));
     let (stop, stopped) = watch::channel(false);
-    let asked = stopped.clone();
+    let (asked, stop_within) = (stopped.clone(), STOP_WITHIN + options.shutdown_delay());
     let ended = crate::runtime::serve(async {
-        tokio::spawn(signals(stop));
+        tokio::spawn(signals(stop, stop_within));
         if !supervised {
             tokio::spawn(typed(token, socket));
         }
@@ -211,7 +212,7 @@ fn log(level: &str, json: bool, quiet: bool, dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn signals(stop: watch::Sender<bool>) {
+async fn signals(stop: watch::Sender<bool>, stop_within: Duration) {
     let (Ok(mut int), Ok(mut term)) = (
         signal(SignalKind::interrupt()),
         signal(SignalKind::terminate()),
@@ -223,7 +224,7 @@ async fn signals(stop: watch::Sender<bool>) {
     next().await;
     tracing::info!("stopping");
     stop.send_replace(true);
-    tokio::select! { () = next() => {}, () = tokio::time::sleep(STOP_WITHIN) => {} }
+    tokio::select! { () = next() => {}, () = tokio::time::sleep(stop_within) => {} }
     tracing::warn!("Shutdown did not finish. Exiting now.");
     std::process::exit(crate::EXIT_REFUSED.into());
 }

@@ -1,9 +1,11 @@
 //! All of a node's options. [`Config`] has public fields, so further options go here.
 
+use super::anchor::{AnchorOptions, LAST_ANCHOR_TIMEOUT};
 use super::development::DEVELOPMENT_CHAIN;
 use super::kv::KvOptions;
 use super::resolver::Resolver;
 use super::{Config, Faults, Said};
+use std::time::Duration;
 use synod_attest::contract::ContractRule;
 use synod_cluster::RollbackTolerance;
 use synod_log::FeatureLevel;
@@ -24,6 +26,7 @@ pub struct Options {
     /// The highest feature level that this node supports.
     pub max_feature_level: FeatureLevel,
     pub(crate) kv: KvOptions,
+    pub(crate) anchor: Option<AnchorOptions>,
     /// Whether the cluster's CA certifies the node's own TLS key (`--http-tls cluster`).
     pub(crate) cluster_ca: bool,
     pub(crate) apps: Option<AppPolicy>,
@@ -40,6 +43,11 @@ impl Options {
         options.ok_or(Faults(resolver.faults))
     }
 
+    /// The longest time by which a last anchor delays a clean shutdown.
+    pub fn shutdown_delay(&self) -> Duration {
+        self.anchor.map_or(Duration::ZERO, |_| LAST_ANCHOR_TIMEOUT)
+    }
+
     pub(super) fn new(config: Config, rollback_tolerance: Option<RollbackTolerance>) -> Self {
         let default = match config.chain_id {
             DEVELOPMENT_CHAIN => RollbackTolerance::Disks(0),
@@ -50,6 +58,7 @@ impl Options {
             rollback_tolerance: rollback_tolerance.unwrap_or(default),
             max_feature_level: FeatureLevel::LATEST,
             kv: KvOptions::default(),
+            anchor: None,
             cluster_ca: false,
             apps: None,
             contract_rule: None,

@@ -37,6 +37,12 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
             "Send no transactions while the newest block is older").described_default("300 (chain 31337: never)"),
         option("gas-budget", "SYNOD_GAS_BUDGET", Text, "ETHER", "Most that transactions may cost per UTC day")
             .default("0.1"),
+        option("anchor-contract", "SYNOD_ANCHOR_CONTRACT", Hex, "ADDRESS",
+            "Contract that records checkpoints, which limits a rollback of all disks"),
+        option("anchor-interval", "SYNOD_ANCHOR_INTERVAL", Duration, "SECONDS",
+            "Time between anchors while the log grows").described_default("1h"),
+        option("anchor-pause", "SYNOD_ANCHOR_PAUSE", Boolean, "BOOL", "Refuse writes while an anchor is overdue")
+            .default("false"),
     ]),
     ("HTTP API", &[
         option("http-host", "SYNOD_HTTP_HOST", Ip, "IP",

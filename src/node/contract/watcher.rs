@@ -4,9 +4,11 @@
 //! Each view that moves the node forward descends from the one before it, starting with the view that showed its
 //! registration. Otherwise `Sight::Turned` is sent first.
 
+mod anchors;
 mod control;
 mod schedule;
 
+pub(crate) use anchors::AnchorReads;
 pub(crate) use control::PollControl;
 pub(crate) use schedule::Reason;
 
@@ -395,20 +397,24 @@ impl Watcher {
             }
         }
         // The chain may have changed since the probe, so everything below is about the view's own block.
-        at.requests += VIEW_REQUESTS;
-        let view = Box::new(self.chain.view().await?);
+        let anchors = &control.anchors;
+        at.requests += VIEW_REQUESTS + u64::from(anchors.contract.is_some());
+        let (view, anchor) = anchors.read(&self.chain).await?;
         let Some(seen) = at.seen else {
+            anchors.record(view.block.hash, anchor);
             return Ok(vec![Sight::View(view)]);
         };
         let distance = view.block.number.saturating_sub(seen.number);
         let routine = !needs_newest_block(reason) && !force && at.short_since.is_none();
-        if routine && may_defer(distance, at.deferrals) && at.is_unchanged(&view) {
+        let is_unchanged = || at.is_unchanged(&view) && anchors.is_unchanged(anchor);
+        if routine && may_defer(distance, at.deferrals) && is_unchanged() {
             at.deferrals += 1;
             return Ok(Vec::new());
         }
         at.deferrals = 0;
         at.requests += ancestry_requests(distance);
         let ancestor = self.chain.ancestor(view.block, seen.number).await?;
+        anchors.record(view.block.hash, anchor);
         let reorganised = match ancestor {
             Some(hash) => {
                 at.short_since = None;

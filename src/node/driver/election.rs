@@ -58,7 +58,7 @@ impl Election {
     pub fn role(&self, now: u64) -> trading::Role {
         trading::Role {
             leader: self.cluster.leader(),
-            accepts_writes: self.accepts_writes(now),
+            accepts_writes: self.accepts_writes(now) && self.cx.gate.paused().is_none(),
             may_trade: self.cluster.mute().may_speak() && !self.lifecycle.is_outgoing(),
         }
     }

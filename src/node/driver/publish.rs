@@ -2,6 +2,7 @@
 
 use crate::clock::wall_seconds;
 use crate::driver::alarms::Alarms;
+use crate::driver::anchors;
 use crate::driver::context::{Applied, Context};
 use crate::driver::quorum::Majority;
 use crate::driver::stalls::{self, Stalls};
@@ -9,7 +10,7 @@ use crate::observe::alerts::Alert;
 use crate::observe::messages::{self, Severity};
 use crate::observe::status::{Missing, PeerStatus, Phase};
 use std::sync::Arc;
-use synod_cluster::{Cluster, Health, Stall};
+use synod_cluster::{Cluster, Health, Loss, Stall};
 use synod_wire::{ChainView, Token};
 
 const PUBLISH_EVERY_MS: u64 = 50;
@@ -74,7 +75,10 @@ impl Publisher {
         if node.closed && phase == Phase::Serving {
             summary.push_str(messages::CLOSED);
         }
-        let waits_for = self.waits_for(now, node, phase, muted);
+        let waits_for = self.waits_for(now, node, phase, muted).or_else(|| {
+            let reason = self.cx.gate.paused().filter(|_| phase == Phase::Serving)?;
+            Some((Phase::ReadOnly, anchors::missing_anchor(reason)))
+        });
         let status = &self.cx.status;
         match waits_for {
             Some((stalled, missing)) if phase == Phase::Serving => status.wait(stalled, missing),
@@ -153,6 +157,14 @@ impl Publisher {
             .filter(|_| phase == Phase::Serving)
         {
             return Some((Phase::ReadOnly, missing));
+        }
+        // A lost log has its own message, and so has an owner's decision.
+        if let Some(check) = cluster.missing_anchor()
+            && !cluster.accepts_loss()
+            && cluster.loss() != Some(Loss::NoLog)
+            && let Some(missing) = anchors::missing_log(check)
+        {
+            return Some((Phase::WaitingForMajority, missing));
         }
         // A node that is catching up receives a snapshot, or waits to be added to the log.
         let is_worth_reporting = |stall: &Stall| match phase {

@@ -1,13 +1,34 @@
-//! The channels that the event loop reads.
+//! What the event loop is given: its parts, and the channels that it reads.
 
+use crate::clock::Clock;
+use crate::config::AnchorOptions;
 use crate::contract::watcher::Sight;
 use crate::driver::commands::Ask;
-use crate::driver::tasks::Report;
+use crate::driver::outbound::Sockets;
+use crate::driver::tasks::{BackgroundTasks, Report};
 use crate::peers::admission::Change;
+use crate::peers::heartbeats::Heartbeats;
+use crate::peers::packet_filter::PacketFilter;
 use crate::peers::raft_transport::Waiting;
+use std::sync::Arc;
+use synod_cluster::RollbackTolerance;
+use synod_counter::Replica;
 use synod_net::links::LinkPeer;
 use synod_net::udp::Datagram;
 use tokio::sync::{mpsc, watch};
+
+/// What a driver needs beside its context.
+pub(crate) struct Setup {
+    pub clock: Clock,
+    pub log: Replica,
+    pub sockets: Sockets,
+    pub filter: Arc<PacketFilter>,
+    pub heartbeats: Heartbeats,
+    pub tasks: BackgroundTasks,
+    pub me: synod_cluster::Identity,
+    pub rollback_tolerance: RollbackTolerance,
+    pub anchor: Option<AnchorOptions>,
+}
 
 /// The driver's inputs.
 pub struct Sources {

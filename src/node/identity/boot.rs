@@ -8,7 +8,7 @@ mod error;
 mod prerequisites;
 mod registration;
 
-pub(crate) use chain::{block_for_quote, view_from};
+pub(crate) use chain::{block_for_quote, connect_anchors, view_from};
 pub use chain::{chain_settings, connect};
 pub use clock_skew::clock_off;
 pub use error::BootError;

@@ -76,6 +76,10 @@ pub(crate) enum Topic {
     KvNoSpace,
     /// Part of the trade history on this node's disk is damaged or missing.
     HistoryDamaged,
+    /// Entries have been unanchored for too long.
+    AnchorOverdue,
+    /// This node's log does not contain the anchor.
+    AnchorConflict,
     /// A hash is inside its delay. The digest of the text keeps one such alert from suppressing another.
     UpgradePending([u8; 32]),
 }
@@ -100,6 +104,8 @@ impl Topic {
             Self::Incompatible(_) => "incompatible",
             Self::KvNoSpace => "kv_no_space",
             Self::HistoryDamaged => "history_damaged",
+            Self::AnchorOverdue => "anchor_overdue",
+            Self::AnchorConflict => "anchor_conflict",
             Self::UpgradePending(_) => "upgrade_pending",
         }
     }
@@ -113,6 +119,8 @@ impl Topic {
             | Self::WritesResumed
             | Self::KvNoSpace
             | Self::HistoryDamaged
+            | Self::AnchorOverdue
+            | Self::AnchorConflict
             | Self::UpgradePending(_) => None,
         }
     }

@@ -17,7 +17,7 @@ use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock};
-use synod_api::types::{Tcb, TraceEvent};
+use synod_api::types::{AnchorStatus, Tcb, TraceEvent};
 use synod_chain::Chain;
 use synod_log::{ArchiveStatus, CheckpointStats};
 use synod_net::links::{LinkStats, Links};
@@ -134,6 +134,7 @@ struct Values {
     alarms: Mutex<Tally>,
     shown: Mutex<Shown>,
     tcb: Mutex<Option<Tcb>>,
+    anchor: Mutex<Option<AnchorStatus>>,
     kv: Mutex<synod_etcd::Metrics>,
     archive: Mutex<ArchiveStatus>,
     checkpoints: Mutex<CheckpointStats>,
@@ -254,6 +255,14 @@ impl Metrics {
 
     pub(crate) fn show_checkpoints(&self, stats: CheckpointStats) {
         *lock(&self.values.checkpoints) = stats;
+    }
+
+    pub(crate) fn show_anchor(&self, status: AnchorStatus) {
+        *lock(&self.values.anchor) = Some(status);
+    }
+
+    pub(crate) fn anchor(&self) -> Option<AnchorStatus> {
+        lock(&self.values.anchor).clone()
     }
 
     pub(crate) fn show_tcb(&self, tcb: Tcb) {

@@ -78,6 +78,7 @@ impl Missing {
     pub(crate) const COLD_START: &'static str = "votes in a cold start";
     pub(crate) const LEADER: &'static str = "a leader";
     pub(crate) const REPLICATION: &'static str = "replication";
+    pub(crate) const ANCHOR: &'static str = "an anchor";
     pub(crate) const DISK: &'static str = "the disk";
 }
 

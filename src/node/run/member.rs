@@ -6,7 +6,7 @@ use super::NodeError;
 use super::listeners::PeerSockets;
 use super::node::Node;
 use crate::config::advertised;
-use crate::contract::watcher::PollControl;
+use crate::contract::watcher::{AnchorReads, PollControl};
 use crate::driver::commands::Ask;
 use crate::driver::tasks::{BackgroundTasks, Report};
 use crate::driver::{Context, Driver, Ended, Setup, Sockets, Sources};
@@ -51,11 +51,17 @@ struct OpenLog {
 
 impl<'a> Member<'a> {
     /// Connects to the chain, derives the keys and registers. This is the first step that spends gas.
-    pub async fn register(node: &'a Node) -> Result<Self, BootError> {
+    pub async fn register(node: &'a Node) -> Result<Self, NodeError> {
         let (config, disk, status) = (&node.config, &node.disk, &node.status);
         let chain = boot::connect(config, status).await?;
         node.backend.follow(&chain);
         node.metrics.follow_chain(&chain);
+        let mut anchors = None;
+        if let Some(options) = node.anchor {
+            let connected = boot::connect_anchors(config, status, &chain, options.contract).await;
+            let misconfigured = |why| NodeError::Contradicted(format!("--anchor-contract: {why}"));
+            anchors = Some(connected.map_err(misconfigured)?);
+        }
         let identity = boot::identify(config, disk, &chain, status, node.tls.clone()).await?;
         node.backend.attest(identity.attester.clone());
         node.backend.identify(&identity.wallet);
@@ -67,7 +73,7 @@ impl<'a> Member<'a> {
             chain,
             identity: Arc::new(identity),
             membership,
-            polls: Arc::new(PollControl::new(config)),
+            polls: Arc::new(PollControl::new(config, AnchorReads::new(anchors))),
         })
     }
 
@@ -120,6 +126,7 @@ impl<'a> Member<'a> {
             filter,
             heartbeats,
             rollback_tolerance: node.rollback_tolerance,
+            anchor: node.anchor,
         };
         let sources = Sources {
             datagrams,

@@ -5,7 +5,7 @@ use super::certificate;
 use super::listeners::Listeners;
 use super::tasks::Tasks;
 use crate::clock::Clock;
-use crate::config::{Config, DEVELOPMENT_CHAIN, Options};
+use crate::config::{AnchorOptions, Config, DEVELOPMENT_CHAIN, Options};
 use crate::datadir::DataDir;
 use crate::driver::commands::{Ask, CommandQueue};
 use crate::http::{self, Access, Callers, NodeBackend, Route, control};
@@ -26,6 +26,7 @@ use tokio::sync::{mpsc, watch};
 pub(super) struct Node {
     pub config: Arc<Config>,
     pub rollback_tolerance: RollbackTolerance,
+    pub anchor: Option<AnchorOptions>,
     pub clock: Clock,
     pub disk: Arc<DataDir>,
     pub adoption: Arc<Adoption>,
@@ -73,6 +74,7 @@ impl Node {
         let node = Self {
             config,
             rollback_tolerance,
+            anchor: options.anchor,
             clock,
             disk,
             adoption,

@@ -105,7 +105,8 @@ fn node_options(command: Command) -> Command {
 /// The reason why `up` cannot apply the variable of a node option.
 fn unusable(option: &str) -> Option<&'static str> {
     Some(match option {
-        "config" | "rpc" | "rpc-ca" | "rpc-hosts" | "rpc-agree" | "contract" | "chain-id" => {
+        "config" | "rpc" | "rpc-ca" | "rpc-hosts" | "rpc-agree" | "contract"
+        | "anchor-contract" | "chain-id" => {
             "synod up runs its own chain and deploys its own contract"
         }
         "token" | "nodes" => "synod up numbers its nodes from 1. Pass --nodes to set how many",
@@ -164,7 +165,12 @@ impl Plan {
             true => Some("--no-nodes starts no node. Set node variables for synod node"),
             false => unusable(option),
         });
-        let config = match variables.validate(&node_flags) {
+        // The contract does not exist yet, and the other anchor options need one.
+        let mut checked = node_flags.clone();
+        checked
+            .0
+            .insert("anchor-contract", format!("0x{}", "22".repeat(20)));
+        let config = match variables.validate(&checked) {
             Ok(config) => config,
             Err(invalid) => {
                 faults.push(invalid.to_string());

@@ -53,9 +53,10 @@ impl Services {
         };
         let (path, beside) = (dir.join("node.toml"), dir.join("node.toml.new"));
         let text = format!(
-            "chain-id = {}\ncontract = \"{}\"\ninsecure-simulator-root = \"{}\"\n",
+            "chain-id = {}\ncontract = \"{}\"\nanchor-contract = \"{}\"\ninsecure-simulator-root = \"{}\"\n",
             synod_devchain::DEV_CHAIN_ID,
             self.contract,
+            self.anchor_contract,
             simulated.root()
         );
         // whole or not at all: nodes may be waiting for it

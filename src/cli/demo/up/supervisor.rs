@@ -222,6 +222,7 @@ fn flags(plan: &Plan, node: u64, home: &Path, services: &Services) -> Said {
         ("token", node.to_string()),
         ("rpc", format!("http://127.0.0.1:{}", plan.rpc_port)),
         ("contract", services.contract.to_string()),
+        ("anchor-contract", services.anchor_contract.to_string()),
         ("data-dir", home.display().to_string()),
         ("http-port", plan.http_port(node).to_string()),
     ]);

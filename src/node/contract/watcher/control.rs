@@ -1,5 +1,6 @@
 //! The state that the driver and the watcher share: reasons to poll the chain, and the age of the driver's view.
 
+use super::anchors::AnchorReads;
 use super::schedule::{IDLE_MS, Reason};
 use crate::config::{Config, DEVELOPMENT_CHAIN};
 use std::sync::Arc;
@@ -21,6 +22,7 @@ pub(crate) struct PollControl {
     pub(super) idle_ms: Option<u64>,
     /// Blocks that must follow a membership change.
     pub(super) confirmations: u64,
+    pub anchors: AnchorReads,
     pub members: Arc<Notify>,
     pub unknown_peers: Arc<Notify>,
     pub(super) concern: watch::Sender<Option<Reason>>,
@@ -29,7 +31,7 @@ pub(crate) struct PollControl {
 }
 
 impl PollControl {
-    pub fn new(config: &Config) -> Self {
+    pub fn new(config: &Config, anchors: AnchorReads) -> Self {
         let idle_ms = match config.chain_id {
             // A development chain costs nothing to poll, so a short `--stale-after` is enforced promptly.
             DEVELOPMENT_CHAIN => config.stale_after.map(|stale| {
@@ -40,6 +42,7 @@ impl PollControl {
         Self {
             idle_ms,
             confirmations: config.confirmations,
+            anchors,
             ..Self::default()
         }
     }

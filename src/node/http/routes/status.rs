@@ -25,7 +25,13 @@ pub(super) async fn status(
     let registered = node.as_ref().and_then(|node| node.registered.get());
     let latency = registered.map(|it| it.log.commit_latency());
     let latency = latency.unwrap_or_default();
+    let mut anchor = node.as_ref().and_then(|node| node.metrics.anchor());
+    // It may quote an RPC endpoint.
+    if let Some(anchor) = anchor.as_mut().filter(|_| reader != Reader::Own) {
+        anchor.error = None;
+    }
     let full = types::FullStatus {
+        anchor,
         feature_level: registered.map(|it| it.log.feature_level().get()),
         status: backend.status(reader),
         admission: node.map(|it| it.admission_status()).unwrap_or_default(),
@@ -36,6 +42,9 @@ pub(super) async fn status(
         },
     };
     let mut stable = full.clone();
+    if let Some(anchor) = &mut stable.anchor {
+        anchor.unanchored_s = 0;
+    }
     let status = &mut stable.status;
     (status.last_leader_heartbeat, status.chain.block) = (None, None);
     (status.frames, status.links, status.ledger) = Default::default();

@@ -16,7 +16,7 @@ use synod_api::types::{Trade, TradeEnd, TradeStatus};
 use synod_cluster::Health;
 use synod_counter::Replica;
 use synod_ledger::{Declined, Query, Search, TradeRecord, Wish, Word};
-use synod_log::FeatureLevel;
+use synod_log::{FeatureLevel, ProposeError};
 use synod_wire::trade::BadTradeId;
 use synod_wire::{Offer, TradeId};
 use tokio::sync::mpsc;
@@ -160,6 +160,10 @@ impl NodeBackend {
     ) -> Pending<(types::TradeEnd, bool), TradeRefused> {
         let snapshot = self.status.read();
         if let Err(why) = self.readable().and_then(|()| snapshot.writable()) {
+            return ready(Err(unavailable(&why))).boxed();
+        }
+        if let Some(reason) = self.registered.get().and_then(|it| it.gate.paused()) {
+            let why = ProposeError::paused(reason).to_string();
             return ready(Err(unavailable(&why))).boxed();
         }
         let barred = self.unadmitted_counterparty(&wish, &snapshot);

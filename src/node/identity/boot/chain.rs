@@ -7,8 +7,9 @@ use crate::config::Config;
 use crate::contract::backoff::Backoff;
 use crate::observe::status::{Missing, Phase, SharedStatus, Trouble, waiting};
 use std::time::Duration;
+use synod_chain::anchor::{AnchorContract, AnchorError};
 use synod_chain::{Chain, ChainError, ChainSettings, Pace};
-use synod_wire::{BlockRef, ChainView};
+use synod_wire::{Address, BlockRef, ChainView};
 use tokio::time::Instant;
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
@@ -69,6 +70,22 @@ pub async fn connect(config: &Config, status: &SharedStatus) -> Result<Chain, Bo
             Err(other) => return Err(other.into()),
         }
     }
+}
+
+/// Checks the anchor contract, and waits for endpoints that do not answer.
+pub(crate) async fn connect_anchors(
+    config: &Config,
+    status: &SharedStatus,
+    chain: &Chain,
+    address: Address,
+) -> Result<AnchorContract, AnchorError> {
+    let connect = || async {
+        match AnchorContract::connect(chain, address).await {
+            Err(AnchorError::Chain(why)) => Err(why),
+            decided => Ok(decided),
+        }
+    };
+    Context { config, status }.read_chain(connect).await?
 }
 
 /// A quote that is bound to the newest block would become invalid if the chain reorganised that block.

@@ -37,6 +37,7 @@ fn exported() -> BTreeSet<String> {
         detail: String::new(),
     });
     metrics.evidence_until(1);
+    metrics.show_anchor(AnchorStatus::default());
     metrics.show(|shown| shown.gas = Some(Gas::default()));
     metrics.frame_sent(Kind::Heartbeat);
     metrics.frame_received(Kind::Heartbeat, PeerPath::Link);

@@ -93,7 +93,7 @@ impl Collector for Values {
 
         self.encode_kv(&mut put)?;
         self.encode_checkpoints(&mut put)?;
-        for (name, value, help) in self.optional_gauges() {
+        for (name, value, help) in self.optional_gauges().into_iter().chain(self.anchor_gauges()) {
             value.map_or(Ok(()), |value| put(name, &gauge(value), help))?;
         }
         Ok(())
@@ -140,6 +140,22 @@ impl Values {
         put("snapshot_signed_index", &gauge(stats.snapshot_index),
             "Log index of the newest snapshot that this node keeps with the signatures of a majority")?;
         Ok(())
+    }
+
+    /// Absent without an anchor contract.
+    #[rustfmt::skip]
+    fn anchor_gauges(&self) -> [(&'static str, Option<u64>, &'static str); 5] {
+        let anchor = lock(&self.anchor);
+        let anchor = anchor.as_ref();
+        [
+            ("anchor_size", anchor.map(|it| it.size), "Log entries that are anchored on chain"),
+            ("anchor_lag_seconds", anchor.map(|it| it.unanchored_s),
+                "Time for which the oldest unanchored entry has waited"),
+            ("anchor_overdue", anchor.map(|it| it.overdue.into()), "1 while entries have been unanchored for too long"),
+            ("anchor_conflict", anchor.map(|it| it.conflict.into()), "1 if this node's log contradicts the anchor"),
+            ("anchor_writes_paused", anchor.map(|it| it.writes_paused.into()),
+                "1 while an overdue anchor or a conflict pauses writes"),
+        ]
     }
 
     /// Gauges that are absent until their value is known, because a zero would trigger alerts.

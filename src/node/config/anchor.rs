@@ -1,0 +1,116 @@
+//! Reads the options for anchors.
+
+use super::development::DEVELOPMENT_CHAIN;
+use super::resolver::Resolver;
+use std::time::Duration;
+use synod_wire::Address;
+
+/// 24 anchors of about 120,000 gas fit into half of the default gas budget up to 17 gwei.
+const INTERVAL_DEFAULT_MS: u64 = 3_600_000;
+const INTERVAL_MIN_MS: u64 = 1_000;
+const INTERVAL_MAX_MS: u64 = 86_400_000;
+/// The time for a real chain to mine an anchor, and for an idle node to read it.
+const CHAIN_DELAY_MS: u64 = 180_000;
+/// The longest time by which the last anchor delays a shutdown.
+pub(crate) const LAST_ANCHOR_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The options of a node that has an anchor contract.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct AnchorOptions {
+    pub contract: Address,
+    pub interval_ms: u64,
+    /// An entry that stays unanchored for this long makes the anchor overdue.
+    pub overdue_ms: u64,
+    /// Whether writes are refused while the anchor is overdue.
+    pub pause: bool,
+}
+
+impl Resolver<'_> {
+    pub(super) fn anchor(&mut self, chain_id: Option<u64>) -> Option<AnchorOptions> {
+        let faults = self.faults.len();
+        let contract = self.parse::<Address>(
+            "anchor-contract",
+            "0x followed by 40 hex digits",
+            "copy the whole address that `synod contract deploy-anchor` printed",
+        );
+        let is_absent = contract.is_none() && self.faults.len() == faults;
+        let interval_ms =
+            self.milliseconds_in("anchor-interval", INTERVAL_MIN_MS..=INTERVAL_MAX_MS);
+        let pause = self.flag("anchor-pause").is_some();
+        for (origin, is_set) in [
+            ("--anchor-interval", interval_ms.is_some()),
+            ("--anchor-pause", pause),
+        ] {
+            if is_absent && is_set {
+                let remedy = "set --anchor-contract, or remove this option";
+                self.reject(
+                    origin,
+                    "it has no effect without an anchor contract",
+                    remedy,
+                );
+            }
+        }
+        let interval_ms = interval_ms.unwrap_or(INTERVAL_DEFAULT_MS);
+        let delay_ms = match chain_id {
+            Some(DEVELOPMENT_CHAIN) => 0,
+            _ => CHAIN_DELAY_MS,
+        };
+        Some(AnchorOptions {
+            contract: contract?,
+            interval_ms,
+            overdue_ms: 2 * interval_ms + delay_ms,
+            pause,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::tests::{none, said};
+    use crate::config::{Config, Faults, Options};
+
+    const CONTRACT: (&str, &str) = (
+        "anchor-contract",
+        "0xe7f1725e7734ce288f8367e1bb143e90bb3f0512",
+    );
+
+    fn resolve(pairs: &[(&'static str, &str)]) -> Result<Option<AnchorOptions>, Faults> {
+        Options::resolve(&said(pairs), &none).map(|options| options.anchor)
+    }
+
+    #[test]
+    fn an_anchor_is_overdue_after_two_intervals_and_the_chains_delay() {
+        assert_eq!(resolve(&[]).unwrap(), None);
+        let default = resolve(&[CONTRACT, ("chain-id", "1")]).unwrap().unwrap();
+        assert_eq!(
+            (default.interval_ms, default.overdue_ms, default.pause),
+            (3_600_000, 7_380_000, false)
+        );
+        let set = resolve(&[
+            CONTRACT,
+            ("anchor-interval", "5m"),
+            ("anchor-pause", "true"),
+        ]);
+        let set = set.unwrap().unwrap();
+        assert_eq!((set.overdue_ms, set.pause), (600_000, true));
+    }
+
+    #[test]
+    fn no_anchor_option_is_ignored() {
+        for pairs in [
+            &[("anchor-contract", "0x12")][..],
+            &[("anchor-interval", "1h")],
+            &[("anchor-pause", "true")],
+            &[("anchor-interval", "0"), CONTRACT],
+            &[("anchor-interval", "25h"), CONTRACT],
+        ] {
+            let Faults(faults) = resolve(pairs).expect_err(pairs[0].0);
+            assert_eq!(
+                Vec::from_iter(faults.iter().map(|it| &it.origin[2..])),
+                [pairs[0].0]
+            );
+        }
+        assert!(Config::resolve(&said(&[CONTRACT]), &none).is_err());
+    }
+}

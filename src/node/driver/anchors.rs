@@ -1,0 +1,268 @@
+//! The node's side of the anchor contract. Every node compares its log with the anchor and watches the anchor's age.
+//! The leader also sends anchors. `synod_cluster` has the rule for cold starts.
+
+mod report;
+mod schedule;
+mod sender;
+mod verifier;
+
+pub(super) use report::{missing_anchor, missing_log};
+
+use crate::config::{AnchorOptions, LAST_ANCHOR_TIMEOUT};
+use crate::driver::context::Context;
+use report::Alerts;
+use schedule::{Attempt, Facts, Position, Schedule};
+use sender::Sender;
+use std::sync::Arc;
+use std::time::Duration;
+use synod_api::types::AnchorStatus;
+use synod_chain::Wallet;
+use synod_chain::anchor::Anchored;
+use synod_cluster::{AnchorCheck, Cluster};
+use synod_log::{FeatureLevel, Log, Status};
+use synod_wire::{ChainView, Hash};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until, timeout_at};
+use verifier::{Question, Verifier};
+
+const SIGN_TIMEOUT: Duration = Duration::from_secs(5);
+/// At a shutdown, the leader collects signatures for this long at most, and a follower offers its own for this long.
+const LAST_SIGN_TIMEOUT: Duration = Duration::from_secs(2);
+const NEEDS_UPGRADE: &str = "anchors need feature level 2. Run `synod upgrade`";
+
+pub(super) struct Anchors {
+    cx: Arc<Context>,
+    options: AnchorOptions,
+    sender: Sender,
+    /// The last block at which the driver had both the view and the anchor.
+    read: Option<(Hash, Option<Anchored>)>,
+    verifier: Verifier,
+    schedule: Schedule,
+    alerts: Alerts,
+    /// At most one attempt, with its error.
+    sending: JoinSet<(Attempt, Option<String>)>,
+    /// Why this node's last attempt failed.
+    error: Option<String>,
+    /// Whether the anchor may be replaced. The contract would let a fork overwrite the evidence against it.
+    may_replace: bool,
+    facts: Facts,
+}
+
+/// What remains of a shutdown after [`Anchors::stop`].
+#[derive(Default)]
+pub(super) struct Stopping {
+    signs_until: Option<Instant>,
+    sending: JoinSet<()>,
+}
+
+impl Anchors {
+    /// `None` without an anchor contract.
+    pub fn new(
+        cx: &Arc<Context>,
+        options: Option<AnchorOptions>,
+        log: &Log,
+        wallet: &Arc<Wallet>,
+    ) -> Option<Self> {
+        let (options, contract) = options.zip(cx.polls.anchors.contract.clone())?;
+        let (log, wallet) = (log.clone(), Arc::clone(wallet));
+        Some(Self {
+            cx: Arc::clone(cx),
+            options,
+            sender: Sender {
+                log,
+                contract,
+                wallet,
+            },
+            read: None,
+            verifier: Verifier::default(),
+            schedule: Schedule::new(options.interval_ms, options.overdue_ms),
+            alerts: Alerts::default(),
+            sending: JoinSet::new(),
+            error: None,
+            may_replace: false,
+            facts: Facts::default(),
+        })
+    }
+
+    /// Call with each view, before the election core gets another event, and before each of its ticks.
+    pub fn update(&mut self, now: u64, view: &ChainView, raft: &Status, cluster: &mut Cluster) {
+        let is_current = |read: &(Hash, Option<Anchored>)| read.0 == view.block.hash;
+        let read = self
+            .read
+            .filter(is_current)
+            .or_else(|| self.cx.polls.anchors.at(view.block.hash));
+        let Some((_, anchor)) = read else {
+            self.may_replace = false;
+            return cluster.set_anchor_check(AnchorCheck::Unread);
+        };
+        self.read = read;
+        self.observe(now, view, anchor, !cluster.mute().may_speak());
+        let check = anchor.map_or(AnchorCheck::Passed, |anchor| {
+            let asked = Question {
+                size: anchor.size,
+                root: anchor.root,
+                mined_in: anchor.term,
+                recovery_term: self.facts.applied.recovery_term,
+                may_replay: cluster.needs_anchor_check(),
+            };
+            self.verifier
+                .check(now, asked, raft, |size| self.sender.log.root_at(size))
+        });
+        cluster.set_anchor_check(check);
+        self.may_replace = matches!(check, AnchorCheck::Passed | AnchorCheck::Unproven(_));
+        let conflict = match check {
+            AnchorCheck::Forked(_) => true,
+            // Any other node may only lag.
+            AnchorCheck::Short(_) => cluster.in_office() || cluster.missing_anchor().is_some(),
+            _ => false,
+        };
+        self.send_if_due(now, view, cluster.in_office());
+        self.publish(now, anchor, conflict);
+    }
+
+    fn observe(
+        &mut self,
+        now: u64,
+        view: &ChainView,
+        anchor: Option<Anchored>,
+        is_recovering: bool,
+    ) {
+        let (applied, began_ms) = self.sender.log.with_state(|state| {
+            let first = state.log.terms.first().or(state.log.term.as_ref());
+            let applied = Position {
+                recovery_term: state.log.recovery_term(),
+                size: state.log.applied_index,
+            };
+            (applied, first.map(|term| term.time_ms))
+        });
+        let position = |Anchored {
+                            recovery_term,
+                            size,
+                            ..
+                        }| Position {
+            recovery_term,
+            size,
+        };
+        let began_s = began_ms.map_or(view.block.time, |ms| ms / 1_000);
+        self.facts = Facts {
+            block_s: view.block.time,
+            anchored: anchor.map(position).unwrap_or_default(),
+            anchored_s: anchor.map_or(began_s, |anchor| anchor.block_time),
+            applied,
+            is_recovering,
+        };
+        self.schedule.observe(now, self.facts);
+    }
+
+    fn send_if_due(&mut self, now: u64, view: &ChainView, leads: bool) {
+        if let Some(ended) = self.sending.try_join_next() {
+            let (attempt, error) =
+                ended.unwrap_or_else(|why| (Attempt::Failed, Some(why.to_string())));
+            match (attempt, &error) {
+                (Attempt::Unsigned, Some(why)) => {
+                    tracing::debug!("cannot anchor the log yet: {why}")
+                }
+                (_, Some(why)) => tracing::warn!("cannot anchor the log: {why}"),
+                (_, None) => {}
+            }
+            if attempt != Attempt::Unsigned {
+                self.cx.polls.ask();
+            }
+            self.schedule.attempted(now, attempt);
+            self.error = error;
+        }
+        if !leads || self.facts.applied <= self.facts.anchored {
+            self.error = None;
+        } else if self.sender.log.feature_level() < FeatureLevel::V2 {
+            self.error = Some(NEEDS_UPGRADE.to_owned());
+        } else if self.may_replace && self.sending.is_empty() && self.schedule.is_due(now) {
+            let (sender, view, size) = (self.sender.clone(), view.clone(), self.facts.applied.size);
+            self.sending.spawn(async move {
+                match sender.sign(&view, size, SIGN_TIMEOUT).await {
+                    Err(why) => (Attempt::Unsigned, Some(why)),
+                    Ok(signed) => match sender.send(signed).await {
+                        Ok(()) => (Attempt::Mined, None),
+                        Err(why) => (Attempt::Failed, Some(why)),
+                    },
+                }
+            });
+        }
+    }
+
+    /// Every node sets the pause, so that a new leader has it from its first write on.
+    fn publish(&mut self, now: u64, anchor: Option<Anchored>, conflict: bool) {
+        let overdue = self.schedule.is_overdue(now);
+        let pause = (overdue && self.options.pause).then_some(report::OVERDUE);
+        let pause = conflict.then_some(report::CONFLICT).or(pause);
+        self.cx.gate.pause_writes(pause);
+        let mut status = AnchorStatus::default();
+        status.contract = self.options.contract.to_string();
+        status.interval_s = self.options.interval_ms / 1_000;
+        status.size = self.facts.anchored.size;
+        status.recovery_term = self.facts.anchored.recovery_term.0;
+        status.root = anchor.map(|anchor| anchor.root.to_string());
+        status.block_time = anchor.map(|anchor| anchor.block_time);
+        status.unanchored_s = self.schedule.waited_ms(now).unwrap_or_default() / 1_000;
+        (status.overdue, status.conflict, status.writes_paused) =
+            (overdue, conflict, pause.is_some());
+        status.error.clone_from(&self.error);
+        self.alerts.update(&self.cx, now, &status);
+        self.cx.metrics.show_anchor(status);
+    }
+
+    /// Begins a clean shutdown. The leader stops writing and collects a last checkpoint, before it announces that it
+    /// leaves: after that, its followers would reject the commit index that they need to sign.
+    pub async fn stop(self, view: &ChainView, cluster: &Cluster) -> Stopping {
+        let Self {
+            cx,
+            sender,
+            sending,
+            facts,
+            ..
+        } = self;
+        drop(sending);
+        cx.gate.update(|fence| fence.pen_down = true);
+        let (began, mut stopping) = (Instant::now(), Stopping::default());
+        let last = Position {
+            size: sender.log.status().appended,
+            ..facts.applied
+        };
+        let is_seated = view.member(cx.config.token).is_some_and(|me| me.seated);
+        let votes = is_seated && cluster.mute().may_speak();
+        if !votes || last <= facts.anchored || sender.log.feature_level() < FeatureLevel::V2 {
+            return stopping;
+        }
+        if !cluster.in_office() {
+            stopping.signs_until = Some(began + LAST_SIGN_TIMEOUT);
+            return stopping;
+        }
+        if !self.may_replace {
+            return stopping;
+        }
+        let signed = sender.sign(view, last.size, LAST_SIGN_TIMEOUT).await;
+        stopping.sending.spawn(async move {
+            let sent = timeout_at(began + LAST_ANCHOR_TIMEOUT, async {
+                sender.send(signed?).await
+            });
+            match sent.await {
+                Ok(Ok(())) => {}
+                Ok(Err(why)) => tracing::warn!("cannot anchor the log before the shutdown: {why}"),
+                Err(_) => tracing::warn!(
+                    "the last anchor is not mined yet; shutting down without waiting for it"
+                ),
+            }
+        });
+        stopping
+    }
+}
+
+impl Stopping {
+    /// Closes the log once a leader that stops too has had time to ask for a signature, and waits for the last anchor.
+    pub async fn close(mut self, log: &Log) {
+        if let Some(until) = self.signs_until {
+            sleep_until(until).await;
+        }
+        log.close().await;
+        self.sending.join_next().await;
+    }
+}
