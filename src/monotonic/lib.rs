@@ -111,9 +111,20 @@ impl NamedCounters {
         request: &CounterRequest,
         hash: Hash,
     ) -> Result<u64, CounterOutcome> {
+        // A write stores the current epoch, so it would hide a loss from later reads.
+        let may_be_lost = epoch.recovery_term != request.accept_recovery.unwrap_or_default();
+        let is_after_cold_start = request
+            .max_cold_starts
+            .is_some_and(|max| epoch.cold_starts > max);
         match (request.action, self.get(request)) {
             (_, Some(counter)) if counter.last_write == hash => Err(CounterOutcome::Ok),
             (CounterAction::Create, Some(_)) => Err(CounterOutcome::Conflict),
+            (CounterAction::Create, None) if may_be_lost || is_after_cold_start => {
+                Err(CounterOutcome::Recovered)
+            }
+            (CounterAction::Advance, Some(_)) if is_after_cold_start => {
+                Err(CounterOutcome::Recovered)
+            }
             (CounterAction::Create, None) if self.has_room(request.app) => Ok(0),
             (CounterAction::Create, None) => Err(CounterOutcome::QuotaExceeded),
             (CounterAction::Advance, Some(counter)) => counter.next(epoch, request),

@@ -112,6 +112,34 @@ fn only_an_identical_retry_of_the_last_write_succeeds_again() {
 }
 
 #[test]
+fn a_write_cannot_hide_a_loss_that_it_does_not_accept() {
+    let mut counters = NamedCounters::advanced();
+    let accepting = |request, term, max_cold_starts| CounterRequest {
+        accept_recovery: Some(Term(term)),
+        max_cold_starts,
+        ..request
+    };
+    let new = || create(APP, "new");
+    for refused in [
+        new(),
+        accepting(new(), 6, None),
+        accepting(new(), 7, Some(1)),
+    ] {
+        assert_eq!(counters.unchanged(RECOVERED, refused), (Recovered, 0));
+    }
+    let refused = accepting(advance(1, 2), 7, Some(1));
+    assert_eq!(counters.unchanged(RECOVERED, refused), (Recovered, 1));
+    for write in [new(), advance(1, 2)] {
+        assert_eq!(
+            counters
+                .execute(RECOVERED, accepting(write, 7, Some(2)))
+                .outcome,
+            OK
+        );
+    }
+}
+
+#[test]
 fn after_a_recovery_an_advance_must_accept_that_recovery() {
     let mut counters = NamedCounters::advanced();
     let accepting = |term| CounterRequest {
@@ -228,7 +256,7 @@ fn invalid_requests_stay_out_of_the_log() {
 fn an_answer_fits_no_other_request() {
     let operation = NamedCounters::advanced().execute(Epoch::default(), advance(9, 2));
     assert!(operation.answers(&advance(9, 2)));
-    let changes: [fn(&mut CounterRequest); 9] = [
+    let changes: [fn(&mut CounterRequest); 10] = [
         |it| it.app = None,
         |it| it.name.push('2'),
         |it| it.action = CounterAction::Read,
@@ -238,6 +266,7 @@ fn an_answer_fits_no_other_request() {
         |it| it.digest = Hash([3; 32]),
         |it| it.note.push(0),
         |it| it.accept_recovery = Some(Term(0)),
+        |it| it.max_cold_starts = Some(0),
     ];
     for change in changes {
         let other = changed(advance(9, 2), change);

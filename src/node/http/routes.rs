@@ -69,7 +69,7 @@ pub(super) fn all() -> Vec<Route> {
         GET "/counters/{name}" Namespaced named_counters::read, &["nonce"]
             => "Read a named counter", signed_answer(&[404]);
         PUT "/counters/{name}" Namespaced named_counters::create
-            => "Create a named counter with the value 0", signed_answer(&[403, 409]).body(parts::counter_create());
+            => "Create a named counter with the value 0", signed_answer(&[403, 409, 412]).body(parts::counter_create());
         POST "/counters/{name}" Namespaced named_counters::advance => "Advance a named counter from an expected value",
             signed_answer(&[404, 409, 412]).body(parts::counter_advance());
         GET "/members" Public members::list

@@ -32,7 +32,7 @@ pub enum CounterOutcome {
     NotFound = 3,
     /// The namespace has no room for another counter.
     QuotaExceeded = 4,
-    /// The cluster was recovered after the counter's last write, and the request did not accept that.
+    /// The cluster may have lost writes in a recovery or a cold start that the request does not accept.
     Recovered = 5,
 }
 

@@ -27,8 +27,10 @@ pub struct CounterRequest {
     pub digest: Hash,
     /// The note that a write stores.
     pub note: Vec<u8>,
-    /// The recovery term whose loss an advance accepts.
+    /// The recovery term whose loss a write accepts.
     pub accept_recovery: Option<Term>,
+    /// A write is refused if the cluster has had more cold starts.
+    pub max_cold_starts: Option<u64>,
 }
 
 /// The JSON body of a create or an advance.
@@ -46,6 +48,8 @@ pub struct CounterBody {
     note: Vec<u8>,
     #[serde(skip_serializing_if = "Option::is_none")]
     accept_recovery: Option<Term>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_cold_starts: Option<u64>,
 }
 
 impl CounterRequest {
@@ -66,6 +70,7 @@ impl CounterRequest {
             digest: Hash::default(),
             note: Vec::new(),
             accept_recovery: None,
+            max_cold_starts: None,
         }
     }
 
@@ -78,6 +83,7 @@ impl CounterRequest {
             digest: self.digest,
             note: self.note.clone(),
             accept_recovery: self.accept_recovery,
+            max_cold_starts: self.max_cold_starts,
         }
     }
 
@@ -86,9 +92,11 @@ impl CounterRequest {
         let name = self.name.as_str();
         // The unreserved characters of RFC 3986. HTTP clients remove the path segments "." and "..".
         let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-        let has_condition =
-            self.expected != 0 || self.expected_digest.is_some() || self.accept_recovery.is_some();
-        let has_content = self.digest != Hash::default() || !self.note.is_empty();
+        let has_condition = self.expected != 0 || self.expected_digest.is_some();
+        let has_content = self.digest != Hash::default()
+            || !self.note.is_empty()
+            || self.accept_recovery.is_some()
+            || self.max_cold_starts.is_some();
         if name.len() > Self::NAME_LEN_MAX
             || matches!(name, "" | "." | "..")
             || !name.bytes().all(is_unreserved)
@@ -99,9 +107,9 @@ impl CounterRequest {
         } else if self.note.len() > Self::NOTE_LEN_MAX {
             Err("a note has at most 256 bytes")
         } else if has_condition && self.action != CounterAction::Advance {
-            Err("only an advance takes \"expected\", \"expected_digest\" and \"accept_recovery\"")
+            Err("only an advance takes \"expected\" and \"expected_digest\"")
         } else if has_content && self.action == CounterAction::Read {
-            Err("a read takes no digest and no note")
+            Err("a read takes only a nonce")
         } else {
             Ok(())
         }
@@ -116,6 +124,8 @@ impl CounterRequest {
         let out = out.fixed(&self.expected_digest.unwrap_or_default().0);
         let out = out.u8(self.accept_recovery.is_some().into());
         let out = out.u64(self.accept_recovery.map_or(0, |term| term.0));
+        let out = out.u8(self.max_cold_starts.is_some().into());
+        let out = out.u64(self.max_cold_starts.unwrap_or(0));
         let out = write_bytes(out.fixed(&self.digest.0), &self.note);
         Hash(Sha256::digest(write_bytes(out, self.name.as_bytes()).done()).into())
     }

@@ -22,7 +22,13 @@ use synod_wire::{Hash, Term};
 const SIGN_DEADLINE: Duration = Duration::from_secs(5);
 /// Holds the usual answer of a small cluster.
 const ANSWER_CAPACITY: usize = 4 << 10;
-const CREATE_FIELDS: &[&str] = &["nonce", "digest", "note"];
+const CREATE_FIELDS: &[&str] = &[
+    "nonce",
+    "digest",
+    "note",
+    "accept_recovery",
+    "max_cold_starts",
+];
 const ADVANCE_FIELDS: &[&str] = &[
     "nonce",
     "digest",
@@ -30,6 +36,7 @@ const ADVANCE_FIELDS: &[&str] = &[
     "expected",
     "expected_digest",
     "accept_recovery",
+    "max_cold_starts",
 ];
 
 type Name = Result<Path<String>, PathRejection>;
@@ -121,6 +128,7 @@ fn write_request(
     )?;
     let expected = is_advance.then(|| body.required("expected")?.integer());
     let accept_recovery = body.non_null("accept_recovery").map(Field::integer);
+    let max_cold_starts = body.non_null("max_cold_starts").map(Field::integer);
     checked(CounterRequest {
         action,
         expected: expected.transpose()?.unwrap_or(0),
@@ -128,6 +136,7 @@ fn write_request(
         digest: hex_field(&body, "digest", hash)?.unwrap_or_default(),
         note: hex_field(&body, "note", bytes)?.unwrap_or_default(),
         accept_recovery: accept_recovery.transpose()?.map(Term),
+        max_cold_starts: max_cold_starts.transpose()?,
         ..read_request(requester, name, hex_field(&body, "nonce", hash)?)?
     })
 }
@@ -247,13 +256,14 @@ mod tests {
             action: CounterAction::Create,
             digest: Hash([2; 32]),
             note: vec![3; CounterRequest::NOTE_LEN_MAX],
+            accept_recovery: Some(Term(5)),
+            max_cold_starts: Some(6),
             ..CounterRequest::read(Some(APP), "disk", Hash([1; 32]))
         };
         let advance = CounterRequest {
             action: CounterAction::Advance,
             expected: u64::MAX,
             expected_digest: Some(Hash([4; 32])),
-            accept_recovery: Some(Term(5)),
             ..create.clone()
         };
         for request in [create, advance] {

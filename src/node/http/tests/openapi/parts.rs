@@ -406,6 +406,12 @@ fn hash(description: &str) -> Value {
     json!({ "type": ["string", "null"], "pattern": "^(0x)?[0-9a-fA-F]{64}$", "description": description })
 }
 
+fn unsigned(types: Value, description: &str) -> Value {
+    json!({
+        "type": types, "minimum": 0, "maximum": u64::MAX, "pattern": "^[0-9]{1,19}$", "description": description,
+    })
+}
+
 pub(crate) fn counter_create() -> Value {
     let schema = json!({
         "type": "object", "additionalProperties": false,
@@ -413,27 +419,20 @@ pub(crate) fn counter_create() -> Value {
             "nonce": hash("32 random bytes. Repeat them only in a retry."),
             "digest": hash("The digest of the caller's state."),
             "note": { "type": ["string", "null"], "pattern": "^(0x)?([0-9a-fA-F]{2}){0,256}$" },
+            "accept_recovery": unsigned(json!(["integer", "string", "null"]), "The cluster's recovery term."),
+            "max_cold_starts": unsigned(json!(["integer", "string", "null"]), "The most cold starts to accept."),
         },
     });
     json!({ "schema": schema, "example": { "nonce": "5d".repeat(32) } })
 }
 
 pub(crate) fn counter_advance() -> Value {
-    let number = |types: Value, description: &str| {
-        json!({
-            "type": types, "minimum": 0, "maximum": u64::MAX, "pattern": "^[0-9]{1,19}$", "description": description,
-        })
-    };
     let mut body = counter_create();
     body["example"]["expected"] = json!(0);
     body["schema"]["required"] = json!(["expected"]);
     let fields = &mut body["schema"]["properties"];
-    fields["expected"] = number(json!(["integer", "string"]), "The counter's current value.");
+    fields["expected"] = unsigned(json!(["integer", "string"]), "The counter's current value.");
     fields["expected_digest"] = hash("The counter's current digest.");
-    fields["accept_recovery"] = number(
-        json!(["integer", "string", "null"]),
-        "The cluster's recovery term.",
-    );
     body
 }
 
