@@ -1,0 +1,31 @@
+//! Issues ticket numbers that never repeat, even if the host kills the program, restores its disk or runs a clone.
+//! It prints one number for each line on standard input. docs/rollback.md walks through it.
+
+use anyhow::{Result, bail};
+use std::path::Path;
+use synod_client::{Client, Config, Credentials, Policy, Store};
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    // The arguments and the policy file decide whom the program trusts, so a deployment must measure them.
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let [dir, socket, policy, chain_id, contract, nodes @ ..] = &args[..] else {
+        bail!("usage: tickets DIR AGENT_SOCKET POLICY CHAIN_ID CONTRACT NODE_URL...");
+    };
+    let policy = Policy::from_toml(&std::fs::read_to_string(policy)?)?;
+    let config = Config::new(nodes.to_vec(), chain_id.parse()?, contract.parse()?, policy);
+    let client = Client::connect(config, Credentials::Agent(socket.into())).await?;
+
+    let mut store = Store::open(&client, "tickets", Path::new(dir)).await?;
+    for request in std::io::stdin().lines() {
+        request?;
+        let ticket = 1 + match store.state() {
+            [] => 0,
+            state => u64::from_be_bytes(state.try_into()?),
+        };
+        store = store.commit(&ticket.to_be_bytes()).await?;
+        // Acknowledge only after the commit.
+        println!("{ticket}");
+    }
+    Ok(())
+}

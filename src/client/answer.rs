@@ -1,0 +1,147 @@
+//! The checks of an answer that need no I/O: that it belongs to the request, and that the cluster has lost nothing.
+
+use crate::config::Config;
+use crate::counter::{Counter, History, Interruption};
+use crate::error::Error;
+use synod_proof::{
+    CounterAction, CounterOperation, CounterOutcome, CounterRequest, Operation, ProvenOperation,
+    Voter,
+};
+use synod_wire::{ClusterId, Term};
+
+/// Checks everything but the signers' evidence. Returns the operation and the signers.
+pub fn verify<'a>(
+    answer: &'a ProvenOperation,
+    request: &CounterRequest,
+    config: &Config,
+) -> Result<(&'a CounterOperation, Vec<Voter>), Error> {
+    let untrusted = |why: &str| Err(Error::Untrusted(why.to_owned()));
+    let checkpoint = &answer.signed.checkpoint;
+    let Operation::Counter(operation) = &answer.operation else {
+        return untrusted("it is not about a counter");
+    };
+    if checkpoint.cluster != ClusterId::of(config.chain_id, config.contract) {
+        return untrusted("it is from another cluster. Check the chain id and the contract");
+    }
+    if config.log_id.is_some_and(|id| id != checkpoint.log_id) {
+        let found = checkpoint.log_id;
+        return untrusted(&format!("it is from log {found}, not from the pinned one"));
+    }
+    if operation.nonce == request.nonce && request.app.is_some() && operation.app.is_none() {
+        return untrusted(
+            "it is about the shared namespace. The nodes need --app-kms-roots with this application's KMS",
+        );
+    }
+    if !operation.answers(request) {
+        return untrusted("it answers another request, so it may be a replay");
+    }
+    let signers = answer.verify();
+    let signers = signers.map_err(|why| Error::Untrusted(why.to_string()))?;
+    if signers.len() < config.min_signers {
+        let (found, min) = (signers.len(), config.min_signers);
+        return untrusted(&format!("it has {found} signers, and the minimum is {min}"));
+    }
+    Ok((operation, signers))
+}
+
+/// The losses that the caller accepts, and what earlier answers have shown.
+#[derive(Clone, Copy)]
+pub struct Trust {
+    accepted_recovery: Term,
+    max_cold_starts: Option<u64>,
+    /// The history in the accepted answers, and the largest log size among them.
+    seen: Option<(History, u64)>,
+}
+
+impl Trust {
+    pub fn new(config: &Config) -> Self {
+        Self {
+            accepted_recovery: config.accepted_recovery,
+            max_cold_starts: config.max_cold_starts,
+            seen: None,
+        }
+    }
+
+    pub fn accept(&mut self, history: History) {
+        self.accepted_recovery = history.recovery_term;
+        self.max_cold_starts = self.max_cold_starts.map(|_| history.cold_starts);
+        self.seen = Some((history, 0));
+    }
+
+    /// Makes the cluster refuse a write after a loss that is not accepted. A write stores the cluster's current history
+    /// in the counter, so it would hide that loss from later reads.
+    pub fn add_conditions(&self, request: &mut CounterRequest, last: Option<&Counter>) {
+        request.accept_recovery = Some(self.accepted_recovery).filter(|term| term.0 != 0);
+        let known = last.map_or(0, |counter| counter.history.cold_starts);
+        request.max_cold_starts = self.max_cold_starts.map(|max| max.max(known));
+    }
+
+    /// Interprets a verified answer to a request that was sent after all that `self` has seen. `None` means that a read
+    /// found no counter.
+    pub fn judge(
+        &self,
+        answer: &ProvenOperation,
+        operation: &CounterOperation,
+    ) -> Result<Option<Counter>, Error> {
+        let now = History::of(&answer.signed.checkpoint);
+        let exists = match operation.outcome {
+            CounterOutcome::Ok | CounterOutcome::Conflict => true,
+            CounterOutcome::Recovered => operation.action != CounterAction::Create,
+            _ => false,
+        };
+        let counter = exists.then(|| Counter::of(answer, operation));
+        let stored = exists.then_some(&operation.state);
+        let seen = self.seen.map_or(now, |(history, _)| history);
+        if now.recovery_term < seen.recovery_term.max(self.accepted_recovery) {
+            let why = "it is from before a recovery that this client has seen or accepted";
+            return Err(Error::Untrusted(why.to_owned()));
+        }
+        // An event is harmless if the counter was written after it, and this client has not run across it.
+        let is_recovery = now.recovery_term != self.accepted_recovery
+            && (now.recovery_term != seen.recovery_term
+                || stored.is_none_or(|it| it.recovery_term != now.recovery_term));
+        let is_cold_start = self
+            .max_cold_starts
+            .is_some_and(|max| now.cold_starts > max)
+            && (now.cold_starts != seen.cold_starts
+                || stored.is_none_or(|it| it.cold_starts != now.cold_starts));
+        if is_recovery || is_cold_start || operation.outcome == CounterOutcome::Recovered {
+            return Err(Error::Interrupted(Box::new(Interruption {
+                is_recovery,
+                history: now,
+                counter,
+            })));
+        }
+        // The nonce is new, so its entry must follow every entry that was signed before.
+        let went_back = self.seen.is_some_and(|(seen, size)| {
+            seen.recovery_term == now.recovery_term
+                && (seen.log_id != now.log_id || answer.inclusion.index <= size)
+        });
+        match (operation.outcome, operation.action) {
+            _ if went_back => Err(Error::Forked(counter.map(Box::new))),
+            (CounterOutcome::Ok, _) | (CounterOutcome::NotFound, CounterAction::Read) => {
+                Ok(counter)
+            }
+            (CounterOutcome::Conflict | CounterOutcome::NotFound, _) => {
+                Err(Error::Forked(counter.map(Box::new)))
+            }
+            (CounterOutcome::QuotaExceeded, _) => Err(Error::Refused(
+                "its quota of counters is used up. Use an existing counter".to_owned(),
+            )),
+            (other, _) => Err(Error::Refused(format!("{other:?}"))),
+        }
+    }
+
+    /// Remembers an answer that [`Self::judge`] has accepted. Concurrent answers may arrive in any order.
+    pub fn record(&mut self, answer: &ProvenOperation) {
+        let checkpoint = &answer.signed.checkpoint;
+        let order = |(history, size): &(History, u64)| (history.recovery_term, *size);
+        let new = (History::of(checkpoint), checkpoint.size);
+        if self.seen.is_none_or(|old| order(&old) < order(&new)) {
+            self.seen = Some(new);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,108 @@
+//! Verifies each signer's evidence against the caller's policy, and caches the verdicts.
+//!
+//! The collateral must be valid by this machine's clock, which its host controls. A host that turns the clock back can
+//! pass off expired collateral, and only the policy's `min_evaluation_number` prevents that. No answer's freshness
+//! depends on the clock.
+
+use crate::config::Config;
+use crate::error::Error;
+use crate::transport::Transport;
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{SystemTime, UNIX_EPOCH};
+use synod_attest::Document;
+use synod_attest::document::DOCUMENT_MAX;
+use synod_proof::{VOTERS_MAX, Voter};
+use synod_receipt::{Signer, distinct_instances, verify_signer};
+
+/// Admitted signers with the expiry of their verdicts, oldest first. It holds at most [`VOTERS_MAX`].
+#[derive(Default)]
+pub struct Signers(Mutex<VecDeque<(Signer, u64)>>);
+
+impl Signers {
+    /// Asks `node` for the evidence of each signer that has no current verdict.
+    pub async fn verify(
+        &self,
+        voters: &[Voter],
+        transport: &Transport,
+        node: usize,
+        config: &Config,
+    ) -> Result<(), Error> {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        let now = now.unwrap_or_default().as_secs();
+        let mut signers = Vec::new();
+        for voter in voters {
+            if let Some(signer) = self.cached(voter, now) {
+                signers.push(signer);
+                continue;
+            }
+            let (token, session) = (voter.token, voter.session);
+            let path = format!("members/{token}/evidence?session=0x{session}");
+            let body = transport.fetch(node, &path, DOCUMENT_MAX).await;
+            // The node may not have verified this signer yet.
+            let body = body.map_err(|why| match why {
+                Error::Refused(why) => Error::Unavailable(why),
+                other => other,
+            })?;
+            signers.push(self.admit(&body, voter, config, now)?);
+        }
+        match distinct_instances(&signers) {
+            true => Ok(()),
+            false => Err(Error::Untrusted(
+                "two of its signers run in one virtual machine".to_owned(),
+            )),
+        }
+    }
+
+    fn admit(
+        &self,
+        body: &[u8],
+        voter: &Voter,
+        config: &Config,
+        now: u64,
+    ) -> Result<Signer, Error> {
+        let untrusted = |why: &dyn ToString| {
+            let (token, why) = (voter.token, crate::transport::printable(&why.to_string()));
+            Error::Untrusted(format!(
+                "the evidence of node {token} fails: {why}. Check the policy with synod verify, and this machine's clock"
+            ))
+        };
+        let document = Document::parse(body).map_err(|why| untrusted(&why))?;
+        let policy = &config.policy;
+        let signer = verify_signer(
+            &document,
+            voter,
+            config.chain_id,
+            config.contract,
+            policy,
+            now,
+        );
+        let platform = signer.verdict.platform();
+        let platform = platform.filter(|_| signer.verdict.is_admissible());
+        let platform = platform.ok_or_else(|| untrusted(&signer.verdict))?;
+        let until = now.saturating_add(policy.verdict_lifetime_s);
+        let mut cache = self.lock();
+        cache.retain(|(known, _)| known.session != voter.session);
+        if cache.len() >= VOTERS_MAX {
+            cache.pop_front();
+        }
+        cache.push_back((signer.clone(), until.min(platform.collateral_until)));
+        Ok(signer)
+    }
+
+    fn cached(&self, voter: &Voter, now: u64) -> Option<Signer> {
+        let is_current = |(signer, until): &&(Signer, u64)| {
+            (signer.token, signer.session) == (voter.token, voter.session)
+                && (signer.verified_at..*until).contains(&now)
+        };
+        let cache = self.lock();
+        cache
+            .iter()
+            .find(is_current)
+            .map(|(signer, _)| signer.clone())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, VecDeque<(Signer, u64)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
