@@ -36,12 +36,22 @@ impl Up {
 
     /// The `up` of another program that is built on the command line.
     pub fn of(program: PathBuf, nodes: u16, env: &[(&str, &str)]) -> Result<Self> {
+        Self::launch(program, nodes, env, &[])
+    }
+
+    /// With more flags.
+    pub fn with_flags(nodes: u16, flags: &[&str]) -> Result<Self> {
+        Self::launch(SYNOD.into(), nodes, &[], flags)
+    }
+
+    fn launch(program: PathBuf, nodes: u16, env: &[(&str, &str)], flags: &[&str]) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("synod-up-").tempdir()?;
         let http = api_ports(nodes);
-        let (other, chain) = Anvil::instead(
+        let (mut other, chain) = Anvil::instead(
             |program| Command::new(program),
             &dir.path().join("chain.out"),
         )?;
+        other.extend(flags.iter().map(|flag| (*flag).to_owned()));
         let child = Self::spawn(&program, nodes, http, dir.path(), &other, env)?;
         let chain = (other, chain);
         Ok(Self {

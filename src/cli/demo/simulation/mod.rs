@@ -41,7 +41,7 @@ pub(crate) struct Authority {
 /// The KMS and the app that all simulated guests of one seed belong to.
 pub(crate) struct Simulated {
     pub authority: Authority,
-    world: Arc<dstack_simulator::World>,
+    pub world: Arc<dstack_simulator::World>,
 }
 
 impl Simulated {

@@ -4,6 +4,7 @@
 //! An external agent is trusted to name its own KMS root, which is acceptable only for a development contract.
 
 use super::Plan;
+use super::apps::Apps;
 use crate::demo::simulation::{Authority, Simulated, datadir};
 use anyhow::Context;
 use dstack_simulator::InstanceConfig;
@@ -21,6 +22,7 @@ pub(crate) enum Agents {
         simulated: Simulated,
         running: dstack_simulator::Running,
         sockets: PathBuf,
+        apps: Option<Apps>,
     },
     Shared {
         socket: PathBuf,
@@ -48,7 +50,12 @@ impl Agents {
             })
             .collect();
         let running = simulated.serve(instances).await?;
+        let apps = match plan.apps {
+            0 => None,
+            count => Some(Apps::start(count, &seed, &simulated.world, dir).await?),
+        };
         Ok(Self::Simulated {
+            apps,
             simulated,
             running,
             sockets,
@@ -90,11 +97,21 @@ impl Agents {
         let socket_flag = |path: &Path| ("dstack-socket", path.display().to_string());
         match self {
             Self::Simulated {
-                simulated, sockets, ..
-            } => vec![
-                socket_flag(&sockets.join(format!("{node}.sock"))),
-                ("insecure-simulator-root", simulated.root()),
-            ],
+                simulated,
+                sockets,
+                apps,
+                ..
+            } => {
+                let mut flags = vec![
+                    socket_flag(&sockets.join(format!("{node}.sock"))),
+                    ("insecure-simulator-root", simulated.root()),
+                ];
+                flags.extend(
+                    apps.iter()
+                        .map(|apps| ("app-kms-roots", apps.kms_root.clone())),
+                );
+                flags
+            }
             Self::Shared { socket, .. } => vec![
                 socket_flag(socket),
                 ("node-name", format!("node{node}")),

@@ -2,6 +2,7 @@
 //! never passed on: each node asks the simulator for its own, over its own socket.
 
 mod agents;
+mod apps;
 mod monitor;
 pub(crate) mod plan;
 mod services;
@@ -64,6 +65,9 @@ async fn up(plan: &Plan, dir: &Path, until: &str, progress: Progress) -> anyhow:
         services.contract
     ));
     say(&services.agents.shown());
+    if plan.apps > 0 {
+        say(&apps::announce(plan, dir, services.contract)?);
+    }
     say(&format!("data        {}{until}", dir.display()));
     plan.variables.announce();
     if plan.elsewhere {

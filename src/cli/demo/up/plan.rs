@@ -1,5 +1,6 @@
 //! The command line of `synod up`, checked together with the node variables before anything starts.
 
+use super::apps::APPS_MAX;
 use crate::args::switch;
 use crate::demo::simulation::OWNERS;
 use crate::demo::simulation::flags;
@@ -41,6 +42,7 @@ pub(crate) fn arguments(command: Command) -> Command {
         "Keep the chain and the nodes' data here [default: a temporary directory, deleted on exit]";
     let no_nodes = "Start only the chain and the simulator. Start the nodes yourself, with --config DIR/node.toml";
     let socket = "Share this guest agent, such as dstack's official simulator, among all nodes. They run UNATTESTED";
+    let apps = "Also simulate guest agents for this many applications of your own, 1 to 9. See docs/rollback.md";
     let command = command
         .after_help(EXAMPLES)
         .arg(flag("nodes", "COUNT", "Number of nodes, 1 to 9").default_value("3"))
@@ -59,6 +61,11 @@ pub(crate) fn arguments(command: Command) -> Command {
         .arg(flags::other_chain())
         .arg(flags::dstack_version().conflicts_with("dstack-socket"))
         .arg(flag("dstack-socket", "PATH", socket))
+        .arg(
+            flag("apps", "COUNT", apps)
+                .value_parser(|text: &str| flags::up_to(APPS_MAX, text))
+                .conflicts_with_all(["dstack-socket", "no-nodes"]),
+        )
 }
 
 fn port_options(command: Command) -> Command {
@@ -126,6 +133,8 @@ fn unusable(option: &str) -> Option<&'static str> {
 /// The checked options of `synod up`.
 pub(crate) struct Plan {
     pub nodes: u64,
+    /// Applications that get a simulated guest agent.
+    pub apps: u64,
     pub rpc_port: u16,
     pub other_chain: Option<u16>,
     http_base: u16,
@@ -190,9 +199,14 @@ impl Plan {
                 node_flags.0.insert(option, default);
             }
         }
+        let apps = args.get_one("apps").copied().unwrap_or(0);
+        if apps > 0 && config.http_tls.is_none() {
+            node_flags.0.insert("http-tls", "cluster".to_owned());
+        }
         let election_ms = 2 * (config.timing.fail_ms + config.timing.ok_wait_ms);
         Ok(Self {
             nodes,
+            apps,
             rpc_port,
             other_chain: args.get_one("dev-chain").copied(),
             http_base,
