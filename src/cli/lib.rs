@@ -7,6 +7,8 @@ mod args;
 mod demo;
 #[cfg(feature = "operator")]
 mod draft;
+#[cfg(feature = "tls")]
+mod guard;
 mod kms;
 #[cfg(feature = "operator")]
 mod kv;
@@ -39,7 +41,7 @@ pub(crate) const EXIT_REFUSED: u8 = 1;
 /// The sections of `synod --help`, by audience.
 const SECTIONS: [(&str, &[&str]); 7] = [
     ("Try it locally", &["up", "devnet"]),
-    ("Store data", &["kv"]),
+    ("Store data", &["kv", "guard"]),
     ("Run a node", &["node", "doctor", "compose", "agent"]),
     (
         "Inspect a cluster",
@@ -66,7 +68,7 @@ Exit codes:
   0  Success, or stopped on request
   1  Failure, or a check found a problem; the reason is on stderr
   2  Invalid command line
-synod verify and synod kv have more exit codes; see their --help.";
+synod verify, synod kv and synod guard have more exit codes; see their --help.";
 
 /// The error of a command that needs the feature `demo`.
 #[cfg(not(feature = "demo"))]
@@ -85,6 +87,10 @@ pub fn main_with(extension: Extension) -> ExitCode {
     let matches = command().get_matches();
     if let Some(("verify", args)) = matches.subcommand() {
         return verify::run(args);
+    }
+    #[cfg(feature = "tls")]
+    if let Some(("guard", args)) = matches.subcommand() {
+        return guard::run(args);
     }
     match check_environment(&matches).and_then(|()| run(&matches, extension)) {
         Ok(()) => ExitCode::SUCCESS,
@@ -171,6 +177,8 @@ fn command() -> Command {
         .subcommand(verify::command())
         .subcommand(compose::hash_command())
         .subcommands(operator_commands());
+    #[cfg(feature = "tls")]
+    let synod = synod.subcommand(guard::command());
     let template = help_template(&synod);
     synod.help_template(template)
 }

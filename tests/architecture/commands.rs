@@ -7,6 +7,7 @@ fn codes(command: &str) -> &'static [&'static str] {
     match command {
         "verify" => &["0", "2", "3", "4"],
         "kv" => &["0", "1", "3"],
+        "guard" => &["120", "121", "122", "123", "124", "125", "126", "127"],
         "completions" => &["0", "2"],
         _ => &["0", "1"],
     }

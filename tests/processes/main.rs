@@ -22,6 +22,7 @@ mod experiments;
 mod faults;
 mod fickle_agents;
 mod gas;
+mod guard;
 mod harness;
 mod hostile;
 mod image;

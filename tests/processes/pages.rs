@@ -182,6 +182,14 @@ async fn mismatches(name: &str, page: &str, up: &Up, dir: &Path) -> Result<Vec<S
     Ok(reports)
 }
 
+/// This page needs a cluster of `synod up --apps`.
+pub async fn run_rollback_guide(up: &Up) -> Result<()> {
+    let (page, dir) = (include_str!("../../docs/rollback.md"), tempfile::tempdir()?);
+    let reports = mismatches("docs/rollback.md", page, up, dir.path()).await?;
+    ensure!(reports.is_empty(), "{}", reports.join("\n\n"));
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn documented_commands_print_the_documented_output() -> Result<()> {
     for program in ["curl", "openssl", "python3"] {

@@ -34,6 +34,8 @@ use std::io::Write as _;
 use synod_chain::governance::Decision;
 use synod_chain::{in_ether, operator, waiting_out_outages};
 use synod_wire::{Address, Token};
+#[cfg(feature = "tls")]
+pub(crate) use {options::key_options, signer::open as open_wallet};
 
 pub(crate) fn commands() -> [Command; 7] {
     let [leave, recover] = [node::leave_command(), node::recover_command()];

@@ -61,7 +61,7 @@ pub(super) fn contract_options() -> [Arg; 2] {
 }
 
 /// `--keystore` and `--password-file`.
-pub(super) fn key_options() -> [Arg; 2] {
+pub(crate) fn key_options() -> [Arg; 2] {
     [
         value("keystore", "FILE").help("Encrypted key to sign with, from geth, cast or ethers"),
         value("password-file", "FILE").help(

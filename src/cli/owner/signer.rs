@@ -29,7 +29,7 @@ const PASSWORD_LEN_MAX: u64 = 4_096;
 type Password = Zeroizing<String>;
 
 /// Opens the key. The caller checks whose it is.
-pub(super) fn open(args: &ArgMatches, chain_id: u64) -> anyhow::Result<Wallet> {
+pub(crate) fn open(args: &ArgMatches, chain_id: u64) -> anyhow::Result<Wallet> {
     if let Some(keystore) = path(args, "keystore")? {
         return unlock(args, &keystore);
     }

@@ -1,0 +1,121 @@
+//! The owner's approval of one start: an EIP-191 signature over a line of text, and `synod guard approve`.
+//!
+//! The text names the counter's value. The approved start advances the counter, so a signature works once.
+
+use clap::ArgMatches;
+use synod_client::{Address, Hash, History};
+
+const PREFIX: &str = "Synod guard approval: start once from this directory.";
+const FIELDS: [&str; 9] = [
+    "chain",
+    "contract",
+    "log",
+    "app",
+    "counter",
+    "value",
+    "recovery_term",
+    "cold_starts",
+    "digest",
+];
+
+/// The start that the owner approves.
+pub struct Request<'a> {
+    pub chain_id: u64,
+    pub contract: Address,
+    pub app: Address,
+    pub counter: &'a str,
+    /// `None` if the counter does not exist.
+    pub value: Option<u64>,
+    pub history: History,
+    pub digest: Hash,
+}
+
+impl Request<'_> {
+    /// No value contains a space or a quote, so the text is unambiguous and safe in a shell's single quotes.
+    pub fn message(&self) -> String {
+        let values = [
+            self.chain_id.to_string(),
+            self.contract.to_string(),
+            self.history.log_id.to_string(),
+            self.app.to_string(),
+            self.counter.to_owned(),
+            self.value
+                .map_or("none".to_owned(), |value| value.to_string()),
+            self.history.recovery_term.to_string(),
+            self.history.cold_starts.to_string(),
+            self.digest.to_string(),
+        ];
+        let fields = FIELDS.iter().zip(values);
+        fields.fold(PREFIX.to_owned(), |text, (name, value)| {
+            format!("{text} {name}={value}")
+        })
+    }
+}
+
+/// The bytes of a signature in hex, if the owner made it over this message.
+pub fn verify(signature: &str, message: &str, owner: Address) -> Option<Vec<u8>> {
+    let signature = crate::args::typed_hex(signature).ok()?;
+    let digest = synod_wire::key::message_digest(message.as_bytes());
+    (synod_wire::key::signer(&digest, &signature) == Some(owner)).then_some(signature)
+}
+
+/// The chain id of a well-formed message. The owner's key signs no other text.
+#[cfg(feature = "operator")]
+fn chain_id(message: &str) -> Option<u64> {
+    let words = message.strip_prefix(PREFIX)?.strip_prefix(' ')?.split(' ');
+    let pairs: Vec<_> = words
+        .map(|word| word.split_once('='))
+        .collect::<Option<_>>()?;
+    let is_plain = |value: &str| value.bytes().all(|byte| byte.is_ascii_graphic());
+    let has_fields = pairs.iter().map(|(name, _)| *name).eq(FIELDS);
+    let is_valid = has_fields && pairs.iter().all(|(_, value)| is_plain(value));
+    pairs.first().filter(|_| is_valid)?.1.parse().ok()
+}
+
+/// `synod guard approve`.
+#[cfg(feature = "operator")]
+pub fn sign(args: &ArgMatches) -> anyhow::Result<()> {
+    use anyhow::Context;
+    let message = args
+        .get_one::<String>("message")
+        .map_or("", |text| text.trim());
+    let chain_id = chain_id(message)
+        .context("this is not a message of synod guard. Copy the whole line from its refusal, in single quotes")?;
+    let wallet = crate::owner::open_wallet(args, chain_id)?;
+    let signature =
+        synod_chain::operator::sign(&wallet, synod_wire::key::message_digest(message.as_bytes()));
+    crate::output::warn(&format!(
+        "Signed by {}. Start guard with this signature in SYNOD_GUARD_APPROVAL:",
+        wallet.address()
+    ));
+    Ok(crate::output::write(&format!(
+        "0x{}\n",
+        hex::encode(signature)
+    ))?)
+}
+
+#[cfg(not(feature = "operator"))]
+pub fn sign(_: &ArgMatches) -> anyhow::Result<()> {
+    anyhow::bail!(
+        "This node-only build cannot sign. Use a full build of synod, or any Ethereum wallet."
+    )
+}
+
+#[cfg(all(test, feature = "operator"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_whole_approval_is_signed() {
+        let fields: String = FIELDS.iter().map(|name| format!(" {name}=5")).collect();
+        assert_eq!(chain_id(&format!("{PREFIX}{fields}")), Some(5));
+        for other in [
+            format!("Pay{fields}"),
+            format!("{PREFIX} chain=5"),
+            format!("{PREFIX}{fields} more=1"),
+            format!("{PREFIX}{fields}\nPay"),
+        ] {
+            assert_eq!(chain_id(&other), None, "{other}");
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! `synod guard`: runs a program only on the latest copy of its data directory. docs/rollback.md is the guide.
+//!
+//! The counter says "running" from before the program starts until its directory's digest is committed. So a kill at
+//! any instant leaves either the latest digest or "running", and only the owner can approve a start from "running".
+
+mod approval;
+mod digest;
+mod failure;
+mod note;
+mod options;
+mod program;
+mod start;
+
+use clap::ArgMatches;
+use digest::Tree;
+use failure::{Exit, Failure, say};
+use note::Note;
+use options::Options;
+pub(crate) use options::command;
+use program::Signals;
+use start::Start;
+use std::io::ErrorKind;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+use synod_agent::Agent;
+use synod_client::{Client, Counter, Credentials, Error, Hash};
+use zeroize::Zeroizing;
+
+const COMMIT_PAUSE: Duration = Duration::from_secs(2);
+
+pub(crate) fn run(args: &ArgMatches) -> ExitCode {
+    let result = match args.subcommand() {
+        Some((_, args)) => approval::sign(args).map(|()| 0).map_err(Failure::from),
+        None => Options::read(args)
+            .map_err(Failure::from)
+            .and_then(|options| crate::runtime::serve(guard(&options))?),
+    };
+    ExitCode::from(result.unwrap_or_else(|failure| {
+        say(&failure.message);
+        failure.exit as u8
+    }))
+}
+
+async fn guard(options: &Options) -> Result<u8, Failure> {
+    let mut signals = Signals::listen()?;
+    let prepare = async {
+        let guard = Guard::connect(options).await?;
+        let start = guard.check().await?;
+        Ok::<_, Failure>((guard, start))
+    };
+    let (guard, start) = tokio::select! {
+        prepared = prepare => prepared?,
+        code = signals.stop() => return Ok(code),
+    };
+    // A signal must not interrupt this write, or the counter could be left at "running".
+    let running = guard.mark_running(&start).await?;
+    let commit = async |digest| guard.commit(&running, start.note.stopped(), digest).await;
+    if let Ok(code) = tokio::time::timeout(Duration::ZERO, signals.stop()).await {
+        return commit(running.digest).await.map(|()| code);
+    }
+    let pid = match program::spawn(&options.program) {
+        Ok(pid) => pid,
+        Err(why) => {
+            commit(running.digest).await?;
+            let exit = match why.kind() {
+                ErrorKind::NotFound => Exit::NotFound,
+                _ => Exit::NotExecutable,
+            };
+            let program = options.program[0].display();
+            return Err(exit.with(format!("cannot run {program}: {why}. Check its path.")));
+        }
+    };
+    let ended = program::wait(pid, &mut signals).await?;
+    let tree = guard.hash(true).await;
+    let tree = tree.map_err(|why| failure::not_committed(&why.message, None))?;
+    let unclean = |code: u8| !options.clean_exits.contains(&code);
+    if unclean(ended.code) {
+        let why = format!(
+            "the program ended with code {}, which --clean-exit does not list",
+            ended.code
+        );
+        say(&failure::not_committed(&why, Some(tree.digest)).message);
+        return Ok(ended.code);
+    }
+    if let Some(code) = ended.leftovers.into_iter().find(|code| unclean(*code)) {
+        let why = format!("a signal ended a process that the program left behind (code {code})");
+        return Err(failure::not_committed(&why, Some(tree.digest)));
+    }
+    commit(tree.digest).await.map(|()| ended.code)
+}
+
+struct Guard<'a> {
+    options: &'a Options,
+    client: Client,
+    /// A secret of the application, so that nobody else can guess the directory's contents from its digest.
+    key: Zeroizing<[u8; 32]>,
+}
+
+impl<'a> Guard<'a> {
+    async fn connect(options: &'a Options) -> Result<Self, Failure> {
+        let agent = Agent::wait(&options.socket, options.config.timeout, say).await;
+        let agent = agent.map_err(Error::from)?;
+        let key = agent.key("synod/guard/v1", "synod-guard").await;
+        let key = Zeroizing::new(*key.map_err(Error::from)?.secret.expose());
+        let credentials = Credentials::Agent(options.socket.clone());
+        let client = Client::connect(options.config.clone(), credentials).await?;
+        if options.config.policy.insecure_simulator_root.is_some() {
+            say("warning: the policy accepts a SIMULATED cluster, which protects nothing");
+        }
+        Ok(Self {
+            options,
+            client,
+            key,
+        })
+    }
+
+    async fn hash(&self, sync: bool) -> Result<Tree, Failure> {
+        let (dir, key) = (self.options.dir.clone(), self.key.clone());
+        let hashing = tokio::task::spawn_blocking(move || digest::of(&dir, &key, sync));
+        Ok(hashing.await.map_err(anyhow::Error::from)??)
+    }
+
+    /// Reads the counter before the directory. If another run changes the directory in between, it has advanced the
+    /// counter too, and [`Self::mark_running`] fails.
+    async fn check(&self) -> Result<Start, Failure> {
+        let (counter, interruption) = match self.client.read(&self.options.counter).await {
+            Ok(counter) => (counter, None),
+            Err(Error::Interrupted(found)) => (found.counter.clone(), Some(*found)),
+            Err(why) => return Err(why.into()),
+        };
+        let tree = self.hash(false).await?;
+        let app = self.client.app().unwrap_or_default();
+        let start = start::decide(self.options, app, counter, interruption.as_ref(), tree)?;
+        if let Some(interruption) = interruption {
+            self.client.accept(interruption.history);
+        }
+        Ok(start)
+    }
+
+    async fn mark_running(&self, start: &Start) -> Result<Counter, Failure> {
+        let (name, note) = (&self.options.counter, start.note.to_string());
+        let written = match &start.last {
+            Some(last) => {
+                self.client
+                    .advance(last, start.digest, note.as_bytes())
+                    .await
+            }
+            None => {
+                self.client
+                    .create(name, start.digest, note.as_bytes())
+                    .await
+            }
+        };
+        let running = written.map_err(failure::not_started)?;
+        if let Some(message) = &start.approved {
+            say(&format!(
+                "counter {name} records the owner's approval at value {}:\n  {message}",
+                running.value
+            ));
+            if let Err(why) = self.save_receipt(&running).await {
+                say(&format!(
+                    "warning: the approval's receipt was not saved: {why}"
+                ));
+            }
+        }
+        Ok(running)
+    }
+
+    async fn save_receipt(&self, counter: &Counter) -> anyhow::Result<()> {
+        if let Some(dir) = &self.options.receipts {
+            let path = dir.join(format!("{}-{}.json", counter.name, counter.value));
+            std::fs::write(path, self.client.receipt(counter).await?)?;
+        }
+        Ok(())
+    }
+
+    /// Retries unsigned refusals too, because anybody on the network can send one.
+    async fn commit(&self, running: &Counter, note: Note, digest: Hash) -> Result<(), Failure> {
+        let (note, started) = (note.to_string().into_bytes(), Instant::now());
+        // Only this run can write "stopped" at the next value, so that is an earlier attempt whose answer was lost.
+        let is_ours = |found: &Counter| {
+            (found.value, found.digest, &found.note) == (running.value + 1, digest, &note)
+        };
+        loop {
+            let why = match self.client.advance(running, digest, &note).await {
+                Ok(_) => return Ok(()),
+                Err(Error::Forked(Some(found))) if is_ours(&found) => return Ok(()),
+                Err(Error::Forked(_)) => return Err(failure::replaced()),
+                Err(why) => why,
+            };
+            let left = self
+                .options
+                .commit_timeout
+                .saturating_sub(started.elapsed());
+            if left.is_zero() || matches!(why, Error::Interrupted(_)) {
+                return Err(failure::not_committed(&why.to_string(), Some(digest)));
+            }
+            let left = left.as_secs();
+            say(&format!(
+                "{why}. Retrying for {left} s. If guard is killed now, the next start needs the owner's approval."
+            ));
+            tokio::time::sleep(COMMIT_PAUSE).await;
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Runs the program, forwards signals to it, and waits until it and all of its descendants have ended.
+//!
+//! Guard is a subreaper, so it inherits orphans as PID 1 does. Only this module reaps, so a pid that it has not reaped
+//! cannot belong to another process.
+
+use super::failure::say;
+use rustix::io::Errno;
+use rustix::process::{self, Pid, Signal, WaitOptions, WaitStatus};
+use std::ffi::OsString;
+use std::io;
+use std::task::Poll;
+use std::time::Duration;
+use tokio::signal::unix::{self, SignalKind};
+
+const STOPPING: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::QUIT, Signal::HUP];
+const OTHERS: [Signal; 4] = [Signal::USR1, Signal::USR2, Signal::WINCH, Signal::CHILD];
+/// How long leftover processes get to end by themselves, before they receive an earlier request to stop.
+const LEFTOVER_GRACE: Duration = Duration::from_secs(2);
+
+pub struct Signals(Vec<(Signal, unix::Signal)>);
+
+impl Signals {
+    pub fn listen() -> io::Result<Self> {
+        process::set_child_subreaper(Some(process::getpid()))?;
+        let listen =
+            |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
+        let streams = STOPPING.into_iter().chain(OTHERS).map(listen);
+        streams.collect::<io::Result<_>>().map(Self)
+    }
+
+    async fn next(&mut self) -> Signal {
+        std::future::poll_fn(|context| {
+            let mut streams = self.0.iter_mut();
+            let ready = streams.find_map(|(signal, stream)| {
+                stream.poll_recv(context).is_ready().then_some(*signal)
+            });
+            ready.map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+
+    /// Waits for a request to stop, and returns the exit code of a process that it ends.
+    pub async fn stop(&mut self) -> u8 {
+        loop {
+            let signal = self.next().await;
+            if STOPPING.contains(&signal) {
+                return killed_by(signal.as_raw());
+            }
+        }
+    }
+}
+
+/// Exit codes, with 128 plus its number for a signal.
+pub struct Ended {
+    pub code: u8,
+    /// Those of the leftover processes that guard has signalled, and that a signal has ended.
+    pub leftovers: Vec<u8>,
+}
+
+pub fn spawn(words: &[OsString]) -> io::Result<Pid> {
+    let child = std::process::Command::new(&words[0])
+        .args(&words[1..])
+        .spawn()?;
+    Ok(Pid::from_child(&child))
+}
+
+pub async fn wait(program: Pid, signals: &mut Signals) -> io::Result<Ended> {
+    let mut stop = None;
+    let code = 'running: loop {
+        while let Some((pid, status)) = process::wait(WaitOptions::NOHANG)? {
+            if pid == program {
+                break 'running exit_code(status);
+            }
+        }
+        let signal = signals.next().await;
+        if signal != Signal::CHILD {
+            // It fails only if the program has changed its user.
+            let _ = process::kill_process(program, signal);
+        }
+        stop = stop.or(Some(signal).filter(|it| [Signal::TERM, Signal::INT].contains(it)));
+    };
+    let leftovers = wait_for_leftovers(stop, signals).await?;
+    Ok(Ended { code, leftovers })
+}
+
+/// A process that outlives the program may still be writing, so the digest has to wait for it.
+async fn wait_for_leftovers(
+    mut stop: Option<Signal>,
+    signals: &mut Signals,
+) -> io::Result<Vec<u8>> {
+    let (mut signalled, mut codes, mut has_said) = (Vec::new(), Vec::new(), false);
+    loop {
+        match process::wait(WaitOptions::NOHANG) {
+            Err(Errno::CHILD) => return Ok(codes),
+            Err(why) => return Err(why.into()),
+            Ok(Some((pid, status))) => {
+                if status.signaled() && signalled.contains(&pid) {
+                    codes.push(exit_code(status));
+                }
+                signalled.retain(|other| *other != pid);
+                continue;
+            }
+            Ok(None) => {}
+        }
+        let targets: Vec<Pid> = match tokio::time::timeout(LEFTOVER_GRACE, signals.next()).await {
+            Ok(signal) if STOPPING.contains(&signal) => {
+                stop = Some(signal);
+                signalled.clear();
+                children()
+            }
+            Ok(_) => continue,
+            Err(_) => {
+                if !std::mem::replace(&mut has_said, true) {
+                    say("the program has ended. Waiting for the processes that it left behind");
+                }
+                children()
+                    .into_iter()
+                    .filter(|pid| !signalled.contains(pid))
+                    .collect()
+            }
+        };
+        if let Some(signal) = stop {
+            let reached = |pid: &Pid| process::kill_process(*pid, signal).is_ok();
+            signalled.extend(targets.into_iter().filter(reached));
+        }
+    }
+}
+
+/// Empty if `/proc` is missing, or belongs to another pid namespace.
+fn children() -> Vec<Pid> {
+    let own = std::process::id().to_string();
+    if !std::fs::read_link("/proc/self").is_ok_and(|link| link.as_os_str() == own.as_str()) {
+        return Vec::new();
+    }
+    let child = |entry: std::fs::DirEntry| {
+        let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
+        let stat = std::fs::read(entry.path().join("stat")).ok()?;
+        // The state and the parent follow the name, which is in parentheses and may contain any byte.
+        let stat = String::from_utf8_lossy(&stat);
+        let parent = stat.rsplit_once(") ")?.1.split(' ').nth(1)?;
+        (parent == own).then_some(pid)
+    };
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(child).collect()
+}
+
+fn exit_code(status: WaitStatus) -> u8 {
+    match status.terminating_signal() {
+        Some(signal) => killed_by(signal),
+        None => status
+            .exit_status()
+            .and_then(|code| code.try_into().ok())
+            .unwrap_or(u8::MAX),
+    }
+}
+
+fn killed_by(signal: i32) -> u8 {
+    u8::try_from(128 + signal).unwrap_or(u8::MAX)
+}
