@@ -22,6 +22,7 @@ pub fn application() -> Application {
         .with_batcher::<Request>()
         .with::<synod_kv::Kv>()
         .with::<synod_monotonic::NamedCounters>()
+        .with::<synod_kv::Namespaces>()
 }
 
 /// This node's replica of the built-in application. It is cheap to clone, and dereferences to its [`Handle`].

@@ -6,7 +6,10 @@ use crate::error::{
 };
 use crate::node::Access;
 use crate::pb::ResponseHeader;
+use crate::pool::Permit;
+use crate::scope::Scope;
 use crate::shared::{Health, Shared};
+use crate::store::Store;
 use crate::transport::Protocol;
 use axum::http::HeaderMap;
 use axum::http::request::Parts;
@@ -14,8 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use synod_kv::{Command, Kv, Response};
-use synod_log::{Handle, ProposeError, StateMachine as _};
-use tokio::sync::OwnedSemaphorePermit;
+use synod_log::{ProposeError, StateMachine as _};
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// The pause between attempts doubles from the first of these to the second.
@@ -27,6 +29,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Call {
     pub shared: Arc<Shared>,
     pub access: Arc<dyn Access>,
+    /// `None` for the shared keyspace.
+    namespace: Option<Arc<Scope>>,
     pub protocol: Protocol,
     /// The client's deadline, from `grpc-timeout`.
     pub deadline: Option<Instant>,
@@ -71,6 +75,7 @@ impl Call {
             Protocol::Json => "grpc-metadata-hasleader",
         });
         Self {
+            namespace: access.app().map(|app| shared.apps.open(app)),
             shared,
             access,
             protocol,
@@ -84,10 +89,19 @@ impl Call {
         Self {
             shared: Arc::clone(&self.shared),
             access: Arc::clone(&self.access),
+            namespace: self.namespace.clone(),
             protocol: self.protocol,
             deadline: None,
             requires_leader: false,
         }
+    }
+
+    pub fn scope(&self) -> &Scope {
+        self.namespace.as_deref().unwrap_or(&self.shared.scope)
+    }
+
+    fn readable_store(&self) -> Option<Store<'_>> {
+        Some(self.shared.readable_log()?.of(self.scope().app))
     }
 
     pub fn header(&self, revision: i64) -> Option<ResponseHeader> {
@@ -101,19 +115,19 @@ impl Call {
         }
     }
 
-    /// The log, once this node has caught up and the cluster has the store.
-    pub async fn log(&self) -> Result<&Handle<Kv>> {
-        match self.shared.readable_log() {
+    /// The caller's store, once this node has caught up and the cluster has the feature level.
+    pub async fn log(&self) -> Result<Store<'_>> {
+        match self.readable_store() {
             Some(log) if log.feature_level() >= Kv::LEVEL => Ok(log),
             // The box keeps the future of an ordinary call small.
             _ => Box::pin(self.wait_for_log()).await,
         }
     }
 
-    async fn wait_for_log(&self) -> Result<&Handle<Kv>> {
+    async fn wait_for_log(&self) -> Result<Store<'_>> {
         let mut retries = Retries::within(CATCH_UP_TIMEOUT);
         let log = loop {
-            match self.shared.readable_log() {
+            match self.readable_store() {
                 Some(log) => break log,
                 None if retries.pause().await => {}
                 None => return Err(NOT_READY),
@@ -156,7 +170,7 @@ impl Call {
             Response::Done { revision } => *revision,
             _ => return response,
         };
-        let acknowledged = &self.shared.acknowledged;
+        let acknowledged = &self.scope().acknowledged;
         acknowledged.fetch_max(revision, Ordering::Relaxed);
         response
     }
@@ -176,8 +190,8 @@ impl Call {
         Err(self.shared.node.leader().map_or(NO_LEADER, |_| TIMED_OUT))
     }
 
-    /// The log, once its local state is fresh enough for a read.
-    pub async fn read(&self, consistency: Consistency) -> Result<&Handle<Kv>> {
+    /// The caller's store, once its local state is fresh enough for a read.
+    pub async fn read(&self, consistency: Consistency) -> Result<Store<'_>> {
         let log = self.log().await?;
         match consistency {
             Consistency::Linearizable => self.barrier(log).await?,
@@ -186,7 +200,7 @@ impl Call {
         Ok(log)
     }
 
-    async fn barrier(&self, log: &Handle<Kv>) -> Result<()> {
+    async fn barrier(&self, log: Store<'_>) -> Result<()> {
         let mut left = self.shared.settings.request_timeout;
         let mut retries = Retries::within(left);
         while let Err(why) = log.read_barrier(None, left).await {
@@ -197,8 +211,8 @@ impl Call {
     }
 
     /// An etcd member applies a write before it responds, so even its local reads see that write.
-    async fn apply_own_writes(&self, log: &Handle<Kv>) {
-        let acknowledged = &self.shared.acknowledged;
+    async fn apply_own_writes(&self, log: Store<'_>) {
+        let acknowledged = &self.scope().acknowledged;
         let revision = acknowledged.load(Ordering::Relaxed);
         let applied = wait_until(log, CATCH_UP_TIMEOUT, |kv| kv.revision() >= revision);
         if applied.await.is_err() {
@@ -210,13 +224,12 @@ impl Call {
     /// Runs a long read on a copy of the store, so that it holds up neither apply nor other tasks.
     pub async fn scan<R: Send + 'static>(
         &self,
-        log: &Handle<Kv>,
+        log: Store<'_>,
         read: impl FnOnce(&Kv) -> R + Send + 'static,
     ) -> Result<R> {
-        let turn = Arc::clone(&self.shared.scans).acquire_owned();
-        let turn = tokio::time::timeout(self.shared.settings.request_timeout, turn).await;
-        let turn = turn.map_err(|_| TOO_MANY_REQUESTS)?;
-        let kv = log.read_local(|kv| Kv::clone(kv));
+        let turn = self.scope().pools.scans.take(1).await;
+        let turn = turn.ok_or(TOO_MANY_REQUESTS)?;
+        let kv = log.read_local(Kv::clone);
         let scanning = tokio::task::spawn_blocking(move || {
             let _turn = turn;
             read(&kv)
@@ -225,9 +238,9 @@ impl Call {
     }
 
     /// One of the node's places for streams and waiting calls.
-    pub fn stream_place(&self) -> Result<OwnedSemaphorePermit> {
-        let place = Arc::clone(&self.shared.streams).try_acquire_owned();
-        place.map_err(|_| TOO_MANY_REQUESTS)
+    pub fn stream_place(&self) -> Result<Permit> {
+        let place = self.scope().pools.streams.try_take(1);
+        place.ok_or(TOO_MANY_REQUESTS)
     }
 
     /// Runs work that has no end of its own, until the deadline or until the node can no longer serve it.
@@ -268,12 +281,13 @@ pub async fn within<T>(
 
 /// Waits until the local state satisfies a condition.
 pub async fn wait_until(
-    log: &Handle<Kv>,
+    log: Store<'_>,
     timeout: Duration,
     holds: impl Fn(&Kv) -> bool,
 ) -> Result<()> {
     let until = Instant::now() + timeout;
-    while let Some(applied) = log.read_local(|kv| (!holds(kv)).then_some(kv.log.applied_index)) {
+    while let Some(applied) = log.read_with_log(|kv, log| (!holds(kv)).then_some(log.applied_index))
+    {
         let left = until.checked_duration_since(Instant::now());
         let next = log.wait_applied(applied + 1, left.ok_or(TIMED_OUT)?).await;
         next.map_err(|_| TIMED_OUT)?;

@@ -10,16 +10,21 @@ mod methods;
 mod metrics;
 mod node;
 pub mod pb;
+mod pool;
+mod scope;
 mod server;
 mod services;
 mod settings;
 mod shared;
+mod store;
 #[cfg(test)]
 mod tests;
 mod transport;
 mod watchers;
 
 pub use metrics::{MethodCount, Metrics};
-pub use node::{Access, Denied, Member, Node, Open};
+pub use node::{Access, Attested, Denied, Member, Node, Open};
 pub use server::Etcd;
-pub use settings::{QUOTA_BYTES_DEFAULT, Retention, Settings};
+pub use settings::{
+    ALL_APPS_QUOTA_BYTES_DEFAULT, APP_QUOTA_BYTES_DEFAULT, QUOTA_BYTES_DEFAULT, Retention, Settings,
+};

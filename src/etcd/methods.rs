@@ -30,7 +30,7 @@ macro_rules! unary {
             Box::pin(async move {
                 let request = input.only().await?;
                 let response = $method(&call, request).await?;
-                transport::unary(&call.shared.writer, call.protocol, response).await
+                transport::unary(&call.scope().writer, call.protocol, response).await
             })
         }
     };
@@ -159,6 +159,6 @@ fn member_list(call: Call, mut input: Reader, request: &Parts) -> Responding {
     let response = admin::member_list(&call, authority);
     Box::pin(async move {
         input.only::<MemberListRequest>().await?;
-        transport::unary(&call.shared.writer, call.protocol, response).await
+        transport::unary(&call.scope().writer, call.protocol, response).await
     })
 }

@@ -2,7 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The counters and gauges of one node.
+/// The counters and gauges of one node. Those that describe a store are of the shared keyspace. Namespaces appear only
+/// in totals.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Metrics {
@@ -36,6 +37,12 @@ pub struct Metrics {
     pub quota_bytes: u64,
     /// Whether the NOSPACE alarm is raised.
     pub no_space: bool,
+    /// Applications that have a namespace.
+    pub namespaces: u64,
+    /// The size of all namespaces together.
+    pub namespaces_size_bytes: u64,
+    /// The quota of all namespaces together.
+    pub namespaces_quota_bytes: u64,
 }
 
 /// The calls of one method, in both protocols.

@@ -1,6 +1,6 @@
 //! What the services need from the node that mounts them: the state of the cluster, and decisions about access.
 
-use synod_wire::Token;
+use synod_wire::{Address, Token};
 
 /// This node's view of the cluster.
 pub trait Node: Send + Sync + 'static {
@@ -55,6 +55,11 @@ pub trait Access: Send + Sync + 'static {
 
     /// Whether clients need a token.
     fn is_enabled(&self) -> bool;
+
+    /// The application whose namespace the connection uses, or `None` for the shared keyspace.
+    fn app(&self) -> Option<Address> {
+        None
+    }
 }
 
 /// Admits every request.
@@ -72,6 +77,28 @@ impl Access for Open {
 
     fn is_enabled(&self) -> bool {
         false
+    }
+}
+
+/// Admits every request of a connection that has proved this app id, and confines it to that application's namespace.
+#[derive(Clone, Copy)]
+pub struct Attested(pub Address);
+
+impl Access for Attested {
+    fn authorize(&self, _: Option<&[u8]>) -> Result<(), Denied> {
+        Ok(())
+    }
+
+    fn authenticate(&self, _: &str, _: &str) -> Result<String, Denied> {
+        Err(Denied::AuthNotEnabled)
+    }
+
+    fn is_enabled(&self) -> bool {
+        false
+    }
+
+    fn app(&self) -> Option<Address> {
+        Some(self.0)
     }
 }
 

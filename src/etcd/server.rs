@@ -6,15 +6,18 @@ use crate::error::{Error, Result};
 use crate::methods::{self, METHODS};
 use crate::metrics::{Counter, MethodCount, Metrics};
 use crate::node::{Access, Denied, Node};
+use crate::pool::Pools;
 use crate::services::admin::{CLUSTER_VERSION, SERVER_VERSION};
 use crate::settings::Settings;
 use crate::shared::Shared;
+use crate::store::Stores;
 use crate::transport::{self, Protocol, Reader};
 use axum::body::{Body, HttpBody};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use bytes::Bytes;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use synod_kv::Kv;
 use synod_log::Handle;
 use tonic::Code;
@@ -39,15 +42,21 @@ impl Etcd {
     }
 
     /// Attaches the log, and then wakes watchers and does the leader's duties until [`Self::shutdown`]. Call it once.
+    /// The log must have [`synod_kv::Namespaces`] too.
     pub async fn run(self, log: Handle<Kv>) {
         let shared = &self.0.shared;
-        let log = shared.log.get_or_init(|| log);
+        let stores = shared.log.get_or_init(|| Stores {
+            namespaces: log.handle(),
+            shared: log,
+        });
         let mut health = shared.health.subscribe();
         tokio::select! {
             _ = health.wait_for(|health| health.is_stopping) => {}
             () = shared.monitor() => {}
-            () = shared.hub.run(log) => {}
-            () = duties::run(shared, log) => {}
+            () = shared.scope.hub.run(stores.of(None)) => {}
+            () = shared.apps.wake_watchers(stores) => {}
+            () = duties::run(shared, &stores.shared) => {}
+            () = duties::namespaces::run(shared, &stores.namespaces) => {}
         }
     }
 
@@ -85,6 +94,11 @@ impl Etcd {
         transport::failure(Protocol::of(request.headers()), why.into())
     }
 
+    #[cfg(test)]
+    pub(crate) fn shared(&self) -> &Shared {
+        &self.0.shared
+    }
+
     /// The current counters and gauges.
     pub fn metrics(&self) -> Metrics {
         let shared = &self.0.shared;
@@ -94,20 +108,25 @@ impl Etcd {
                 total: total.get(),
                 failed: failed.get(),
             };
-        let free_streams = shared.streams.available_permits() as u64;
+        let total = |used: fn(&Pools) -> u64| used(&shared.scope.pools) + used(&shared.apps.pools);
         let mut metrics = Metrics {
             requests: METHODS.iter().zip(&self.0.calls).map(count).collect(),
-            streams: u64::from(shared.settings.streams_max) - free_streams,
-            watchers: shared.hub.watchers(),
-            buffered_bytes: shared.writer.buffered_bytes(),
+            streams: total(|pools| pools.streams.used()),
+            watchers: shared.watchers.load(Ordering::Relaxed),
+            buffered_bytes: total(|pools| pools.response_bytes.used()),
             events_sent: shared.events_sent.get(),
             slow_watchers: shared.slow_watchers.get(),
             leases_expired: shared.leases_expired.get(),
             compactions: shared.compactions.get(),
             ..Metrics::default()
         };
-        if let Some(log) = shared.log.get() {
-            log.read_local(|kv| {
+        if let Some(stores) = shared.log.get() {
+            stores.namespaces.read_local(|all| {
+                metrics.namespaces = all.count();
+                metrics.namespaces_size_bytes = all.used_bytes();
+                metrics.namespaces_quota_bytes = all.quota_bytes();
+            });
+            stores.shared.read_local(|kv| {
                 metrics.revision = u64::try_from(kv.revision()).unwrap_or(0);
                 metrics.compacted_revision = u64::try_from(kv.compacted_revision()).unwrap_or(0);
                 (metrics.keys, metrics.leases) = (kv.key_count(), kv.lease_count());
@@ -156,7 +175,7 @@ impl Server {
             call.access.authorize(token(&request.headers))?;
         }
         call.check_leader()?;
-        let input = Reader::new(body, call.protocol, &self.shared.request_memory)?;
+        let input = Reader::new(body, call.protocol, &call.scope().pools.request_bytes)?;
         within(call.deadline, (method.serve)(call, input, request)).await
     }
 }

@@ -5,6 +5,10 @@ use synod_wire::{ClusterId, Token};
 
 /// The default of [`Settings::quota_bytes`].
 pub const QUOTA_BYTES_DEFAULT: u64 = synod_kv::DEFAULT_QUOTA_BYTES;
+/// The default of [`Settings::app_quota_bytes`].
+pub const APP_QUOTA_BYTES_DEFAULT: u64 = synod_kv::DEFAULT_APP_QUOTA_BYTES;
+/// The default of [`Settings::all_apps_quota_bytes`].
+pub const ALL_APPS_QUOTA_BYTES_DEFAULT: u64 = synod_kv::DEFAULT_ALL_APPS_QUOTA_BYTES;
 
 /// How much history automatic compaction keeps. Unless it is off, it keeps less when the quota is near.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,7 +22,10 @@ pub enum Retention {
     Revisions(u64),
 }
 
-/// The settings of one node. The leader's quota and retention apply to the cluster.
+/// The settings of one node. The leader's quotas and retention apply to the cluster.
+///
+/// The node's limits on streams, watchers and memory are those of the shared keyspace. All namespaces together get half
+/// as much again, and one application can use a quarter of that.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Settings {
@@ -28,6 +35,10 @@ pub struct Settings {
     pub token: Token,
     /// The size of the store at which writes raise the NOSPACE alarm.
     pub quota_bytes: u64,
+    /// The same for each application's namespace.
+    pub app_quota_bytes: u64,
+    /// The size of all namespaces together at which they refuse puts and grants.
+    pub all_apps_quota_bytes: u64,
     /// The history to keep.
     pub retention: Retention,
     /// Open streams, and waiting `Lock` and `Campaign` calls.
@@ -57,6 +68,8 @@ impl Settings {
             cluster,
             token,
             quota_bytes: QUOTA_BYTES_DEFAULT,
+            app_quota_bytes: APP_QUOTA_BYTES_DEFAULT,
+            all_apps_quota_bytes: ALL_APPS_QUOTA_BYTES_DEFAULT,
             retention: Retention::Age(Duration::from_secs(5 * 60)),
             streams_max: 8_192,
             watchers_max: 65_536,

@@ -3,34 +3,29 @@
 use crate::metrics::Counter;
 use crate::node::Node;
 use crate::pb::ResponseHeader;
+use crate::pool::Pools;
+use crate::scope::{AppScopes, Scope};
 use crate::settings::Settings;
-use crate::transport::Writer;
-use crate::watchers::Hub;
-use std::sync::atomic::AtomicI64;
+use crate::store::Stores;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use synod_kv::Kv;
-use synod_log::{Handle, StateRef};
-use tokio::sync::{Semaphore, watch};
+use synod_log::{Log, LogState};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Reads that scan many keys at one time. Each occupies a thread, and keeps an old version of the store alive.
-const SCANS_MAX: usize = 2;
 /// The interval at which the node's health and the leader's duties are checked.
 pub const TICK: Duration = Duration::from_millis(250);
 
 pub struct Shared {
     pub settings: Settings,
     pub node: Arc<dyn Node>,
-    pub log: OnceLock<Handle<Kv>>,
+    pub log: OnceLock<Stores>,
     pub health: watch::Sender<Health>,
-    pub hub: Hub,
-    pub writer: Writer,
-    pub request_memory: Arc<Semaphore>,
-    pub streams: Arc<Semaphore>,
-    pub scans: Arc<Semaphore>,
-    /// The highest revision that a write through this node has returned. A follower may not have applied it yet.
-    pub acknowledged: AtomicI64,
+    /// The scope of the shared keyspace.
+    pub scope: Scope,
+    pub apps: AppScopes,
+    pub watchers: Arc<AtomicU64>,
     pub events_sent: Counter,
     pub slow_watchers: Counter,
     pub leases_expired: Counter,
@@ -49,16 +44,17 @@ pub struct Health {
 
 impl Shared {
     pub fn new(settings: Settings, node: Arc<dyn Node>) -> Self {
+        let (pools, watchers) = (
+            Pools::for_shared_keyspace(&settings),
+            Arc::<AtomicU64>::default(),
+        );
         Self {
             node,
             log: OnceLock::new(),
             health: watch::Sender::default(),
-            hub: Hub::new(settings.watchers_max),
-            writer: Writer::new(settings.response_bytes_max, settings.request_timeout),
-            request_memory: Arc::new(Semaphore::new(settings.request_bytes_max as usize)),
-            streams: Arc::new(Semaphore::new(settings.streams_max as usize)),
-            scans: Arc::new(Semaphore::new(SCANS_MAX)),
-            acknowledged: AtomicI64::new(0),
+            scope: Scope::new(None, pools, Arc::clone(&watchers)),
+            apps: AppScopes::new(Pools::for_all_apps(&settings), Arc::clone(&watchers)),
+            watchers,
             events_sent: Counter::default(),
             slow_watchers: Counter::default(),
             leases_expired: Counter::default(),
@@ -68,15 +64,17 @@ impl Shared {
     }
 
     /// The log, unless its state may have been rolled back.
-    pub fn readable_log(&self) -> Option<&Handle<Kv>> {
+    pub fn readable_log(&self) -> Option<&Stores> {
         self.log.get().filter(|_| self.node.readable().is_ok())
     }
 
     /// The contract's term as the log has recorded it, which never goes down. It is 0, and so absent from responses,
     /// until the node has caught up.
     pub fn term(&self) -> u64 {
-        let term = |log: &Handle<Kv>| log.with_state(|state| Some(state.log.term.as_ref()?.term.0));
-        self.readable_log().and_then(term).unwrap_or(0)
+        let term = |log: &Log| log.with_state(|state| Some(state.log.term.as_ref()?.term.0));
+        self.readable_log()
+            .and_then(|it| term(&it.shared))
+            .unwrap_or(0)
     }
 
     /// It takes the state lock, so the caller must not hold it.
@@ -90,7 +88,7 @@ impl Shared {
         })
     }
 
-    /// Keeps [`Self::health`] up to date for ever.
+    /// Keeps [`Self::health`] up to date, and closes idle scopes, for ever.
     pub async fn monitor(&self) {
         let mut had_leader = Instant::now();
         loop {
@@ -104,12 +102,13 @@ impl Shared {
                 health.is_leaderless = had_leader.elapsed() >= self.settings.leader_timeout;
                 *health != before
             });
+            self.apps.close_idle(self.log.get());
             tokio::time::sleep(TICK).await;
         }
     }
 }
 
 /// The time that an entry would get if this node wrote it now.
-pub fn now_ms(kv: &StateRef<Kv>) -> u64 {
-    synod_log::wall_ms().max(kv.log.log_time_ms)
+pub fn now_ms(log: &LogState) -> u64 {
+    synod_log::wall_ms().max(log.log_time_ms)
 }

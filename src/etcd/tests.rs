@@ -5,6 +5,7 @@ mod failures;
 mod gateway;
 mod leader;
 mod limits;
+mod namespaces;
 mod watch;
 #[path = "../log/tests/world.rs"]
 mod world;
@@ -66,7 +67,9 @@ mod app {
 
     pub fn application() -> Application {
         let application = Application::default().with::<Machine>();
-        application.with::<synod_kv::Kv>()
+        application
+            .with::<synod_kv::Kv>()
+            .with::<synod_kv::Namespaces>()
     }
 
     pub fn replica(log: &Log) -> Replica {

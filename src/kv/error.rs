@@ -49,6 +49,10 @@ pub enum Error {
     TooMuchWork,
     /// A transaction that writes was evaluated as a read.
     NotReadOnly,
+    /// The application has no namespace, and the cluster has as many as it allows.
+    TooManyNamespaces,
+    /// All namespaces together have reached their quota.
+    NamespacesFull,
 }
 
 impl Error {
@@ -65,9 +69,12 @@ impl Error {
             | Self::TooDeep
             | Self::NotReadOnly => INVALID_ARGUMENT,
             Self::LeaseNotFound => NOT_FOUND,
-            Self::NoSpace | Self::TooManyLeases | Self::ResponseTooLarge | Self::TooMuchWork => {
-                RESOURCE_EXHAUSTED
-            }
+            Self::NoSpace
+            | Self::TooManyLeases
+            | Self::ResponseTooLarge
+            | Self::TooMuchWork
+            | Self::TooManyNamespaces
+            | Self::NamespacesFull => RESOURCE_EXHAUSTED,
             Self::LeaseExists => FAILED_PRECONDITION,
             Self::Compacted | Self::FutureRevision | Self::LeaseTtlTooLarge => OUT_OF_RANGE,
         }
@@ -99,6 +106,13 @@ impl Error {
                 "synod: the transaction scans too many keys, so nothing was changed; use fewer or smaller ranges"
             }
             Self::NotReadOnly => "synod: the transaction writes; submit it as a command",
+            Self::TooManyNamespaces => {
+                "synod: the cluster has no room for another application's namespace; use another cluster"
+            }
+            Self::NamespacesFull => {
+                "synod: the applications' namespaces together have reached their quota; delete keys and compact, or \
+                 ask the cluster's owners to raise --kv-all-apps-quota"
+            }
         }
     }
 }

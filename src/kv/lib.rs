@@ -1,6 +1,7 @@
 //! A multi-version key-value store with etcd's semantics, as a state machine of the log.
 //!
 //! [`Kv`] applies [`Command`]s and answers reads. Watchers pull their events with a [`WatchCursor`].
+//! [`Namespaces`] holds one more store for each attested application.
 
 mod budget;
 mod check;
@@ -9,6 +10,7 @@ mod index;
 mod keyspace;
 mod leases;
 mod machine;
+mod namespaces;
 mod nesting;
 mod operations;
 mod range;
@@ -26,6 +28,10 @@ mod tests;
 pub use check::{REQUEST_BYTES_MAX, TXN_OPS_MAX};
 pub use error::Error;
 pub use machine::{DEFAULT_QUOTA_BYTES, Kv};
+pub use namespaces::{
+    DEFAULT_ALL_APPS_QUOTA_BYTES, DEFAULT_APP_QUOTA_BYTES, NamespaceCommand, Namespaces,
+    NamespacesSnapshot,
+};
 pub use nesting::TXN_DEPTH_MAX;
 pub use request::{
     Command, Compare, CompareResult, CompareTarget, DeleteRequest, KeyRange, Op, PutRequest,

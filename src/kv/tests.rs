@@ -6,6 +6,7 @@ mod keys;
 mod leases;
 mod limits;
 mod model;
+mod namespaces;
 mod operations;
 mod random;
 mod snapshots;

@@ -102,7 +102,7 @@ mod config_methods {
             } else if options.max_feature_level != defaults.max_feature_level {
                 "max-feature-level"
             } else if options.kv != defaults.kv {
-                "kv-quota or kv-retention"
+                "kv-quota, kv-app-quota, kv-all-apps-quota or kv-retention"
             } else if options.apps.is_some() {
                 "app-kms-roots"
             } else if options.anchor.is_some() {

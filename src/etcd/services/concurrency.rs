@@ -100,7 +100,7 @@ fn leader_response(call: &Call, leader: KeyValue, revision: i64) -> pb::LeaderRe
 /// Sends each leader, and each value that it proclaims.
 pub async fn observe(call: &Call, mut input: Reader, mut output: Sender) -> Result<()> {
     let request: pb::LeaderRequest = input.only().await?;
-    let (prefix, writer) = (prefix_of(&request.name), &call.shared.writer);
+    let (prefix, writer) = (prefix_of(&request.name), &call.scope().writer);
     let mut sent_revision = 0;
     loop {
         let (leader, revision) = queue::persist(|| current_leader(call, &prefix)).await?;

@@ -45,7 +45,7 @@ pub async fn keep_alive(call: &Call, mut input: Reader, mut output: Sender) -> R
                 Some(request) => renewals.push_back(renew(call, request)),
                 None => has_input = false,
             },
-            Some(response) = renewals.next() => output.send(&call.shared.writer, response?).await?,
+            Some(response) = renewals.next() => output.send(&call.scope().writer, response?).await?,
             else => return Ok(()),
         }
     }
@@ -68,12 +68,12 @@ pub async fn time_to_live(
     request: pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse> {
     let log = call.read(Consistency::Linearizable).await?;
-    let now_ms = log.read_local(now_ms);
+    let now_ms = log.read_with_log(|_, log| now_ms(log));
     let pb::LeaseTimeToLiveRequest { id, keys } = request;
     let read = move |kv: &Kv| (kv.revision(), kv.lease(id, now_ms, keys));
     let (revision, lease) = match keys {
         true => call.scan(log, read).await?,
-        false => log.read_local(|kv| read(kv)),
+        false => log.read_local(read),
     };
     let missing = (-1, 0, Vec::new());
     let (ttl, granted_ttl, keys) = lease.map_or(missing, |it| (it.ttl, it.granted_ttl, it.keys));

@@ -4,13 +4,13 @@ use super::convert;
 use crate::call::{Call, Consistency};
 use crate::error::Result;
 use crate::pb::{self, FilterType};
+use crate::store::Store;
 use crate::transport::{Reader, Sender};
 use crate::watchers::{Batch, Subscription};
 use bytes::Bytes;
 use prost::Message as _;
 use std::collections::BTreeMap;
-use synod_kv::{KeyRange, Kv, WatchCursor};
-use synod_log::Handle;
+use synod_kv::{KeyRange, WatchCursor};
 use tokio::time::{Instant, MissedTickBehavior};
 
 /// The id of a response that concerns no single watcher.
@@ -22,7 +22,7 @@ const TOO_MANY_WATCHERS: &str = "synod: too many watchers; cancel some, or watch
 
 struct Stream<'a> {
     call: &'a Call,
-    log: &'a Handle<Kv>,
+    log: Store<'a>,
     output: Sender,
     subscription: Subscription<'a>,
     watchers: BTreeMap<i64, Watcher>,
@@ -43,7 +43,7 @@ pub async fn watch(call: &Call, mut input: Reader, output: Sender) -> Result<()>
         call,
         log,
         output,
-        subscription: Subscription::new(&call.shared.hub, log),
+        subscription: Subscription::new(&call.scope().hub, &call.scope().pools, log),
         watchers: BTreeMap::new(),
         next_id: 0,
     };
@@ -95,7 +95,7 @@ impl Stream<'_> {
     }
 
     async fn send(&mut self, response: pb::WatchResponse) -> Result<()> {
-        self.output.send(&self.call.shared.writer, response).await
+        self.output.send(&self.call.scope().writer, response).await
     }
 
     async fn create(&mut self, request: pb::WatchCreateRequest) -> Result<()> {

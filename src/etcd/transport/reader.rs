@@ -5,23 +5,22 @@ use super::{GRPC_PREFIX_LEN, Protocol};
 use crate::error::{Error, Result, TOO_MANY_REQUESTS};
 use crate::pb::TxnRequest;
 use crate::pb::json::Json;
+use crate::pool::{Permit, Pool};
 use axum::body::{Body, HttpBody as _};
 use bytes::{Buf as _, Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use prost::Message;
 use std::any::TypeId;
-use std::sync::Arc;
 use std::time::Duration;
 use synod_kv::Error::RequestTooLarge;
 use synod_kv::REQUEST_BYTES_MAX;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Code;
 
 /// The largest request in base64, and room for the names of its fields.
 const JSON_BYTES_MAX: usize = REQUEST_BYTES_MAX / 2 * 3;
 /// What a request costs in memory besides its body.
-const REQUEST_OVERHEAD_BYTES: u32 = 4 << 10;
+const REQUEST_OVERHEAD_BYTES: usize = 4 << 10;
 /// A message that has begun must be complete within this time.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// An oversized body is discarded for this long. An HTTP/1.1 client that is still sending would miss the error.
@@ -41,19 +40,19 @@ pub struct Reader {
     /// When the message in progress must be complete.
     due: Option<Instant>,
     /// This request's share of the node's memory for requests, in bytes.
-    memory: OwnedSemaphorePermit,
+    memory: Permit,
 }
 
 impl Reader {
-    pub fn new(body: Body, protocol: Protocol, memory: &Arc<Semaphore>) -> Result<Self> {
-        let memory = Arc::clone(memory).try_acquire_many_owned(REQUEST_OVERHEAD_BYTES);
+    pub fn new(body: Body, protocol: Protocol, memory: &Pool) -> Result<Self> {
+        let memory = memory.try_take(REQUEST_OVERHEAD_BYTES);
         Ok(Self {
             body,
             protocol,
             buffer: BytesMut::new(),
             scanner: JsonScanner::default(),
             due: None,
-            memory: memory.map_err(|_| TOO_MANY_REQUESTS)?,
+            memory: memory.ok_or(TOO_MANY_REQUESTS)?,
         })
     }
 
@@ -77,9 +76,8 @@ impl Reader {
 
     /// The next message of a stream, or `None` at its end. It is cancel-safe.
     pub async fn next<T: Message + Json + 'static>(&mut self) -> Result<Option<T>> {
-        let needed = self.buffer.len().max(REQUEST_OVERHEAD_BYTES as usize);
-        let surplus = self.memory.num_permits().saturating_sub(needed);
-        drop(self.memory.split(surplus));
+        let needed = self.buffer.len().max(REQUEST_OVERHEAD_BYTES);
+        self.memory.shrink_to(needed);
         let message = self.frame().await?;
         self.due = None;
         message.map(|it| decode(self.protocol, it)).transpose()
@@ -154,11 +152,8 @@ impl Reader {
     }
 
     fn append(&mut self, chunk: &[u8]) -> Result<()> {
-        let missing = (self.buffer.len() + chunk.len()).saturating_sub(self.memory.num_permits());
-        if missing > 0 {
-            let missing = u32::try_from(missing).map_err(|_| RequestTooLarge)?;
-            let more = Arc::clone(self.memory.semaphore()).try_acquire_many_owned(missing);
-            self.memory.merge(more.map_err(|_| TOO_MANY_REQUESTS)?);
+        if !self.memory.try_grow_to(self.buffer.len() + chunk.len()) {
+            return Err(TOO_MANY_REQUESTS);
         }
         self.buffer.extend_from_slice(chunk);
         Ok(())

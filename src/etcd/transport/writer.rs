@@ -1,30 +1,33 @@
 //! Encodes responses. A large one counts against the node's memory for responses until the connection has sent it.
 
 use super::{GRPC_PREFIX_LEN, Protocol};
-use crate::error::{INTERNAL, Result, TIMED_OUT};
+use crate::error::{Error, INTERNAL, Result, TIMED_OUT};
+use crate::pool::{Permit, Pool};
 use bytes::{BufMut as _, Bytes};
 use prost::Message;
 use serde::Serialize;
-use std::sync::Arc;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tonic::Code;
 
 /// A message of up to this size is not counted, so clients that do not read cannot hold up ordinary calls.
 const SMALL_BYTES_MAX: usize = 16 << 10;
 /// A larger message is encoded on a blocking thread.
 const INLINE_BYTES_MAX: usize = 256 << 10;
 
-/// The memory for responses on one node.
+const TOO_LARGE: Error = Error::new(
+    Code::ResourceExhausted,
+    "synod: the response is too large for an application's share of the node's memory; use a limit or a smaller range, \
+     or let a watch use fragments",
+);
+
+/// The memory for the responses of one keyspace.
 pub struct Writer {
-    memory: Arc<Semaphore>,
-    bytes_max: u32,
-    /// How long a response waits for memory.
-    timeout: std::time::Duration,
+    memory: Pool,
 }
 
 /// An encoded message that returns its memory when the connection drops it.
 struct Counted {
     bytes: Vec<u8>,
-    _memory: OwnedSemaphorePermit,
+    _memory: Permit,
 }
 
 impl AsRef<[u8]> for Counted {
@@ -34,16 +37,8 @@ impl AsRef<[u8]> for Counted {
 }
 
 impl Writer {
-    pub fn new(bytes_max: u32, timeout: std::time::Duration) -> Self {
-        Self {
-            memory: Arc::new(Semaphore::new(bytes_max as usize)),
-            bytes_max,
-            timeout,
-        }
-    }
-
-    pub fn buffered_bytes(&self) -> u64 {
-        u64::from(self.bytes_max) - self.memory.available_permits() as u64
+    pub fn new(memory: Pool) -> Self {
+        Self { memory }
     }
 
     /// Encodes a message. `envelope` is the text before and after it in JSON.
@@ -74,12 +69,12 @@ impl Writer {
         encoding.await.map_err(|_| INTERNAL)?
     }
 
-    async fn reserve(&self, bytes: usize) -> Result<OwnedSemaphorePermit> {
-        let bytes = u32::try_from(bytes).map_or(self.bytes_max, |it| it.min(self.bytes_max));
-        let reserving = Arc::clone(&self.memory).acquire_many_owned(bytes);
+    async fn reserve(&self, bytes: usize) -> Result<Permit> {
+        if self.memory.is_excessive(bytes) {
+            return Err(TOO_LARGE);
+        }
         // The response may belong to a write, so the error must not say that the request was refused.
-        let reserved = tokio::time::timeout(self.timeout, reserving).await;
-        reserved.ok().and_then(|it| it.ok()).ok_or(TIMED_OUT)
+        self.memory.take(bytes).await.ok_or(TIMED_OUT)
     }
 }
 

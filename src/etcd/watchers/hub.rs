@@ -1,12 +1,13 @@
 //! Holds the watchers that have caught up, and wakes each at the first event in its range.
 
 use super::index::{Id, Index};
-use std::sync::atomic::{AtomicU64, Ordering};
+use crate::store::Store;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use synod_kv::{KeyRange, Kv, WatchCursor};
-use synod_log::Handle;
-use tokio::sync::{Notify, Semaphore};
+use synod_log::Log;
+use tokio::sync::Notify;
 
 /// How long the hub waits for an entry in one go.
 const IDLE_WAIT: Duration = Duration::from_secs(3600);
@@ -17,9 +18,8 @@ pub struct Hub {
     parking: Mutex<Parking>,
     /// Notified when the first watcher parks.
     occupied: Notify,
-    /// One permit for each watcher that the node can take.
-    pub(super) capacity: Arc<Semaphore>,
-    pub(super) watchers: AtomicU64,
+    /// The number of watchers in all hubs of the node.
+    pub(super) watchers: Arc<AtomicU64>,
     pub(super) subscriptions: AtomicU64,
 }
 
@@ -57,19 +57,21 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Returns when an entry has been applied, or after some time without it.
+pub async fn wait_for_entry(log: &Log, index: u64) {
+    if log.wait_applied(index, IDLE_WAIT).await.is_err() {
+        tokio::time::sleep(STOPPED_WAIT).await;
+    }
+}
+
 impl Hub {
-    pub fn new(watchers_max: u32) -> Self {
+    pub fn new(watchers: Arc<AtomicU64>) -> Self {
         Self {
             parking: Mutex::default(),
             occupied: Notify::new(),
-            capacity: Arc::new(Semaphore::new(watchers_max as usize)),
-            watchers: AtomicU64::new(0),
+            watchers,
             subscriptions: AtomicU64::new(0),
         }
-    }
-
-    pub fn watchers(&self) -> u64 {
-        self.watchers.load(Ordering::Relaxed)
     }
 
     /// Parks a watcher that has read up to the store's `revision`. Returns `false` if the hub is already further.
@@ -100,31 +102,30 @@ impl Hub {
         lock(&self.parking).index.remove(id, range);
     }
 
-    /// Follows the log for ever. It does nothing while no watcher is parked.
-    pub async fn run(&self, log: &Handle<Kv>) {
+    /// Follows the log for ever, for the shared keyspace. It does nothing while no watcher is parked.
+    pub async fn run(&self, log: Store<'_>) {
         loop {
-            let (applied, revision) = log.read_local(|kv| (kv.log.applied_index, kv.revision()));
+            let (applied, revision) =
+                log.read_with_log(|kv, log| (log.applied_index, kv.revision()));
             self.scan_to(log, revision).await;
             let is_occupied = !lock(&self.parking).index.is_empty();
             tokio::select! {
                 // The first watcher may have read an older state than the one that was just scanned.
                 () = self.occupied.notified() => {}
-                next = log.wait_applied(applied + 1, IDLE_WAIT), if is_occupied => if next.is_err() {
-                    tokio::time::sleep(STOPPED_WAIT).await;
-                },
+                () = wait_for_entry(&log, applied + 1), if is_occupied => {}
             }
         }
     }
 
     /// Wakes every parked watcher that has an event up to `revision`, which must be applied. Calls may overlap.
-    pub(super) async fn scan_to(&self, log: &Handle<Kv>, revision: i64) {
+    pub async fn scan_to(&self, log: Store<'_>, revision: i64) {
         while !self.scan_batch(log, revision) {
             tokio::task::yield_now().await;
         }
     }
 
     /// Returns whether `revision` has been reached.
-    fn scan_batch(&self, log: &Handle<Kv>, revision: i64) -> bool {
+    fn scan_batch(&self, log: Store<'_>, revision: i64) -> bool {
         let mut cursor = {
             let parking = lock(&self.parking);
             if parking.index.is_empty() || parking.scanned >= revision {
@@ -133,7 +134,7 @@ impl Hub {
             WatchCursor::new(KeyRange::prefix(""), parking.scanned + 1)
         };
         // One revision can delete every key, so it is read from a copy and not under the state lock.
-        let events = log.read_local(|kv| Kv::clone(kv)).events(&mut cursor);
+        let events = log.read_local(Kv::clone).events(&mut cursor);
         let mut parking = lock(&self.parking);
         let Ok(events) = events else {
             // The history is gone, so any watcher may have missed an event. Each finds that out when it reads.

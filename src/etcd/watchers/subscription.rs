@@ -1,20 +1,21 @@
 //! The watchers of one stream or one waiting call. Each is either parked in the hub, or active and due to read.
 
 use super::hub::{Hub, Inbox};
+use crate::pool::{Permit, Pools};
+use crate::store::Store;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use synod_kv::{KeyRange, Kv, WatchCursor, WatchEvent};
-use synod_log::Handle;
-use tokio::sync::OwnedSemaphorePermit;
 
 /// A watcher takes one more of the node's places for each this many bytes of its range.
 const RANGE_BYTES_PER_PLACE: usize = 1 << 10;
 
 pub struct Subscription<'a> {
     hub: &'a Hub,
-    log: &'a Handle<Kv>,
+    pools: &'a Pools,
+    log: Store<'a>,
     number: u64,
     inbox: Arc<Inbox>,
     watchers: BTreeMap<i64, Watcher>,
@@ -23,7 +24,7 @@ pub struct Subscription<'a> {
 
 struct Watcher {
     cursor: WatchCursor,
-    _places: OwnedSemaphorePermit,
+    _places: Permit,
 }
 
 /// The result of one read.
@@ -38,9 +39,10 @@ pub enum Batch {
 }
 
 impl<'a> Subscription<'a> {
-    pub fn new(hub: &'a Hub, log: &'a Handle<Kv>) -> Self {
+    pub fn new(hub: &'a Hub, pools: &'a Pools, log: Store<'a>) -> Self {
         Self {
             hub,
+            pools,
             log,
             number: hub.subscriptions.fetch_add(1, Ordering::Relaxed),
             inbox: Arc::default(),
@@ -54,8 +56,7 @@ impl<'a> Subscription<'a> {
     pub fn add(&mut self, id: i64, mut cursor: WatchCursor) -> bool {
         let KeyRange { key, end, .. } = &cursor.range;
         let places = 1 + (key.len() + end.len()) / RANGE_BYTES_PER_PLACE;
-        let places = u32::try_from(places).unwrap_or(u32::MAX);
-        let Ok(_places) = Arc::clone(&self.hub.capacity).try_acquire_many_owned(places) else {
+        let Some(_places) = self.pools.watchers.try_take(places) else {
             return false;
         };
         // A slice would keep the whole request in memory.
@@ -111,7 +112,7 @@ impl<'a> Subscription<'a> {
         let watcher = self.watchers.get_mut(&id).expect("the watcher is active");
         let cursor = &mut watcher.cursor;
         // One revision can delete every key, so it is read from a copy and not under the state lock.
-        let kv = self.log.read_local(|kv| Kv::clone(kv));
+        let kv = self.log.read_local(Kv::clone);
         let (current, oldest_revision) = (kv.revision(), kv.compacted_revision());
         let Ok(mut events) = kv.events(cursor) else {
             self.remove(id);
@@ -127,6 +128,10 @@ impl<'a> Subscription<'a> {
                 .park((self.number, id), cursor, current, &self.inbox))
         {
             self.active.insert(id);
+        } else if !self.log.is_shared() {
+            // The task that wakes the watchers of namespaces may have passed a change just before this one parked.
+            let latest = self.log.read_local(Kv::revision);
+            self.hub.scan_to(self.log, latest).await;
         }
         Batch::Events { events, revision }
     }

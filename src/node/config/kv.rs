@@ -2,7 +2,9 @@
 
 use super::resolver::Resolver;
 use std::time::Duration;
-use synod_etcd::{QUOTA_BYTES_DEFAULT, Retention};
+use synod_etcd::{
+    ALL_APPS_QUOTA_BYTES_DEFAULT, APP_QUOTA_BYTES_DEFAULT, QUOTA_BYTES_DEFAULT, Retention,
+};
 
 /// The largest quota that etcd recommends.
 const QUOTA_MIB_MAX: u64 = 8_192;
@@ -13,6 +15,8 @@ const AGE_MAX: Duration = Duration::from_secs(30 * 86_400);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct KvOptions {
     pub quota_bytes: u64,
+    pub app_quota_bytes: u64,
+    pub all_apps_quota_bytes: u64,
     pub retention: Retention,
 }
 
@@ -20,6 +24,8 @@ impl Default for KvOptions {
     fn default() -> Self {
         Self {
             quota_bytes: QUOTA_BYTES_DEFAULT,
+            app_quota_bytes: APP_QUOTA_BYTES_DEFAULT,
+            all_apps_quota_bytes: ALL_APPS_QUOTA_BYTES_DEFAULT,
             retention: RETENTION_DEFAULT,
         }
     }
@@ -27,16 +33,26 @@ impl Default for KvOptions {
 
 impl Resolver<'_> {
     pub(super) fn kv(&mut self) -> KvOptions {
-        let quota_mib: Option<u64> = self.number("kv-quota", 1..=QUOTA_MIB_MAX);
+        let quota_bytes = self.quota_bytes("kv-quota", QUOTA_BYTES_DEFAULT);
+        let app_quota_bytes = self.quota_bytes("kv-app-quota", APP_QUOTA_BYTES_DEFAULT);
+        let all_apps_quota_bytes =
+            self.quota_bytes("kv-all-apps-quota", ALL_APPS_QUOTA_BYTES_DEFAULT);
         let help = (
             "a duration with a unit from 1s to 30 days, a number of revisions, or off",
             "write it as in 5m, 10000rev or off",
         );
         let retention = self.convert("kv-retention", help, retention);
         KvOptions {
-            quota_bytes: quota_mib.map_or(QUOTA_BYTES_DEFAULT, |mib| mib << 20),
+            quota_bytes,
+            app_quota_bytes,
+            all_apps_quota_bytes,
             retention: retention.unwrap_or(RETENTION_DEFAULT),
         }
+    }
+
+    fn quota_bytes(&mut self, name: &'static str, default_bytes: u64) -> u64 {
+        let mib: Option<u64> = self.number(name, 1..=QUOTA_MIB_MAX);
+        mib.map_or(default_bytes, |mib| mib << 20)
     }
 }
 
@@ -85,6 +101,11 @@ mod tests {
     #[test]
     fn the_quota_is_in_mebibytes_and_is_never_dropped_silently() {
         assert_eq!(resolve(&[("kv-quota", "2")]).unwrap().quota_bytes, 2 << 20);
+        let apps = resolve(&[("kv-app-quota", "3"), ("kv-all-apps-quota", "4")]).unwrap();
+        assert_eq!(
+            (apps.app_quota_bytes, apps.all_apps_quota_bytes),
+            (3 << 20, 4 << 20)
+        );
         for text in ["0", "8193", "536870912"] {
             assert!(resolve(&[("kv-quota", text)]).is_err(), "{text}");
         }

@@ -140,6 +140,10 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
     ("Key-value store", &[
         option("kv-quota", "SYNOD_KV_QUOTA", Integer, "MIB",
             "Size in MiB at which the store raises NOSPACE and refuses puts").described_default("512"),
+        option("kv-app-quota", "SYNOD_KV_APP_QUOTA", Integer, "MIB",
+            "The same for the namespace of each attested application").described_default("16"),
+        option("kv-all-apps-quota", "SYNOD_KV_ALL_APPS_QUOTA", Integer, "MIB",
+            "Size in MiB at which all applications' namespaces together refuse puts").described_default("256"),
         option("kv-retention", "SYNOD_KV_RETENTION", Word, "HISTORY",
             "History that automatic compaction keeps: an age, a count such as 10000rev, or off")
             .described_default("5m"),

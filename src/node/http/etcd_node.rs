@@ -19,6 +19,8 @@ impl NodeBackend {
     pub(crate) fn open_etcd(self: &Arc<Self>, options: &KvOptions) -> Etcd {
         let mut settings = Settings::new(self.config.cluster(), self.config.token);
         (settings.quota_bytes, settings.retention) = (options.quota_bytes, options.retention);
+        settings.app_quota_bytes = options.app_quota_bytes;
+        settings.all_apps_quota_bytes = options.all_apps_quota_bytes;
         let node = Arc::new(EtcdNode(Arc::downgrade(self)));
         self.etcd.get_or_init(|| Etcd::new(settings, node)).clone()
     }

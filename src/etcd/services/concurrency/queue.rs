@@ -3,6 +3,7 @@
 use crate::call::{Call, Consistency};
 use crate::error::{Error, INTERNAL, Result, TOO_MANY_REQUESTS};
 use crate::pb::LeaseGrantRequest;
+use crate::pool::Permit;
 use crate::services::kv::{read_txn, write_txn};
 use crate::services::lease;
 use crate::watchers::{Batch, Subscription};
@@ -12,7 +13,6 @@ use synod_kv::{
     Compare, CompareResult, CompareTarget, DeleteRequest, KeyRange, KeyValue, Op, OpResponse,
     PutRequest, RangeRequest, SortOrder, SortTarget, Txn, TxnResponse, WatchCursor,
 };
-use tokio::sync::OwnedSemaphorePermit;
 use tonic::Code;
 
 /// The time to live of the lease that a request without one gets, as in etcd.
@@ -73,7 +73,8 @@ pub async fn subscribe<const N: usize>(
     ranges: [KeyRange; N],
     revision: i64,
 ) -> Result<Subscription<'_>> {
-    let mut subscription = Subscription::new(&call.shared.hub, call.log().await?);
+    let scope = call.scope();
+    let mut subscription = Subscription::new(&scope.hub, &scope.pools, call.log().await?);
     for (id, range) in (0..).zip(ranges) {
         if !subscription.add(id, WatchCursor::new(range, revision + 1)) {
             return Err(TOO_MANY_REQUESTS);
@@ -127,13 +128,13 @@ pub async fn acquire(
 struct Waiter {
     own: KeyValue,
     /// Present while dropping the waiter has to remove the key.
-    cleanup: Option<(Call, OwnedSemaphorePermit)>,
+    cleanup: Option<(Call, Permit)>,
 }
 
 /// Also returns the revision of the write, if the key is the head already.
 async fn join(
     call: Call,
-    place: OwnedSemaphorePermit,
+    place: Permit,
     prefix: KeyRange,
     mut lease: i64,
     value: Bytes,

@@ -122,6 +122,9 @@ impl Values {
             "Size of the store with its history, as counted against the quota")?;
         put("kv_quota_bytes", &gauge(kv.quota_bytes), "Storage quota of the cluster")?;
         put("kv_no_space", &gauge(kv.no_space), "1 while the NOSPACE alarm is raised")?;
+        put("kv_namespaces", &gauge(kv.namespaces), "Applications that have a namespace of keys")?;
+        put("kv_namespaces_size_bytes", &gauge(kv.namespaces_size_bytes), "Size of all applications' namespaces together")?;
+        put("kv_namespaces_quota_bytes", &gauge(kv.namespaces_quota_bytes), "Quota of all applications' namespaces together")?;
         put("kv_streams", &gauge(kv.streams), "Open etcd API streams")?;
         put("kv_watchers", &gauge(kv.watchers), "Watchers on this node")?;
         put("kv_buffered_bytes", &gauge(kv.buffered_bytes), "Bytes of large responses that etcd clients have not read yet")?;

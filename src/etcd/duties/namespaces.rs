@@ -1,0 +1,129 @@
+//! The leader's duties in the namespaces. It looks only at those that have changed, have a lease that is due, or have
+//! history that will become too old, so an idle namespace costs nothing.
+
+use super::{COMPACTION_INTERVAL, OUTAGE_MIN, compaction, is_leading, is_older, retention_limit};
+use crate::settings::Settings;
+use crate::shared::{Shared, TICK, now_ms};
+use futures_util::future::join_all;
+use std::collections::{BTreeMap, BTreeSet};
+use synod_kv::{Command, NamespaceCommand, Namespaces, Response};
+use synod_log::Handle;
+use synod_wire::Address;
+use tokio::time::Instant;
+
+/// The expiries, and the compactions, that one step submits together.
+const STEP_COMMANDS_MAX: usize = 16;
+
+#[derive(Default)]
+struct Duties {
+    /// When this node was last able to write.
+    led: Option<Instant>,
+    /// The last change that `queue` reflects.
+    seen: u64,
+    /// The namespaces to look at, and whether it is their turn for compaction by retention.
+    queue: BTreeMap<Address, bool>,
+    /// The namespaces that wait for their next turn.
+    aging: BTreeSet<Address>,
+    last_turn: Option<Instant>,
+}
+
+/// Runs for ever, and acts while this node leads.
+pub async fn run(shared: &Shared, log: &Handle<Namespaces>) {
+    let mut duties = Duties::default();
+    loop {
+        let has_more = is_leading(shared, log) && duties.step(shared, log).await;
+        if !has_more {
+            tokio::time::sleep(TICK).await;
+        }
+    }
+}
+
+impl Duties {
+    /// Returns whether the next step may follow at once.
+    async fn step(&mut self, shared: &Shared, log: &Handle<Namespaces>) -> bool {
+        let commands = log.read_local(|all| self.commands(all, now_ms(all.log), &shared.settings));
+        let began = Instant::now();
+        let responses = join_all(commands.iter().map(|it| log.submit(it.clone()))).await;
+        if let Some(why) = responses.iter().find_map(|it| it.as_ref().err()) {
+            tracing::debug!(%why, "the leader could not maintain the namespaces");
+            // The commands have left the queue.
+            self.seen = 0;
+            return false;
+        }
+        self.led = Some(began);
+        let mut has_progressed = false;
+        for (command, response) in commands.iter().zip(responses.into_iter().flatten()) {
+            has_progressed |= !matches!(response, Err(_) | Ok(Response::Expired { leases: 0, .. }));
+            match (command, response) {
+                (_, Ok(Response::Expired { leases, .. })) => shared.leases_expired.add(leases),
+                (NamespaceCommand::App(_, Command::Compact { .. }), Ok(_)) => {
+                    shared.compactions.add(1);
+                }
+                // If the disk is always this slow, leases still have to expire.
+                (NamespaceCommand::RenewLeases, Ok(_)) => self.led = Some(Instant::now()),
+                _ => {}
+            }
+        }
+        has_progressed
+    }
+
+    fn commands(
+        &mut self,
+        all: &Namespaces,
+        now_ms: u64,
+        settings: &Settings,
+    ) -> Vec<NamespaceCommand> {
+        if all.lease_count() > 0 && is_older(self.led, OUTAGE_MIN) {
+            return vec![NamespaceCommand::RenewLeases];
+        }
+        let expire = |app| NamespaceCommand::App(app, Command::Expire);
+        let due = all.expiring_by(now_ms).take(STEP_COMMANDS_MAX);
+        let mut commands = Vec::from_iter(due.map(expire));
+        let (app_bytes, all_apps_bytes) = (settings.app_quota_bytes, settings.all_apps_quota_bytes);
+        if (all.app_quota_bytes(), all.quota_bytes()) == (app_bytes, all_apps_bytes) {
+            commands.extend(self.compactions(all, now_ms, settings));
+        } else {
+            commands.push(NamespaceCommand::SetQuotas {
+                app_bytes,
+                all_apps_bytes,
+            });
+        }
+        commands
+    }
+
+    fn compactions(
+        &mut self,
+        all: &Namespaces,
+        now_ms: u64,
+        settings: &Settings,
+    ) -> Vec<NamespaceCommand> {
+        let free_bytes = all.quota_bytes().saturating_sub(all.used_bytes());
+        let mut history_bytes_max = u64::MAX;
+        if all.history_bytes() > free_bytes {
+            // Idle namespaces have to make room too. At least one has more history than its part of the free space.
+            (self.seen, history_bytes_max) = (0, free_bytes / all.count());
+        }
+        for app in all.changed_after(std::mem::replace(&mut self.seen, all.last_change())) {
+            self.queue.entry(app).or_insert(false);
+        }
+        if !self.aging.is_empty() && is_older(self.last_turn, COMPACTION_INTERVAL) {
+            self.last_turn = Some(Instant::now());
+            let aging = std::mem::take(&mut self.aging);
+            self.queue.extend(aging.into_iter().map(|app| (app, true)));
+        }
+        let mut commands = Vec::new();
+        while commands.len() < STEP_COMMANDS_MAX
+            && let Some((app, has_turn)) = self.queue.pop_first()
+        {
+            let (kv, retention) = (all.get(app), settings.retention);
+            let turn_ms = has_turn.then_some(now_ms);
+            let command = compaction(kv, retention, turn_ms, history_bytes_max);
+            commands.extend(command.map(|command| NamespaceCommand::App(app, command)));
+            let oldest = kv.compacted_revision().max(1);
+            if kv.history_bytes() > 0 && retention_limit(kv, retention, u64::MAX) > oldest {
+                self.aging.insert(app);
+            }
+        }
+        commands
+    }
+}

@@ -1,0 +1,106 @@
+//! What a node keeps for each keyspace, outside the replicated state: its parked watchers and its resources.
+
+use crate::pool::Pools;
+use crate::store::Stores;
+use crate::transport::Writer;
+use crate::watchers::{Hub, wait_for_entry};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use synod_wire::Address;
+use tokio::sync::Notify;
+
+/// The shared keyspace, or one application's namespace.
+pub struct Scope {
+    pub app: Option<Address>,
+    pub hub: Hub,
+    pub pools: Pools,
+    pub writer: Writer,
+    /// The highest revision that a write through this node has returned. A follower may not have applied it yet.
+    pub acknowledged: AtomicI64,
+}
+
+impl Scope {
+    /// `watchers` counts the watchers of all scopes.
+    pub fn new(app: Option<Address>, pools: Pools, watchers: Arc<AtomicU64>) -> Self {
+        Self {
+            app,
+            hub: Hub::new(watchers),
+            writer: Writer::new(pools.response_bytes.clone()),
+            pools,
+            acknowledged: AtomicI64::new(0),
+        }
+    }
+}
+
+/// The scopes of the applications that have a call in progress on this node, or have just had one.
+pub struct AppScopes {
+    /// The resources of all applications together.
+    pub pools: Pools,
+    watchers: Arc<AtomicU64>,
+    scopes: Mutex<BTreeMap<Address, Arc<Scope>>>,
+    /// Notified when a scope is added.
+    added: Notify,
+}
+
+impl AppScopes {
+    pub fn new(pools: Pools, watchers: Arc<AtomicU64>) -> Self {
+        Self {
+            pools,
+            watchers,
+            scopes: Mutex::default(),
+            added: Notify::new(),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Address, Arc<Scope>>> {
+        self.scopes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn open(&self, app: Address) -> Arc<Scope> {
+        let mut scopes = self.lock();
+        Arc::clone(scopes.entry(app).or_insert_with(|| {
+            self.added.notify_one();
+            let watchers = Arc::clone(&self.watchers);
+            Arc::new(Scope::new(Some(app), self.pools.share(), watchers))
+        }))
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.lock().is_empty()
+    }
+
+    /// Drops each scope that a new one could replace.
+    pub fn close_idle(&self, stores: Option<&Stores>) {
+        self.lock().retain(|app, scope| {
+            let revision = |stores: &Stores| stores.of(Some(*app)).read_local(|kv| kv.revision());
+            Arc::strong_count(scope) > 1
+                // An unread response outlives its call, and has to count against the same share.
+                || scope.pools.response_bytes.used() > 0
+                || scope.pools.scans.used() > 0
+                || scope.acknowledged.load(Ordering::Relaxed) > stores.map_or(0, revision)
+        });
+    }
+
+    /// Follows the log for ever, and wakes the watchers of the namespaces that change. It sleeps while there is no scope.
+    pub async fn wake_watchers(&self, stores: &Stores) {
+        let mut seen = 0;
+        loop {
+            let (applied, changed) = stores.namespaces.read_local(|all| {
+                let changed = all.changed_after(std::mem::replace(&mut seen, all.last_change()));
+                let changed = changed.map(|app| (app, all.get(app).revision()));
+                (all.log.applied_index, Vec::from_iter(changed))
+            });
+            for (app, revision) in changed {
+                let scope = self.lock().get(&app).cloned();
+                if let Some(scope) = scope {
+                    scope.hub.scan_to(stores.of(Some(app)), revision).await;
+                }
+            }
+            tokio::select! {
+                () = self.added.notified() => {}
+                () = wait_for_entry(&stores.shared, applied + 1), if !self.is_empty() => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,330 @@
+//! The state machine that gives each attested application a store of its own.
+//!
+//! An application without a namespace sees an empty store. Its first write creates the namespace. A namespace is removed
+//! only while it has no lease and has never had a key, because a new one would repeat its revisions.
+
+use crate::error::Error;
+use crate::index::{self, Index};
+use crate::machine::Kv;
+use crate::request::Command;
+use crate::response::Response;
+use crate::snapshot::Snapshot;
+use crate::txn;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::ops::Range;
+use synod_log::{Context, Control, Event, StateMachine};
+use synod_proof::Series;
+use synod_wire::Address;
+
+/// The quota of one namespace until a leader sets another one.
+pub const DEFAULT_APP_QUOTA_BYTES: u64 = 16 << 20;
+/// The quota of all namespaces together until a leader sets another one.
+pub const DEFAULT_ALL_APPS_QUOTA_BYTES: u64 = 256 << 20;
+pub(crate) const NAMESPACES_MAX: usize = 1_024;
+/// A new term renews the leases of all namespaces in one step, so their number is bounded too.
+pub(crate) const ALL_APPS_LEASES_MAX: u64 = 100_000;
+pub(crate) const APP_LEASES_MAX: u64 = 10_000;
+
+/// A change of the namespaces. It is stored in the log, so new variants go at the end.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum NamespaceCommand {
+    /// Runs a command in the store of this app id. It must not be `SetQuota`.
+    App(Address, Command),
+    /// From the leader. Restarts the time to live of every lease in every namespace: `Done`, with revision 0.
+    RenewLeases,
+    /// From the leader. Replicates its configured quotas: `Done`, with revision 0.
+    SetQuotas {
+        /// The quota of each namespace.
+        app_bytes: u64,
+        /// The quota of all namespaces together.
+        all_apps_bytes: u64,
+    },
+}
+
+/// Operators read the log output, so this shows neither the app id nor the command.
+impl fmt::Debug for NamespaceCommand {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::App(..) => "App(..)",
+            Self::RenewLeases => "RenewLeases",
+            Self::SetQuotas { .. } => "SetQuotas",
+        })
+    }
+}
+
+/// The stores of all applications.
+pub struct Namespaces {
+    /// The store of every application that has no namespace. It carries the quota for new ones.
+    blank: Kv,
+    quota_bytes: u64,
+    /// Each store, and the number of its last change.
+    stores: Index<Address, (Kv, u64)>,
+    last_change: u64,
+    /// This field and the following ones are derived from `stores`.
+    by_change: Index<u64, Address>,
+    by_expiry: Index<(u64, Address), ()>,
+    used_bytes: u64,
+    history_bytes: u64,
+    leases: u64,
+}
+
+/// A view of the namespaces that later commands do not change.
+#[derive(Serialize, Deserialize)]
+pub struct NamespacesSnapshot {
+    blank: Snapshot,
+    quota_bytes: u64,
+    last_change: u64,
+    stores: Vec<(Address, u64, Snapshot)>,
+}
+
+impl Default for Namespaces {
+    fn default() -> Self {
+        let mut blank = Kv::default();
+        blank.0.quota_bytes = DEFAULT_APP_QUOTA_BYTES;
+        Self {
+            blank,
+            quota_bytes: DEFAULT_ALL_APPS_QUOTA_BYTES,
+            stores: Index::new(),
+            last_change: 0,
+            by_change: Index::new(),
+            by_expiry: Index::new(),
+            used_bytes: 0,
+            history_bytes: 0,
+            leases: 0,
+        }
+    }
+}
+
+impl StateMachine for Namespaces {
+    const NAME: &'static str = "namespaces";
+    const TAG: u8 = 10;
+
+    type Command = NamespaceCommand;
+    type Response = Result<Response, Error>;
+    type Snapshot = NamespacesSnapshot;
+
+    fn apply(&mut self, context: &mut Context, command: NamespaceCommand) -> Self::Response {
+        self.execute(context.time_ms(), command, |kv, app, command| {
+            kv.apply_as(context, Some(app), command)
+        })
+    }
+
+    fn snapshot(&self) -> NamespacesSnapshot {
+        let stores = self.stores.into_iter();
+        let stores = stores.map(|(app, (kv, change))| (*app, *change, kv.snapshot()));
+        NamespacesSnapshot {
+            blank: self.blank.snapshot(),
+            quota_bytes: self.quota_bytes,
+            last_change: self.last_change,
+            stores: stores.collect(),
+        }
+    }
+
+    fn restore(snapshot: NamespacesSnapshot) -> Result<Self, &'static str> {
+        let mut all = Self {
+            blank: Kv::restore(snapshot.blank)?,
+            quota_bytes: snapshot.quota_bytes,
+            last_change: snapshot.last_change,
+            ..Self::default()
+        };
+        let is_sorted = snapshot.stores.is_sorted_by(|a, b| a.0 < b.0);
+        if !is_unused(&all.blank) || !is_sorted || snapshot.stores.len() > NAMESPACES_MAX {
+            return Err("the list of namespaces is inconsistent");
+        }
+        for (app, change, store) in snapshot.stores {
+            if !(1..=all.last_change).contains(&change) || all.by_change.get(&change).is_some() {
+                return Err("the order of the namespaces' changes is inconsistent");
+            }
+            all.insert(app, Kv::restore(store)?, change);
+        }
+        Ok(all)
+    }
+
+    fn validate(command: &NamespaceCommand) -> Result<(), &'static str> {
+        match command {
+            NamespaceCommand::App(_, Command::SetQuota { .. }) => {
+                Err("a namespace cannot set its own quota")
+            }
+            NamespaceCommand::App(_, command) => Kv::validate(command),
+            NamespaceCommand::RenewLeases | NamespaceCommand::SetQuotas { .. } => Ok(()),
+        }
+    }
+
+    fn observe(&mut self, context: &mut Context, event: Event) {
+        if let Event::Control(Control::TermStart { .. }) = event {
+            self.renew_leases(context.time_ms());
+        }
+    }
+
+    fn serials(&self, series: Series) -> Option<Range<u64>> {
+        match series {
+            Series::Revisions(Some(app)) => Some(self.get(app).revisions()),
+            _ => None,
+        }
+    }
+
+    fn size_bytes(&self) -> u64 {
+        self.used_bytes
+    }
+}
+
+/// Whether no client could tell the store from a new one.
+fn is_unused(kv: &Kv) -> bool {
+    kv.revision() == 1 && kv.compacted_revision() < 0 && kv.lease_count() == 0 && !kv.alarm()
+}
+
+/// Commands.
+impl Namespaces {
+    /// `run` applies a command to one store.
+    pub(crate) fn execute(
+        &mut self,
+        now_ms: u64,
+        command: NamespaceCommand,
+        run: impl FnOnce(&mut Kv, Address, Command) -> Result<Response, Error>,
+    ) -> Result<Response, Error> {
+        match command {
+            NamespaceCommand::App(app, command) => {
+                self.check_room(app, &command)?;
+                return self.change(app, |kv| run(kv, app, command));
+            }
+            NamespaceCommand::RenewLeases => self.renew_leases(now_ms),
+            NamespaceCommand::SetQuotas {
+                app_bytes,
+                all_apps_bytes,
+            } => {
+                (self.blank.0.quota_bytes, self.quota_bytes) = (app_bytes, all_apps_bytes);
+                for app in Vec::from_iter(self.changed_after(0)) {
+                    self.change(app, |kv| kv.0.quota_bytes = app_bytes);
+                }
+            }
+        }
+        Ok(Response::Done { revision: 0 })
+    }
+
+    /// Checks the limits that the namespaces share. They raise no alarm, because the caller may not be the cause.
+    fn check_room(&self, app: Address, command: &Command) -> Result<(), Error> {
+        let is_grant = matches!(command, Command::Grant { .. });
+        let may_grow = match command {
+            Command::Put(_) => true,
+            Command::Txn(txn) => txn::may_put(txn),
+            _ => is_grant,
+        };
+        let may_create = may_grow
+            || matches!(
+                command,
+                Command::Compact { .. } | Command::SetAlarm { active: true }
+            );
+        if may_create && self.stores.len() >= NAMESPACES_MAX && self.stores.get(&app).is_none() {
+            return Err(Error::TooManyNamespaces);
+        }
+        if may_grow && self.used_bytes >= self.quota_bytes {
+            return Err(Error::NamespacesFull);
+        }
+        if is_grant
+            && (self.leases >= ALL_APPS_LEASES_MAX || self.get(app).lease_count() >= APP_LEASES_MAX)
+        {
+            return Err(Error::TooManyLeases);
+        }
+        Ok(())
+    }
+
+    fn renew_leases(&mut self, now_ms: u64) {
+        for app in Vec::from_iter(self.expiring_by(u64::MAX)) {
+            self.change(app, |kv| kv.0.leases.renew_all(now_ms));
+        }
+    }
+
+    pub(crate) fn change<R>(&mut self, app: Address, change: impl FnOnce(&mut Kv) -> R) -> R {
+        let mut kv = self.remove(app).unwrap_or_else(|| self.blank.clone());
+        let result = change(&mut kv);
+        if is_unused(&kv) {
+            // A later namespace of this application must not generate the same lease id again.
+            let last_id = &mut self.blank.0.leases.last_generated_id;
+            *last_id = kv.0.leases.last_generated_id.max(*last_id);
+        } else {
+            self.last_change += 1;
+            self.insert(app, kv, self.last_change);
+        }
+        result
+    }
+
+    fn insert(&mut self, app: Address, kv: Kv, change: u64) {
+        self.used_bytes += kv.used_bytes();
+        self.history_bytes += kv.history_bytes();
+        self.leases += kv.lease_count();
+        if let Some(expiry_ms) = kv.next_expiry_ms() {
+            self.by_expiry.insert_cow((expiry_ms, app), ());
+        }
+        self.by_change.insert_cow(change, app);
+        self.stores.insert_cow(app, (kv, change));
+    }
+
+    fn remove(&mut self, app: Address) -> Option<Kv> {
+        let (kv, change) = self.stores.remove_cow(&app)?;
+        self.used_bytes -= kv.used_bytes();
+        self.history_bytes -= kv.history_bytes();
+        self.leases -= kv.lease_count();
+        if let Some(expiry_ms) = kv.next_expiry_ms() {
+            self.by_expiry.remove_cow(&(expiry_ms, app));
+        }
+        self.by_change.remove_cow(&change);
+        Some(kv)
+    }
+}
+
+/// Reads.
+impl Namespaces {
+    /// The store of an application. It is empty if the application has no namespace.
+    pub fn get(&self, app: Address) -> &Kv {
+        self.stores.get(&app).map_or(&self.blank, |(kv, _)| kv)
+    }
+
+    /// A number that rises with every command in any namespace. The first change is 1.
+    pub fn last_change(&self) -> u64 {
+        self.last_change
+    }
+
+    /// The namespaces that may have changed since [`Self::last_change`] returned `change`. It visits no others.
+    pub fn changed_after(&self, change: u64) -> impl Iterator<Item = Address> {
+        index::seek(&self.by_change, move |it| *it <= change).map(|(_, app)| *app)
+    }
+
+    /// The namespaces with a lease that is due at this log time, earliest first. It visits no others.
+    pub fn expiring_by(&self, time_ms: u64) -> impl Iterator<Item = Address> {
+        let expiries = self.by_expiry.into_iter().map(|(entry, ())| *entry);
+        let due = expiries.take_while(move |(expiry_ms, _)| *expiry_ms <= time_ms);
+        due.map(|(_, app)| app)
+    }
+
+    /// The number of namespaces.
+    pub fn count(&self) -> u64 {
+        self.stores.len() as u64
+    }
+
+    /// The replicated quota of each namespace.
+    pub fn app_quota_bytes(&self) -> u64 {
+        self.blank.quota_bytes()
+    }
+
+    /// The replicated quota of all namespaces together. The write that reaches it still succeeds.
+    pub fn quota_bytes(&self) -> u64 {
+        self.quota_bytes
+    }
+
+    /// The sum of [`Kv::used_bytes`].
+    pub fn used_bytes(&self) -> u64 {
+        self.used_bytes
+    }
+
+    /// The sum of [`Kv::history_bytes`].
+    pub fn history_bytes(&self) -> u64 {
+        self.history_bytes
+    }
+
+    /// The number of leases in all namespaces.
+    pub fn lease_count(&self) -> u64 {
+        self.leases
+    }
+}
