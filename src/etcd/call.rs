@@ -13,8 +13,8 @@ use crate::store::Store;
 use crate::transport::Protocol;
 use axum::http::HeaderMap;
 use axum::http::request::Parts;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use synod_kv::{Command, Kv, Response};
 use synod_log::{ProposeError, StateMachine as _};
@@ -36,6 +36,8 @@ pub struct Call {
     pub deadline: Option<Instant>,
     /// The client prefers an error to waiting for a leader (`hasleader`).
     pub requires_leader: bool,
+    /// The turn of the last scan, which accounts for its result until the response has reserved memory.
+    scan_turn: Mutex<Option<Permit>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -81,6 +83,7 @@ impl Call {
             protocol,
             deadline: grpc_timeout(&request.headers).and_then(|it| Instant::now().checked_add(it)),
             requires_leader: has_leader.is_some_and(|value| value == "true"),
+            scan_turn: Mutex::default(),
         }
     }
 
@@ -93,6 +96,7 @@ impl Call {
             protocol: self.protocol,
             deadline: None,
             requires_leader: false,
+            scan_turn: Mutex::default(),
         }
     }
 
@@ -221,20 +225,33 @@ impl Call {
         }
     }
 
-    /// Runs a long read on a copy of the store, so that it holds up neither apply nor other tasks.
+    /// Runs a long read on a copy of the store, so that it holds up neither apply nor other tasks. The call keeps its
+    /// turn until it ends, or until [`Self::end_scan`].
     pub async fn scan<R: Send + 'static>(
         &self,
         log: Store<'_>,
         read: impl FnOnce(&Kv) -> R + Send + 'static,
     ) -> Result<R> {
+        self.end_scan();
         let turn = self.scope().pools.scans.take(1).await;
         let turn = turn.ok_or(TOO_MANY_REQUESTS)?;
         let kv = log.read_local(Kv::clone);
-        let scanning = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
-            read(&kv)
-        });
-        scanning.await.map_err(|_| INTERNAL)
+        let scanning = tokio::task::spawn_blocking(move || (read(&kv), turn));
+        let (result, turn) = scanning.await.map_err(|_| INTERNAL)?;
+        self.set_scan_turn(Some(turn));
+        Ok(result)
+    }
+
+    /// Gives up the turn of the last scan. A call must do so before it waits for anything but its response.
+    pub fn end_scan(&self) {
+        self.set_scan_turn(None);
+    }
+
+    fn set_scan_turn(&self, turn: Option<Permit>) {
+        *self
+            .scan_turn
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = turn;
     }
 
     /// One of the node's places for streams and waiting calls.

@@ -46,7 +46,7 @@ pub async fn txn(call: &Call, request: pb::TxnRequest) -> Result<pb::TxnResponse
     let consistency = consistency_of(&request);
     let txn = convert::txn_request(request)?;
     let response = match txn.is_read_only() {
-        true => read_txn(call, consistency, txn).await?,
+        true => evaluate(call, consistency, txn).await?,
         false => write_txn(call, txn).await?,
     };
     Ok(convert::txn_response(
@@ -66,11 +66,18 @@ fn consistency_of(request: &pb::TxnRequest) -> Consistency {
     }
 }
 
+/// Evaluates a transaction that returns only a few keys, for a call that may go on for long.
 pub(super) async fn read_txn(
     call: &Call,
     consistency: Consistency,
     txn: Txn,
 ) -> Result<TxnResponse> {
+    let response = evaluate(call, consistency, txn).await;
+    call.end_scan();
+    response
+}
+
+async fn evaluate(call: &Call, consistency: Consistency, txn: Txn) -> Result<TxnResponse> {
     let log = call.read(consistency).await?;
     Ok(match log.read_local(|kv| kv.read_txn_if_small(&txn)) {
         Some(response) => response?,

@@ -171,15 +171,54 @@ async fn unread_responses_and_unfinished_requests_use_bounded_memory() {
 async fn a_range_of_many_keys_is_complete() {
     let cluster = Cluster::start().await;
     let node = cluster.node(1);
-    for batch in 0..20 {
-        let put = |at| json!({"request_put": {"key": b64(&format!("k/{batch:02}{at:03}"))}});
-        node.ok(
-            "kv/txn",
-            json!({"success": Vec::from_iter((0..128).map(put))}),
-        )
-        .await;
-    }
+    node.fill("k/").await;
     let keys = cluster.node(3).keys("k/").await;
     assert!(keys.len() == 20 * 128 && keys.is_sorted());
+    cluster.end().await;
+}
+
+impl Client {
+    /// Puts 2,560 keys with this prefix, which is too many for a read without a scan.
+    pub(super) async fn fill(&self, prefix: &str) {
+        for batch in 0..20 {
+            let put =
+                |at| json!({"request_put": {"key": b64(&format!("{prefix}{batch:02}{at:03}"))}});
+            let txn = json!({"success": Vec::from_iter((0..128).map(put))});
+            self.ok("kv/txn", txn).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scan_keeps_its_turn_until_its_response_has_memory() {
+    let cluster = Cluster::with(|it| it.response_bytes_max = 100_000).await;
+    let node = cluster.node(1);
+    node.fill("k/").await;
+    let get = json!({"key": b64("k/"), "range_end": b64("k0")});
+    let unread = node.open("kv/range", get.to_string()).await;
+    let scans = &node.etcd.shared().scope.pools.scans;
+    assert_eq!(scans.used(), 0);
+    let client = node.clone();
+    let waiting = tokio::spawn(async move { client.ok("kv/range", get).await });
+    eventually("the scan begins", || scans.used() == 1).await;
+    // Two more scans begin and end meanwhile, which is usually longer than the first one takes.
+    for _ in 0..2 {
+        node.ok("maintenance/hashkv", "").await;
+    }
+    assert_eq!(scans.used(), 1);
+    drop(unread);
+    assert_eq!(waiting.await.unwrap()["count"], "2560");
+    assert_eq!(scans.used(), 0);
+
+    // An observer scans for the head of its queue, and then waits without a turn.
+    let mut observed = node
+        .open("election/observe", r#"{"name":"aw=="}"#)
+        .await
+        .into_body();
+    assert_eq!(
+        line(&mut observed).await["result"]["kv"]["key"],
+        b64("k/00000")
+    );
+    assert_eq!(scans.used(), 0);
     cluster.end().await;
 }
