@@ -19,6 +19,8 @@ pub struct Pools {
     pub watchers: Pool,
     pub request_bytes: Pool,
     pub response_bytes: Pool,
+    /// Events that a watcher has read. They wait for `response_bytes`, so one pool for both could deadlock.
+    pub event_bytes: Pool,
     pub scans: Pool,
 }
 
@@ -42,6 +44,7 @@ impl Pools {
             watchers: pool(settings.watchers_max / divisor),
             request_bytes: pool(settings.request_bytes_max / divisor),
             response_bytes: pool(settings.response_bytes_max / divisor),
+            event_bytes: pool(settings.event_bytes_max / divisor),
             scans: pool(SCANS_MAX),
         }
     }
@@ -53,6 +56,7 @@ impl Pools {
             watchers: self.watchers.share(),
             request_bytes: self.request_bytes.share(),
             response_bytes: self.response_bytes.share(),
+            event_bytes: self.event_bytes.share(),
             scans: self.scans.share(),
         }
     }
@@ -107,12 +111,13 @@ impl Pool {
         Permit::try_new(&self.own.free, parent, amount)
     }
 
-    /// Waits for at most the request timeout. An amount that exceeds the pool takes all of it.
+    /// Waits for at most the request timeout. An amount that exceeds the pool takes all of it, but one application never
+    /// takes more than half of the parent.
     pub async fn take(&self, amount: usize) -> Option<Permit> {
         let taking = async {
             let own = self.own.take(amount).await?;
             let parent = match &self.parent {
-                Some(parent) => Some(parent.take(amount).await?),
+                Some(parent) => Some(parent.take(amount.min(parent.size as usize / 2)).await?),
                 None => None,
             };
             Some(Permit { own, parent })

@@ -51,6 +51,8 @@ pub struct Settings {
     pub request_bytes_max: u32,
     /// Bytes of large responses that clients have not read yet.
     pub response_bytes_max: u32,
+    /// Bytes of large batches of events that watchers have read but not sent yet.
+    pub event_bytes_max: u32,
     /// A request waits this long for a leader.
     pub request_timeout: Duration,
     /// A stream ends if its client accepts no message for this long.
@@ -76,6 +78,7 @@ impl Settings {
             stream_watchers_max: 16_384,
             request_bytes_max: 128 << 20,
             response_bytes_max: 256 << 20,
+            event_bytes_max: 256 << 20,
             request_timeout: Duration::from_secs(7),
             stall_timeout: Duration::from_secs(10),
             leader_timeout: Duration::from_secs(5),

@@ -42,4 +42,4 @@ pub use response::{
     TxnResponse,
 };
 pub use snapshot::Snapshot;
-pub use watch::{WatchCursor, WatchEvent};
+pub use watch::{Pulled, WatchCursor, WatchEvent};

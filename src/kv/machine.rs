@@ -12,7 +12,7 @@ use crate::snapshot::{Contents, Snapshot};
 use crate::timeline::Timeline;
 use crate::txn::{self, Plan};
 use crate::version::Version;
-use crate::watch::{self, WatchCursor, WatchEvent};
+use crate::watch::{self, Pulled, WatchCursor, WatchEvent};
 use bytes::Bytes;
 use std::ops::Range;
 use synod_log::{Context, Control, Event, StateMachine};
@@ -251,7 +251,19 @@ impl Kv {
     /// Returns the events of some whole revisions, and advances the cursor past them. There may be more, even if it
     /// returns none, while `cursor.next_revision <= self.revision()`. It fails only with [`Error::Compacted`].
     pub fn events(&self, cursor: &mut WatchCursor) -> Result<Vec<WatchEvent>, Error> {
-        watch::pull(&self.0.keyspace, cursor)
+        match self.events_within(cursor, usize::MAX)? {
+            Pulled::Events(events) => Ok(events),
+            Pulled::TooLarge { .. } => unreachable!("no amount exceeds the largest one"),
+        }
+    }
+
+    /// Like [`Self::events`], but only measures events that would take more than `memory_bytes_max`.
+    pub fn events_within(
+        &self,
+        cursor: &mut WatchCursor,
+        memory_bytes_max: usize,
+    ) -> Result<Pulled, Error> {
+        watch::pull(&self.0.keyspace, cursor, memory_bytes_max)
     }
 
     /// Hashes the history up to `revision`, or all of it for 0. Replicas with the same compacted revision agree. It reads

@@ -11,6 +11,8 @@ use bytes::Bytes;
 /// One pull ends with the revision in which it reaches either limit.
 const PULL_STEPS: usize = 4_096;
 const PULL_BYTES: usize = 1 << 20;
+/// The memory of one event and its copy in a response, besides its keys and values.
+const EVENT_OVERHEAD_BYTES: usize = 512;
 
 /// What a watcher wants, and how far it has read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,45 +55,70 @@ pub struct WatchEvent {
     pub prev_kv: Option<KeyValue>,
 }
 
+/// The result of a pull with a limit on memory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Pulled {
+    /// The events. The cursor has moved past them.
+    Events(Vec<WatchEvent>),
+    /// The cursor has not moved.
+    TooLarge {
+        /// The memory that the events would take.
+        memory_bytes: usize,
+    },
+}
+
 pub(crate) fn pull(
     keyspace: &Keyspace,
     cursor: &mut WatchCursor,
-) -> Result<Vec<WatchEvent>, Error> {
+    memory_bytes_max: usize,
+) -> Result<Pulled, Error> {
     if cursor.next_revision < keyspace.compacted() {
         return Err(Error::Compacted);
     }
     if cursor.next_revision > keyspace.revision() {
-        return Ok(Vec::new());
+        return Ok(Pulled::Events(Vec::new()));
     }
     let mut pull = Pull {
         keyspace,
         cursor,
         events: Vec::new(),
+        count: 0,
         bytes: 0,
+        memory_bytes_max,
     };
     let mut next_revision = keyspace.revision() + 1;
     let changes = keyspace.changes_from(Position::first_of(cursor.next_revision));
     for (visited, (position, change)) in changes.enumerate() {
-        let is_full = visited.max(pull.events.len()) >= PULL_STEPS || pull.bytes >= PULL_BYTES;
+        let is_full = visited.max(pull.count) >= PULL_STEPS || pull.bytes >= PULL_BYTES;
         if is_full && position.sequence == 0 {
             next_revision = position.revision;
             break;
         }
         pull.add_change(position.revision, change);
     }
-    let events = pull.events;
+    let (memory_bytes, events) = (pull.memory_bytes(), pull.events);
+    if memory_bytes > memory_bytes_max {
+        return Ok(Pulled::TooLarge { memory_bytes });
+    }
     cursor.next_revision = next_revision;
-    Ok(events)
+    Ok(Pulled::Events(events))
 }
 
 struct Pull<'a> {
     keyspace: &'a Keyspace,
     cursor: &'a WatchCursor,
+    /// It stops growing at `memory_bytes_max`, while `count` and `bytes` go on.
     events: Vec<WatchEvent>,
+    count: usize,
     bytes: usize,
+    memory_bytes_max: usize,
 }
 
 impl Pull<'_> {
+    fn memory_bytes(&self) -> usize {
+        self.bytes + self.count * EVENT_OVERHEAD_BYTES
+    }
+
     fn add_change(&mut self, revision: i64, change: &Change) {
         match change {
             Change::Put(version) => {
@@ -131,10 +158,13 @@ impl Pull<'_> {
         for kv in prev_kv.iter().chain([&kv]) {
             self.bytes += kv.key.len() + kv.value.len();
         }
-        self.events.push(WatchEvent {
-            deleted,
-            kv,
-            prev_kv,
-        });
+        self.count += 1;
+        if self.memory_bytes() <= self.memory_bytes_max {
+            self.events.push(WatchEvent {
+                deleted,
+                kv,
+                prev_kv,
+            });
+        }
     }
 }

@@ -117,7 +117,12 @@ pub async fn observe(call: &Call, mut input: Reader, mut output: Sender) -> Resu
         }
         'term: loop {
             subscription.next_active().await;
-            let Batch::Events { events, .. } = subscription.read(0, i64::MAX).await else {
+            let Batch::Events {
+                events,
+                memory: _memory,
+                ..
+            } = subscription.read(0, i64::MAX).await?
+            else {
                 break;
             };
             for event in events {

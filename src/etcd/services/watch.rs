@@ -175,9 +175,13 @@ impl Stream<'_> {
 
     /// Sends the next batch of an active watcher's events, up to revision `limit`.
     async fn deliver(&mut self, id: i64, limit: i64) -> Result<()> {
-        let (events, revision) = match self.subscription.read(id, limit).await {
+        let (events, revision, _memory) = match self.subscription.read(id, limit).await? {
             Batch::Events { events, .. } if events.is_empty() => return Ok(()),
-            Batch::Events { events, revision } => (events, revision),
+            Batch::Events {
+                events,
+                revision,
+                memory,
+            } => (events, revision, memory),
             Batch::Compacted { oldest_revision } => {
                 self.watchers.remove(&id);
                 let mut response = self.response(id, 0);

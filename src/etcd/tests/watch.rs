@@ -235,3 +235,35 @@ async fn large_batches_are_split_between_revisions_and_within_one_only_as_fragme
     }
     cluster.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_revision_waits_for_memory_and_then_arrives_whole() {
+    let cluster = Cluster::with(|it| it.event_bytes_max = 2 << 20).await;
+    let node = cluster.node(1);
+    node.fill("k/").await;
+    let range = json!({"key": b64("k/"), "range_end": b64("k0")});
+    let request = json!({ "create_request": range }).to_string();
+    let mut unread = node.open("watch", request).await.into_body();
+    node.ok("kv/deleterange", &range).await;
+    let memory = &node.etcd.shared().scope.pools.event_bytes;
+    eventually("the events are counted", || memory.used() > 1 << 20).await;
+
+    let mut watch = node.watch().await;
+    let mut request = range.clone();
+    request["start_revision"] = json!(22);
+    watch.create(request).await;
+    let mut waiting = tokio::spawn(async move { (watch.next().await, watch) });
+    // A waiter takes what is free, and waits for the rest.
+    eventually("the second watcher waits", || memory.used() == 2 << 20).await;
+    assert!((&mut waiting).now_or_never().is_none());
+
+    assert_eq!(line(&mut unread).await["result"]["created"], true);
+    let events = line(&mut unread).await["result"]["events"].take();
+    assert_eq!(events.as_array().unwrap().len(), 2_560);
+    let (response, mut watch) = waiting.await.unwrap();
+    assert_eq!(revisions(&response), [22; 2_560]);
+    node.put("k/next", "").await;
+    assert_eq!(revisions(&watch.next().await), [23]);
+    assert_eq!(memory.used(), 0);
+    cluster.end().await;
+}

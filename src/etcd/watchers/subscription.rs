@@ -1,16 +1,26 @@
 //! The watchers of one stream or one waiting call. Each is either parked in the hub, or active and due to read.
 
 use super::hub::{Hub, Inbox};
+use crate::error::{Error, Result};
 use crate::pool::{Permit, Pools};
 use crate::store::Store;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use synod_kv::{KeyRange, Kv, WatchCursor, WatchEvent};
+use synod_kv::{KeyRange, Kv, Pulled, WatchCursor, WatchEvent};
+use tonic::Code;
 
 /// A watcher takes one more of the node's places for each this many bytes of its range.
 const RANGE_BYTES_PER_PLACE: usize = 1 << 10;
+/// A batch of events that takes more memory than this counts against the node's memory for events.
+const UNCOUNTED_BYTES_MAX: usize = 1 << 20;
+
+/// The code makes clients resume after the last revision that they have received.
+const NO_MEMORY: Error = Error::new(
+    Code::Unavailable,
+    "synod: the stream was cancelled because the node has no memory for its events; resume from the last revision received",
+);
 
 pub struct Subscription<'a> {
     hub: &'a Hub,
@@ -33,6 +43,8 @@ pub enum Batch {
     Events {
         events: Vec<WatchEvent>,
         revision: i64,
+        /// The caller keeps it for as long as it keeps the events.
+        memory: Option<Permit>,
     },
     /// The history that the watcher needs is gone, and the watcher has been removed.
     Compacted { oldest_revision: i64 },
@@ -105,8 +117,8 @@ impl<'a> Subscription<'a> {
         self.active.extract_if(.., is_behind).collect()
     }
 
-    /// Reads a bounded batch of an active watcher's events, up to revision `limit`.
-    pub async fn read(&mut self, id: i64, limit: i64) -> Batch {
+    /// Reads a batch of an active watcher's events, up to revision `limit`. An error ends the subscription.
+    pub async fn read(&mut self, id: i64, limit: i64) -> Result<Batch> {
         // A long history must not keep other tasks waiting.
         tokio::task::yield_now().await;
         let watcher = self.watchers.get_mut(&id).expect("the watcher is active");
@@ -114,9 +126,20 @@ impl<'a> Subscription<'a> {
         // One revision can delete every key, so it is read from a copy and not under the state lock.
         let kv = self.log.read_local(Kv::clone);
         let (current, oldest_revision) = (kv.revision(), kv.compacted_revision());
-        let Ok(mut events) = kv.events(cursor) else {
-            self.remove(id);
-            return Batch::Compacted { oldest_revision };
+        let (mut memory, mut memory_bytes_max) = (None, UNCOUNTED_BYTES_MAX);
+        // The copy does not change, so the second attempt fits.
+        let mut events = loop {
+            match kv.events_within(cursor, memory_bytes_max) {
+                Ok(Pulled::Events(events)) => break events,
+                Ok(Pulled::TooLarge { memory_bytes }) => {
+                    let reserved = self.pools.event_bytes.take(memory_bytes).await;
+                    (memory, memory_bytes_max) = (Some(reserved.ok_or(NO_MEMORY)?), memory_bytes);
+                }
+                Err(_) => {
+                    self.remove(id);
+                    return Ok(Batch::Compacted { oldest_revision });
+                }
+            }
         };
         events.retain(|event| event.kv.mod_revision <= limit);
         cursor.next_revision = cursor.next_revision.min(limit.saturating_add(1));
@@ -133,7 +156,11 @@ impl<'a> Subscription<'a> {
             let latest = self.log.read_local(Kv::revision);
             self.hub.scan_to(self.log, latest).await;
         }
-        Batch::Events { events, revision }
+        Ok(Batch::Events {
+            events,
+            revision,
+            memory,
+        })
     }
 }
 

@@ -101,6 +101,26 @@ fn a_pull_is_bounded_but_never_splits_a_revision() {
 }
 
 #[test]
+fn a_pull_that_needs_too_much_memory_is_only_measured() {
+    let mut kv = Kv::numbered(100, "v");
+    kv.ok(Command::Delete(delete(everything())));
+    let start = WatchCursor::new(everything(), kv.revision());
+    let mut cursor = start.clone();
+    let Ok(Pulled::TooLarge { memory_bytes }) = kv.events_within(&mut cursor, 1_000) else {
+        panic!("the events were returned");
+    };
+    assert_eq!(cursor, start);
+    assert!(memory_bytes > 100 * size_of::<WatchEvent>());
+    let all = kv.events(&mut start.clone()).unwrap();
+    assert_eq!(all.len(), 100);
+    assert_eq!(
+        kv.events_within(&mut cursor, memory_bytes),
+        Ok(Pulled::Events(all))
+    );
+    assert_eq!(cursor.next_revision, kv.revision() + 1);
+}
+
+#[test]
 fn a_cursor_in_the_future_waits_for_its_revision() {
     let mut cursor = WatchCursor::new(everything(), 4);
     assert_eq!(Kv::of("a=1").events(&mut cursor), Ok(vec![]));

@@ -92,7 +92,7 @@ pub async fn changed<const N: usize>(
     let mut subscription = subscribe(call, ranges, revision).await?;
     loop {
         for id in subscription.next_active().await {
-            match subscription.read(id, i64::MAX).await {
+            match subscription.read(id, i64::MAX).await? {
                 Batch::Events { events, .. } if events.is_empty() => {}
                 Batch::Events { .. } | Batch::Compacted { .. } => return Ok(()),
             }
