@@ -21,6 +21,7 @@ const TOKEN_LEN_MAX: u64 = 1_024;
 
 const NODES: &str = "nodes";
 const LEADER: &str = "leader";
+const QUOTA: &str = "quota";
 const FOLLOWERS: &str = "followers";
 const INCREMENT: &str = "increment";
 const EVERYWHERE: &str = "everywhere";
@@ -136,6 +137,7 @@ async fn look(nodes: &[Client], writes: bool, progress: Progress) -> Vec<Finding
     }
     let (leader, led) = one_leader(&seen);
     let mut found = vec![all_answer(&seen, &silent), led];
+    found.extend(no_space(&seen));
     let answering = seen.iter().map(|node| node.api);
     found.extend(super::admission::look(answering).await);
     found.extend(super::anchor::look(&statuses));
@@ -192,6 +194,16 @@ fn all_answer(seen: &[Seen<'_>], silent: &[String]) -> Finding {
     }
     let all: Vec<&Seen<'_>> = seen.iter().collect();
     Finding::good(NODES, format!("{} reachable: {}", all.len(), tokens(&all)))
+}
+
+/// A failure while a node reports the key-value store's NOSPACE alarm, and otherwise nothing.
+fn no_space(seen: &[Seen<'_>]) -> Option<Finding> {
+    let has_alarm = |node: &&Seen<'_>| node.status.alarms.iter().any(|it| it.contains("NOSPACE"));
+    let node = seen.iter().find(has_alarm)?.token();
+    let detail =
+        format!("node {node} reports the NOSPACE alarm, so the key-value store refuses puts");
+    let remedy = "Delete keys and compact, or raise --kv-quota. Then run `etcdctl alarm disarm`.";
+    Some(Finding::bad(QUOTA, detail, remedy))
 }
 
 /// Whom everybody names, if it is one of those that were asked; else what to say of all that it would have shown.

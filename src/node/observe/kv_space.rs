@@ -7,7 +7,8 @@ use std::time::Duration;
 use synod_wire::Token;
 
 const CHECK_EVERY: Duration = Duration::from_secs(2);
-const FULL: &str = "the key-value store has reached its quota (NOSPACE) and refuses puts. Delete keys and compact, or \
+/// `/status` lists it among its alarms, and `synod check` recognises it by the word NOSPACE.
+pub(crate) const FULL: &str = "the key-value store has reached its quota (NOSPACE) and refuses puts. Delete keys and compact, or \
     raise --kv-quota. Then run etcdctl alarm disarm";
 
 /// Runs until it is aborted.

@@ -1,7 +1,7 @@
 //! Debian's unmodified `etcdctl` against a cluster. The nodes take turns as its endpoint.
 
 use super::{Interrupted, TIMEOUT, installed, on_new_cluster};
-use crate::support::{World, eventually, turn};
+use crate::support::{SYNOD, World, eventually, turn};
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -234,6 +234,19 @@ async fn alarms(etcdctl: &Etcdctl<'_>) -> Result<()> {
     })
     .await?;
     ensure!(etcdctl.run("alarm list").await?.ends_with("alarm:NOSPACE"));
+    let node = format!("127.0.0.1:{}", etcdctl.world.node(1).http);
+    for (args, code) in [(&["status"][..], 0), (&["check", "--read-only"], 1)] {
+        eventually(TIMEOUT, "synod shows the alarm", async || {
+            let output = Command::new(SYNOD).args(args).arg(&node).output().await?;
+            let text = String::from_utf8(output.stdout)?;
+            ensure!(
+                output.status.code() == Some(code) && text.contains("NOSPACE"),
+                "{text}"
+            );
+            Ok(())
+        })
+        .await?;
+    }
     etcdctl
         .fails("put last 2", "database space exceeded")
         .await?;

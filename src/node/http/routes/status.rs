@@ -112,6 +112,11 @@ impl NodeBackend {
         if let Some(registered) = self.registered.get() {
             registered.describe(&mut status);
         }
+        if self.etcd.get().is_some_and(|etcd| etcd.metrics().no_space) {
+            status
+                .alarms
+                .push(crate::observe::kv_space::FULL.to_owned());
+        }
         status.log.skipped = counted.alarms.values().sum();
         status
     }
