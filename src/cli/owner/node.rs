@@ -6,10 +6,12 @@ use crate::api::{self, tls_ca_option, tls_pin_option};
 use crate::args::{switch, value};
 use crate::output::plain;
 use anyhow::{Context, ensure};
+use clap::builder::TypedValueParser;
 use clap::{Arg, ArgMatches, Command};
 use rand_core::{OsRng, RngCore};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use std::ffi::OsStr;
 use std::fmt;
 use std::time::Duration;
 use synod_api::client::{Client, ErrorKind, Method, Url};
@@ -32,9 +34,36 @@ const DEADLINE_S: u64 = 120;
 /// The same for whoever has to fetch his wallet: a node takes 300 s at most, by its own clock.
 const DEADLINE_COLD_S: u64 = 240;
 
+/// Parses `--token`. Its error does not repeat the value, which may be an API token that was given by mistake.
+#[derive(Clone)]
+struct TokenId;
+
+impl TypedValueParser for TokenId {
+    type Value = u64;
+
+    fn parse_ref(
+        &self,
+        command: &Command,
+        _: Option<&Arg>,
+        text: &OsStr,
+    ) -> Result<u64, clap::Error> {
+        synod_input::integer(&text.to_string_lossy()).map_err(|_| {
+            let mut why =
+                "--token is not a token id. Write the node's number, such as 1".to_owned();
+            if command
+                .get_arguments()
+                .any(|arg| arg.get_id() == "http-token")
+            {
+                why += ". Pass the API token with --http-token file:PATH";
+            }
+            (command.clone()).error(clap::error::ErrorKind::ValueValidation, why)
+        })
+    }
+}
+
 fn keys(command: Command) -> Command {
     let token = value("token", "TOKEN_ID")
-        .value_parser(synod_input::integer)
+        .value_parser(TokenId)
         .help("Token id of the node. The signature is valid for this node only");
     let options = [token].into_iter().chain(options::contract_options());
     let options = options.chain(options::key_options());

@@ -6,7 +6,7 @@ use crate::args::value;
 use crate::draft::Draft;
 use crate::operate::check::secret;
 use crate::output::plain;
-use anyhow::Context;
+use anyhow::{Context, bail};
 use clap::{Arg, ArgMatches, Command};
 use serde_json::json;
 use std::fs::File;
@@ -82,7 +82,13 @@ async fn save(args: &ArgMatches, path: &Path) -> anyhow::Result<()> {
 }
 
 async fn download(client: &Client, file: &mut File) -> anyhow::Result<Header> {
-    let mut download = client.backup().await?;
+    let mut download = match client.backup().await {
+        Err(why) if why.problem().is_some_and(|problem| problem.status == 401) => bail!(
+            "{}. Pass the node's API token with --http-token file:PATH, or sign with --token TOKEN_ID",
+            why.to_string().trim_end_matches('.')
+        ),
+        download => download?,
+    };
     while let Some(chunk) = download.next().await? {
         file.write_all(&chunk)?;
     }

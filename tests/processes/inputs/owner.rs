@@ -166,3 +166,18 @@ async fn a_node_is_reached_by_host_and_port_or_by_its_pinned_tls_key() -> Result
     ensure!(world.chain.view().await?.members.is_empty());
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_misplaced_api_token_is_not_printed_and_the_error_names_its_option() -> Result<()> {
+    let mut world = World::new(1).await?;
+    let token = "Correct-Horse-0123456789";
+    world.nodes[0]
+        .args
+        .extend(["--http-token", token].map(str::to_owned));
+    world.run().await?;
+    let node = format!("localhost:{}", world.node(1).http);
+    let save = ["snapshot", "save", "~/backup", "--node", &node];
+    let misplaced = [&save[..], &["--token", token]].concat();
+    expect(&world, &misplaced, 2, "--http-token file:PATH").await?;
+    expect(&world, &save, 1, "--http-token file:PATH").await
+}
