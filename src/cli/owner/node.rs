@@ -319,6 +319,16 @@ async fn meant(args: &ArgMatches, node: &Client) -> anyhow::Result<(Domain, (Tok
     Ok((domain, boot))
 }
 
+/// A client for the node that the options name, once it has responded as that node.
+pub(super) async fn checked(args: &ArgMatches) -> anyhow::Result<Client> {
+    let node = unsigned(args)?;
+    match options::path(args, "data-dir")? {
+        Some(_) => drop(node.status().await?),
+        None => drop(meant(args, &node).await?),
+    }
+    Ok(node)
+}
+
 /// Signs one request with a local key, and returns the client that sends it.
 pub(super) async fn signed(
     args: &ArgMatches,

@@ -5,7 +5,7 @@ mod plan;
 use super::{node, signer};
 use crate::args::value;
 use crate::output;
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::{ArgMatches, Command};
 use plan::Plan;
 use serde_json::json;
@@ -38,6 +38,9 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
         let what = format!(
             "The cluster rises to feature level {level}. After that, no node can go back to an older release"
         );
+        if !args.get_flag("yes") && !args.get_flag("print") {
+            check_before_asking(args, *level).await?;
+        }
         node::agreed(args, &what, "Continue?")?;
         return node::tell(args, "/upgrade", &json!({ "level": level }).to_string()).await;
     }
@@ -51,6 +54,19 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
         false => describe(&plan),
     };
     Ok(output::write(&text)?)
+}
+
+/// Fails if the node would certainly refuse, so that nobody confirms in vain.
+async fn check_before_asking(args: &ArgMatches, level: u64) -> anyhow::Result<()> {
+    // The status may need a credential. The node checks the level again in any case.
+    let status = node::checked(args).await?.upgrade_status().await;
+    if let Some(supported) = status.ok().and_then(|status| status.supported_level) {
+        ensure!(
+            level <= u64::from(supported),
+            "the voters support only feature level {supported}. `synod upgrade` shows which nodes to update"
+        );
+    }
+    Ok(())
 }
 
 fn describe(plan: &Plan) -> String {

@@ -161,6 +161,18 @@ async fn a_node_is_reached_by_host_and_port_or_by_its_pinned_tls_key() -> Result
     let wrong = ["status", &address, "--tls-pin", &other_pin];
     expect(&world, &wrong, 1, "does not match --tls-pin").await?;
 
+    // The question comes only after the checks.
+    for (level, token, phrase) in [
+        ("2", "2", "is a different node"),
+        ("200", "1", "support only feature level"),
+        ("2", "1", "no terminal to confirm on"),
+    ] {
+        let raise = [
+            "upgrade", "--raise", level, "--token", token, "--node", &address,
+        ];
+        expect(&world, &raise, 1, phrase).await?;
+    }
+
     let leave = ["leave", "--yes", "--token", "1", "--node", &address];
     expect(&world, &leave, 0, "").await?;
     ensure!(world.chain.view().await?.members.is_empty());
