@@ -101,6 +101,10 @@ impl Pool {
         u64::from(self.own.size) - self.own.free.available_permits() as u64
     }
 
+    pub fn is_share(&self) -> bool {
+        self.parent.is_some()
+    }
+
     /// Whether one application would hold more than half of what all applications have.
     pub fn is_excessive(&self, amount: usize) -> bool {
         (self.parent.as_ref()).is_some_and(|parent| amount > parent.size as usize / 2)

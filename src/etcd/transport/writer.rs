@@ -8,7 +8,8 @@ use prost::Message;
 use serde::Serialize;
 use tonic::Code;
 
-/// A message of up to this size is not counted, so clients that do not read cannot hold up ordinary calls.
+/// A message of up to this size is not counted, so clients that do not read cannot hold up ordinary calls. An
+/// application is not trusted that far, and all its messages count.
 const SMALL_BYTES_MAX: usize = 16 << 10;
 /// A larger message is encoded on a blocking thread.
 const INLINE_BYTES_MAX: usize = 256 << 10;
@@ -53,7 +54,7 @@ impl Writer {
             Protocol::Grpc => grpc(&message, len),
             Protocol::Json => json(&message, envelope),
         };
-        if len <= SMALL_BYTES_MAX {
+        if len <= SMALL_BYTES_MAX && !self.memory.is_share() {
             return encode().map(Bytes::from);
         }
         let estimate = match protocol {

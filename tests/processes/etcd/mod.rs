@@ -5,6 +5,7 @@ mod differential;
 mod etcdctl;
 mod history;
 mod linearizability;
+mod namespaces;
 mod requests;
 
 use crate::support::{World, skipped};

@@ -3,6 +3,8 @@
 //! A request from another machine must be encrypted up to this process. It needs the API token, or a session token from
 //! `Authenticate`, unless the API is open. Requests with a credential are not rate limited, and their connection
 //! becomes trusted. The others are limited in rate, size and number.
+//!
+//! An attested app needs no token. It is rate limited, and reaches only its own namespace.
 
 mod tokens;
 
@@ -21,7 +23,7 @@ use hyper::body::Incoming;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
-use synod_etcd::{Access, Denied, Etcd, Open};
+use synod_etcd::{Access, Attested, Denied, Etcd, Open};
 use tokens::{Credential, Tokens};
 
 /// The body of a request without a credential. A login has a name and at most 512 bytes of password.
@@ -71,9 +73,12 @@ impl EtcdGuard {
         if let Err(why) = check_transport(authorizer, &request, client) {
             return refuse(&request, why, slot);
         }
-        if client.app.is_some() {
-            let why = Denied::Forbidden("the etcd API is for operators".to_owned());
-            return refuse(&request, why, slot);
+        if let Some(app) = client.app {
+            // The permit is dropped at once, because streams and locks last long and have limits of their own.
+            return match authorizer.admit_app(app).is_ok() && slot.trust_app(app) {
+                true => self.handle(request, Arc::new(Attested(app))),
+                false => refuse(&request, Denied::TooManyRequests, slot),
+            };
         }
         if authorizer.policy().open {
             slot.trust();

@@ -13,10 +13,14 @@ use rustix::process::{Resource, getrlimit};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use synod_wire::Address;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 const TRUSTED_MAX: usize = 4_096;
+/// One attested app can take one in this many trusted places, and all apps together one in `ALL_APPS_SHARE`.
+const APP_SHARE: usize = 8;
+const ALL_APPS_SHARE: usize = 2;
 const ANONYMOUS_MAX: usize = 512;
 /// File descriptors that the two pools leave to the general places, the overflow queue, the log and the peer links.
 const FILES_RESERVED: usize = 640;
@@ -32,6 +36,9 @@ pub(super) struct Slots {
     general: Arc<Semaphore>,
     counts: Arc<ConnectionCounts>,
     trusted: Arc<Semaphore>,
+    trusted_max: usize,
+    /// The app of each trusted connection that has one. An entry is stale once its connection has dropped the `Arc`.
+    apps: Mutex<Vec<Weak<Address>>>,
     /// Oldest first.
     anonymous: Mutex<VecDeque<Weak<Slot>>>,
     anonymous_max: usize,
@@ -49,6 +56,7 @@ pub(super) struct Slot {
     held: Mutex<Held>,
     /// Mirrors `held`, so that a request takes no lock.
     trusted: AtomicBool,
+    app: OnceLock<Arc<Address>>,
     evicted: Notify,
     anonymous_requests: Arc<Semaphore>,
 }
@@ -80,6 +88,8 @@ impl Slots {
             general: Arc::new(Semaphore::new(general_max)),
             counts: Arc::new(ConnectionCounts(Mutex::default(), general_max / 2)),
             trusted: Arc::new(Semaphore::new(trusted_max)),
+            trusted_max,
+            apps: Mutex::default(),
             anonymous: Mutex::default(),
             anonymous_max,
         })
@@ -97,6 +107,7 @@ impl Slots {
             slots: Arc::clone(self),
             held: Mutex::new(general.unwrap_or(Held::Overflow)),
             trusted: AtomicBool::new(false),
+            app: OnceLock::new(),
             evicted: Notify::new(),
             anonymous_requests: Arc::new(Semaphore::new(ANONYMOUS_REQUESTS_MAX)),
         })
@@ -130,6 +141,26 @@ impl Slot {
             // When its session expires, a client may log in on all of its streams at once.
             self.anonymous_requests.add_permits(STREAMS_MAX as usize);
         }
+    }
+
+    /// Like [`Self::trust`], within the app's share of the pool. Returns whether the connection is trusted.
+    pub(super) fn trust_app(&self, app: Address) -> bool {
+        if self.is_trusted() {
+            return true;
+        }
+        let (mut apps, trusted_max) = (lock(&self.slots.apps), self.slots.trusted_max);
+        apps.retain(|it| it.strong_count() > 0);
+        let own = apps
+            .iter()
+            .filter_map(Weak::upgrade)
+            .filter(|it| **it == app);
+        if own.count() < trusted_max / APP_SHARE && apps.len() < trusted_max / ALL_APPS_SHARE {
+            self.trust();
+        }
+        if self.is_trusted() {
+            apps.push(Arc::downgrade(self.app.get_or_init(|| Arc::new(app))));
+        }
+        self.is_trusted()
     }
 
     /// Moves a new HTTP/2 connection to the anonymous pool.
@@ -286,6 +317,22 @@ mod tests {
         drop(trusted);
         newer[0].trust();
         assert!(newer[0].is_trusted());
+    }
+
+    #[test]
+    fn apps_get_a_share_of_the_trusted_connections() {
+        let slots = Slots::with_pools(64, (2, 16));
+        let connect =
+            |app: u8| Some(slots.enter(None)).filter(|slot| slot.trust_app(Address([app; 20])));
+        let mut open = Vec::from_iter([1, 1, 1].into_iter().filter_map(connect));
+        assert_eq!(open.len(), 2);
+        open.extend((2..20).filter_map(connect));
+        assert_eq!(open.len(), 8);
+        let operator = slots.enter(None);
+        operator.trust();
+        assert!(operator.is_trusted());
+        open.swap_remove(0);
+        assert!(connect(1).is_some());
     }
 
     #[test]
