@@ -61,6 +61,7 @@ fn counter() -> Operation {
             recovery_term: Term(3),
             note: vec![4],
         },
+        request_hash: Hash([0xdd; 32]),
         name: "n".to_owned(),
     })
 }
@@ -116,7 +117,7 @@ fn the_bytes_never_change() {
             [
                 format!("04 01 {} 02 {} 01", "aa".repeat(20), "bb".repeat(32)),
                 format!("{} {} {}", words(&[1]), "cc".repeat(32), words(&[2, 3])),
-                "00000001 04 00000001 6e".to_owned(),
+                format!("{} 00000001 04 00000001 6e", "dd".repeat(32)),
             ]
             .concat(),
         ),
