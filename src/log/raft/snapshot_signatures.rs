@@ -102,7 +102,7 @@ impl Inner {
 
     fn stop_as_altered(&self, own: SnapshotId) {
         let why = format!(
-            "this node's snapshot at entry {} differs from the one that a majority has signed. Stop this node, move the folder `log` out of its data directory, and start it again",
+            "this node's snapshot at entry {} differs from the one that a majority has signed, so it has stopped participating. Check that a quorum of the other nodes is healthy. Then stop this node, move the folder `log` out of its data directory, and start it again. Keep that folder: it may hold writes that the other nodes lack",
             own.index
         );
         tracing::error!(%why, "Raft is stopping on this node");

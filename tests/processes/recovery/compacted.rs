@@ -180,8 +180,8 @@ async fn a_start_on_a_damaged_snapshot_is_refused_before_it_costs_a_registration
 
 /// One other bit in the edge of the tree, under a checksum that fits: as if its memory had failed before it wrote the state down.
 fn bend_tree(world: &World, id: u64) -> Result<()> {
-    /// Before the name in the first section come the edge, the newest leaf (32 bytes) and six short numbers.
-    const BEFORE_THE_NAME: usize = 32 + 20;
+    /// Before the name in the first section come the edge, the newest leaf, six short numbers and the salt secret.
+    const BEFORE_THE_NAME: usize = 32 + 20 + 32;
     let file = log_of(world, id).join("snapshot.v3");
     let mut bytes = std::fs::read(&file)?;
     let (checksum, text) = bytes.split_at_mut(32);
