@@ -37,7 +37,7 @@ impl Signers {
                 continue;
             }
             let (token, session) = (voter.token, voter.session);
-            let path = format!("members/{token}/evidence?session=0x{session}");
+            let path = format!("members/{token}/evidence?session_key=0x{session}");
             let body = transport.fetch(node, &path, DOCUMENT_MAX).await;
             // The node may not have verified this signer yet.
             let body = body.map_err(|why| match why {
