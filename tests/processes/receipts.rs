@@ -111,6 +111,8 @@ async fn the_routes_explain_what_they_lack(world: &World) -> Result<()> {
     let size = proof.signed.checkpoint.size;
     let path = get(&format!("/receipts/increments/1?size={size}")).await?;
     assert_eq!(path["inclusion"], receipt["proof"]["inclusion"]);
+    let encoded = hex::encode(proof.operation.encode());
+    assert_eq!(path["encoded"], format!("0x{encoded}"));
     let beyond = format!("/receipts/operations/{}/2", proof.inclusion.index);
     assert_eq!(get(&beyond).await?["code"], "no-such-operation");
     for voter in proof.verify()? {

@@ -2,7 +2,7 @@
 //! route lists in errors, and the OpenAPI document. Each submodule has the handlers for one subject.
 
 mod admission;
-mod attestation;
+pub(super) mod attestation;
 pub(super) mod backup;
 mod checkpoint;
 mod console;
@@ -19,7 +19,7 @@ mod metrics;
 mod named_counters;
 mod node_backend;
 mod prelude;
-mod receipts;
+pub(super) mod receipts;
 pub(super) mod reference;
 mod status;
 mod trades;

@@ -82,12 +82,15 @@ pub(super) async fn member_evidence(
             };
             found.filter(|it| it.document.statement.binding.token == token)
         });
-    let evidence = found.ok_or_else(|| {
-        Problem::of(&NO_EVIDENCE)
-            .detail("This node has verified no evidence with this token id and session key since it started.")
-    })?;
+    let evidence = found.ok_or_else(no_evidence)?;
     let kind = [(header::CONTENT_TYPE, "application/json")];
     Ok((kind, evidence.document.to_json()).into_response())
+}
+
+pub(crate) fn no_evidence() -> Problem {
+    Problem::of(&NO_EVIDENCE).detail(
+        "This node has verified no evidence with this token id and session key since it started.",
+    )
 }
 
 pub(super) async fn ca(Node(node): Node) -> Result<Response, Problem> {

@@ -133,7 +133,10 @@ impl Request {
         }
         let proved = self.log.prove_operation(id, size).await;
         let (operation, inclusion) = proved.map_err(failure)?;
-        Ok(Json(json!({ "operation": operation, "inclusion": inclusion })).into_response())
+        // A contract takes the operation in this form.
+        let encoded = format!("0x{}", hex::encode(operation.encode()));
+        let body = json!({ "operation": operation, "encoded": encoded, "inclusion": inclusion });
+        Ok(Json(body).into_response())
     }
 
     async fn receipt(&self, id: OperationId) -> Result<Response, Problem> {
@@ -198,7 +201,7 @@ fn unavailable(why: impl std::fmt::Display) -> Problem {
     not_now(format!("{why}. Retry, or ask another node."), RETRY_AFTER_S)
 }
 
-fn failure(why: OperationError) -> Problem {
+pub(crate) fn failure(why: OperationError) -> Problem {
     match why {
         OperationError::NotApplied => Problem::of(&NOT_APPLIED)
             .detail("The cluster has not reached this value, revision, index or size yet."),

@@ -29,6 +29,7 @@ async fn each_refusal_of_the_catalogue_happens() {
     of_the_node(&api, &mut codes).await;
     of_trades(&api, &mut codes).await;
     of_sessions(&api, &mut codes).await;
+    of_receipts(&mut codes).await;
     of_strangers(&mut codes).await;
     codes.heard(&control::one_reader_too_many().await);
     codes.heard(&read(server::connection::not_encrypted().into_response()).await);
@@ -90,6 +91,14 @@ async fn of_requests(api: &Api, codes: &mut Codes) {
     ] {
         codes.heard(&raw(api.address, &posting(path, body)).await);
     }
+}
+
+async fn of_receipts(codes: &mut Codes) {
+    use synod_log::OperationError::{NoSuchOperation, NotApplied, NotKept};
+    for why in [NoSuchOperation, NotApplied, NotKept] {
+        codes.heard(&read(routes::receipts::failure(why).into_response()).await);
+    }
+    codes.heard(&read(routes::attestation::no_evidence().into_response()).await);
 }
 
 async fn of_sessions(api: &Api, codes: &mut Codes) {
