@@ -23,8 +23,12 @@ async fn send(
             CounterAction::Advance => http.post(&url).json(&request.body()),
             _ => http.get(format!("{url}?nonce={}", request.nonce)),
         };
+        // A traced request is logged. An operator's is logged with its path.
         let trace = format!("00-{}-{}-01", "ab".repeat(16), "cd".repeat(8));
-        let response = sending.header("traceparent", trace).send().await?;
+        let response = match request.app {
+            Some(_) => sending.header("traceparent", trace).send().await?,
+            None => sending.send().await?,
+        };
         let is_certain = !response.status().is_server_error();
         ensure!(is_certain, "{}", response.text().await?);
         Ok(response)

@@ -66,12 +66,6 @@ pub(super) fn all() -> Vec<Route> {
                 BAD_INCREMENT, BAD_KEY, BAD_SESSION, NOT_LEADER, UPGRADE_NEEDED, SEQUENCE_TOO_OLD, NO_SESSION,
                 KEY_USED, SEQUENCE_USED, NOT_NOW, OUTCOME_UNKNOWN,
             ]);
-        GET "/counters/{name}" Namespaced named_counters::read, &["nonce"]
-            => "Read a named counter", signed_answer(&[404]);
-        PUT "/counters/{name}" Namespaced named_counters::create
-            => "Create a named counter with the value 0", signed_answer(&[403, 409, 412]).body(parts::counter_create());
-        POST "/counters/{name}" Namespaced named_counters::advance => "Advance a named counter from an expected value",
-            signed_answer(&[404, 409, 412]).body(parts::counter_advance());
         GET "/members" Public members::list
             => "List the members and their attestation status", json::<Members>().etag();
         GET "/members/{token}/verdict" Public members::verdict
@@ -106,6 +100,12 @@ pub(super) fn all() -> Vec<Route> {
             => "Get the receipt for a key-value write", receipt();
         GET "/receipts/operations/{index}/{position}" Namespaced receipts::operation, &["size"]
             => "Get the receipt for any operation, such as a named counter's update", receipt();
+        GET "/counters/{name}" Namespaced named_counters::read, &["nonce"]
+            => "Read a named counter", signed_answer(&[404]);
+        PUT "/counters/{name}" Namespaced named_counters::create
+            => "Create a named counter with the value 0", signed_answer(&[403, 409, 412]).body(parts::counter_create());
+        POST "/counters/{name}" Namespaced named_counters::advance => "Advance a named counter from an expected value",
+            signed_answer(&[404, 409, 412]).body(parts::counter_advance());
         GET "/clock" Protected ledger::clock, READ => "Get the node's vector clock", replicated::<ClockView>();
         GET "/proofs" Protected ledger::proofs, &["from", "limit"]
             => "List proofs of misbehaviour by members", json::<Proofs>().etag();

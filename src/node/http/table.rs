@@ -17,7 +17,7 @@ pub(super) enum Permission {
     Protected,
     /// Like `Protected`, and attested apps may call it too. The handler must keep each in its own namespace.
     ProtectedOrApp,
-    /// Like `ProtectedOrApp`, but a read needs the credentials of a write, because it appends to the log.
+    /// Like `ProtectedOrApp`, but an operator's read needs the credentials of a write.
     Namespaced,
     /// Anybody may write, because the body carries the owner's signature.
     SelfSigned,

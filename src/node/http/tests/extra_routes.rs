@@ -49,7 +49,8 @@ async fn extra_routes_need_credentials_and_check_their_parameters() {
     let wrong = ask(&api, "GET /note/hi", &[&bearer]).await;
     wrong.problem(405);
     assert!(wrong.head.contains("allow: put"), "{}", wrong.head);
-    assert!(wrong.body.contains("PUT /note/<value>"), "{}", wrong.body);
+    let listed = "PUT /counters/<name> /note/<value>";
+    assert!(wrong.body.contains(listed), "{}", wrong.body);
 }
 
 #[tokio::test]

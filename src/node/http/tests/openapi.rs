@@ -184,10 +184,12 @@ async fn what_the_document_gives_as_an_example_is_answered() {
         let answer = match method(&route).as_str() {
             "get" => ask(&api, &format!("GET {path}"), &[]).await,
             "delete" => ask(&api, &format!("DELETE {path}"), &[]).await,
-            _ => {
+            other => {
                 let body = operation.body.as_ref().map(|body| &body["example"]);
                 let body = body.map_or(String::new(), Value::to_string);
-                raw(api.address, &posting(&path, &body)).await
+                let mut request = posting(&path, &body);
+                request.splice(.."POST".len(), other.to_uppercase().into_bytes());
+                raw(api.address, &request).await
             }
         };
         // The test's backend has no node behind it.
