@@ -4,6 +4,7 @@
 use super::types::{RaftLogId, Reply, Types};
 use crate::checkpoints::Recent;
 use crate::format::entry::BadEntry;
+use crate::format::level::FeatureLevel;
 use crate::format::snapshot::{Decoded, SnapshotHeader, SnapshotId};
 use crate::format::types::{LogEntry, Payload, log_index};
 use crate::machines::{Responses, State, View};
@@ -195,10 +196,12 @@ impl Applier {
             .push(Job::new(previous, index, move || {
                 let mut draft = snapshots.draft();
                 let (encoded, header) = (view.write_to(&mut draft), view.header.clone());
-                drop(view);
-                if let Ok(id) = &encoded {
+                if let Ok(id) = &encoded
+                    && view.log.level >= FeatureLevel::V2
+                {
                     lock(&snapshots.signatures).computed(*id);
                 }
+                drop(view);
                 commit(&snapshots, draft, encoded, header, previous);
                 drop(ticket);
             }));
