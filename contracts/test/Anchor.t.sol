@@ -77,7 +77,9 @@ contract AnchorTest is Cluster {
         emit SynodAnchor.CheckpointAnchored(1, 10, it.logId, it.root);
         vm.prank(stranger);
         anchors.anchor(it, signatures);
-        assertEq(abi.encode(anchors.latest()), abi.encode(it.logId, it.root, 10, 1, block.timestamp, synod.office().term));
+        assertEq(
+            abi.encode(anchors.latest()), abi.encode(it.logId, it.root, 10, 1, block.timestamp, synod.office().term)
+        );
     }
 
     function test_the_membership_address_must_have_code() public {
