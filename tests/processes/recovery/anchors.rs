@@ -108,9 +108,13 @@ async fn disks_below_the_anchor_serve_nothing_until_owners_recover() -> Result<(
         assert_eq!(world.increment(id).await?.0, 503);
     }
     for id in 1..=3 {
-        let (works, said) = recover(&world, id).await?;
-        // A majority may have elected by now.
-        ensure!(works || id == 3, "{said}");
+        // A starved node begins its cold-start wait again, and a majority may have elected by now.
+        let accepted = eventually(SOON, "the owner accepts the loss", async || {
+            let (works, said) = recover(&world, id).await?;
+            ensure!(works || id == 3, "{said}");
+            Ok(())
+        });
+        accepted.await.with_context(|| world.logs())?;
     }
     let leader = world.leader_after(term, SOON).await?;
     world.all_speak(SOON).await?;

@@ -2,7 +2,7 @@
 //! again only if entries have been replaced since.
 
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Shared};
 use synod_cluster::AnchorCheck;
 use synod_log::{NoProof, Status};
 use synod_wire::{Hash, Term};
@@ -39,7 +39,8 @@ pub(super) struct Verifier {
     result: AnchorCheck,
     /// When to compute the root. `None` once it is known.
     due: Option<u64>,
-    running: Option<(Key, Root)>,
+    /// `Shared` keeps the driver `Sync`.
+    running: Option<(Key, Shared<Root>)>,
 }
 
 impl Verifier {
@@ -77,7 +78,7 @@ impl Verifier {
         let is_due =
             self.due.is_some_and(|at| now >= at) && (log.applied >= size || asked.may_replay);
         if is_due && self.running.is_none() {
-            self.running = Some((key, root_at(size)));
+            self.running = Some((key, root_at(size).shared()));
         }
         let finished = self
             .running
