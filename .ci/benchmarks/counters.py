@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Measures signed updates of named counters beside puts, and what checkpoints cost plain writes.
 
-SYNOD_BINARY, KV_LOAD and COUNTER_LOAD (benches/src/counter_load.rs) name the programs. SYNOD_BASELINE may name a synod
-binary without salted leaves, whose plain writes are then measured too.
+SYNOD_BINARY, KV_LOAD and COUNTER_LOAD (benches/src/counter_load.rs) name the programs. BASELINE_BINARY may name a
+synod binary without salted leaves, whose plain writes are then measured too.
 """
 
 import argparse
@@ -21,10 +21,9 @@ import kv
 LOAD = os.environ.get("COUNTER_LOAD", str(clusters.ROOT / "target/benches/release/counter_load"))
 # The number of connections that a node accepts grows with this.
 OPTIONS = ("--http-rate", 1_000_000)
-KEYS = range(kv.KEYS)
+KEYS = range(1_024)
 SPEED_RUNS, SPEED_SECONDS = 3, 5
 COST_RUNS, COST_SECONDS = 4, 3
-SECONDS_MIN = 0.5
 WRITES = ("put", "increment")
 ALONE, RECEIPTS, BASELINE = "no checkpoints", "continuous receipts", "baseline binary"
 
@@ -53,9 +52,9 @@ def listed(rates: list[float]) -> str:
 
 
 def speed(scale: float) -> None:
-    seconds = max(SECONDS_MIN, SPEED_SECONDS * scale)
+    seconds = max(0.2, SPEED_SECONDS * scale)
     advances, puts, etcd_puts = [], [], []
-    for _ in range(SPEED_RUNS):
+    for _ in range(max(1, round(SPEED_RUNS * scale))):
         with clusters.synod(*OPTIONS) as cluster:
             advances.append(advance(cluster, seconds))
             puts.append(put(cluster, seconds))
@@ -95,10 +94,11 @@ def beside_receipts(cluster: Cluster, write: str, seconds: float) -> tuple[float
 
 
 def cost(scale: float) -> None:
-    seconds, baseline = max(SECONDS_MIN, COST_SECONDS * scale), os.environ.get("SYNOD_BASELINE")
+    # synod bench takes whole seconds.
+    seconds, baseline = max(1, round(COST_SECONDS * scale)), os.environ.get("BASELINE_BINARY")
     rates: dict[tuple[str, str], list[float]] = defaultdict(list)
     receipts: dict[str, list[float]] = defaultdict(list)
-    for number in range(COST_RUNS):
+    for number in range(max(1, round(COST_RUNS * scale))):
         with clusters.synod(*OPTIONS) as cluster:
             kv.load(cluster, "fill", KEYS, 0)
             for write in WRITES:
@@ -128,7 +128,7 @@ def cost(scale: float) -> None:
 def main() -> None:
     parts = {"speed": speed, "cost": cost}
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--scale", type=float, default=100.0, help="percent of the full duration")
+    parser.add_argument("--scale", type=float, default=100.0, help="percent of the full duration and number of runs")
     parser.add_argument("--only", choices=parts, help="run one part")
     arguments = parser.parse_args()
     version = subprocess.check_output(["etcd", "--version"], text=True).splitlines()[0]
