@@ -53,7 +53,9 @@ pub(super) fn recognise(bytes: &[u8]) -> anyhow::Result<Option<String>> {
 /// Fails if an option for receipts was given with other evidence.
 pub(super) fn reject_options(args: &ArgMatches) -> anyhow::Result<()> {
     match ["members", "value"].iter().find(|it| args.contains_id(it)) {
-        Some(name) => bail!("--{name} applies only to a receipt. Remove it, or pass a receipt"),
+        Some(name) => bail!(
+            "--{name} needs a receipt, but this is not one. Pass the JSON file that synod receipt wrote, with no text around it"
+        ),
         None => Ok(()),
     }
 }
