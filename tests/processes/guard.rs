@@ -320,7 +320,7 @@ async fn the_commit_outlasts_an_outage_and_cold_starts_can_be_refused(up: &Up) -
     let known = client::history(up).await?.cold_starts.to_string();
     let strict = Instance::new(up, 1, "strict")?.with(&["--max-cold-starts", &known]);
     strict.run(APPEND).await?.with(0);
-    let mut running = app.with(&["--timeout", "20s"]).start(SERVE).await?;
+    let mut running = app.start(SERVE).await?;
 
     kill_nodes(up).await?;
     strict
