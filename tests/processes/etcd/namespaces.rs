@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use std::path::Path;
 use tokio::process::Command;
 
-const PASSWORD: &str = "the-password-of-the-operator";
+const PASSWORD: &str = "the-long-password-of-the-node-operator";
 const KEY: &str = "confidential-key";
 const VALUE: &str = "confidential-value";
 const ROUTES: &str = "status members log proofs trace metrics info readyz?verbose";

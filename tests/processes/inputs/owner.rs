@@ -182,7 +182,7 @@ async fn a_node_is_reached_by_host_and_port_or_by_its_pinned_tls_key() -> Result
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_misplaced_api_token_is_not_printed_and_the_error_names_its_option() -> Result<()> {
     let mut world = World::new(1).await?;
-    let token = "Correct-Horse-0123456789";
+    let token = "Correct-Horse-0123456789-0123456789-abc";
     world.nodes[0]
         .args
         .extend(["--http-token", token].map(str::to_owned));
