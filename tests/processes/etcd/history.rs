@@ -208,8 +208,14 @@ async fn install_snapshot(class: &mut Class, run: &Run) -> Result<()> {
     let before = installs()?;
     inject(class, run, follower, Fault::Isolate).await?;
     let applied = class.get(others[0], "/status").await?["log"]["applied"].as_u64();
+    // Compaction waits for four snapshots, whose interval grows with the store. Deleting a long key that does not exist
+    // lengthens the log, and leaves the store as it is.
+    let filler = json!({ "key": base64([b'~'; 32 << 10]) });
     eventually(2 * TIMEOUT, "the log is compacted", async || {
         sleep(BACKOFF).await;
+        let deleting = run.endpoints[&others[0]].call(Protocol::Grpc, client::DELETE, &filler);
+        // The check below decides whether to send another.
+        let _ = timeout(REQUEST_TIMEOUT, deleting).await;
         for node in &others {
             let log = &class.get(*node, "/status").await?["log"];
             ensure!(log["begins"].as_u64() > applied, "{log}");
