@@ -1,6 +1,11 @@
 //! Issues ticket numbers that never repeat, even if the host kills the program, restores its disk or runs a clone.
 //! It prints one number for each line on standard input. docs/rollback.md walks through it.
 
+#![allow(
+    clippy::disallowed_methods,
+    reason = "a program reads its arguments and files"
+)]
+
 use anyhow::{Result, bail};
 use std::path::Path;
 use synod_client::{Client, Config, Credentials, Policy, Store};

@@ -33,12 +33,8 @@ async fn credentials(dir: &Path, app: &App) -> Result<[String; 2]> {
     ])
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_application_has_keys_that_no_other_caller_sees() -> Result<()> {
-    let Some(program) = installed("etcdctl", "etcd-client") else {
-        return Ok(());
-    };
-    let _turn = turn().await;
+/// One node that accepts applications and logs everything.
+async fn traced_node() -> Result<World> {
     let (mut world, root) = (World::new(1).await?, kms_root_hash()?);
     let args = &mut world.nodes[0].args;
     let level = args.iter_mut().find(|arg| *arg == "debug");
@@ -55,6 +51,26 @@ async fn an_application_has_keys_that_no_other_caller_sees() -> Result<()> {
         .map(str::to_owned),
     );
     world.run().await?;
+    Ok(world)
+}
+
+fn assert_hidden(shown: &str, owner: &App) {
+    for secret in [KEY.as_bytes(), VALUE.as_bytes(), &owner.id.0] {
+        let (text, list) = (String::from_utf8_lossy(secret), format!("{secret:?}"));
+        let (base64, hex) = (STANDARD.encode(secret), hex::encode(secret));
+        for form in [&*text, &base64, &hex, list.trim_matches(['[', ']'])] {
+            assert!(!shown.contains(form), "an operator sees {form}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_application_has_keys_that_no_other_caller_sees() -> Result<()> {
+    let Some(program) = installed("etcdctl", "etcd-client") else {
+        return Ok(());
+    };
+    let _turn = turn().await;
+    let world = traced_node().await?;
     let (dir, address) = (
         world.dir.path(),
         format!("127.0.0.1:{}", world.node(1).http),
@@ -119,12 +135,6 @@ async fn an_application_has_keys_that_no_other_caller_sees() -> Result<()> {
         shown += &get(route).send().await?.text().await?;
     }
     ensure!(shown.contains("\nsynod_kv_namespaces 1\n") && shown.contains("\nsynod_kv_keys 1\n"));
-    for secret in [KEY.as_bytes(), VALUE.as_bytes(), &owner.id.0] {
-        let (text, list) = (String::from_utf8_lossy(secret), format!("{secret:?}"));
-        let (base64, hex) = (STANDARD.encode(secret), hex::encode(secret));
-        for form in [&*text, &base64, &hex, list.trim_matches(['[', ']'])] {
-            assert!(!shown.contains(form), "an operator sees {form}");
-        }
-    }
+    assert_hidden(&shown, &owner);
     Ok(())
 }

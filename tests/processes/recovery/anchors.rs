@@ -54,6 +54,21 @@ async fn anchors_at_shutdown(world: &mut World, contract: &AnchorContract) -> Re
     Ok(Some(latest(world, contract).await?.size) >= applied)
 }
 
+async fn stop_with_an_anchor(world: &mut World, contract: &AnchorContract) -> Result<()> {
+    let mut shutdowns = 1;
+    while !anchors_at_shutdown(world, contract).await? {
+        ensure!(
+            shutdowns < SHUTDOWNS_MAX,
+            "no last anchor: {}",
+            world.logs()
+        );
+        shutdowns += 1;
+        (1..=3).try_for_each(|id| world.start(id))?;
+        world.all_speak(SOON).await?;
+    }
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disks_below_the_anchor_serve_nothing_until_owners_recover() -> Result<()> {
     let _turn = turn().await;
@@ -73,17 +88,7 @@ async fn disks_below_the_anchor_serve_nothing_until_owners_recover() -> Result<(
     world.all_speak(SOON).await?;
     assert_eq!(world.status(1).await?["recoveries"], 0);
 
-    let mut shutdowns = 1;
-    while !anchors_at_shutdown(&mut world, &contract).await? {
-        ensure!(
-            shutdowns < SHUTDOWNS_MAX,
-            "no last anchor: {}",
-            world.logs()
-        );
-        shutdowns += 1;
-        (1..=3).try_for_each(|id| world.start(id))?;
-        world.all_speak(SOON).await?;
-    }
+    stop_with_an_anchor(&mut world, &contract).await?;
     let (lost, term) = (
         latest(&world, &contract).await?,
         world.chain.view().await?.term,

@@ -72,6 +72,16 @@ fn an_rpc_endpoint_or_collateral_left_to_the_host_gets_a_warning() {
     assert_eq!(warnings(hosts, literal), [""; 0]);
 }
 
+#[test]
+fn the_host_cannot_set_the_anchor_options() {
+    for name in ["CONTRACT", "INTERVAL", "PAUSE"] {
+        let line =
+            format!("    environment:\n      SYNOD_ANCHOR_{name}: \"${{SYNOD_ANCHOR_{name}}}\"\n");
+        let text = TEXT.replacen("    environment:\n", &line, 1);
+        assert!(made(&text).is_err(), "accepted: {line}");
+    }
+}
+
 /// What a text could say so that a host, a registry or a file beside it decides. A check by lines let most of them pass.
 #[test]
 fn whatever_leaves_a_decision_outside_of_the_text_is_refused() {
@@ -105,9 +115,6 @@ fn whatever_leaves_a_decision_outside_of_the_text_is_refused() {
         also("configs: [node]"),
         also("<<: {restart: always}"),
         variable("SYNOD_CHAIN_ID: \"${SYNOD_CHAIN_ID}\""),
-        variable("SYNOD_ANCHOR_CONTRACT: \"${SYNOD_ANCHOR_CONTRACT}\""),
-        variable("SYNOD_ANCHOR_INTERVAL: \"${SYNOD_ANCHOR_INTERVAL}\""),
-        variable("SYNOD_ANCHOR_PAUSE: \"${SYNOD_ANCHOR_PAUSE:-true}\""),
         variable("SYNOD_POLICY: \"${SYNOD_GATEWAY}\""),
         variable("SYNOD_PEERS: \"${SYNOD_PEERS}${SYNOD_RPC}\""),
         variable("SYNOD_PEERS: \"$SYNOD_PEERS\""),

@@ -210,6 +210,37 @@ impl Transport for Liar {
     }
 }
 
+/// Whether node 2 wants the snapshot that node 1 announces.
+async fn accepts_announcement(
+    world: &World,
+    log_id: Option<synod_wire::Hash>,
+    about: SnapshotId,
+) -> bool {
+    let (vote, offset, bytes) = (vote(1, 1, true), RESUME, Vec::new());
+    let request = encode(&Request {
+        term: Term(1),
+        block: 1,
+        log_id,
+        prev_hash: None,
+        rpc: Rpc::Snapshot(Chunk {
+            vote,
+            about,
+            offset,
+            bytes,
+        }),
+    });
+    let (token, incarnation) = (Token(1), Incarnation(1));
+    let answer = world
+        .engine(2)
+        .serve(Peer { token, incarnation }, &request)
+        .await;
+    match decode::<Response>(&answer).unwrap() {
+        Response::Resume(0) => true,
+        Response::Refused { reason, .. } if reason == "unvouched" => false,
+        _ => panic!("an unexpected response"),
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_with_a_true_root_and_altered_state_is_refused() {
     let (mut world, index) = signed_cluster().await;
@@ -237,29 +268,7 @@ async fn a_snapshot_with_a_true_root_and_altered_state_is_refused() {
 
     let is_accepted = async |about: SnapshotId, list: SnapshotSignatures| {
         *lock(&liar.0) = Some(list);
-        let (vote, offset, bytes) = (vote(1, 1, true), RESUME, Vec::new());
-        let request = encode(&Request {
-            term: Term(1),
-            block: 1,
-            log_id,
-            prev_hash: None,
-            rpc: Rpc::Snapshot(Chunk {
-                vote,
-                about,
-                offset,
-                bytes,
-            }),
-        });
-        let (token, incarnation) = (Token(1), Incarnation(1));
-        let answer = world
-            .engine(2)
-            .serve(Peer { token, incarnation }, &request)
-            .await;
-        match decode::<Response>(&answer).unwrap() {
-            Response::Resume(0) => true,
-            Response::Refused { reason, .. } if reason == "unvouched" => false,
-            _ => panic!("an unexpected response"),
-        }
+        accepts_announcement(&world, log_id, about).await
     };
     let signed_by = |numbers: [u64; 3]| {
         let digest = digest(CLUSTER, log_id.unwrap(), forged);
