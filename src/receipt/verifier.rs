@@ -14,6 +14,8 @@ use synod_proof::Voter;
 use synod_wire::{Address, ClusterId, Token};
 
 const MEMBERSHIP: &str = "membership";
+/// A receipt names its own voters, so one compromised node could name only itself.
+const UNLISTED_SIGNERS_MIN: usize = 2;
 
 /// What a receipt must meet.
 #[derive(Clone, Debug)]
@@ -27,6 +29,7 @@ pub struct Verifier {
     pub contract: Option<Address>,
     /// The contract's seated voters, as the verifier has read them from the chain. A majority of them must have signed.
     /// Without them, attested nodes on a private fork of the chain pass too. Such a fork can have the same log id.
+    /// At least two nodes must then have signed, so a cluster with one voter needs this list.
     pub members: Option<Vec<Voter>>,
     /// Replaces the time at which the issuer verified the evidence. In Unix seconds.
     pub at: Option<u64>,
@@ -210,6 +213,11 @@ impl Verifier {
 
     fn check_membership(&self, voters: &[&Voter], verdict: &mut Verdict) {
         let Some(members) = &self.members else {
+            let expected = format!(
+                "at least {UNLISTED_SIGNERS_MIN} (for a cluster with one voter, pass --members FILE)"
+            );
+            let count = voters.len();
+            verdict.check("signers", expected, count, count >= UNLISTED_SIGNERS_MIN);
             let found = "attested nodes that name this contract";
             return verdict.check(MEMBERSHIP, "nothing", found, None);
         };

@@ -73,6 +73,7 @@ struct Cluster {
     world: Arc<World>,
     chain_id: u64,
     documents: Vec<Document>,
+    voters: Vec<u8>,
     time_s: u64,
 }
 
@@ -88,6 +89,7 @@ impl Cluster {
             documents: documents.collect(),
             world,
             chain_id,
+            voters: vec![1, 2, 3],
             time_s: NOW,
         }
     }
@@ -107,7 +109,7 @@ impl Cluster {
             entry_hash: hash,
             operations_root: merkle::above(leaf, hash),
         };
-        let voters = [1, 2, 3].map(voter).to_vec();
+        let voters: Vec<_> = self.voters.iter().copied().map(voter).collect();
         let checkpoint = Checkpoint {
             cluster: ClusterId::of(self.chain_id, CONTRACT),
             log_id: hash,
@@ -123,7 +125,7 @@ impl Cluster {
         let signed = SignedCheckpoint {
             checkpoint,
             voters,
-            signatures: [1, 2, 3].map(sign).to_vec(),
+            signatures: self.voters.iter().copied().map(sign).collect(),
         };
         let inclusion = Inclusion {
             salt: hash,
@@ -303,6 +305,24 @@ fn a_majority_of_the_given_members_must_have_signed() {
     (restarted[0].session, restarted[1].session) = (key(8).public(), key(9).public());
     let refusal = cluster.refusal(|it| it.members = Some(restarted.to_vec()));
     assert_eq!(refusal, Some("membership"));
+}
+
+#[test]
+fn one_signer_passes_only_as_the_only_given_member() {
+    let mut cluster = Cluster::new();
+    cluster.voters = vec![1];
+    assert_eq!(cluster.refusal(|_| ()), Some("signers"));
+    let with = |members: Vec<Voter>| cluster.refusal(|it| it.members = Some(members));
+    assert_eq!(with(vec![voter(1)]), None);
+    assert_eq!(with([1, 2, 3].map(voter).to_vec()), Some("membership"));
+    // An issuer that is not a voter does not count as a signer.
+    let receipt = cluster.issue(4, &[1, 4]).unwrap();
+    let verdict = cluster.verifier().verify(&receipt);
+    assert_eq!(refusal(&verdict), Some("signers"));
+    assert!(verdict.failed().unwrap().expected.contains("--members"));
+    assert!(!verdict.membership_checked());
+    cluster.voters = vec![1, 2];
+    assert_eq!(cluster.refusal(|_| ()), None);
 }
 
 #[test]
