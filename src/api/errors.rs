@@ -97,8 +97,8 @@ faults! {
         "The signature is not from the token's owner, or it covers a different adoption.",
         "Ask the owner to sign the output of synod contract adopt --print.";
     APP_FORBIDDEN "app-forbidden" 403 "Forbidden for this app":
-        "The client certificate names an app that the node does not allow, or the route is for operators.",
-        "Have the app added to --app-ids. For an operator's route, connect without the client certificate.";
+        "The client certificate is invalid or names an app that the node does not allow, or the route is for operators.",
+        "Renew the certificate, or have the app added to --app-ids. For an operator's route, connect without the client certificate.";
     NO_ROUTE "no-such-route" 404 "No such route":
         "No route matches this path.",
         "`detail` lists the routes, and /openapi.json describes them.";

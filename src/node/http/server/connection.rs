@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use synod_api::errors::{APP_FORBIDDEN, TLS_EXPECTED};
 use synod_api::problem::Problem;
+use synod_net::certificate::NoApp;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::watch;
@@ -156,16 +157,22 @@ async fn handshake<D: Listener>(
                     let session = stream.get_ref().1;
                     let is_http2 = session.alpn_protocol() == Some(b"h2");
                     match certificate.identify(session) {
-                        Some(Ok(app)) => client.app = Some(app),
+                        Some(Ok(app)) => {
+                            client.app = Some(app);
+                            if certificate.apps().is_some_and(|policy| !policy.allows(app)) {
+                                served = refusing(app_not_allowed);
+                            }
+                        }
+                        // An app that also has the API token would otherwise write to the shared keyspace.
+                        Some(Err(why @ (NoApp::Invalid(_) | NoApp::AppId))) => {
+                            let why = why.to_string();
+                            served = refusing(move || certificate_rejected(&why));
+                        }
                         // The client is treated like one without a certificate.
                         Some(Err(why)) => {
                             tracing::debug!(%why, "a client certificate names no app")
                         }
                         None => {}
-                    }
-                    let app = certificate.apps().zip(client.app);
-                    if app.is_some_and(|(policy, app)| !policy.allows(app)) {
-                        served = refusing(app_not_allowed);
                     }
                     protocols::serve(stream, is_http2, client, slot, served).await;
                 }
@@ -187,7 +194,7 @@ async fn handshake<D: Listener>(
 }
 
 /// Answers every request with this problem.
-fn refusing(problem: fn() -> Problem) -> Served {
+fn refusing(problem: impl Fn() -> Problem + Clone + Send + Sync + 'static) -> Served {
     let router = Router::new().fallback(move || async move { problem() });
     Served {
         http2_router: Some(router.clone()),
@@ -199,6 +206,13 @@ fn refusing(problem: fn() -> Problem) -> Served {
 pub(crate) fn app_not_allowed() -> Problem {
     Problem::of(&APP_FORBIDDEN)
         .detail("This app is not in the node's --app-ids. Ask the cluster's owners to add it.")
+}
+
+fn certificate_rejected(why: &str) -> Problem {
+    Problem::of(&APP_FORBIDDEN).detail(format!(
+        "The client certificate was rejected: {why}. Check the node's clock, or get a new certificate from \
+         GetTlsKey with usage_client_auth."
+    ))
 }
 
 /// Gives up if the client is too slow, or if the server stops.

@@ -189,18 +189,22 @@ async fn only_a_valid_chain_under_a_configured_root_names_an_app() {
     let (no_id, short) = (ca("CA", 0, &[]), ca("CA", 0, &[1; 19]));
     for (fault, chain) in [
         ("another root", foreign.app(1)),
-        ("another KMS's app CA", foreign_ca),
         ("no root", rootless),
         ("self-signed", Chain::self_signed(own())),
+        ("signed by the root", kms.issue(own())),
+        ("an unused CA", kms.issue(own()).claiming(&own_ca)),
+        ("signed by a leaf", kms.app(2).issue(own())),
+    ] {
+        assert_eq!(whoami(address, Some(&chain)).await.body, NOBODY, "{fault}");
+    }
+    for (fault, chain) in [
+        ("another KMS's app CA", foreign_ca),
         (
             "not signed by the CA",
             Chain::self_signed(own()).claiming(&own_ca),
         ),
         ("another app's CA", kms.app_ca(2).issue(own())),
         ("a swapped CA", kms.app_ca(2).issue(own()).claiming(&own_ca)),
-        ("signed by the root", kms.issue(own())),
-        ("an unused CA", kms.issue(own()).claiming(&own_ca)),
-        ("signed by a leaf", kms.app(2).issue(own())),
         ("expired", own_ca.issue(expired)),
         ("not valid yet", own_ca.issue(early)),
         ("for servers only", own_ca.issue(server_only)),
@@ -209,10 +213,27 @@ async fn only_a_valid_chain_under_a_configured_root_names_an_app() {
         ("no id in the CA", kms.issue(no_id).issue(own())),
         ("a short id", kms.issue(short).issue(leaf(&[1; 19]))),
     ] {
-        assert_eq!(whoami(address, Some(&chain)).await.body, NOBODY, "{fault}");
+        let answer = whoami(address, Some(&chain)).await;
+        assert_eq!(answer.status, 403, "{fault}");
+        assert_eq!(answer.problem(403)["code"], "app-forbidden");
     }
     let without_policy = serve_apps(None, open_here(&[])).await;
     assert_eq!(whoami(without_policy, Some(&kms.app(1))).await.body, NOBODY);
+}
+
+#[tokio::test]
+async fn a_token_does_not_make_an_app_with_an_expired_certificate_an_operator() {
+    let (kms, token) = (Chain::kms(), "s3cret".repeat(6));
+    let address = serve_apps(Some(policy(&kms)), with_token(&token)).await;
+    let mut expired = leaf(&[1; 20]);
+    expired.not_after = rcgen::date_time_ymd(2001, 1, 1);
+    let chain = kms.app_ca(1).issue(expired);
+    let bearer = format!("Authorization: Bearer {token}");
+    for line in ["GET /whoami", "POST /increment", "POST /v3/kv/put"] {
+        let answer = call(address, Some(&chain), line, &bearer).await;
+        assert_eq!(answer.problem(403)["code"], "app-forbidden");
+        assert!(answer.body.contains("expired"), "{}", answer.body);
+    }
 }
 
 #[tokio::test]
