@@ -9,6 +9,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 use synod_api::client::{Client, Method};
+use synod_devchain::DEV_KEYS;
 use synod_node::datadir::CONTROL;
 use synod_proof::ProvenOperation;
 use tokio::process::Command;
@@ -163,6 +164,44 @@ async fn only_its_app_sees_an_operation(world: &World) -> Result<()> {
     Ok(())
 }
 
+/// A wallet's signature is not a credential of the etcd API. `0.json` is an increment's receipt, and `2.json` a put's.
+async fn a_signature_opens_no_receipt_for_keys(world: &World, revision: &str) -> Result<()> {
+    let place = |name: &str| -> Result<String> {
+        let receipt: Value = serde_json::from_slice(&fs::read(world.dir.path().join(name))?)?;
+        let inclusion = &receipt["proof"]["inclusion"];
+        let (index, position) = (&inclusion["index"], &inclusion["position"]);
+        Ok(format!("operations/{index}/{position}"))
+    };
+    for (path, is_served, phrase) in [
+        (place("0.json")?, true, "receipt_version"),
+        (place("2.json")?, false, "has no such operation"),
+        (
+            format!("revisions/{revision}"),
+            false,
+            "what the etcd API needs",
+        ),
+    ] {
+        let target = url(world, 1, &format!("/receipts/{path}"));
+        eventually(SOON, phrase, async || {
+            let mut command = Command::new(SYNOD);
+            command
+                .args(["request", "--token", "1", "GET", &target])
+                .env_clear();
+            command.env("SYNOD_CONTRACT", world.contract.to_string());
+            command.env("SYNOD_KEY", hex::encode(DEV_KEYS[0]));
+            let output = command.output().await?;
+            let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+            ensure!(
+                output.status.success() == is_served && text.contains(phrase),
+                "{text}"
+            );
+            Ok(())
+        })
+        .await?;
+    }
+    Ok(())
+}
+
 /// `2.json` is the put's receipt.
 async fn options_and_edits_change_the_verdict(dir: &Path, contract: &str) -> Result<()> {
     let read = |name| fs::read_to_string(dir.join(name));
@@ -234,6 +273,8 @@ async fn receipts_verify_offline_after_the_cluster_has_stopped() -> Result<()> {
     }
     the_routes_explain_what_they_lack(&world).await?;
     only_its_app_sees_an_operation(&world).await?;
+    let revision = writes[2].0.trim_start_matches("revision ");
+    a_signature_opens_no_receipt_for_keys(&world, revision).await?;
     let line = format!("verify {} --json", url(&world, 1, ""));
     let refusal: Value = serde_json::from_str(&synod(dir, &line, REFUSED).await?)?;
     let policy = refusal["advice"]["policy"].as_str().context("a policy")?;

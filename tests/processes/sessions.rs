@@ -80,6 +80,10 @@ async fn level_1_has_keys_and_points_sessions_to_the_upgrade() -> Result<()> {
     for request in [
         checkpoint,
         client().get(url(&world, 1, "/counters/a")),
+        client().get(url(&world, 1, "/receipts/increments/1")),
+        client().get(url(&world, 1, "/receipts/trades/1-1-1")),
+        client().get(url(&world, 1, "/receipts/revisions/2")),
+        client().get(url(&world, 1, "/receipts/operations/1/1")),
         post("/sessions"),
         increment().body(write.to_string()),
     ] {
