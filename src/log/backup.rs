@@ -51,6 +51,11 @@ impl Backup {
         self.view.log.level
     }
 
+    /// Whether this node has all Merkle leaves. A log that is restored without them cannot be compared with an anchor.
+    pub fn has_leaves(&self) -> bool {
+        *self.snapshots.leaves.missing().borrow() == 0
+    }
+
     /// Writes the content in plain text. It blocks this thread.
     pub fn write_to(self, output: &mut dyn Write) -> io::Result<()> {
         let (index, manifest) = (self.index(), self.view.log.archive.clone());
@@ -66,7 +71,7 @@ impl Backup {
         for block in (0..manifest.count()).filter_map(|number| manifest.block(number)) {
             output.write_all(&snapshots.archive.read(block).map_err(io::Error::other)?)?;
         }
-        // Only inclusion proofs need the leaves, so a node that lacks them still gives a backup.
+        // Only proofs and anchors need the leaves, so the caller decides whether to do without them.
         let mut written = 0;
         loop {
             let leaves = snapshots.leaves.give(written + 1, index - written)?;

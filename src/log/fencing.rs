@@ -253,6 +253,7 @@ pub struct Fence {
     disputed: Mutex<BTreeMap<Token, (Instant, Instant)>>,
     pub(crate) voter_keys: watch::Sender<BTreeMap<Token, SessionPublic>>,
     paused: Mutex<Option<&'static str>>,
+    anchor_conflict: Mutex<bool>,
 }
 
 impl Fence {
@@ -273,6 +274,7 @@ impl Fence {
             disputed: Mutex::default(),
             voter_keys: watch::Sender::default(),
             paused: Mutex::default(),
+            anchor_conflict: Mutex::default(),
         }
     }
 
@@ -308,6 +310,16 @@ impl Fence {
     /// The reason that [`Self::pause_writes`] has set.
     pub fn paused(&self) -> Option<&'static str> {
         *lock(&self.paused)
+    }
+
+    /// While its log contradicts the anchor, this node signs no checkpoint. Anyone could use the signatures to replace
+    /// the anchor with the fork.
+    pub fn set_anchor_conflict(&self, conflict: bool) {
+        *lock(&self.anchor_conflict) = conflict;
+    }
+
+    pub(crate) fn has_anchor_conflict(&self) -> bool {
+        *lock(&self.anchor_conflict)
     }
 
     /// How often was what refused?

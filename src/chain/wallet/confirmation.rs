@@ -104,8 +104,11 @@ impl Sender<'_> {
             return current;
         }
         let market = market(self.way, self.order.function).await;
-        let version = &self.versions[current];
-        let fees = version.fees.raised().or(market.unwrap_or_default());
+        let (version, market) = (&self.versions[current], market.unwrap_or_default());
+        let fees = version.fees.raised().or(market);
+        if !self.policy.may_raise_to(fees, market) {
+            return current;
+        }
         self.sign(version.signed.nonce, fees).unwrap_or(current)
     }
 

@@ -20,6 +20,8 @@ use synod_wire::Hash;
 const ATTEMPTS_MAX: usize = 7;
 /// How long to look for a receipt after "nonce too low", before a call without ether moves to another nonce.
 const NONCE_GRACE: Duration = Duration::from_secs(1);
+/// An optional transaction raises its fee up to this multiple of the market's.
+const OPTIONAL_FEE_FACTOR_MAX: u128 = 2;
 
 /// Receives the hash of a transaction after it is signed and before it is broadcast.
 pub type OnSigned<'a> = &'a (dyn Fn(Hash) + Sync);
@@ -31,11 +33,19 @@ pub enum Policy {
     Routine,
     /// Like `Routine`, without the requests that a failover need not wait for.
     Election,
-    /// Like `Routine`, but it must leave half of the daily budget to the others.
+    /// Like `Routine`, but it must leave half of the daily budget to the others, and its fee stays near the market's.
     Optional,
     /// A person approved these terms. Exactly one transaction is signed.
     #[cfg_attr(not(feature = "operator"), expect(dead_code))]
     Approved { quote: Quote, nonce: u64 },
+}
+
+impl Policy {
+    /// Whether a replacement may offer these fees. Without a cap, a host that drops optional transactions could drive
+    /// their fee up until the budget refuses them all, and then release the dearest.
+    pub fn may_raise_to(self, fees: Fees, market: Fees) -> bool {
+        self != Self::Optional || fees.max <= market.max.saturating_mul(OPTIONAL_FEE_FACTOR_MAX)
+    }
 }
 
 /// One signed version of the transaction.
@@ -214,6 +224,7 @@ impl<'a> Sender<'a> {
             self.held = None;
             return Err(self.unconfirmed());
         }
+        let replacing = replacing.filter(|fees| self.policy.may_raise_to(*fees, quote.fees()));
         // Pools drop transactions, so an earlier offer near the limit must not block this nonce forever.
         let replacing = replacing.unwrap_or_default().at_most(FEE_MAX);
         Ok((nonce, replacing.or(quote.fees())))

@@ -225,6 +225,7 @@ mod tests {
         }
         let (size, _) = log.root();
         assert!(size > 2 * SHORT_PIECES_MAX, "{size}");
+        assert!(log.backup().await.unwrap().has_leaves());
         log.0.out.snapshots.leaves.miss(size).unwrap();
         let started = Instant::now();
         while crumbs.begun.load(Ordering::SeqCst) < 2 {
@@ -232,6 +233,7 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         assert_eq!(crumbs.farthest.load(Ordering::SeqCst), SHORT_PIECES_MAX);
+        assert!(!log.backup().await.unwrap().has_leaves());
         log.close().await;
     }
 }

@@ -61,6 +61,10 @@ impl Inner {
     }
 
     pub(super) fn sign(&self, size: u64, as_note: bool) -> Result<Cosignature, Refusal> {
+        if self.out.fence.has_anchor_conflict() {
+            let why = "this node's log does not contain the anchor that is on chain";
+            return Err(Refusal::NotDone(why.to_owned()));
+        }
         let (keys, recent) = (self.signing_keys()?, &self.out.applied.checkpoints);
         let Some(applied) = lock(recent).at(size).cloned() else {
             return Err(Refusal::NotDone(format!(

@@ -280,3 +280,20 @@ async fn callers_cannot_force_more_than_one_note_a_second() {
     assert!(log.checkpoint_stats().rounds <= began.elapsed().as_secs() + 1);
     world.end().await;
 }
+
+#[tokio::test]
+async fn a_node_signs_nothing_while_its_log_contradicts_the_anchor() {
+    let world = raised().await;
+    let size = world.engine(1).root().0;
+    assert!(signs(world.engine(2), size).await);
+    for token in [1, 2] {
+        world.nodes[&token].fence.set_anchor_conflict(true);
+    }
+    assert!(!signs(world.engine(2), size).await);
+    let refused = world.engine(1).checkpoint(size, BRIEFLY).await;
+    assert!(matches!(refused, Err(CheckpointError::Unavailable(_))));
+    assert!(world.engine(1).checkpoint_note(PATIENCE).await.is_err());
+    world.nodes[&2].fence.set_anchor_conflict(false);
+    assert_eq!(signers(&*newest(&world, 1).await), [2, 3]);
+    world.end().await;
+}

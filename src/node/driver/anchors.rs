@@ -86,6 +86,10 @@ impl Anchors {
 
     /// Call with each view, before the election core gets another event, and before each of its ticks.
     pub fn update(&mut self, now: u64, view: &ChainView, raft: &Status, cluster: &mut Cluster) {
+        if !cluster.in_office() && !self.sending.is_empty() {
+            // This aborts the attempt, whose nonce an election may need.
+            self.sending = JoinSet::new();
+        }
         let is_current = |read: &(Hash, Option<Anchored>)| read.0 == view.block.hash;
         let read = self
             .read
@@ -109,6 +113,7 @@ impl Anchors {
                 .check(now, asked, raft, |size| self.sender.log.root_at(size))
         });
         cluster.set_anchor_check(check);
+        self.alerts.warn_if_unproven(&self.cx, now, check);
         self.may_replace = matches!(check, AnchorCheck::Passed | AnchorCheck::Unproven(_));
         let conflict = match check {
             AnchorCheck::Forked(_) => true,
@@ -127,13 +132,19 @@ impl Anchors {
         anchor: Option<Anchored>,
         is_recovering: bool,
     ) {
-        let (applied, began_ms) = self.sender.log.with_state(|state| {
+        let (applied, began_ms, cold_start_index) = self.sender.log.with_state(|state| {
             let first = state.log.terms.first().or(state.log.term.as_ref());
             let applied = Position {
                 recovery_term: state.log.recovery_term(),
                 size: state.log.applied_index,
             };
-            (applied, first.map(|term| term.time_ms))
+            let mut terms = state.log.term.iter().chain(state.log.terms.iter().rev());
+            let cold_start = terms.find(|term| !term.voted_muted.is_empty());
+            (
+                applied,
+                first.map(|term| term.time_ms),
+                cold_start.map_or(0, |term| term.index),
+            )
         });
         let position = |Anchored {
                             recovery_term,
@@ -149,6 +160,7 @@ impl Anchors {
             anchored: anchor.map(position).unwrap_or_default(),
             anchored_s: anchor.map_or(began_s, |anchor| anchor.block_time),
             applied,
+            cold_start_index,
             is_recovering,
         };
         self.schedule.observe(now, self.facts);
@@ -195,6 +207,7 @@ impl Anchors {
         let pause = (overdue && self.options.pause).then_some(report::OVERDUE);
         let pause = conflict.then_some(report::CONFLICT).or(pause);
         self.cx.gate.pause_writes(pause);
+        self.cx.gate.set_anchor_conflict(conflict);
         let mut status = AnchorStatus::default();
         status.contract = self.options.contract.to_string();
         status.interval_s = self.options.interval_ms / 1_000;

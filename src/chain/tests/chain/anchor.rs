@@ -19,7 +19,7 @@ pub async fn cluster(chain: &Chain) -> (Vec<Node>, AnchorContract) {
     (nodes, contract)
 }
 
-fn signed(chain: &Chain, size: u64, signers: &[Node]) -> (Checkpoint, Vec<Signature>) {
+pub fn signed(chain: &Chain, size: u64, signers: &[Node]) -> (Checkpoint, Vec<Signature>) {
     let domain = chain.domain();
     let checkpoint = Checkpoint {
         cluster: ClusterId::of(domain.chain_id, domain.contract),

@@ -11,6 +11,7 @@ use provider::{NONCE, Provider, RECEIPT, Reply, SEND, error, result, swallow};
 use serde_json::{Value, json};
 use std::sync::Mutex;
 use std::time::Duration;
+use synod_chain::anchor::AnchorContract;
 use synod_chain::governance::Decision;
 use synod_chain::operator::{DeployParams, Ground};
 use synod_chain::transaction::{Mined, Prepared, SendError};
@@ -480,4 +481,32 @@ async fn a_slow_block_costs_about_one_request_a_second() {
     let methods = stage.provider.methods();
     let waiting = methods.rsplit(|method| method == SEND).next().unwrap();
     assert!(waiting.len() <= 6, "{waiting:?}");
+}
+
+#[tokio::test]
+async fn dropped_anchors_offer_at_most_twice_the_market_fee() {
+    let stage = Stage::new(IMPATIENT).await;
+    let (nodes, contract) = crate::anchor::cluster(&stage.truth).await;
+    let contract = AnchorContract::connect(&stage.chain, contract.address());
+    let contract = contract.await.unwrap();
+    let send = async |size: u64| {
+        let (checkpoint, signatures) = crate::anchor::signed(&stage.truth, size, &nodes[..2]);
+        contract
+            .send(&nodes[0].wallet, &checkpoint, &signatures)
+            .await
+    };
+    stage.provider.script(|method, params| match method {
+        SEND => swallow(params),
+        _ => Reply::Forward,
+    });
+    // Six raises double a fee.
+    for size in 1..=8 {
+        send(size).await.unwrap_err();
+    }
+    let sent = stage.provider.transactions();
+    let fees = Vec::from_iter(sent.iter().map(|tx| tx.max_fee_per_gas()));
+    assert!(fees.len() >= 8 && fees[1] > fees[0], "{fees:?}");
+    assert!(fees.iter().all(|fee| *fee <= 2 * fees[0]), "{fees:?}");
+    stage.provider.script(|_, _| Reply::Forward);
+    send(9).await.unwrap();
 }

@@ -19,6 +19,8 @@ const CONFLICT_REMEDY: &str = "The disk may have been rolled back. If other node
     move its log directory aside. Otherwise restart all nodes and follow their /status (docs/anchors.md).";
 /// A restarted node dates unanchored entries at the last anchor, so it often sees a short overdue period.
 const ALERT_DELAY_MAX_MS: u64 = 60_000;
+/// A node that has installed a snapshot needs some time to fetch the Merkle leaves.
+const UNPROVEN_WARNING_EVERY_MS: u64 = 600_000;
 
 /// What a cold start waits for, given [`synod_cluster::Cluster::missing_anchor`].
 pub(in crate::driver) fn missing_log(check: AnchorCheck) -> Option<Missing> {
@@ -68,9 +70,26 @@ pub(super) struct Alerts {
     overdue_since: Option<u64>,
     overdue: bool,
     conflict: bool,
+    unproven_since: Option<u64>,
 }
 
 impl Alerts {
+    pub fn warn_if_unproven(&mut self, cx: &Context, now: u64, check: AnchorCheck) {
+        match check {
+            AnchorCheck::Unproven(_) => {
+                let since = self.unproven_since.get_or_insert(now);
+                if now - *since >= UNPROVEN_WARNING_EVERY_MS {
+                    *since = now;
+                    let text = "this node cannot compare its log with the anchor, because its Merkle leaves are missing \
+                        or unreadable. Start a member that has them. If none has, a cold start may need synod recover";
+                    cx.say(Severity::Warn, text);
+                }
+            }
+            AnchorCheck::Passed | AnchorCheck::Forked(_) => self.unproven_since = None,
+            _ => {}
+        }
+    }
+
     pub fn update(&mut self, cx: &Context, now: u64, status: &AnchorStatus) {
         self.overdue_since = status.overdue.then(|| self.overdue_since.unwrap_or(now));
         let delay_ms = ALERT_DELAY_MAX_MS.min(status.interval_s * 1_000);

@@ -32,6 +32,8 @@ pub(super) struct Facts {
     /// When the anchor was mined. Before the first one, when the log began.
     pub anchored_s: u64,
     pub applied: Position,
+    /// The entry that records the last cold start, or 0.
+    pub cold_start_index: u64,
     /// The node has restarted and has not caught up.
     pub is_recovering: bool,
 }
@@ -145,12 +147,15 @@ impl Schedule {
     }
 
     /// Whether a leader should send an anchor now. Until the first one, and until a recovery is anchored, a host could
-    /// bring back another log, so these two do not wait for the interval.
+    /// bring back another log, so these two do not wait for the interval. Nor does a cold start: a second rollback
+    /// could undo its entry, and clients would see the same count of cold starts.
     pub fn is_due(&self, now: u64) -> bool {
         let Facts {
             anchored, applied, ..
         } = self.facts;
-        let is_urgent = anchored.size == 0 || applied.recovery_term > anchored.recovery_term;
+        let is_urgent = anchored.size == 0
+            || applied.recovery_term > anchored.recovery_term
+            || self.facts.cold_start_index > anchored.size;
         let is_due = |waited_ms: u64| {
             is_urgent || waited_ms.max(self.anchor_age_ms(now)) >= self.interval_ms
         };

@@ -7,6 +7,7 @@ use synod_chain::anchor::AnchorContract;
 use synod_log::Log;
 use synod_proof::{Checkpoint, Signature, SignedCheckpoint};
 use synod_wire::ChainView;
+use tokio::time::Instant;
 
 /// A checkpoint with exactly the signatures that the contract needs.
 pub(super) type Signed = (Checkpoint, Vec<Signature>);
@@ -25,8 +26,18 @@ impl Sender {
         min_size: u64,
         timeout: Duration,
     ) -> Result<Signed, String> {
+        let began = Instant::now();
         let signed = self.log.checkpoint(min_size, timeout).await;
-        majority(&*signed.map_err(|why| why.to_string())?, view)
+        let why = match majority(&*signed.map_err(|why| why.to_string())?, view) {
+            Ok(signed) => return Ok(signed),
+            Err(why) => why,
+        };
+        // The log reuses that checkpoint, which has only the first majority. A note waits for the other voters too.
+        let left = timeout.saturating_sub(began.elapsed());
+        match self.log.checkpoint_note(left).await {
+            Ok(note) if note.signed.checkpoint.size >= min_size => majority(&note.signed, view),
+            Ok(_) | Err(_) => Err(why),
+        }
     }
 
     /// Returns when the anchor is mined.

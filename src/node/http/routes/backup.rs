@@ -95,6 +95,11 @@ pub(super) async fn save(Node(node): Node) -> Result<Response, Problem> {
             "this node is still checking or fetching the trade history. Wait, or use another node";
         return Err(later(why.to_owned()));
     }
+    // Without anchors, a backup that lacks the leaves is better than none: they may be lost on every node.
+    if node.metrics.anchor().is_some() && !backup.has_leaves() {
+        let why = "this node is still fetching the log's Merkle leaves. Wait, or use another node";
+        return Err(later(why.to_owned()));
+    }
     let (level, cluster) = (backup.level().get(), node.config.cluster());
     let header = Header::new(level, cluster, backup.log_id(), backup.index());
     let (sender, chunks) = mpsc::channel(QUEUE_LEN);

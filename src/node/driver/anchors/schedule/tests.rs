@@ -26,6 +26,7 @@ impl Node {
             anchored: at(10),
             anchored_s: START_S,
             applied: at(10),
+            cold_start_index: 0,
             is_recovering: false,
         })
     }
@@ -182,4 +183,18 @@ fn an_anchor_that_a_reorganisation_removes_is_sent_again() {
     assert!(node.is_due() && !node.is_overdue());
     node.step(HOUR_S, 0, 0);
     assert!(node.is_overdue());
+}
+
+#[test]
+fn a_cold_start_is_due_at_once_until_an_anchor_contains_it() {
+    let mut node = Node::new();
+    node.facts.cold_start_index = 12;
+    node.step(1, 1, 2);
+    assert!(node.is_due());
+    node.mine(at(11));
+    node.step(60, 60, 0);
+    assert!(node.is_due());
+    node.mine(at(12));
+    node.step(60, 60, 1);
+    assert!(!node.is_due());
 }
