@@ -50,12 +50,17 @@ impl Client {
     }
 
     /// Creates a counter with the value 0. It fails with [`Error::Forked`] if the counter exists.
+    ///
+    /// Like [`Self::advance`], it may have taken effect after any error.
     pub async fn create(&self, name: &str, digest: Hash, note: &[u8]) -> Result<Counter, Error> {
         self.write(name, None, digest, note).await
     }
 
     /// Adds 1 to a counter and stores the digest and the note. It fails with [`Error::Forked`] unless the counter still
     /// has the value and the digest of `last`.
+    ///
+    /// After any error the write may have taken effect, or may still do so. A refusal can be unsigned, and the answer to
+    /// a committed write can fail verification. Keep both states until a later write has succeeded.
     pub async fn advance(
         &self,
         last: &Counter,

@@ -21,7 +21,8 @@ pub enum Error {
     Forked(Option<Box<Counter>>),
     /// The local state is not the one that the counter names.
     #[error(
-        "the state on disk is older than the counter, or belongs to a fork. Restore the latest state"
+        "the state on disk is not the one that the counter names: the disk is an older copy or a fork, or the cluster was \
+         rolled back. Restore the latest state"
     )]
     RolledBack,
     /// The cluster may have lost writes. Only a person can decide whether to go on.

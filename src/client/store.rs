@@ -2,7 +2,7 @@
 //!
 //! A commit writes the new state durably beside the old one, and then advances the counter to its digest. Whenever the
 //! program is killed, the counter names one of the two files. Each file starts with a random salt, so the cluster cannot
-//! guess the state from its digest.
+//! guess the state from its digest. The first, empty state has a file too, so no value of the counter fits every disk.
 
 use crate::client::{Client, random};
 use crate::counter::Counter;
@@ -23,13 +23,14 @@ pub struct Store {
     client: Client,
     dir: PathBuf,
     counter: Counter,
-    /// The salt and the state. It is empty before the first commit.
+    /// The salt and the state.
     contents: Vec<u8>,
 }
 
 impl Store {
     /// Loads the state that the counter names from an existing directory, or creates the counter. Any other copy of the
-    /// program fails at its next commit. It fails with [`Error::RolledBack`] if the directory lacks that state.
+    /// program fails at its next commit. It fails with [`Error::RolledBack`] if the directory lacks that state,
+    /// and then deletes nothing.
     pub async fn open(client: &Client, name: &str, dir: &Path) -> Result<Self, Error> {
         for _ in 1..OPEN_ATTEMPTS_MAX {
             match Self::try_open(client, name, dir).await {
@@ -43,11 +44,18 @@ impl Store {
     async fn try_open(client: &Client, name: &str, dir: &Path) -> Result<Self, Error> {
         let found = client.read(name).await?;
         let versions = versions(dir, name).await?;
-        let digest = found.as_ref().map_or(Hash::ZERO, |counter| counter.digest);
-        let contents = match &found {
-            None if !versions.is_empty() => return Err(Error::RolledBack),
-            _ if digest == Hash::ZERO => Vec::new(),
-            _ => load(&path(dir, name, digest), digest).await?,
+        let named = found.as_ref().map(|counter| counter.digest);
+        let (digest, contents) = match named.filter(|digest| *digest != Hash::ZERO) {
+            Some(digest) => (digest, load(&path(dir, name, digest), digest).await?),
+            None => {
+                // A killed first `open` leaves at most a salt. Anything longer is state that the counter has lost.
+                for version in &versions {
+                    if fs::metadata(path(dir, name, *version)).await?.len() > SALT_LEN as u64 {
+                        return Err(Error::RolledBack);
+                    }
+                }
+                save(dir, name, &[]).await?
+            }
         };
         // An advance of a killed run may still be on its way. This write makes it fail, so that its file can go.
         let counter = match &found {
@@ -74,19 +82,11 @@ impl Store {
     ///
     /// After an error either state may be the committed one, so the store is consumed. [`Self::open`] finds out which.
     pub async fn commit(mut self, state: &[u8]) -> Result<Self, Error> {
-        self.contents = [&random().0[..], state].concat();
-        let (name, digest) = (
-            &self.counter.name,
-            Hash(Sha256::digest(&self.contents).into()),
-        );
-        let mut file = fs::File::create_new(path(&self.dir, name, digest)).await?;
-        file.write_all(&self.contents).await?;
-        // Tokio reports the error of a write at the next flush, and not at a sync.
-        file.flush().await?;
-        file.sync_all().await?;
-        fs::File::open(&self.dir).await?.sync_all().await?;
+        let name = &self.counter.name;
+        let (digest, contents) = save(&self.dir, name, state).await?;
         let old = path(&self.dir, name, self.counter.digest);
         self.counter = self.client.advance(&self.counter, digest, &[]).await?;
+        self.contents = contents;
         // The next `open` removes the file if this fails.
         let _ = fs::remove_file(old).await;
         Ok(self)
@@ -95,6 +95,19 @@ impl Store {
 
 fn path(dir: &Path, name: &str, digest: Hash) -> PathBuf {
     dir.join(format!("{name}.{digest}"))
+}
+
+/// Writes a state durably to a new file. Returns the file's digest and contents.
+async fn save(dir: &Path, name: &str, state: &[u8]) -> Result<(Hash, Vec<u8>), Error> {
+    let contents = [&random().0[..], state].concat();
+    let digest = Hash(Sha256::digest(&contents).into());
+    let mut file = fs::File::create_new(path(dir, name, digest)).await?;
+    file.write_all(&contents).await?;
+    // Tokio reports the error of a write at the next flush, and not at a sync.
+    file.flush().await?;
+    file.sync_all().await?;
+    fs::File::open(dir).await?.sync_all().await?;
+    Ok((digest, contents))
 }
 
 /// The digests in the names of this counter's files.

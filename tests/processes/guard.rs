@@ -113,6 +113,12 @@ impl Ended {
         self
     }
 
+    #[track_caller]
+    fn saying(self, text: &str) -> Self {
+        assert!(self.stderr.contains(text), "{}", self.stderr);
+        self
+    }
+
     /// Signs the line of this refusal with a development account.
     async fn approval(&self, account: usize) -> Result<String> {
         let line = self
@@ -177,6 +183,8 @@ async fn restarts_and_refuses_a_restored_or_emptied_disk(up: &Up) -> Result<()> 
     other.run(APPEND).await?.with(MISMATCH);
     other.with(&["--adopt"]).run("exit 3").await?.with(3);
 
+    let unsaved = app.with(&["--receipts", "../none"]).run(APPEND).await?;
+    unsaved.with(125).saying("is not a writable directory");
     ended(app.command(&["/no/such/program"]).spawn()?)
         .await?
         .with(127);
@@ -219,10 +227,10 @@ async fn an_unclean_stop_needs_an_approval_that_works_once(up: &Up) -> Result<()
     ended(running).await?;
     let refusal = app.run(APPEND).await?.with(NEEDS_APPROVAL);
     let (approval, forged) = (refusal.approval(OWNER).await?, refusal.approval(0).await?);
-    app.with(&["--approval", &forged])
-        .run(APPEND)
-        .await?
-        .with(NEEDS_APPROVAL);
+    let stranger = Address(DEV_ADDRESSES[0]).to_string();
+    let wrong = app.with(&["--approval", &forged, "--approval-file", "../none"]);
+    let wrong = wrong.run(APPEND).await?.with(NEEDS_APPROVAL);
+    wrong.saying(&stranger).saying("../none is missing");
     let edited = app.duplicate("edited")?.with(&["--approval", &approval]);
     std::fs::write(edited.dir.join("visits"), "")?;
     edited.run(APPEND).await?.with(NEEDS_APPROVAL);
@@ -296,6 +304,18 @@ async fn signals_are_forwarded_and_leftover_processes_are_awaited(up: &Up) -> Re
     }
     assert_eq!(app.visits(), 2);
     lenient.run(APPEND).await?.with(NEEDS_APPROVAL);
+    Ok(())
+}
+
+async fn a_leftover_process_that_fails_makes_the_stop_unclean(up: &Up) -> Result<()> {
+    for (end, code) in [("exec sh -c 'kill -9 $$'", 137), ("exit 3", 3)] {
+        let app = Instance::new(up, 1, &format!("leftover{code}"))?;
+        let script = format!("(while kill -0 $$ 2>&-; do sleep 0.1; done; {end}) &");
+        let stop = app.run(&script).await?.with(124);
+        stop.saying(&format!("left behind ended with code {code},"));
+        let next = app.with(&["--approval", "yes"]).run(APPEND).await?;
+        next.with(NEEDS_APPROVAL).saying("is not a signature");
+    }
     Ok(())
 }
 
@@ -377,7 +397,8 @@ async fn a_recovery_of_the_cluster_needs_an_approval(up: &Up) -> Result<()> {
 
     // A counter that the recovery has lost looks like a new one.
     let new = Instance::new(up, 1, "new")?;
-    let refusal = new.run(APPEND).await?.with(NEEDS_APPROVAL).stderr;
+    let refusal = new.run(APPEND).await?.with(NEEDS_APPROVAL);
+    let refusal = refusal.saying("--accept-recovery").stderr;
     let term = refusal
         .split([' ', '\n'])
         .find_map(|word| word.strip_prefix("recovery_term="));
@@ -398,11 +419,13 @@ async fn applications_run_only_on_their_latest_state() -> Result<()> {
         only_one_of_two_clones_starts(&up),
         an_unclean_stop_needs_an_approval_that_works_once(&up),
         signals_are_forwarded_and_leftover_processes_are_awaited(&up),
+        a_leftover_process_that_fails_makes_the_stop_unclean(&up),
     )?;
     tokio::try_join!(
         client::namespaces_are_separate(&up),
         client::signers_must_meet_the_policy(&up),
         client::replayed_answers_are_rejected_and_lost_ones_are_retried(&up),
+        client::a_store_keeps_state_that_its_counter_has_lost(&up),
         tickets::tickets_never_repeat(&up),
         crate::pages::run_rollback_guide(&up),
     )?;

@@ -52,11 +52,18 @@ impl Request<'_> {
     }
 }
 
-/// The bytes of a signature in hex, if the owner made it over this message.
-pub fn verify(signature: &str, message: &str, owner: Address) -> Option<Vec<u8>> {
-    let signature = crate::args::typed_hex(signature).ok()?;
+/// The bytes of a signature in hex, if the owner made it over this message. The error is a sentence.
+pub fn verify(signature: &str, message: &str, owner: Address) -> Result<Vec<u8>, String> {
+    let signature = crate::args::typed_hex(signature).unwrap_or_default();
     let digest = synod_wire::key::message_digest(message.as_bytes());
-    (synod_wire::key::signer(&digest, &signature) == Some(owner)).then_some(signature)
+    match synod_wire::key::signer(&digest, &signature) {
+        Some(signer) if signer == owner => Ok(signature),
+        Some(signer) => Err(format!(
+            "For this start, the given approval recovers to {signer}, not to the owner. It is used up, is for another \
+             start, or was signed with another key."
+        )),
+        None => Err("The given approval is not a signature, which is 65 bytes in hex.".to_owned()),
+    }
 }
 
 /// The chain id of a well-formed message. The owner's key signs no other text.
@@ -81,6 +88,11 @@ pub fn sign(args: &ArgMatches) -> anyhow::Result<()> {
         .map_or("", |text| text.trim());
     let chain_id = chain_id(message)
         .context("this is not a message of synod guard. Copy the whole line from its refusal, in single quotes")?;
+    anyhow::ensure!(
+        args.contains_id("keystore") || crate::variable("SYNOD_KEY").is_some(),
+        "no signing key. Pass --keystore FILE, set SYNOD_KEY on the development chain, or sign the line with any wallet \
+         (EIP-191)"
+    );
     let wallet = crate::owner::open_wallet(args, chain_id)?;
     let signature =
         synod_chain::operator::sign(&wallet, synod_wire::key::message_digest(message.as_bytes()));

@@ -26,11 +26,10 @@ pub struct Tree {
     pub is_empty: bool,
 }
 
-/// With `sync`, it also makes every file and directory durable.
-pub fn of(dir: &Path, key: &[u8; 32], sync: bool) -> anyhow::Result<Tree> {
+/// It also makes every file and directory durable.
+pub fn of(dir: &Path, key: &[u8; 32]) -> anyhow::Result<Tree> {
     let mut walk = Walk {
         path: dir.to_owned(),
-        sync,
     };
     let root = File::open(dir).map_err(anyhow::Error::from);
     let listing = root.and_then(|root| walk.listing(&root, 0));
@@ -47,7 +46,6 @@ pub fn of(dir: &Path, key: &[u8; 32], sync: bool) -> anyhow::Result<Tree> {
 struct Walk {
     /// The current entry, for errors. Entries are opened relative to their directory, so paths may have any length.
     path: PathBuf,
-    sync: bool,
 }
 
 impl Walk {
@@ -69,7 +67,7 @@ impl Walk {
             }
             self.path.pop();
         }
-        self.finish(dir, listing)
+        finish(dir, listing)
     }
 
     /// `None` for an entry that is left out.
@@ -89,23 +87,22 @@ impl Walk {
             FileType::RegularFile => {
                 let (mut file, mut contents) = (open()?, Sha256::new());
                 std::io::copy(&mut file, &mut contents)?;
-                self.finish(&file, contents)?
+                finish(&file, contents)?
             }
             FileType::Symlink => hash(readlinkat(dir, name, Vec::new())?.to_bytes()),
             _ => hash(&stat.st_rdev.to_be_bytes()),
         }))
     }
+}
 
-    fn finish(&self, file: &File, hasher: Sha256) -> anyhow::Result<[u8; 32]> {
-        // Read-only file systems such as squashfs cannot sync, and have nothing to write.
-        if self.sync
-            && let Err(why) = file.sync_all()
-            && why.kind() != std::io::ErrorKind::InvalidInput
-        {
-            return Err(why).context("it cannot be synced");
-        }
-        Ok(hasher.finalize().into())
+fn finish(file: &File, hasher: Sha256) -> anyhow::Result<[u8; 32]> {
+    // Read-only file systems such as squashfs cannot sync, and have nothing to write.
+    if let Err(why) = file.sync_all()
+        && why.kind() != std::io::ErrorKind::InvalidInput
+    {
+        return Err(why).context("it cannot be synced");
     }
+    Ok(hasher.finalize().into())
 }
 
 fn sorted_names(dir: &File) -> anyhow::Result<Vec<CString>> {
@@ -141,7 +138,7 @@ mod tests {
             .args(["-ec", &format!("umask 022; {script}")])
             .current_dir(&dir);
         assert!(shell.status()?.success(), "{script}");
-        of(dir.path(), &[1; 32], true)
+        of(dir.path(), &[1; 32])
     }
 
     #[test]
@@ -184,8 +181,8 @@ mod tests {
         assert_eq!(tree("touch a b c").unwrap(), tree(same).unwrap());
         let dir = tempfile::tempdir().unwrap();
         let _socket = std::os::unix::net::UnixListener::bind(dir.path().join("s")).unwrap();
-        assert_eq!(of(dir.path(), &[1; 32], false).unwrap(), tree("").unwrap());
-        assert_ne!(of(dir.path(), &[2; 32], false).unwrap(), tree("").unwrap());
+        assert_eq!(of(dir.path(), &[1; 32]).unwrap(), tree("").unwrap());
+        assert_ne!(of(dir.path(), &[2; 32]).unwrap(), tree("").unwrap());
     }
 
     /// Counters hold these digests, so a change would refuse every guarded directory. Python's hashlib gave the value.

@@ -19,7 +19,8 @@ use options::Options;
 pub(crate) use options::command;
 use program::Signals;
 use start::Start;
-use std::io::ErrorKind;
+use std::fs::File;
+use std::io::{ErrorKind, Write};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use synod_agent::Agent;
@@ -71,7 +72,7 @@ async fn guard(options: &Options) -> Result<u8, Failure> {
         }
     };
     let ended = program::wait(pid, &mut signals).await?;
-    let tree = guard.hash(true).await;
+    let tree = guard.hash().await;
     let tree = tree.map_err(|why| failure::not_committed(&why.message, None))?;
     let unclean = |code: u8| !options.clean_exits.contains(&code);
     if unclean(ended.code) {
@@ -83,7 +84,9 @@ async fn guard(options: &Options) -> Result<u8, Failure> {
         return Ok(ended.code);
     }
     if let Some(code) = ended.leftovers.into_iter().find(|code| unclean(*code)) {
-        let why = format!("a signal ended a process that the program left behind (code {code})");
+        let why = format!(
+            "a process that the program left behind ended with code {code}, which --clean-exit does not list"
+        );
         return Err(failure::not_committed(&why, Some(tree.digest)));
     }
     commit(tree.digest).await.map(|()| ended.code)
@@ -114,9 +117,10 @@ impl<'a> Guard<'a> {
         })
     }
 
-    async fn hash(&self, sync: bool) -> Result<Tree, Failure> {
+    /// It syncs the directory too, because any digest may be committed as "stopped".
+    async fn hash(&self) -> Result<Tree, Failure> {
         let (dir, key) = (self.options.dir.clone(), self.key.clone());
-        let hashing = tokio::task::spawn_blocking(move || digest::of(&dir, &key, sync));
+        let hashing = tokio::task::spawn_blocking(move || digest::of(&dir, &key));
         Ok(hashing.await.map_err(anyhow::Error::from)??)
     }
 
@@ -128,7 +132,7 @@ impl<'a> Guard<'a> {
             Err(Error::Interrupted(found)) => (found.counter.clone(), Some(*found)),
             Err(why) => return Err(why.into()),
         };
-        let tree = self.hash(false).await?;
+        let tree = self.hash().await?;
         let app = self.client.app().unwrap_or_default();
         let start = start::decide(self.options, app, counter, interruption.as_ref(), tree)?;
         if let Some(interruption) = interruption {
@@ -169,7 +173,11 @@ impl<'a> Guard<'a> {
     async fn save_receipt(&self, counter: &Counter) -> anyhow::Result<()> {
         if let Some(dir) = &self.options.receipts {
             let path = dir.join(format!("{}-{}.json", counter.name, counter.value));
-            std::fs::write(path, self.client.receipt(counter).await?)?;
+            let receipt = self.client.receipt(counter).await?;
+            let mut file = File::create(path)?;
+            file.write_all(&receipt)?;
+            file.sync_all()?;
+            File::open(dir)?.sync_all()?;
         }
         Ok(())
     }

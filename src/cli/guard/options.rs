@@ -7,6 +7,7 @@ use super::failure::{EXIT_CODES, say};
 use crate::args::{fixed, flag, read_file, switch};
 use anyhow::{Context, anyhow, ensure};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use rustix::fs::{Access, access};
 use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -33,6 +34,8 @@ pub struct Options {
     pub owner: Option<Address>,
     /// Unverified signatures. They are ignored unless the start needs one.
     pub approvals: Vec<String>,
+    /// `--approval-file`, if it does not exist.
+    pub missing_approval: Option<PathBuf>,
     pub receipts: Option<PathBuf>,
     pub adopt: bool,
     pub clean_exits: Vec<u8>,
@@ -174,6 +177,13 @@ impl Options {
                 "--{name} is inside --dir. Move it out of the protected directory"
             );
         }
+        if let Some(receipts) = path("receipts") {
+            ensure!(
+                receipts.is_dir() && access(&receipts, Access::WRITE_OK | Access::EXEC_OK).is_ok(),
+                "--receipts {} is not a writable directory. Create or mount it first",
+                receipts.display()
+            );
+        }
         let mut approvals: Vec<String> = args.get_one("approval").cloned().into_iter().collect();
         approvals.extend(path("approval-file").and_then(|file| approval_file(&file)));
         approvals.retain(|text| !text.trim().is_empty());
@@ -184,6 +194,7 @@ impl Options {
             socket: required(args, "dstack-socket")?,
             owner: args.get_one("owner").copied().map(Address),
             approvals,
+            missing_approval: path("approval-file").filter(|file| !file.exists()),
             receipts: path("receipts"),
             adopt: args.get_flag("adopt"),
             clean_exits: all(args, "clean-exit"),

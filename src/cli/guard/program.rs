@@ -6,6 +6,7 @@
 use super::failure::say;
 use rustix::io::Errno;
 use rustix::process::{self, Pid, Signal, WaitOptions, WaitStatus};
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io;
 use std::task::Poll;
@@ -53,8 +54,8 @@ impl Signals {
 /// Exit codes, with 128 plus its number for a signal.
 pub struct Ended {
     pub code: u8,
-    /// Those of the leftover processes that guard has signalled, and that a signal has ended.
-    pub leftovers: Vec<u8>,
+    /// Those of the processes that outlived the program, except 0.
+    pub leftovers: BTreeSet<u8>,
 }
 
 pub fn spawn(words: &[OsString]) -> io::Result<Pid> {
@@ -87,16 +88,14 @@ pub async fn wait(program: Pid, signals: &mut Signals) -> io::Result<Ended> {
 async fn wait_for_leftovers(
     mut stop: Option<Signal>,
     signals: &mut Signals,
-) -> io::Result<Vec<u8>> {
-    let (mut signalled, mut codes, mut has_said) = (Vec::new(), Vec::new(), false);
+) -> io::Result<BTreeSet<u8>> {
+    let (mut signalled, mut codes, mut has_said) = (Vec::new(), BTreeSet::new(), false);
     loop {
         match process::wait(WaitOptions::NOHANG) {
             Err(Errno::CHILD) => return Ok(codes),
             Err(why) => return Err(why.into()),
             Ok(Some((pid, status))) => {
-                if status.signaled() && signalled.contains(&pid) {
-                    codes.push(exit_code(status));
-                }
+                codes.extend(Some(exit_code(status)).filter(|code| *code != 0));
                 signalled.retain(|other| *other != pid);
                 continue;
             }

@@ -70,19 +70,15 @@ pub fn decide(
             digest: tree.digest,
         };
         let message = request.message();
-        let state = match (tree.is_empty, is_same, note.is_running) {
-            (true, ..) => "The directory is EMPTY.",
-            (_, true, true) => "The directory is exactly as it was BEFORE that run.",
-            (_, true, false) => {
-                "The directory is the one that the counter names, but a later run may be lost."
-            }
-            (_, false, _) => "Guard cannot tell whether the directory is the latest copy.",
+        let reason = format!("{reason}. {}", compare(tree, last.as_ref(), &note));
+        let reason = match interruption {
+            Some(found) if found.is_recovery && last.is_none() => format!(
+                "{reason} If the application has never used this counter, pass --accept-recovery {} instead.",
+                history.recovery_term
+            ),
+            _ => reason,
         };
-        signature = Some(find_approval(
-            options,
-            &format!("{reason}. {state}"),
-            &message,
-        )?);
+        signature = Some(find_approval(options, &reason, &message)?);
         approved = Some(message);
     }
     Ok(Start {
@@ -93,22 +89,41 @@ pub fn decide(
     })
 }
 
+/// What the owner should know about the directory before approving it.
+fn compare(tree: Tree, last: Option<&Counter>, note: &Note) -> &'static str {
+    let is_same = last.map(|last| last.digest == tree.digest);
+    match (is_same, note.is_running) {
+        _ if tree.is_empty => "The directory is EMPTY.",
+        (Some(true), true) => "The directory is exactly as it was BEFORE that run.",
+        (Some(true), false) => {
+            "The directory is the one that the counter names, but a later run may be lost."
+        }
+        (Some(false), _) => {
+            "The directory differs from the one that the counter names, as a newer copy would. An older copy would too."
+        }
+        (None, _) => "The directory has data, but the counter does not exist.",
+    }
+}
+
 fn find_approval(options: &Options, reason: &str, message: &str) -> Result<Vec<u8>, Failure> {
     let Some(owner) = options.owner else {
         return Err(Exit::NeedsApproval.with(format!(
             "{reason} Only the application's owner can approve this start. Add --owner ADDRESS to guard's command line."
         )));
     };
-    let verify = |signature: &String| approval::verify(signature, message, owner);
-    options.approvals.iter().find_map(verify).ok_or_else(|| {
-        let given = match options.approvals.is_empty() {
-            true => "",
-            false => " The given approval is used up, is for another start, or is not the owner's.",
-        };
-        Exit::NeedsApproval.with(format!(
-            "{reason}{given}\nMake sure that no other copy is running. To start from this directory, the owner {owner} \
-             signs this line:\n  {message}\nSign it with synod guard approve 'LINE' --keystore FILE, or with any wallet \
-             (EIP-191). Then start guard with the signature in SYNOD_GUARD_APPROVAL or --approval-file."
-        ))
-    })
+    let mut given = String::new();
+    for signature in &options.approvals {
+        match approval::verify(signature, message, owner) {
+            Ok(signature) => return Ok(signature),
+            Err(why) => given = format!("{given} {why}"),
+        }
+    }
+    if let Some(file) = &options.missing_approval {
+        given = format!("{given} The approval file {} is missing.", file.display());
+    }
+    Err(Exit::NeedsApproval.with(format!(
+        "{reason}{given}\nMake sure that no other copy is running. To start from this directory, the owner {owner} \
+         signs this line:\n  {message}\nSign it with synod guard approve 'LINE' --keystore FILE, or with any wallet \
+         (EIP-191). Then start guard with the signature in SYNOD_GUARD_APPROVAL or --approval-file."
+    )))
 }

@@ -8,7 +8,7 @@ use axum::body::Bytes;
 use axum::http::{Method, StatusCode, Uri};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use synod_client::{Address, Client, Config, Credentials, Error, Hash, History, Policy};
+use synod_client::{Address, Client, Config, Credentials, Error, Hash, History, Policy, Store};
 
 pub fn config(up: &Up) -> Result<Config> {
     let read = |name| std::fs::read_to_string(up.dir.path().join(name));
@@ -47,6 +47,30 @@ pub async fn namespaces_are_separate(up: &Up) -> Result<()> {
     assert_eq!(ours.advance(&created, Hash([3; 32]), &[]).await?.value, 1);
     let stale = ours.advance(&created, Hash([3; 32]), &[]).await;
     assert!(matches!(stale, Err(Error::Forked(Some(_)))), "{stale:?}");
+    Ok(())
+}
+
+pub async fn a_store_keeps_state_that_its_counter_has_lost(up: &Up) -> Result<()> {
+    let (client, dir) = (connect(up, 1).await?, up.dir.path().join("store"));
+    std::fs::create_dir(&dir)?;
+    // An `open` that was killed before it created the counter has left this file.
+    std::fs::write(dir.join(format!("store.{}", Hash([1; 32]))), [1; 32])?;
+    let store = Store::open(&client, "store", &dir).await?;
+    assert!(store.state().is_empty());
+    let created = client.read("store").await?.context("the counter")?;
+    store.commit(b"state").await?;
+    let latest = client.read("store").await?.context("the counter")?;
+
+    // These writes stand in for a rollback of the cluster.
+    let mut counter = latest.clone();
+    for digest in [created.digest, Hash::ZERO] {
+        counter = client.advance(&counter, digest, &[]).await?;
+        let refusal = Store::open(&client, "store", &dir).await.err();
+        assert!(matches!(refusal, Some(Error::RolledBack)), "{refusal:?}");
+    }
+    client.advance(&counter, latest.digest, &[]).await?;
+    assert_eq!(Store::open(&client, "store", &dir).await?.state(), b"state");
+    assert_eq!(std::fs::read_dir(&dir)?.count(), 1);
     Ok(())
 }
 

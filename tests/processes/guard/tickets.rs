@@ -1,13 +1,14 @@
 //! `examples/tickets.rs` under kill -9, with a restored disk, and beside a clone.
 
-use super::{WITHIN, client, copy_dir, socket};
+use super::{WITHIN, client, copy_dir, ended, socket};
 use crate::support::up::Up;
 use crate::support::{SYNOD, skipped};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use synod_client::Error;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
 struct Tickets {
@@ -32,6 +33,7 @@ impl Tickets {
         let mut child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
             .spawn()?;
         let lines = BufReader::new(child.stdout.take().context("a pipe")?).lines();
         Ok(Self { child, lines })
@@ -50,9 +52,22 @@ impl Tickets {
         Ok(line.map(|line| line.parse()).transpose()?)
     }
 
-    async fn take(&mut self) -> Result<Option<u64>> {
+    async fn take(&mut self) -> Result<u64> {
         self.ask(1).await?;
-        self.next().await
+        if let Some(ticket) = self.next().await? {
+            return Ok(ticket);
+        }
+        let mut stderr = String::new();
+        let pipe = self.child.stderr.as_mut().context("a pipe")?;
+        pipe.read_to_string(&mut stderr).await?;
+        bail!("it issued no ticket: {stderr}")
+    }
+
+    async fn fails_with(mut self, error: Error) -> Result<()> {
+        self.ask(1).await?;
+        assert_eq!(self.next().await?, None);
+        ended(self.child).await?.with(1).saying(&error.to_string());
+        Ok(())
     }
 }
 
@@ -71,7 +86,7 @@ pub async fn tickets_never_repeat(up: &Up) -> Result<()> {
     for round in 0..6 {
         let mut running = Tickets::start(up, &dir)?;
         running.ask(1_000).await?;
-        issued.push(running.next().await?.context("it does not restart")?);
+        issued.push(running.take().await?);
         // The pause only varies the point of the commit at which the kill arrives.
         tokio::time::sleep(Duration::from_millis(3 * round)).await;
         running.child.kill().await?;
@@ -82,18 +97,15 @@ pub async fn tickets_never_repeat(up: &Up) -> Result<()> {
             copy_dir(&dir, &old)?;
         }
     }
-    assert_eq!(Tickets::start(up, &old)?.take().await?, None);
+    Tickets::start(up, &old)?
+        .fails_with(Error::RolledBack)
+        .await?;
 
     let mut first = Tickets::start(up, &dir)?;
-    issued.push(first.take().await?.context("it does not restart")?);
+    issued.push(first.take().await?);
     copy_dir(&dir, &clone)?;
-    issued.push(
-        Tickets::start(up, &clone)?
-            .take()
-            .await?
-            .context("the clone does not start")?,
-    );
-    assert_eq!(first.take().await?, None);
+    issued.push(Tickets::start(up, &clone)?.take().await?);
+    first.fails_with(Error::Forked(None)).await?;
     assert!(issued.is_sorted_by(|a, b| a < b), "{issued:?}");
     Ok(())
 }
