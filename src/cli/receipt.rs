@@ -3,10 +3,12 @@
 use crate::args::{flag, typed_path};
 use crate::draft::Draft;
 use crate::{kv, output};
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, bail};
 use clap::{Arg, ArgMatches, Command};
 use serde_json::value::RawValue;
-use std::io::Write;
+use std::fs::File;
+use std::io::{ErrorKind, Write};
+use std::path::Path;
 use std::time::Duration;
 use synod_receipt::{RECEIPT_MAX, Receipt};
 use synod_wire::TradeId;
@@ -50,7 +52,7 @@ pub(crate) fn command() -> Command {
 }
 
 fn subcommand(name: &'static str, about: &'static str) -> Command {
-    let output = flag("output", "FILE", "Write to this file [default: stdout]");
+    let output = flag("output", "FILE", "Write to this new file [default: stdout]");
     Command::new(name)
         .about(about)
         .after_help(HELP)
@@ -86,14 +88,38 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let Some(target) = target else {
         return Ok(output::write(&text)?);
     };
-    let save = || {
-        let mut draft = Draft::create(&target)?;
-        draft.file.write_all(text.as_bytes())?;
-        draft.commit(&target)
-    };
     let name = output::plain(&target.display().to_string());
-    save().with_context(|| format!("no receipt was saved to {name}"))?;
+    save(&target, &text).with_context(|| format!("no receipt was saved to {name}"))?;
     Ok(output::write(&format!(
         "Saved {name}. It is not verified yet: run synod verify with your policy\n"
     ))?)
+}
+
+/// Never replaces a file: it may hold a receipt that the nodes can no longer issue.
+fn save(target: &Path, text: &str) -> anyhow::Result<u64> {
+    let mut draft = Draft::create(target)?;
+    draft.file.write_all(text.as_bytes())?;
+    match File::create_new(target) {
+        Ok(_reserved) => draft.commit(target),
+        Err(why) if why.kind() == ErrorKind::AlreadyExists => {
+            bail!("the file already exists. Choose another name, or move that file away")
+        }
+        Err(why) => Err(why.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_existing_file_is_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let target = dir.path().join("receipt.json");
+        save(&target, "first").unwrap();
+        let why = save(&target, "second").unwrap_err().to_string();
+        assert!(why.contains("already exists"), "{why}");
+        assert_eq!(std::fs::read_to_string(&target).unwrap(), "first");
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
 }

@@ -101,6 +101,7 @@ pub(super) fn recover_command() -> Command {
         .long_about(
             "Resume a cluster after a majority of its disks is lost.\n\n\
              The node is allowed to vote for the longest remaining log, which may lack committed entries.\n\
+             The owners of a majority of the nodes must do the same, unless a leader is elected sooner.\n\
              The log records the recovery permanently.",
         )
         .arg(yes_flag())
@@ -173,7 +174,16 @@ pub(super) async fn leave(args: &ArgMatches) -> anyhow::Result<()> {
 pub(super) async fn recover(args: &ArgMatches) -> anyhow::Result<()> {
     let what = "Log entries that exist only on the lost disks are discarded permanently";
     agreed(args, what, "Are those disks lost for good?")?;
-    tell(args, "/recovery", "").await
+    if let Some(answer) = post(args, "/recovery", "").await? {
+        say!("{}", plain(&answer.message));
+        // Some of the node's answers already say so.
+        if !answer.message.contains("majority") {
+            say!(
+                "The owners of a majority of the nodes must do the same, unless a leader is elected sooner."
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Whoever signs with a cold wallet agrees by that.

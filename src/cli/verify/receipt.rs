@@ -10,7 +10,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use clap::{ArgMatches, Command};
 use serde::Deserialize;
 use synod_attest::quote;
-use synod_proof::{KvChange, Operation, Voter};
+use synod_proof::{KvChange, Operation, ProvenOperation, Voter};
 use synod_receipt::{Class, RECEIPT_MAX, Receipt, Verdict, Verifier};
 use synod_wire::{Address, Hash, Incarnation, SessionPublic, Token};
 
@@ -71,8 +71,7 @@ pub(super) fn run(
     if let Some(name) = EVIDENCE_ONLY.iter().find(|name| args.contains_id(name)) {
         bail!("--{name} does not apply to a receipt. Remove it");
     }
-    let receipt = Receipt::parse(text)
-        .map_err(|why| anyhow!("cannot parse {origin}: {}", plain(&why.to_string())))?;
+    let receipt = parse(origin, text)?;
     let path = |name| args.get_one::<String>(name).map(String::as_str);
     let mut verifier = Verifier::new(options.policy.clone());
     verifier.chain_id = options.expected.chain_id;
@@ -100,6 +99,18 @@ pub(super) fn run(
         true => Ok((report.json()?, code)),
         false => Ok((report.text(), code)),
     }
+}
+
+fn parse(origin: &str, text: &str) -> anyhow::Result<Receipt> {
+    Receipt::parse(text).map_err(|why| match serde_json::from_str::<ProvenOperation>(text) {
+        Ok(ProvenOperation { inclusion, .. }) => anyhow!(
+            "{origin} is a counter's answer, which lacks the signers' evidence. Fetch its receipt with: \
+             synod receipt operation {} {} --output FILE",
+            inclusion.index,
+            inclusion.position
+        ),
+        Err(_) => anyhow!("cannot parse {origin}: {}", plain(&why.to_string())),
+    })
 }
 
 /// Fetches `--collateral` once for each platform, and says where the collateral is from.

@@ -5,6 +5,7 @@ mod agents;
 mod apps;
 mod monitor;
 pub(crate) mod plan;
+mod recovery;
 mod services;
 pub(crate) mod supervisor;
 

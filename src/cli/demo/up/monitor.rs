@@ -3,6 +3,7 @@
 //! The cluster is ready when a leader accepts writes, and every running node serves reads and sees the others. A
 //! restarted node must catch up first, so the wait for the followers has a time limit.
 
+use super::recovery::Recovery;
 use super::supervisor::{Liveness, Supervisor};
 use super::{Plan, Services, say};
 use crate::api::STATUS_TIMEOUT;
@@ -31,6 +32,7 @@ pub(super) async fn monitor(
     let mut led_since = None;
     let mut is_ready = false;
     let mut registered = 0;
+    let mut recovery = Recovery::new(supervisor.lock().await.homes());
     // until there is a prompt
     let mut progress = Some(progress);
     loop {
@@ -54,20 +56,13 @@ pub(super) async fn monitor(
             }
             found.push(status);
         }
-        let up = found.iter().filter(|node| is_registered(node)).count();
-        if let Some(progress) = &progress {
-            progress.step(
-                up as u64,
-                plan.nodes,
-                "nodes registered; waiting for a leader",
-            );
-        }
-        if !is_ready && up > registered {
-            registered = up;
-            say(&format!(
-                "nodes       {registered} of {} registered",
-                plan.nodes
-            ));
+        if !is_ready {
+            let up = Vec::from_iter(found.iter().filter(|node| is_registered(node)));
+            say_registered(plan, progress.as_ref(), up.len(), &mut registered);
+            if let Some(advice) = recovery.observe(&up, Instant::now()) {
+                progress = None;
+                say(&advice);
+            }
         }
         if !is_ready && found.iter().any(|node| node.takes_writes) {
             let since = led_since.get_or_insert_with(Instant::now);
@@ -80,8 +75,9 @@ pub(super) async fn monitor(
                 ready.notify_one();
             }
         }
+        let no_deadline = is_ready || plan.elsewhere || recovery.is_pending();
         anyhow::ensure!(
-            is_ready || plan.elsewhere || started.elapsed() < plan.leader_timeout,
+            no_deadline || started.elapsed() < plan.leader_timeout,
             "No leader accepts writes after {} s. See node*/node.log in the data directory.",
             plan.leader_timeout.as_secs()
         );
@@ -105,6 +101,18 @@ fn clients(plan: &Plan) -> anyhow::Result<Vec<Client>> {
 
 fn is_registered(node: &Status) -> bool {
     ["serving", "joining", "waiting_for_majority", "read_only"].contains(&node.phase.as_str())
+}
+
+/// `reported` is the highest count printed so far.
+fn say_registered(plan: &Plan, progress: Option<&Progress>, up: usize, reported: &mut usize) {
+    if let Some(progress) = progress {
+        let what = "nodes registered; waiting for a leader";
+        progress.step(up as u64, plan.nodes, what);
+    }
+    if up > *reported {
+        *reported = up;
+        say(&format!("nodes       {up} of {} registered", plan.nodes));
+    }
 }
 
 fn say_ready(plan: &Plan, console: &str, started: Instant) {

@@ -195,6 +195,12 @@ impl Supervisor {
         })
     }
 
+    /// The data directories of the nodes that run here.
+    pub(crate) fn homes(&self) -> Vec<PathBuf> {
+        let homes = self.nodes.iter().filter_map(|it| it.log.path().parent());
+        homes.map(Path::to_owned).collect()
+    }
+
     fn node(&mut self, number: u64) -> anyhow::Result<&mut Node> {
         let found = self.nodes.iter_mut().find(|node| node.number == number);
         found.with_context(|| format!("There is no node {number}."))

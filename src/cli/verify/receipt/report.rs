@@ -15,6 +15,11 @@ const QUOTED_LEN_MAX: usize = 256;
 /// Changes of a transaction that the text shows.
 const CHANGES_MAX: usize = 128;
 
+const MEMBERSHIP_ADVICE: &str = "\
+A node gets a new session key at each restart, so a genuine receipt fails the membership check against a list that was
+saved before or after a restart. Use a list from the time of the receipt, or look for the signers' keys (--json shows
+them) among the earlier registrations in synod contract history.";
+
 pub(super) struct Report<'a> {
     pub options: &'a Options,
     /// Where the receipt and the collateral are from, in words.
@@ -91,6 +96,10 @@ impl Report<'_> {
             let (token, at) = (signer.token, utc(signer.verified_at));
             let heading = format!("evidence of node {token}, as of {at}");
             tree::checks(&mut out, &heading, signer.verdict.checks(), hint);
+        }
+        let failed = self.verdict.failed();
+        if failed.is_some_and(|check| check.name == "membership") {
+            out.push_str(&format!("\n{MEMBERSHIP_ADVICE}\n"));
         }
         line(&mut out, &format!("\n{summary}"));
         out
