@@ -2,6 +2,7 @@
 
 mod samples;
 
+use crate::state::Command;
 use crate::{Alarm, Counter};
 use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition};
 use samples::{CLUSTER, id};
@@ -12,7 +13,8 @@ use synod_log::format::snapshot::SnapshotHeader;
 use synod_log::snapshot::Snapshots;
 use synod_log::storage::LogStore;
 use synod_log::storage::disk::{FILE, Owner};
-use synod_log::{State, StateMachine as _};
+use synod_log::{Proposal, State, StateMachine as _};
+use synod_wire::terms::Note;
 use synod_wire::{Hash, Token};
 use tempfile::TempDir;
 
@@ -177,13 +179,53 @@ fn applied_entries_give_the_released_snapshot() {
     assert_eq!(*released.get::<Counter>(), *state.get::<Counter>());
 }
 
+/// A node of that release cannot decode a wider note, so no node may accept one in these formats.
+#[test]
+fn released_formats_refuse_a_note_of_level_2() {
+    let widen = |bytes: &[u8]| {
+        let at = bytes.windows(5).position(|it| it == b"hler ")?;
+        Some([&bytes[..at], b"\"", &bytes[at + 1..]].concat())
+    };
+    let mut applied = state();
+    let mut entries = Vec::new();
+    for (index, body) in (1..).zip(samples::bodies()) {
+        let entry = samples::entry(index, &body);
+        entries.extend(widen(entry.body()));
+        if let Proposal::Command(Command::Settle(mut settlement)) = body {
+            settlement.offer.terms.note = Note::from_line("-5").unwrap();
+            let wide = Proposal::Command(Command::Settle(settlement));
+            assert!(wide.stamp::<Counter>(1).is_err());
+        }
+    }
+    assert_eq!(entries.len(), 1);
+    let entry = synod_log::Entry::new(1, &entries[0]);
+    assert!(applied.validate(&entry).is_err());
+
+    for (index, entry) in (1..).zip(samples::entries()) {
+        applied.apply(index, &entry.payload).unwrap();
+    }
+    let header = SnapshotHeader {
+        last: samples::entries().last().map(|entry| entry.log_id),
+        chain: Hash([8; 32]),
+        voters_id: None,
+        voters: samples::joint_voters(),
+    };
+    let accounts = &mut applied.get_mut::<Counter>().accounts;
+    let wide = widen(&postcard::to_stdvec(accounts).unwrap()).unwrap();
+    *accounts = postcard::from_bytes(&wide).unwrap();
+    let mut bytes = Vec::new();
+    let id = applied.encode(&header, &mut bytes).unwrap();
+    let error = state().decode(&mut &bytes[..], id.hash).err().unwrap();
+    assert!(error.to_string().contains("feature level 2"), "{error}");
+}
+
 /// A node of that release refuses every other tag, and a follower must not be able to forward these commands.
 #[test]
 fn released_commands_are_valid_only_under_their_own_tags() {
     let state = state();
     for proposal in samples::bodies() {
         assert_eq!(state.validate(&samples::entry(1, &proposal)), Ok(()));
-        if let synod_log::Proposal::Command(command) = proposal {
+        if let Proposal::Command(command) = proposal {
             let batch = postcard::to_stdvec(&(Counter::TAG, vec![command])).unwrap();
             assert!(state.validate(&synod_log::Entry::new(1, &batch)).is_err());
         }

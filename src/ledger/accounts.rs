@@ -18,6 +18,7 @@ use synod_wire::{ClusterId, Hash, Incarnation, SessionPublic, Token, TradeId, Wh
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settlement {
     /// The offer.
+    #[serde(deserialize_with = "format::level_1_offer")]
     pub offer: Offer,
     /// The proposer's signature.
     pub offered: Signature,

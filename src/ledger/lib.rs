@@ -154,6 +154,10 @@ pub enum Event {
 
 /// What to do, in this order.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "released variants cannot be boxed"
+)]
 pub enum Effect {
     /// Make the outbox say exactly this, durably, before anything behind it is done.
     Keep(Vec<Intent>),
@@ -211,6 +215,10 @@ pub enum Effect {
 
 /// What people are told.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "released variants cannot be boxed"
+)]
 pub enum News {
     /// A wish became an offer and is on its way.
     Offered {

@@ -4,7 +4,7 @@
 use crate::bytes::{BadBytes, Reader, Writer};
 use crate::ids::{ClusterId, Incarnation, Token};
 use crate::key::{SessionKey, SessionPublic};
-use crate::terms::Terms;
+use crate::terms::{LINE_LEN_MAX, Note, ReadNote, Terms};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 use sha2::{Digest, Sha256};
 use std::fmt;
@@ -120,6 +120,9 @@ pub enum BadOffer {
 }
 
 impl Offer {
+    /// The size of the longest offer in a message. An offer without a note has 82 bytes.
+    pub const LEN_MAX: usize = 84 + LINE_LEN_MAX;
+
     /// Who gives.
     pub fn payer(&self) -> Token {
         match self.side {
@@ -213,7 +216,17 @@ impl Offer {
         self.terms.write(w)
     }
 
+    /// Reads an offer whose note fits feature level 1.
     pub(crate) fn read(r: &mut Reader<'_>) -> Result<Self, BadBytes> {
+        Self::read_with(r, Note::read)
+    }
+
+    /// Reads an offer with any note.
+    pub fn read_level_2(r: &mut Reader<'_>) -> Result<Self, BadBytes> {
+        Self::read_with(r, Note::read_level_2)
+    }
+
+    fn read_with(r: &mut Reader<'_>, read_note: ReadNote) -> Result<Self, BadBytes> {
         let id = TradeId {
             proposer: Token(r.u64("proposer")?),
             incarnation: Incarnation(r.u64("proposer's incarnation")?),
@@ -245,7 +258,7 @@ impl Offer {
                 }
                 (incarnation, sequence) => Some((Incarnation(incarnation), sequence)),
             },
-            terms: Terms::read(r)?,
+            terms: Terms::read(r, read_note)?,
         })
     }
 }

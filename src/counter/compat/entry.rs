@@ -10,6 +10,10 @@ use synod_wire::{Address, BlockRef, ClusterId, Hash, Incarnation, Term, Token, W
 
 /// What an entry says. The place of a variant is its number on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "released variants cannot be boxed"
+)]
 pub enum Body {
     /// The birth of this log; its hash is the log id.
     Genesis {

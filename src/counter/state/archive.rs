@@ -5,7 +5,7 @@ use synod_ledger::{Accounts, TradeRecord, Window};
 use synod_log::{Context, FeatureLevel};
 
 const BLOCK_RECORDS: NonZeroUsize = NonZeroUsize::new(1_024).expect("it is not zero");
-/// Trades in one block, which takes about 100 KB.
+/// Trades in one block, which takes about 100 KB, or 360 KB with the longest notes.
 pub const BLOCK_LEN: u64 = BLOCK_RECORDS.get() as u64;
 /// A block is archived a whole block before it leaves the memory. A search of the archive stays valid for that long.
 const WINDOW: Window = Window::new(BLOCK_RECORDS, 2 * BLOCK_RECORDS.get());

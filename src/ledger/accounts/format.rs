@@ -3,8 +3,8 @@
 use super::Accounts;
 use crate::checked::Checked;
 use crate::history::{History, Summary};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use synod_wire::ClusterId;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
+use synod_wire::{ClusterId, Offer};
 
 /// The first field. Version 2 has an `Option<ClusterId>` here, which the first two variants reproduce.
 #[derive(Serialize, Deserialize)]
@@ -56,5 +56,14 @@ impl<'de> Deserialize<'de> for Accounts {
             closed,
             checked: Checked::default(),
         })
+    }
+}
+
+/// The offer of a `Settle` entry. Release 9bb57b5 cannot decode one with a wider note, so no node may.
+pub(super) fn level_1_offer<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Offer, D::Error> {
+    let offer = Offer::deserialize(deserializer)?;
+    match offer.terms.note.fits_level_1() {
+        true => Ok(offer),
+        false => Err(D::Error::custom("the note needs feature level 2")),
     }
 }

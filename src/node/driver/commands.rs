@@ -22,6 +22,10 @@ pub type Reply = oneshot::Sender<Result<String, String>>;
 
 /// A command for the driver.
 #[expect(missing_docs, reason = "the variants describe their fields")]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a box would cost an allocation for each trade"
+)]
 pub enum Ask {
     /// A trade order.
     Trade {

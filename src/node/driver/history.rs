@@ -26,6 +26,10 @@ const ORDER_WITHIN: Duration = Duration::from_secs(3);
 const POLL_MS: u64 = 100;
 
 /// A result for the ledger.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a box would cost an allocation for each trade"
+)]
 pub(super) enum Found {
     /// A client's order, with its ticket.
     Order(u64, Wish, Search),

@@ -33,6 +33,10 @@ const USAGE: &str = concat!(
     r#"Optional fields: "price", "note", "key", "wait"."#
 );
 
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a box would cost an allocation for each trade"
+)]
 pub(crate) enum TradeRequests {
     One(TradeWish),
     Many(Vec<TradeWish>),
