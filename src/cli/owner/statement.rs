@@ -7,6 +7,7 @@ use crate::progress::{Progress, above};
 use anyhow::{Context, ensure};
 use clap::{ArgMatches, Command};
 use serde::Serialize;
+use std::io::{self, IsTerminal};
 use synod_api::client::Method;
 use synod_api::types::{Balances, Trade, TradeStatus, TradesPage};
 use synod_attest::date::utc;
@@ -14,6 +15,8 @@ use synod_wire::Wh;
 
 /// Of a thousand trades each.
 const PAGES_MAX: usize = 10_000;
+/// The characters that start a formula, and their full-width forms.
+const FORMULA_SIGNS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
 const COLUMNS: [&str; 10] = [
     "time", "trade", "type", "with", "credits", "balance", "price", "note", "index", "root",
 ];
@@ -27,7 +30,7 @@ pub(super) fn command() -> Command {
              synod statement --node https://node1.example --token 1 --contract ADDRESS --keystore owner.json",
         ))
         .arg(
-            switch("csv", "Print CSV (RFC 4180)"),
+            switch("csv", "Print CSV (RFC 4180). A note that looks like a formula gets a leading apostrophe"),
         )
         .arg(
             output::json_flag()
@@ -41,7 +44,9 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
     progress.say("fetching the node's trades");
     let balances: Balances = node::ask(args, &mut None, Method::GET, "/balances", "").await?;
     let (csv, json) = (args.get_flag("csv"), args.get_flag("json"));
+    let is_terminal = io::stdout().is_terminal();
     let line = |cells: &[String]| match csv {
+        true if is_terminal => output::plain(csv_line(cells).trim_end()) + "\n",
         true => csv_line(cells),
         false => output::plain(&cells.join("  ")) + "\n",
     };
@@ -78,13 +83,29 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
     anyhow::bail!("the statement stops after {PAGES_MAX} pages. Read the rest from GET /trades")
 }
 
-/// No cell holds a quote: notes may not.
+/// One record of RFC 4180, in which no cell is a formula.
 fn csv_line(row: &[String]) -> String {
-    let cells = row.iter().map(|cell| match cell.contains(',') {
-        true => format!("\"{cell}\""),
-        false => cell.clone(),
+    let cells = row.iter().map(|cell| {
+        // In many locales a spreadsheet splits the line at semicolons, even inside our quotes.
+        let parts: Vec<_> = cell.split(';').map(without_formula).collect();
+        let cell = parts.join(";");
+        match cell.contains([',', ';', '"', '\t', '\r', '\n']) || cell.trim() != cell {
+            true => format!("\"{}\"", cell.replace('"', "\"\"")),
+            false => cell,
+        }
     });
     cells.collect::<Vec<_>>().join(",") + "\r\n"
+}
+
+/// Puts an apostrophe before text that a spreadsheet could run as a formula, which makes it text.
+fn without_formula(text: &str) -> String {
+    // An importer may drop spaces, quotes and invisible characters. Apostrophes count too, so this can be undone.
+    let is_padding = |c: char| c.is_whitespace() || c != '\\' && c.escape_debug().len() > 1;
+    let visible = text.trim_start_matches(is_padding);
+    match visible.starts_with(FORMULA_SIGNS) {
+        true => format!("'{text}"),
+        false => text.to_owned(),
+    }
 }
 
 fn json_line(row: &Row<'_>) -> serde_json::Result<String> {
@@ -155,6 +176,31 @@ fn row(me: u64, trade: &Trade) -> anyhow::Result<Option<Row<'_>>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_csv_cell_is_quoted_and_is_never_a_formula() {
+        for (note, cell) in [
+            ("say \"hi\"", r#""say ""hi""""#),
+            ("a\tb", "\"a\tb\""),
+            ("a\r\nb", "\"a\r\nb\""),
+            ("x ", "\"x \""),
+            ("1+1 🌞 שלום", "1+1 🌞 שלום"),
+            ("'Roof'", "'Roof'"),
+            ("-5 degrees", "'-5 degrees"),
+            ("+1", "'+1"),
+            ("@SUM(A1)", "'@SUM(A1)"),
+            ("=IF(1,\"a\")", r#""'=IF(1,""a"")""#),
+            ("＝1", "'＝1"),
+            ("  ＠x", "'  ＠x"),
+            ("\t=1", "\"'\t=1\""),
+            ("\u{feff}\u{200b}=1", "'\u{feff}\u{200b}=1"),
+            ("'=1", "''=1"),
+            ("a; b;=1;\"-1", r#""a; b;'=1;'""-1""#),
+        ] {
+            let row = [note, "7"].map(str::to_owned);
+            assert_eq!(csv_line(&row), format!("{cell},7\r\n"), "{note:?}");
+        }
+    }
 
     #[test]
     fn a_row_is_seen_from_whoever_asks_and_only_credits_that_moved_have_one() {

@@ -7,6 +7,7 @@ use synod_api::types::{
     Balances, ClockView, Member, Members, Status, Trade, TradeStatus, TradesPage,
 };
 use synod_wire::Wh;
+use synod_wire::terms::quoted;
 
 const BANNER_WIDTH: usize = 50;
 const STATUS_WIDTH: usize = 40;
@@ -246,7 +247,10 @@ pub(crate) fn pending(balances: &Balances, open: &[Trade]) -> String {
     for trade in ours {
         let (id, what) = (&trade.id, deal(node, trade));
         let price = trade.price.iter().map(|price| format!(" at {price}"));
-        let note = trade.note.iter().map(|note| format!(", note {note:?}"));
+        let note = trade
+            .note
+            .iter()
+            .map(|note| format!(", note {}", quoted(note)));
         let terms: String = price.chain(note).collect();
         let next = match (trade.asks_you, &trade.reason) {
             (true, _) => format!("needs your answer: accept {id}, or reject {id}"),

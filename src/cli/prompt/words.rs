@@ -3,17 +3,18 @@
 use super::experiment::{self, Experiment, one_node};
 use synod_api::client::Decision;
 use synod_input::value;
-use synod_wire::terms::{BadNote, Note, Price};
+use synod_wire::terms::{BadLine, Note, Price};
 use synod_wire::trade::Side;
 use synod_wire::{Terms, TradeId, Wh};
 
-/// Longest line that is looked at, in bytes.
-pub(crate) const LINE_LEN_MAX: usize = 200;
+/// The longest line, in bytes. It has room for a trade with the longest note.
+pub(crate) const LINE_LEN_MAX: usize = 512;
 /// Longest word that an error repeats, in characters.
 const WORD_SHOWN_MAX: usize = 40;
 
 /// What somebody wants.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "there is one command at a time")]
 pub(crate) enum Command {
     /// An empty line.
     Nothing,
@@ -98,7 +99,7 @@ pub(crate) enum Misunderstood {
     )]
     NoPrice(String),
     #[error("Error: {0}")]
-    NoNote(#[from] BadNote),
+    NoNote(#[from] BadLine),
     #[error(
         "Error: the comma in {0:?} could mark decimals or thousands. Write 1000 without a separator, and 1.5 with \
          a point."
@@ -149,8 +150,8 @@ pub(crate) fn parse(line: &str, place: Place) -> Result<Command, Misunderstood> 
         "help" => alone("help", Command::Help),
         "status" => alone("status", Command::Status),
         "balance" => alone("balance", Command::Balance),
-        "sell" => trade(SELL, Side::Sell, &rest, place.node),
-        "buy" => trade(BUY, Side::Buy, &rest, place.node),
+        "sell" => trade(SELL, Side::Sell, line, &rest, place.node),
+        "buy" => trade(BUY, Side::Buy, line, &rest, place.node),
         "accept" => say("accept <trade>", Decision::Accept, &rest),
         "reject" => say("reject <trade>", Decision::Reject, &rest),
         "cancel" => say("cancel <trade>", Decision::Cancel, &rest),
@@ -194,6 +195,7 @@ fn count(words: &[&str]) -> Result<u64, Misunderstood> {
 fn trade(
     usage: &'static str,
     side: Side,
+    line: &str,
     words: &[&str],
     here: u64,
 ) -> Result<Command, Misunderstood> {
@@ -204,7 +206,7 @@ fn trade(
         [unit, rest @ ..] if UNITS.iter().any(|known| is(unit, known)) => rest,
         _ => more,
     };
-    let terms = terms(usage, more)?;
+    let terms = terms(usage, line, more)?;
     let with = node(with)?;
     if with == here {
         return Err(Misunderstood::Yourself);
@@ -218,7 +220,7 @@ fn trade(
 }
 
 /// Reads `at 4.20` and `for January, roof`. Both are optional, and may come in either order.
-fn terms(usage: &'static str, words: &[&str]) -> Result<Terms, Misunderstood> {
+fn terms(usage: &'static str, line: &str, words: &[&str]) -> Result<Terms, Misunderstood> {
     let (price, words) = match words {
         [at, number, rest @ ..] if is(at, "at") => (Some(price(number)?), rest),
         [rest @ .., at, number] if is(at, "at") && resembles_price(number) => {
@@ -240,7 +242,9 @@ fn terms(usage: &'static str, words: &[&str]) -> Result<Terms, Misunderstood> {
             if let Some(number) = inside.filter(|_| price.is_none() && !quoted) {
                 return Err(Misunderstood::PriceInNote(shown(number)));
             }
-            value(&text).parse()?
+            // Quotes keep the spaces between the words.
+            let typed = span(line, note).filter(|_| quoted);
+            Note::from_line(value(typed.unwrap_or(&text)))?
         }
         _ => return Err(Misunderstood::Usage(usage)),
     };
@@ -249,6 +253,13 @@ fn terms(usage: &'static str, words: &[&str]) -> Result<Terms, Misunderstood> {
         note,
         name: None,
     })
+}
+
+/// The part of `line` from the first to the last of `words`, which are slices of it.
+fn span<'a>(line: &'a str, words: &[&str]) -> Option<&'a str> {
+    let offset = |word: &str| word.as_ptr().addr().checked_sub(line.as_ptr().addr());
+    let (first, last) = (words.first()?, words.last()?);
+    line.get(offset(first)?..offset(last)? + last.len())
 }
 
 fn amount(word: &str) -> Result<Wh, Misunderstood> {
@@ -364,7 +375,7 @@ mod tests {
     fn terms(price: &str, note: &str) -> Terms {
         Terms {
             price: price.parse().ok(),
-            note: note.parse().expect("a note"),
+            note: Note::from_line(note).expect("a note"),
             name: None,
         }
     }
@@ -469,6 +480,28 @@ mod tests {
                 Ok(expected),
                 "{rest}"
             );
+        }
+    }
+
+    #[test]
+    fn a_note_is_any_one_line_and_quotes_keep_its_spaces() {
+        let longest = "é".repeat(128);
+        for (typed, note) in [
+            ("say \"hi\"", "say \"hi\""),
+            ("'\"hi\"'", "\"hi\""),
+            ("-5 degrees", "-5 degrees"),
+            ("=1+1 🌞", "=1+1 🌞"),
+            ("a \t b", "a b"),
+            ("\"a \t b\"", "a \t b"),
+            (&longest, &longest),
+        ] {
+            let expected = priced(Side::Sell, 2, 1_000, terms("4", note));
+            let line = format!(" sell 2 1 for {typed} at 4");
+            assert_eq!(parse(&line, UP), Ok(expected), "{line}");
+        }
+        for typed in [&format!("{longest}x"), "a\u{1b}[2J", "'a\u{2028}b'"] {
+            let found = parse(&format!("sell 2 1 for {typed}"), UP);
+            assert!(matches!(found, Err(Misunderstood::NoNote(_))), "{found:?}");
         }
     }
 

@@ -255,7 +255,7 @@ fn asks(offer: &Offer) -> String {
     };
     let price = offer.terms.price;
     let price = price.map_or(", no price".to_owned(), |price| format!(" at {price}"));
-    // A note cannot contain quotes, so a quoted note cannot pass for a price.
+    // `Debug` escapes quotes and invisible characters, so a note cannot pass for a price or an instruction.
     let note = Some(offer.terms.note).filter(|note| !note.as_str().is_empty());
     let note = note.map_or(String::new(), |note| format!(", note {note:?}"));
     format!(
