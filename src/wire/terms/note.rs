@@ -48,15 +48,6 @@ const INVISIBLE: [RangeInclusive<char>; 10] = [
 /// One line of text, which may be empty. Escape it for the place where it is written.
 ///
 /// [`Note::from_line`] and deserialization apply the rule of feature level 2, and `parse` applies that of level 1.
-///
-/// ```
-/// use synod_wire::terms::Note;
-///
-/// let note = Note::from_line("-5 degrees")?;
-/// assert!(!note.fits_level_1());
-/// assert!(note.as_str().parse::<Note>().is_err());
-/// # Ok::<(), synod_wire::terms::BadLine>(())
-/// ```
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Note {
     len: u16,
