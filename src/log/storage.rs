@@ -94,7 +94,7 @@ impl LogStore {
         {
             let mut s = lock(&shared);
             // all that is left is behind what is gone
-            let newest = found.last.map(|r| (r.id, r.hash)).or(found.purged);
+            let newest = found.newest();
             (s.last, s.last_hash) =
                 newest.map_or((None, Hash::ZERO), |(id, hash)| (Some(id), hash));
             (s.vote, s.committed, s.purged) =
@@ -121,7 +121,7 @@ impl LogStore {
         self.0.durable.clone()
     }
 
-    /// Transactions that this file was flushed for since it was opened.
+    /// Syncs of this file since it was opened.
     pub fn flushes(&self) -> u64 {
         self.0.flushes.load(Ordering::Relaxed)
     }
@@ -227,16 +227,12 @@ impl LogStore {
     /// Without a gap; ends once the disk has given more than so many bytes.
     fn records(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Record>> {
         let (split, newer) = self.in_memory(start, end);
-        let mut records = if start < split {
+        let older = if start < split {
             self.0.disk.read(start, split, bytes_max)?
         } else {
             Vec::new()
         };
-        let reached = |last: &Record| last.id.index.saturating_add(1) >= split;
-        if records.last().is_none_or(reached) {
-            records.extend(newer);
-        }
-        Ok(records)
+        Ok(disk::join(older, split, newer))
     }
 
     /// The index below which the range must be read from the disk, and the records from there on.

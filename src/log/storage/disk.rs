@@ -1,6 +1,7 @@
-//! The log's redb file. One writer thread puts all queued operations into one transaction (group commit). The stored
-//! commit index may lag, but is never ahead of the stored entries.
+//! The log's redb file. One writer thread puts all queued operations into one transaction or one write of the journal
+//! (group commit). The stored commit index may lag, but is never ahead of the stored entries.
 
+mod journal;
 mod marker;
 mod writer;
 
@@ -11,6 +12,7 @@ use crate::format::level::FeatureLevel;
 use crate::format::record::Record;
 use crate::format::types::{LogId, Vote};
 use crate::util::lock;
+use journal::{EPOCH_KEY, Journal, Journaled};
 use marker::StoredLevels;
 use redb::Error::Corrupted;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
@@ -75,12 +77,21 @@ pub struct Recovered {
     pub purged: Option<(LogId, Hash)>,
     pub last: Option<Record>,
     levels: StoredLevels,
+    epoch: u64,
+}
+
+impl Recovered {
+    /// The last entry and its chain hash, even if it has been purged.
+    pub(super) fn newest(&self) -> Option<(LogId, Hash)> {
+        self.last.as_ref().map(|r| (r.id, r.hash)).or(self.purged)
+    }
 }
 
 /// Handle on the file; the writer thread holds the other one.
 pub struct Disk {
     pub space: Arc<DiskSpace>,
     reader: RwLock<Option<Arc<Database>>>,
+    journaled: Journaled,
     orders: SyncSender<(WriteOp, Flushed)>,
     /// For the writer.
     committed: Arc<Mutex<Option<LogId>>>,
@@ -116,14 +127,20 @@ impl Disk {
         durable: impl Fn(Option<LogId>) + Send + 'static,
     ) -> Result<(Self, Recovered), OpenError> {
         check_owner(&db, &path, owner)?;
-        let found = read_all(&db, &path).map_err(|why| damage::told(&path, why))?;
+        let mut found = read_all(&db, &path).map_err(|why| damage::told(&path, why))?;
         damage::check_pages(&mut db, &path)?;
+        let before = found.newest().map_or(Hash::ZERO, |(_, hash)| hash);
+        let journal = Journal::open(Arc::clone(&space), found.epoch, before);
+        let journal = journal.map_err(|why| damage::told(&path, why))?;
+        let journaled = Arc::clone(&journal.records);
+        found.last = lock(&journaled).last().cloned().or(found.last);
         let db = Arc::new(db);
         let (orders, queue) = sync_channel(QUEUE_LEN_MAX);
         let committed = Arc::new(Mutex::new(found.committed));
         let writer = Writer {
             db: Arc::clone(&db),
-            last: (found.last.as_ref().map(|r| r.id)).or(found.purged.map(|(id, _)| id)),
+            journal,
+            last: found.newest().map(|(id, _)| id),
             committed: Arc::clone(&committed),
             noted: Noted {
                 id: found.committed,
@@ -140,6 +157,7 @@ impl Disk {
         let disk = Self {
             space,
             reader: RwLock::new(Some(db)),
+            journaled,
             orders,
             committed,
             _writer: writer,
@@ -180,7 +198,12 @@ impl Disk {
         let reader = self.reader.read().unwrap_or_else(PoisonError::into_inner);
         let db = reader.as_ref();
         let db = db.ok_or_else(|| io::Error::other("the log is closed"))?;
-        read_range(db, start..end, bytes_max).map_err(io::Error::other)
+        // The journal comes first, because an entry leaves it only once it is in the tables.
+        let mut newer = lock(&self.journaled).clone();
+        newer.retain(|record| (start..end).contains(&record.id.index));
+        let split = newer.first().map_or(end, |record| record.id.index);
+        let older = read_range(db, start..split, bytes_max).map_err(io::Error::other)?;
+        Ok(join(older, split, newer))
     }
 
     /// Flush, stop the writer, let go of the file.
@@ -197,6 +220,15 @@ impl Drop for Disk {
     fn drop(&mut self) {
         self.space.give_up();
     }
+}
+
+/// Appends the records from index `split` on, unless a limit has ended the older ones before it.
+pub(super) fn join(mut older: Vec<Record>, split: u64, newer: Vec<Record>) -> Vec<Record> {
+    let reached = |last: &Record| last.id.index.saturating_add(1) >= split;
+    if older.last().is_none_or(reached) {
+        older.extend(newer);
+    }
+    older
 }
 
 fn stopped() -> io::Error {
@@ -263,6 +295,7 @@ fn read_all(db: &Database, path: &Path) -> Result<Recovered, redb::Error> {
         committed: read_meta(&meta, "committed", "commit index")?,
         vote: read_meta(&meta, "vote", "vote")?,
         levels: StoredLevels::read(&meta)?,
+        epoch: read_meta(&meta, EPOCH_KEY, "journal epoch")?.unwrap_or(0),
     };
     let before = found.purged.map_or(Hash::ZERO, |(_, hash)| hash);
     check_chain(&log, before, path).map(|()| found)

@@ -5,10 +5,10 @@ use redb::backends::FileBackend;
 use redb::{BackendError, Database, StorageBackend};
 use std::fs::OpenOptions;
 use std::io::{self, ErrorKind};
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -20,6 +20,9 @@ const AGAIN: Duration = Duration::from_millis(250);
 /// Of the file, in memory; half of it at most waits to be written. The newest entries are in memory anyway (`Store`).
 const CACHE_BYTES: usize = 1 << 20;
 
+/// These bytes of the file only pad redb's header to a page, and hold the journal. redb is not allowed to write them.
+pub(crate) const PADDING: Range<u64> = 480..4_096;
+
 /// On one disk.
 #[derive(Debug, Default)]
 pub struct DiskSpace {
@@ -27,9 +30,15 @@ pub struct DiskSpace {
     full: watch::Sender<Option<String>>,
     /// Who opens a log or closes it does not wait: he is told.
     patient: AtomicBool,
+    file: Option<Weak<dyn StorageBackend>>,
 }
 
 impl DiskSpace {
+    /// The file under the database, for writes to its [`PADDING`].
+    pub(super) fn file(&self) -> Option<Arc<dyn StorageBackend>> {
+        self.file.as_ref()?.upgrade()
+    }
+
     /// Why nothing is written now; none = there is room, as far as we know.
     pub fn full(&self) -> Option<String> {
         self.full.borrow().clone()
@@ -105,11 +114,15 @@ pub fn open(path: &Path) -> Result<(Database, Arc<DiskSpace>), redb::Error> {
     on(FileBackend::new(file.open(path)?)?, CACHE_BYTES)
 }
 
-fn on(
+pub(crate) fn on(
     file: impl StorageBackend,
     cache_bytes: usize,
 ) -> Result<(Database, Arc<DiskSpace>), redb::Error> {
-    let space = Arc::<DiskSpace>::default();
+    let file: Arc<dyn StorageBackend> = Arc::new(file);
+    let space = Arc::new(DiskSpace {
+        file: Some(Arc::downgrade(&file)),
+        ..DiskSpace::default()
+    });
     let patient = Patient {
         file,
         space: Arc::clone(&space),
@@ -120,14 +133,14 @@ fn on(
 }
 
 #[derive(Debug)]
-struct Patient<F> {
-    file: F,
+struct Patient {
+    file: Arc<dyn StorageBackend>,
     space: Arc<DiskSpace>,
 }
 
 type Edge = Bound<u64>;
 
-impl<F: StorageBackend> StorageBackend for Patient<F> {
+impl StorageBackend for Patient {
     fn len(&self) -> io::Result<u64> {
         self.file.len()
     }
@@ -149,6 +162,9 @@ impl<F: StorageBackend> StorageBackend for Patient<F> {
     /// The header, too: it has had its room since the file was made, but a file system that writes beside what it replaces wants it again (ZFS, where dstack keeps
     /// volumes). Whoever reads meanwhile may have to wait as well (`Store::fetch`).
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        if offset < PADDING.end && offset + data.len() as u64 > PADDING.start {
+            return Err(io::Error::other("redb tried to overwrite the journal"));
+        }
         self.space.patiently(|| self.file.write(offset, data))
     }
 

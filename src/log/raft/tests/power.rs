@@ -3,6 +3,7 @@
 
 mod copies;
 mod hung;
+mod journal;
 mod log;
 mod migration;
 mod newcomer;
@@ -13,10 +14,10 @@ use crate::files::Files;
 use crate::snapshot::Snapshots;
 use crate::storage::disk::Disk;
 use crate::storage::folder::{Folder, Page};
-use crate::storage::{LogStore, OpenError};
+use crate::storage::{LogStore, OpenError, space};
 use crate::tests::{app::application, owner};
 use crate::util::lock;
-use redb::{Database, StorageBackend};
+use redb::StorageBackend;
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, Read};
 use std::path::Path;
@@ -226,14 +227,11 @@ impl Drive {
             drive: self.clone(),
             file: LOG,
         };
-        let db = Database::builder()
-            .set_cache_size(1 << 20)
-            .create_with_backend(log);
-        let db = db.map_err(|why| OpenError::Disk {
+        let (db, space) = space::on(log, 1 << 20).map_err(|why| OpenError::Disk {
             path: path.clone(),
             why: why.to_string(),
         })?;
-        LogStore::with(|durable| Disk::on(db, Arc::default(), path, &owner(token), durable))
+        LogStore::with(|durable| Disk::on(db, space, path, &owner(token), durable))
     }
 
     /// All that an engine needs.

@@ -29,7 +29,7 @@ impl StoredLevels {
         Ok(read_meta(meta, KEY, "feature level")?.unwrap_or_default())
     }
 
-    fn level(&self) -> FeatureLevel {
+    pub fn level(&self) -> FeatureLevel {
         let levels = self.entries.values().copied();
         levels.fold(self.floor, Ord::max)
     }

@@ -1,12 +1,15 @@
-//! The writer thread. It drains its queue into one transaction, syncs once, and then completes every operation.
+//! The writer thread. It drains its queue into the journal or into one transaction, syncs once, and then completes
+//! every operation.
 
+use super::journal::{EPOCH_KEY, Journal};
 use super::marker::StoredLevels;
 use super::{Flushed, LOG, META, WriteOp};
 use crate::format::extend;
+use crate::format::level::FeatureLevel;
 use crate::format::record::Record;
 use crate::format::types::{LogId, log_index};
 use crate::util::lock;
-use redb::{Database, Durability, ReadableTable, WriteTransaction};
+use redb::{Database, Durability, ReadableTable, Table, WriteTransaction};
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
@@ -21,6 +24,7 @@ const IDLE: Duration = Duration::from_millis(200);
 /// Ends with its queue.
 pub struct Writer {
     pub db: Arc<Database>,
+    pub journal: Journal,
     /// The last entry in the file.
     pub last: Option<LogId>,
     /// By Raft's word.
@@ -89,10 +93,12 @@ impl Writer {
             let at_rest = at_rest || closing.is_some();
             let committed = *lock(&self.committed);
             let committed = self.noted.due(committed, &batch, at_rest);
-            let flush = !batch.is_empty() || committed.is_some();
+            // After a shutdown, the checksums of the tables cover even the last entry.
+            let drain = closing.is_some() && !self.journal.is_empty();
+            let flush = !batch.is_empty() || committed.is_some() || drain;
             if flush
                 && broken.is_none()
-                && let Err(why) = self.write(&batch, committed)
+                && let Err(why) = self.write(&batch, committed, closing.is_some())
             {
                 tracing::error!(%why, "cannot write the log; this node has stopped replicating. Restart it with a working disk");
                 broken = Some(why.to_string());
@@ -112,24 +118,55 @@ impl Writer {
         }
     }
 
-    /// One transaction, one fsync.
-    fn write(&mut self, batch: &[WriteOp], committed: Option<LogId>) -> Result<(), redb::Error> {
+    /// One fsync.
+    fn write(
+        &mut self,
+        batch: &[WriteOp],
+        committed: Option<LogId>,
+        is_last: bool,
+    ) -> Result<(), redb::Error> {
+        if committed.is_none()
+            && !is_last
+            && let Some(records) = self.plain_appends(batch)
+            && self.journal.append(&records)?
+        {
+            self.last = records.last().map(|record| record.id).or(self.last);
+            return Ok(());
+        }
+        self.transact(batch, committed)
+    }
+
+    /// The batch's records, if it only extends the log. Release 9bb57b5 knows no journal, so level 1 has none.
+    fn plain_appends<'a>(&self, batch: &'a [WriteOp]) -> Option<Vec<&'a Record>> {
+        let mut all = Vec::new();
+        for operation in batch {
+            match operation {
+                WriteOp::Append(records, raised) if raised.is_empty() => all.extend(records),
+                _ => return None,
+            }
+        }
+        let mut indexes = all.iter().zip(log_index(self.last)..);
+        let extends = indexes.all(|(record, index)| record.id.index == index);
+        (extends && self.levels.level() > FeatureLevel::V1).then_some(all)
+    }
+
+    /// Stores the journal's entries and then the batch.
+    fn transact(&mut self, batch: &[WriteOp], committed: Option<LogId>) -> Result<(), redb::Error> {
+        let journaled = lock(&self.journal.records).clone();
         let (mut last, mut levels) = (self.last, self.levels.clone());
         let mut txn = self.db.begin_write()?;
         txn.set_durability(Durability::Immediate)?;
         let noted = {
             let mut log = txn.open_table(LOG)?;
+            insert(&mut log, &journaled)?;
             for order in batch {
                 match order {
                     WriteOp::Append(records, raised) => {
                         for (id, level) in raised {
                             levels.appended(*id, *level);
                         }
-                        for record in records {
-                            let value = [&record.hash.0[..], &record.bytes].concat();
-                            log.insert(record.id.index, value.as_slice())?;
-                            last = Some(record.id);
-                        }
+                        insert(&mut log, records)?;
+                        last = records.last().map(|record| record.id).or(last);
                     }
                     WriteOp::Level(level) => levels.raise_floor(*level),
                     WriteOp::Vote(vote) => note(&txn, "vote", vote)?,
@@ -161,7 +198,13 @@ impl Writer {
         if levels != self.levels {
             levels.write(&txn, &self.layout)?;
         }
+        let has_journal = levels.level().max(self.levels.level()) > FeatureLevel::V1;
+        let epoch = self.journal.epoch() + u64::from(has_journal);
+        if has_journal {
+            note(&txn, EPOCH_KEY, &epoch)?;
+        }
         txn.commit()?;
+        self.journal.restart(epoch);
         (self.last, self.levels) = (last, levels);
         if noted.is_some() {
             let at = Instant::now();
@@ -169,6 +212,14 @@ impl Writer {
         }
         Ok(())
     }
+}
+
+fn insert(log: &mut Table<u64, &[u8]>, records: &[Record]) -> Result<(), redb::Error> {
+    for record in records {
+        let value = [&record.hash.0[..], &record.bytes].concat();
+        log.insert(record.id.index, value.as_slice())?;
+    }
+    Ok(())
 }
 
 /// Beside the entries.

@@ -1,0 +1,113 @@
+//! Every way in which one write of the journal can be torn, and every byte at which it can be damaged.
+
+use super::*;
+use crate::format::extend;
+use crate::tests::{id, large, normal};
+
+const EPOCH: u64 = 7;
+const BEFORE: Hash = Hash([9; 32]);
+const SECTOR_LEN: usize = 512;
+
+fn records(lens: &[usize]) -> Vec<Record> {
+    let mut before = BEFORE;
+    let record = |(index, len): (u64, &usize)| {
+        let entry = normal(id(1, index), 0, large(*len));
+        let record = Record::new(before, entry.log_id, extend(Vec::new(), &entry).into());
+        before = record.hash;
+        record
+    };
+    (0..).zip(lens).map(record).collect()
+}
+
+/// The padding after these writes, if it held `old`.
+fn written(old: &[u8], epoch: u64, writes: &[&[Record]]) -> Vec<u8> {
+    let (mut image, mut bytes) = (Image::new(), old.to_vec());
+    for write in writes {
+        assert!(image.push(epoch, &Vec::from_iter(*write)));
+    }
+    bytes.resize(room(), 0);
+    bytes[..image.0.len()].copy_from_slice(&image.0);
+    bytes
+}
+
+/// How many entries a restart finds. They must be the first of `all`.
+fn found(bytes: &[u8], all: &[Record]) -> Result<usize, String> {
+    let found = parse(bytes, EPOCH, BEFORE)?;
+    for (at, record) in found.iter().enumerate() {
+        assert_eq!((record.id, &record.bytes), (all[at].id, &all[at].bytes));
+    }
+    Ok(found.len())
+}
+
+#[test]
+fn a_torn_write_keeps_all_earlier_entries_and_is_not_damage() {
+    let all = records(&[300, 5, 400, 5, 700]);
+    // The previous epoch left the very same entries, which a truncation has removed.
+    for stale in [vec![0; room()], written(&[], EPOCH - 1, &[&all])] {
+        for acknowledged in [0, 2] {
+            let (earlier, newest) = all.split_at(acknowledged);
+            let old = match earlier {
+                [] => stale.clone(),
+                _ => written(&stale, EPOCH, &[earlier]),
+            };
+            let new = written(&old, EPOCH, &[earlier, newest]);
+            assert_eq!(found(&old, &all), Ok(acknowledged));
+            assert_eq!(found(&new, &all), Ok(all.len()));
+            let is_kept = |bytes: Vec<u8>| found(&bytes, &all).unwrap() >= acknowledged;
+            for cut in 0..=room() {
+                assert!(is_kept([&new[..cut], &old[cut..]].concat()), "{cut}");
+                assert!(is_kept([&old[..cut], &new[cut..]].concat()), "{cut}");
+            }
+            for sectors in 0..=u8::MAX {
+                let byte = |at: usize| match sectors
+                    >> ((to_usize(PADDING.start) + at) / SECTOR_LEN)
+                    & 1
+                {
+                    0 => old[at],
+                    _ => new[at],
+                };
+                assert!(is_kept((0..room()).map(byte).collect()), "{sectors:b}");
+            }
+        }
+    }
+}
+
+#[test]
+fn damage_before_the_newest_write_is_refused_with_its_offset() {
+    let all = records(&[5, 600, 5, 5]);
+    let whole = written(&[], EPOCH, &[&all[..1], &all[1..3], &all[3..]]);
+    let (_, synced) = parse_head(&whole).unwrap();
+    for at in 0..synced {
+        let mut bytes = whole.clone();
+        bytes[at] ^= 1 << (at % 8);
+        if at < HEAD_ROOM {
+            assert_eq!(found(&bytes, &all), Ok(all.len()), "{at}");
+            continue;
+        }
+        let why = found(&bytes, &all).unwrap_err();
+        let words: Vec<&str> = why.split([' ', ':']).collect();
+        let named = words[1].parse().unwrap()..=words[3].parse::<u64>().unwrap();
+        assert!(named.contains(&(PADDING.start + at as u64)), "{at}: {why}");
+    }
+    let mut erased = whole;
+    erased[HEAD_ROOM..].fill(0);
+    assert!(found(&erased, &all).is_err());
+}
+
+#[test]
+fn a_journal_that_is_newer_than_the_tables_is_refused() {
+    let all = records(&[5]);
+    assert!(found(&written(&[], EPOCH + 1, &[&all]), &all).is_err());
+}
+
+#[test]
+fn a_write_fits_to_the_last_byte_or_changes_nothing() {
+    let overhead = records(&[1_000])[0].bytes.len() - 1_000 + OVERHEAD + HEAD_ROOM;
+    let exact = records(&[room() - overhead]);
+    assert_eq!(found(&written(&[], EPOCH, &[&exact]), &exact), Ok(1));
+    for lens in [&[room() - overhead + 1][..], &[5, room()], &[70_000]] {
+        let mut image = Image::new();
+        assert!(!image.push(EPOCH, &Vec::from_iter(&records(lens))));
+        assert_eq!(image.0, Image::new().0);
+    }
+}
