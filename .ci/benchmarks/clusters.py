@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -28,6 +29,14 @@ class Cluster:
 
     ports: range
     pids: list[int]
+    # The output of `synod up`, which names its console.
+    output: Path | None = None
+
+    def experiment(self, command: str) -> None:
+        """Runs a command of `synod up`'s prompt, such as `delay 25`."""
+        output = self.output or sys.exit("This cluster has no console.")
+        console = wait_for("the console", lambda: re.search(r"Console: http://[\d.]+:(\d+)", output.read_text()))
+        request(int(console[1]), "/lab", {"command": command})
 
     def leader(self) -> int:
         """Waits for a leader, and returns its port."""
@@ -80,9 +89,9 @@ def memory_mb(pid: int, field: str = "VmRSS") -> float:
     return next(int(line.split()[1]) for line in lines if line.startswith(f"{field}:")) * 1024 / 1e6
 
 
-def cpu_s(pid: int) -> float:
+def cpu_s(pid: int, with_reaped: bool = False) -> float:
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    return sum(map(int, fields[11 : 15 if with_reaped else 13])) / os.sysconf("SC_CLK_TCK")
 
 
 def children(pid: int) -> list[int]:
@@ -125,7 +134,7 @@ def synod(*options: object, binary: str | None = None) -> Iterator[Cluster]:
         command += ["--base-http-port", first, "--rpc-port", first + NODES, "--udp-port-base", first + NODES, *options]
         with running(command, stdout=log, stderr=log) as up:
             wait_for("Synod", lambda: all(request(port, "/counter?consistency=linearizable") for port in ports))
-            yield Cluster(ports, children(up.pid))
+            yield Cluster(ports, children(up.pid), folder / "up.log")
 
 
 @contextlib.contextmanager
