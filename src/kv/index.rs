@@ -1,70 +1,328 @@
-//! The persistent ordered map behind every index. A clone takes O(1), and a change copies only what a clone shares.
+//! The persistent ordered map behind every index: a B+ tree whose clones share their nodes. A clone takes O(1), and a
+//! change copies only the shared nodes on its path.
 //!
-//! The library's own `range` visits most nodes outside the range, so searches descend the tree here.
+//! A key can own a large value (see `ByKey`), so the tree never keeps a key that has been replaced or removed.
 
-use immutable_chunkmap::map::{Map, NodeRef};
+use std::borrow::Borrow;
+use std::slice;
+use std::sync::Arc;
 
-/// Small chunks keep the first write after a clone cheap.
-pub(crate) const CHUNK_LEN: usize = 32;
+/// Small nodes keep the first write after a clone cheap.
+pub(crate) const NODE_LEN_MAX: usize = 32;
+/// A node that shrinks below this length is merged with its neighbour.
+const NODE_LEN_MIN: usize = NODE_LEN_MAX / 4;
 
-pub(crate) type Index<K, V> = Map<K, V, CHUNK_LEN>;
-type Node<'a, K, V> = NodeRef<'a, K, V, CHUNK_LEN>;
-
-/// The entries from the first one for which `is_before` is false. It must be true for a prefix of the keys.
-pub(crate) fn seek<K: Ord + Clone, V: Clone>(
-    index: &Index<K, V>,
-    is_before: impl Fn(&K) -> bool,
-) -> impl Iterator<Item = (&K, &V)> {
-    let mut pending = Vec::new();
-    let boundary = descend(index, &is_before, |node| pending.push(node));
-    let head = boundary.map(|(node, before)| node.pairs().skip(before));
-    let nodes = std::iter::from_fn(move || {
-        let node = pending.pop()?;
-        pending.extend(std::iter::successors(node.right(), Node::left));
-        Some(node)
-    });
-    let head = head.into_iter().flatten();
-    head.chain(nodes.flat_map(|node| node.pairs()))
+#[derive(Clone)]
+pub(crate) struct Index<K, V> {
+    root: Node<K, V>,
+    len: usize,
 }
 
-/// The last entry for which `is_before` is true.
-pub(crate) fn last_before<K: Ord + Clone, V: Clone>(
-    index: &Index<K, V>,
-    is_before: impl Fn(&K) -> bool,
-) -> Option<(&K, &V)> {
-    let (node, before) = descend(index, &is_before, |_| {})?;
-    node.pairs().nth(before - 1)
+/// All leaves have the same depth, and only the root may be empty.
+#[derive(Clone)]
+enum Node<K, V> {
+    Leaf(Arc<Vec<(K, V)>>),
+    Branch(Arc<Vec<Child<K, V>>>),
 }
 
-/// Finds the last chunk with keys that are before, and counts them. `later` gets the nodes on the path that follow that
-/// chunk, the nearest one last.
-fn descend<'a, K: Ord + Clone, V: Clone>(
-    index: &'a Index<K, V>,
-    is_before: &impl Fn(&K) -> bool,
-    mut later: impl FnMut(Node<'a, K, V>),
-) -> Option<(Node<'a, K, V>, usize)> {
-    let is_before_at = |node: &Node<'a, K, V>, at| {
-        let entry = node.pairs().nth(at);
-        entry.is_some_and(|(key, _)| is_before(key))
-    };
-    let (mut next, mut boundary) = (index.root(), None);
-    while let Some(node) = next {
-        if is_before_at(&node, 0) {
-            next = node.right();
-            boundary = Some(node);
-        } else {
-            next = node.left();
-            later(node);
+/// A subtree and its first key.
+type Child<K, V> = (K, Node<K, V>);
+
+impl<K, V> Default for Index<K, V> {
+    fn default() -> Self {
+        let root = Node::Leaf(Arc::default());
+        Self { root, len: 0 }
+    }
+}
+
+impl<K: Ord + Clone, V: Clone> Index<K, V> {
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(crate) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    where
+        K: Borrow<Q>,
+    {
+        self.get_key_value(key).map(|(_, value)| value)
+    }
+
+    pub(crate) fn get_key_value<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(&K, &V)>
+    where
+        K: Borrow<Q>,
+    {
+        let last = self.last_before(|it| it.borrow() <= key);
+        last.filter(|(last, _)| K::borrow(last) == key)
+    }
+
+    /// The last entry for which `is_before` is true. It must be true for a prefix of the keys.
+    pub(crate) fn last_before(&self, is_before: impl Fn(&K) -> bool) -> Option<(&K, &V)> {
+        let mut node = &self.root;
+        loop {
+            match node {
+                Node::Branch(children) => {
+                    node = &children[count(children, &is_before).checked_sub(1)?].1;
+                }
+                Node::Leaf(entries) => {
+                    let (key, value) = &entries[count(entries, &is_before).checked_sub(1)?];
+                    return Some((key, value));
+                }
+            }
         }
     }
-    let node = boundary?;
-    let (mut low, mut high) = (1, CHUNK_LEN);
-    while low < high {
-        let middle = low.midpoint(high);
-        match is_before_at(&node, middle) {
-            true => low = middle + 1,
-            false => high = middle,
+
+    /// The entries from the first one for which `is_before` is false. It must be true for a prefix of the keys.
+    pub(crate) fn seek(&self, is_before: impl Fn(&K) -> bool) -> Iter<'_, K, V> {
+        let (mut node, mut branches) = (&self.root, Vec::new());
+        loop {
+            match node {
+                Node::Branch(children) => {
+                    let at = count(children, &is_before).saturating_sub(1);
+                    branches.push(children[at + 1..].iter());
+                    node = &children[at].1;
+                }
+                Node::Leaf(entries) => {
+                    let leaf = entries[count(entries, &is_before)..].iter();
+                    return Iter { branches, leaf };
+                }
+            }
         }
     }
-    Some((node, low))
+
+    pub(crate) fn iter(&self) -> Iter<'_, K, V> {
+        self.seek(|_| false)
+    }
+
+    /// Replaces an equal key too, and returns its value.
+    pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
+        let is_append = self.root.last_key().is_none_or(|last| *last < key);
+        let replaced = self.root.insert(key, value, is_append);
+        self.len += usize::from(replaced.is_none());
+        if self.root.len() > NODE_LEN_MAX {
+            let second = self.root.split(is_append);
+            let first = self.root.clone().into_child();
+            self.root = Node::Branch(Arc::new(vec![first, second]));
+        }
+        replaced
+    }
+
+    pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
+        let removed = self.root.remove(key)?;
+        self.len -= 1;
+        while let Node::Branch(children) = &self.root
+            && let [(_, only)] = &children[..]
+        {
+            self.root = only.clone();
+        }
+        Some(removed)
+    }
+
+    /// Changes the values of the keys from `first` to `last`, inclusive.
+    pub(crate) fn update_range<Q: Ord + ?Sized>(
+        &mut self,
+        first: &Q,
+        last: &Q,
+        update: impl Fn(&mut V),
+    ) where
+        K: Borrow<Q>,
+    {
+        self.root.update_range(first, last, &update);
+    }
+
+    /// The number of leaves, and the height.
+    #[cfg(test)]
+    pub(crate) fn shape(&self) -> (usize, usize) {
+        let (mut level, mut height) = (vec![&self.root], 1);
+        while let Node::Branch(_) = level[0] {
+            let children = level.into_iter().flat_map(|node| match node {
+                Node::Branch(children) => children.iter().map(|(_, child)| child),
+                Node::Leaf(_) => panic!("the leaves differ in depth"),
+            });
+            (level, height) = (children.collect(), height + 1);
+        }
+        (level.len(), height)
+    }
+}
+
+impl<K: Ord + Clone, V: Clone> Node<K, V> {
+    fn len(&self) -> usize {
+        match self {
+            Self::Leaf(entries) => entries.len(),
+            Self::Branch(children) => children.len(),
+        }
+    }
+
+    fn first_key(&self) -> Option<&K> {
+        match self {
+            Self::Leaf(entries) => entries.first().map(|(key, _)| key),
+            Self::Branch(children) => children.first().map(|(key, _)| key),
+        }
+    }
+
+    fn last_key(&self) -> Option<&K> {
+        match self {
+            Self::Leaf(entries) => entries.last().map(|(key, _)| key),
+            Self::Branch(children) => children.last()?.1.last_key(),
+        }
+    }
+
+    fn into_child(self) -> Child<K, V> {
+        let first = self.first_key().expect("only the root may be empty");
+        (first.clone(), self)
+    }
+
+    /// The caller splits this node if it becomes too long.
+    fn insert(&mut self, key: K, value: V, is_append: bool) -> Option<V> {
+        match self {
+            Self::Leaf(entries) => {
+                let entries = Arc::make_mut(entries);
+                match entries.binary_search_by(|(it, _)| it.cmp(&key)) {
+                    Ok(at) => Some(std::mem::replace(&mut entries[at], (key, value)).1),
+                    Err(at) => {
+                        insert_at(entries, at, (key, value));
+                        None
+                    }
+                }
+            }
+            Self::Branch(children) => {
+                let children = Arc::make_mut(children);
+                let at = count(children, |first| *first <= key).saturating_sub(1);
+                let (first, child) = &mut children[at];
+                if key <= *first {
+                    *first = key.clone();
+                }
+                let replaced = child.insert(key, value, is_append);
+                split_if_long(children, at, is_append);
+                replaced
+            }
+        }
+    }
+
+    /// The caller merges this node if it becomes too short.
+    fn remove(&mut self, key: &K) -> Option<V> {
+        match self {
+            Self::Leaf(entries) => {
+                let at = entries.binary_search_by(|(it, _)| it.cmp(key)).ok()?;
+                Some(Arc::make_mut(entries).remove(at).1)
+            }
+            Self::Branch(children) => {
+                let at = count(children, |first| first <= key).checked_sub(1)?;
+                let children = Arc::make_mut(children);
+                let (first, child) = &mut children[at];
+                let removed = child.remove(key)?;
+                if let Some(remaining) = child.first_key() {
+                    first.clone_from(remaining);
+                    merge_if_short(children, at);
+                } else {
+                    children.remove(at);
+                }
+                Some(removed)
+            }
+        }
+    }
+
+    fn update_range<Q: Ord + ?Sized>(&mut self, first: &Q, last: &Q, update: &impl Fn(&mut V))
+    where
+        K: Borrow<Q>,
+    {
+        match self {
+            Self::Leaf(entries) => {
+                let start = count(entries, |key| key.borrow() < first);
+                let end = count(entries, |key| key.borrow() <= last);
+                for (_, value) in &mut Arc::make_mut(entries)[start..end] {
+                    update(value);
+                }
+            }
+            Self::Branch(children) => {
+                let start = count(children, |key| key.borrow() <= first).saturating_sub(1);
+                let end = count(children, |key| key.borrow() <= last);
+                for (_, child) in &mut Arc::make_mut(children)[start..end] {
+                    child.update_range(first, last, update);
+                }
+            }
+        }
+    }
+
+    /// Splits off the second half. After an append the node stays full instead, so that rising keys waste no memory.
+    fn split(&mut self, is_append: bool) -> Child<K, V> {
+        let at = match is_append {
+            true => NODE_LEN_MAX,
+            false => self.len() / 2,
+        };
+        let rest = match self {
+            Self::Leaf(entries) => Self::Leaf(Arc::make_mut(entries).split_off(at).into()),
+            Self::Branch(children) => Self::Branch(Arc::make_mut(children).split_off(at).into()),
+        };
+        rest.into_child()
+    }
+
+    fn append(&mut self, next: Self) {
+        fn join<T: Clone>(items: &mut Arc<Vec<T>>, next: Arc<Vec<T>>) {
+            let items = Arc::make_mut(items);
+            items.reserve_exact(next.len());
+            items.extend(Arc::unwrap_or_clone(next));
+        }
+        match (self, next) {
+            (Self::Leaf(entries), Self::Leaf(next)) => join(entries, next),
+            (Self::Branch(children), Self::Branch(next)) => join(children, next),
+            _ => unreachable!("all leaves have the same depth"),
+        }
+    }
+}
+
+/// The number of leading items whose key satisfies `is_before`.
+fn count<K, T>(items: &[(K, T)], is_before: impl Fn(&K) -> bool) -> usize {
+    items.partition_point(|(key, _)| is_before(key))
+}
+
+/// `Vec::insert` would double the capacity, which a node never needs.
+fn insert_at<T>(items: &mut Vec<T>, at: usize, item: T) {
+    if items.len() == items.capacity() {
+        items.reserve_exact(NODE_LEN_MAX + 1 - items.len());
+    }
+    items.insert(at, item);
+}
+
+fn split_if_long<K: Ord + Clone, V: Clone>(
+    children: &mut Vec<Child<K, V>>,
+    at: usize,
+    is_append: bool,
+) {
+    if children[at].1.len() > NODE_LEN_MAX {
+        let rest = children[at].1.split(is_append);
+        insert_at(children, at + 1, rest);
+    }
+}
+
+fn merge_if_short<K: Ord + Clone, V: Clone>(children: &mut Vec<Child<K, V>>, at: usize) {
+    if children[at].1.len() < NODE_LEN_MIN && children.len() > 1 {
+        let left = at.saturating_sub(1);
+        let (_, right) = children.remove(left + 1);
+        children[left].1.append(right);
+        split_if_long(children, left, false);
+    }
+}
+
+/// Entries in the order of their keys.
+pub(crate) struct Iter<'a, K, V> {
+    /// The subtrees that follow on each level, from the root down.
+    branches: Vec<slice::Iter<'a, Child<K, V>>>,
+    leaf: slice::Iter<'a, (K, V)>,
+}
+
+impl<'a, K, V> Iterator for Iter<'a, K, V> {
+    type Item = (&'a K, &'a V);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            if let Some((key, value)) = self.leaf.next() {
+                return Some((key, value));
+            }
+            match self.branches.last_mut()?.next() {
+                Some((_, Node::Leaf(entries))) => self.leaf = entries.iter(),
+                Some((_, Node::Branch(children))) => self.branches.push(children.iter()),
+                None => _ = self.branches.pop(),
+            }
+        }
+    }
 }

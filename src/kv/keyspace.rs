@@ -8,7 +8,7 @@ pub(crate) use stored::{Loader, Record};
 
 use crate::budget::{Budget, HISTORY_STEPS, STEP_BYTES};
 use crate::error::Error;
-use crate::index::{self, CHUNK_LEN, Index};
+use crate::index::Index;
 use crate::request::KeyRange;
 use crate::version::{ByKey, ByLease, KeyId, Metadata, Position, Version};
 use bytes::Bytes;
@@ -60,11 +60,11 @@ impl Default for Keyspace {
             revision: 1,
             compacted: NEVER_COMPACTED,
             sweep_from: None,
-            latest: Index::new(),
-            older: Index::new(),
+            latest: Index::default(),
+            older: Index::default(),
             next_key_id: KeyId::default(),
-            leased: Index::new(),
-            changes: Index::new(),
+            leased: Index::default(),
+            changes: Index::default(),
             bytes: 0,
             live_bytes: 0,
             live_keys: 0,
@@ -109,7 +109,7 @@ impl Keyspace {
 
     /// The version that was live at a readable revision.
     pub(crate) fn get_at(&self, key: &[u8], revision: i64) -> Option<&Version> {
-        let (latest, deleted_at) = self.latest.get_full(key)?;
+        let (latest, deleted_at) = self.latest.get_key_value(key)?;
         self.resolve(&latest.0, *deleted_at, revision)
     }
 
@@ -129,7 +129,7 @@ impl Keyspace {
     /// The newest superseded version before `end` that has the key of `version`.
     fn older_before(&self, version: &Version, end: Position) -> Option<(&Version, DeletedAt)> {
         let id = version.key_id();
-        let found = index::last_before(&self.older, |older| *older < (id, end));
+        let found = self.older.last_before(|older| *older < (id, end));
         let (_, (older, deleted_at)) = found.filter(|((older_id, _), _)| *older_id == id)?;
         Some((older, *deleted_at))
     }
@@ -162,30 +162,35 @@ impl Keyspace {
             Ok(())
         };
         if range.end.is_empty() {
-            return self.latest.get_full(&range.key[..]).map_or(Ok(()), step);
+            return self
+                .latest
+                .get_key_value(&range.key[..])
+                .map_or(Ok(()), step);
         }
-        index::seek(&self.latest, |latest| latest.order() < &range.key[..])
+        self.latest
+            .seek(|latest| latest.order() < &range.key[..])
             .take_while(|(latest, _)| range.contains(latest.order()))
             .try_for_each(&mut step)
     }
 
     /// The live versions with this lease, in key order.
     pub(crate) fn leased_to(&self, lease: i64) -> impl Iterator<Item = &Version> {
-        index::seek(&self.leased, move |leased| leased.0.lease() < lease)
+        self.leased
+            .seek(|leased| leased.0.lease() < lease)
             .map(|(leased, ())| &leased.0)
             .take_while(move |version| version.lease() == lease)
     }
 
     /// The lease of each live key that has one.
     pub(crate) fn leases_in_use(&self) -> impl Iterator<Item = i64> {
-        self.leased.into_iter().map(|(leased, ())| leased.0.lease())
+        self.leased.iter().map(|(leased, ())| leased.0.lease())
     }
 
     pub(crate) fn changes_from(
         &self,
         from: Position,
     ) -> impl Iterator<Item = (&Position, &Change)> {
-        index::seek(&self.changes, move |position| *position < from)
+        self.changes.seek(|position| *position < from)
     }
 
     /// Begins the next revision. It exists only once something has changed.
@@ -202,11 +207,11 @@ impl Keyspace {
                 self.retire(&replaced);
             }
             let place = (replaced.key_id(), replaced.position());
-            self.older.insert_cow(place, (replaced, deleted_at));
+            self.older.insert(place, (replaced, deleted_at));
         }
-        self.latest.insert_cow(ByKey(version.clone()), NOT_DELETED);
+        self.latest.insert(ByKey(version.clone()), NOT_DELETED);
         if version.lease() != 0 {
-            self.leased.insert_cow(ByLease(version.clone()), ());
+            self.leased.insert(ByLease(version.clone()), ());
         }
         self.bytes += version.cost_bytes();
         self.live_bytes += version.cost_bytes();
@@ -215,22 +220,27 @@ impl Keyspace {
 
     /// The newest version of `key`, even if it is deleted.
     fn latest_of(&self, key: &[u8]) -> Option<(Version, DeletedAt)> {
-        let (latest, deleted_at) = self.latest.get_full(key)?;
+        let (latest, deleted_at) = self.latest.get_key_value(key)?;
         Some((latest.0.clone(), *deleted_at))
     }
 
     /// Accounts for a version that is no longer live.
     fn retire(&mut self, version: &Version) {
         if version.lease() != 0 {
-            self.leased.remove_cow(&ByLease(version.clone()));
+            self.leased.remove(&ByLease(version.clone()));
         }
         self.live_bytes -= version.cost_bytes();
         self.live_keys -= 1;
     }
 
     fn mark_deleted(&mut self, version: &Version, revision: i64) {
-        let deleted_at = self.latest.get_mut_cow(version.key());
-        *deleted_at.expect("a live version is the latest one") = revision;
+        self.mark_range_deleted(version, version, revision);
+    }
+
+    /// Keys that were deleted earlier keep their revision.
+    fn mark_range_deleted(&mut self, first: &Version, last: &Version, revision: i64) {
+        let mark = |deleted_at: &mut DeletedAt| *deleted_at = revision.min(*deleted_at);
+        self.latest.update_range(first.key(), last.key(), mark);
     }
 }
 
@@ -264,15 +274,11 @@ impl Writer<'_> {
         self.record(Change::Put(version));
     }
 
-    /// Deletes `versions`, which are all the live ones in `range`.
-    pub(crate) fn delete_range(&mut self, range: &KeyRange, versions: &[Version]) {
-        // The library's range may visit every chunk, which pays only if there are more keys to mark than chunks.
-        let is_large = versions.len() > 1 + self.keyspace.latest.len() / CHUNK_LEN;
-        let Some(bounds) = range.bounds().filter(|_| is_large) else {
-            return self.delete(versions);
-        };
-        for (_, deleted_at) in self.keyspace.latest.range_mut_cow::<[u8], _>(bounds) {
-            *deleted_at = self.next.revision.min(*deleted_at);
+    /// Deletes `versions`, which are all the live ones in some range, in key order.
+    pub(crate) fn delete_range(&mut self, versions: &[Version]) {
+        if let Some((first, last)) = versions.first().zip(versions.last()) {
+            let revision = self.next.revision;
+            self.keyspace.mark_range_deleted(first, last, revision);
         }
         self.record_deletes(versions);
     }
@@ -296,7 +302,7 @@ impl Writer<'_> {
 
     fn record(&mut self, change: Change) {
         self.keyspace.revision = self.next.revision;
-        self.keyspace.changes.insert_cow(self.next, change);
+        self.keyspace.changes.insert(self.next, change);
         self.next = self.next.next();
     }
 }

@@ -42,12 +42,12 @@ impl Leases {
     }
 
     pub(crate) fn by_id(&self) -> impl Iterator<Item = (i64, Lease)> {
-        self.by_id.into_iter().map(|(id, lease)| (*id, *lease))
+        self.by_id.iter().map(|(id, lease)| (*id, *lease))
     }
 
     /// Each deadline and its lease, earliest first.
     pub(crate) fn by_deadline(&self) -> impl Iterator<Item = (u64, i64)> {
-        self.by_deadline.into_iter().map(|(entry, ())| *entry)
+        self.by_deadline.iter().map(|(entry, ())| *entry)
     }
 
     /// Returns the lease's id and its time to live.
@@ -90,15 +90,15 @@ impl Leases {
 
     pub(crate) fn renew_all(&mut self, now_ms: u64) {
         let old = std::mem::take(&mut self.by_id);
-        self.by_deadline = Index::new();
-        for (id, lease) in &old {
+        self.by_deadline = Index::default();
+        for (id, lease) in old.iter() {
             self.insert(*id, Lease::starting(now_ms, lease.ttl_s));
         }
     }
 
     pub(crate) fn remove(&mut self, id: i64) -> Result<(), Error> {
-        let lease = self.by_id.remove_cow(&id).ok_or(Error::LeaseNotFound)?;
-        self.by_deadline.remove_cow(&(lease.deadline_ms, id));
+        let lease = self.by_id.remove(&id).ok_or(Error::LeaseNotFound)?;
+        self.by_deadline.remove(&(lease.deadline_ms, id));
         Ok(())
     }
 
@@ -113,9 +113,9 @@ impl Leases {
     }
 
     fn insert(&mut self, id: i64, lease: Lease) {
-        if let Some(old) = self.by_id.insert_cow(id, lease) {
-            self.by_deadline.remove_cow(&(old.deadline_ms, id));
+        if let Some(old) = self.by_id.insert(id, lease) {
+            self.by_deadline.remove(&(old.deadline_ms, id));
         }
-        self.by_deadline.insert_cow((lease.deadline_ms, id), ());
+        self.by_deadline.insert((lease.deadline_ms, id), ());
     }
 }

@@ -4,7 +4,7 @@
 //! only while it has no lease and has never had a key, because a new one would repeat its revisions.
 
 use crate::error::Error;
-use crate::index::{self, Index};
+use crate::index::Index;
 use crate::machine::Kv;
 use crate::request::Command;
 use crate::response::Response;
@@ -86,10 +86,10 @@ impl Default for Namespaces {
         Self {
             blank,
             quota_bytes: DEFAULT_ALL_APPS_QUOTA_BYTES,
-            stores: Index::new(),
+            stores: Index::default(),
             last_change: 0,
-            by_change: Index::new(),
-            by_expiry: Index::new(),
+            by_change: Index::default(),
+            by_expiry: Index::default(),
             used_bytes: 0,
             history_bytes: 0,
             leases: 0,
@@ -112,7 +112,7 @@ impl StateMachine for Namespaces {
     }
 
     fn snapshot(&self) -> NamespacesSnapshot {
-        let stores = self.stores.into_iter();
+        let stores = self.stores.iter();
         let stores = stores.map(|(app, (kv, change))| (*app, *change, kv.snapshot()));
         NamespacesSnapshot {
             blank: self.blank.snapshot(),
@@ -255,21 +255,21 @@ impl Namespaces {
         self.history_bytes += kv.history_bytes();
         self.leases += kv.lease_count();
         if let Some(expiry_ms) = kv.next_expiry_ms() {
-            self.by_expiry.insert_cow((expiry_ms, app), ());
+            self.by_expiry.insert((expiry_ms, app), ());
         }
-        self.by_change.insert_cow(change, app);
-        self.stores.insert_cow(app, (kv, change));
+        self.by_change.insert(change, app);
+        self.stores.insert(app, (kv, change));
     }
 
     fn remove(&mut self, app: Address) -> Option<Kv> {
-        let (kv, change) = self.stores.remove_cow(&app)?;
+        let (kv, change) = self.stores.remove(&app)?;
         self.used_bytes -= kv.used_bytes();
         self.history_bytes -= kv.history_bytes();
         self.leases -= kv.lease_count();
         if let Some(expiry_ms) = kv.next_expiry_ms() {
-            self.by_expiry.remove_cow(&(expiry_ms, app));
+            self.by_expiry.remove(&(expiry_ms, app));
         }
-        self.by_change.remove_cow(&change);
+        self.by_change.remove(&change);
         Some(kv)
     }
 }
@@ -288,12 +288,12 @@ impl Namespaces {
 
     /// The namespaces that may have changed since [`Self::last_change`] returned `change`. It visits no others.
     pub fn changed_after(&self, change: u64) -> impl Iterator<Item = Address> {
-        index::seek(&self.by_change, move |it| *it <= change).map(|(_, app)| *app)
+        self.by_change.seek(|it| *it <= change).map(|(_, app)| *app)
     }
 
     /// The namespaces with a lease that is due at this log time, earliest first. It visits no others.
     pub fn expiring_by(&self, time_ms: u64) -> impl Iterator<Item = Address> {
-        let expiries = self.by_expiry.into_iter().map(|(entry, ())| *entry);
+        let expiries = self.by_expiry.iter().map(|(entry, ())| *entry);
         let due = expiries.take_while(move |(expiry_ms, _)| *expiry_ms <= time_ms);
         due.map(|(_, app)| app)
     }

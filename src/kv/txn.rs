@@ -236,7 +236,7 @@ pub(crate) fn delete(
     for version in returned {
         budget.respond(version.data_bytes())?;
     }
-    writer.delete_range(&request.range, &versions);
+    writer.delete_range(&versions);
     Ok(DeleteResponse {
         revision: writer.keyspace().revision(),
         deleted: versions.len() as i64,

@@ -3,6 +3,7 @@
 use crate::response::KeyValue;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use std::iter::repeat_n;
 use std::sync::Arc;
 
 /// What the quota charges for a version on top of its key and value: its header, the allocator's, and its entries in the
@@ -71,7 +72,15 @@ impl Version {
             key,
             value,
         ];
-        Self(fields.concat().into())
+        // Converting a `Vec` would allocate and copy twice.
+        let mut bytes: Arc<[u8]> = repeat_n(0, KEY_AT + key.len() + value.len()).collect();
+        let mut rest = Arc::get_mut(&mut bytes).expect("it has no other owner yet");
+        for field in fields {
+            let place;
+            (place, rest) = rest.split_at_mut(field.len());
+            place.copy_from_slice(field);
+        }
+        Self(bytes)
     }
 
     #[inline]

@@ -80,21 +80,21 @@ impl Keyspace {
                     let keys: Vec<_> = versions.iter().map(copy).collect();
                     self.bytes += tombstone_bytes(&keys);
                     self.changes
-                        .insert_cow(position, Change::Tombstones(keys.into()));
+                        .insert(position, Change::Tombstones(keys.into()));
                 }
             }
             Change::Tombstones(keys) => self.bytes -= tombstone_bytes(keys),
         }
         if !is_kept {
-            self.changes.remove_cow(&position);
+            self.changes.remove(&position);
         }
     }
 
     /// Removes a version that is no longer live from the indexes of keys.
     pub(super) fn free(&mut self, version: &Version) {
         let older = (version.key_id(), version.position());
-        if self.older.remove_cow(&older).is_none() {
-            self.latest.remove_cow(&ByKey(version.clone()));
+        if self.older.remove(&older).is_none() {
+            self.latest.remove(&ByKey(version.clone()));
         }
         self.bytes -= version.cost_bytes();
     }

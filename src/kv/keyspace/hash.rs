@@ -17,7 +17,7 @@ impl Keyspace {
         };
         self.check_readable(revision)?;
         let mut hasher = Sha256::new();
-        for (latest, deleted_at) in &self.latest {
+        for (latest, deleted_at) in self.latest.iter() {
             if let Some(version) = self.resolve(&latest.0, *deleted_at, self.compacted) {
                 hash_put(&mut hasher, version);
             }

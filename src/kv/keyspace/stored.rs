@@ -49,7 +49,7 @@ impl Keyspace {
         let base = self
             .base()
             .map(|base| Record::Base(base.metadata(), Raw(base.key()), Raw(base.value())));
-        let changes = self.changes.into_iter().map(|(at, change)| match change {
+        let changes = self.changes.iter().map(|(at, change)| match change {
             Change::Put(put) => Record::Put(put.metadata(), Raw(put.key()), Raw(put.value())),
             Change::Delete(versions) => {
                 let keys = versions.iter().map(|version| Raw(version.key()));
@@ -65,7 +65,7 @@ impl Keyspace {
     /// The versions that precede the first change, in key order. A key has at most one.
     fn base(&self) -> impl Iterator<Item = &Version> {
         let first = self.first_position().unwrap_or_default();
-        self.latest.into_iter().filter_map(move |(latest, _)| {
+        self.latest.iter().filter_map(move |(latest, _)| {
             if latest.0.position() < first {
                 return Some(&latest.0);
             }
@@ -75,7 +75,7 @@ impl Keyspace {
 
     /// `None` only before the first write, because the newest revision always stays in the history.
     fn first_position(&self) -> Option<Position> {
-        self.changes.into_iter().next().map(|(first, _)| *first)
+        self.changes.iter().next().map(|(first, _)| *first)
     }
 }
 
@@ -188,7 +188,7 @@ impl Loader {
         ensure(continues, "a put does not continue its key's history")?;
         self.keyspace.install(&version, replaced);
         let change = Change::Put(version);
-        self.keyspace.changes.insert_cow(position, change);
+        self.keyspace.changes.insert(position, change);
         Ok(())
     }
 
@@ -204,7 +204,7 @@ impl Loader {
             versions.push(live);
         }
         let change = Change::Delete(versions.into());
-        self.keyspace.changes.insert_cow(position, change);
+        self.keyspace.changes.insert(position, change);
         Ok(())
     }
 
@@ -226,7 +226,7 @@ impl Loader {
         }
         self.keyspace.bytes += tombstone_bytes(&keys);
         let change = Change::Tombstones(keys.into());
-        self.keyspace.changes.insert_cow(position, change);
+        self.keyspace.changes.insert(position, change);
         Ok(())
     }
 }
