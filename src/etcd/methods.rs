@@ -11,7 +11,7 @@ use axum::http::{Response, header};
 use futures_util::future::BoxFuture;
 use tonic::Code;
 
-type Responding = BoxFuture<'static, Result<Response<Body>>>;
+pub type Responding = BoxFuture<'static, Result<Response<Body>>>;
 
 pub struct Method {
     /// The name in metrics.

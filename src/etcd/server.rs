@@ -3,7 +3,7 @@
 use crate::call::{Call, within};
 use crate::duties;
 use crate::error::{Error, Result};
-use crate::methods::{self, METHODS};
+use crate::methods::{self, METHODS, Responding};
 use crate::metrics::{Counter, MethodCount, Metrics};
 use crate::node::{Access, Denied, Node};
 use crate::pool::Pools;
@@ -16,6 +16,7 @@ use axum::body::{Body, HttpBody};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use bytes::Bytes;
+use futures_util::future::Either;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use synod_kv::Kv;
@@ -86,7 +87,7 @@ impl Etcd {
         B::Error: Into<axum::BoxError>,
     {
         let (request, body) = request.into_parts();
-        Arc::clone(&self.0).respond(request, Body::new(body), access)
+        Arc::clone(&self.0).respond(&request, Body::new(body), access)
     }
 
     /// The error for a request that the caller refuses itself, in the request's protocol.
@@ -139,45 +140,50 @@ impl Etcd {
 }
 
 impl Server {
-    async fn respond(
+    /// The future does not keep the request's head, so that a waiting call holds little memory.
+    fn respond(
         self: Arc<Self>,
-        request: Parts,
-        body: Body,
-        access: Arc<dyn Access>,
-    ) -> Response<Body> {
-        let call = Call::new(Arc::clone(&self.shared), access, &request);
-        let protocol = call.protocol;
-        if protocol == Protocol::Json && request.uri.path() == "/version" {
-            return version(&request.method);
-        }
-        let index = match methods::find(protocol, request.uri.path()) {
-            Ok(_) if request.method != Method::POST => return only_allow("POST", protocol),
-            Ok(index) => index,
-            Err(why) => return transport::failure(protocol, why),
-        };
-        let (total, failed) = &self.calls[index];
-        total.add(1);
-        let served = self.serve(&METHODS[index], call, &request, body).await;
-        served.unwrap_or_else(|why| {
-            failed.add(1);
-            transport::failure(protocol, why)
-        })
-    }
-
-    async fn serve(
-        &self,
-        method: &methods::Method,
-        call: Call,
         request: &Parts,
         body: Body,
-    ) -> Result<Response<Body>> {
-        if method.needs_token {
-            call.access.authorize(token(&request.headers))?;
+        access: Arc<dyn Access>,
+    ) -> impl Future<Output = Response<Body>> + Send + use<> {
+        let call = Call::new(Arc::clone(&self.shared), access, request);
+        let (protocol, deadline) = (call.protocol, call.deadline);
+        let at_once = |response| Either::Left(std::future::ready(response));
+        if protocol == Protocol::Json && request.uri.path() == "/version" {
+            return at_once(version(&request.method));
         }
-        call.check_leader()?;
-        let input = Reader::new(body, call.protocol, &call.scope().pools.request_bytes)?;
-        within(call.deadline, (method.serve)(call, input, request)).await
+        let index = match methods::find(protocol, request.uri.path()) {
+            Ok(_) if request.method != Method::POST => {
+                return at_once(only_allow("POST", protocol));
+            }
+            Ok(index) => index,
+            Err(why) => return at_once(transport::failure(protocol, why)),
+        };
+        let (total, _) = &self.calls[index];
+        total.add(1);
+        let started = start(&METHODS[index], call, request, body);
+        Either::Right(async move {
+            let served = match started {
+                Ok(serving) => within(deadline, serving).await,
+                Err(why) => Err(why),
+            };
+            served.unwrap_or_else(|why| {
+                let (_, failed) = &self.calls[index];
+                failed.add(1);
+                transport::failure(protocol, why)
+            })
+        })
     }
+}
+
+fn start(method: &methods::Method, call: Call, request: &Parts, body: Body) -> Result<Responding> {
+    if method.needs_token {
+        call.access.authorize(token(&request.headers))?;
+    }
+    call.check_leader()?;
+    let input = Reader::new(body, call.protocol, &call.scope().pools.request_bytes)?;
+    Ok((method.serve)(call, input, request))
 }
 
 fn token(headers: &HeaderMap) -> Option<&[u8]> {

@@ -85,6 +85,16 @@ impl Log {
         self.0.out.store.commit_timer().totals()
     }
 
+    /// [`Status::fault`] alone, which is cheap enough to check for each request.
+    pub fn stop_reason(&self) -> Option<String> {
+        self.fault().or_else(|| {
+            let metrics = self.0.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let stopped = metrics.running_state.as_ref().err();
+            stopped.map(ToString::to_string)
+        })
+    }
+
     /// The current status.
     pub fn status(&self) -> Status {
         let (out, store) = (&self.0.out, &self.0.out.store);

@@ -45,7 +45,7 @@ impl Backend for NodeBackend {
         match refused {
             Some(why) if why.is_empty() => Err("this node is starting".to_owned()),
             Some(why) => Err(why),
-            None => log.and_then(|it| it.status().fault).map_or(Ok(()), Err),
+            None => log.and_then(|it| it.stop_reason()).map_or(Ok(()), Err),
         }
     }
 
