@@ -3,6 +3,7 @@
 
 mod overflow;
 mod protocols;
+mod streams;
 
 use super::slots::{Slot, Slots};
 use crate::http::request::Client;

@@ -1,6 +1,7 @@
 //! Serves HTTP/1.1 or HTTP/2 on one connection, with the limits of each. Both hand etcd's requests to `etcd`, and all
 //! others to the same router, so the access rules do not depend on the version.
 
+use super::streams::Streams;
 use crate::http::request::{Client, trace};
 use crate::http::server::etcd::EtcdGuard;
 use crate::http::server::fast_path::FastPath;
@@ -15,7 +16,7 @@ use hyper::body::Incoming;
 use hyper::rt::{Sleep, Timer};
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use std::convert::Infallible;
 use std::pin::{Pin, pin};
@@ -146,7 +147,7 @@ async fn serve_http2(
         let response = trace::follow(request, &router);
         async move { Ok(hold_until_sent(response.await?, place)) }.boxed()
     });
-    let connection = http2::Builder::new(TokioExecutor::new())
+    let connection = http2::Builder::new(Streams::spawn())
         .timer(TokioTimer::new())
         .max_concurrent_streams(STREAMS_MAX)
         .max_pending_accept_reset_streams(EARLY_RESETS_MAX)
