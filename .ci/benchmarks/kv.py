@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures Synod's key-value store beside etcd, with the same gRPC client (benches/src/kv_load.rs).
+"""Measures Synod's key-value store beside etcd, with the same gRPC client (benches/src/kv_load/).
 
 SYNOD_BINARY and KV_LOAD name the two programs.
 """
