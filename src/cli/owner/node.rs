@@ -4,7 +4,7 @@ use super::options::{self, text, yes_flag};
 use super::{cold, send, signer, typed, waiting};
 use crate::api::{self, tls_ca_option, tls_pin_option};
 use crate::args::{switch, value};
-use crate::output::plain;
+use crate::output::{ascii, plain};
 use anyhow::{Context, ensure};
 use clap::builder::TypedValueParser;
 use clap::{Arg, ArgMatches, Command};
@@ -263,7 +263,7 @@ pub(super) async fn request(args: &ArgMatches) -> anyhow::Result<()> {
         }
     };
     let answer = waiting(args, ANSWER, asking).await?;
-    say!("{answer:#}");
+    say!("{}", ascii(&format!("{answer:#}")));
     Ok(())
 }
 
