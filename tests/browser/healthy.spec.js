@@ -97,7 +97,7 @@ test("the keyboard reaches the controls, and each has a name", async ({ page, op
 });
 
 test("the trade form takes what people type, and a note stays text", async ({ page, open }) => {
-  const note = "<img src=x onerror=alert(1)>";
+  const note = `="<img src=x onerror=alert(1)>" 🌞 \u202e`.padEnd(250, "W");
   // A node records only from the console's first request for its trace.
   const recording = page.waitForResponse("**/trace?after=*");
   await open(`${cluster.url(1)}/#ledger`);
@@ -110,7 +110,7 @@ test("the trade form takes what people type, and a note stays text", async ({ pa
 
   await page.getByLabel("Credits").fill(" 1,5 ");
   await page.getByLabel("With", { exact: true }).fill("Node 2");
-  await page.getByLabel("Note").fill("é".repeat(17));
+  await page.getByLabel("Note").fill("é".repeat(129));
   await page.keyboard.press("Enter");
   await expect(page.locator("#traded")).toContainText("Shorten the note");
   await page.getByLabel("Total price").fill(",5");
@@ -120,6 +120,7 @@ test("the trade form takes what people type, and a note stays text", async ({ pa
   await expect(page.locator("#history tr").first()).toContainText(`1.5 credits0.50${note}settled`);
   await expect(page.locator("#balances .own")).toContainText("98.5");
   await expect(page.locator("img")).toHaveCount(0);
+  await expect(page.locator("#history tr").first().locator("td").last()).toBeInViewport({ ratio: 0.9 });
   await capture(page, "ledger");
 
   await goTo(page, "Timeline");
@@ -214,7 +215,7 @@ test.describe(() => {
     await open(`${await cluster.labUrl()}#ledger`);
     await expectHealth(page, "healthy");
     await page.getByLabel("With", { exact: true }).fill("3");
-    await send("1", "=1");
+    await send("1", "a\u2028b");
     await expect(result).toContainText(/note/i);
     await expect(result).not.toContainText("{");
     await send("5000");

@@ -33,6 +33,7 @@ mod looking;
 #[path = "../../src/chain/tests/chain/liar.rs"]
 mod lying_rpc;
 mod named_counters;
+mod notes;
 mod official_simulator;
 mod owner;
 mod pages;

@@ -94,6 +94,13 @@ async fn level_1_has_keys_and_points_sessions_to_the_upgrade() -> Result<()> {
             "{body}"
         );
     }
+    let trade = json!({ "type": "sell", "with": 2, "amount": 1, "note": "-5 degrees" });
+    let (body, _) = settled(post("/trades").json(&trade)).await?;
+    assert_eq!(body["code"], "bad-trade");
+    ensure!(
+        body["detail"].to_string().contains("Level 2 allows"),
+        "{body}"
+    );
     for _ in 0..2 {
         let (body, _) = settled(increment().header("Idempotency-Key", "k")).await?;
         assert_eq!(body["new_value"], 1);

@@ -36,9 +36,9 @@ export function parsePrice(text) {
   return clean(text) ? decimal(clean(text), 2, "the price", "4.20") : undefined;
 }
 
-const NOTE_BYTES_MAX = 32;
+const NOTE_BYTES_MAX = 256;
 
-/** The node checks which characters a note may have. @param {string} text */
+/** The node checks the characters, and the lower limit of feature level 1. @param {string} text */
 export function parseNote(text) {
   if (new TextEncoder().encode(text.trim()).length > NOTE_BYTES_MAX) {
     throw new Error(`Shorten the note to ${NOTE_BYTES_MAX} characters. Accented letters and symbols count as 2 to 4.`);

@@ -306,6 +306,31 @@ mod tests {
     use synod_wire::Incarnation;
 
     #[test]
+    fn a_note_cannot_end_its_quotes_or_push_the_instructions_off_the_line() {
+        let line = |note: &str| {
+            asks(&Offer {
+                id: "1-1-3".parse().unwrap(),
+                side: Side::Sell,
+                with: Token(2),
+                amount: Wh(2_500),
+                expires_ms: 0,
+                first: None,
+                terms: synod_wire::Terms {
+                    note: synod_wire::terms::Note::from_line(note).unwrap(),
+                    ..synod_wire::Terms::default()
+                },
+            })
+        };
+        let forged = line("x\" at 9.99\u{202e}");
+        assert!(
+            forged.contains(r#"note "x\" at 9.99\u{202e}": accept"#),
+            "{forged}"
+        );
+        // Event lines are cut after 1,000 characters.
+        assert!(line(&"\u{61c}".repeat(128)).len() <= 1_000);
+    }
+
+    #[test]
     fn an_offer_that_is_not_answered_says_for_whom_it_waits_until_when_and_whose_clock_is_wrong() {
         let id = TradeId {
             proposer: Token(1),

@@ -9,12 +9,12 @@ use std::fmt::Display;
 use synod_api::errors::{BAD_AMOUNT, BAD_TRADE, BODY_REFUSED};
 use synod_api::problem::Problem;
 use synod_api::types::TradeWish;
-use synod_wire::terms::{Note, Price, WishName};
+use synod_wire::terms::{BadNote, Note, Price, WishName};
 use synod_wire::trade::Side;
 use synod_wire::{Terms, Wh};
 
-/// Bytes of one request. The longest sensible request takes half of this.
-pub(crate) const REQUEST_LEN_MAX: usize = 1 << 10;
+/// Bytes of one request. The longest note takes 1,536 if JSON escapes every character.
+pub(crate) const REQUEST_LEN_MAX: usize = 2 << 10;
 /// Requests in an array.
 pub(crate) const BATCH_LEN_MAX: usize = 64;
 const FIELDS: &[&str] = &[
@@ -40,6 +40,19 @@ const USAGE: &str = concat!(
 pub(crate) enum TradeRequests {
     One(TradeWish),
     Many(Vec<TradeWish>),
+}
+
+impl TradeRequests {
+    /// The error for the first note that feature level 1 cannot carry, with its position if it is in an array.
+    pub(crate) fn beyond_level_1(&self) -> Option<(BadNote, Option<usize>)> {
+        let error = |wish: &TradeWish| wish.terms.note.as_str().parse::<Note>().err();
+        match self {
+            Self::One(wish) => Some((error(wish)?, None)),
+            Self::Many(wishes) => (1..)
+                .zip(wishes)
+                .find_map(|(position, wish)| Some((error(wish)?, Some(position)))),
+        }
+    }
 }
 
 /// One invalid request rejects the whole array. Each request has its own key, so that it can be retried alone.
@@ -87,7 +100,7 @@ fn one(text: &str, headers: &HeaderMap) -> Result<TradeWish, Problem> {
     let price = fields.non_null("price");
     let price = price.map(|price| price.text().parse::<Price>()).transpose();
     let note = fields.non_null("note").map(Field::string).transpose();
-    let note = note.map_err(bad)?.unwrap_or_default().parse::<Note>();
+    let note = Note::from_line(&note.map_err(bad)?.unwrap_or_default());
     let wait = fields.non_null("wait").map_or(Ok(true), Field::boolean);
     Ok(TradeWish {
         side,
@@ -95,7 +108,7 @@ fn one(text: &str, headers: &HeaderMap) -> Result<TradeWish, Problem> {
         amount,
         terms: Terms {
             price: price.map_err(bad)?,
-            note: note.map_err(bad)?,
+            note: note.map_err(|why| Problem::of(&BAD_TRADE).detail(format!("{why}.")))?,
             name: key.as_deref().map(WishName::of),
         },
         wait: wait.map_err(bad)?,

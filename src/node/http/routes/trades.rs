@@ -2,6 +2,8 @@
 //!
 //! The replicated log decides a trade. The response has that decision, or the trade's state when the wait ended.
 
+mod notes;
+
 use super::ledger::{decided, offered};
 use super::prelude::*;
 use crate::driver::commands::{CommandQueue, Progress};
@@ -41,7 +43,9 @@ pub(super) async fn offer(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
-    match trade::read(&body, &headers)? {
+    let requests = trade::read(&body, &headers)?;
+    notes::check_level(&backend, &requests).await?;
+    match requests {
         TradeRequests::One(wish) => {
             let (end, before) = backend.trade(wish).await?;
             Ok(idempotency::mark_hit(answer(end).into_response(), before))

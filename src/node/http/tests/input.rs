@@ -73,6 +73,28 @@ async fn a_long_note_is_measured_in_characters_and_bytes() {
 }
 
 #[tokio::test]
+async fn a_refused_note_names_its_fault_and_rejects_the_whole_array() {
+    let api = api().await;
+    let sell = |note: &str| format!(r#"{{"type":"sell","with":2,"amount":1,"note":"{note}"}}"#);
+    for (note, phrase) in [
+        ("=HYPERLINK(1)", "Level 2 allows"),
+        (r#"say \"hi\""#, "Level 2 allows"),
+        // The longest request that a JSON encoder makes of a valid note is read to its end.
+        (&r"\u003c".repeat(256), "Level 2 allows"),
+        (&"x".repeat(257), "limit is 256 bytes"),
+        (r"a\nb", "character 2 of the note is a line break"),
+        (r"\u001b[2J", "U+001B"),
+    ] {
+        assert_detail(&post(&api, "/trades", &sell(note)).await, phrase);
+        let array = format!("[{},{}]", sell("fine"), sell(note));
+        let problem = post(&api, "/trades", &array).await.problem(400);
+        assert_eq!(problem["code"], "bad-trade");
+        assert_eq!(problem["wish"], 2);
+    }
+    assert_eq!(api.memory.wishes(), []);
+}
+
+#[tokio::test]
 async fn misspelt_or_ambiguous_input_is_rejected_with_its_cause() {
     let api = api().await;
     for (path, body, phrase) in [

@@ -265,7 +265,6 @@ async fn a_body_that_is_no_wish_is_refused() {
         "null",
         r#"{"type":"sell","with":2,"amount":1,"price":0}"#,
         r#"{"type":"sell","with":2,"amount":1,"price":"4.205"}"#,
-        r#"{"type":"sell","with":2,"amount":1,"note":"=HYPERLINK(1)"}"#,
         r#"{"type":"sell","with":2,"amount":1,"note":5}"#,
         r#"{"type":"sell","with":2}"#,
         r#"{"type":"sell","with":2,"amount":null}"#,

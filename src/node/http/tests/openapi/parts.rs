@@ -8,7 +8,7 @@ use crate::http::request::trade::BATCH_LEN_MAX;
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
 use synod_counter::COUNT_MAX;
-use synod_wire::terms::NOTE_LEN_MAX;
+use synod_wire::terms::LINE_LEN_MAX;
 
 pub(super) const ABOUT: &str = "Errors are RFC 9457 problem documents, and /errors lists their codes. Append-only \
     lists are paginated with `from`, `limit` and `next`; a position is the same on every member and across \
@@ -349,8 +349,12 @@ pub(super) fn wish() -> Value {
                 },
                 amount: schema,
                 "price": { "anyOf": price, "description": "Total price, in a currency that both parties agree on." },
-                // limits of text that people read (`wire::terms`); a program's notes are plain
-                "note": { "type": ["string", "null"], "maxLength": NOTE_LEN_MAX, "pattern": "^([A-Za-z0-9][A-Za-z0-9 .,#]*)?$" },
+                "note": {
+                    "type": ["string", "null"],
+                    "maxLength": LINE_LEN_MAX,
+                    "pattern": "^[^\\u0000-\\u0008\\u000a-\\u001f\\u007f-\\u009f\\u2028\\u2029]*$",
+                    "description": "One line of up to 256 bytes in UTF-8. Feature level 1 allows only 32 bytes of plain text.",
+                },
                 "key": key(),
                 "wait": {
                     "enum": [true, false, null, 1, 0, "true", "false", "1", "0"],
