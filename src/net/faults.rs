@@ -96,6 +96,15 @@ impl Impairment {
         lost.map(|_| RETRANSMISSION_TIMEOUT).sum()
     }
 
+    /// When to look again at data that is not delivered yet.
+    fn recheck_at(self, sent: Instant) -> Instant {
+        let latest = Instant::now() + RECHECK_EVERY;
+        match self.is_cut() {
+            true => latest,
+            false => latest.min(sent + Duration::from_millis(self.delay_ms.into())),
+        }
+    }
+
     fn delivers(self, sent: Instant) -> bool {
         !self.is_cut() && Instant::now() >= sent + Duration::from_millis(self.delay_ms.into())
     }

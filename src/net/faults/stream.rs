@@ -3,7 +3,7 @@
 //! TCP loses nothing, so loss appears as retransmission delay, which also holds up later data. A partition delivers
 //! nothing, not even the end of the stream, until it heals or the connection times out.
 
-use super::{Faults, RECHECK_EVERY};
+use super::Faults;
 use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
@@ -91,7 +91,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for FaultyStream<S> {
             if impairment.is_cut() && sent.elapsed() >= CUT_MAX {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
-            let recheck = Box::pin(tokio::time::sleep(RECHECK_EVERY));
+            let recheck = Box::pin(tokio::time::sleep_until(impairment.recheck_at(sent)));
             ready!(this.recheck.insert(recheck).as_mut().poll(cx));
         }
         // `fill` has registered the waker with the socket.
