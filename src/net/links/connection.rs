@@ -1,13 +1,15 @@
 //! An established link, which multiplexes messages of the form `{body length u32, id u64, kind u8, body}`, big-endian.
 //!
-//! The dialler sends requests and frames. The acceptor answers by id, in any order. An unexpected kind, an oversized
-//! body or an ended incarnation closes the link.
+//! The dialler sends requests and frames. The acceptor starts the requests in order, and answers by id in any order. An
+//! unexpected kind, an oversized body or an ended incarnation closes the link.
 
 use super::{
     BODY_LEN_MAX, CLOSING, ENDED_INCARNATION, IDLE_MAX, IN_FLIGHT_MAX, LinkError, LinkPeer, Shared,
     lock, socket,
 };
+use futures_util::future::BoxFuture;
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -27,6 +29,8 @@ pub(super) const ANSWERING_MAX: usize = IN_FLIGHT_MAX;
 const BYTES_PER_PERMIT: usize = 256 << 10;
 /// Messages that wait for the writer.
 const OUT_LEN_MAX: usize = 64;
+/// Queued messages share a write until it has this many bytes. A body's buffer also starts at no more than this.
+const BUFFER_LEN: usize = 64 << 10;
 /// A link is closed if the peer stays silent this long while requests are pending.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// A peer cannot answer while a large request is in transit, so that time is added, at 128 kbit/s.
@@ -200,6 +204,8 @@ impl Connection {
         mut read: R,
     ) -> String {
         let answering = Arc::new(Semaphore::new(ANSWERING_MAX));
+        // Closes when the newest request has started.
+        let (_, mut started) = oneshot::channel::<()>();
         loop {
             let message = match read_message(&mut read).await {
                 Ok(message) => message,
@@ -223,14 +229,13 @@ impl Connection {
                     let permits = u32::try_from(permits).expect("the body's length is bounded");
                     let permit = Arc::clone(&answering).acquire_many_owned(permits).await;
                     let (connection, service) = (Arc::clone(self), Arc::clone(&shared.service));
+                    let (starting, next) = oneshot::channel();
+                    let previous = std::mem::replace(&mut started, next);
                     tokio::spawn(async move {
+                        // Tasks run in any order, and pipelined appends must reach the log in theirs.
+                        previous.await.ok();
                         let work = service.answer(connection.peer, message.body);
-                        if let Ok(answer) = tokio::time::timeout(ANSWER_MAX, work).await
-                            && let Err(why) =
-                                connection.send(Kind::Answer, message.id, answer).await
-                        {
-                            tracing::debug!(token = %connection.peer.token, %why, "cannot send the response");
-                        }
+                        connection.answer(message.id, work, starting).await;
                         drop(permit);
                     });
                 }
@@ -244,6 +249,25 @@ impl Connection {
                     );
                 }
             }
+        }
+    }
+
+    /// Runs a request and sends its response. `starting` is dropped when the request first waits or ends.
+    async fn answer(
+        &self,
+        id: u64,
+        mut work: BoxFuture<'_, Vec<u8>>,
+        starting: oneshot::Sender<()>,
+    ) {
+        let mut starting = Some(starting);
+        let work = poll_fn(|cx| {
+            let _starting = starting.take();
+            work.as_mut().poll(cx)
+        });
+        if let Ok(answer) = tokio::time::timeout(ANSWER_MAX, work).await
+            && let Err(why) = self.send(Kind::Answer, id, answer).await
+        {
+            tracing::debug!(token = %self.peer.token, %why, "cannot send the response");
         }
     }
 
@@ -265,7 +289,13 @@ impl Connection {
         mut queue: mpsc::Receiver<Message>,
     ) -> String {
         while let Some(message) = queue.recv().await {
-            let bytes = encode(&message);
+            let mut bytes = Vec::new();
+            encode(&message, &mut bytes);
+            while bytes.len() < BUFFER_LEN
+                && let Ok(message) = queue.try_recv()
+            {
+                encode(&message, &mut bytes);
+            }
             let sending = async {
                 write.write_all(&bytes).await?;
                 write.flush().await
@@ -320,14 +350,13 @@ impl ReadError {
     }
 }
 
-fn encode(message: &Message) -> Vec<u8> {
+fn encode(message: &Message, bytes: &mut Vec<u8>) {
     let len = u32::try_from(message.body.len()).expect("send has checked the length");
-    let mut bytes = Vec::with_capacity(HEADER_LEN + message.body.len());
+    bytes.reserve(HEADER_LEN + message.body.len());
     bytes.extend_from_slice(&len.to_be_bytes());
     bytes.extend_from_slice(&message.id.to_be_bytes());
     bytes.push(message.kind as u8);
     bytes.extend_from_slice(&message.body);
-    bytes
 }
 
 async fn read_message<R: AsyncRead + Unpin>(read: &mut R) -> Result<Message, ReadError> {
@@ -353,7 +382,7 @@ async fn read_rest<R: AsyncRead + Unpin>(first: u8, read: &mut R) -> Result<Mess
     let number = read.read_u8().await?;
     let kind = Kind::from_number(number).ok_or(ReadError::Kind(number))?;
     // grows with what arrives, not with what was announced
-    let mut body = Vec::new();
+    let mut body = Vec::with_capacity(len.min(BUFFER_LEN));
     let read_len = read.take(len as u64).read_to_end(&mut body).await?;
     if read_len != len {
         return Err(ReadError::Closed);

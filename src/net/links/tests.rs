@@ -84,6 +84,8 @@ impl PeerResolver for PeerDirectory {
 #[derive(Default)]
 struct Echo {
     asked: AtomicU64,
+    /// The length of each request, in the order in which they started.
+    started: Mutex<Vec<usize>>,
     frames: Mutex<Vec<(LinkPeer, Vec<u8>)>>,
     refused: Mutex<Vec<LinkPeer>>,
 }
@@ -91,6 +93,7 @@ struct Echo {
 impl LinkService for Echo {
     fn answer(&self, _from: LinkPeer, mut request: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
         self.asked.fetch_add(1, Ordering::SeqCst);
+        lock(&self.started).push(request.len());
         Box::pin(async move {
             if request == b"never" {
                 std::future::pending::<()>().await;

@@ -53,6 +53,16 @@ async fn many_parallel_calls_share_one_link() {
     assert_eq!(b.links.stats().accepted, 1);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_start_in_the_order_in_which_they_were_sent() {
+    let (_book, a, b) = pair();
+    a.links.call(B, Vec::new(), SOON).await.unwrap();
+    let calls = (1..30).map(|len| a.links.call(B, vec![0; len], SOON));
+    let answers = tokio::task::unconstrained(futures_util::future::join_all(calls)).await;
+    assert!(answers.iter().all(Result::is_ok));
+    assert_eq!(*lock(&b.echo.started), Vec::from_iter(0..30));
+}
+
 #[tokio::test]
 async fn the_longest_body_passes_and_one_more_byte_is_refused_here() {
     let (_book, a, _b) = pair();
