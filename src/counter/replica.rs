@@ -60,6 +60,7 @@ impl Batchable for Add {
     type Response = Added;
     const TAG: Option<u8> = None;
     const NOUN: &'static str = "an increment";
+    const DELAYS_COMMIT_NOTICE: bool = true;
 
     fn validate(&self) -> Result<(), &'static str> {
         self.is_valid()
@@ -95,6 +96,7 @@ impl Batchable for Request {
     /// The entry tag of `Increment`, which no other state machine can have.
     const TAG: Option<u8> = Some(3);
     const NOUN: &'static str = "a client request";
+    const DELAYS_COMMIT_NOTICE: bool = true;
 
     fn level(&self) -> FeatureLevel {
         FeatureLevel::V2

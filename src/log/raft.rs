@@ -17,6 +17,7 @@ mod cosign;
 mod election;
 mod error;
 mod features;
+mod in_order;
 mod inbound;
 mod install;
 mod lease;
@@ -115,6 +116,8 @@ pub(crate) struct Inner {
     last_asked: Mutex<Option<Instant>>,
     /// When the last append of the current Raft leader arrived.
     lease_renewed: Mutex<Option<Instant>>,
+    /// Appends with entries are checked one at a time, in the order of their arrival.
+    append_order: tokio::sync::Mutex<Option<inbound::Appending>>,
     /// Held while entries are handed to Raft, so that log order is time order.
     stamp: tokio::sync::Mutex<propose::Stamp>,
     batchers: BTreeMap<Option<u8>, Box<dyn batcher::Queue>>,
@@ -173,6 +176,9 @@ impl Log {
             lease: settings.lease,
             readmitting: Mutex::default(),
             pins: pins::Pins::default(),
+            is_at_latest_level: false.into(),
+            reads_begun: 0.into(),
+            delays_notice: false.into(),
         });
         let network = Network(Arc::clone(&out));
         let raft = Raft::new(settings.token.0, config, network, RaftStore(store), applier).await;
@@ -185,6 +191,7 @@ impl Log {
             last_append: Mutex::default(),
             last_asked: Mutex::default(),
             lease_renewed: Mutex::default(),
+            append_order: tokio::sync::Mutex::default(),
             stamp: tokio::sync::Mutex::default(),
             batchers: batchers
                 .into_iter()
@@ -209,7 +216,7 @@ impl Log {
 
     /// The cluster's feature level, as far as this node has applied the log.
     pub fn feature_level(&self) -> FeatureLevel {
-        self.0.log_state(|state| state.level)
+        self.0.out.level()
     }
 
     pub(crate) fn ensure_level(&self, needed: FeatureLevel) -> Result<(), String> {

@@ -4,6 +4,7 @@ pub mod alone;
 mod applications;
 mod checkpoints;
 mod levels;
+mod pipeline;
 pub mod world;
 
 use crate::format::extend;

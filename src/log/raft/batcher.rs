@@ -1,43 +1,37 @@
-//! Batches client writes and forwards them from followers to the leader. One entry is in flight at a time while the next
-//! one fills, so a busy leader writes larger entries instead of more.
+//! Takes client writes. The leader queues them for its batcher, and a follower forwards them to the leader.
 
 mod linger;
+mod queue;
+mod task;
+
+pub(crate) use queue::WAITING_BYTES_MAX;
+pub use queue::WAITING_LEN_MAX;
 
 use super::error::{ProposeError, unavailable, unknown};
 use super::network::CallError;
 use super::{Inner, Log};
 use crate::fencing::Refusal;
-use crate::format::entry::BATCH_LEN_MAX;
 use crate::format::level::FeatureLevel;
 use crate::format::rpc::{REQUEST_LEN_MAX, Response, Rest, Rpc, decode_exact};
 use crate::format::{encoded_len, extend};
-use crate::machines::encode_commands;
-use crate::state::Outcome;
 use crate::state_machine::{Message, StateMachine};
+use crate::util::lock;
 use futures_util::future::BoxFuture;
-use linger::{BACK_WITHIN, Linger};
+use queue::{Client, WriteQueue, full_of_bytes};
 use std::any::Any;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use synod_wire::{Address, Token, TraceContext};
-use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
-use tokio::time::{Instant, timeout, timeout_at};
+use task::{Batcher, ENTRY_OVERHEAD, SharedQueue};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::{Instant, timeout};
 
-/// Writes of one kind that may wait for an entry. More are refused at once.
-pub const WAITING_LEN_MAX: usize = 16_384;
-/// Their bytes together.
-pub(crate) const WAITING_BYTES_MAX: usize = 64 << 20;
-/// The bytes of an entry that are kept for its version, time, tag and length.
-const ENTRY_OVERHEAD: usize = 64;
-/// A batch takes no further write beyond this size, because heartbeats wait behind an entry on a slow link.
-const BATCH_BYTES_MAX: usize = 256 << 10;
 /// Writes that a follower has in flight to the leader; further ones wait. A link carries 256 requests, including reads.
 pub const FORWARDED_MAX: usize = 192;
 /// A forwarded response shares a message with a version and a variant.
 const RESPONSE_LEN_MAX: usize = REQUEST_LEN_MAX - 2;
-/// An entry that is not applied within this time has an unknown outcome.
-const ENTRY_WITHIN: Duration = Duration::from_secs(5);
+/// A longer deadline could overflow the clock.
+const DEADLINE_MAX: Duration = Duration::from_secs(86_400);
 /// The leader responds to a forwarded read or write within this time.
 pub const FORWARDED_WITHIN: Duration = Duration::from_secs(4);
 
@@ -55,6 +49,9 @@ pub trait Batchable: Message {
     const TAG: Option<u8>;
     /// The write's name in log lines, with its article.
     const NOUN: &'static str;
+    /// Whether followers may learn of a batch's commit 2 ms late. The next entry then usually carries the commit index,
+    /// which halves the messages. Leave it unset if a client waits for a follower to apply the write.
+    const DELAYS_COMMIT_NOTICE: bool = false;
 
     /// Rejects a write that would invalidate the entry which it shares with others.
     fn validate(&self) -> Result<(), &'static str>;
@@ -90,40 +87,30 @@ pub enum Recalled<R> {
     Refused(R),
 }
 
-struct Waiting<W: Batchable> {
-    write: W,
-    /// Has one permit for each byte of the write.
-    bytes: OwnedSemaphorePermit,
-    reply: oneshot::Sender<Result<W::Response, ProposeError>>,
-}
-
 /// The sending end of a batcher's queue.
 struct Inlet<W: Batchable> {
-    writes: mpsc::Sender<Waiting<W>>,
-    bytes: Arc<Semaphore>,
+    writes: SharedQueue<W>,
+    /// Wakes the batcher, which ends when all senders are dropped.
+    wake: mpsc::Sender<()>,
+    /// Has a permit for each byte that may wait to be forwarded.
+    forwarded_bytes: Arc<Semaphore>,
 }
 
 impl<W: Batchable> Clone for Inlet<W> {
     fn clone(&self) -> Self {
-        let (writes, bytes) = (self.writes.clone(), Arc::clone(&self.bytes));
-        Self { writes, bytes }
+        Self {
+            writes: Arc::clone(&self.writes),
+            wake: self.wake.clone(),
+            forwarded_bytes: Arc::clone(&self.forwarded_bytes),
+        }
     }
 }
 
-impl<W: Batchable> Inlet<W> {
-    /// Counts a write against the queue's bytes, unless it is too large for an entry at `level`.
-    fn reserve(
-        &self,
-        write: &W,
-        level: FeatureLevel,
-    ) -> Result<OwnedSemaphorePermit, ProposeError> {
-        let (len, len_max) = (write.len_max(), level.entry_len_max() - ENTRY_OVERHEAD);
-        let len = u32::try_from(len).ok().filter(|_| len <= len_max);
-        let len =
-            len.ok_or_else(|| unavailable(format!("{} has at most {len_max} bytes", W::NOUN)))?;
-        let permit = Arc::clone(&self.bytes).try_acquire_many_owned(len);
-        permit.map_err(|_| unavailable(format!("the queue is full with {WAITING_BYTES_MAX} bytes")))
-    }
+/// The bytes of a write, unless it is too large for an entry at `level`.
+fn checked_len<W: Batchable>(write: &W, level: FeatureLevel) -> Result<u32, ProposeError> {
+    let (len, len_max) = (write.len_max(), level.entry_len_max() - ENTRY_OVERHEAD);
+    let len = u32::try_from(len).ok().filter(|_| len <= len_max);
+    len.ok_or_else(|| unavailable(format!("{} has at most {len_max} bytes", W::NOUN)))
 }
 
 /// Submits writes of one kind.
@@ -157,7 +144,7 @@ impl<W: Batchable> Writer<W> {
 
     /// The number of queued writes, at most [`WAITING_LEN_MAX`].
     pub fn waiting(&self) -> u64 {
-        (self.queue.writes.max_capacity() - self.queue.writes.capacity()) as u64
+        lock(&self.queue.writes).len() as u64
     }
 
     /// Submits a write on any node. A follower forwards it, and the leader logs `traced`.
@@ -168,10 +155,12 @@ impl<W: Batchable> Writer<W> {
         deadline: Duration,
     ) -> Result<W::Response, ProposeError> {
         if self.log.0.ensure_elected().is_ok() {
-            return self.submit_as_leader(write, deadline).await;
+            return self.enqueue(write, deadline).await;
         }
         // The leader checks the level, because this node may not have applied it yet.
-        let _bytes = self.queue.reserve(&write, FeatureLevel::LATEST)?;
+        let len = checked_len(&write, FeatureLevel::LATEST)?;
+        let bytes = self.queue.forwarded_bytes.try_acquire_many(len);
+        let _bytes = bytes.map_err(|_| full_of_bytes())?;
         let body = extend(Vec::new(), &write);
         drop(write);
         let response = self.log.0.forward(W::TAG, body, traced, deadline).await?;
@@ -187,10 +176,15 @@ impl<W: Batchable> Writer<W> {
     ) -> Result<W::Response, ProposeError> {
         let log = &self.log.0;
         log.ensure_elected().map_err(|_| log.not_leader())?;
+        self.enqueue(write, deadline).await
+    }
+
+    async fn enqueue(&self, write: W, deadline: Duration) -> Result<W::Response, ProposeError> {
+        let log = &self.log.0;
         log.accepts_client_writes()?;
         self.log.ensure_level(write.level()).map_err(unavailable)?;
         write.validate().map_err(unavailable)?;
-        let bytes = self.queue.reserve(&write, self.log.feature_level())?;
+        let len = checked_len(&write, self.log.feature_level())?;
         if let Some(recalled) = write.recall(&self.log) {
             // A new leader may have replaced this one, so the state counts only after a quorum's confirmation.
             return match (log.read_index(None, deadline).await, recalled) {
@@ -202,28 +196,14 @@ impl<W: Batchable> Writer<W> {
                 (Err(why), Recalled::Refused(_)) => Err(why),
             };
         }
-        let (reply, response) = oneshot::channel();
-        let sent = self.queue.writes.try_send(Waiting {
-            write,
-            bytes,
-            reply,
-        });
-        sent.map_err(|why| match why {
-            TrySendError::Full(_) => {
-                unavailable(format!("the queue is full with {WAITING_LEN_MAX} writes"))
-            }
-            TrySendError::Closed(_) => unavailable("Raft has stopped"),
-        })?;
-        let response = async {
-            tokio::select! {
-                biased;
-                response = response => response.unwrap_or_else(|_| Err(unknown("Raft stopped"))),
-                // This disk is full, but the followers may have the entry.
-                why = log.out.store.space().ends() => Err(unknown(why)),
-            }
-        };
-        let late = |_| unknown("no quorum responded before the deadline");
-        timeout(deadline, response).await.map_err(late)?
+        let (client, response) = Client::new(Instant::now() + deadline.min(DEADLINE_MAX));
+        let wakes = lock(&self.queue.writes).push(write, len as usize, client)?;
+        if wakes {
+            // If the channel is full, the batcher is about to wake.
+            let _ = self.queue.wake.try_send(());
+        }
+        let response = response.await;
+        response.unwrap_or_else(|_| Err(unknown("Raft stopped")))
     }
 }
 
@@ -331,84 +311,13 @@ impl<W: Batchable> Queue for Inlet<W> {
 pub(crate) type StartBatcher = fn(Weak<Inner>, Address) -> Box<dyn Queue>;
 
 pub(crate) fn start_batcher<W: Batchable>(log: Weak<Inner>, wallet: Address) -> Box<dyn Queue> {
-    let (writes, queue) = mpsc::channel(WAITING_LEN_MAX);
-    tokio::spawn(run::<W>(log, wallet, queue));
-    let bytes = Arc::new(Semaphore::new(WAITING_BYTES_MAX));
-    Box::new(Inlet { writes, bytes })
-}
-
-/// Writes batches until the log is dropped.
-async fn run<W: Batchable>(
-    log: Weak<Inner>,
-    wallet: Address,
-    mut queue: mpsc::Receiver<Waiting<W>>,
-) {
-    let (mut linger, mut waiting) = (Linger::default(), Vec::new());
-    while gather(&mut queue, &mut waiting, linger.awaited()).await {
-        // A write whose client has gone need not be written.
-        waiting.retain(|waiting| !waiting.reply.is_closed());
-        if waiting.is_empty() {
-            continue;
-        }
-        let Some(log) = log.upgrade().map(Log) else {
-            return;
-        };
-        let bytes_max = BATCH_BYTES_MAX.min(log.feature_level().entry_len_max() - ENTRY_OVERHEAD);
-        let mut bytes = 0;
-        let fitting = waiting.iter().take_while(|waiting| {
-            bytes += waiting.bytes.num_permits();
-            bytes <= bytes_max
-        });
-        // A larger write gets an entry of its own.
-        let len = fitting.count().max(1);
-        let (batch, replies): (Vec<_>, Vec<_>) =
-            waiting.drain(..len).map(|w| (w.write, w.reply)).unzip();
-        let mut responses = write_batch(log, wallet, batch).await.map(Vec::into_iter);
-        // This precedes the replies, or a client that returns at once would count twice.
-        linger.served(len, queue.len());
-        for reply in replies {
-            let response = match &mut responses {
-                Ok(responses) => Ok(responses.next().expect("one response for each write")),
-                Err(why) => Err(why.clone()),
-            };
-            let _ = reply.send(response);
-        }
-    }
-}
-
-/// Fills `batch` with at least one write, and with `awaited` writes if they arrive soon. Returns `false` at the end.
-async fn gather<T>(queue: &mut mpsc::Receiver<T>, batch: &mut Vec<T>, awaited: usize) -> bool {
-    // Writes that did not fit into the last entry go first, and wait for nobody.
-    if !batch.is_empty() {
-        let queued = std::iter::from_fn(|| queue.try_recv().ok());
-        batch.extend(queued.take(BATCH_LEN_MAX - batch.len()));
-        return true;
-    }
-    let until = Instant::now() + BACK_WITHIN;
-    queue.recv_many(batch, BATCH_LEN_MAX).await;
-    while batch.len() < awaited {
-        let room = BATCH_LEN_MAX - batch.len();
-        let Ok(1..) = timeout_at(until, queue.recv_many(batch, room)).await else {
-            break;
-        };
-    }
-    !batch.is_empty()
-}
-
-async fn write_batch<W: Batchable>(
-    log: Log,
-    wallet: Address,
-    batch: Vec<W>,
-) -> Result<Vec<W::Response>, ProposeError> {
-    log.0.accepts_client_writes()?;
-    let body = encode_commands::<W::Machine>(&W::pack(wallet, batch));
-    let body = body.map_err(|why| why.to_string());
-    let result = log.append(vec![body], ENTRY_WITHIN).await.pop();
-    match result.expect("one entry has one result")?.outcome {
-        Outcome::Applied(responses) => W::unpack(responses.of::<W::Machine>()).map_err(unavailable),
-        Outcome::Rejected(why, _) => {
-            Err(unavailable(format!("the log ignored the entry: {why:?}")))
-        }
-        other => unreachable!("commands are applied or rejected, found {other:?}"),
-    }
+    let writes = Arc::new(Mutex::new(WriteQueue::new()));
+    let (wake, woken) = mpsc::channel(1);
+    tokio::spawn(Batcher::<W>::new(Arc::clone(&writes), wallet).run(log, woken));
+    let forwarded_bytes = Arc::new(Semaphore::new(WAITING_BYTES_MAX));
+    Box::new(Inlet::<W> {
+        writes,
+        wake,
+        forwarded_bytes,
+    })
 }

@@ -103,6 +103,10 @@ impl Log {
                 log.ensure_running().map_err(unavailable)?;
                 collector.wanted.fetch_max(min_size, Ordering::SeqCst);
                 collector.wake.notify_one();
+                // Voters sign only what they have applied, and a heartbeat carries the commit index.
+                if log.out.delays_notice.swap(false, Ordering::Relaxed) {
+                    log.raft.trigger().heartbeat().await.ok();
+                }
             }
             let signed = latest.wait_for(|latest| size_of(latest) >= min_size);
             let signed = timeout(deadline.saturating_sub(began.elapsed()), signed).await;

@@ -1,6 +1,9 @@
 //! Serves requests from peers. A request passes the fence, validation and a comparison with the stored entries before
 //! Raft sees it. Every request gets a response, and only proof of divergence or a feature level that
 //! is too high can stop this node.
+//!
+//! The checks of an append read the stored entries, so they wait until the previous append is stored. They do not wait
+//! for its fsync, and heartbeats wait for nothing.
 
 #[cfg(test)]
 mod tests;
@@ -14,15 +17,31 @@ use crate::format::types::{LogEntry, LogId, Membership, Payload, log_index, toke
 use crate::state::MembersRecord;
 use crate::util::{lock, wall_ms};
 use futures_util::future::BoxFuture;
+use openraft::async_runtime::watch::WatchReceiver as _;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Instant;
 use synod_wire::{Hash, Token, TraceContext};
+use tokio::sync::{MutexGuard, oneshot};
+
+/// The newest append that has passed its checks.
+pub struct Appending {
+    last: LogId,
+    /// Closes when Raft has answered it.
+    answered: oneshot::Receiver<()>,
+}
+
+/// Held by an append with entries during its checks.
+type Turn<'a> = Option<MutexGuard<'a, Option<Appending>>>;
 
 impl Log {
     /// Serves an encoded request from an authenticated peer, and returns the encoded response, which may be a refusal.
     pub fn serve<'a>(&'a self, from: Peer, request: &'a [u8]) -> BoxFuture<'a, Vec<u8>> {
         Box::pin(async move {
-            let served = async { dispatch(self, from, admit(&self.0, from, request).await?).await };
+            let served = async {
+                let (request, turn) = admit(&self.0, from, request).await?;
+                dispatch(self, from, request, turn).await
+            };
             encode(&served.await.unwrap_or_else(|refusal| {
                 self.0.out.fence.count(&refusal);
                 tracing::debug!(from = %from.token, %refusal, "rejected a Raft request");
@@ -32,11 +51,15 @@ impl Log {
     }
 }
 
-async fn admit(log: &Inner, from: Peer, bytes: &[u8]) -> Result<Request, Refusal> {
+async fn admit<'a>(
+    log: &'a Inner,
+    from: Peer,
+    bytes: &[u8],
+) -> Result<(Request, Turn<'a>), Refusal> {
     let request: Request = decode(bytes).map_err(Refusal::Malformed)?;
     // `signer` says why this one needs no fencing.
     if matches!(request.rpc, Rpc::Sign { .. }) {
-        return Ok(request);
+        return Ok((request, None));
     }
     // The entries that follow an unsupported level may be of kinds that this node does not know.
     let unsupported = log.unsupported_level(request.entries());
@@ -59,6 +82,10 @@ async fn admit(log: &Inner, from: Peer, bytes: &[u8]) -> Result<Request, Refusal
     if let Some(level) = unsupported {
         return Err(log.stop_as_too_old(level));
     }
+    let turn = match bare_head.brings_entries {
+        true => take_turn(log).await,
+        false => None,
+    };
     let stored = stored(log, request.entries()).await;
     let held = |entry: &LogEntry| stored.contains(&entry.log_id);
     let committed = believed(log, from.token, &request.rpc);
@@ -79,10 +106,39 @@ async fn admit(log: &Inner, from: Peer, bytes: &[u8]) -> Result<Request, Refusal
     if bare_head.kind.needs_disk() {
         *lock(&log.last_asked) = Some(Instant::now());
     }
-    Ok(request)
+    Ok((request, turn))
 }
 
-async fn dispatch(handle: &Log, from: Peer, request: Request) -> Result<Response, Refusal> {
+/// Waits until every earlier append is stored or answered. The lock is fair, so appends keep their order.
+async fn take_turn(log: &Inner) -> Turn<'_> {
+    let mut turn = log.append_order.lock().await;
+    if let Some(Appending { last, answered }) = &mut *turn {
+        tokio::select! {
+            biased;
+            _ = answered => {}
+            () = until_stored(log, *last) => {}
+        }
+    }
+    *turn = None;
+    Some(turn)
+}
+
+/// Also returns if Raft has stopped or the log cannot be read. The checks that follow report that.
+async fn until_stored(log: &Inner, id: LogId) {
+    // Raft publishes its metrics after each step.
+    let mut steps = log.raft.metrics();
+    while let Ok(found) = log.out.store.id_at(id.index).await
+        && found.is_none_or(|(found, _)| found != id)
+        && steps.changed().await.is_ok()
+    {}
+}
+
+async fn dispatch(
+    handle: &Log,
+    from: Peer,
+    request: Request,
+    turn: Turn<'_>,
+) -> Result<Response, Refusal> {
     let log = &*handle.0;
     let write = |tag, is_traced, body| handle.serve_write(from.token, tag, is_traced, body);
     match request.rpc {
@@ -94,6 +150,11 @@ async fn dispatch(handle: &Log, from: Peer, request: Request) -> Result<Response
             // an ended leader's last entries say nothing about the one in office
             if request.term >= log.out.fence.read(|standing| standing.term) {
                 *lock(&log.last_append) = Some(Instant::now());
+            }
+            let (_answering, answered) = oneshot::channel();
+            if let Some(mut turn) = turn {
+                let last = append.entries.last().map(|entry| entry.log_id);
+                *turn = last.map(|last| Appending { last, answered });
             }
             let answer = log.raft.append_entries(append.into()).await;
             Ok(Response::Append(answer.map_err(refuse_stopped)?.into()))
@@ -162,7 +223,9 @@ fn believed(log: &Inner, from: Token, rpc: &Rpc) -> u64 {
     if append.entries.is_empty() {
         return said;
     }
-    let voters = Membership::from(log.metrics().membership_config.membership()).voter_sets();
+    let metrics = log.raft.metrics();
+    let newest = Arc::clone(&metrics.borrow_watched().membership_config);
+    let voters = Membership::from(newest.membership()).voter_sets();
     let own = (log.token, log_index(log.committed()));
     let fence = &log.out.fence;
     said.min(fence.read(|standing| standing.committed_at_most(&voters, from, own)))

@@ -51,6 +51,14 @@ impl Inner {
             && peers.has_lease(self.token.0, sets, self.out.lease, Instant::now())
     }
 
+    /// As [`super::peers::Peers::quorum_round_trip`], for the newest voters.
+    pub fn quorum_round_trip(&self) -> Option<Duration> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let sets = metrics.membership_config.membership().get_joint_config();
+        self.out.peers.quorum_round_trip(self.token.0, sets)
+    }
+
     /// An append with this vote arrived.
     pub fn renew_lease(&self, vote: Vote) {
         if vote.term >= self.raft.metrics().borrow_watched().current_term {

@@ -13,22 +13,26 @@ use super::pins::Pins;
 use super::types::{RaftVote, Types};
 use crate::fencing::{Fence, is_about_entries};
 use crate::format::entry::ENTRY_LEN_MAX;
-use crate::format::rpc::{AppendRequest, Request, Response, Rpc, decode, encode};
+use crate::format::level::FeatureLevel;
+use crate::format::rpc::{Request, Response, Rpc, decode, encode};
+use crate::format::types::LogId;
 use crate::snapshot::Snapshots;
 use crate::storage::LogStore;
-use crate::util::lock;
+use crate::util::{lock, read};
+use append::{Pipeline, Progress};
 use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use openraft::alias::SnapshotOf;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
+    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::TypeConfigExt as _;
 use openraft::{EmptyNode, OptionalSend, StorageError};
 use std::future::Future;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use synod_wire::{Hash, Term, Token};
@@ -98,6 +102,12 @@ pub struct Outbound {
     /// One for each [`crate::Log::readmit`] that Raft has not heard of yet.
     pub readmitting: Mutex<Vec<Token>>,
     pub pins: Pins,
+    /// The level never falls, so this spares each write the lock that apply holds.
+    pub is_at_latest_level: AtomicBool,
+    /// How often this node has begun to confirm its leadership for reads.
+    pub reads_begun: AtomicU64,
+    /// [`crate::Batchable::DELAYS_COMMIT_NOTICE`] of the newest entry.
+    pub delays_notice: AtomicBool,
 }
 
 /// Our newest election in Raft. It is asked for again and again, and would begin the next one while votes are on their way; answers to a pre-vote
@@ -123,6 +133,18 @@ impl Round {
 }
 
 impl Outbound {
+    /// As [`Log::feature_level`].
+    pub fn level(&self) -> FeatureLevel {
+        if self.is_at_latest_level.load(Ordering::Relaxed) {
+            return FeatureLevel::LATEST;
+        }
+        let level = read(&self.applied.state).log.level;
+        if level == FeatureLevel::LATEST {
+            self.is_at_latest_level.store(true, Ordering::Relaxed);
+        }
+        level
+    }
+
     /// Is Raft's election one that birth or seek asked for?
     fn asked(&self) -> bool {
         let asked = lock(&self.asked_until).is_some_and(|until| Instant::now() < until);
@@ -153,6 +175,33 @@ impl Outbound {
     }
 
     async fn send(&self, to: Token, mut rpc: Rpc, ttl: Duration) -> Result<Response, CallError> {
+        let mut prev_hash = None;
+        if let Rpc::Append(append) = &mut rpc {
+            // a heartbeat to a member that lacks what is gone here names nothing: the member has what it has
+            if append.entries.is_empty() && append.prev_log_id < self.store.purged() {
+                append.prev_log_id = None;
+            }
+            prev_hash = self.hash_of(append.prev_log_id, ttl).await?;
+        }
+        self.send_with_hash(to, prev_hash, rpc, ttl).await
+    }
+
+    /// The chain hash of an entry, if this log has it.
+    async fn hash_of(&self, id: Option<LogId>, ttl: Duration) -> Result<Option<Hash>, CallError> {
+        let Some(id) = id else { return Ok(None) };
+        let at = tokio::time::timeout(ttl, self.store.id_at(id.index)).await;
+        let at = at.map_err(std::io::Error::from).flatten();
+        let at = at.map_err(|why| CallError::Refused(why.to_string()))?;
+        Ok(at.filter(|(found, _)| *found == id).map(|(_, hash)| hash))
+    }
+
+    async fn send_with_hash(
+        &self,
+        to: Token,
+        prev_hash: Option<Hash>,
+        rpc: Rpc,
+        ttl: Duration,
+    ) -> Result<Response, CallError> {
         // without room nobody leads: the others elect when they hear nothing
         let stopped = lock(&self.fault).clone();
         if let Some(why) = stopped.or_else(|| self.store.space().full()) {
@@ -161,25 +210,6 @@ impl Outbound {
         let Some(office) = *lock(&self.office) else {
             let why = "this node is not the leader, so it sends no Raft requests";
             return Err(CallError::Refused(why.to_owned()));
-        };
-        // a heartbeat to a member that lacks what is gone here names nothing: the member has what it has
-        if let Rpc::Append(append) = &mut rpc
-            && append.entries.is_empty()
-            && append.prev_log_id < self.store.purged()
-        {
-            append.prev_log_id = None;
-        }
-        let prev_hash = match &rpc {
-            Rpc::Append(AppendRequest {
-                prev_log_id: Some(prev),
-                ..
-            }) => {
-                let at = tokio::time::timeout(ttl, self.store.id_at(prev.index)).await;
-                let at = at.map_err(std::io::Error::from).flatten();
-                let at = at.map_err(|why| CallError::Refused(why.to_string()))?;
-                at.filter(|(id, _)| id == prev).map(|(_, hash)| hash)
-            }
-            _ => None,
         };
         let writes = matches!(&rpc, Rpc::Append(append) if !append.entries.is_empty());
         let is_small = !writes && !matches!(&rpc, Rpc::Snapshot(_));
@@ -320,6 +350,17 @@ fn unreachable(why: String) -> RPCError<Types> {
     RPCError::Unreachable(Unreachable::from_string(why))
 }
 
+type Appended = Result<StreamAppendResult<Types>, RPCError<Types>>;
+
+fn appended(progress: Result<Progress, CallError>) -> Appended {
+    match progress {
+        Ok(Progress::Matched(last)) => Ok(Ok(last.map(Into::into))),
+        Ok(Progress::Conflict(prev)) => Ok(Err(StreamAppendError::Conflict(prev.into()))),
+        Ok(Progress::HigherVote(vote)) => Ok(Err(StreamAppendError::HigherVote(vote.into()))),
+        Err(why) => Err(unreachable(why.into_reason())),
+    }
+}
+
 impl Connection {
     async fn ask_vote(&self, rpc: Rpc) -> Result<VoteResponse<Types>, RPCError<Types>> {
         if !self.out.asked() {
@@ -346,16 +387,30 @@ impl RaftNetworkV2<Types> for Connection {
 
     async fn append_entries(
         &mut self,
-        rpc: AppendEntriesRequest<Types>,
+        _rpc: AppendEntriesRequest<Types>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        let response = match rpc.entries.is_empty() {
-            true => self.send_heartbeat(rpc.into()).await,
-            false => self.send_entries(rpc.into()).await,
-        };
-        response
-            .map(Into::into)
-            .map_err(|why| unreachable(why.into_reason()))
+        // openraft calls this only from its own `stream_append`.
+        Err(unreachable("appends are sent as a stream".to_owned()))
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        _option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Appended>, RPCError<Types>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
+    {
+        let input = input.map(Into::into).boxed();
+        let pipeline = Pipeline::new(&self.out, self.to, &mut self.pacer, input);
+        let output = stream::unfold(Some(pipeline), |pipeline| async move {
+            let mut pipeline = pipeline?;
+            let appended = appended(pipeline.next().await?);
+            let rest = matches!(appended, Ok(Ok(_))).then_some(pipeline);
+            Some((appended, rest))
+        });
+        Box::pin(std::future::ready(Ok(output.boxed())))
     }
 
     async fn vote(

@@ -1,5 +1,5 @@
-//! Sizes bulk transfers by the delay that they cause. One chunk is in flight at a time, and heartbeats queue behind
-//! it, so a chunk should occupy the link only briefly.
+//! Sizes bulk transfers by the delay that they cause. At most one chunk's bytes are in flight, and heartbeats queue
+//! behind them, so a chunk should occupy the link only briefly.
 
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,7 @@
 //! Measured round trips and acknowledgements of each peer. Timeouts and the leader's lease follow them.
 
 use crate::util::lock;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -15,6 +16,8 @@ const GRANULARITY: Duration = Duration::from_millis(10);
 pub const TIMEOUT_MAX: Duration = HANDLING.saturating_add(ROUND_TRIP_MAX);
 /// Peers that have not answered for this long are forgotten when a new one is added.
 const FORGET_AFTER: Duration = Duration::from_secs(600);
+/// The fastest of so many samples measures a peer's distance. A busy CPU or disk delays the others.
+const RECENT_LEN: usize = 16;
 
 /// Indexed by token.
 #[derive(Default)]
@@ -24,6 +27,8 @@ pub struct Peers(Mutex<BTreeMap<u64, Peer>>);
 struct Peer {
     smoothed: Duration,
     variation: Duration,
+    /// The newest samples, oldest first.
+    recent: [Duration; RECENT_LEN],
     sampled_at: Instant,
     /// When it last accepted this node as leader.
     acknowledged_at: Option<Instant>,
@@ -42,6 +47,8 @@ impl Peers {
         if let Some(peer) = peers.get_mut(&id) {
             peer.variation = (3 * peer.variation + peer.smoothed.abs_diff(took)) / 4;
             peer.smoothed = (7 * peer.smoothed + took) / 8;
+            peer.recent[0] = took;
+            peer.recent.rotate_left(1);
             peer.sampled_at = now;
             return;
         }
@@ -49,6 +56,7 @@ impl Peers {
         let peer = Peer {
             smoothed: took,
             variation: took / 4,
+            recent: [took; RECENT_LEN],
             sampled_at: now,
             acknowledged_at: None,
         };
@@ -61,6 +69,7 @@ impl Peers {
         let peer = peers.entry(id).or_insert(Peer {
             smoothed: Duration::ZERO,
             variation: Duration::ZERO,
+            recent: [Duration::ZERO; RECENT_LEN],
             sampled_at: now,
             acknowledged_at: None,
         });
@@ -106,14 +115,21 @@ impl Peers {
         self.of_quorum(me, sets, now + lease, expiry) > Some(now)
     }
 
-    /// The latest time that a majority of every set has reached.
-    fn of_quorum(
+    /// The time that the network needs to bring `me` the replies of a quorum.
+    pub fn quorum_round_trip(&self, me: u64, sets: &[BTreeSet<u64>]) -> Option<Duration> {
+        let fastest = |peer: &Peer| peer.recent.iter().min().copied().map(Reverse);
+        let round_trip = self.of_quorum(me, sets, Reverse(Duration::ZERO), fastest)?;
+        Some(round_trip.0.min(ROUND_TRIP_MAX))
+    }
+
+    /// The greatest value that a majority of every set has reached.
+    fn of_quorum<T: Copy + Ord>(
         &self,
         me: u64,
         sets: &[BTreeSet<u64>],
-        own: Instant,
-        time: impl Fn(&Peer) -> Option<Instant>,
-    ) -> Option<Instant> {
+        own: T,
+        time: impl Fn(&Peer) -> Option<T>,
+    ) -> Option<T> {
         let peers = lock(&self.0);
         let of_voter = |id: &u64| match *id == me {
             true => Some(own),
@@ -145,6 +161,19 @@ mod tests {
             (0..200).for_each(|_| peers.sample(2, ms(took), now));
             assert!(peers.round_trip(2).abs_diff(ms(expected)) < ms(1), "{took}");
         }
+    }
+
+    #[test]
+    fn the_distance_of_a_quorum_ignores_slow_samples_and_a_distant_minority() {
+        let (peers, now) = (Peers::default(), Instant::now());
+        let distance = || peers.quorum_round_trip(1, &[BTreeSet::from([1, 2, 3])]);
+        assert_eq!(distance(), None);
+        peers.sample(3, ms(400), now);
+        peers.sample(2, ms(1), now);
+        (1..RECENT_LEN).for_each(|_| peers.sample(2, ms(50), now));
+        assert_eq!(distance(), Some(ms(1)));
+        peers.sample(2, ms(50), now);
+        assert_eq!(distance(), Some(ms(50)));
     }
 
     #[test]

@@ -17,6 +17,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, ForwardReason};
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use synod_wire::Term;
 use tokio::time::{Instant, timeout_at};
@@ -83,16 +84,31 @@ impl Log {
         bodies: Vec<Body>,
         deadline: Duration,
     ) -> BoxFuture<'_, Results<ProposeError>> {
+        self.0.out.delays_notice.store(false, Ordering::Relaxed);
+        self.0.append(bodies, deadline, &|| true)
+    }
+}
+
+impl Inner {
+    /// Writes entries in order. Without a lease it tries again, until the deadline and while `may_retry` allows it.
+    pub(super) fn append<'a>(
+        &'a self,
+        bodies: Vec<Body>,
+        deadline: Duration,
+        may_retry: &'a (dyn Fn() -> bool + Sync),
+    ) -> BoxFuture<'a, Results<ProposeError>> {
         Box::pin(async move {
             let until = Instant::now() + deadline;
             loop {
-                let results = self.0.write_all(&bodies, until).await;
+                let results = self.write_all(&bodies, until).await;
                 let is_lease = |r: &Result<_, Unwritten>| matches!(r, Err(Unwritten::Lease));
                 // only when nothing at all was written: else the order would break
                 let again = !results.is_empty() && results.iter().all(is_lease);
                 if again && Instant::now() + LEASE_RETRY < until {
                     tokio::time::sleep(LEASE_RETRY).await;
-                    continue;
+                    if may_retry() {
+                        continue;
+                    }
                 }
                 let told = |why| match why {
                     Unwritten::Final(why) => why,
@@ -102,9 +118,7 @@ impl Log {
             }
         })
     }
-}
 
-impl Inner {
     pub(super) fn not_leader(&self) -> ProposeError {
         let leader = self.raft.metrics().borrow_watched().current_leader;
         not_leader(leader)
@@ -166,7 +180,7 @@ impl Inner {
         let body = body.as_ref().map_err(unavailable)?;
         let entry = Entry::new(wall_ms().max(earliest), body);
         let found = entry.as_bytes().len();
-        let len_max = entry.len_max(self.log_state(|state| state.level));
+        let len_max = entry.len_max(self.out.level());
         if found > len_max {
             let why = format!("the entry has {found} bytes, at most {len_max} are written");
             return Err(unavailable(why).into());

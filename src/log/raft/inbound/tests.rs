@@ -3,6 +3,7 @@
 
 mod commands;
 mod committed;
+mod order;
 
 use super::*;
 use crate::format::rpc::{Chunk, Rest, TRACED_MAX, VoteRequest};

@@ -1,78 +1,299 @@
-//! Sends heartbeats and entries to one peer.
+//! Sends heartbeats and entries to one peer. From feature level 2 on, an append does not wait for the replies to
+//! earlier ones. Replies are reported to openraft in the order of their requests.
+//!
+//! The bytes in flight together stay within one of the pacer's chunks, so a heartbeat waits no longer than it would
+//! behind a single append.
 
-use super::{CallError, Connection};
+#[cfg(test)]
+mod tests;
+
+use super::{CallError, Outbound};
 use crate::format::encoded_len;
+use crate::format::level::FeatureLevel;
 use crate::format::rpc::{AppendRequest, AppendResponse, Response, Rpc};
-use crate::format::types::{LogEntry, Payload};
+use crate::format::types::{LogEntry, LogId, Payload, Vote};
+use crate::raft::in_order::InOrder;
+use crate::raft::pacing::Pacer;
 use crate::util::lock;
-use futures_util::stream::{FuturesUnordered, StreamExt};
-use std::time::Instant;
+use futures_util::stream::{BoxStream, FuturesUnordered, StreamExt};
+use std::pin::Pin;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+use synod_wire::Token;
+use tokio::time::{Sleep, sleep};
 
-impl Connection {
+/// Appends to one peer that wait for their reply. A link carries 256 requests.
+const APPENDS_MAX: usize = 64;
+/// How long a new commit index may wait for an entry that carries it.
+const NOTICE_DELAY: Duration = Duration::from_millis(2);
+
+type Reply = Result<AppendResponse, CallError>;
+
+/// What a peer has replied.
+pub enum Progress {
+    /// It has synced the log up to this entry.
+    Matched(Option<LogId>),
+    /// It lacks this entry.
+    Conflict(LogId),
+    HigherVote(Vote),
+}
+
+/// An append that waits for its reply.
+struct Sent {
+    at: Instant,
+    prev: Option<LogId>,
+    /// What a success proves, once all earlier appends have succeeded.
+    last: Option<LogId>,
+    /// The bytes of its entries.
+    len: usize,
+    /// The same, with those of the appends that were in flight when it left.
+    window_len: usize,
+    /// It left before an earlier append was acknowledged, and may have overtaken that one.
+    is_pipelined: bool,
+    /// Whether openraft is told of a success.
+    is_reported: bool,
+    /// [`Outbound::reads_begun`] before it left.
+    reads_begun: u64,
+}
+
+/// One of openraft's streams of appends. When it ends, openraft starts another after the last reported entry.
+pub struct Pipeline<'a> {
+    out: &'a Outbound,
+    to: Token,
+    pacer: &'a mut Pacer,
+    /// `None` once nothing more is to be sent.
+    input: Option<BoxStream<'a, AppendRequest>>,
+    has_sent: bool,
+    /// Entries that wait for room in the window.
+    blocked: Option<AppendRequest>,
+    /// A commit index that waits for entries, until the timer fires.
+    notice: Option<AppendRequest>,
+    notice_timer: Pin<Box<Sleep>>,
+    window: InOrder<'a, Sent, Reply>,
+}
+
+impl<'a> Pipeline<'a> {
+    pub fn new(
+        out: &'a Outbound,
+        to: Token,
+        pacer: &'a mut Pacer,
+        input: BoxStream<'a, AppendRequest>,
+    ) -> Self {
+        Self {
+            out,
+            to,
+            pacer,
+            input: Some(input),
+            has_sent: false,
+            blocked: None,
+            notice: None,
+            notice_timer: Box::pin(sleep(NOTICE_DELAY)),
+            window: InOrder::new(),
+        }
+    }
+
+    /// Sends appends until there is something to report. Only [`Progress::Matched`] lets the stream go on.
+    pub async fn next(&mut self) -> Option<Result<Progress, CallError>> {
+        loop {
+            if let Err(why) = self.send_blocked().await {
+                return Some(Err(why));
+            }
+            if self.input.is_none() && self.window.is_empty() {
+                return None;
+            }
+            let has_room = self.window.len() < APPENDS_MAX;
+            let takes_more = has_room && self.blocked.is_none() && self.may_pipeline();
+            let input = self.input.as_mut().filter(|_| takes_more);
+            tokio::select! {
+                biased;
+                (sent, reply) = self.window.next() => match self.replied(&sent, reply) {
+                    Ok(Progress::Matched(_)) if !sent.is_reported => {}
+                    // openraft would take this for a lost disk. The next stream sends the append again, alone.
+                    Ok(Progress::Conflict(_)) if sent.is_pipelined => return None,
+                    progress => return Some(progress),
+                },
+                request = next_of(input) => match request {
+                    Some(request) if request.entries.is_empty() => self.send_empty(request),
+                    Some(request) => (self.blocked, self.notice) = (Some(request), None),
+                    None => self.input = None,
+                },
+                () = &mut self.notice_timer, if has_room && self.notice.is_some() => {
+                    self.send_notice(None);
+                }
+            }
+        }
+    }
+
+    /// Release 9bb57b5 checks concurrent appends in any order, so it could miss a differing chain hash.
+    fn may_pipeline(&self) -> bool {
+        self.window_len() == 0 || self.out.level() >= FeatureLevel::V2
+    }
+
+    fn window_len(&self) -> usize {
+        self.window.labels().map(|sent| sent.len).sum()
+    }
+
+    /// The label of an append without entries that leaves now.
+    fn label(&mut self, prev: Option<LogId>) -> Sent {
+        self.has_sent = true;
+        Sent {
+            at: Instant::now(),
+            prev,
+            last: prev,
+            len: 0,
+            window_len: 0,
+            is_pipelined: !self.window.is_empty(),
+            is_reported: true,
+            reads_begun: self.out.reads_begun.load(Ordering::SeqCst),
+        }
+    }
+
+    /// The first request of a stream is a heartbeat or a probe. A later one only carries a new commit index.
+    fn send_empty(&mut self, request: AppendRequest) {
+        if !self.has_sent {
+            let sent = self.label(request.prev_log_id);
+            let reply = self.out.send_heartbeat(self.to, request);
+            return self.window.push(sent, Box::pin(reply));
+        }
+        let is_first = self.notice.replace(request).is_none();
+        // openraft counts the reply to the newest append in flight as a reply to this request too. That would confirm
+        // a read which began after that append left, so its success is reported only with this request's.
+        let reads_begun = self.out.reads_begun.load(Ordering::SeqCst);
+        let reported = self.window.labels_mut().rfind(|sent| sent.is_reported);
+        let withheld = reported.filter(|sent| sent.reads_begun != reads_begun);
+        let withheld = withheld.map(|sent| {
+            sent.is_reported = false;
+            sent.last
+        });
+        if withheld.is_some() || !self.out.delays_notice.load(Ordering::Relaxed) {
+            self.send_notice(withheld);
+        } else if is_first {
+            let due = tokio::time::Instant::now() + NOTICE_DELAY;
+            self.notice_timer.as_mut().reset(due);
+        }
+    }
+
+    /// Sends the commit index. It names no previous entry, so it may overtake the appends in flight.
+    fn send_notice(&mut self, withheld: Option<Option<LogId>>) {
+        let Some(mut notice) = self.notice.take() else {
+            return;
+        };
+        notice.prev_log_id = None;
+        let sent = Sent {
+            last: withheld.flatten(),
+            is_reported: withheld.is_some(),
+            ..self.label(None)
+        };
+        let (out, to) = (self.out, self.to);
+        let reply = async move {
+            let answer = out.send(to, Rpc::Append(notice), out.peers.timeout(to.0));
+            out.append_response(to, answer.await?)
+        };
+        self.window.push(sent, Box::pin(reply));
+    }
+
+    /// Sends the waiting entries if they fit into the window. An empty window takes as many as fit, and at least one.
+    async fn send_blocked(&mut self) -> Result<(), CallError> {
+        let Some(mut request) = self.blocked.take() else {
+            return Ok(());
+        };
+        let (used, chunk_len) = (self.window_len(), self.pacer.chunk_len(Instant::now()));
+        let (count, len) = prefix(&request.entries, chunk_len);
+        let is_partial = count < request.entries.len();
+        if used > 0 && (is_partial || used + len > chunk_len) {
+            self.blocked = Some(request);
+            return Ok(());
+        }
+        if is_partial {
+            // The next stream offers the rest.
+            self.input = None;
+            request.entries.truncate(count);
+        }
+        let (out, to) = (self.out, self.to);
+        let timeout = match count {
+            1 => out.entry_timeout(to, used + len),
+            _ => out.chunk_timeout(to, used + len),
+        };
+        // This may read the disk, and a later append must not leave meanwhile.
+        let prev_hash = out.hash_of(request.prev_log_id, timeout).await?;
+        let sent = Sent {
+            last: request.entries.last().map(|entry| entry.log_id),
+            len,
+            window_len: used + len,
+            ..self.label(request.prev_log_id)
+        };
+        let reply = async move {
+            let answer = out.send_with_hash(to, prev_hash, Rpc::Append(request), timeout);
+            out.append_response(to, answer.await?)
+        };
+        self.window.push(sent, Box::pin(reply));
+        Ok(())
+    }
+
+    fn replied(&mut self, sent: &Sent, reply: Reply) -> Result<Progress, CallError> {
+        match &reply {
+            _ if sent.len == 0 => {}
+            Ok(_) => (self.pacer).delivered(sent.window_len, sent.at, Instant::now()),
+            Err(CallError::Lost(_)) => self.pacer.lost(),
+            Err(CallError::Refused(_) | CallError::Unsent(_)) => {}
+        }
+        match (reply?, sent.prev) {
+            (AppendResponse::Success, _) => Ok(Progress::Matched(sent.last)),
+            (AppendResponse::HigherVote(vote), _) => Ok(Progress::HigherVote(vote)),
+            (AppendResponse::Conflict, Some(prev)) => Ok(Progress::Conflict(prev)),
+            (AppendResponse::Conflict, None) | (AppendResponse::PartialSuccess(_), _) => {
+                Err(unexpected(self.to))
+            }
+        }
+    }
+}
+
+/// Stays pending without a stream.
+async fn next_of(input: Option<&mut BoxStream<'_, AppendRequest>>) -> Option<AppendRequest> {
+    match input {
+        Some(input) => input.next().await,
+        None => std::future::pending().await,
+    }
+}
+
+fn unexpected(from: Token) -> CallError {
+    CallError::Lost(format!(
+        "token {from} sent an unexpected response to an append request"
+    ))
+}
+
+impl Outbound {
     /// openraft waits for one heartbeat's reply before it sends the next. A copy therefore leaves at every interval
     /// until a reply arrives: it renews a distant follower's lease, and makes TCP detect a loss early. Every copy
     /// leaves after openraft asked for the heartbeat, so any reply confirms the leader for a linearizable read.
     ///
     /// The first copy's timeout ends the loop.
-    pub(super) async fn send_heartbeat(
-        &self,
-        request: AppendRequest,
-    ) -> Result<AppendResponse, CallError> {
-        let timeout = self.out.peers.timeout(self.to.0);
+    async fn send_heartbeat(&self, to: Token, request: AppendRequest) -> Reply {
+        let timeout = self.peers.timeout(to.0);
         let mut copies = FuturesUnordered::new();
         loop {
             let copy = AppendRequest {
                 entries: Vec::new(),
                 ..request
             };
-            copies.push(self.out.send(self.to, Rpc::Append(copy), timeout));
-            if let Ok(Some(answer)) = tokio::time::timeout(self.out.heartbeat, copies.next()).await
-            {
-                return self.response(answer?);
+            copies.push(self.send(to, Rpc::Append(copy), timeout));
+            if let Ok(Some(answer)) = tokio::time::timeout(self.heartbeat, copies.next()).await {
+                return self.append_response(to, answer?);
             }
         }
     }
 
-    /// Sends as many entries as fit into one chunk, and at least one. openraft offers the rest again.
-    pub(super) async fn send_entries(
-        &mut self,
-        mut request: AppendRequest,
-    ) -> Result<AppendResponse, CallError> {
-        let sent = Instant::now();
-        let (count, len) = prefix(&request.entries, self.pacer.chunk_len(sent));
-        let is_partial = count < request.entries.len();
-        request.entries.truncate(count);
-        let last = request.entries.last().map(|entry| entry.log_id);
-        let timeout = match count {
-            1 => self.out.entry_timeout(self.to, len),
-            _ => self.out.chunk_timeout(self.to, len),
-        };
-        let answer = self.out.send(self.to, Rpc::Append(request), timeout).await;
-        match &answer {
-            Ok(_) => self.pacer.delivered(len, sent, Instant::now()),
-            Err(CallError::Lost(_)) => self.pacer.lost(),
-            Err(CallError::Refused(_) | CallError::Unsent(_)) => {}
-        }
-        Ok(match self.response(answer?)? {
-            AppendResponse::Success if is_partial => AppendResponse::PartialSuccess(last),
-            response => response,
-        })
-    }
-
-    fn response(&self, answer: Response) -> Result<AppendResponse, CallError> {
+    fn append_response(&self, from: Token, answer: Response) -> Reply {
         let Response::Append(response) = answer else {
-            return Err(CallError::Lost(format!(
-                "token {} sent an unexpected response to an append request",
-                self.to
-            )));
+            return Err(unexpected(from));
         };
         // openraft examines a conflict only once, so one that precedes the readmission would never be repaired.
-        if lock(&self.out.readmitting).contains(&self.to) {
-            let why = format!("token {} is being readmitted", self.to);
+        if lock(&self.readmitting).contains(&from) {
+            let why = format!("token {from} is being readmitted");
             return Err(CallError::Refused(why));
         }
         if !matches!(response, AppendResponse::HigherVote(_)) {
-            self.out.peers.acknowledged(self.to.0, Instant::now());
+            self.peers.acknowledged(from.0, Instant::now());
         }
         Ok(response)
     }
