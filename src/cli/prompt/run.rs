@@ -29,7 +29,7 @@ const ELECTION_WITHIN: Duration = Duration::from_secs(40);
 const INCREMENT_WITHIN: Duration = Duration::from_secs(8);
 const APPLIED_WITHIN: Duration = Duration::from_millis(500);
 /// The longest event line, in bytes.
-const LINE_LEN_MAX: usize = 4_096;
+const LINE_LEN_MAX: usize = 8_192;
 
 /// A node that can be talked to.
 #[derive(Clone, Debug)]

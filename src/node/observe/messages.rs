@@ -326,8 +326,8 @@ mod tests {
             forged.contains(r#"note "x\" at 9.99\u{202e}": accept"#),
             "{forged}"
         );
-        // Event lines are cut after 1,000 characters.
-        assert!(line(&"\u{61c}".repeat(128)).len() <= 1_000);
+        // Event lines are cut after 1,500 characters.
+        assert!(line(&"\u{61c}".repeat(128)).len() <= 1_500);
     }
 
     #[test]

@@ -20,8 +20,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, broadcast};
 const STREAM_RETRY_AFTER_S: u64 = 5;
 /// Concurrent readers of event lines.
 pub(crate) const READERS_MAX: usize = 8;
-/// Longest line, in characters.
-const LINE_LEN_MAX: usize = 1_000;
+/// The longest line, in characters. An escaped note takes up to 896 of them.
+const LINE_LEN_MAX: usize = 1_500;
 
 pub(super) async fn stream(
     State(backend): State<Shared>,

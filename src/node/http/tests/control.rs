@@ -207,7 +207,7 @@ async fn lines_arrive_as_they_are_said_each_ended_once_and_without_control_chara
         "Node 1: two\u{fffd}lines \u{fffd}[2J\n"
     );
     control.say(&"x".repeat(5_000));
-    assert_eq!(reader.chunk().await.len(), 1_001);
+    assert_eq!(reader.chunk().await.len(), 1_501);
     control.say("the last one");
     let scratch = control.end().await;
     assert_eq!(reader.chunk().await, "the last one\n");
