@@ -26,9 +26,12 @@ FILLS = (100_000, 1_000_000)
 SETTLE_S = 5
 
 
-def load(cluster: Cluster, operation: str, keys: range, seconds: float, clients: int = CLIENTS) -> dict[str, float]:
+def load(
+    cluster: Cluster, operation: str, keys: range, seconds: float, clients: int = CLIENTS, library: str = "h2"
+) -> dict[str, float]:
     """Loads the leader. The result includes the CPU time of the nodes and of the client, for each request."""
-    command = [LOAD, f"http://127.0.0.1:{cluster.leader()}", operation, clients, keys.start, keys.stop, seconds]
+    url = f"http://127.0.0.1:{cluster.leader()}"
+    command = [LOAD, url, operation, clients, keys.start, keys.stop, seconds, library]
     nodes_s, client_s = sum(map(clusters.cpu_s, cluster.pids)), sum(os.times()[2:4])
     result: dict[str, float] = json.loads(subprocess.check_output([str(word) for word in command]))
     result["nodes_us"] = (sum(map(clusters.cpu_s, cluster.pids)) - nodes_s) * 1e6 / result["requests"]

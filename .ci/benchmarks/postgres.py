@@ -15,16 +15,24 @@ TABLES = """
 CREATE TABLE accounts (id int PRIMARY KEY, wh bigint NOT NULL CHECK (wh >= 0));
 INSERT INTO accounts SELECT n, 100000 FROM generate_series(1, 1000) n;
 CREATE TABLE trades (payer int, payee int, wh bigint, at timestamptz DEFAULT now());
+CREATE FUNCTION transfer(a int, b int) RETURNS void LANGUAGE plpgsql AS $$ BEGIN
+    UPDATE accounts SET wh = wh - 1 WHERE id = a;
+    UPDATE accounts SET wh = wh + 1 WHERE id = b;
+    INSERT INTO trades (payer, payee, wh) VALUES (a, b, 1);
+END $$;
 """
 # The lower account is locked first, so two transfers never deadlock.
-TRANSFER = r"""\set a random(1, 999)
+ACCOUNTS = r"""\set a random(1, 999)
 \set b random(:a + 1, 1000)
-BEGIN;
+"""
+TRANSACTION = """BEGIN;
 UPDATE accounts SET wh = wh - 1 WHERE id = :a;
 UPDATE accounts SET wh = wh + 1 WHERE id = :b;
 INSERT INTO trades (payer, payee, wh) VALUES (:a, :b, 1);
 END;
 """
+# The same transfer in one round trip.
+FUNCTION_CALL = "SELECT transfer(:a, :b);"
 
 
 def tools() -> Path:
@@ -51,10 +59,10 @@ class Server:
         address = ["--host", "127.0.0.1", "--port", self.port, "--username", "postgres"]
         return [str(word) for word in (tools() / program, *address, *words)]
 
-    def transfers(self, clients: int, seconds: int) -> list[str]:
+    def transfers(self, sql: str, clients: int, seconds: int) -> list[str]:
         """The pgbench command. It logs each transaction for `latencies_ms`."""
         script, prefix = self.folder / "transfer.sql", self.folder / "latencies"
-        script.write_text(TRANSFER)
+        script.write_text(ACCOUNTS + sql)
         load = ["--client", clients, "--jobs", 2, "--time", seconds, "--protocol", "prepared", "--no-vacuum"]
         return self.command("pgbench", *load, "--file", script, "--log", "--log-prefix", prefix, "postgres")
 

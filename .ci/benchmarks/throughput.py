@@ -112,10 +112,10 @@ def trades(list_len: int, load: Load) -> Result:
         return measure(cluster, load, run)
 
 
-def transfers(load: Load) -> Result:
+def transfers(sql: str, load: Load) -> Result:
     with postgres.server() as server:
         servers_s, client_s = server.cpu_s(), client_cpu_s()
-        with subprocess.Popen(server.transfers(64, load.seconds), stdout=subprocess.PIPE, text=True) as pgbench:
+        with subprocess.Popen(server.transfers(sql, 64, load.seconds), stdout=subprocess.PIPE, text=True) as pgbench:
             time.sleep(load.seconds / 2)
             memory_mb = server.memory_mb()
             output, _ = pgbench.communicate()
@@ -131,24 +131,22 @@ def transfers(load: Load) -> Result:
 
 
 def increments(clients: int, round_trip_ms: int, load: Load) -> Result:
+    def run() -> dict[str, float]:
+        before = clusters.request(port, "/counter")["value"]
+        found = wrk(port, "/increment", clients, load.seconds, "POST")
+        counted = clusters.request(cluster.ports[0], "/counter?consistency=linearizable")["value"] - before
+        if counted < found["requests"]:
+            sys.exit(f"The counter rose by {counted}, but {found['requests']} increments were acknowledged.")
+        if found["p50_ms"] < round_trip_ms:
+            sys.exit("The delay between the nodes did not take effect.")
+        return found
+
     with synod() as (cluster, port):
         if round_trip_ms:
             cluster.experiment(f"delay {round_trip_ms // 2}")
             # Lets the nodes measure the new round trip.
-            wrk(port, "/increment", clients, 1, "POST")
-        before = clusters.request(port, "/counter")["value"]
-        result = measure(cluster, load, lambda: wrk(port, "/increment", clients, load.seconds, "POST"))
-        counted = clusters.request(cluster.ports[0], "/counter?consistency=linearizable")["value"] - before
-        if counted < result.per_s * load.seconds * 0.9:
-            sys.exit(f"The counter rose by only {counted}, at {result.per_s:.0f} responses a second.")
-        return result
-
-
-def distant_reads(load: Load) -> Result:
-    """A lone linearizable read at the leader takes one round trip, including the error of the injected delay."""
-    with synod() as (cluster, port):
-        cluster.experiment(f"delay {ROUND_TRIP_MS // 2}")
-        return measure(cluster, load, lambda: wrk(port, "/counter?consistency=linearizable", 1, load.seconds, "GET"))
+            wrk(port, "/increment", clients, 3, "POST")
+        return measure(cluster, load, run)
 
 
 def livez(load: Load) -> Result:
@@ -156,9 +154,9 @@ def livez(load: Load) -> Result:
         return measure(cluster, load, lambda: wrk(port, "/livez", 256, load.seconds, "GET"))
 
 
-def grpc(system: str, operation: str, clients: int, load: Load) -> Result:
+def puts(system: str, clients: int, library: str, load: Load) -> Result:
     def run() -> dict[str, float]:
-        found = kv.load(cluster, operation, range(kv.KEYS), load.seconds, clients)
+        found = kv.load(cluster, "put", range(kv.KEYS), load.seconds, clients, library)
         return found | {"operations": found["requests"]}
 
     with contextlib.ExitStack() as stack:
@@ -167,31 +165,42 @@ def grpc(system: str, operation: str, clients: int, load: Load) -> Result:
         return measure(cluster, load, run)
 
 
+def ceiling(library: str, load: Load) -> Result:
+    """The client against a responder that does no work. Both are one process, whose time counts as the client's."""
+    command, before_s = [kv.LOAD, "-", "ceiling", 256, 0, kv.KEYS, load.seconds, library], client_cpu_s()
+    found = json.loads(subprocess.check_output([str(word) for word in command]))
+    client_us = (client_cpu_s() - before_s) * 1e6 / found["requests"]
+    return Result(found["per_s"], found["p50_ms"], found["p99_ms"], 0, client_us, 0)
+
+
 @dataclass
 class Row:
+    """The goal applies to the first peer. A row without peers has a goal for its latency, in round trips."""
+
     work: str
-    ours: Side
-    peer_name: str
-    peer: Side
     goal: float
-    # Compares the median latency with the round trip, instead of two rates.
-    is_latency: bool = False
+    ours: Side
+    peers: dict[str, Side]
 
 
-ETCD_PUTS = partial(grpc, "etcd", "put", 256)
+def grpc_row(library: str) -> Row:
+    peers: dict[str, Side] = {"etcd": partial(puts, "etcd", 256, library), "ceiling": partial(ceiling, library)}
+    return Row(f"gRPC puts, 256 clients on `{library}`", 3, partial(puts, "Synod", 256, library), peers)
+
+
+TRANSFERS: dict[str, Side] = {
+    "PostgreSQL, five statements": partial(transfers, postgres.TRANSACTION),
+    "PostgreSQL, one function call": partial(transfers, postgres.FUNCTION_CALL),
+}
 ROWS = {
-    "trades": Row("trades, 64 clients", partial(trades, 1), "PostgreSQL", transfers, 2),
-    "lists": Row(f"trades, 64 clients, lists of {LIST_LEN}", partial(trades, LIST_LEN), "PostgreSQL", transfers, 5),
-    "lone": Row("increments, 1 client", partial(increments, 1, 0), "etcd's puts", partial(grpc, "etcd", "put", 1), 1.5),
-    "http": Row("increments, 256 connections", partial(increments, 256, 0), "`GET /livez`", livez, 0.8),
-    "puts": Row("gRPC puts, 256 clients", partial(grpc, "Synod", "put", 256), "etcd", ETCD_PUTS, 3),
+    "trades": Row("trades, 64 clients", 2, partial(trades, 1), TRANSFERS),
+    "lists": Row(f"trades, 64 clients, lists of {LIST_LEN}", 5, partial(trades, LIST_LEN), TRANSFERS),
+    "lone": Row("increments, 1 client", 1.5, partial(increments, 1, 0), {"etcd": partial(puts, "etcd", 1, "h2")}),
+    "http": Row("increments, 256 connections", 0.8, partial(increments, 256, 0), {"`GET /livez`": livez}),
+    "puts": grpc_row("h2"),
+    "stock-puts": grpc_row("etcd-client"),
     "distant": Row(
-        f"increments, 256 clients, {ROUND_TRIP_MS} ms round trip",
-        partial(increments, 256, ROUND_TRIP_MS),
-        "a lone linearizable read",
-        distant_reads,
-        1.3,
-        is_latency=True,
+        f"increments, 256 clients, {ROUND_TRIP_MS} ms round trip", 1.3, partial(increments, 256, ROUND_TRIP_MS), {}
     ),
 }
 
@@ -205,21 +214,21 @@ def show(rows: Sequence[Row], results: dict[Side, list[Result]]) -> None:
 
     def cells(side: Side) -> str:
         rates, median = [run.per_s for run in results[side]], medians[side]
+        servers = f"{median.servers_us:,.0f} µs" if median.servers_us else "–"
+        memory = f"{median.memory_mb:.0f} MB" if median.memory_mb else "–"
         return (
             f"{median.per_s:,.0f} | {min(rates):,.0f} to {max(rates):,.0f} | {median.p50_ms:.2f} ms "
-            f"| {median.p99_ms:.2f} ms | {median.servers_us:,.0f} µs | {median.client_us:,.0f} µs "
-            f"| {median.memory_mb:.0f} MB"
+            f"| {median.p99_ms:.2f} ms | {servers} | {median.client_us:,.0f} µs | {memory}"
         )
 
     for row in rows:
-        if row.is_latency:
-            verdict = f"p50 {medians[row.ours].p50_ms / ROUND_TRIP_MS:.2f} round trips | at most {row.goal}"
-        else:
-            ratio = f"{medians[row.ours].per_s / medians[row.peer].per_s:.2f}" if row.peer in medians else ""
-            verdict = f"{ratio} | {row.goal}"
+        ours = medians[row.ours]
+        verdict = "|" if row.peers else f"p50 {ours.p50_ms / ROUND_TRIP_MS:.2f} round trips | at most {row.goal}"
         say(f"| {row.work} | Synod | {cells(row.ours)} | {verdict} |")
-        if row.peer in medians:
-            say(f"| | {row.peer_name} | {cells(row.peer)} | | |")
+        for number, (name, peer) in enumerate(row.peers.items()):
+            if peer in medians:
+                goal = row.goal if number == 0 else ""
+                say(f"| | {name} | {cells(peer)} | {ours.per_s / medians[peer].per_s:.2f} | {goal} |")
 
 
 def main() -> None:
@@ -233,7 +242,7 @@ def main() -> None:
     seconds = max(1, round(SECONDS * arguments.scale / 100))
     runs = arguments.runs or (RUNS if arguments.scale >= 100 else 1)
     rows = [ROWS[name] for name in arguments.only or ROWS]
-    sides = (side for row in rows for side in ([row.ours] if arguments.no_peers else [row.ours, row.peer]))
+    sides = (side for row in rows for side in (row.ours, *([] if arguments.no_peers else row.peers.values())))
     results: dict[Side, list[Result]] = {side: [] for side in sides}
     for _ in range(runs):
         for side, found in results.items():
