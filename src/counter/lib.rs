@@ -29,4 +29,4 @@ pub use quota::ClientId;
 pub use replica::{CounterState, Replica, application};
 pub use request::{Reply, Request};
 pub use sessions::{SESSION_TTL_MS, SESSION_WINDOW, SESSIONS_LEN_MAX, SessionId};
-pub use state::{Command, Counter, Decided, OPERATIONS_LEN_MAX, Response};
+pub use state::{Command, Counter, Decided, OPERATIONS_LEN_MAX, Response, SETTLE_BATCHES_MAX};

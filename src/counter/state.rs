@@ -19,9 +19,10 @@ use serde::{Deserialize, Serialize};
 use snapshot::Snapshot;
 use std::collections::VecDeque;
 use std::ops::Range;
-use synod_ledger::{Accounts, Decision, Judgement, Session, Settlement};
+use synod_ledger::{Accounts, Decision, Judgement, Session, Settlement, WrongTrade};
 use synod_log::{Context, Control, Event, FeatureLevel, LegacyFormat, StateMachine};
 use synod_proof::Series;
+use synod_wire::batch::Batch;
 use synod_wire::trade::TradeRefusal;
 use synod_wire::{Address, Incarnation, Token};
 
@@ -29,6 +30,8 @@ use synod_wire::{Address, Incarnation, Token};
 pub(crate) const ALARMS_LEN_MAX: usize = 256;
 /// Older increments are only counted.
 pub const OPERATIONS_LEN_MAX: usize = 10_000;
+/// The most batches in one [`Command::SettleBatches`].
+pub const SETTLE_BATCHES_MAX: usize = 16;
 /// The usual size of an [`Operation`] in a snapshot.
 const OPERATION_BYTES: u64 = 36;
 
@@ -65,6 +68,8 @@ pub enum Command {
         /// From 1 to [`synod_log::BATCH_LEN_MAX`], applied in order.
         requests: Vec<Request>,
     },
+    /// Decides the trades of 1 to [`SETTLE_BATCHES_MAX`] batches, in order. It needs feature level 2.
+    SettleBatches(Vec<Batch>),
 }
 
 /// The result of a [`Command`].
@@ -83,6 +88,8 @@ pub enum Response {
     Refused(Alarm),
     /// The reply to each request, in order.
     Replies(Vec<Reply>),
+    /// The number of trades that the batches decided, without those that an earlier entry had decided.
+    Decided(u64),
 }
 
 /// [`Decision`] as a response carries it.
@@ -137,7 +144,10 @@ impl StateMachine for Counter {
 
     fn validate(command: &Command) -> Result<(), &'static str> {
         match command {
-            Command::Increment { .. } | Command::Settle(_) | Command::Close { .. } => {
+            Command::Increment { .. }
+            | Command::Settle(_)
+            | Command::Close { .. }
+            | Command::SettleBatches(_) => {
                 Err("only the leader writes this command, in an entry of its own")
             }
             Command::Requests { requests, .. } => increments::are_valid(requests)
@@ -151,7 +161,7 @@ impl StateMachine for Counter {
             Command::Increment { .. } | Command::Settle(_) | Command::Close { .. } => {
                 FeatureLevel::V1
             }
-            Command::Requests { .. } => FeatureLevel::V2,
+            Command::Requests { .. } | Command::SettleBatches(_) => FeatureLevel::V2,
         }
     }
 
@@ -165,6 +175,7 @@ impl StateMachine for Counter {
             Command::Increment { leader, adds } => self.increment(context, leader, &adds),
             Command::Requests { leader, requests } => self.serve(context, leader, &requests),
             Command::Settle(settlement) => self.settle(context, &settlement),
+            Command::SettleBatches(batches) => self.settle_batches(context, &batches),
             Command::Close {
                 token,
                 incarnation,
@@ -263,17 +274,38 @@ impl Counter {
         context.notify();
         let (index, position) = (context.index(), self.accounts.trades_total());
         let judgement = self.accounts.settle(index, context.time_ms(), settlement);
-        let is_new = self.accounts.trades_total() > position;
-        if let Some(record) = self.accounts.trades().last().filter(|_| is_new) {
-            context.record(&trades::operation(position, record));
-        }
-        self.accounts.mark(index, context.seal());
-        archive::update(&mut self.accounts, context);
+        self.record_trades(context, position);
         match judgement {
             Judgement::Decided(decision) => Ok(Response::Settled(decision.into())),
             Judgement::Void => Ok(Response::Void),
             Judgement::Wrong(why) => Err(AlarmKind::WrongTrade(why)),
         }
+    }
+
+    fn settle_batches(
+        &mut self,
+        context: &mut Context,
+        batches: &[Batch],
+    ) -> Result<Response, AlarmKind> {
+        context.notify();
+        if !(1..=SETTLE_BATCHES_MAX).contains(&batches.len()) {
+            return Err(AlarmKind::WrongTrade(WrongTrade::Offer));
+        }
+        let (index, position) = (context.index(), self.accounts.trades_total());
+        let settled = (self.accounts).settle_batches(index, context.time_ms(), batches);
+        settled.map_err(AlarmKind::WrongTrade)?;
+        self.record_trades(context, position);
+        Ok(Response::Decided(self.accounts.trades_total() - position))
+    }
+
+    /// Commits the entry to the trades that it decided, which start at position `from`, and archives what is due.
+    fn record_trades(&mut self, context: &mut Context, from: u64) {
+        let new = (from - self.accounts.first_position()) as usize;
+        for (record, position) in self.accounts.trades()[new..].iter().zip(from..) {
+            context.record(&trades::operation(position, record));
+        }
+        self.accounts.mark(context.index(), context.seal());
+        archive::update(&mut self.accounts, context);
     }
 
     /// A membership may have ended the session since this was proposed. That is not a fault.

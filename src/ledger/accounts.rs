@@ -3,15 +3,15 @@
 //! first entry that names it; the sum of all balances is what was issued, after every entry.
 
 mod format;
+mod judge;
 
 use crate::OFFER_TTL_MAX_MS;
 use crate::checked::Checked;
 use crate::history::{Archived, History, Window};
 use serde::{Deserialize, Serialize};
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use synod_wire::terms::WishName;
-use synod_wire::trade::{Answer, Offer, Reply, Signature, TradeRefusal};
+use synod_wire::trade::{Answer, Offer, Signature, TradeRefusal};
 use synod_wire::{ClusterId, Hash, Incarnation, SessionPublic, Token, TradeId, Wh};
 
 /// What a `Settle` entry says: an offer and, unless it has expired without one, its answer.
@@ -34,12 +34,16 @@ impl Settlement {
     /// May an honest leader write it at this time, unix milliseconds? With an answer only when the offer lives for no longer than may be answered. Without one only
     /// when it has expired, or lives for so long that its proposer's clock is wrong; that is still so when the entry gets its time, a moment later.
     pub fn is_due(&self, now_ms: u64) -> bool {
-        let longest = now_ms.saturating_add(OFFER_TTL_MAX_MS);
-        let expires_ms = self.offer.expires_ms;
-        match self.answer {
-            Some(_) => expires_ms <= longest,
-            None => now_ms > expires_ms || expires_ms > longest.saturating_add(CLOCKS_APART_MAX_MS),
-        }
+        is_due(self.offer.expires_ms, self.answer.is_some(), now_ms)
+    }
+}
+
+/// [`Settlement::is_due`] for either format.
+pub(crate) fn is_due(expires_ms: u64, is_answered: bool, now_ms: u64) -> bool {
+    let longest = now_ms.saturating_add(OFFER_TTL_MAX_MS);
+    match is_answered {
+        true => expires_ms <= longest,
+        false => now_ms > expires_ms || expires_ms > longest.saturating_add(CLOCKS_APART_MAX_MS),
     }
 }
 
@@ -179,88 +183,9 @@ impl Accounts {
         judgement
     }
 
-    /// The log root at this index, for the trade that was decided there.
+    /// The log root at this index, for the trades that were decided there.
     pub fn mark(&mut self, index: u64, root: Hash) {
         self.history.mark(index, root);
-    }
-
-    /// What [`Self::settle`] would answer now; a leader asks before it writes.
-    pub fn judge(&self, log_time_ms: u64, settlement: &Settlement) -> Judgement {
-        let Settlement {
-            offer,
-            offered,
-            answer,
-        } = settlement;
-        if let Some(record) = self.decision(&offer.id) {
-            return Judgement::Decided(record.decision);
-        }
-        if self.is_decided(&offer.id) {
-            return Judgement::Void;
-        }
-        let endless = offer.expires_ms > log_time_ms.saturating_add(OFFER_TTL_MAX_MS);
-        if offer.check().is_err() || endless && answer.is_some() {
-            return Judgement::Wrong(WrongTrade::Offer);
-        }
-        // nobody may answer it, so it ends here: its proposer would wait for as long as his clock is ahead
-        let expired = endless || log_time_ms > offer.expires_ms;
-        let (Some(cluster), Some(proposer)) = (self.cluster, self.sessions.get(&offer.id.proposer))
-        else {
-            return self.absent(offer.id.proposer);
-        };
-        let speaker = answer.map_or(offer.with, |answer| offer.speaker(answer.reply));
-        let other = self.sessions.get(&speaker);
-        // nobody need be there for an offer to expire: the other side may have left
-        let silent = expired && answer.is_none() && self.balance(offer.with).is_some();
-        if other.is_none() && !silent {
-            return self.absent(speaker);
-        }
-        let pairs = [
-            (Some(offer.id.incarnation), Some(proposer.incarnation)),
-            (answer.map(|a| a.incarnation), other.map(|o| o.incarnation)),
-        ];
-        let pairs = pairs.map(|(said, now)| said.zip(now).map(|(said, now)| said.cmp(&now)));
-        if pairs.contains(&Some(Ordering::Greater)) {
-            return Judgement::Wrong(WrongTrade::Party);
-        }
-        if pairs.contains(&Some(Ordering::Less)) {
-            return Judgement::Void;
-        }
-        if !self.checked.offer(cluster, &proposer.key, offer, offered) {
-            return Judgement::Wrong(WrongTrade::OfferSignature);
-        }
-        if let (Some(answer), Some(other)) = (answer, other)
-            && !self.checked.answer(cluster, &other.key, offer, answer)
-        {
-            return Judgement::Wrong(WrongTrade::AnswerSignature);
-        }
-        if self.ending(offer).is_some() {
-            return Judgement::Decided(Decision::Refused(TradeRefusal::Again));
-        }
-        if expired {
-            return Judgement::Decided(Decision::Expired);
-        }
-        match answer {
-            None => Judgement::Wrong(WrongTrade::Unanswered),
-            Some(Answer {
-                reply: Reply::Refused(why),
-                ..
-            }) => Judgement::Decided(Decision::Refused(*why)),
-            Some(Answer {
-                reply: Reply::Accepted,
-                ..
-            }) => Judgement::Decided(match self.moved(offer) {
-                Ok(_) => Decision::Settled,
-                Err(why) => Decision::Refused(why),
-            }),
-        }
-    }
-
-    /// Whoever has left was a member when an honest leader wrote this: the roster without him came in between.
-    fn absent(&self, token: Token) -> Judgement {
-        match self.balance(token) {
-            Some(_) => Judgement::Void,
-            None => Judgement::Wrong(WrongTrade::Party),
-        }
     }
 
     /// An incarnation's messages beyond `last` are void, and dependencies on them count as met. The first word
@@ -314,6 +239,16 @@ impl Accounts {
     /// How this trade ended, if its record is in memory.
     pub fn decision(&self, id: &TradeId) -> Option<&TradeRecord> {
         self.history.by_id(id)
+    }
+
+    /// The position of this trade among all decided ones, if its record is in memory.
+    pub fn position(&self, id: &TradeId) -> Option<u64> {
+        self.history.position(id).map(|position| position as u64)
+    }
+
+    /// Whether the log is at feature level 2, which starts both archiving and batches.
+    pub(crate) fn takes_batches(&self) -> bool {
+        self.history.summary.is_some()
     }
 
     /// Whether the log is done with this id, even if its record has left the memory. For an incarnation that has ended,

@@ -72,7 +72,7 @@ impl Causal {
         missed: u64,
     ) -> Option<Vec<u8>> {
         let author = self.authors.get(&token)?;
-        let (newest, frame) = author.kept.last_key_value()?;
+        let (newest, frame) = author.kept.frames().last_key_value()?;
         let is_far = *newest > missed.saturating_add(self.held_max as u64);
         (is_far && author.incarnation == incarnation).then(|| frame.clone())
     }
@@ -81,7 +81,7 @@ impl Causal {
     pub(crate) fn own_base(&self, incarnation: Incarnation) -> Option<u64> {
         let ours = self.authors.get(&self.me());
         let ours = ours.filter(|author| author.incarnation == incarnation)?;
-        let (first, _) = ours.kept.first_key_value()?;
+        let (first, _) = ours.kept.frames().first_key_value()?;
         Some(*first).filter(|first| *first > 1)
     }
 }

@@ -5,12 +5,16 @@
 //! A clock that is heard is never merged: our own grows by deliveries alone. An incarnation that
 //! the log has ended, or closed, owes nothing any more.
 
+mod limits;
+
 use crate::plausible::baseline_bound;
 use crate::proof::{Contradiction, Twice};
 use crate::{Accounts, CausalStats, Refusal, Settings};
+use limits::{Kept, relayed};
 use std::collections::BTreeMap;
+use synod_wire::batch::Batch;
 use synod_wire::clock::CLOCK_LEN_MAX;
-use synod_wire::{Authentic, Clock, Incarnation, Message, Tick, Token};
+use synod_wire::{Clock, Incarnation, Message, Tick, Token};
 
 /// At the end of every frame.
 const SIGNATURE_LEN: usize = 64;
@@ -38,7 +42,7 @@ pub(crate) struct Author {
     pub(crate) clock: Clock,
     pub(crate) held: BTreeMap<u64, Held>,
     /// Delivered frames.
-    pub(crate) kept: BTreeMap<u64, Vec<u8>>,
+    pub(crate) kept: Kept,
     /// It signed two different messages with one number: of all that wait for each other, it is to blame.
     pub(crate) equivocated: bool,
     /// How many of its messages we had when we took its word for more; see [`Causal::leap`].
@@ -47,6 +51,7 @@ pub(crate) struct Author {
 
 pub(crate) struct Held {
     pub(crate) message: Message,
+    batch: Option<Batch>,
     bytes: Vec<u8>,
     told: bool,
 }
@@ -59,11 +64,12 @@ pub(crate) struct Rumour {
     pub(crate) heard_at: u64,
 }
 
-/// A message whose turn has come.
+/// A message of another member. For a batch, `message` is only its summary.
 pub(crate) struct Delivery {
     pub(crate) from: Token,
     pub(crate) tick: Tick,
     pub(crate) message: Message,
+    pub(crate) batch: Option<Batch>,
 }
 
 pub(crate) struct Causal {
@@ -124,10 +130,11 @@ impl Causal {
         &mut self,
         now: u64,
         accounts: &Accounts,
-        frame: Authentic<Message>,
+        frame: &Delivery,
         bytes: Vec<u8>,
     ) -> Result<Arrival, Refusal> {
-        let (from, incarnation, sequence) = (frame.from(), frame.incarnation(), frame.sequence());
+        let (from, incarnation, sequence) =
+            (frame.from, frame.tick.incarnation, frame.tick.sequence);
         let over = self.is_over(accounts, from, incarnation);
         let closed = accounts.closed(from, incarnation);
         if over || closed.is_some_and(|last| sequence > last) {
@@ -144,7 +151,7 @@ impl Causal {
             self.stats.duplicates += 1;
             return Ok(arrival);
         }
-        let clock = frame.value().clock().cloned().unwrap_or_default();
+        let clock = frame.message.clock().cloned().unwrap_or_default();
         self.check_plausible(now, accounts, from, &clock)?;
         if self.delivered.len() >= CLOCK_LEN_MAX && self.delivered.tick(from) == Tick::default() {
             return Err(Refusal::NoRoom);
@@ -155,40 +162,20 @@ impl Causal {
             author.clock = clock;
         }
         let held = Held {
-            message: frame.into_value(),
+            message: frame.message.clone(),
+            batch: frame.batch.clone(),
             bytes,
             told: false,
         };
         author.held.insert(sequence, held);
-        if author.held.len() <= self.held_max {
-            return Ok(self.make_room(from, sequence));
+        if author.held.len() > self.held_max {
+            // the nearest ones are needed first; what is dropped is asked for when its turn comes
+            self.stats.dropped += 1;
+            if author.held.pop_last().map(|(farthest, _)| farthest) == Some(sequence) {
+                return Ok(Arrival::Ignored);
+            }
         }
-        // the nearest ones are needed first; what is dropped is asked for when its turn comes
-        self.stats.dropped += 1;
-        let farthest = author.held.pop_last().map(|(farthest, _)| farthest);
-        Ok(if farthest == Some(sequence) {
-            Arrival::Ignored
-        } else {
-            Arrival::Waits
-        })
-    }
-
-    /// All authors share what may wait: one that has most of it gives way, so nobody is crowded out by others.
-    fn make_room(&mut self, from: Token, sequence: u64) -> Arrival {
-        if self.buffered() <= self.held_all_max {
-            return Arrival::Waits;
-        }
-        let most = self.authors.iter().max_by_key(|(_, a)| a.held.len());
-        let Some(most) = most.map(|(token, _)| *token) else {
-            return Arrival::Waits;
-        };
-        self.stats.dropped += 1;
-        let author = self.authors.entry(most).or_default();
-        let farthest = author.held.pop_last().map(|(farthest, _)| farthest);
-        match (most, farthest) == (from, Some(sequence)) {
-            true => Arrival::Ignored,
-            false => Arrival::Waits,
-        }
+        Ok(self.make_room(from, sequence))
     }
 
     /// The next message whose turn has come. Call until there is none.
@@ -204,13 +191,14 @@ impl Causal {
             incarnation: author.incarnation,
             sequence,
         };
-        keep(&mut author.kept, self.kept_max, sequence, held.bytes);
+        author.kept.insert(self.kept_max, sequence, held.bytes);
         self.delivered.set(from, tick);
         self.stats.delivered += 1;
         Some(Delivery {
             from,
             tick,
             message: held.message,
+            batch: held.batch,
         })
     }
 
@@ -242,12 +230,7 @@ impl Causal {
         self.begin(self.me, self.incarnation);
         let tick = clock.tick(self.me);
         let author = self.authors.entry(self.me).or_default();
-        keep(
-            &mut author.kept,
-            self.kept_max,
-            tick.sequence,
-            bytes.to_vec(),
-        );
+        (author.kept).insert(self.kept_max, tick.sequence, bytes.to_vec());
         self.delivered.set(self.me, tick);
     }
 
@@ -299,11 +282,12 @@ impl Causal {
         let later = author.held.split_off(&(tick.sequence + 1));
         let passed = std::mem::replace(&mut author.held, later);
         let delivery = |(sequence, held): (u64, Held)| {
-            keep(&mut author.kept, self.kept_max, sequence, held.bytes);
+            author.kept.insert(self.kept_max, sequence, held.bytes);
             Delivery {
                 from,
                 tick: Tick { sequence, ..tick },
                 message: held.message,
+                batch: held.batch,
             }
         };
         passed.into_iter().map(delivery).collect()
@@ -315,7 +299,7 @@ impl Causal {
             let voided = if ended(accounts, *token, author.incarnation) {
                 if accounts.session(*token).is_none() {
                     // No later incarnation will replace the frames of a member that has left.
-                    author.kept.clear();
+                    author.kept = Kept::default();
                 }
                 std::mem::take(&mut author.held)
             } else if let Some(last) = accounts.closed(*token, author.incarnation) {
@@ -342,9 +326,9 @@ impl Causal {
         if author.incarnation != incarnation {
             return Vec::new();
         }
-        let kept = author.kept.range(range.clone()).map(|(_, bytes)| bytes);
+        let kept = author.kept.frames().range(range.clone());
         let held = author.held.range(range).map(|(_, held)| &held.bytes);
-        kept.chain(held).take(max).cloned().collect()
+        relayed(kept.map(|(_, bytes)| bytes).chain(held).take(max))
     }
 
     /// The last message that is here of those which follow upon the delivered ones.
@@ -404,7 +388,9 @@ impl Causal {
         let listed = |token| accounts.session(token).map(|s| s.incarnation);
         // beyond its closing: about to be dropped
         let closed = accounts.closed(from, author.incarnation);
-        author.held.contains_key(&expected)
+        // A batch waits for the entry that raises the level.
+        let is_readable = |held: &Held| held.batch.is_none() || accounts.takes_batches();
+        author.held.get(&expected).is_some_and(is_readable)
             && closed.is_none_or(|last| expected <= last)
             && listed(from) == Some(author.incarnation)
             && self.unmet(accounts, from).is_empty()
@@ -450,7 +436,7 @@ impl Causal {
     ) -> Result<Option<Arrival>, Refusal> {
         let delivered = self.delivered(from, incarnation);
         let author = self.authors.entry(from).or_default();
-        let kept = author.kept.get(&sequence);
+        let kept = author.kept.frames().get(&sequence);
         let held = author.held.get(&sequence).map(|held| &held.bytes);
         let (first, waits) = (kept.or(held), held.is_some());
         if let Some(first) = first.filter(|first| signed(first) != signed(bytes)) {
@@ -483,11 +469,4 @@ pub(crate) fn ended(accounts: &Accounts, token: Token, incarnation: Incarnation)
 fn signed(frame: &[u8]) -> &[u8] {
     let len = frame.len().saturating_sub(SIGNATURE_LEN);
     frame.get(..len).unwrap_or_default()
-}
-
-fn keep(kept: &mut BTreeMap<u64, Vec<u8>>, max: usize, sequence: u64, bytes: Vec<u8>) {
-    kept.insert(sequence, bytes);
-    while kept.len() > max {
-        kept.pop_first();
-    }
 }

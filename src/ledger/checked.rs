@@ -2,10 +2,10 @@
 //! applied, and somebody waits for the last of these. Whether a signature verifies depends on digest, key and signature alone, so what has verified once is
 //! not worked out again. Whoever heard nothing of a trade works it out when its entry is applied: a judgement is the same with this and without it.
 
+use crate::signed::Statement;
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use synod_wire::trade::{Answer, Signature};
-use synod_wire::{ClusterId, Offer, SessionPublic};
+use synod_wire::SessionPublic;
 
 /// The newest signatures that are remembered; up to twice as many are. Some 130 bytes each.
 const REMEMBERED: usize = 1_024;
@@ -25,49 +25,14 @@ struct Remembered {
 }
 
 impl Checked {
-    /// Did this key sign this offer?
-    pub(crate) fn offer(
-        &self,
-        cluster: ClusterId,
-        key: &SessionPublic,
-        offer: &Offer,
-        signature: &Signature,
-    ) -> bool {
-        self.verify((offer.digest(cluster), signature.0, *key))
+    /// Did this key sign this?
+    pub(crate) fn is_signed(&self, (digest, signature): Statement, key: SessionPublic) -> bool {
+        self.verify((digest, signature.0, key))
     }
 
-    /// Did this key answer this offer so?
-    pub(crate) fn answer(
-        &self,
-        cluster: ClusterId,
-        key: &SessionPublic,
-        offer: &Offer,
-        answer: &Answer,
-    ) -> bool {
-        self.verify((answer.digest(cluster, offer), answer.signature.0, *key))
-    }
-
-    /// We have just signed this offer ourselves: nobody has to look, and its other side waits.
-    pub(crate) fn own_offer(
-        &self,
-        cluster: ClusterId,
-        key: SessionPublic,
-        offer: &Offer,
-        by: &Signature,
-    ) {
-        self.lock().remember((offer.digest(cluster), by.0, key));
-    }
-
-    /// The same of an answer.
-    pub(crate) fn own_answer(
-        &self,
-        cluster: ClusterId,
-        key: SessionPublic,
-        offer: &Offer,
-        answer: &Answer,
-    ) {
-        let digest = answer.digest(cluster, offer);
-        self.lock().remember((digest, answer.signature.0, key));
+    /// Remembers a signature that this node has just made, or has verified as part of a frame.
+    pub(crate) fn trust(&self, (digest, signature): Statement, key: SessionPublic) {
+        self.lock().remember((digest, signature.0, key));
     }
 
     fn verify(&self, what: Verified) -> bool {
@@ -119,11 +84,15 @@ impl Eq for Checked {}
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::signed::Signed;
     use crate::trades::{Bounds, Trades};
     use crate::{Accounts, Decision, Judgement, Session, Settlement};
     use synod_wire::message::{TradeConfirm, TradeRequest};
-    use synod_wire::trade::{Reply, Side};
-    use synod_wire::{Clock, Hash, Incarnation, SessionKey, Terms, Tick, Token, TradeId, Wh};
+    use synod_wire::trade::{Answer, Reply, Side};
+    use synod_wire::{
+        Clock, ClusterId, Hash, Incarnation, Message, Offer, SessionKey, Terms, Tick, Token,
+        TradeId, Wh,
+    };
 
     const CLUSTER: ClusterId = ClusterId(Hash([7; 32]));
     const FIRST: Incarnation = Incarnation(1);
@@ -217,9 +186,11 @@ mod tests {
             expires_max_ms: 1_000,
         };
         let mut trades = Trades::default();
-        let heard = trades.hear(&accounts, bounds, Token(1), tick, &request);
+        let signed = Signed::of(&Message::TradeRequest(request.clone())).expect("a trade");
+        let heard = trades.hear(&accounts, bounds, Token(1), tick, &signed);
         assert_eq!(heard, Ok(true));
-        let heard = trades.answered(&accounts, bounds, Token(2), tick, &confirm);
+        let signed = Signed::of(&Message::TradeConfirm(confirm.clone())).expect("a trade");
+        let heard = trades.answered(&accounts, bounds, Token(2), tick, &signed);
         assert_eq!(heard, Ok(true));
         let answer = confirm.answer;
         let signatures = [

@@ -4,6 +4,7 @@
 //! disk and only a window of recent ones stays. A small summary for each member replaces the rest.
 
 mod sequences;
+mod unread;
 
 use crate::TradeRecord;
 use sequences::Sequences;
@@ -13,6 +14,7 @@ use std::num::NonZeroUsize;
 use std::ops::Range;
 use synod_wire::terms::WishName;
 use synod_wire::{Hash, Incarnation, Token, TradeId};
+use unread::Unread;
 
 /// The usual size of a stored record, with its entries in the maps.
 const RECORD_BYTES: u64 = 140;
@@ -53,6 +55,8 @@ pub(crate) struct History {
     /// `None` until archiving starts. `Accounts` stores it.
     #[serde(skip)]
     pub(crate) summary: Option<Summary>,
+    #[serde(skip)]
+    pub(crate) unread: Unread,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -129,6 +133,10 @@ impl History {
         self.at(self.decided.get(id))
     }
 
+    pub(crate) fn position(&self, id: &TradeId) -> Option<usize> {
+        self.decided.get(id).copied()
+    }
+
     pub(crate) fn by_request(&self, first_id: &TradeId) -> Option<&TradeRecord> {
         self.at(self.requests.get(first_id))
     }
@@ -192,7 +200,8 @@ impl History {
     }
 
     pub(crate) fn mark(&mut self, index: u64, root: Hash) {
-        if let Some(record) = self.records.last_mut().filter(|r| r.index == index) {
+        let newest = self.records.iter_mut().rev();
+        for record in newest.take_while(|record| record.index == index) {
             record.root = root;
         }
     }
@@ -227,6 +236,7 @@ impl History {
         }
         let now_ms = self.records.last().map_or(0, |record| record.time_ms);
         for record in self.records.drain(..first - summary.first) {
+            self.unread.evicted(summary.first, &record);
             summary.evicted(&record);
         }
         self.records.shrink_to(summary.window.recent + len);

@@ -5,6 +5,7 @@
 //! around; the log decides each trade once, and nothing here moves a credit.
 
 pub mod accounts;
+mod answer;
 mod base;
 mod causal;
 mod checked;
@@ -18,6 +19,7 @@ mod proof;
 mod proposals;
 mod refusal;
 mod search;
+mod signed;
 mod speak;
 mod trades;
 mod word;
@@ -33,6 +35,7 @@ pub use search::{Query, Search};
 pub use word::{NoWord, Word};
 
 use std::sync::Arc;
+use synod_wire::batch::Batch;
 use synod_wire::clock::CLOCK_LEN_MAX;
 use synod_wire::message::CausalRange;
 use synod_wire::trade::Reply;
@@ -75,7 +78,7 @@ pub struct Settings {
     pub held_per_author_max: usize,
     /// Messages that wait in all; beyond that whoever has most of them loses those farthest ahead.
     pub held_max: usize,
-    /// Undecided trades of one author, ours included.
+    /// Open requests of one author, ours included. With batches they may hold 16 times as many trades.
     pub open_per_author_max: usize,
     /// Delivered frames of one author that are kept for those who missed them.
     pub kept_per_author_max: usize,
@@ -211,6 +214,21 @@ pub enum Effect {
     Told(u64),
     /// For people.
     News(News),
+}
+
+/// What a ledger [with batches](Ledger::with_batches) wants done, in this order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+#[expect(clippy::large_enum_variant, reason = "nearly all outputs are effects")]
+pub enum Output {
+    /// The frames in it may be too long for a datagram.
+    Effect(Effect),
+    /// Like [`Effect::Note`], as a change: append these lines to the outbox. Each has an offer.
+    Added(Vec<Intent>),
+    /// Like [`Effect::Note`], as a change: remove the lines whose offers have these ids.
+    Removed(Vec<TradeId>),
+    /// Like [`Effect::Settle`], and in the same order. If it finds no place, pass its ids to [`Ledger::not_taken`].
+    Settle(Batch),
 }
 
 /// What people are told.

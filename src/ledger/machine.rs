@@ -1,19 +1,22 @@
-//! The machine: events in, effects out. What it says itself is made in `speak.rs`.
+//! The machine: events in, effects out. Its own messages are made in `speak.rs` and `answer.rs`.
 
+mod deliver;
 mod report;
 
-use crate::causal::{Arrival, Causal, Delivery};
+use crate::causal::Causal;
 use crate::gaps::{Dice, Gaps};
-use crate::trades::{Bounds, Fault, Trades};
+use crate::signed::Signed;
+use crate::trades::{Bounds, Fault, TRADES_PER_REQUEST, Trades};
 use crate::{
-    Accounts, CausalStats, Contradiction, Effect, Event, Facts, Identity, Intent, Judgement, News,
-    OFFER_TTL_MAX_MS, OpenTrade, Query, Refusal, Search, Settings, Settlement,
+    Accounts, CausalStats, Contradiction, Effect, Event, Facts, Identity, Intent, News,
+    OFFER_TTL_MAX_MS, OpenTrade, Output, Query, Search, Settings,
 };
 use std::collections::{BTreeSet, VecDeque};
-use synod_wire::message::TradeRequest;
 use synod_wire::seal::Sealer;
-use synod_wire::{Authentic, Clock, Message, Token, TradeId, Wh};
+use synod_wire::{Clock, Message, Token, TradeId, Wh};
 
+/// The capacity that the empty queue of outputs keeps.
+const OUTPUTS_KEPT: usize = 1_024;
 /// Between two tries to hand on what too many others wait before. Each try judges a round of settlements.
 const NO_PLACE_MS: u64 = 20;
 /// Far enough away to be never.
@@ -31,6 +34,12 @@ pub struct Ledger {
     /// Those of them that the archive has no record of.
     pub(crate) undecided: BTreeSet<Query>,
     pub(crate) facts: Facts,
+    /// The caller takes every [`Output`], not only effects.
+    pub(crate) batching: bool,
+    /// The lowest sequence that no trade id of this session has had.
+    pub(crate) next_id: u64,
+    /// The caller has been given the whole outbox, so changes to it are enough.
+    pub(crate) has_outbox: bool,
     gaps: Gaps,
     dice: Dice,
     /// When the facts were told; none = not yet.
@@ -40,9 +49,11 @@ pub struct Ledger {
     /// The log has listed this session.
     listed: bool,
     /// Decided trades that people have been told of, or that are history.
-    scanned: usize,
+    pub(crate) scanned: usize,
     /// Records have left the memory unread since the last tick.
     skipped: bool,
+    /// An open trade may have been decided without this ledger reading its record.
+    lagged: bool,
     /// Up to which entry an earlier boot told them.
     told: Option<u64>,
     /// The log knows numbers of this very incarnation that another session used: a reorganisation took back the registration in between.
@@ -53,7 +64,7 @@ pub struct Ledger {
     stale: bool,
     /// Too many settlements wait for the log: until then nothing is settled.
     full_until: Option<u64>,
-    effects: VecDeque<Effect>,
+    pub(crate) outputs: VecDeque<Output>,
 }
 
 impl Ledger {
@@ -68,6 +79,9 @@ impl Ledger {
             restored: Vec::new(),
             undecided: BTreeSet::new(),
             facts: Facts::default(),
+            batching: false,
+            next_id: 0,
+            has_outbox: false,
             gaps: Gaps::default(),
             dice: Dice(1),
             told_at: None,
@@ -75,12 +89,22 @@ impl Ledger {
             listed: false,
             scanned: 0,
             skipped: false,
+            lagged: false,
             told: None,
             reused: false,
             waiting: true,
             stale: true,
             full_until: None,
-            effects: VecDeque::new(),
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// A ledger that trades in batches once the accounts are at feature level 2. Its caller has to use
+    /// [`Self::poll_output`] and [`Self::receive`].
+    pub fn with_batches(settings: Settings, me: Identity) -> Self {
+        Self {
+            batching: true,
+            ..Self::new(settings, me)
         }
     }
 
@@ -96,10 +120,13 @@ impl Ledger {
             Event::Tick(facts) => self.tick(now, accounts, facts),
             Event::Frame { message, bytes } => self.frame(now, accounts, message, bytes),
             Event::Wish { ticket, wish } => {
-                self.wish(now, accounts, ticket, wish, &Search::default());
+                self.wishes(now, accounts, [(ticket, wish, Search::default())]);
             }
             Event::Say { id, word } => self.say(now, accounts, id, word),
-            Event::Restore(intents) => self.restored.extend(intents),
+            Event::Restore(intents) => {
+                self.restored.extend(intents);
+                self.has_outbox = false;
+            }
             Event::Told(index) => self.told = Some(index),
             Event::Baseline(clock) => {
                 self.baseline = Some(clock);
@@ -117,7 +144,7 @@ impl Ledger {
         self.waiting = !self.facts.may_speak
             || !self.is_listed(accounts)
             || !self.restored.is_empty()
-            || !self.trades.open.is_empty()
+            || !self.trades.groups.is_empty()
             || self.causal.buffered() > 0;
     }
 
@@ -137,9 +164,20 @@ impl Ledger {
         }
     }
 
-    /// What to do next.
+    /// What to do next, for a ledger that was made by [`Self::new`]. It has no other outputs than effects.
     pub fn poll(&mut self) -> Option<Effect> {
-        self.effects.pop_front()
+        match self.poll_output()? {
+            Output::Effect(effect) => Some(effect),
+            _ => panic!("a ledger with batches has to be polled with `poll_output`"),
+        }
+    }
+
+    /// What to do next.
+    pub fn poll_output(&mut self) -> Option<Output> {
+        if self.outputs.is_empty() {
+            self.outputs.shrink_to(OUTPUTS_KEPT);
+        }
+        self.outputs.pop_front()
     }
 
     /// When the next tick is wanted. Far away while nothing waits, so an idle cluster is silent.
@@ -154,15 +192,9 @@ impl Ledger {
         if self.stale {
             return told_at;
         }
-        let copies = self.trades.open.values().flat_map(|trade| {
-            let said = trade.said.as_ref().map(|(_, sent)| sent.due);
-            trade
-                .proposal
-                .as_ref()
-                .map(|sent| sent.due)
-                .into_iter()
-                .chain(said)
-        });
+        let groups = self.trades.groups.values();
+        let sent = groups.flat_map(|group| group.proposal.iter().chain(group.said.values()));
+        let copies = sent.map(|sent| sent.due);
         let regular = told_at.saturating_add(self.settings.resend_ms.max(1));
         let others = questions.into_iter().chain(self.full_until);
         copies.chain(others).fold(regular, u64::min)
@@ -204,17 +236,34 @@ impl Ledger {
         self.trades.iter()
     }
 
+    /// The number of [`Self::open`] trades, without visiting each.
+    pub fn open_count(&self) -> usize {
+        let groups = self.trades.groups.values();
+        groups.map(|group| group.totals.open).sum()
+    }
+
+    /// One of the [`Self::open`] trades.
+    pub fn open_trade(&self, id: TradeId) -> Option<OpenTrade> {
+        let (_, offer, trade) = self.trades.get(&id)?;
+        Some(trade.view(offer))
+    }
+
+    /// Whether an offer of this session is open.
+    pub fn has_open_offers(&self) -> bool {
+        self.trades.ours().next().is_some()
+    }
+
     /// What our own undecided payments keep back; only the decision, the end of an incarnation, or for
     /// what we answered its expiry, gives it free.
     pub fn reserved(&self, accounts: &Accounts) -> Wh {
         let restored = self.restored_payments(accounts);
-        let promised = self.promised(accounts);
-        Wh(promised.fold(restored.0, |sum, (_, wh)| sum.saturating_add(wh.0)))
+        let promised = u64::try_from(self.promised_wh(accounts)).unwrap_or(u64::MAX);
+        Wh(restored.0.saturating_add(promised))
     }
 
     /// The part of [`Self::reserved`] that this boot has promised, trade by trade: each is free again as soon as the log has decided its trade.
     pub fn promised(&self, accounts: &Accounts) -> impl Iterator<Item = (TradeId, Wh)> {
-        self.trades.promised(accounts, self.me.token)
+        self.trades.promised(accounts)
     }
 
     /// The time that decides about expiry, as far as we know: no node's clock alone.
@@ -233,7 +282,7 @@ impl Ledger {
     }
 
     pub(crate) fn effect(&mut self, effect: Effect) {
-        self.effects.push_back(effect);
+        self.outputs.push_back(Output::Effect(effect));
     }
 
     pub(crate) fn news(&mut self, news: News) {
@@ -254,9 +303,10 @@ impl Ledger {
         let grace = self.settings.offer_ttl_ms;
         let log_now = self.log_now(now);
         let me = self.token();
-        let void = self
-            .trades
-            .prune(accounts, me, grace, facts.log_time_ms, log_now);
+        self.lagged = self.lags(accounts) || self.trades.has_decided(accounts);
+        let times = (facts.log_time_ms, log_now);
+        let void = self.trades.prune(accounts, me, grace, times, self.lagged);
+        self.lagged = self.lagged && self.missed(accounts).next().is_some();
         // One of the unread records may have settled such an offer.
         if !std::mem::take(&mut self.skipped) {
             void.into_iter()
@@ -271,137 +321,20 @@ impl Ledger {
         self.stale = false;
     }
 
-    fn frame(
-        &mut self,
-        now: u64,
-        accounts: &Accounts,
-        message: Authentic<Message>,
-        bytes: Vec<u8>,
-    ) {
-        let (from, sequence) = (message.from(), message.sequence());
-        if let Message::CausalAsk(range) = *message.value() {
-            let (settings, causal) = (&self.settings, &mut self.causal);
-            match self.gaps.answer(now, settings, causal, from, range) {
-                Ok(relay) => self.effects.extend(relay),
-                Err(why) => self.refuse((from, why)),
-            }
-            return;
-        }
-        if let Message::CausalBase { incarnation, first } = *message.value() {
-            let history = self.causal.begin_with(from, incarnation, first);
-            self.history(now, accounts, history);
-            return self.drain(now, accounts);
-        }
-        if message.value().clock().is_none() {
-            return;
-        }
-        let tick = synod_wire::Tick {
-            incarnation: message.incarnation(),
-            sequence,
-        };
-        let copy = message.value().clone();
-        match self.causal.receive(now, accounts, message, bytes) {
-            Ok(Arrival::Waits) => {
-                self.drain(now, accounts);
-                if self.causal.tell_held(from, sequence) {
-                    self.news(News::HeldBack { from, sequence });
-                }
-            }
-            Ok(arrival @ (Arrival::Again | Arrival::Closed)) => {
-                if arrival == Arrival::Closed && matches!(copy, Message::TradeConfirm(_)) {
-                    return;
-                }
-                let message = copy;
-                let again = Delivery {
-                    from,
-                    tick,
-                    message,
-                };
-                self.history(now, accounts, vec![again]);
-            }
-            Ok(Arrival::Ignored) => {}
-            Err(why) => self.refuse((from, why)),
-        }
-    }
-
     /// Once the log lists this session: before, we know too little to doubt what the leader says.
     fn take_over(&mut self, now: u64, accounts: &Accounts) {
         if !self.is_listed(accounts) {
             return;
         }
         if let Some(clock) = self.baseline.take() {
-            let open_max = self.settings.open_per_author_max;
+            let mut open_max = self.settings.open_per_author_max;
+            if self.sends_batches(accounts) {
+                // Each trade of a batch may have an answer of its own.
+                open_max = open_max.saturating_mul(TRADES_PER_REQUEST);
+            }
             let history = self.causal.take_over(accounts, open_max, &clock);
             self.history(now, accounts, history);
             self.drain(now, accounts);
-        }
-    }
-
-    /// Delivers everything whose turn has come.
-    fn drain(&mut self, now: u64, accounts: &Accounts) {
-        while let Some(delivery) = self.causal.next(accounts) {
-            let news = match &delivery.message {
-                Message::TradeRequest(t) => News::Heard(t.offer),
-                Message::TradeConfirm(t) => News::Answered(t.offer, t.answer.reply),
-                _ => continue,
-            };
-            self.learn(now, accounts, &delivery, Some(news));
-        }
-    }
-
-    /// Messages that are no news in causal order, but may still begin or end a negotiation.
-    fn history(&mut self, now: u64, accounts: &Accounts, history: Vec<Delivery>) {
-        for delivery in history {
-            self.learn(now, accounts, &delivery, None);
-        }
-    }
-
-    fn learn(&mut self, now: u64, accounts: &Accounts, told: &Delivery, news: Option<News>) {
-        let bounds = self.bounds(now);
-        let (from, tick) = (told.from, told.tick);
-        let (learnt, asked) = match &told.message {
-            Message::TradeRequest(t) => {
-                let asked = (t.offer.with == self.me.token).then_some(t.offer.id);
-                (self.trades.hear(accounts, bounds, from, tick, t), asked)
-            }
-            Message::TradeConfirm(t) => {
-                (self.trades.answered(accounts, bounds, from, tick, t), None)
-            }
-            _ => return,
-        };
-        for (token, proof) in self.trades.proofs.drain(..) {
-            self.causal.contradictions.entry(token).or_insert(proof);
-        }
-        if let Err(fault) = learnt {
-            if let (Message::TradeRequest(t), Refusal::Offer) = (&told.message, fault.1) {
-                self.end_endless(now, accounts, t);
-            }
-            return self.refuse(fault);
-        }
-        self.effects.extend(news.map(Effect::News));
-        if let Some(id) = asked {
-            self.answer(now, accounts, id);
-        }
-    }
-
-    /// Upon an offer that lives for too long to be answered: whoever leads has the log end it, which tells both sides. If that finds no place, the next copy
-    /// of the offer brings it again.
-    fn end_endless(&mut self, now: u64, accounts: &Accounts, request: &TradeRequest) {
-        let settlement = Settlement {
-            offer: request.offer,
-            offered: request.signature,
-            answer: None,
-        };
-        let log_now = self.log_now(now);
-        let leads = self.facts.in_office && self.full_until.is_none();
-        // another offer of this number may be answered already
-        let known = self.trades.open.contains_key(&request.offer.id);
-        if leads
-            && !known
-            && settlement.is_due(log_now)
-            && matches!(accounts.judge(log_now, &settlement), Judgement::Decided(_))
-        {
-            self.effect(Effect::Settle(settlement));
         }
     }
 
@@ -417,7 +350,7 @@ impl Ledger {
             &mut self.causal,
             &mut self.dice,
         );
-        self.effects.extend(looked.effects);
+        (self.outputs).extend(looked.effects.into_iter().map(Output::Effect));
         if !looked.history.is_empty() {
             self.history(now, accounts, looked.history);
             self.drain(now, accounts);
@@ -431,7 +364,7 @@ impl Ledger {
         }
         let log_now = self.log_now(now);
         let due = self.trades.settle(now, log_now, accounts);
-        self.effects.extend(due.into_iter().map(Effect::Settle));
+        (self.outputs).extend(due.into_iter().map(Signed::into_output));
     }
 
     /// Whether the log lists this very session.

@@ -6,7 +6,7 @@ use crate::{Accounts, Refusal};
 use synod_wire::{Clock, Incarnation, Token};
 
 /// The highest number that an honest leader's clock may name of this incarnation when we join; none = no entry at all.
-/// Every message offers or answers one trade. The log has decided it, or it is one of the `open_max` that each
+/// Every message offers or answers at least one trade. The log has decided it, or it is one of the `open_max` that each
 /// incarnation of each member may leave undecided.
 pub(crate) fn baseline_bound(
     accounts: &Accounts,

@@ -1,11 +1,10 @@
 //! Two things that one member signed and that no honest member signs both: whoever holds that session is broken, and these bytes prove it to anybody who has
 //! the roster of its time.
 
-use synod_wire::message::{TradeConfirm, TradeRequest};
-use synod_wire::trade::{Answer, Signature};
-use synod_wire::{Clock, Incarnation, Message, Offer};
+use crate::signed::Signed;
+use synod_wire::{Incarnation, TradeId};
 
-/// What was signed twice.
+/// What was signed twice. An offer or an answer from a batch is shown as a [`synod_wire::batch::TradeProof`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Twice {
     /// Messages with one number: whole frames, sealed by their author.
@@ -41,38 +40,27 @@ pub struct Contradiction {
 }
 
 impl Contradiction {
-    pub(crate) fn of_offers(offers: [(&Offer, &Signature); 2]) -> Self {
-        let [(first, _), _] = offers;
-        Self {
-            incarnation: first.id.incarnation,
-            sequence: first.id.sequence,
+    /// Proves the first id that two requests give to different offers, if there is one.
+    pub(crate) fn of_offers(one: &Signed, other: &Signed) -> Option<Self> {
+        let differing = one.offers().iter().find(|offer| {
+            let twin = other.place(&offer.id).map(|place| &other.offers()[place]);
+            twin.is_some_and(|twin| twin != *offer)
+        });
+        let id = differing?.id;
+        Some(Self {
+            incarnation: id.incarnation,
+            sequence: id.sequence,
             what: Twice::Offers,
-            said: offers.map(|(offer, signature)| {
-                let request = TradeRequest {
-                    clock: Clock::default(),
-                    offer: *offer,
-                    signature: *signature,
-                };
-                Message::TradeRequest(request).encode()
-            }),
-        }
+            said: [one, other].map(|signed| signed.evidence(id)),
+        })
     }
 
-    pub(crate) fn of_answers(offer: &Offer, offered: &Signature, answers: [Answer; 2]) -> Self {
-        let [first, _] = answers;
+    pub(crate) fn of_answers(id: TradeId, incarnation: Incarnation, both: [&Signed; 2]) -> Self {
         Self {
-            incarnation: first.incarnation,
-            sequence: offer.id.sequence,
+            incarnation,
+            sequence: id.sequence,
             what: Twice::Answers,
-            said: answers.map(|answer| {
-                let confirm = TradeConfirm {
-                    clock: Clock::default(),
-                    offer: *offer,
-                    offered: *offered,
-                    answer,
-                };
-                Message::TradeConfirm(confirm).encode()
-            }),
+            said: both.map(|signed| signed.evidence(id)),
         }
     }
 }

@@ -1,7 +1,9 @@
 //! Checks a leader's queued entries again just before they are written. The ledger repeats an entry that is dropped
 //! here for as long as it is needed.
 
+use crate::accounts::is_due;
 use crate::{Accounts, Ledger, Settlement};
+use synod_wire::batch::Batch;
 use synod_wire::{Incarnation, Token};
 
 impl Accounts {
@@ -9,6 +11,12 @@ impl Accounts {
     /// meanwhile. An expiry that is written too early raises an alarm about the leader.
     pub fn awaits(&self, settlement: &Settlement, now_ms: u64) -> bool {
         settlement.is_due(now_ms) && !self.is_decided(&settlement.offer.id)
+    }
+
+    /// [`Self::awaits`] for a batch.
+    pub fn awaits_batch(&self, batch: &Batch, now_ms: u64) -> bool {
+        let (expires_ms, is_answered) = (batch.offers()[0].expires_ms, batch.answerer().is_some());
+        is_due(expires_ms, is_answered, now_ms) && !batch.ids().all(|id| self.is_decided(&id))
     }
 
     /// Whether this session may be closed. One that is not listed yet must wait, and an older one needs no closing.

@@ -6,6 +6,7 @@
 //! log lists its session by then, so its earlier incarnations cannot settle, and it knows its own open offers.
 
 use crate::machine::Ledger;
+use crate::trades::Group;
 use crate::{Accounts, Intent, News, TradeRecord, Wish};
 use synod_wire::terms::WishName;
 use synod_wire::{Offer, Token, TradeId};
@@ -88,6 +89,11 @@ impl Accounts {
     }
 }
 
+/// Whether the log will not decide this offer again, and has no record of it in memory.
+fn is_missed(accounts: &Accounts, offer: &Offer) -> bool {
+    accounts.is_decided(&offer.id) && accounts.decision(&offer.id).is_none()
+}
+
 impl Ledger {
     /// [`crate::Event::Wish`] with the result of [`Query::by_key`]. A request with a key is declined unless the search
     /// and the accounts together prove that the key is new.
@@ -99,9 +105,17 @@ impl Ledger {
         wish: Wish,
         search: &Search,
     ) {
-        self.step(now, accounts, |ledger| {
-            ledger.wish(now, accounts, ticket, wish, search);
-        });
+        self.request_all(now, accounts, [(ticket, wish, *search)]);
+    }
+
+    /// [`Self::request`] for many tickets, in order. At feature level 2 the offers to one member share a signature.
+    pub fn request_all(
+        &mut self,
+        now: u64,
+        accounts: &Accounts,
+        orders: impl IntoIterator<Item = (u64, Wish, Search)>,
+    ) {
+        self.step(now, accounts, |ledger| ledger.wishes(now, accounts, orders));
     }
 
     /// This node's requests whose outcome only the archive can tell: those in the outbox of an earlier incarnation, and
@@ -113,7 +127,7 @@ impl Ledger {
         let restored = self.restored.iter();
         let restored = restored.filter(|intent| self.needs_search(accounts, intent));
         let restored = restored.map(|intent| self.query(intent));
-        let missed = self.missed(accounts).map(|offer| Query::of(&offer));
+        let missed = self.missed(accounts).map(Query::of);
         restored.chain(missed).collect()
     }
 
@@ -140,22 +154,28 @@ impl Ledger {
             self.undecided.insert(*query);
             return;
         };
-        self.restored.remove(place);
+        let intent = self.restored.remove(place);
         let ticket = None;
         self.news(News::Decided { ticket, record });
-        self.note();
+        match intent.offered {
+            Some(offer) => self.note_removed(vec![offer.id]),
+            None => self.note(),
+        }
     }
 
     fn resolve_missed(&mut self, accounts: &Accounts, query: &Query, record: Option<TradeRecord>) {
-        let is_asked = |offer: &Offer| Query::of(offer) == *query;
-        let Some(offer) = self.missed(accounts).find(is_asked) else {
+        let open = self.trades.ours().flat_map(Group::open);
+        let mut asked = open.filter(|(offer, _)| Query::of(offer) == *query);
+        let missed = asked.find(|(offer, _)| is_missed(accounts, offer));
+        let Some(offer) = missed.map(|(offer, _)| *offer) else {
             return;
         };
-        let trade = self.trades.open.remove(&offer.id);
-        let ticket = trade.and_then(|trade| trade.proposal?.ticket);
+        drop(asked);
+        let ticket = self.trades.finish(&offer.id).flatten();
+        self.trades.tidy();
         if let Some(record) = record {
             self.news(News::Decided { ticket, record });
-            self.note();
+            self.note_removed(vec![offer.id]);
         } else {
             // It expired so long ago that the log records nothing about it. A restart must not offer it again.
             self.keep();
@@ -163,12 +183,12 @@ impl Ledger {
         }
     }
 
-    /// Open offers of this incarnation that the log will not decide again, and whose record is not in memory.
-    fn missed<'a>(&'a self, accounts: &'a Accounts) -> impl Iterator<Item = Offer> + 'a {
-        let ours = self.trades.open.values().filter(|t| t.proposal.is_some());
-        let is_missed =
-            |o: &Offer| accounts.is_decided(&o.id) && accounts.decision(&o.id).is_none();
-        ours.map(|trade| trade.offer).filter(is_missed)
+    /// This incarnation's open offers that only the archive can tell about.
+    pub(crate) fn missed<'a>(&'a self, accounts: &'a Accounts) -> impl Iterator<Item = &'a Offer> {
+        let groups = self.lags(accounts).then(|| self.trades.ours());
+        let open = groups.into_iter().flatten().flat_map(Group::open);
+        let offers = open.map(|(offer, _)| offer);
+        offers.filter(|offer| is_missed(accounts, offer))
     }
 
     /// Whether a request of an earlier incarnation may have a record that is not in memory.

@@ -1,82 +1,121 @@
-//! What we say ourselves: offers, answers, the same again until the log has decided, and offers anew after a restart.
-//! Each message of ours is numbered by our clock; whatever must survive us is kept before it is said.
+//! This node's offers: new ones, their repetition until the log has decided, and those of an earlier incarnation.
+//! The offers of one call are signed together and at once. The outbox has them before they are sent.
+
+mod plan;
 
 use crate::machine::Ledger;
+use crate::signed::Signed;
 use crate::trades::Sent;
 use crate::{
-    Accounts, Declined, Effect, Intent, News, OFFER_TTL_MAX_MS, Query, Search, TradeRecord, Wish,
+    Accounts, Declined, Effect, Intent, News, OFFER_TTL_MAX_MS, Output, Query, Search, Settlement,
+    TradeRecord, Wish,
 };
-use synod_wire::message::{Kind, TradeRequest};
-use synod_wire::trade::{Reply, Side, TradeRefusal};
-use synod_wire::{Clock, Message, Offer, TradeId, Wh};
+use plan::{Draft, Plan, unnumbered};
+use std::collections::BTreeSet;
+use synod_wire::message::Kind;
+use synod_wire::trade::Side;
+use synod_wire::{Clock, Offer, TradeId, Wh};
 
 /// After so many copies, when an offer is answered, or for an answer that nobody asks for again, copies are this much rarer.
-const SLOWER: u64 = 5;
+pub(crate) const SLOWER: u64 = 5;
 
 impl Ledger {
-    /// A person wants to trade.
-    pub(crate) fn wish(
+    /// Offers what clients have asked for, and declines what cannot be offered.
+    pub(crate) fn wishes(
         &mut self,
         now: u64,
         accounts: &Accounts,
-        ticket: u64,
-        wish: Wish,
-        search: &Search,
+        orders: impl IntoIterator<Item = (u64, Wish, Search)>,
     ) {
-        let outcome = wish.terms.name.map_or(Some(None), |key| {
-            accounts.outcome(&Query::by_key(self.token(), key), search)
-        });
-        if let Some(offer) = self.asked_before(&wish, outcome.flatten()) {
-            return self.news(News::AskedBefore { ticket, offer });
-        }
-        if self.undecided() >= self.settings.open_per_author_max {
-            // whoever has heard how a trade ended may offer the next one before we have read of it
-            self.read_log(accounts);
-        }
-        // The archive may hold this key. No other reason for a refusal is true then.
-        let checked = outcome.ok_or(Declined::Muted);
-        match checked.and_then(|_| self.check(accounts, &wish)) {
-            Err(why) => self.news(News::Declined { ticket, why }),
-            Ok(clock) => {
-                let intent = Intent {
-                    wish,
-                    offered: None,
-                    cancelled: false,
-                };
-                // The offer leaves while the disk still syncs its wish. A power failure in between loses the wish, of which nobody was told yet, and makes no second
-                // trade of it: a boot is a registration, so whatever is offered after it has a higher incarnation and never this id (where a reorganisation takes a
-                // registration back, another key). Nor can both settle: the log lists the new session before it may offer, this offer is void from there on, and if
-                // it was settled before, its name says so to whoever asks again.
-                let (offer, frame) = self.offer(now, accounts, clock, Some(ticket), intent);
-                self.note();
-                self.spread(frame);
-                let ticket = Some(ticket);
-                self.news(News::Offered { ticket, offer });
+        let (me, mut plan) = (self.token(), self.plan(accounts));
+        let (mut open, mut available) = (self.trades.usage(me), self.available(accounts));
+        let state = self.check_state(accounts);
+        let has_clock = self.causal.next_own().is_some();
+        let (mut names, mut repeats) = (BTreeSet::new(), Vec::new());
+        for (ticket, wish, search) in orders {
+            let name = wish.terms.name;
+            let outcome = name.map_or(Some(None), |key| {
+                accounts.outcome(&Query::by_key(me, key), &search)
+            });
+            if let Some(offer) = self.asked_before(&wish, outcome.flatten()) {
+                self.news(News::AskedBefore { ticket, offer });
+                continue;
             }
+            if let Some(name) = name.filter(|name| names.contains(name)) {
+                repeats.push((ticket, name));
+                continue;
+            }
+            let offer = unnumbered(self.own_id(0), &wish, None);
+            let mut place = plan.place(&offer, open, self.restored.len());
+            if place.is_err() && self.scanned != accounts.history.total() {
+                // A client that has heard how a trade ended may offer the next one before this ledger has read of it.
+                self.read_log(accounts);
+                open = self.trades.usage(me);
+                place = plan.place(&offer, open, self.restored.len());
+            }
+            let checked = self.check(accounts, &wish, outcome.is_some(), state);
+            let place = checked.and(place).and_then(|place| {
+                let left = pay(&wish, available)?;
+                available = has_clock.then_some(left).ok_or(Declined::NoRoom)?;
+                Ok(place)
+            });
+            match place {
+                Ok(place) => {
+                    names.extend(name);
+                    plan.add(place, offer, Some(ticket), None);
+                }
+                Err(why) => self.news(News::Declined { ticket, why }),
+            }
+        }
+        // The offers leave while the disk still syncs. A power failure then loses requests that no client was told of,
+        // and makes no second trade of them: the next boot has a new session, these offers are void once the log lists
+        // it, and a client that asks again with its idempotency key learns of one that settled before.
+        let frames = self.sign_all(now, accounts, &mut plan.drafts);
+        self.note_added(&plan.drafts);
+        self.send(frames, plan.drafts);
+        for (ticket, name) in repeats {
+            if let Some(offer) = self.trades.named(name).copied() {
+                self.news(News::AskedBefore { ticket, offer });
+            }
+        }
+    }
+
+    fn plan(&self, accounts: &Accounts) -> Plan {
+        Plan::new(
+            self.sends_batches(accounts),
+            self.settings.open_per_author_max,
+        )
+    }
+
+    pub(crate) fn sends_batches(&self, accounts: &Accounts) -> bool {
+        self.batching && accounts.takes_batches()
+    }
+
+    /// Whether the format of new offers can hold this request's note.
+    fn can_carry(&self, accounts: &Accounts, wish: &Wish) -> bool {
+        self.sends_batches(accounts) || wish.terms.note.fits_level_1()
+    }
+
+    fn own_id(&self, sequence: u64) -> TradeId {
+        TradeId {
+            proposer: self.me.token,
+            incarnation: self.me.incarnation,
+            sequence,
         }
     }
 
     /// The offer that was made when its owner asked for a wish of this name first, decided or not.
     fn asked_before(&self, wish: &Wish, decided: Option<TradeRecord>) -> Option<Offer> {
         let name = wish.terms.name.filter(|_| self.facts.may_speak)?;
-        let open = self.trades.open.values();
-        let ours = open
-            .filter(|trade| trade.proposal.is_some())
-            .map(|trade| trade.offer);
-        let restored = self.restored.iter().filter_map(|intent| intent.offered);
-        let mut undecided = ours.chain(restored);
-        let decided = decided.map(|record| record.offer);
-        decided.or_else(|| undecided.find(|offer| offer.terms.name == Some(name)))
+        let mut restored = self.restored.iter().filter_map(|it| it.offered.as_ref());
+        let offer = decided.as_ref().map(|record| &record.offer);
+        let offer = offer.or_else(|| self.trades.named(name));
+        let offer = offer.or_else(|| restored.find(|offer| offer.terms.name == Some(name)));
+        offer.copied()
     }
 
-    /// The clock of the request, or why there is none.
-    fn check(&self, accounts: &Accounts, wish: &Wish) -> Result<Clock, Declined> {
-        if wish.with == self.token() {
-            return Err(Declined::SelfTrade);
-        }
-        if wish.amount == Wh(0) {
-            return Err(Declined::Zero);
-        }
+    /// Why this node can make no offer at all.
+    fn check_state(&self, accounts: &Accounts) -> Result<(), Declined> {
         if !self.facts.may_speak {
             return Err(Declined::Muted);
         }
@@ -86,204 +125,142 @@ impl Ledger {
         if self.is_closed(accounts) {
             return Err(Declined::Closed);
         }
+        Ok(())
+    }
+
+    fn check(
+        &self,
+        accounts: &Accounts,
+        wish: &Wish,
+        is_searched: bool,
+        state: Result<(), Declined>,
+    ) -> Result<(), Declined> {
+        // The archive may hold this key. No other reason for a refusal is true then.
+        if !is_searched {
+            return Err(Declined::Muted);
+        }
+        if wish.with == self.token() {
+            return Err(Declined::SelfTrade);
+        }
+        if wish.amount == Wh(0) {
+            return Err(Declined::Zero);
+        }
+        state?;
         if accounts.session(wish.with).is_none() {
             return Err(Declined::Unknown(wish.with));
         }
-        let busy = self.undecided();
-        if busy >= self.settings.open_per_author_max {
-            return Err(Declined::Busy(busy));
+        if !self.can_carry(accounts, wish) {
+            return Err(Declined::Muted);
         }
-        let available = self.available(accounts);
-        if wish.side == Side::Sell && wish.amount > available {
-            return Err(Declined::Insufficient {
-                amount: wish.amount,
-                available,
-            });
-        }
-        self.causal.next_own().ok_or(Declined::NoRoom)
+        Ok(())
     }
 
-    /// Wishes of ours whose end we have not read in the log.
-    fn undecided(&self) -> usize {
-        self.trades.proposed_by(self.token()) + self.restored.len()
-    }
-
-    fn available(&self, accounts: &Accounts) -> Wh {
+    /// This node's balance, less what it has reserved.
+    pub(crate) fn available(&self, accounts: &Accounts) -> Wh {
         let balance = accounts.balance(self.token()).unwrap_or_default();
         let reserved = self.reserved(accounts);
         balance.checked_sub(reserved).unwrap_or_default()
     }
 
-    /// Makes an offer of a wish and delivers it to ourselves. Not said yet.
-    fn offer(
-        &mut self,
-        now: u64,
-        accounts: &Accounts,
-        clock: Clock,
-        ticket: Option<u64>,
-        intent: Intent,
-    ) -> (Offer, (Kind, Vec<u8>)) {
-        let wish = intent.wish;
-        let tick = clock.tick(self.token());
-        let id = TradeId {
-            proposer: self.token(),
-            incarnation: tick.incarnation,
-            sequence: tick.sequence,
+    /// Returns one frame for each draft. The clock must have room for this node.
+    fn sign_all(&mut self, now: u64, accounts: &Accounts, drafts: &mut [Draft]) -> Vec<Vec<u8>> {
+        let sign = |draft: &mut Draft| {
+            let clock = self.causal.next_own().expect("the caller has checked");
+            self.sign(now, accounts, clock, draft)
         };
+        drafts.iter_mut().map(sign).collect()
+    }
+
+    /// Numbers and signs a draft's offers, and delivers them to this node. They are not sent yet.
+    fn sign(&mut self, now: u64, accounts: &Accounts, clock: Clock, draft: &mut Draft) -> Vec<u8> {
+        let (me, cluster, session) = (self.token(), self.me.cluster, &self.me.session);
+        let (tick, batches) = (clock.tick(me), self.sends_batches(accounts));
+        // A batch takes one message number and many ids, so ids run ahead of message numbers.
+        let first = tick.sequence.max(if batches { self.next_id } else { 0 });
+        self.next_id = first + draft.offers.len() as u64;
         let ttl = self.settings.offer_ttl_ms.min(OFFER_TTL_MAX_MS);
-        let offer = Offer {
-            id,
-            side: wish.side,
-            with: wish.with,
-            amount: wish.amount,
-            expires_ms: self.log_now(now).saturating_add(ttl),
-            first: intent.offered.map(|before| {
-                let first = before.wish();
-                (first.incarnation, first.sequence)
-            }),
-            terms: wish.terms,
+        let expires_ms = self.log_now(now).saturating_add(ttl);
+        for (offer, sequence) in draft.offers.iter_mut().zip(first..) {
+            (offer.id.sequence, offer.expires_ms) = (sequence, expires_ms);
+        }
+        let (signed, frame) = if batches {
+            let sealed = self
+                .sealer
+                .seal_offers(session, clock.clone(), &draft.offers);
+            let sealed = sealed.expect("a draft holds valid offers, within the limits of a batch");
+            (
+                Signed::from(sealed.batch().clone()),
+                sealed.bytes().to_vec(),
+            )
+        } else {
+            let single = Settlement {
+                offer: draft.offers[0],
+                offered: draft.offers[0].sign(cluster, session),
+                answer: None,
+            };
+            let frame = self
+                .sealer
+                .seal(session, None, &single.message(clock.clone()));
+            (Signed::from(single), frame)
         };
-        let (cluster, session) = (self.me.cluster, &self.me.session);
-        let signature = offer.sign(cluster, session);
-        accounts
-            .checked
-            .own_offer(cluster, session.public(), &offer, &signature);
-        let request = TradeRequest {
-            signature,
-            clock,
-            offer,
-        };
-        let message = Message::TradeRequest(request.clone());
-        let sent = self.seal(now, &message, self.settings.resend_ms, ticket);
-        let said = (message.kind(), sent.frame.clone());
+        (accounts.checked).trust(signed.offer_signature(cluster), session.public());
+        let sent = self.sent(now, &clock, &frame, self.settings.resend_ms);
         let bounds = self.bounds(now);
-        let heard = self
-            .trades
-            .hear(accounts, bounds, id.proposer, tick, &request);
+        let heard = self.trades.hear(accounts, bounds, me, tick, &signed);
         debug_assert_eq!(heard, Ok(true), "our own offers pass our own rules");
-        match self.trades.open.get_mut(&id) {
-            Some(trade) => trade.proposal = Some(sent),
-            // cannot be: `check` asked the same. The wish stays in the outbox, and this process on its feet
-            None => self.restored.push(Intent::of(&offer, false)),
+        if heard == Ok(true) {
+            self.trades.adopt(signed.first().id, sent, &draft.tickets);
+        } else {
+            // The plan rules this out. If it happens, the requests stay in the outbox.
+            let intents = draft.offers.iter().map(|offer| Intent::of(offer, false));
+            self.restored.extend(intents);
         }
-        (offer, said)
+        frame
     }
 
-    /// Numbers and seals a message of ours; with that it is delivered here.
-    fn seal(&mut self, now: u64, message: &Message, again: u64, ticket: Option<u64>) -> Sent {
-        let frame = self.sealer.seal(&self.me.session, None, message);
-        if let Some(clock) = message.clock() {
-            self.causal.sent(clock, &frame);
-        }
+    /// Records a new message of this node as delivered, and schedules its first copy.
+    pub(crate) fn sent(&mut self, now: u64, clock: &Clock, frame: &[u8], again_ms: u64) -> Sent {
+        self.causal.sent(clock, frame);
         Sent {
-            frame,
+            frame: frame.to_vec(),
             sent_at: now,
-            due: now.saturating_add(again),
+            due: now.saturating_add(again_ms),
             copies: 0,
-            ticket,
         }
     }
 
-    fn spread(&mut self, (kind, frame): (Kind, Vec<u8>)) {
+    pub(crate) fn spread(&mut self, kind: Kind, frame: Vec<u8>) {
         self.effect(Effect::Spread { kind, frame });
     }
 
-    /// Upon a request to us, new or again. The answer to one id never changes; a copy of it is the same frame.
-    pub(crate) fn answer(&mut self, now: u64, accounts: &Accounts, id: TradeId) {
-        let pause = self.settings.resend_ms / 2;
-        let log_now = self.log_now(now);
-        let Some(trade) = self.trades.open.get_mut(&id) else {
-            return;
-        };
-        let (offer, offered, word) = (trade.offer, trade.offered, trade.word);
-        if let Some((_, sent)) = &mut trade.said {
-            if now.saturating_sub(sent.sent_at) >= pause {
-                sent.sent_at = now;
-                let frame = sent.frame.clone();
-                self.spread((Kind::TradeConfirm, frame));
+    fn send(&mut self, frames: Vec<Vec<u8>>, drafts: Vec<Draft>) {
+        for (frame, draft) in frames.into_iter().zip(drafts) {
+            self.spread(Kind::TradeRequest, frame);
+            let origins = draft.tickets.into_iter().zip(draft.replaced);
+            for (offer, (ticket, replaced)) in draft.offers.into_iter().zip(origins) {
+                self.news(match replaced {
+                    Some(void) => News::OfferedAnew { void, offer },
+                    None => News::Offered { ticket, offer },
+                });
             }
-            return;
-        }
-        let speaks = self.speaks(accounts);
-        let closed = accounts.closed(id.proposer, id.incarnation);
-        let decided = accounts.is_decided(&id)
-            || log_now > offer.expires_ms
-            || closed.is_some_and(|last| id.sequence > last);
-        if !speaks || decided {
-            return;
-        }
-        let reply = match (self.reply(accounts, &offer), word) {
-            (Reply::Accepted, None) if self.settings.owner_decides => return self.ask_owner(id),
-            (Reply::Accepted, Some(false)) => Reply::Refused(TradeRefusal::Declined),
-            (reply, _) => reply,
-        };
-        if let Some(frame) = self.confirm(now, accounts, &offer, offered, reply) {
-            self.spread((Kind::TradeConfirm, frame));
-            self.news(News::Answered(offer, reply));
-        }
-    }
-
-    /// Once an offer.
-    fn ask_owner(&mut self, id: TradeId) {
-        let Some(trade) = self.trades.open.get_mut(&id) else {
-            return;
-        };
-        let offer = trade.offer;
-        if !std::mem::replace(&mut trade.asked, true) {
-            self.news(News::Asks(offer));
         }
     }
 
     /// May we say something new?
     pub(crate) fn speaks(&self, accounts: &Accounts) -> bool {
-        self.facts.may_speak && self.is_listed(accounts) && !self.is_closed(accounts)
-    }
-
-    /// An answer: nobody waits for its copies as for an offer's.
-    pub(crate) fn seal_slowly(&mut self, now: u64, message: &Message) -> Sent {
-        let slow = self.settings.resend_ms.saturating_mul(SLOWER);
-        self.seal(now, message, slow, None)
-    }
-
-    fn reply(&self, accounts: &Accounts, offer: &Offer) -> Reply {
-        let me = self.token();
-        let balance = accounts.balance(me).unwrap_or_default();
-        // one who offers a thousand trades takes nobody else's place
-        let proposer = offer.id.proposer;
-        let said = self.trades.open.values();
-        let said = said.filter(|t| t.said.is_some() && t.offer.id.proposer == proposer);
-        if said.count() >= self.settings.open_per_author_max {
-            return Reply::Refused(TradeRefusal::Busy);
-        }
-        if offer.payer() == me && offer.amount > self.available(accounts) {
-            return Reply::Refused(TradeRefusal::InsufficientCredits);
-        }
-        if offer.payee() == me && balance.checked_add(offer.amount).is_none() {
-            return Reply::Refused(TradeRefusal::TooMuch);
-        }
-        Reply::Accepted
-    }
-
-    /// Requests that came while we could not answer.
-    pub(crate) fn answer_all(&mut self, now: u64, accounts: &Accounts) {
-        let me = self.token();
-        let open = self.trades.open.values();
-        let waiting = open.filter(|trade| trade.offer.with == me && trade.said.is_none());
-        let ids: Vec<TradeId> = waiting.map(|trade| trade.offer.id).collect();
-        ids.into_iter()
-            .for_each(|id| self.answer(now, accounts, id));
+        self.check_state(accounts).is_ok()
     }
 
     /// The same frames, until the log has decided: also of an offer that has expired, for the leader must know it.
     pub(crate) fn say_again(&mut self, now: u64) {
         let (rhythm, count) = (self.settings.resend_ms.max(1), self.settings.resend_count);
         let mut again = Vec::new();
-        for trade in self.trades.open.values_mut() {
-            let answered = trade.is_answered();
-            let proposal = trade.proposal.as_mut();
+        for group in self.trades.groups.values_mut() {
+            let answered = group.totals.unanswered == 0;
+            let proposal = group.proposal.as_mut();
             let proposal = proposal.map(|sent| (Kind::TradeRequest, sent));
-            let said = trade.said.as_mut();
-            let said = said.map(|(_, sent)| (Kind::TradeConfirm, sent));
+            let said = group.said.values_mut();
+            let said = said.map(|sent| (Kind::TradeConfirm, sent));
             for (kind, sent) in proposal.into_iter().chain(said) {
                 if sent.due > now {
                     continue;
@@ -301,14 +278,16 @@ impl Ledger {
                 again.push((kind, sent.frame.clone()));
             }
         }
-        again.into_iter().for_each(|frame| self.spread(frame));
+        for (kind, frame) in again {
+            self.spread(kind, frame);
+        }
     }
 
     /// The outbox: exactly our undecided wishes, and those taken back that the log may still settle.
-    fn outbox(&self) -> Vec<Intent> {
-        let mine = self.trades.open.values();
-        let mine = mine.filter(|trade| trade.proposal.is_some());
-        let mine = mine.map(|trade| Intent::of(&trade.offer, trade.is_cancelled()));
+    fn outbox(&mut self) -> Vec<Intent> {
+        self.has_outbox = true;
+        let mine = self.trades.ours().flat_map(|group| group.open());
+        let mine = mine.map(|(offer, trade)| Intent::of(offer, trade.is_cancelled()));
         self.restored.iter().copied().chain(mine).collect()
     }
 
@@ -324,64 +303,71 @@ impl Ledger {
         self.effect(Effect::Note(noted));
     }
 
-    /// Wishes of an earlier incarnation whose id the log had decided before we looked.
-    pub(crate) fn history_of_restored(&mut self, accounts: &Accounts, scanned: usize) -> bool {
-        let history = accounts.trades().get(..scanned).unwrap_or_default();
-        let mut decided = Vec::new();
-        self.restored.retain(|intent| {
-            let record = intent.offered.and_then(|o| accounts.ending(&o));
-            let old =
-                record.filter(|record| history.last().is_some_and(|l| record.index <= l.index));
-            decided.extend(old.copied());
-            old.is_none()
-        });
-        decided.sort_unstable_by_key(|record| record.index);
-        let changed = !decided.is_empty();
-        for record in decided {
-            let ticket = None;
-            self.news(News::Decided { ticket, record });
+    fn note_added(&mut self, drafts: &[Draft]) {
+        let offers = drafts.iter().flat_map(|draft| &draft.offers);
+        if !drafts.is_empty() {
+            self.note_change(|| Output::Added(offers.map(|it| Intent::of(it, false)).collect()));
         }
-        changed
+    }
+
+    pub(crate) fn note_removed(&mut self, ids: Vec<TradeId>) {
+        if !ids.is_empty() {
+            self.note_change(|| Output::Removed(ids));
+        }
+    }
+
+    /// A change needs a caller that understands it, and a whole outbox to apply it to.
+    fn note_change(&mut self, change: impl FnOnce() -> Output) {
+        match self.batching && self.has_outbox {
+            true => self.outputs.push_back(change()),
+            false => self.note(),
+        }
     }
 
     /// Once the log lists this session, an id of an earlier one can never settle: its wish goes out under a new id,
     /// whatever the balance says now: the log will tell.
     pub(crate) fn offer_anew(&mut self, now: u64, accounts: &Accounts) {
-        let listed = self.is_listed(accounts) && !self.is_closed(accounts);
-        if self.restored.is_empty() || !self.facts.may_speak || !listed {
+        if self.restored.is_empty() || !self.speaks(accounts) {
             return;
         }
-        let room = self
-            .settings
-            .open_per_author_max
-            .saturating_sub(self.trades.proposed_by(self.token()));
-        let ours = self.me.incarnation;
-        let (mut anew, mut rest, mut ended) = (Vec::new(), Vec::new(), Vec::new());
-        for intent in std::mem::take(&mut self.restored) {
-            let void = intent.offered.is_none_or(|o| o.id.incarnation < ours);
-            let with = intent.wish.with;
-            let sane = with != self.token() && intent.wish.amount > Wh(0);
-            // the other side may have been a member of a log that was lost
-            let lives = sane && !intent.cancelled && accounts.balance(with).is_some();
-            match (void, anew.len() < room) {
-                _ if self.needs_search(accounts, &intent) => rest.push(intent),
-                (true, true) if lives => anew.push(intent),
-                (true, _) if !lives => ended.extend(intent.offered),
-                // no prompt made this line; it would never be decided
-                (false, _) if !sane => {}
-                _ => rest.push(intent),
+        let (me, ours, before) = (self.token(), self.me.incarnation, self.restored.len());
+        let (mut plan, open) = (self.plan(accounts), self.trades.usage(me));
+        let has_clock = self.causal.next_own().is_some();
+        let mut ended = Vec::new();
+        let mut restored = std::mem::take(&mut self.restored);
+        restored.retain(|intent| {
+            let (wish, earlier) = (&intent.wish, intent.offered.as_ref());
+            let is_sane = wish.with != me
+                && wish.amount > Wh(0)
+                && earlier.is_none_or(|it| it.check().is_ok() && it.wish().sequence > 0);
+            // The counterparty, or the feature level that the note needs, may be those of a log that was lost.
+            let lives = is_sane
+                && !intent.cancelled
+                && accounts.balance(wish.with).is_some()
+                && self.can_carry(accounts, wish);
+            if self.needs_search(accounts, intent) {
+                return true;
             }
+            if earlier.is_some_and(|offer| offer.id.incarnation >= ours) {
+                // No client made a line that is not sane, and it would never be decided.
+                return is_sane;
+            }
+            if !lives {
+                ended.extend(intent.offered);
+                return false;
+            }
+            let offer = unnumbered(self.own_id(0), wish, earlier);
+            let place = plan.place(&offer, open, 0).ok().filter(|_| has_clock);
+            if let Some(place) = place {
+                plan.add(place, offer, None, earlier.map(|void| void.id));
+            }
+            place.is_none()
+        });
+        self.restored = restored;
+        if self.restored.len() == before {
+            return;
         }
-        self.restored = rest;
-        let mut said = Vec::new();
-        for intent in anew {
-            let Some(clock) = self.causal.next_own() else {
-                self.restored.push(intent);
-                continue;
-            };
-            let (offer, frame) = self.offer(now, accounts, clock, None, intent);
-            said.push((intent, offer, frame));
-        }
+        let frames = self.sign_all(now, accounts, &mut plan.drafts);
         // An older line still names the first id, which the new offer carries: the log decides both once. It knows nothing of what is called void, which a power
         // failure must not bring back: its other side may be a member by then.
         if ended.is_empty() {
@@ -389,32 +375,30 @@ impl Ledger {
         } else {
             self.keep();
         }
-        ended
-            .into_iter()
-            .for_each(|offer| self.news(News::Void(offer)));
-        for (intent, offer, frame) in said {
-            self.spread(frame);
-            self.news(match intent.offered {
-                Some(void) => News::OfferedAnew {
-                    void: void.id,
-                    offer,
-                },
-                None => News::Offered {
-                    ticket: None,
-                    offer,
-                },
-            });
+        for offer in ended {
+            self.news(News::Void(offer));
         }
+        self.send(frames, plan.drafts);
     }
 
     /// What wishes of earlier incarnations would pay.
     pub(crate) fn restored_payments(&self, accounts: &Accounts) -> Wh {
         let undecided = self.restored.iter().filter(|intent| {
-            let decided = intent.offered.and_then(|o| accounts.ending(&o));
+            let decided = intent.offered.as_ref().and_then(|o| accounts.ending(o));
             intent.wish.side == Side::Sell && decided.is_none()
         });
         Wh(undecided.fold(0, |sum, intent| sum.saturating_add(intent.wish.amount.0)))
     }
+}
+
+/// What is available after this request has reserved its payment.
+fn pay(wish: &Wish, available: Wh) -> Result<Wh, Declined> {
+    let amount = wish.amount;
+    let left = match wish.side {
+        Side::Sell => available.checked_sub(amount),
+        Side::Buy => Some(available),
+    };
+    left.ok_or(Declined::Insufficient { amount, available })
 }
 
 impl Intent {

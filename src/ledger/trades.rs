@@ -2,51 +2,39 @@
 //! Everything here goes by trade id and may be said twice: negotiation does not depend on causal history, so a member
 //! that joined after a request can still answer it. Nothing here decides: the log does.
 
+mod group;
+
+pub(crate) use group::{Group, Sent, Trade};
+
 use crate::proof::Contradiction;
-use crate::{Accounts, Judgement, OpenTrade, Refusal, Settlement, WrongTrade};
+use crate::signed::Signed;
+use crate::{Accounts, OpenTrade, Refusal};
+use group::Answered;
 use std::collections::BTreeMap;
-use synod_wire::message::{TradeConfirm, TradeRequest};
-use synod_wire::trade::{Answer, Reply, Signature, TradeRefusal};
-use synod_wire::{Offer, Tick, Token, TradeId, Wh};
+use synod_wire::terms::WishName;
+use synod_wire::{Incarnation, Offer, Tick, Token, TradeId, Wh};
 
-/// The same settlement is written again after this.
-pub(crate) const SETTLE_AGAIN_MS: u64 = 1_000;
 /// Settlements of one round: each is two signatures to check.
-pub(crate) const SETTLE_MAX: usize = 128;
-
-pub(crate) struct Trade {
-    pub(crate) offer: Offer,
-    pub(crate) offered: Signature,
-    /// With its place among the answers that were delivered here.
-    answer: Option<(u64, Answer)>,
-    /// Ours: we proposed it.
-    pub(crate) proposal: Option<Sent>,
-    /// Ours: what we answered, or that we take our offer back.
-    pub(crate) said: Option<(Reply, Sent)>,
-    /// What our owner answers.
-    pub(crate) word: Option<bool>,
-    /// He was asked.
-    pub(crate) asked: bool,
-    settled_at: Option<u64>,
-}
-
-/// A frame of ours that is said again until the log has decided.
-pub(crate) struct Sent {
-    pub(crate) frame: Vec<u8>,
-    pub(crate) sent_at: u64,
-    pub(crate) due: u64,
-    pub(crate) copies: u32,
-    /// Whose wish it was.
-    pub(crate) ticket: Option<u64>,
-}
+const SETTLE_MAX: usize = 128;
+/// With batches, a proposer may have this many times more open trades than open requests.
+pub(crate) const TRADES_PER_REQUEST: usize = 16;
 
 /// What an offer that is heard now has to keep.
 #[derive(Clone, Copy)]
 pub(crate) struct Bounds {
-    /// Undecided trades of one author.
+    /// Open requests of one author.
     pub(crate) open_max: usize,
     /// No offer expires later.
     pub(crate) expires_max_ms: u64,
+}
+
+/// What one proposer has open.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Usage {
+    pub(crate) requests: usize,
+    /// All offers of those requests, because a batch stays in memory until its last trade ends.
+    pub(crate) offers: usize,
+    pub(crate) undecided: usize,
 }
 
 /// A fault, and whose.
@@ -54,46 +42,83 @@ pub(crate) type Fault = (Token, Refusal);
 
 #[derive(Default)]
 pub(crate) struct Trades {
-    pub(crate) open: BTreeMap<TradeId, Trade>,
+    /// By the id of the first offer. No two groups share an id.
+    pub(crate) groups: BTreeMap<TradeId, Group>,
+    /// This node's open offers by idempotency key.
+    names: BTreeMap<WishName, TradeId>,
     /// Found with a fault, until the caller takes them.
     pub(crate) proofs: Vec<(Token, Contradiction)>,
+    /// The number of answers that were delivered.
     answers: u64,
 }
 
 impl Trades {
     pub(crate) fn iter(&self) -> impl Iterator<Item = OpenTrade> {
-        self.open.values().map(|trade| OpenTrade {
-            offer: trade.offer,
-            reply: trade.answer.map(|(_, answer)| answer.reply),
-            asks: trade.asked && trade.word.is_none() && trade.said.is_none(),
+        let open = self.groups.values().flat_map(Group::open);
+        open.map(|(offer, trade)| trade.view(offer))
+    }
+
+    /// The groups that this node proposed.
+    pub(crate) fn ours(&self) -> impl Iterator<Item = &Group> {
+        self.groups
+            .values()
+            .filter(|group| group.proposal.is_some())
+    }
+
+    /// An open trade.
+    pub(crate) fn get(&self, id: &TradeId) -> Option<(&Group, &Offer, &Trade)> {
+        let (_, group) = self.groups.range(..=*id).next_back()?;
+        let place = group.offered.place(id)?;
+        let (offer, trade) = (&group.offered.offers()[place], &group.trades[place]);
+        (!trade.is_done).then_some((group, offer, trade))
+    }
+
+    /// The group of an open trade, and the trade's position in it.
+    pub(crate) fn find_mut(&mut self, id: &TradeId) -> Option<(&mut Group, usize)> {
+        let (_, group) = self.groups.range_mut(..=*id).next_back()?;
+        let place = group.offered.place(id)?;
+        (!group.trades[place].is_done).then_some((group, place))
+    }
+
+    /// This node's open offer with this idempotency key.
+    pub(crate) fn named(&self, name: WishName) -> Option<&Offer> {
+        let (_, offer, _) = self.get(self.names.get(&name)?)?;
+        Some(offer)
+    }
+
+    /// The last group that has one of these offers' ids.
+    pub(crate) fn overlapping(&self, signed: &Signed) -> Option<&Group> {
+        let (first, last) = (signed.first().id, signed.offers().last()?.id);
+        let (_, group) = self.groups.range(..=last).next_back()?;
+        (group.offered.offers().last()?.id >= first).then_some(group)
+    }
+
+    pub(crate) fn usage(&self, token: Token) -> Usage {
+        let id = |incarnation, sequence| TradeId {
+            proposer: token,
+            incarnation: Incarnation(incarnation),
+            sequence,
+        };
+        let groups = self.groups.range(id(0, 0)..=id(u64::MAX, u64::MAX));
+        groups.fold(Usage::default(), |sum, (_, group)| Usage {
+            requests: sum.requests + 1,
+            offers: sum.offers + group.trades.len(),
+            undecided: sum.undecided + group.totals.open,
         })
     }
 
-    /// Undecided trades that this member proposed.
-    pub(crate) fn proposed_by(&self, token: Token) -> usize {
-        let id = |incarnation, sequence| TradeId {
-            proposer: token,
-            incarnation: synod_wire::Incarnation(incarnation),
-            sequence,
-        };
-        self.open.range(id(0, 0)..=id(u64::MAX, u64::MAX)).count()
-    }
-
-    /// What `me` has promised to pay and the log has not decided, trade by trade.
-    pub(crate) fn promised(
-        &self,
-        accounts: &Accounts,
-        me: Token,
-    ) -> impl Iterator<Item = (TradeId, Wh)> {
-        let promised = self.open.values().filter(move |trade| {
-            let accepted = matches!(trade.said, Some((Reply::Accepted, _)));
-            trade.offer.payer() == me && (trade.proposal.is_some() || accepted)
+    /// What this node has promised to pay and the log has not decided, trade by trade.
+    pub(crate) fn promised(&self, accounts: &Accounts) -> impl Iterator<Item = (TradeId, Wh)> {
+        let groups = self.groups.values();
+        let promised = groups.flat_map(|group| {
+            let open = group.open();
+            open.filter(move |(offer, trade)| group.is_promised(offer, trade))
         });
-        let undecided = promised.filter(move |trade| !accounts.is_decided(&trade.offer.id));
-        undecided.map(|trade| (trade.offer.id, trade.offer.amount))
+        let undecided = promised.filter(move |(offer, _)| !accounts.is_decided(&offer.id));
+        undecided.map(|(offer, _)| (offer.id, offer.amount))
     }
 
-    /// A request. True: a trade that was not known here. False also when the log has decided it, has ended its
+    /// A request. True: its trades were not known here. False also when the log has decided them, has ended their
     /// incarnation or does not list it yet: then it is heard again when it is said again.
     pub(crate) fn hear(
         &mut self,
@@ -101,71 +126,104 @@ impl Trades {
         bounds: Bounds,
         from: Token,
         tick: Tick,
-        request: &TradeRequest,
+        request: &Signed,
     ) -> Result<bool, Fault> {
-        let offer = &request.offer;
-        let named = TradeId {
-            proposer: from,
-            incarnation: tick.incarnation,
-            sequence: tick.sequence,
-        };
-        if offer.id != named {
-            return Err((from, Refusal::NotItsOwn(offer.id.proposer)));
+        let id = request.first().id;
+        let is_numbered = request.is_batch() || id.sequence == tick.sequence;
+        if (id.proposer, id.incarnation) != (from, tick.incarnation) || !is_numbered {
+            return Err((from, Refusal::NotItsOwn(id.proposer)));
         }
-        self.learn(accounts, bounds, from, offer, &request.signature)
+        self.learn(accounts, bounds, from, tick.sequence, request)
     }
 
-    /// An answer. True: it is the first one of this incarnation to this offer.
+    /// Marks a group that [`Self::hear`] has just taken as this node's own.
+    pub(crate) fn adopt(&mut self, first: TradeId, sent: Sent, tickets: &[Option<u64>]) {
+        let Some(group) = self.groups.get_mut(&first) else {
+            return;
+        };
+        group.proposal = Some(sent);
+        let trades = group.offered.offers().iter().zip(&mut group.trades);
+        for ((offer, trade), ticket) in trades.zip(tickets) {
+            trade.ticket = *ticket;
+            if let Some(name) = offer.terms.name.filter(|_| !trade.is_done) {
+                self.names.entry(name).or_insert(offer.id);
+            }
+        }
+        group.refresh();
+    }
+
+    /// Answers. True: for at least one offer, this is the first answer of this incarnation.
     pub(crate) fn answered(
         &mut self,
         accounts: &Accounts,
         bounds: Bounds,
         from: Token,
         tick: Tick,
-        confirm: &TradeConfirm,
+        confirm: &Signed,
     ) -> Result<bool, Fault> {
-        let TradeConfirm {
-            offer,
-            offered,
-            answer,
-            ..
-        } = confirm;
-        let speaker = offer.speaker(answer.reply);
-        if speaker != from || answer.incarnation != tick.incarnation {
+        let (speaker, incarnation) = confirm.answerer().unwrap_or_default();
+        if (speaker, incarnation) != (from, tick.incarnation) {
             return Err((from, Refusal::NotItsOwn(speaker)));
         }
         let session = accounts.session(from);
-        let Some(session) = session.filter(|s| s.incarnation == tick.incarnation) else {
+        let Some(session) = session.filter(|s| s.incarnation == incarnation) else {
             return Ok(false);
         };
-        self.learn(accounts, bounds, from, offer, offered)?;
-        let (Some(cluster), checked) = (accounts.cluster(), &accounts.checked) else {
+        let first = confirm.first().id;
+        self.learn(accounts, bounds, from, first.sequence, confirm)?;
+        let (Some(cluster), Some(group)) = (accounts.cluster(), self.groups.get_mut(&first)) else {
             return Ok(false);
         };
-        let Some(trade) = self.open.get_mut(&offer.id) else {
+        // The group's signature over the offers is verified, and the one in this message may not be.
+        let Some(signed) = group.offered.with_answers_of(confirm) else {
             return Ok(false);
         };
-        match trade.answer {
-            // an answer and a cancellation: who is heard first
-            Some((_, before)) if offer.speaker(before.reply) != from => return Ok(false),
-            Some((_, before)) if before == *answer => return Ok(false),
-            Some((_, before)) if before.incarnation > answer.incarnation => return Ok(false),
-            Some((_, before)) if before.incarnation == answer.incarnation => {
-                if checked.answer(cluster, &session.key, offer, answer) {
-                    let answers = [before, *answer];
-                    let proof = Contradiction::of_answers(offer, offered, answers);
-                    self.proofs.push((from, proof));
+        let is_signed = || {
+            let statement = signed.answer_signature(cluster);
+            statement.is_some_and(|it| accounts.checked.is_signed(it, session.key))
+        };
+        let mut fresh = Vec::new();
+        for (place, reply) in signed.replies() {
+            let trade = &group.trades[place];
+            let before = trade.answer.and_then(|(rank, _)| group.answers.get(&rank));
+            let before = before.and_then(|it| Some((&it.signed, it.signed.answerer()?)));
+            match before {
+                _ if trade.is_done => {}
+                // Of an answer and a cancellation, the one that was heard first counts.
+                Some((_, (other, newer))) if other != from || newer > incarnation => {}
+                Some((before, (_, same))) if same == incarnation => {
+                    if !before.contradicts(&signed, place) {
+                        continue;
+                    }
+                    if is_signed() {
+                        let id = signed.offers()[place].id;
+                        let proof = Contradiction::of_answers(id, incarnation, [before, &signed]);
+                        self.proofs.push((from, proof));
+                    }
+                    return Err((from, Refusal::SecondAnswer));
                 }
-                return Err((from, Refusal::SecondAnswer));
+                Some(_) | None => fresh.push((place, reply)),
             }
-            Some(_) | None => {}
         }
-        if !checked.answer(cluster, &session.key, offer, answer) {
+        if fresh.is_empty() {
+            return Ok(false);
+        }
+        if !is_signed() {
             return Err((from, Refusal::AnswerSignature));
         }
         self.answers += 1;
-        trade.answer = Some((self.answers, *answer));
-        trade.settled_at = None;
+        for (place, reply) in fresh {
+            group.trades[place].answer = Some((self.answers, reply));
+        }
+        let proposed_at = None;
+        (group.answers).insert(
+            self.answers,
+            Answered {
+                signed,
+                proposed_at,
+            },
+        );
+        group.refresh();
         Ok(true)
     }
 
@@ -174,9 +232,11 @@ impl Trades {
         accounts: &Accounts,
         bounds: Bounds,
         from: Token,
-        offer: &Offer,
-        offered: &Signature,
+        message: u64,
+        signed: &Signed,
     ) -> Result<bool, Fault> {
+        // A batch does not decode unless all its offers pass `check`.
+        let (offer, offers) = (signed.first(), signed.offers());
         let proposer = offer.id.proposer;
         if offer.check().is_err() {
             return Err((from, Refusal::Offer));
@@ -189,42 +249,38 @@ impl Trades {
         let (Some(session), Some(cluster)) = (session, accounts.cluster()) else {
             return Ok(false);
         };
-        if accounts.is_decided(&offer.id) {
-            return Ok(false);
-        }
-        let known = self.open.get(&offer.id);
-        if known.is_some_and(|known| known.offer == *offer) {
+        let known = self.overlapping(signed).map(|group| &group.offered);
+        if signed.is_batch() && !accounts.takes_batches()
+            || known.is_some_and(|known| known.has_same_offers(signed))
+            || offers.iter().all(|offer| accounts.is_decided(&offer.id))
+        {
             return Ok(false);
         }
         // not before: what has been taken stays, though a clock be put back
         if offer.expires_ms > bounds.expires_max_ms {
             return Err((from, Refusal::Offer));
         }
-        let checked = &accounts.checked;
-        if !checked.offer(cluster, &session.key, offer, offered) {
+        let statement = signed.offer_signature(cluster);
+        if !accounts.checked.is_signed(statement, session.key) {
             return Err((from, Refusal::OfferSignature));
         }
         if let Some(known) = known {
-            let both = [(&known.offer, &known.offered), (offer, offered)];
-            self.proofs.push((proposer, Contradiction::of_offers(both)));
-            return Err((proposer, Refusal::Equivocation(offer.id.sequence)));
+            let shared = offer.id.sequence.max(known.first().id.sequence);
+            let proof = Contradiction::of_offers(known, &signed.without_answers());
+            self.proofs.extend(proof.map(|proof| (proposer, proof)));
+            return Err((proposer, Refusal::Equivocation(shared)));
         }
-        if self.proposed_by(proposer) >= bounds.open_max {
+        let usage = self.usage(proposer);
+        let offers_max = bounds.open_max.saturating_mul(TRADES_PER_REQUEST);
+        if usage.requests >= bounds.open_max || usage.offers + offers.len() > offers_max {
             return Err((proposer, Refusal::TooMany(proposer)));
         }
-        self.open.insert(
-            offer.id,
-            Trade {
-                offer: *offer,
-                offered: *offered,
-                answer: None,
-                proposal: None,
-                said: None,
-                word: None,
-                asked: false,
-                settled_at: None,
-            },
-        );
+        let trades = offers.iter().map(|offer| Trade {
+            is_done: accounts.is_decided(&offer.id),
+            ..Trade::default()
+        });
+        let group = Group::new(signed.without_answers(), message, trades.collect());
+        self.groups.insert(offer.id, group);
         Ok(true)
     }
 
@@ -234,106 +290,92 @@ impl Trades {
         now: u64,
         log_time_ms: u64,
         accounts: &Accounts,
-    ) -> Vec<Settlement> {
-        let mut due: Vec<(u64, TradeId)> = self
-            .open
-            .values()
-            .filter(|trade| {
-                let rested = |at| now.saturating_sub(at) >= SETTLE_AGAIN_MS;
-                let ready = trade.answer.is_some() || log_time_ms > trade.offer.expires_ms;
-                ready && trade.settled_at.is_none_or(rested)
-            })
-            .map(|trade| {
-                let place = trade.answer.map_or(u64::MAX, |(place, _)| place);
-                (place, trade.offer.id)
-            })
+    ) -> Vec<Signed> {
+        let groups = self.groups.iter();
+        let mut due: Vec<(u64, TradeId)> = groups
+            .flat_map(|(id, group)| group.due(now, log_time_ms).map(move |rank| (rank, *id)))
             .collect();
         due.sort_unstable();
         due.truncate(SETTLE_MAX);
-        let ids = due.iter().map(|(_, id)| id);
-        ids.filter_map(|id| self.open.get_mut(id)?.propose(now, log_time_ms, accounts))
-            .collect()
+        let propose = |(rank, id): (u64, TradeId)| {
+            let group = self.groups.get_mut(&id)?;
+            group.propose(rank, now, log_time_ms, accounts)
+        };
+        due.into_iter().filter_map(propose).collect()
     }
 
     /// Upon settlements that were not taken: they are due again.
     pub(crate) fn not_taken(&mut self, ids: &[TradeId]) {
         for id in ids {
-            if let Some(trade) = self.open.get_mut(id) {
-                trade.settled_at = None;
+            if let Some((group, place)) = self.find_mut(id) {
+                group.not_taken(place);
             }
         }
     }
 
-    /// Upon news in the log: what it has decided, and what can never be decided, is open no longer. What others trade
-    /// is forgotten `grace_ms` after its expiry; if the log still owes an answer, its proposer says it again. So is what
-    /// we answered, `now_ms` being the later one of log time and our wall: the log may have decided another offer of
-    /// that id, or hear of none. Answers offers to `me` that ended with the session that made them, and that somebody here knew of.
+    /// Ends an open trade, and returns its ticket if it is an offer of this node. Call [`Self::tidy`] afterwards.
+    pub(crate) fn finish(&mut self, id: &TradeId) -> Option<Option<u64>> {
+        let (group, place) = self.find_mut(id)?;
+        (group.trades[place].is_done, group.is_stale) = (true, true);
+        group.proposal.as_ref()?;
+        let ticket = group.trades[place].ticket;
+        let name = group.offered.offers()[place].terms.name;
+        if let Some(name) = name.filter(|name| self.names.get(name) == Some(id)) {
+            self.names.remove(&name);
+        }
+        Some(ticket)
+    }
+
+    /// Refreshes the groups in which trades have ended, and drops those without an open trade.
+    pub(crate) fn tidy(&mut self) {
+        self.groups.retain(|_, group| {
+            if group.is_stale {
+                group.refresh();
+            }
+            group.totals.open > 0
+        });
+    }
+
+    /// Whether the first open trade of any group is decided. That shows decisions that left no record.
+    pub(crate) fn has_decided(&self, accounts: &Accounts) -> bool {
+        let mut firsts = self.groups.values().filter_map(|it| it.totals.first_open);
+        firsts.any(|id| accounts.is_decided(&id))
+    }
+
+    /// Ends the trades of others that are decided, or can never be. Returns the offers to `me` that ended with their
+    /// proposer's session, if this node or its owner was involved.
+    ///
+    /// A trade is forgotten `grace_ms` after its expiry: its proposer repeats it if the log still owes a decision. One
+    /// that this node answered goes by `now_ms`, the later of log time and the wall clock, because the log may have
+    /// decided another offer with that id, or may never hear of it. Only with `lagged` is every trade looked up.
     pub(crate) fn prune(
         &mut self,
         accounts: &Accounts,
         me: Token,
         grace_ms: u64,
-        log_time_ms: u64,
-        now_ms: u64,
+        (log_time_ms, now_ms): (u64, u64),
+        lagged: bool,
     ) -> Vec<Offer> {
         let mut void = Vec::new();
-        self.open.retain(|id, trade| {
+        for (id, group) in &mut self.groups {
             let session = accounts.session(id.proposer);
             let ended = session.is_none_or(|s| s.incarnation > id.incarnation);
-            let time_ms = if trade.said.is_some() {
-                now_ms
-            } else {
-                log_time_ms
-            };
-            let stale = time_ms > trade.offer.expires_ms.saturating_add(grace_ms);
-            let undecided = !accounts.is_decided(id);
-            let accepted = matches!(trade.said, Some((Reply::Accepted, _)));
-            if ended && undecided && trade.offer.with == me && (accepted || trade.asked) {
-                void.push(trade.offer);
+            let kept_until_ms = group.offered.first().expires_ms.saturating_add(grace_ms);
+            if group.proposal.is_some() || !(lagged || ended || now_ms > kept_until_ms) {
+                continue;
             }
-            trade.proposal.is_some() || !ended && undecided && !stale
-        });
-        void
-    }
-}
-
-impl Trade {
-    /// Somebody's word about it was delivered here.
-    pub(crate) fn is_answered(&self) -> bool {
-        self.answer.is_some()
-    }
-
-    pub(crate) fn is_cancelled(&self) -> bool {
-        let cancelled = Reply::Refused(TradeRefusal::Cancelled);
-        self.said
-            .as_ref()
-            .is_some_and(|(reply, _)| *reply == cancelled)
-    }
-
-    /// Its settlement, if an honest leader writes one now.
-    fn propose(&mut self, now: u64, log_time_ms: u64, accounts: &Accounts) -> Option<Settlement> {
-        self.settled_at = Some(now);
-        let mut settlement = Settlement {
-            offer: self.offer,
-            offered: self.offered,
-            answer: self.answer.map(|(_, answer)| answer),
-        };
-        if let Some(answer) = settlement.answer {
-            match accounts.judge(log_time_ms, &settlement) {
-                Judgement::Decided(_) => return Some(settlement),
-                // a clock was put back: what is answered waits until it is right
-                Judgement::Wrong(WrongTrade::Offer) => return None,
-                // an answer of an ended incarnation makes place for one of the new
-                Judgement::Void | Judgement::Wrong(_) => {
-                    let session = accounts.session(self.offer.speaker(answer.reply));
-                    if session.is_none_or(|s| s.incarnation > answer.incarnation) {
-                        self.answer = None;
-                    }
-                    settlement.answer = None;
+            let trades = group.offered.offers().iter().zip(&mut group.trades);
+            for (offer, trade) in trades.filter(|(_, trade)| !trade.is_done) {
+                let time_ms = trade.said.map_or(log_time_ms, |_| now_ms);
+                let decided = accounts.is_decided(&offer.id);
+                if ended && !decided && offer.with == me && (trade.is_accepted() || trade.asked) {
+                    void.push(*offer);
                 }
+                trade.is_done = ended || decided || time_ms > kept_until_ms;
+                group.is_stale |= trade.is_done;
             }
         }
-        let judgement = accounts.judge(log_time_ms, &settlement);
-        matches!(judgement, Judgement::Decided(_)).then_some(settlement)
+        self.tidy();
+        void
     }
 }

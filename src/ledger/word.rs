@@ -1,11 +1,11 @@
 //! What a person says about a trade that the log has not decided: yes or no to somebody else's offer, or that he takes his own back. Each is a signed
 //! message like any answer, and the log decides by the first one that reaches the leader.
 
+use crate::Accounts;
 use crate::machine::Ledger;
-use crate::{Accounts, Effect, News};
-use synod_wire::message::{Kind, TradeConfirm};
-use synod_wire::trade::{Answer, Reply, TradeRefusal};
-use synod_wire::{Message, Offer, TradeId};
+use synod_wire::TradeId;
+use synod_wire::message::Kind;
+use synod_wire::trade::{Reply, TradeRefusal};
 
 /// See the head of this file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,13 +41,13 @@ pub enum NoWord {
 impl Ledger {
     /// Whether [`crate::Event::Say`] would do something.
     pub fn may_say(&self, accounts: &Accounts, id: TradeId, word: Word) -> Result<(), NoWord> {
-        let trade = self.trades.open.get(&id);
+        let trade = self.trades.get(&id);
         let trade = trade.filter(|_| !accounts.is_decided(&id));
-        let trade = trade.ok_or(NoWord::Unknown(id))?;
+        let (_, offer, trade) = trade.ok_or(NoWord::Unknown(id))?;
         let me = self.token();
         match word {
             Word::Cancel if id.proposer != me => return Err(NoWord::NotOurs(id)),
-            Word::Accept | Word::Reject if trade.offer.with != me => {
+            Word::Accept | Word::Reject if offer.with != me => {
                 return Err(NoWord::NotToUs(id));
             }
             Word::Cancel | Word::Accept | Word::Reject => {}
@@ -65,66 +65,24 @@ impl Ledger {
         if self.may_say(accounts, id, word).is_err() {
             return;
         }
+        let Some((group, place)) = self.trades.find_mut(&id) else {
+            return;
+        };
+        let first = group.offered.first().id;
         if word == Word::Cancel {
-            return self.cancel(now, accounts, id);
+            return self.cancel(now, accounts, first, place);
         }
-        if let Some(trade) = self.trades.open.get_mut(&id) {
-            trade.word = Some(word == Word::Accept);
-        }
-        self.answer(now, accounts, id);
+        group.trades[place].word = Some(word == Word::Accept);
+        self.answer(now, accounts, &[first]);
     }
 
     /// The outbox says so first: a restart must not offer it anew. Until the log has decided, the other side's yes may still be the first word.
-    fn cancel(&mut self, now: u64, accounts: &Accounts, id: TradeId) {
-        let Some((offer, offered)) = self.trades.open.get(&id).map(|t| (t.offer, t.offered)) else {
-            return;
-        };
-        let reply = Reply::Refused(TradeRefusal::Cancelled);
-        if let Some(frame) = self.confirm(now, accounts, &offer, offered, reply) {
+    fn cancel(&mut self, now: u64, accounts: &Accounts, first: TradeId, place: usize) {
+        let replies = [(place, Reply::Refused(TradeRefusal::Cancelled))];
+        if let Some((signed, frame)) = self.confirm(now, accounts, first, &replies) {
             self.keep();
-            self.effect(Effect::Spread {
-                kind: Kind::TradeConfirm,
-                frame,
-            });
-            self.news(News::Answered(offer, reply));
+            self.spread(Kind::TradeConfirm, frame);
+            self.announce(&signed);
         }
-    }
-
-    /// Signs a reply, numbers it as our next message and remembers that we said it; none = our clock is full.
-    pub(crate) fn confirm(
-        &mut self,
-        now: u64,
-        accounts: &Accounts,
-        offer: &Offer,
-        offered: synod_wire::trade::Signature,
-        reply: Reply,
-    ) -> Option<Vec<u8>> {
-        let clock = self.causal.next_own()?;
-        let (cluster, incarnation) = (self.me.cluster, self.me.incarnation);
-        let session = &self.me.session;
-        let answer = Answer::sign(cluster, session, offer, incarnation, reply);
-        accounts
-            .checked
-            .own_answer(cluster, session.public(), offer, &answer);
-        let tick = clock.tick(self.token());
-        let confirm = TradeConfirm {
-            clock,
-            offer: *offer,
-            offered,
-            answer,
-        };
-        let message = Message::TradeConfirm(confirm.clone());
-        let sent = self.seal_slowly(now, &message);
-        let frame = sent.frame.clone();
-        if let Some(trade) = self.trades.open.get_mut(&offer.id) {
-            trade.said = Some((reply, sent));
-        }
-        let (bounds, me) = (self.bounds(now), self.token());
-        let heard = self.trades.answered(accounts, bounds, me, tick, &confirm);
-        assert!(
-            heard.is_ok(),
-            "our own answers pass our own rules: {heard:?}"
-        );
-        Some(frame)
     }
 }

@@ -6,7 +6,6 @@
 mod checkpoint;
 mod inclusion;
 pub mod json;
-pub mod merkle;
 mod note;
 mod operation;
 #[cfg(test)]
@@ -20,3 +19,4 @@ pub use operation::{
     IncrementRequest, KvChange, KvOperation, Operation, Series, TradeOperation, TradeOutcome,
 };
 pub use operation::{CounterBody, CounterRequest};
+pub use synod_wire::merkle;

@@ -5,6 +5,7 @@
 
 pub mod amount;
 pub mod ballot;
+pub mod batch;
 pub mod bytes;
 pub mod clock;
 mod codec;
@@ -12,6 +13,7 @@ pub mod group;
 pub mod hello;
 pub mod ids;
 pub mod key;
+pub mod merkle;
 pub mod message;
 pub mod request;
 pub mod roster;

@@ -5,18 +5,21 @@
 //!
 //! ```text
 //! 0     4        5      6     7    8        40      48           56  64        72        74
-//! magic version  seal   kind  0    cluster  sender  incarnation  to  sequence  body len  body … signature(64)
+//! magic version  seal   kind  fmt  cluster  sender  incarnation  to  sequence  body len  body … signature(64)
 //! ```
 //! Byte 5 says how the body is sealed: 0, readable, inside a link, which is TLS; 1 in a datagram. Neither is taken for the other.
 
+pub(crate) mod batch;
+mod frame;
 mod heading;
 
 use crate::bytes::{BadBytes, Writer};
-use crate::group::{Claim, GroupKey, READABLE, SEAL_LEN, SEALED};
+use crate::group::{Claim, GroupKey, READABLE, SEALED};
 use crate::ids::{ClusterId, Hash, Incarnation, Token};
 use crate::key::{SessionKey, SessionPublic};
 use crate::message::{Kind, Message};
 use crate::window::{Channel, channel};
+use frame::Frame;
 use sha2::{Digest, Sha256};
 
 pub use crate::window::{WINDOW_LEN, Windows};
@@ -32,6 +35,8 @@ pub(crate) const HEADER_LEN: usize = 74;
 /// Where a frame says how it is sealed.
 pub(crate) const SEAL_AT: usize = 5;
 const SIGNATURE_LEN: usize = 64;
+/// The format, in byte 7, of every frame that carries no batch.
+const SINGLE: u8 = 0;
 
 /// Something whose author is known. Only this crate makes one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -238,26 +243,33 @@ impl Sealer {
         sequence: u64,
         message: &Message,
     ) -> Vec<u8> {
-        let body = message.encode();
-        let frame = Writer::new()
+        let mut frame = self.unsigned(message.kind(), SINGLE, to, sequence, &message.encode());
+        frame.extend(key.sign(&digest(&frame)));
+        frame
+    }
+
+    fn unsigned(
+        &self,
+        kind: Kind,
+        format: u8,
+        to: Option<Token>,
+        sequence: u64,
+        body: &[u8],
+    ) -> Vec<u8> {
+        Writer::from(Vec::with_capacity(HEADER_LEN + body.len() + SIGNATURE_LEN))
             .fixed(&MAGIC)
             .u8(VERSION)
             .u8(READABLE)
-            .u8(message.kind() as u8)
-            .u8(0)
+            .u8(kind as u8)
+            .u8(format)
             .fixed(&self.cluster.0.0)
             .u64(self.me.0)
             .u64(self.incarnation.0)
             .u64(to.map_or(0, |token| token.0))
             .u64(sequence)
-            .u16(
-                u16::try_from(body.len())
-                    .expect("messages are shorter than 1,200 bytes by their types"),
-            )
-            .fixed(&body)
-            .done();
-        let signature = key.sign(&digest(&frame));
-        [frame.as_slice(), &signature].concat()
+            .u16(u16::try_from(body.len()).expect("every message is shorter than 64 KiB"))
+            .fixed(body)
+            .done()
     }
 }
 
@@ -316,6 +328,7 @@ impl Opener {
         windows: &mut Windows,
     ) -> Result<Authentic<Message>, Refused> {
         let frame = Frame::parse(frame, READABLE)?;
+        frame.expect_format(SINGLE)?;
         let session = self.expect(&frame, sessions, windows)?;
         let (token, incarnation) = (frame.sender, frame.incarnation);
         let signature = frame.trailer.try_into();
@@ -368,119 +381,5 @@ impl Opener {
             return Err(Refused::Replayed { token, sequence });
         }
         Ok(session)
-    }
-}
-
-/// A frame or datagram taken apart, nothing believed yet.
-struct Frame<'a> {
-    kind: Kind,
-    cluster: Hash,
-    sender: Token,
-    incarnation: Incarnation,
-    to: Token,
-    sequence: u64,
-    body: &'a [u8],
-    /// Header and body.
-    signed: &'a [u8],
-    /// The signature, and in a datagram what the seal adds.
-    trailer: &'a [u8],
-}
-
-impl<'a> Frame<'a> {
-    /// A causal message is for all, and its clock names itself: else two clocks could stand under one number.
-    fn expect_cluster(&self, cluster: ClusterId) -> Result<(), Refused> {
-        if self.cluster == cluster.0 {
-            return Ok(());
-        }
-        Err(Refused::OtherCluster {
-            expected: cluster.0,
-            found: self.cluster,
-        })
-    }
-
-    fn check_causal(&self, message: &Message) -> Result<(), Refused> {
-        let own = message.clock().map(|clock| clock.tick(self.sender));
-        let named = Some(crate::clock::Tick {
-            incarnation: self.incarnation,
-            sequence: self.sequence,
-        });
-        if self.to.0 == 0 && own == named {
-            return Ok(());
-        }
-        let why = BadBytes::Value {
-            field: "own clock entry",
-            found: own.map_or(0, |tick| tick.sequence),
-        };
-        let token = self.sender;
-        Err(Refused::Body { token, why })
-    }
-
-    fn parse(datagram: &'a [u8], seal: u8) -> Result<Self, Refused> {
-        let length = Refused::Length {
-            len: datagram.len(),
-        };
-        if datagram.get(..4).is_none_or(|magic| magic != MAGIC) {
-            return Err(if datagram.len() > FRAME_LEN_MAX {
-                length
-            } else {
-                Refused::NotAFrame
-            });
-        }
-        if !(HEADER_LEN + SIGNATURE_LEN..=FRAME_LEN_MAX).contains(&datagram.len()) {
-            return Err(length);
-        }
-        let trailer_len = SIGNATURE_LEN + if seal == SEALED { SEAL_LEN } else { 0 };
-        let (signed, trailer) = datagram.split_at(datagram.len() - trailer_len);
-        Self::fields(signed, trailer, seal).map_err(|fault| fault.unwrap_or(length))
-    }
-
-    /// `Err(None)`: the lengths do not fit together.
-    fn fields(signed: &'a [u8], trailer: &'a [u8], seal: u8) -> Result<Self, Option<Refused>> {
-        let mut r = crate::bytes::Reader::new(signed);
-        let short = |_: BadBytes| None;
-        r.take("magic", 4).map_err(short)?;
-        for (field, expected) in [("version", VERSION), ("seal", seal)] {
-            let found = r.u8(field).map_err(short)?;
-            if (field, expected, found) == ("seal", SEALED, READABLE) {
-                return Err(Some(Refused::Readable));
-            }
-            if found != expected {
-                return Err(Some(Refused::Unspoken {
-                    field,
-                    expected,
-                    found,
-                }));
-            }
-        }
-        let number = r.u8("kind").map_err(short)?;
-        let kind = Kind::from_number(number).ok_or(Some(Refused::Unspoken {
-            field: "kind",
-            expected: Kind::Certificate as u8,
-            found: number,
-        }))?;
-        let reserved = r.u8("reserved").map_err(short)?;
-        if reserved != 0 {
-            return Err(Some(Refused::Unspoken {
-                field: "reserved byte",
-                expected: 0,
-                found: reserved,
-            }));
-        }
-        let frame = Self {
-            kind,
-            cluster: r.hash("cluster").map_err(short)?,
-            sender: Token(r.u64("sender").map_err(short)?),
-            incarnation: Incarnation(r.u64("incarnation").map_err(short)?),
-            to: Token(r.u64("to").map_err(short)?),
-            sequence: r.u64("sequence").map_err(short)?,
-            body: {
-                let len = r.u16("body length").map_err(short)?;
-                r.take("body", len.into()).map_err(short)?
-            },
-            signed,
-            trailer,
-        };
-        r.end().map_err(short)?;
-        Ok(frame)
     }
 }

@@ -12,14 +12,14 @@ use std::str::FromStr;
 
 pub use crate::amount::{BadAmount, WH_PER_CREDIT, Wh};
 
-/// Which trade, for ever: the causal message that first offered it.
+/// Identifies a trade for ever.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TradeId {
     /// Who offered it.
     pub proposer: Token,
     /// In which incarnation.
     pub incarnation: Incarnation,
-    /// Sequence of its TRADE_REQUEST.
+    /// The number of its TRADE_REQUEST. In a batch it is that number or a higher one.
     pub sequence: u64,
 }
 
@@ -350,27 +350,29 @@ impl Answer {
     pub(crate) fn read(r: &mut Reader<'_>) -> Result<Self, BadBytes> {
         Ok(Self {
             incarnation: Incarnation(r.u64("answering incarnation")?),
-            reply: match r.u8("reply")? {
-                0 => Reply::Accepted,
-                1 => Reply::Refused(TradeRefusal::InsufficientCredits),
-                2 => Reply::Refused(TradeRefusal::TooMuch),
-                3 => Reply::Refused(TradeRefusal::Busy),
-                4 => Reply::Refused(TradeRefusal::Again),
-                5 => Reply::Refused(TradeRefusal::Declined),
-                6 => Reply::Refused(TradeRefusal::Cancelled),
-                found => {
-                    return Err(BadBytes::Value {
-                        field: "reply",
-                        found: found.into(),
-                    });
-                }
-            },
+            reply: read_reply(r.u8("reply")?)?,
             signature: Signature(r.fixed("answer signature")?),
         })
     }
 }
 
-fn reply_number(reply: Reply) -> u8 {
+pub(crate) fn read_reply(number: u8) -> Result<Reply, BadBytes> {
+    match number {
+        0 => Ok(Reply::Accepted),
+        1 => Ok(Reply::Refused(TradeRefusal::InsufficientCredits)),
+        2 => Ok(Reply::Refused(TradeRefusal::TooMuch)),
+        3 => Ok(Reply::Refused(TradeRefusal::Busy)),
+        4 => Ok(Reply::Refused(TradeRefusal::Again)),
+        5 => Ok(Reply::Refused(TradeRefusal::Declined)),
+        6 => Ok(Reply::Refused(TradeRefusal::Cancelled)),
+        found => Err(BadBytes::Value {
+            field: "reply",
+            found: found.into(),
+        }),
+    }
+}
+
+pub(crate) fn reply_number(reply: Reply) -> u8 {
     match reply {
         Reply::Accepted => 0,
         Reply::Refused(why) => 1 + why as u8,

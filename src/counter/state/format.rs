@@ -34,7 +34,7 @@ fn encode(command: &Command) -> Option<Vec<u8>> {
             incarnation,
             last,
         } => extend(vec![CLOSE], (token, incarnation, last)),
-        Command::Requests { .. } => return None,
+        Command::Requests { .. } | Command::SettleBatches(_) => return None,
     })
 }
 

@@ -12,7 +12,7 @@ const PAGE_WORDS: usize = 16;
 const PAGE_BITS: u64 = 64 * PAGE_WORDS as u64;
 /// Twice the longest life of an offer, which leaves the leader time to record its expiry.
 const KEEP_MS: u64 = 2 * OFFER_TTL_MAX_MS;
-/// Only a member that skips numbers gets here. The floor then voids its own oldest offers.
+/// Beyond this the floor voids a member's own offers that are over eight million numbers old.
 const PAGES_MAX: usize = 8_192;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

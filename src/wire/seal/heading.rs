@@ -1,6 +1,7 @@
 //! What the header of a frame says of itself: enough to count it, and to know whose word it claims to be, before anything is verified.
 
 use super::Frame;
+use super::batch::{is_batch, summarize};
 use crate::group::READABLE;
 use crate::ids::{Incarnation, Token};
 use crate::message::{Kind, Message};
@@ -32,9 +33,13 @@ impl Heading {
     }
 
     /// Decodes a frame without checking its signature. Use it only to display a frame that this node signed or has
-    /// already verified.
-    pub fn unverified_message(frame: &[u8]) -> Option<Message> {
-        let frame = Frame::parse(frame, READABLE).ok()?;
+    /// already verified. For a batch it returns [`crate::batch::BatchFrame::summary`].
+    pub fn unverified_message(bytes: &[u8]) -> Option<Message> {
+        let frame = Frame::parse(bytes, READABLE).ok()?;
+        if is_batch(bytes) {
+            let (clock, batch) = frame.batch().ok()?;
+            return Some(summarize(clock, &batch));
+        }
         Message::decode(frame.kind, frame.body).ok()
     }
 

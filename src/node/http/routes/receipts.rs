@@ -11,7 +11,6 @@ use axum::http::request::Parts;
 use std::str::FromStr;
 use synod_api::errors::{BAD_QUERY, NO_OPERATION, NOT_APPLIED, NOT_KEPT, UPGRADE_NEEDED};
 use synod_counter::Replica;
-use synod_ledger::TradeRecord;
 use synod_log::{CheckpointError, FeatureLevel, OperationError, OperationId};
 use synod_proof::{Operation, Series};
 use synod_receipt::Receipt;
@@ -74,8 +73,9 @@ pub(super) async fn increment(request: Request, value: Segment) -> Result<Respon
 pub(super) async fn trade(request: Request, id: Segment) -> Result<Response, Problem> {
     let id = parse(&segment(id), "a trade id, such as 1-1-3")?;
     request.require_operator()?;
-    let record = find_trade(&request.log, id).await?;
-    request.respond(OperationId::new(record.index, 1)).await
+    let position = find_trade(&request.log, id).await?;
+    let id = request.log.find_operation(Series::Trades, position).await;
+    request.respond(id.map_err(failure)?).await
 }
 
 pub(super) async fn revision(request: Request, revision: Segment) -> Result<Response, Problem> {
@@ -161,22 +161,24 @@ impl Request {
     }
 }
 
-async fn find_trade(log: &Replica, id: TradeId) -> Result<TradeRecord, Problem> {
+/// The position of a trade among all decided ones.
+async fn find_trade(log: &Replica, id: TradeId) -> Result<u64, Problem> {
     let (recent, archived) = log.read_local(|state| {
         let archived = state.accounts.archived(id.proposer).positions;
-        (state.accounts.decision(&id).copied(), archived)
+        (state.accounts.position(&id), archived)
     });
-    if let Some(record) = recent {
-        return Ok(record);
+    if let Some(position) = recent {
+        return Ok(position);
     }
     let from = (archived.end.saturating_sub(ARCHIVED_TRADES_MAX)).max(archived.start);
     let records = log.archived_trades(from..archived.end).await;
-    let mut records = records.map_err(unavailable)?.into_iter();
-    records.find(|it| it.offer.id == id).ok_or_else(|| {
+    let records = records.map_err(unavailable)?;
+    let place = records.iter().position(|it| it.offer.id == id);
+    place.map(|place| from + place as u64).ok_or_else(|| {
         if from > archived.start {
             return Problem::of(&NOT_KEPT).detail(format!(
                 "No recent trade has the id {id}. For an older one, find its log index in GET /trades, and use \
-                 /receipts/operations/INDEX/1."
+                 /receipts/operations/INDEX/N, where N counts that entry's trades from 1."
             ));
         }
         Problem::of(&NO_OPERATION).detail(format!(

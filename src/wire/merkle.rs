@@ -1,8 +1,8 @@
 //! The hashes of an RFC 6962 Merkle tree, and its inclusion proofs (RFC 9162, section 2.1.3).
 
+use crate::ids::Hash;
 use sha2::{Digest, Sha256};
 use std::ops::Range;
-use synod_wire::Hash;
 
 /// The hash of a leaf whose bytes are the concatenated parts.
 pub fn leaf(parts: &[&[u8]]) -> Hash {
@@ -15,6 +15,18 @@ pub fn leaf(parts: &[&[u8]]) -> Hash {
 pub fn above(left: Hash, right: Hash) -> Hash {
     let digest = Sha256::new().chain_update([1]).chain_update(left.0);
     Hash(digest.chain_update(right.0).finalize().into())
+}
+
+/// The root of the tree over these leaf hashes.
+pub fn root(leaves: &[Hash]) -> Hash {
+    match leaves {
+        [] => Hash(Sha256::digest([]).into()),
+        [only] => *only,
+        _ => {
+            let (left, right) = leaves.split_at(1 << (leaves.len() - 1).ilog2());
+            above(root(left), root(right))
+        }
+    }
 }
 
 /// The path from one leaf to the root.
