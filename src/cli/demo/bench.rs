@@ -7,6 +7,7 @@
 
 mod connection;
 mod session;
+mod trades;
 
 use crate::demo::simulation::flags::{flag, up_to};
 use crate::progress::Progress;
@@ -29,6 +30,7 @@ use synod_api::client::{Client, ErrorKind};
 use synod_api::types::ProblemDetails;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
+use trades::Trades;
 
 /// Reads in every ten requests of the `mixed` workload.
 const READS_OF_TEN: u64 = 9;
@@ -46,14 +48,13 @@ const SECONDS_MAX: u64 = 3_600;
 const RATE_MAX: u64 = 10_000_000;
 const REQUESTS_MAX: u64 = 1_000_000_000;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(PartialEq, Eq)]
 enum What {
     Counter,
     Sessions,
     Read,
     Mixed,
-    /// With this member.
-    Trades(u64),
+    Trades(Trades),
 }
 
 struct Plan {
@@ -94,6 +95,7 @@ Workloads:
 Examples:
   synod bench counter                          Measure the cluster of `synod up` for 10 seconds
   synod bench read --clients 128 --seconds 1m  Use more clients, for longer
+  synod bench trades --list 64                 Offer 64 trades in each request
   synod bench mixed --rate 2000 --json         Measure latency at a fixed request rate";
 
 pub(crate) fn command() -> Command {
@@ -128,6 +130,14 @@ pub(crate) fn command() -> Command {
             .default_value("10")
             .value_parser(seconds),
         )
+        .arg(
+            flag(
+                "list",
+                "COUNT",
+                "Offer this many trades in each request, at most 64",
+            )
+            .value_parser(|text: &str| up_to(trades::LIST_MAX, text)),
+        )
         .arg(flag("rate", "COUNT", rate).value_parser(|text: &str| up_to(RATE_MAX, text)))
         .arg(
             flag(
@@ -157,17 +167,25 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let url = text("url").unwrap_or_default();
     let token = text("http-token").map(|text| crate::operate::check::secret(&text));
     let token = token.transpose()?;
-    let runtime = tokio::runtime::Runtime::new()?;
+    let what = text("what").map(|what| synod_input::word(&what));
+    ensure!(
+        number("list").is_none() || what.as_deref() == Some("trades"),
+        "--list applies only to trades. Run synod bench trades, or remove --list."
+    );
+    // The nodes may share this machine, and idle threads that steal work cost CPU time.
+    let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    let runtime = builder.worker_threads(threads).enable_all().build()?;
     let told = runtime.block_on(async {
         let progress = Progress::start(args);
         progress.say("looking for the leader");
         let host = leader(&url, token.as_deref()).await?;
         let plan = Plan {
-            what: match text("what").map(|what| synod_input::word(&what)).as_deref() {
+            what: match what.as_deref() {
                 Some("counter") => What::Counter,
                 Some("sessions") => What::Sessions,
                 Some("read") => What::Read,
-                Some("trades") => What::Trades(partner(&host).await?),
+                Some("trades") => What::Trades(Trades::new(partner(&host).await?, number("list"))),
                 _ => What::Mixed,
             },
             host,
@@ -196,6 +214,16 @@ fn show(told: &Value) -> anyhow::Result<()> {
         "{} responses in {} s: {} per second",
         told["answers"], told["seconds"], told["per_s"]
     )?;
+    if told
+        .get("trades")
+        .is_some_and(|trades| *trades != told["answers"])
+    {
+        writeln!(
+            out,
+            "{} trades: {} per second",
+            told["trades"], told["trades_per_s"]
+        )?;
+    }
     for name in ["p50", "p90", "p99", "p999", "max"] {
         writeln!(out, "  {name:<6} {} ms", told[format!("{name}_ms")])?;
     }
@@ -289,6 +317,7 @@ struct Load {
     plan: Plan,
     started: Instant,
     begun: AtomicU64,
+    settled: AtomicU64,
     /// One for all: four thousand histograms would take half a gigabyte.
     tally: Mutex<Tally>,
 }
@@ -304,6 +333,7 @@ impl Load {
             plan,
             started: Instant::now(),
             begun: AtomicU64::new(0),
+            settled: AtomicU64::new(0),
             tally: Mutex::new(Tally {
                 latencies: Histogram::new_with_max(LATENCY_MAX_US, 3)?,
                 refused: BTreeMap::new(),
@@ -342,20 +372,25 @@ impl Load {
         let post = |path, body| self.plan.request(Method::POST, path, body);
         let path = "/counter?consistency=linearizable";
         let read = || self.plan.request(Method::GET, path, Full::default());
-        match self.plan.what {
+        match &self.plan.what {
             What::Mixed if number % 10 < READS_OF_TEN => read(),
             What::Read => read(),
             What::Counter | What::Sessions | What::Mixed => post("/increment", Full::default()),
-            What::Trades(with) => {
-                let side = if number.is_multiple_of(2) {
-                    "sell"
-                } else {
-                    "buy"
-                };
-                let wish = json!({ "type": side, "with": with, "amount_wh": 1 });
-                post("/trades", Full::from(wish.to_string()))
-            }
+            What::Trades(trades) => post("/trades", Full::from(trades.body(number))),
         }
+    }
+
+    /// Returns why the request failed. A list fails if any of its trades has not settled.
+    fn check(&self, status: StatusCode, body: &[u8]) -> Result<(), String> {
+        if status != StatusCode::OK {
+            return Err(status.to_string());
+        }
+        let What::Trades(trades) = &self.plan.what else {
+            return Ok(());
+        };
+        let (settled, outcome) = trades.settled(body);
+        self.settled.fetch_add(settled, Ordering::Relaxed);
+        outcome
     }
 }
 
@@ -374,8 +409,9 @@ async fn client(load: Arc<Load>) -> anyhow::Result<()> {
         if let Some(session) = &session {
             session.label(&mut request);
         }
-        let refusal = match answer(&mut connection, request).await {
-            Ok((StatusCode::OK, _)) => {
+        let response = answer(&mut connection, request).await;
+        let refusal = match response.map(|(status, body)| load.check(status, &body)) {
+            Ok(Ok(())) => {
                 let took = u64::try_from(due.elapsed().as_micros()).unwrap_or(u64::MAX);
                 let took = took.clamp(1, LATENCY_MAX_US);
                 load.tally().latencies.record(took)?;
@@ -384,7 +420,7 @@ async fn client(load: Arc<Load>) -> anyhow::Result<()> {
                 }
                 continue;
             }
-            Ok((status, _)) => status.to_string(),
+            Ok(Err(why)) => why,
             Err(why) => {
                 connection = connect(&load.plan.host).await?;
                 why.to_string()
@@ -436,12 +472,18 @@ async fn drive(plan: Plan, progress: &Progress) -> anyhow::Result<Value> {
         "No request succeeded. Failures by cause: {refused:?}"
     );
     let ms = |quantile| latencies.value_at_quantile(quantile) as f64 / 1_000.0;
-    Ok(json!({
+    let mut told = json!({
         "clients": clients, "seconds": (seconds * 10.0).round() / 10.0, "answers": latencies.len(),
         "per_s": (latencies.len() as f64 / seconds).round(),
         "p50_ms": ms(0.5), "p90_ms": ms(0.9), "p99_ms": ms(0.99), "p999_ms": ms(0.999), "max_ms": ms(1.0),
         "refused": refused, "left_out": left_out,
-    }))
+    });
+    if matches!(load.plan.what, What::Trades(_)) {
+        let settled = load.settled.load(Ordering::Relaxed);
+        told["trades"] = json!(settled);
+        told["trades_per_s"] = json!((settled as f64 / seconds).round());
+    }
+    Ok(told)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 //! the rest of the file is zeros, which are not valid JSON.
 
 use super::{DataDir, DataDirError, OUTBOX, OUTBOX_LEN_MAX, foreign};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -17,7 +17,7 @@ use synod_wire::TradeId;
 /// Enough for about a thousand trades.
 const FILE_LEN: usize = 512 << 10;
 /// Notifications that may wait for a sync. Further ones are dropped, and their clients see an unknown outcome.
-const HELD_MAX: usize = 4_096;
+const HELD_MAX: usize = 8_192;
 
 /// Each write of the list of requests gets the next version number.
 pub struct Outbox {
@@ -33,8 +33,10 @@ pub struct Outbox {
     synced: u64,
     /// The first version in the current file.
     since: u64,
-    /// Notifications in order, each with the version that it waits for.
-    held: VecDeque<(u64, News)>,
+    /// Notifications by their number, each with the version that it waits for and its trade.
+    held: BTreeMap<u64, (u64, TradeId, Box<News>)>,
+    /// The numbers of each trade's notifications.
+    held_by_trade: BTreeSet<(TradeId, u64)>,
 }
 
 /// Lines that may not be on disk yet.
@@ -62,7 +64,8 @@ impl Outbox {
             awaited: 0,
             synced: 0,
             since: 0,
-            held: VecDeque::new(),
+            held: BTreeMap::new(),
+            held_by_trade: BTreeSet::new(),
         }
     }
 
@@ -162,32 +165,41 @@ impl Outbox {
 
     /// Returns the notification, unless it reports an offer whose request is not on disk yet.
     pub fn hold(&mut self, news: News) -> Option<News> {
-        let tells = matches!(news, News::Offered { .. } | News::AskedBefore { .. });
-        if !tells || self.synced >= self.awaited {
-            return Some(news);
-        }
+        let id = match &news {
+            News::Offered { offer, .. } | News::AskedBefore { offer, .. }
+                if self.synced < self.awaited =>
+            {
+                offer.id
+            }
+            _ => return Some(news),
+        };
         if self.held.len() < HELD_MAX {
-            self.held.push_back((self.awaited, news));
+            let number = self.held.last_key_value().map_or(0, |(last, _)| last + 1);
+            self.held.insert(number, (self.awaited, id, Box::new(news)));
+            self.held_by_trade.insert((id, number));
         }
         None
     }
 
     /// The next held notification whose request is on disk now.
     pub fn next_told(&mut self) -> Option<News> {
-        let (awaited, _) = self.held.front()?;
-        if *awaited > self.synced {
-            return None;
-        }
-        self.held.pop_front().map(|(_, news)| news)
+        let first = self
+            .held
+            .first_entry()
+            .filter(|first| first.get().0 <= self.synced)?;
+        let (number, (_, id, news)) = first.remove_entry();
+        self.held_by_trade.remove(&(id, number));
+        Some(*news)
     }
 
     /// Releases the held notifications about a trade that the log has decided.
     pub fn decided(&mut self, id: &TradeId) -> Vec<News> {
-        let (about, others) = std::mem::take(&mut self.held).into_iter().partition(|(_, news)| {
-            matches!(news, News::Offered { offer, .. } | News::AskedBefore { offer, .. } if offer.id == *id)
-        });
-        self.held = others;
-        about.into_iter().map(|(_, news)| news).collect()
+        let mut released = Vec::new();
+        while let Some(&key) = self.held_by_trade.range((*id, 0)..=(*id, u64::MAX)).next() {
+            self.held_by_trade.remove(&key);
+            released.extend(self.held.remove(&key.1).map(|(.., news)| *news));
+        }
+        released
     }
 
     fn encode(&self, line: &impl serde::Serialize) -> Result<Vec<u8>, DataDirError> {

@@ -1,17 +1,23 @@
 //! The queue from the API and the prompt to the driver. A trade order gets a ticket, by which its progress returns.
 
+mod orders;
+
+pub(crate) use orders::Orders;
+pub use orders::Progress;
+
 use crate::driver::departure::Departure;
 use crate::lock;
 use crate::observe::alerts::Notifier;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use synod_ledger::{Declined, News, TradeRecord, Wish, Word};
-use synod_wire::{Offer, TradeId};
+use synod_ledger::{News, Wish, Word};
+use synod_wire::TradeId;
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// Commands that may wait for the driver.
-pub const ASKS_MAX: usize = 256;
+pub const ASKS_MAX: usize = TICKETS_MAX + 256;
 /// Trade orders whose clients may wait at once.
 const TICKETS_MAX: usize = 4_096;
 /// Unread updates of one order.
@@ -45,19 +51,6 @@ pub enum Ask {
     Recover { reply: Reply },
 }
 
-/// The progress of a trade order.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Progress {
-    /// It is on its way.
-    Offered(Offer),
-    /// It had been offered before, under the same name.
-    AskedBefore(Offer),
-    /// It was refused before it left.
-    Declined(Declined),
-    /// The log has decided.
-    Decided(TradeRecord),
-}
-
 /// The sending end of the queue, and the state that commands share with the driver.
 pub struct CommandQueue {
     asks: mpsc::Sender<Ask>,
@@ -71,9 +64,38 @@ pub struct CommandQueue {
 }
 
 pub(crate) struct Waiting {
-    progress: mpsc::Sender<Progress>,
+    client: Client,
     /// Used only by `compat`.
     pub trade: Option<TradeId>,
+}
+
+enum Client {
+    /// From [`CommandQueue::trade`].
+    Channel(mpsc::Sender<Progress>),
+    /// From [`CommandQueue::submit`].
+    List {
+        orders: Arc<Orders>,
+        position: usize,
+        waits: bool,
+    },
+}
+
+/// The orders of one request. Dropping it frees their tickets.
+pub(crate) struct Submitted<'a> {
+    queue: &'a CommandQueue,
+    tickets: Range<u64>,
+    pub orders: Arc<Orders>,
+}
+
+impl Drop for Submitted<'_> {
+    fn drop(&mut self) {
+        if !self.orders.is_complete() {
+            let mut waiting = lock(&self.queue.waiting);
+            for ticket in self.tickets.clone() {
+                waiting.remove(&ticket);
+            }
+        }
+    }
 }
 
 impl CommandQueue {
@@ -95,27 +117,61 @@ impl CommandQueue {
 
     /// Submits a trade order. Returns `None` if the driver is overloaded or has stopped.
     pub fn trade(&self, wish: Wish) -> Option<mpsc::Receiver<Progress>> {
-        let ticket = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, progress) = mpsc::channel(NEWS_MAX);
-        let client = Waiting {
-            progress: sender,
-            trade: None,
-        };
-        {
-            let mut waiting = lock(&self.waiting);
-            if waiting.len() >= TICKETS_MAX {
-                waiting.retain(|_, client| !client.progress.is_closed());
-            }
-            if waiting.len() >= TICKETS_MAX {
-                return None;
-            }
-            waiting.insert(ticket, client);
+        self.enqueue([(wish, Client::Channel(sender))].into_iter())?;
+        Some(progress)
+    }
+
+    /// Submits all of these orders or none. Each comes with whether its client waits for the log's decision.
+    pub(crate) fn submit(&self, wishes: &[(Wish, bool)]) -> Option<Submitted<'_>> {
+        let orders = Arc::new(Orders::new(wishes.len()));
+        let clients = wishes.iter().enumerate().map(|(position, &(wish, waits))| {
+            let orders = Arc::clone(&orders);
+            (
+                wish,
+                Client::List {
+                    orders,
+                    position,
+                    waits,
+                },
+            )
+        });
+        Some(Submitted {
+            tickets: self.enqueue(clients)?,
+            queue: self,
+            orders,
+        })
+    }
+
+    fn enqueue(&self, orders: impl ExactSizeIterator<Item = (Wish, Client)>) -> Option<Range<u64>> {
+        let (count, mut waiting) = (orders.len(), lock(&self.waiting));
+        if waiting.len() + count > TICKETS_MAX {
+            waiting.retain(
+                |_, it| !matches!(&it.client, Client::Channel(sender) if sender.is_closed()),
+            );
         }
-        if self.asks.try_send(Ask::Trade { ticket, wish }).is_err() {
-            lock(&self.waiting).remove(&ticket);
+        if waiting.len() + count > TICKETS_MAX {
             return None;
         }
-        Some(progress)
+        let permits = self.asks.try_reserve_many(count).ok()?;
+        let first = self.next.fetch_add(count as u64, Ordering::Relaxed);
+        for ((ticket, permit), (wish, client)) in (first..).zip(permits).zip(orders) {
+            waiting.insert(
+                ticket,
+                Waiting {
+                    client,
+                    trade: None,
+                },
+            );
+            permit.send(Ask::Trade { ticket, wish });
+        }
+        Some(first..first + count as u64)
+    }
+
+    /// Adds the queued commands to `asks`. No list of orders is cut, because lists are queued under the same lock.
+    pub(super) fn drain(&self, queue: &mut mpsc::Receiver<Ask>, asks: &mut Vec<Ask>) {
+        let _lists = lock(&self.waiting);
+        asks.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(ASKS_MAX));
     }
 
     /// Asks the driver for an election and says what became of it.
@@ -142,6 +198,13 @@ impl CommandQueue {
 
     /// Passes an order's progress to its client.
     pub fn tell(&self, news: &News) {
+        if let Some(orders) = self.record(news) {
+            orders.wake();
+        }
+    }
+
+    /// Like [`Self::tell`], but returns a list that is now complete instead of waking its client.
+    pub(super) fn record(&self, news: &News) -> Option<Arc<Orders>> {
         let (ticket, progress, last) = match news {
             News::Offered {
                 ticket: Some(ticket),
@@ -153,15 +216,16 @@ impl CommandQueue {
                 ticket: Some(ticket),
                 record,
             } => (*ticket, Progress::Decided(*record), true),
-            _ => return,
+            _ => return None,
         };
         let mut waiting = lock(&self.waiting);
-        if let Some(client) = waiting.get(&ticket) {
-            client.send(progress);
-        }
-        if last {
+        let ticket_holder = waiting.get(&ticket)?;
+        let is_final = last || matches!(ticket_holder.client, Client::List { waits: false, .. });
+        let complete = ticket_holder.client.receive(progress, is_final);
+        if is_final {
             waiting.remove(&ticket);
         }
+        complete
     }
 
     /// Pauses writes, and keeps the node running after it has ended its own registration.
@@ -201,9 +265,33 @@ impl CommandQueue {
     }
 }
 
-impl Waiting {
-    pub fn send(&self, progress: Progress) {
-        // A client that has gone or reads too slowly finds the result in the log.
-        let _ = self.progress.try_send(progress);
+impl Client {
+    fn receive(&self, progress: Progress, is_final: bool) -> Option<Arc<Orders>> {
+        match self {
+            Self::Channel(sender) => {
+                // A client that has gone or reads too slowly finds the result in the log.
+                let _ = sender.try_send(progress);
+                None
+            }
+            Self::List {
+                orders, position, ..
+            } => {
+                let is_complete = orders.record(*position, progress, is_final);
+                is_complete.then(|| Arc::clone(orders))
+            }
+        }
     }
 }
+
+impl Waiting {
+    /// Used only by `compat`.
+    pub fn send(&self, progress: Progress) {
+        let is_final = !matches!(progress, Progress::Offered(_));
+        if let Some(orders) = self.client.receive(progress, is_final) {
+            orders.wake();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -14,6 +14,7 @@ fn every_number_has_a_least_and_a_most() {
     for (option, most) in [
         ("--clients", CLIENTS_MAX),
         ("--seconds", SECONDS_MAX),
+        ("--list", trades::LIST_MAX),
         ("--rate", RATE_MAX),
         ("--requests", REQUESTS_MAX),
     ] {

@@ -3,40 +3,25 @@
 //! The replicated log decides a trade. The response has that decision, or the trade's state when the wait ended.
 
 mod notes;
+mod orders;
 
-use super::ledger::{decided, offered};
 use super::prelude::*;
-use crate::driver::commands::{CommandQueue, Progress};
-use crate::http::backend::{TRADE_WAIT_MAX, TradeRefused};
+use crate::http::backend::TradeRefused;
 use crate::http::request::trade::{self, TradeRequests};
 use futures_util::future::join_all;
+use orders::Outcome;
+use serde::Serialize;
 use synod_api::errors::{
     CANNOT_TRADE, Fault, INSUFFICIENT, KEY_USED, NO_ROUTE, NOTHING_SAID, OUTCOME_UNKNOWN,
     SELF_TRADE, TRADE_EXPIRED, TRADE_REFUSED, UNKNOWN_NODE,
 };
 use synod_api::types::{Trade, TradeEnd, TradeStatus};
-use synod_cluster::Health;
-use synod_counter::Replica;
-use synod_ledger::{Declined, Query, Search, TradeRecord, Wish, Word};
-use synod_log::{FeatureLevel, ProposeError};
+use synod_ledger::Word;
+use synod_wire::TradeId;
 use synod_wire::trade::BadTradeId;
-use synod_wire::{Offer, TradeId};
-use tokio::sync::mpsc;
 
-/// The time from an order to its offer, which includes a write of the outbox.
-const OFFERED_WITHIN: Duration = Duration::from_secs(5);
-const KEY_UNCHECKED: &str = "this node cannot check the Idempotency-Key yet, because it is catching up or rebuilding \
-    its trade history. Nothing was offered; retry with the same key";
-
-/// At feature level 1 the snapshot holds every trade, and release 9bb57b5 refuses one of more than 1 GiB. This leaves
-/// 200 bytes for each trade, beside a full table of keys.
-const LEVEL_1_TRADES_MAX: usize = 5_000_000;
-
-fn history_limit(level: FeatureLevel, trades: usize) -> Option<TradeRefused> {
-    (level == FeatureLevel::V1 && trades >= LEVEL_1_TRADES_MAX).then(|| TradeRefused::Barred {
-        why: format!("feature level 1 holds at most {LEVEL_1_TRADES_MAX} trades; run synod upgrade to see the next step"),
-    })
-}
+/// Bytes to reserve for each trade in a response.
+const ROW_LEN: usize = 512;
 
 pub(super) async fn offer(
     State(backend): State<Shared>,
@@ -50,27 +35,64 @@ pub(super) async fn offer(
             let (end, before) = backend.trade(wish).await?;
             Ok(idempotency::mark_hit(answer(end).into_response(), before))
         }
-        // offered in their order, each with its own end
         TradeRequests::Many(wishes) => {
-            let ends = join_all(wishes.into_iter().map(|wish| backend.trade(wish))).await;
-            let rows: Vec<Value> = ends.into_iter().map(row).collect();
-            let success = rows.iter().all(|row| row["success"] == true);
-            Ok(Json(json!({ "success": success, "trades": rows })).into_response())
+            let outcomes = match Node::of(&backend) {
+                Ok(Node(node)) => node.offer_trades(wishes).await,
+                Err(_) => join_all(wishes.into_iter().map(|wish| backend.trade(wish))).await,
+            };
+            Ok(list(outcomes))
         }
     }
 }
 
-/// What the wish alone would have been answered, its status among the fields.
-fn row(end: Result<(TradeEnd, bool), TradeRefused>) -> Value {
-    let (end, before) = match end {
+#[derive(Serialize)]
+struct List {
+    success: bool,
+    trades: Vec<Row>,
+}
+
+/// The response that the order alone would have had, with its HTTP status as a field.
+#[derive(Serialize)]
+#[serde(untagged)]
+#[expect(clippy::large_enum_variant, reason = "most rows are trades")]
+enum Row {
+    Trade {
+        idempotency_hit: bool,
+        status: u16,
+        success: bool,
+        trade: Trade,
+    },
+    Problem(Value),
+}
+
+fn list(outcomes: Vec<Outcome>) -> Response {
+    let trades: Vec<Row> = outcomes.into_iter().map(row).collect();
+    let success = trades
+        .iter()
+        .all(|row| matches!(row, Row::Trade { success: true, .. }));
+    let mut body = Vec::with_capacity(trades.len() * ROW_LEN);
+    serde_json::to_writer(&mut body, &List { success, trades })
+        .expect("these types have a JSON form");
+    ([(header::CONTENT_TYPE, "application/json")], body).into_response()
+}
+
+fn row(outcome: Outcome) -> Row {
+    let (end, idempotency_hit) = match outcome {
         Ok((end, before)) => (answer(end), before),
         Err(refused) => (Err(Problem::from(refused)), false),
     };
     match end {
-        Ok((status, Json(TradeEnd { success, trade }))) => {
-            json!({ "status": status.as_u16(), "success": success, "trade": trade, "idempotency_hit": before })
-        }
-        Err(problem) => problem.with("idempotency_hit", json!(before)).body(),
+        Ok((status, Json(TradeEnd { success, trade }))) => Row::Trade {
+            idempotency_hit,
+            status: status.as_u16(),
+            success,
+            trade,
+        },
+        Err(problem) => Row::Problem(
+            problem
+                .with("idempotency_hit", json!(idempotency_hit))
+                .body(),
+        ),
     }
 }
 
@@ -155,207 +177,5 @@ impl From<TradeRefused> for Problem {
                 ))
             }
         }
-    }
-}
-impl NodeBackend {
-    pub(super) fn offer_trade(
-        &self,
-        wish: types::TradeWish,
-    ) -> Pending<(types::TradeEnd, bool), TradeRefused> {
-        let snapshot = self.status.read();
-        if let Err(why) = self.readable().and_then(|()| snapshot.writable()) {
-            return ready(Err(unavailable(&why))).boxed();
-        }
-        if let Some(reason) = self.registered.get().and_then(|it| it.gate.paused()) {
-            let why = ProposeError::paused(reason).to_string();
-            return ready(Err(unavailable(&why))).boxed();
-        }
-        let barred = self.unadmitted_counterparty(&wish, &snapshot);
-        let barred = barred.or_else(|| self.full_history());
-        let barred = barred.filter(|_| !is_open(self, &snapshot, &wish));
-        let (me, active) = (self.config.token, active(self, &snapshot));
-        let (commands, log) = (Arc::clone(&self.commands), self.replica().cloned());
-        async move {
-            let log = log.ok_or_else(|| unavailable("this node is starting"))?;
-            // A key that was used before gets its outcome, whatever may be offered now.
-            if let Some(refused) = barred {
-                let Some(key) = wish.terms.name else {
-                    return Err(refused);
-                };
-                outcome(&log, Query::by_key(me, key))
-                    .await?
-                    .ok_or(refused)?;
-            }
-            submit(commands, log, active, wish).await
-        }
-        .boxed()
-    }
-
-    fn full_history(&self) -> Option<TradeRefused> {
-        self.with_state(|state| history_limit(state.log.level, state.accounts.trades().len()))
-    }
-
-    /// Nobody trades with a member whose evidence does not hold: its answer would not be read.
-    fn unadmitted_counterparty(
-        &self,
-        wish: &types::TradeWish,
-        snapshot: &StatusSnapshot,
-    ) -> Option<TradeRefused> {
-        let with = Token(wish.with);
-        let member = snapshot.view.as_ref()?.member(with)?;
-        let admissions = &self.registered.get()?.admissions;
-        let now = unix_seconds();
-        if admissions.admits(with, member.incarnation, now) {
-            return None;
-        }
-        let verdict = admissions.shown(with, now).unwrap_or_default().verdict;
-        let why = format!("node {with} is not admitted by this node: {verdict}");
-        Some(TradeRefused::Barred { why })
-    }
-}
-
-/// Whether an undecided offer of this node has the request's idempotency key.
-fn is_open(node: &NodeBackend, snapshot: &StatusSnapshot, wish: &types::TradeWish) -> bool {
-    let (me, key) = (node.config.token, wish.terms.name);
-    let ours = |offer: &Offer| offer.id.proposer == me && offer.terms.name == key;
-    key.is_some() && snapshot.ledger.open.iter().any(|trade| ours(&trade.offer))
-}
-
-/// The decision about one of this node's requests, from memory or from the archive.
-async fn outcome(log: &Replica, query: Query) -> Result<Option<TradeRecord>, TradeRefused> {
-    let complete = |search| log.read_local(|state| state.accounts.outcome(&query, &search));
-    if let Some(known) = complete(Search::default()) {
-        return Ok(known);
-    }
-    let (mut searches, _) = log.search(query.proposer, vec![query]).await;
-    let known = searches.pop().and_then(complete);
-    known.ok_or_else(|| unavailable(KEY_UNCHECKED))
-}
-
-/// Whom a trade may name: members that are heard, and this node itself.
-fn active(node: &NodeBackend, snapshot: &StatusSnapshot) -> Vec<u64> {
-    let peers = snapshot.peers.iter();
-    let heard = peers.filter(|(_, peer)| peer.health != Health::Failed);
-    let mut tokens: Vec<u64> = heard.map(|(token, _)| token.0).collect();
-    tokens.push(node.config.token.0);
-    tokens.sort_unstable();
-    tokens
-}
-
-async fn submit(
-    commands: Arc<CommandQueue>,
-    log: Replica,
-    active: Vec<u64>,
-    asked: types::TradeWish,
-) -> Result<(types::TradeEnd, bool), TradeRefused> {
-    let wish = Wish {
-        side: asked.side,
-        with: Token(asked.with),
-        amount: asked.amount,
-        terms: asked.terms,
-    };
-
-    let mut progress = commands
-        .trade(wish)
-        .ok_or_else(|| unavailable("this node is shutting down, or its trade queue is full"))?;
-    let first = tokio::time::timeout(OFFERED_WITHIN, progress.recv()).await;
-    let offer = match first {
-        Ok(Some(Progress::Offered(offer))) => offer,
-        Ok(Some(Progress::Declined(Declined::Muted))) if wish.terms.name.is_some() => {
-            return Err(unavailable(KEY_UNCHECKED));
-        }
-        Ok(Some(Progress::Declined(why))) => return Err(declined(why, active)),
-        Ok(Some(Progress::Decided(record))) => return Ok((decided(&record).into(), false)),
-        Ok(Some(Progress::AskedBefore(offer))) if wish.is_of(&offer) => {
-            if let Some(record) = outcome(&log, Query::of(&offer)).await? {
-                return Ok((decided(&record).into(), true));
-            }
-            let patience = if asked.wait {
-                TRADE_WAIT_MAX
-            } else {
-                Duration::ZERO
-            };
-            let record = tokio::time::timeout(patience, ending(log, &offer)).await;
-            return Ok((shown(&offer, record.ok().flatten()), true));
-        }
-        Ok(Some(Progress::AskedBefore(offer))) => {
-            return Err(TradeRefused::OtherWish { id: offer.id });
-        }
-        Ok(None) | Err(_) => {
-            let why = "the node did not confirm that it sent the offer".to_owned();
-            return Err(TradeRefused::OutcomeUnknown { why });
-        }
-    };
-    if !asked.wait {
-        return Ok((offered(&offer).into(), false));
-    }
-    let ended = tokio::time::timeout(TRADE_WAIT_MAX, until_decided(&mut progress)).await;
-    Ok((shown(&offer, ended.ok().flatten()), false))
-}
-
-/// When the log has decided this wish, under whatever id; none = the engine stops.
-async fn ending(log: Replica, offer: &Offer) -> Option<TradeRecord> {
-    loop {
-        let (applied, record) = log.read_local(|state| {
-            let record = state.accounts.ending(offer).copied();
-            (state.log.applied_index, record)
-        });
-        if record.is_some() {
-            return record;
-        }
-        log.wait_applied(applied + 1, TRADE_WAIT_MAX).await.ok()?;
-    }
-}
-
-async fn until_decided(progress: &mut mpsc::Receiver<Progress>) -> Option<TradeRecord> {
-    loop {
-        match progress.recv().await? {
-            Progress::Decided(record) => return Some(record),
-            Progress::Offered(_) | Progress::AskedBefore(_) | Progress::Declined(_) => {}
-        }
-    }
-}
-
-fn unavailable(why: &str) -> TradeRefused {
-    TradeRefused::Unavailable {
-        why: why.to_owned(),
-        retry_after_s: RETRY_AFTER_S,
-    }
-}
-
-fn declined(why: Declined, active: Vec<u64>) -> TradeRefused {
-    match why {
-        Declined::SelfTrade => TradeRefused::SelfTrade,
-        Declined::Zero => TradeRefused::NotPositive,
-        Declined::Unknown(with) => TradeRefused::UnknownNode {
-            with: with.0,
-            active,
-        },
-        Declined::Insufficient { amount, available } => {
-            TradeRefused::Insufficient { amount, available }
-        }
-        // trying again does not help: the reason says what does
-        Declined::NoRoom | Declined::Closed => TradeRefused::Barred {
-            why: why.to_string(),
-        },
-        Declined::Muted | Declined::NotListed | Declined::Busy(_) => unavailable(&why.to_string()),
-    }
-}
-
-/// The trade as it was decided, or as it was offered if there is no decision yet.
-fn shown(offer: &Offer, record: Option<TradeRecord>) -> TradeEnd {
-    let trade = record.map_or_else(|| offered(offer), |record| decided(&record));
-    trade.into()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_level_1_limits_the_number_of_trades() {
-        assert!(history_limit(FeatureLevel::V1, LEVEL_1_TRADES_MAX - 1).is_none());
-        assert!(history_limit(FeatureLevel::V1, LEVEL_1_TRADES_MAX).is_some());
-        assert!(history_limit(FeatureLevel::V2, usize::MAX).is_none());
     }
 }

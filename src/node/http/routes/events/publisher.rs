@@ -96,6 +96,13 @@ impl Published {
         // what was decided before the first look is the past
         let from = self.decided.unwrap_or(u64::MAX);
         // More than a page of trades follows any that has left the memory.
+        let total = node.with_state(|state| state.accounts.trades_total());
+        if total.saturating_sub(from) > TRADES_MAX.into() {
+            node.events.forget();
+            *self = Self::default();
+            self.decided = Some(total);
+            return;
+        }
         let (page, _) = node.recent_trades(snapshot, from, TRADES_MAX);
         let open = page.open.into_iter().map(|trade| (trade.id.clone(), trade));
         let open: BTreeMap<String, types::Trade> = open.collect();
