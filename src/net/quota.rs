@@ -15,6 +15,7 @@ pub struct Quota<K> {
 pub struct Permit<K: Ord + Copy> {
     quota: Arc<Quota<K>>,
     key: K,
+    count: usize,
 }
 
 impl<K: Ord + Copy> Quota<K> {
@@ -26,14 +27,19 @@ impl<K: Ord + Copy> Quota<K> {
 
     /// Returns a permit if one is free and `key` holds fewer than `per_key`.
     pub fn take(self: &Arc<Self>, key: K, per_key: usize) -> Option<Permit<K>> {
+        self.take_many(key, 1, per_key)
+    }
+
+    /// Like [`Self::take`], for one permit that counts `count` times.
+    pub fn take_many(self: &Arc<Self>, key: K, count: usize, per_key: usize) -> Option<Permit<K>> {
         let mut taken = lock(&self.taken);
         let held = taken.get(&key).copied().unwrap_or_default();
-        if held >= per_key || taken.values().sum::<usize>() >= self.total {
+        if held + count > per_key || taken.values().sum::<usize>() + count > self.total {
             return None;
         }
-        taken.insert(key, held + 1);
+        taken.insert(key, held + count);
         let quota = Arc::clone(self);
-        Some(Permit { quota, key })
+        Some(Permit { quota, key, count })
     }
 
     #[cfg(test)]
@@ -46,7 +52,7 @@ impl<K: Ord + Copy> Drop for Permit<K> {
     fn drop(&mut self) {
         let mut taken = lock(&self.quota.taken);
         match taken.get_mut(&self.key) {
-            Some(held) if *held > 1 => *held -= 1,
+            Some(held) if *held > self.count => *held -= self.count,
             _ => drop(taken.remove(&self.key)),
         }
     }

@@ -109,6 +109,11 @@ pub trait FirstLook: Send + Sync {
 
     /// So many were refused since the last call.
     fn count(&self, refused: &Tally);
+
+    /// Gets what [`Self::look`] has passed. Returns it for the reader's queue, or `None` after delivering it otherwise.
+    fn divert(&self, frame: Vec<u8>, _via: Via) -> Option<Vec<u8>> {
+        Some(frame)
+    }
 }
 
 struct AcceptAll;
@@ -359,7 +364,10 @@ impl Receiver {
             };
             let datagram = buffer.get(..len).unwrap_or_default();
             match self.filter.look(datagram, from, self.via) {
-                Look::HandOn(bytes) => self.enqueue(bytes, from),
+                Look::HandOn(bytes) => match self.filter.divert(bytes, self.via) {
+                    Some(bytes) => self.enqueue(bytes, from),
+                    None => count(&self.counters.received),
+                },
                 Look::Refuse(reason) => {
                     let refused = rejected.get_or_insert_default();
                     *refused.entry(reason).or_default() += 1;

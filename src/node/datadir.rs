@@ -70,8 +70,8 @@ const REFILLING: &str = "refilling";
 const SPARE: &str = "spare";
 /// Free space that a start needs, in bytes.
 const SPARE_LEN: usize = 1 << 20;
-/// Enough for more than a thousand trade requests.
-const OUTBOX_LEN_MAX: u64 = 1 << 20;
+/// Enough for every open request with the longest note.
+const OUTBOX_LEN_MAX: u64 = 32 << 20;
 /// The control socket's name in the data directory.
 pub const CONTROL: &str = "control.sock";
 const MARKER_LEN_MAX: u64 = 512;

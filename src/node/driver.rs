@@ -17,6 +17,7 @@ mod probes;
 pub(crate) mod proposals;
 mod publish;
 mod quorum;
+mod requests;
 mod sources;
 mod stalls;
 pub mod tasks;
@@ -38,8 +39,8 @@ use crate::observe::alerts::Alert;
 use crate::observe::messages::Severity;
 use crate::peers::admission::{Change, Standing, appraiser};
 use crate::peers::directory::PeerDirectory;
+use crate::peers::reception::Queued;
 use anchors::{Anchors, Stopping};
-use commands::Ask;
 use contract_view::ContractView;
 use election::Election;
 use history::History;
@@ -58,6 +59,7 @@ use synod_net::paths::PeerPath;
 use synod_wire::message::Join;
 use synod_wire::{Anchor, ChainView, Message, Token};
 use tasks::{BackgroundTasks, Report};
+use tokio::sync::mpsc;
 use trading::Trading;
 
 /// Datagrams that are handled in one turn of the loop: a few milliseconds of signature checks.
@@ -76,6 +78,7 @@ pub struct Driver {
     anchors: Option<Anchors>,
     trading: Trading,
     history: History,
+    trade_frames: mpsc::Receiver<Queued>,
     inbound: Inbound,
     outbound: Outbound<Sockets>,
     publisher: Publisher,
@@ -112,6 +115,7 @@ impl Driver {
             wallet: Arc::clone(&identity.wallet),
             election,
             trading: Trading::new(cx.clone(), join, proposals),
+            trade_frames: setup.trade_frames,
             inbound: Inbound::new(
                 cx.clone(),
                 setup.filter,
@@ -134,17 +138,16 @@ impl Driver {
             (self.log.subscribe(), self.cx.commands.leaving.subscribe());
         self.on_view(self.contract.view.clone());
         self.trading.restore(self.clock.now_ms(), &self.log);
-        let mut datagrams = Vec::new();
+        let (mut datagrams, mut trade_frames) = (Vec::new(), Vec::new());
         let ended = loop {
             if let Some(ended) = self.trading.failure.take().or(self.ended.take()) {
                 break ended;
             }
-            let deadline = self.election.deadline(self.clock.now_ms());
-            let deadline = deadline.min(self.trading.deadline());
-            let deadline = self
-                .publisher
-                .deadline()
-                .map_or(deadline, |at| at.min(deadline));
+            let now = self.clock.now_ms();
+            let gathers_until = self.trading.gathers_until(now);
+            let deadline = self.election.deadline(now).min(self.trading.deadline());
+            let timers = [self.publisher.deadline(), gathers_until];
+            let deadline = timers.into_iter().flatten().fold(deadline, u64::min);
             // A pending tick reads the log anyway, so a busy log wakes the loop only for a waiting client.
             let follows_log = !self.election.needs_tick || self.trading.awaits_log();
             let mut is_event = true;
@@ -155,13 +158,20 @@ impl Driver {
                         self.on_frame(&datagram.bytes, datagram.via.into(), Origin::Udp(datagram.from));
                     }
                 }
+                1.. = self.trade_frames.recv_many(&mut trade_frames, DATAGRAMS_AT_ONCE) => {
+                    for queued in trade_frames.drain(..) {
+                        self.trading.receive(self.clock.now_ms(), &self.log, queued.frame);
+                    }
+                }
                 Some(waiting) = from.frames.recv() => self.on_frame(&waiting.frame, PeerPath::Link, Origin::Link(waiting.peer)),
                 Some(peer) = from.refused.recv() => self.tell_cluster(Event::Refused(peer.token, peer.incarnation)),
                 Some(sight) = from.sights.recv() => self.on_sight(sight),
                 Some(report) = from.reports.recv() => self.on_report(report),
                 Some(change) = from.admitted.recv() => self.on_admission(&change),
-                Some(ask) = from.asks.recv() => self.on_command(ask).await,
-                found = self.history.next() => self.trading.found(self.clock.now_ms(), &self.log, found),
+                Some(ask) = from.asks.recv(), if gathers_until.is_none() => self.on_commands(ask, &mut from.asks).await,
+                found = self.history.next() => if let Some((query, search)) = found {
+                    self.trading.resolve(self.clock.now_ms(), &self.log, &query, &search);
+                },
                 () = changes.changed(), if follows_log => {
                     self.tasks.log_changed();
                     self.tick_trading(self.log.status().applied);
@@ -176,10 +186,11 @@ impl Driver {
             self.election.needs_tick |= is_event;
             // Trades go first, because a client or a peer is waiting.
             self.perform_trading().await;
+            self.offer_orders().await;
             self.tick();
             self.perform().await;
             if self.publisher.is_due(self.clock.now_ms()) {
-                self.trading.save_reported();
+                self.trading.save_reported(self.clock.now_ms());
                 self.publish();
             }
         };
@@ -199,7 +210,7 @@ impl Driver {
         for _ in 0..self.cx.config.timing.join_copies.min(LEAVE_COPIES_MAX) {
             self.send(None, Message::Leave).await;
         }
-        self.trading.save_reported();
+        self.trading.save_reported(self.clock.now_ms());
         self.log.claim(None);
         stopping.close(&self.log).await;
     }
@@ -213,14 +224,11 @@ impl Driver {
         let Some(frame) = self.inbound.receive(now, &members, bytes, path, from) else {
             return;
         };
-        let (author, message, is_causal) =
-            (frame.from(), frame.value(), inbound::is_causal(&frame));
-        if !is_causal {
-            self.outbound.heard(now, author, path, message);
-            from.udp()
-                .inspect(|address| self.directory.learn(now, author, *address));
-        }
-        if is_causal || matches!(message, Message::CausalAsk(_) | Message::CausalBase { .. }) {
+        let (author, message) = (frame.from(), frame.value());
+        self.outbound.heard(now, author, path, message);
+        from.udp()
+            .inspect(|address| self.directory.learn(now, author, *address));
+        if matches!(message, Message::CausalAsk(_) | Message::CausalBase { .. }) {
             let (message, bytes) = (frame, bytes.to_vec());
             return self
                 .trading
@@ -318,24 +326,6 @@ impl Driver {
         self.cx.say(severity, &appraiser::line(change));
         // The peer's rejected frames may have announced a change of the contract.
         self.cx.polls.ask();
-    }
-
-    /// A reply is dropped if its client has gone.
-    async fn on_command(&mut self, ask: Ask) {
-        let (now, log) = (self.clock.now_ms(), &self.log);
-        match ask {
-            Ask::Trade { ticket, wish } => {
-                let found = self.history.order(ticket, wish);
-                self.trading.found(now, log, found);
-            }
-            Ask::Say { id, word, reply } => {
-                let decided = self.trading.decide(now, log, id, word);
-                self.perform_trading().await;
-                drop(reply.send(decided.and_then(|()| self.trading.confirm(id, word))));
-            }
-            Ask::CallElection { reply } => self.election.call(now, reply),
-            Ask::Recover { reply } => drop(reply.send(self.election.accept_loss())),
-        }
     }
 
     fn tick(&mut self) {

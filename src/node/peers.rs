@@ -6,3 +6,4 @@ pub mod directory;
 pub(crate) mod heartbeats;
 pub(crate) mod packet_filter;
 pub mod raft_transport;
+pub(crate) mod reception;

@@ -5,7 +5,10 @@
 //! only after that, or once the log has decided it. After a power failure, reading stops at the first incomplete line:
 //! the rest of the file is zeros, which are not valid JSON.
 
+mod format;
+
 use super::{DataDir, DataDirError, OUTBOX, OUTBOX_LEN_MAX, foreign};
+use format::parse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
@@ -14,17 +17,26 @@ use std::sync::Arc;
 use synod_ledger::{Intent, News};
 use synod_wire::TradeId;
 
-/// Enough for about a thousand trades.
+/// Enough for about a thousand trades, or seven thousand in the compact form.
 const FILE_LEN: usize = 512 << 10;
+/// At level 2 a new file has room for three times its first list, up to this many bytes.
+const ROOM_MAX: usize = 4 << 20;
+/// A longer list keeps decided requests until they are a quarter of it, because each removal moves the whole list.
+const SHORT_LIST_MAX: usize = 256;
 /// Notifications that may wait for a sync. Further ones are dropped, and their clients see an unknown outcome.
-const HELD_MAX: usize = 8_192;
+const HELD_MAX: usize = 16_384;
 
 /// Each write of the list of requests gets the next version number.
 pub struct Outbox {
     disk: Arc<DataDir>,
     /// The file and the offset of its next line. `None` makes the next write create a new file.
     file: Option<(Arc<File>, usize)>,
+    file_len: usize,
+    /// Current even after a failed write.
     intents: Vec<Intent>,
+    /// Decided requests that are still in the list.
+    decided: Vec<TradeId>,
+    is_compact: bool,
     /// The latest version.
     written: u64,
     /// The latest version that added a request. Removals need no sync, because the log has them.
@@ -59,7 +71,10 @@ impl Outbox {
         Self {
             disk,
             file: None,
+            file_len: FILE_LEN,
             intents: Vec::new(),
+            decided: Vec::new(),
+            is_compact: false,
             written: 0,
             awaited: 0,
             synced: 0,
@@ -86,15 +101,37 @@ impl Outbox {
         &self.intents
     }
 
+    /// Allows the compact form. Call it only at feature level 2.
+    pub(crate) fn use_compact_form(&mut self) {
+        self.is_compact = true;
+    }
+
     /// Durably replaces the requests with a new file, which takes three flushes.
     pub fn keep(&mut self, intents: &[Intent]) -> Result<(), DataDirError> {
+        self.intents = intents.to_vec();
+        self.decided.clear();
+        self.create(false)
+    }
+
+    /// Durably writes the current requests to a new file.
+    pub(crate) fn rewrite(&mut self) -> Result<(), DataDirError> {
+        self.create(self.is_compact)
+    }
+
+    fn create(&mut self, is_compact: bool) -> Result<(), DataDirError> {
         self.invalidate();
-        let mut bytes = self.encode(&intents)?;
+        let mut bytes = format::list(&self.intents, is_compact)
+            .map_err(|why| self.disk.io(OUTBOX, why.into()))?;
         let end = bytes.len();
-        bytes.resize(end.max(FILE_LEN), 0);
+        let room = if self.is_compact {
+            ROOM_MAX.min(3 * end)
+        } else {
+            0
+        };
+        self.file_len = FILE_LEN.max(end + room);
+        bytes.resize(self.file_len, 0);
         let file = tokio::task::block_in_place(|| self.disk.put(OUTBOX, &bytes))?;
         self.file = Some((Arc::new(file), end));
-        self.intents = intents.to_vec();
         (self.since, self.synced) = (self.written, self.written);
         Ok(())
     }
@@ -109,16 +146,54 @@ impl Outbox {
     /// Replaces the requests. They survive a crash at once, and a power failure after [`Unsynced::sync`].
     pub fn note(&mut self, intents: &[Intent]) -> Result<(), DataDirError> {
         let (gone, new) = change(&self.intents, intents);
+        self.intents = intents.to_vec();
+        self.decided.clear();
+        self.append(&gone, new)
+    }
+
+    /// Adds requests, as durably as [`Self::note`].
+    pub(crate) fn add(&mut self, intents: &[Intent]) -> Result<(), DataDirError> {
+        self.intents.extend_from_slice(intents);
+        self.append(&[], intents)
+    }
+
+    /// Removes requests that the log has decided. One that a restart still finds is looked up in the log.
+    pub(crate) fn remove(&mut self, ids: &[TradeId]) -> Result<(), DataDirError> {
+        self.decided.extend_from_slice(ids);
+        if self.file.is_some() && self.intents.len() > SHORT_LIST_MAX.max(4 * self.decided.len()) {
+            return Ok(());
+        }
+        let (mut decided, mut gone, mut places) =
+            (std::mem::take(&mut self.decided), Vec::new(), 0..);
+        decided.sort_unstable();
+        self.intents.retain(|intent| {
+            let is_decided = intent
+                .offered
+                .as_ref()
+                .is_some_and(|offer| decided.binary_search(&offer.id).is_ok());
+            gone.extend(places.next().filter(|_| is_decided));
+            !is_decided
+        });
+        if self.intents.is_empty() {
+            self.intents.shrink_to(SHORT_LIST_MAX);
+        }
+        self.append(&gone, &[])
+    }
+
+    /// Writes a change that `intents` already has.
+    fn append(&mut self, gone: &[usize], new: &[Intent]) -> Result<(), DataDirError> {
         if self.file.is_some() && gone.is_empty() && new.is_empty() {
             return Ok(());
         }
-        let line = self.encode(&(&gone, new))?;
-        let Some((file, start)) = self.file.take() else {
-            return self.keep(intents);
+        // A new file also takes the place of a line that cannot be encoded, and reports the error.
+        let (Some((file, start)), Ok(line)) =
+            (self.file.take(), format::change(gone, new, self.is_compact))
+        else {
+            return self.rewrite();
         };
         let end = start + line.len();
-        if end > FILE_LEN {
-            return self.keep(intents);
+        if end > self.file_len {
+            return self.rewrite();
         }
         if let Err(why) = file.write_all_at(&line, start as u64) {
             self.invalidate();
@@ -129,7 +204,6 @@ impl Outbox {
         if !new.is_empty() {
             self.awaited = self.written;
         }
-        self.intents = intents.to_vec();
         Ok(())
     }
 
@@ -201,12 +275,6 @@ impl Outbox {
         }
         released
     }
-
-    fn encode(&self, line: &impl serde::Serialize) -> Result<Vec<u8>, DataDirError> {
-        let mut bytes = serde_json::to_vec(line).map_err(|why| self.disk.io(OUTBOX, why.into()))?;
-        bytes.push(b'\n');
-        Ok(bytes)
-    }
 }
 
 /// The difference between two lists: the positions to remove, and the requests to append.
@@ -219,21 +287,6 @@ fn change<'a>(before: &[Intent], after: &'a [Intent]) -> (Vec<usize>, &'a [Inten
         }
     }
     (gone, rest)
-}
-
-fn parse(bytes: &[u8]) -> Result<Vec<Intent>, serde_json::Error> {
-    let mut lines = bytes.split(|byte| *byte == b'\n');
-    // An earlier version wrote only this list, without a line break.
-    let mut intents: Vec<Intent> = serde_json::from_slice(lines.next().unwrap_or_default())?;
-    for line in lines {
-        let Ok((gone, new)) = serde_json::from_slice::<(Vec<usize>, Vec<Intent>)>(line) else {
-            break;
-        };
-        let before = std::mem::take(&mut intents).into_iter().enumerate();
-        let stay = before.filter(|(place, _)| gone.binary_search(place).is_err());
-        intents.extend(stay.map(|(_, intent)| intent).chain(new));
-    }
-    Ok(intents)
 }
 
 #[cfg(test)]

@@ -10,32 +10,21 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use synod_counter::Replica;
-use synod_ledger::{Declined, Ledger, News, Query, Search, Wish};
+use synod_ledger::{Accounts, Declined, Ledger, News, Query, Search, Wish};
+use synod_wire::batch::BATCH_LEN_MAX;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 /// Orders that may wait for a search.
-const ORDERS_MAX: usize = 1_024;
+const ORDERS_MAX: usize = 4_096;
 /// Orders in one search. They have to reach the ledger before another block of trades leaves the memory.
-const BATCH_MAX: usize = 64;
+const BATCH_MAX: usize = BATCH_LEN_MAX;
 /// How long an order waits for an index that is being built.
 const INDEX_WITHIN: Duration = Duration::from_secs(2);
 /// An order that has waited this long is refused. Its client would time out soon, without learning the outcome.
 const ORDER_WITHIN: Duration = Duration::from_secs(3);
 /// The interval between looks for work that no client waits for.
 const POLL_MS: u64 = 100;
-
-/// A result for the ledger.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "a box would cost an allocation for each trade"
-)]
-pub(super) enum Found {
-    /// A client's order, with its ticket.
-    Order(u64, Wish, Search),
-    /// The answer to one of the ledger's queries.
-    Outcome(Query, Search),
-}
 
 struct Order {
     ticket: u64,
@@ -80,16 +69,11 @@ impl History {
         }
     }
 
-    /// Returns the order if it needs no search and none is ahead of it. Otherwise [`Self::next`] returns it later.
-    pub fn order(&mut self, ticket: u64, wish: Wish) -> Option<Found> {
-        let search = Search::default();
-        if self.orders.is_empty() && self.suffices(&wish, &search) {
-            return Some(Found::Order(ticket, wish, search));
-        }
+    /// Queues an order for [`Self::release`].
+    pub fn order(&mut self, ticket: u64, wish: Wish) {
         if self.orders.len() >= ORDERS_MAX {
             let why = Declined::Busy(ORDERS_MAX);
-            self.cx.commands.tell(&News::Declined { ticket, why });
-            return None;
+            return self.cx.commands.tell(&News::Declined { ticket, why });
         }
         self.orders.push_back(Order {
             ticket,
@@ -98,19 +82,24 @@ impl History {
             search: None,
             is_retry: false,
         });
-        None
+    }
+
+    /// Whether [`Self::release`] may return an order.
+    pub fn has_orders(&self) -> bool {
+        !self.orders.is_empty()
+            && self
+                .running
+                .as_ref()
+                .is_none_or(|running| running.orders == 0)
     }
 
     fn query(&self, wish: &Wish) -> Option<Query> {
         Some(Query::by_key(self.cx.config.token, wish.terms.name?))
     }
 
-    fn suffices(&self, wish: &Wish, search: &Search) -> bool {
-        self.query(wish).is_none_or(|query| {
-            let outcome =
-                |state: &synod_counter::CounterState| state.accounts.outcome(&query, search);
-            self.log.read_local(outcome).is_some()
-        })
+    fn suffices(&self, accounts: &Accounts, wish: &Wish, search: &Search) -> bool {
+        let query = self.query(wish);
+        query.is_none_or(|query| accounts.outcome(&query, search).is_some())
     }
 
     /// Starts the next search, if there is a need for one. Call it in every turn of the event loop.
@@ -143,13 +132,11 @@ impl History {
         });
     }
 
-    /// Waits for the next result. `None` only asks for a call of [`Self::poll`]. It is safe to cancel.
-    pub async fn next(&mut self) -> Option<Found> {
-        if let Some((query, search)) = self.outcomes.pop() {
-            return Some(Found::Outcome(query, search));
-        }
-        if let Some(search) = self.orders.front().and_then(|order| order.search) {
-            return self.release(search);
+    /// Waits for the answer to one of the ledger's queries. `None` asks for calls of [`Self::release`] and
+    /// [`Self::poll`]. It is safe to cancel.
+    pub async fn next(&mut self) -> Option<(Query, Search)> {
+        if let Some(outcome) = self.outcomes.pop() {
+            return Some(outcome);
         }
         let Some(running) = &mut self.running else {
             return std::future::pending().await;
@@ -168,24 +155,42 @@ impl History {
         None
     }
 
-    /// Returns the first order, unless it is too old or another search can still help.
-    fn release(&mut self, search: Search) -> Option<Found> {
-        let first = self.orders.front()?;
-        if first.since.elapsed() >= ORDER_WITHIN {
-            let (ticket, why) = (first.ticket, Declined::Busy(self.orders.len()));
-            self.cx.commands.tell(&News::Declined { ticket, why });
-            self.orders.pop_front();
-            return None;
-        }
-        let may_retry = (self.indexed.1 || !first.is_retry) && first.since.elapsed() < INDEX_WITHIN;
-        if may_retry && !self.suffices(&first.wish, &search) {
-            for order in self.orders.iter_mut().take(BATCH_MAX) {
-                order.is_retry |= order.search.take().is_some();
+    /// Returns up to one batch of orders that no search can help any more, and refuses those that are too old. The
+    /// ledger must get them with the same `accounts`, because the next entry can outdate a search.
+    pub fn release(&mut self, accounts: &Accounts) -> Vec<(u64, Wish, Search)> {
+        let (mut released, now) = (
+            Vec::with_capacity(self.orders.len().min(BATCH_LEN_MAX)),
+            Instant::now(),
+        );
+        while self.has_orders()
+            && released.len() < BATCH_LEN_MAX
+            && let Some(first) = self.orders.front()
+        {
+            let (ticket, search, age) = (
+                first.ticket,
+                first.search.unwrap_or_default(),
+                now - first.since,
+            );
+            let may_retry = (self.indexed.1 || !first.is_retry) && age < INDEX_WITHIN;
+            if age >= ORDER_WITHIN {
+                let why = Declined::Busy(self.orders.len());
+                self.cx.commands.tell(&News::Declined { ticket, why });
+            } else if (first.search.is_none() || may_retry)
+                && !self.suffices(accounts, &first.wish, &search)
+            {
+                for order in self.orders.iter_mut().take(BATCH_MAX) {
+                    order.is_retry |= order.search.take().is_some();
+                }
+                break;
+            } else {
+                released.push((ticket, first.wish, search));
             }
-            return None;
+            self.orders.pop_front();
         }
-        let order = self.orders.pop_front()?;
-        Some(Found::Order(order.ticket, order.wish, search))
+        if self.orders.is_empty() {
+            self.orders.shrink_to(BATCH_LEN_MAX);
+        }
+        released
     }
 
     /// Raises one alert for each episode of damage.

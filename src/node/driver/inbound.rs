@@ -1,4 +1,5 @@
-//! Verifies the frames that arrive over UDP and links, and counts those that it rejects.
+//! Verifies the frames that arrive over UDP and links, and counts those that it rejects. The trade frames of peers
+//! take another way, through `peers::reception`.
 
 use crate::driver::context::Context;
 use crate::observe::alerts::Alert;
@@ -65,7 +66,7 @@ impl Inbound {
         }
     }
 
-    /// Every frame enters the driver here. Returns its message, unless it is invalid or an outdated heartbeat.
+    /// Returns the frame's message, unless it is invalid or an outdated heartbeat.
     pub fn receive(
         &mut self,
         now: u64,
@@ -85,8 +86,9 @@ impl Inbound {
         self.cx
             .metrics
             .trace_frame(TraceEvent::Receive, from.link(), bytes);
-        if is_causal(&frame) {
-            return Some(frame);
+        // Anybody may repeat a trade frame, so it must never count as a sign of life.
+        if frame.value().clock().is_some() {
+            return None;
         }
         self.filter.follow(&self.windows);
         let (author, boot, number) = (frame.from(), frame.incarnation(), frame.sequence());
@@ -186,11 +188,6 @@ impl Inbound {
         );
         self.cx.say(Severity::Warn, &text);
     }
-}
-
-/// Anybody may repeat a causal frame at any time, so it shows neither that its author is alive nor where it is.
-pub(super) fn is_causal(frame: &Authentic<Message>) -> bool {
-    frame.value().clock().is_some()
 }
 
 #[cfg(test)]

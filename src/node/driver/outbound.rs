@@ -8,6 +8,7 @@ use synod_api::types::TraceEvent;
 use synod_net::paths::{PathSelector, PeerPath};
 use synod_net::send_queue::SendQueues;
 use synod_net::udp::Udp;
+use synod_wire::batch::fits_datagram;
 use synod_wire::group::FrameKey;
 use synod_wire::message::Kind;
 use synod_wire::seal::Sealer;
@@ -152,11 +153,18 @@ impl<N: Network> Outbound<N> {
         };
         self.cx.metrics.frame_sent(kind);
         self.cx.metrics.trace_frame(TraceEvent::Send, to, frame);
+        let receivers = to.as_ref().map_or(&self.peers[..], std::slice::from_ref);
+        if !fits_datagram(frame) {
+            for &token in receivers {
+                self.network.link(token, frame.to_vec());
+            }
+            return;
+        }
         let datagram = self.key.seal(frame);
         if to.is_none() {
             self.network.multicast(&datagram).await;
         }
-        for &token in to.as_ref().map_or(&self.peers[..], std::slice::from_ref) {
+        for &token in receivers {
             if to.is_some() || self.paths.needs_unicast(now, token) {
                 self.network.unicast(token, &datagram).await;
             }
@@ -183,6 +191,19 @@ mod tests {
         assert_eq!(outbound.network.take(), expected);
         outbound.send(10, Some(ONE), &Message::Leave).await;
         assert_eq!(outbound.network.take(), [Sent::Unicast(ONE)]);
+    }
+
+    #[tokio::test]
+    async fn a_frame_that_exceeds_a_datagram_takes_the_link_to_every_peer() {
+        let mut outbound = Fixture::new().outbound();
+        outbound.heard(0, ONE, PeerPath::Multicast, &heartbeat());
+        outbound
+            .transmit(10, Route::All(Kind::TradeRequest), &[0; 2_000])
+            .await;
+        assert_eq!(
+            outbound.network.take(),
+            [Sent::Link(ONE), Sent::Link(THREE)]
+        );
     }
 
     #[tokio::test]

@@ -1,10 +1,12 @@
-//! The queue of the ledger's entries. One task writes them to the log in order, and a batch shares one sync.
+//! The queue of the ledger's entries. One task writes them to the log in order, and those that have queued
+//! meanwhile share one sync. Consecutive batches of trades also share an entry.
 
 use crate::clock::wall_ms;
 use std::time::Duration;
-use synod_counter::{Command, Replica};
+use synod_counter::{Command, Replica, SETTLE_BATCHES_MAX};
 use synod_ledger::Settlement;
 use synod_log::Proposal;
+use synod_wire::batch::Batch;
 use synod_wire::{Incarnation, Token};
 use tokio::sync::mpsc;
 
@@ -28,6 +30,12 @@ impl Proposals {
         self.push(Command::Settle(settlement))
     }
 
+    /// Returns false if the queue is full.
+    #[must_use]
+    pub fn settle_batch(&self, batch: Batch) -> bool {
+        self.push(Command::SettleBatches(vec![batch]))
+    }
+
     /// Voids an incarnation's messages after `last`. The ledger repeats this until the log shows it.
     pub fn close(&self, token: Token, incarnation: Incarnation, last: u64) {
         self.push(Command::Close {
@@ -49,7 +57,7 @@ impl Proposals {
 pub(super) async fn write_in_order(log: Replica, mut queue: mpsc::Receiver<Command>) {
     let mut batch = Vec::new();
     while queue.recv_many(&mut batch, BATCH_MAX).await > 0 {
-        let commands = retain_due(&log, std::mem::take(&mut batch));
+        let commands = merge(retain_due(&log, std::mem::take(&mut batch)));
         let names: Vec<String> = commands.iter().map(name).collect();
         let proposals = commands.into_iter().map(Proposal::Command).collect();
         let written = log.propose_in_order(proposals, PROPOSE_DEADLINE).await;
@@ -66,7 +74,11 @@ pub(super) async fn write_in_order(log: Replica, mut queue: mpsc::Receiver<Comma
 pub(crate) fn retain_due(log: &Replica, mut commands: Vec<Command>) -> Vec<Command> {
     log.read_local(|state| {
         let (accounts, now_ms) = (&state.accounts, wall_ms().max(state.log.log_time_ms));
-        commands.retain(|command| match command {
+        commands.retain_mut(|command| match command {
+            Command::SettleBatches(batches) => {
+                batches.retain(|batch| accounts.awaits_batch(batch, now_ms));
+                !batches.is_empty()
+            }
             Command::Settle(settlement) => accounts.awaits(settlement, now_ms),
             Command::Close {
                 token, incarnation, ..
@@ -77,9 +89,25 @@ pub(crate) fn retain_due(log: &Replica, mut commands: Vec<Command>) -> Vec<Comma
     commands
 }
 
+fn merge(commands: Vec<Command>) -> Vec<Command> {
+    let mut merged = Vec::new();
+    for command in commands {
+        match (merged.last_mut(), command) {
+            (Some(Command::SettleBatches(last)), Command::SettleBatches(next))
+                if last.len() + next.len() <= SETTLE_BATCHES_MAX =>
+            {
+                last.extend(next);
+            }
+            (_, command) => merged.push(command),
+        }
+    }
+    merged
+}
+
 fn name(command: &Command) -> String {
     match command {
         Command::Settle(settlement) => format!("Settle {}", settlement.offer.id),
+        Command::SettleBatches(batches) => format!("SettleBatches ({})", batches.len()),
         other => format!("{other:?}"),
     }
 }

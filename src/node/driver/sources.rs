@@ -10,6 +10,7 @@ use crate::peers::admission::Change;
 use crate::peers::heartbeats::Heartbeats;
 use crate::peers::packet_filter::PacketFilter;
 use crate::peers::raft_transport::Waiting;
+use crate::peers::reception::Queued;
 use std::sync::Arc;
 use synod_cluster::RollbackTolerance;
 use synod_counter::Replica;
@@ -23,6 +24,7 @@ pub(crate) struct Setup {
     pub log: Replica,
     pub sockets: Sockets,
     pub filter: Arc<PacketFilter>,
+    pub trade_frames: mpsc::Receiver<Queued>,
     pub heartbeats: Heartbeats,
     pub tasks: BackgroundTasks,
     pub me: synod_cluster::Identity,

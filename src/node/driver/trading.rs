@@ -1,36 +1,41 @@
 //! Runs the ledger core: feeds it orders, frames and the applied state, and carries out its effects.
 //!
 //! A result reaches its client by one path. The log applies the settlement and wakes the driver, the ledger reports the
-//! decision, and [`Trading::notify`] passes it to the command queue. A client learns of an offer only once the outbox is
+//! decision, and `effects` passes it to the command queue. A client learns of an offer only once the outbox is
 //! on disk or the log has decided the trade.
+
+mod effects;
+mod journal;
 
 use crate::clock::wall_ms;
 use crate::contract::removals::Removals;
-use crate::datadir::{DataDirError, Outbox, Unsynced};
+use crate::datadir::{DataDirError, Outbox};
 use crate::driver::baseline::Baseline;
+use crate::driver::commands::Orders;
 use crate::driver::context::{Applied, Context};
-use crate::driver::history::Found;
-use crate::driver::outbound::{Network, Outbound, Route};
+use crate::driver::outbound::{Network, Outbound};
 use crate::driver::proposals::Proposals;
 use crate::observe::messages;
 use crate::observe::status::LedgerStatus;
+use crate::peers::reception::TradeFrame;
+use journal::Journal;
 use rand_core::{OsRng, RngCore};
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use synod_cluster::{Cluster, Ended, Health};
-use synod_ledger::{Effect, Event, Facts, Identity, Intent, Ledger, News, Word};
-use synod_wire::message::{Join, Kind};
-use synod_wire::{Message, Offer, Token, TradeId};
+use synod_cluster::{Cluster, Ended};
+use synod_ledger::{Accounts, Event, Facts, Identity, Ledger, Query, Search, Wish, Word};
+use synod_log::FeatureLevel;
+use synod_wire::message::Join;
+use synod_wire::{Token, TradeId};
 
-/// Between two log lines about the same fault of one member.
-const REFUSAL_AGAIN_MS: u64 = 10_000;
 /// Between two attempts to write the outbox to a full disk.
 const SAVE_AGAIN_MS: u64 = 250;
 /// A client waits this long before the outbox is synced. The log decides most trades sooner, which saves the sync.
 const SYNC_AFTER_MS: u64 = 10;
-/// A follower reacts to each applied entry only up to this many open trades, because a tick scans them all.
+/// At level 1, a follower reacts to each applied entry only up to this many open trades, because a tick scans them all.
 const AWAITED_MAX: usize = 16;
+/// While a batch is undecided, new orders gather for up to this long after it. A lone order never waits.
+const GATHER_MS: u64 = 4;
 
 /// This node's part in the cluster, as far as the ledger depends on it.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -51,12 +56,18 @@ pub(super) struct Trading {
     ticked: (u64, Role),
     /// The last entry that was reported, until the disk records it.
     reported: Option<u64>,
-    /// An outbox that did not fit on the disk, and when to try again. Until it is saved, this node's trade frames are
+    /// When to try again to save an outbox that did not fit on the disk. Until then, this node's trade frames are
     /// dropped like lost datagrams. A leader still settles the trades of others.
-    unsaved: Option<(Vec<Intent>, u64)>,
+    save_at: Option<u64>,
     sync_at: Option<u64>,
-    /// When each fault of each member may be logged again.
-    refusals: BTreeMap<(Token, &'static str), u64>,
+    /// The log is at level 2.
+    is_batching: bool,
+    gather_until: u64,
+    journal: Journal,
+    /// Requests whose clients are woken at the end of [`Self::perform`].
+    complete: Vec<Arc<Orders>>,
+    /// A client has been told something that it may look for in the status.
+    is_status_awaited: bool,
     /// The status snapshot is as new as the ledger.
     published: bool,
     /// Why this node cannot continue.
@@ -72,16 +83,20 @@ impl Trading {
             session: Arc::clone(&cx.session),
         };
         Self {
-            ledger: Ledger::new(cx.config.trades.clone(), me),
+            ledger: Ledger::with_batches(cx.config.trades.clone(), me),
             baseline: Baseline::new(cx.config.token, join),
             removals: Removals::default(),
             proposals,
             outbox: Outbox::new(Arc::clone(&cx.disk)),
             ticked: Default::default(),
             reported: None,
-            unsaved: None,
+            save_at: None,
             sync_at: None,
-            refusals: BTreeMap::new(),
+            is_batching: false,
+            gather_until: 0,
+            journal: Journal::new(Arc::clone(&cx)),
+            complete: Vec::new(),
+            is_status_awaited: false,
             published: false,
             failure: None,
             cx,
@@ -97,8 +112,7 @@ impl Trading {
     }
 
     pub fn deadline(&self) -> u64 {
-        let save_at = self.unsaved.as_ref().map(|(_, at)| *at);
-        let timers = [self.sync_at, save_at, self.baseline.deadline()];
+        let timers = [self.sync_at, self.save_at, self.baseline.deadline()];
         timers
             .into_iter()
             .flatten()
@@ -107,9 +121,16 @@ impl Trading {
 
     /// Whether a client of this node may be waiting for the next applied entry.
     pub fn awaits_log(&self) -> bool {
-        let (me, open) = (self.cx.config.token, || self.ledger.open());
-        (self.ticked.1.accepts_writes || open().nth(AWAITED_MAX).is_none())
-            && open().any(|trade| trade.offer.id.proposer == me)
+        let is_cheap = self.is_batching
+            || self.ticked.1.accepts_writes
+            || self.ledger.open_count() <= AWAITED_MAX;
+        is_cheap && self.ledger.has_open_offers()
+    }
+
+    /// Until when new orders should stay in their queue, to share a batch.
+    pub fn gathers_until(&self, now: u64) -> Option<u64> {
+        let gathers = self.is_batching && now < self.gather_until && self.ledger.has_open_offers();
+        gathers.then_some(self.gather_until)
     }
 
     /// Restores the orders of an earlier incarnation.
@@ -124,23 +145,65 @@ impl Trading {
         }
     }
 
-    pub fn handle(&mut self, now: u64, log: &impl Applied, event: Event) {
+    fn step<R>(
+        &mut self,
+        now: u64,
+        log: &impl Applied,
+        step: impl FnOnce(&mut Ledger, &Accounts) -> R,
+    ) -> R {
         self.published = false;
         self.ledger.set_wall_clock(now, wall_ms());
-        log.read_local(|state| self.ledger.handle(now, &state.accounts, event));
+        log.read_local(|state| {
+            self.is_batching = state.log.level >= FeatureLevel::V2;
+            if self.is_batching {
+                self.outbox.use_compact_form();
+            }
+            step(&mut self.ledger, &state.accounts)
+        })
     }
 
-    /// Passes on an order or an outcome that is done with the trade history on disk, if there is one.
-    pub fn found(&mut self, now: u64, log: &impl Applied, found: Option<Found>) {
-        let Some(found) = &found else { return };
-        self.published = false;
-        let ledger = &mut self.ledger;
-        ledger.set_wall_clock(now, wall_ms());
-        log.read_local(|state| match found {
-            Found::Order(ticket, wish, search) => {
-                ledger.request(now, &state.accounts, *ticket, *wish, search);
+    pub fn handle(&mut self, now: u64, log: &impl Applied, event: Event) {
+        self.step(now, log, |ledger, accounts| {
+            ledger.handle(now, accounts, event)
+        });
+    }
+
+    pub fn receive(&mut self, now: u64, log: &impl Applied, frame: TradeFrame) {
+        match frame {
+            TradeFrame::Single(message, bytes) => {
+                self.handle(now, log, Event::Frame { message, bytes })
             }
-            Found::Outcome(query, search) => ledger.resolve(now, &state.accounts, query, search),
+            TradeFrame::Batch(frame) => self.step(now, log, |ledger, accounts| {
+                ledger.receive(now, accounts, frame)
+            }),
+        }
+    }
+
+    /// Offers the orders that `release` returns. Returns false if there are none.
+    pub fn offer(
+        &mut self,
+        now: u64,
+        log: &impl Applied,
+        release: impl FnOnce(&Accounts) -> Vec<(u64, Wish, Search)>,
+    ) -> bool {
+        let has_offered = self.step(now, log, |ledger, accounts| {
+            let orders = release(accounts);
+            let has_orders = !orders.is_empty();
+            if has_orders {
+                ledger.request_all(now, accounts, orders);
+            }
+            has_orders
+        });
+        if has_offered {
+            self.gather_until = now + GATHER_MS;
+        }
+        has_offered
+    }
+
+    /// Passes on what the trade history on disk says about one of the ledger's queries.
+    pub fn resolve(&mut self, now: u64, log: &impl Applied, query: &Query, search: &Search) {
+        self.step(now, log, |ledger, accounts| {
+            ledger.resolve(now, accounts, query, search)
         });
     }
 
@@ -184,7 +247,7 @@ impl Trading {
 
     /// The reply to a decision.
     pub fn confirm(&self, id: TradeId, word: Word) -> Result<String, String> {
-        match word == Word::Cancel && self.unsaved.is_some() {
+        match word == Word::Cancel && self.save_at.is_some() {
             true => Err(messages::CANCELLED_IN_MEMORY.to_owned()),
             false => Ok(messages::said(id, word)),
         }
@@ -210,129 +273,6 @@ impl Trading {
         }
     }
 
-    /// Carries out the ledger's effects in order, so an offer is in the outbox before it is sent. Returns outbox lines
-    /// to sync in the background.
-    pub async fn perform(
-        &mut self,
-        now: u64,
-        log: &impl Applied,
-        cluster: &Cluster,
-        outbound: &mut Outbound<impl Network>,
-    ) -> Option<Unsynced> {
-        if let Some((intents, _)) = self.unsaved.take_if(|(_, at)| now >= *at) {
-            self.save(now, intents, Outbox::keep);
-        }
-        let mut not_taken = Vec::new();
-        while let Some(effect) = self.ledger.poll() {
-            match effect {
-                Effect::Keep(intents) => self.save(now, intents, Outbox::keep),
-                Effect::Note(intents) => self.save(now, intents, Outbox::note),
-                Effect::Told(index) => self.reported = Some(index),
-                // The ledger repeats them.
-                Effect::Spread { .. } | Effect::Relay { .. } if self.unsaved.is_some() => {}
-                Effect::Spread { kind, frame } => {
-                    outbound.transmit(now, Route::All(kind), &frame).await
-                }
-                Effect::Relay { to, frames } => {
-                    for frame in frames {
-                        outbound.transmit(now, Route::Relay(to), &frame).await;
-                    }
-                }
-                Effect::Ask { to, range } => {
-                    outbound
-                        .send(now, Some(to), &Message::CausalAsk(range))
-                        .await
-                }
-                Effect::AskClocks => self.baseline.restart(now, outbound).await,
-                Effect::Base {
-                    to,
-                    incarnation,
-                    first,
-                } => {
-                    let base = Message::CausalBase { incarnation, first };
-                    outbound.send(now, Some(to), &base).await;
-                }
-                Effect::Settle(settlement) => {
-                    // No settlement may overtake one that found the queue full.
-                    if !not_taken.is_empty() || !self.proposals.settle(settlement) {
-                        not_taken.push(settlement.offer.id);
-                    }
-                }
-                Effect::Close {
-                    token,
-                    incarnation,
-                    last,
-                } => self.proposals.close(token, incarnation, last),
-                Effect::News(news) => {
-                    self.trace(log, &news);
-                    if let Some(news) = self.hold(log, news) {
-                        self.notify(now, log, cluster, &news);
-                    }
-                }
-            }
-        }
-        self.ledger.not_taken(now, &not_taken);
-        while let Some(news) = self.outbox.next_told() {
-            self.notify(now, log, cluster, &news);
-        }
-        self.sync_due(now)
-    }
-
-    fn trace(&self, log: &impl Applied, news: &News) {
-        let (trace, ledger) = (&self.cx.metrics.trace, &self.ledger);
-        match *news {
-            News::HeldBack { from, sequence } => trace.held(ledger.clock(), || {
-                log.read_local(|state| ledger.held_back(&state.accounts, from, sequence))
-            }),
-            News::Heard(offer) => trace.delivered(Kind::TradeRequest, offer.id),
-            News::Answered(offer, _) => trace.delivered(Kind::TradeConfirm, offer.id),
-            _ => {}
-        }
-    }
-
-    /// Returns the news unless it has to wait for the outbox. A trade that the log has decided needs no outbox.
-    fn hold(&mut self, log: &impl Applied, news: News) -> Option<News> {
-        let is_decided = |id| log.read_local(|state| state.accounts.is_decided(id));
-        match matches!(&news, News::AskedBefore { offer, .. } if is_decided(&offer.id)) {
-            true => Some(news),
-            false => self.outbox.hold(news),
-        }
-    }
-
-    fn sync_due(&mut self, now: u64) -> Option<Unsynced> {
-        let lines = self.outbox.unsynced().filter(|_| self.outbox.is_awaited());
-        let at = self.sync_at.unwrap_or(now + SYNC_AFTER_MS);
-        self.sync_at = (lines.is_some() && now < at).then_some(at);
-        lines.filter(|_| now >= at)
-    }
-
-    /// Notifies the client and the operator. A decision first releases what was held about its trade.
-    fn notify(&mut self, now: u64, log: &impl Applied, cluster: &Cluster, news: &News) {
-        let held = match news {
-            News::Decided { record, .. } => self.outbox.decided(&record.offer.id),
-            _ => Vec::new(),
-        };
-        // The client may read the status right away.
-        if matches!(news, News::Offered { .. } | News::Decided { .. }) && !self.published {
-            self.publish(log);
-        }
-        let me = self.cx.config.token;
-        for news in held.iter().chain([news]) {
-            self.cx.commands.tell(news);
-            if let Some((severity, mut text)) = messages::of_ledger(me, news)
-                && self.is_worth_logging(now, news)
-            {
-                if let Some(why) = self.removals.why(me, news) {
-                    text = format!("{text}; {why}");
-                }
-                self.cx.say(severity, &text);
-            }
-            if let News::Offered { offer, .. } | News::OfferedAnew { offer, .. } = news {
-                self.warn_if_unreachable(cluster, offer);
-            }
-        }
-    }
-
     /// Updates the ledger's part of the status snapshot.
     pub fn publish(&mut self, log: &impl Applied) {
         let ledger = &self.ledger;
@@ -352,60 +292,37 @@ impl Trading {
                 .map(|(t, proof)| (t, proof.clone()))
                 .collect(),
         };
-        self.cx.status.update(|status| status.ledger = ledger);
+        // The old lists are freed outside the lock.
+        drop(
+            self.cx
+                .status
+                .update(|status| std::mem::replace(&mut status.ledger, ledger)),
+        );
         self.published = true;
     }
 
     /// Records how far trades were reported. After a crash before this, they are reported again.
-    pub fn save_reported(&mut self) {
+    pub fn save_reported(&mut self, now: u64) {
+        self.journal.advance(now);
         if let Some(index) = self.reported.take() {
             self.cx.disk.keep_told(index);
         }
     }
 
-    fn save(
-        &mut self,
-        now: u64,
-        intents: Vec<Intent>,
-        write: impl FnOnce(&mut Outbox, &[Intent]) -> Result<(), DataDirError>,
-    ) {
-        self.unsaved = write(&mut self.outbox, &intents).err().map(|why| {
+    fn save(&mut self, now: u64, write: impl FnOnce(&mut Outbox) -> Result<(), DataDirError>) {
+        self.save_at = write(&mut self.outbox).err().map(|why| {
             if !why.is_full() {
                 let text = format!("cannot save pending trades to the outbox: {why}");
                 self.failure = Some(Ended::Broken(text));
             }
-            (intents, now + SAVE_AGAIN_MS)
+            now + SAVE_AGAIN_MS
         });
     }
 
     /// Takes the result of a sync. After a failure the file's content is unknown, so the outbox is written again.
     pub fn synced(&mut self, now: u64, upto: u64, result: io::Result<()>) {
         if let Err(why) = self.outbox.synced(upto, result) {
-            let newer = self.unsaved.take().map(|(intents, _)| intents);
-            let intents = newer.unwrap_or_else(|| self.outbox.said().to_vec());
-            self.save(now, intents, |_, _| Err(why));
-        }
-    }
-
-    /// Limits the log lines about refused frames. The ledger counts them all.
-    fn is_worth_logging(&mut self, now: u64, news: &News) -> bool {
-        let News::Refused { from, why } = news else {
-            return true;
-        };
-        let due = self.refusals.entry((*from, why.label())).or_default();
-        let is_due = now >= *due;
-        if is_due {
-            *due = now + REFUSAL_AGAIN_MS;
-        }
-        is_due
-    }
-
-    /// Otherwise an offer to a failed member would expire without an explanation.
-    fn warn_if_unreachable(&self, cluster: &Cluster, offer: &Offer) {
-        let mut peers = cluster.peers();
-        if !peers.any(|(token, health, ..)| token == offer.with && health != Health::Failed) {
-            let (severity, text) = messages::waits(self.cx.config.token, offer, wall_ms());
-            self.cx.say(severity, &text);
+            self.save(now, |_| Err(why));
         }
     }
 

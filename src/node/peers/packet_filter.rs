@@ -1,25 +1,21 @@
 //! The packet filter, which runs on the threads of the UDP sockets so that a flood does not reach the driver.
 //!
 //! The cheapest checks come first: length, magic, version, cluster, sender, recipient and replay, then decryption, then
-//! the sender's rate limit. The driver verifies the signature of what passes. Only verified frames update the replay
+//! the sender's rate limit. The signature of what passes is verified next. Only verified frames update the replay
 //! windows and the known addresses.
 
 mod budgets;
 
-use crate::clock::Clock;
 use crate::lock;
-use crate::observe::metrics::Metrics;
-use crate::peers::directory::{AdmittedSessions, PeerDirectory};
-pub(crate) use budgets::{Budgets, Topic};
+use crate::peers::directory::AdmittedSessions;
+pub(crate) use budgets::{Budgets, TRADES_PER_S, Topic};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use synod_net::paths::PeerPath;
-use synod_net::udp::{FirstLook, Look, Tally, Via};
 use synod_wire::group::Claim;
 use synod_wire::seal::{Opener, Refused, Sessions, Windows};
 use synod_wire::{GroupKey, Incarnation, SessionPublic, Token};
-use tokio::sync::Notify;
 
 /// Shortest interval between the chain polls that unverified frames may cause.
 const POLL_INTERVAL_MIN_MS: u64 = 300;
@@ -43,7 +39,7 @@ pub(crate) struct Refusal {
 
 /// Has no clock: callers pass the time in milliseconds.
 pub(crate) struct PacketFilter {
-    opener: Opener,
+    pub opener: Opener,
     group: Arc<GroupKey>,
     former: Option<(Incarnation, SessionPublic)>,
     state: Mutex<State>,
@@ -101,7 +97,9 @@ impl PacketFilter {
         let frame = claim.unseal(&self.group).map_err(weigh)?;
         // A datagram that decrypts may still be a replay, or come from a compromised node.
         let mut state = lock(&self.state);
-        let allowed = state.budgets.spend(now, claim.author(), from, topic);
+        let allowed = state
+            .budgets
+            .spend(now, claim.author(), from, topic, topic.cost(&frame));
         allowed.then_some(frame).ok_or(Refusal {
             reason: Some("too many"),
             asks_chain: false,
@@ -181,34 +179,5 @@ impl PacketFilter {
     }
 }
 
-pub(crate) struct UdpFilter {
-    pub filter: Arc<PacketFilter>,
-    pub directory: Arc<PeerDirectory>,
-    pub metrics: Arc<Metrics>,
-    pub clock: Clock,
-    /// Wakes the contract watcher.
-    pub poll_chain: Arc<Notify>,
-}
-
-impl FirstLook for UdpFilter {
-    fn look(&self, datagram: &[u8], from: SocketAddr, via: Via) -> Look {
-        let (members, now) = (self.directory.admitted(), self.clock.now_ms());
-        let checked = self.filter.check(&members, now, datagram, from, via.into());
-        match checked {
-            Ok(frame) => Look::HandOn(frame),
-            Err(refusal) => {
-                if refusal.asks_chain {
-                    self.poll_chain.notify_one();
-                }
-                refusal.reason.map_or(Look::Forget, Look::Refuse)
-            }
-        }
-    }
-
-    fn count(&self, refused: &Tally) {
-        self.metrics.frames_refused(refused);
-    }
-}
-
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

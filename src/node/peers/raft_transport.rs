@@ -5,12 +5,14 @@ use crate::clock::Clock;
 use crate::lock;
 use crate::observe::metrics::Metrics;
 use crate::peers::heartbeats::LinkHeartbeats;
-use crate::peers::packet_filter::{Budgets, Topic};
+use crate::peers::packet_filter::{Budgets, TRADES_PER_S, Topic};
+use crate::peers::reception::Reception;
 use futures_util::future::{BoxFuture, FutureExt};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use synod_log::{Log, Peer, Transport, TransportError};
 use synod_net::links::{LinkError, LinkPeer, LinkService, Links};
+use synod_net::paths::PeerPath;
 use synod_net::quota::{Permit, Quota};
 use synod_wire::Token;
 use synod_wire::message::Kind;
@@ -21,10 +23,7 @@ use tokio::sync::mpsc;
 const FRAMES_MAX: usize = 1_024;
 /// One peer's share. Behind a gateway all heartbeats use this queue, so one peer must not fill it.
 const FRAMES_PER_PEER_MAX: usize = 256;
-/// Trade frames that one peer may send or relay in a second. This is twice the highest rate in docs/benchmarks.md,
-/// including retransmissions, plus a new member's catch-up.
-const TRADES_PER_S: u32 = 4_000;
-/// Other frames of one peer: ten heartbeats a second, and some more in an election.
+/// Frames of one peer that are not about trades: ten heartbeats a second, and some more in an election.
 const OTHERS_PER_S: u32 = 500;
 
 /// Sends Raft RPCs. It exists before the links do, because the log opens first.
@@ -115,15 +114,12 @@ impl Inbox {
         let Some(place) = self.places.take(from.token, FRAMES_PER_PEER_MAX) else {
             return self.metrics.frame_refused("queue full");
         };
-        let (topic, limit) = match heading.is_some_and(Heading::is_causal) {
-            true => (Topic::Trade, TRADES_PER_S),
-            false => (Topic::Other, OTHERS_PER_S),
+        let topic = match heading.is_some_and(Heading::is_causal) {
+            true => Topic::Trade,
+            false => Topic::Other,
         };
-        let mut budgets = lock(&self.budgets);
-        let allowed = budgets.spend_by_link(now, from.token, topic, limit);
-        drop(budgets);
-        if !allowed {
-            return self.metrics.frame_refused("too many by link");
+        if !self.pay(now, from.token, topic, &frame) {
+            return;
         }
         // This fails only after the driver has stopped.
         let _ = self.queue.try_send(Waiting {
@@ -131,6 +127,19 @@ impl Inbox {
             peer: from.token,
             _place: place,
         });
+    }
+
+    /// Charges a frame to the peer's budget. Returns false and counts the frame if the budget is used up.
+    fn pay(&self, now: u64, peer: Token, topic: Topic, frame: &[u8]) -> bool {
+        let limit = match topic {
+            Topic::Trade => TRADES_PER_S,
+            Topic::Other | Topic::Former => OTHERS_PER_S,
+        };
+        let allowed = lock(&self.budgets).spend_by_link(now, peer, topic, topic.cost(frame), limit);
+        if !allowed {
+            self.metrics.frame_refused("too many by link");
+        }
+        allowed
     }
 }
 
@@ -140,6 +149,8 @@ pub(crate) struct PeerService {
     pub log: Log,
     /// Queues frames for the driver.
     pub frames: Inbox,
+    /// Verifies trade frames.
+    pub reception: Arc<Reception>,
     /// Receives the peers whose host refused a connection.
     pub refused: mpsc::Sender<LinkPeer>,
 }
@@ -158,7 +169,13 @@ impl LinkService for PeerService {
     }
 
     fn frame(&self, from: LinkPeer, bytes: Vec<u8>) {
-        self.frames.put(self.frames.clock.now_ms(), from, bytes);
+        let now = self.frames.clock.now_ms();
+        if !self.reception.is_trade(&bytes) {
+            self.frames.put(now, from, bytes);
+        } else if self.frames.pay(now, from.token, Topic::Trade, &bytes) {
+            self.reception
+                .receive_trade(bytes, PeerPath::Link, Some(from.token));
+        }
     }
 
     fn refused(&self, peer: LinkPeer) {
@@ -231,13 +248,13 @@ mod tests {
         let beat = headed(ONE.token, Kind::Heartbeat);
         let sent = (0..3 * TRADES_PER_S).map(|n| if n % 2 == 0 { &own } else { &of_another });
         let passed = sent.filter(|frame| passes(0, ONE, frame)).count();
-        assert_eq!(passed, TRADES_PER_S as usize);
+        assert_eq!(passed, TRADES_PER_S as usize / 2, "each has two signatures");
         let beats = (0..3 * OTHERS_PER_S).filter(|_| passes(999, ONE, &beat));
         let beats = beats.count();
         assert_eq!(beats, OTHERS_PER_S as usize, "trades take none of them");
         assert!(passes(999, TWO, &own), "nor has anybody else less");
         assert!(passes(1_000, ONE, &own) && passes(1_000, ONE, &beat));
-        let refused = u64::from(2 * (TRADES_PER_S + OTHERS_PER_S));
+        let refused = u64::from(2 * (TRADES_PER_S + OTHERS_PER_S) + TRADES_PER_S / 2);
         assert_eq!(metrics.counted().refused["too many by link"], refused);
     }
 

@@ -14,8 +14,9 @@ use crate::identity::boot::{self, BootError, Identity, Membership};
 use crate::peers::admission::Admissions;
 use crate::peers::directory::PeerDirectory;
 use crate::peers::heartbeats::Heartbeats;
-use crate::peers::packet_filter::{PacketFilter, UdpFilter};
+use crate::peers::packet_filter::PacketFilter;
 use crate::peers::raft_transport::{Inbox, LinkTransport, PeerService};
+use crate::peers::reception::{Queued, Reception, TradeQueue};
 use background::Background;
 use rand_core::{OsRng, RngCore};
 use std::sync::Arc;
@@ -95,9 +96,11 @@ impl<'a> Member<'a> {
         let (inbox, frames) = Inbox::new(node.clock, node.metrics.clone());
         let heartbeats = Heartbeats::new(inbox.link_heartbeats());
         let (refusals, refused) = mpsc::channel(REFUSALS_MAX);
+        let (reception, trade_frames) = self.reception(&directory);
         let service = PeerService {
             log: Log::clone(&log.replica),
             frames: inbox,
+            reception: reception.clone(),
             refused: refusals,
         };
         let links = self.open_links(links, &directory, service)?;
@@ -112,7 +115,7 @@ impl<'a> Member<'a> {
         background.monitor_compatibility(&log.replica, &log.gate, &links);
         background.serve_etcd(&log.replica);
         background.renew_registration(reporter.clone());
-        let (filter, datagrams) = self.receive_udp(&udp, &directory);
+        let datagrams = self.receive_udp(&udp, reception.clone());
         let setup = Setup {
             clock: node.clock,
             me: self.cluster_identity(held)?,
@@ -123,7 +126,8 @@ impl<'a> Member<'a> {
                 queues: SendQueues::new(links.clone()),
                 directory,
             },
-            filter,
+            filter: reception.filter.clone(),
+            trade_frames,
             heartbeats,
             rollback_tolerance: node.rollback_tolerance,
             anchor: node.anchor,
@@ -231,25 +235,29 @@ impl<'a> Member<'a> {
         status.update(|status| status.registered_for = own.map(|member| member.owner));
     }
 
-    fn receive_udp(
+    fn reception(
         &self,
-        udp: &Arc<Udp>,
         directory: &Arc<PeerDirectory>,
-    ) -> (Arc<PacketFilter>, mpsc::Receiver<Datagram>) {
+    ) -> (Arc<Reception>, mpsc::Receiver<Queued>) {
         let node = self.node;
         let (cluster, me) = (node.config.cluster(), node.config.token);
         let (group, former) = (self.identity.group.clone(), self.membership.former);
-        let filter = Arc::new(PacketFilter::new(Opener { cluster, me }, group, former));
-        udp.ignore_own();
-        let datagrams = udp.receive_what(Arc::new(UdpFilter {
-            filter: filter.clone(),
+        let (queue, driver) = TradeQueue::new();
+        let reception = Reception {
+            filter: Arc::new(PacketFilter::new(Opener { cluster, me }, group, former)),
             directory: directory.clone(),
             metrics: node.metrics.clone(),
             clock: node.clock,
             poll_chain: self.polls.unknown_peers.clone(),
-        }));
-        node.metrics.follow_udp(udp.clone());
-        (filter, datagrams)
+            queue,
+        };
+        (Arc::new(reception), driver)
+    }
+
+    fn receive_udp(&self, udp: &Arc<Udp>, reception: Arc<Reception>) -> mpsc::Receiver<Datagram> {
+        udp.ignore_own();
+        self.node.metrics.follow_udp(udp.clone());
+        udp.receive_what(reception)
     }
 
     fn cluster_identity(&self, held: LogPosition) -> Result<synod_cluster::Identity, BootError> {

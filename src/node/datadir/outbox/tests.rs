@@ -260,3 +260,60 @@ fn whoever_asks_again_for_a_wish_that_found_no_room_waits_for_the_disk() {
     scratch.outbox.keep(&intents(&[1])).expect("room");
     assert_eq!(scratch.outbox.next_told(), Some(again));
 }
+
+#[test]
+fn deltas_survive_a_restart_in_both_forms_and_across_new_files() {
+    let mut scratch = scratch("deltas");
+    let mut rich = intent(1);
+    let offer = rich.offered.as_mut().expect("offered");
+    offer.first = Some((Incarnation(4), 9));
+    offer.terms = Terms {
+        price: Some("4.20".parse().expect("a price")),
+        note: "for May".parse().expect("a note"),
+        name: Some(synod_wire::terms::WishName::of("key")),
+    };
+    (rich.wish.terms, rich.cancelled) = (offer.terms, true);
+    let never_offered = Intent {
+        offered: None,
+        ..intent(2)
+    };
+    scratch.outbox.note(&[never_offered]).expect("room");
+    scratch.outbox.add(&[intent(3)]).expect("room");
+    let bytes = scratch.bytes();
+    let second = bytes.split(|byte| *byte == b'\n').nth(1).expect("a line");
+    serde_json::from_slice::<(Vec<usize>, Vec<Intent>)>(second).expect("the released form");
+
+    scratch.outbox.use_compact_form();
+    scratch.outbox.add(&[rich]).expect("room");
+    scratch.outbox.remove(&[self::offer(3).id]).expect("room");
+    assert_eq!(scratch.found(), [never_offered, rich]);
+    scratch.outbox.rewrite().expect("room");
+    assert_eq!(scratch.found(), [never_offered, rich]);
+    scratch.outbox.note(&[rich]).expect("room");
+
+    let hundred = |round: u64| {
+        (round * 100..(round + 1) * 100)
+            .map(intent)
+            .collect::<Vec<_>>()
+    };
+    let ids = |round: u64| {
+        (round * 100..(round + 1) * 100)
+            .map(|n| self::offer(n).id)
+            .collect::<Vec<_>>()
+    };
+    let since = scratch.outbox.since;
+    for round in 1..=160 {
+        scratch.outbox.add(&hundred(round)).expect("room");
+        if round > 10 {
+            scratch.outbox.remove(&ids(round - 10)).expect("room");
+        }
+        assert!(scratch.outbox.said().len() < 1_500);
+    }
+    assert!(scratch.outbox.since > since, "the file was replaced");
+    let open: Vec<_> = (151..=160).flat_map(hundred).collect();
+    assert!(scratch.found().ends_with(&open));
+    for round in 151..=160 {
+        scratch.outbox.remove(&ids(round)).expect("room");
+    }
+    assert_eq!(scratch.found(), [rich]);
+}

@@ -54,20 +54,23 @@ async fn search(
     ledger: &Ledger,
     keys: &[Option<u64>],
 ) -> Vec<Result<Option<u64>, ()>> {
-    let orders = (0..).zip(keys);
-    let mut found = Vec::from_iter(orders.filter_map(|(n, key)| history.order(n, wish(*key))));
-    while found.len() < keys.len() {
+    (0..)
+        .zip(keys)
+        .for_each(|(n, key)| history.order(n, wish(*key)));
+    let (log, mut found) = (history.log.clone(), Vec::new());
+    loop {
+        found.extend(log.read_local(|state| history.release(&state.accounts)));
+        if found.len() == keys.len() {
+            break;
+        }
         history.poll(0, ledger);
-        found.extend(tokio::time::timeout(SOON, history.next()).await.unwrap());
+        let outcome = tokio::time::timeout(SOON, history.next()).await.unwrap();
+        assert!(outcome.is_none(), "the ledger has no query");
     }
-    let result = |(place, found)| {
-        let Found::Order(ticket, wish, search) = found else {
-            panic!("the ledger has no query");
-        };
+    let result = |(place, (ticket, wish, search)): (u64, (u64, Wish, Search))| {
         assert_eq!(ticket, place, "orders keep their order");
         let sequence = search.found.map(|record| record.offer.id.sequence);
-        history
-            .suffices(&wish, &search)
+        log.read_local(|state| history.suffices(&state.accounts, &wish, &search))
             .then_some(sequence)
             .ok_or(())
     };
@@ -129,7 +132,8 @@ async fn an_order_that_has_waited_too_long_is_refused_instead_of_offered() {
         search: Some(Search::default()),
         is_retry: false,
     });
-    assert!(history.next().await.is_none() && history.orders.is_empty());
+    let released = log.read_local(|state| history.release(&state.accounts));
+    assert!(released.is_empty() && history.orders.is_empty());
     assert_eq!(client.try_recv(), Ok(Progress::Declined(Declined::Busy(1))));
     log.close().await;
 }

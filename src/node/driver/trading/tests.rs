@@ -1,6 +1,7 @@
 //! Follows one order from the command queue to its result.
 
 use super::*;
+use crate::datadir::Unsynced;
 use crate::driver::commands::{Ask, Progress};
 use crate::driver::election::Election;
 use crate::driver::testing::empty_state;
@@ -12,7 +13,7 @@ use synod_log::State;
 use synod_wire::message::TradeRequest;
 use synod_wire::seal::{Opener, Sealer, Sessions, Windows};
 use synod_wire::trade::{Answer, Reply, Side};
-use synod_wire::{Clock, Incarnation, SessionPublic, Terms, Tick, Wh};
+use synod_wire::{Clock, Incarnation, Message, Offer, SessionPublic, Terms, Tick, Wh};
 use tokio::sync::mpsc;
 
 const FOLLOWER: Role = Role {
@@ -53,7 +54,7 @@ impl Trader {
         };
         trader.trading.tick(0, &trader.state, 1, FOLLOWER);
         // The first write creates the outbox and syncs it. Later ones only append.
-        trader.trading.save(0, Vec::new(), Outbox::keep);
+        trader.trading.save(0, Outbox::rewrite);
         trader.perform(0).await;
         trader
     }

@@ -1,4 +1,4 @@
-//! Rate limits on signature verifications, each of which takes about 0.1 ms.
+//! Rate limits on the work that frames cause. The unit is one signature verification, which takes about 50 µs.
 //!
 //! A member has its own budget at an address where it was recently verified, and another on its links. Any other source
 //! address has a small budget within a shared one. Trades are counted separately, so that a member that retransmits
@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use synod_wire::Token;
+use synod_wire::batch::is_batch;
 
 /// Verifications a second for an address and port where the sender was not recently verified.
 pub(super) const STRANGER_PER_S: u32 = 200;
@@ -14,6 +15,10 @@ pub(super) const STRANGER_PER_S: u32 = 200;
 pub(super) const STRANGERS_PER_S: u32 = 1_000;
 /// For a member at a known address.
 pub(super) const MEMBER_PER_S: u32 = 2_000;
+/// For a member's trades, at a known address and again on its links.
+pub(crate) const TRADES_PER_S: u32 = 8_000;
+/// Decoding and hashing this many bytes of a batch takes as long as one verification.
+const BYTES_PER_VERIFICATION: usize = 512;
 /// How long a verified frame makes its source address known.
 const ADDRESS_TTL_MS: u64 = 60_000;
 /// Known addresses for each member. It may have moved, or a replay from elsewhere may have arrived first.
@@ -26,6 +31,20 @@ pub(crate) enum Topic {
     Other,
     /// From this token's previous session. It has no replay window, so a recording can be replayed for ever.
     Former,
+}
+
+impl Topic {
+    /// The cost of a frame of this class, from its header and length alone.
+    pub(crate) fn cost(self, frame: &[u8]) -> u32 {
+        match self {
+            Self::Trade if is_batch(frame) => {
+                u32::try_from(1 + frame.len() / BYTES_PER_VERIFICATION).unwrap_or(u32::MAX)
+            }
+            // The frame and its offer or answer are signed separately.
+            Self::Trade => 2,
+            Self::Other | Self::Former => 1,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,26 +73,31 @@ impl Budgets {
         addresses.insert(0, (from, now));
     }
 
-    /// Takes one verification from the budget of this sender and address, if any is left.
+    /// Takes `cost` from the budget of this sender and address, if that much is left.
     pub(super) fn spend(
         &mut self,
         now: u64,
         author: Token,
         from: SocketAddr,
         topic: Topic,
+        cost: u32,
     ) -> bool {
         self.advance(now);
         let mut addresses = self.heard.get(&author).into_iter().flatten();
         if addresses
             .any(|(address, at)| *address == from && now.saturating_sub(*at) < ADDRESS_TTL_MS)
         {
-            return self.take(Payer::Member(author, from), topic, MEMBER_PER_S);
+            let limit = match topic {
+                Topic::Trade => TRADES_PER_S,
+                Topic::Other | Topic::Former => MEMBER_PER_S,
+            };
+            return self.take(Payer::Member(author, from), topic, cost, limit);
         }
         // The order bounds the map, and keeps a source that is over its own limit from draining the shared budget.
         let all = self.spent.get(&(Payer::Strangers, topic));
-        all.is_none_or(|spent| *spent < STRANGERS_PER_S)
-            && self.take(Payer::Stranger(from), topic, STRANGER_PER_S)
-            && self.take(Payer::Strangers, topic, STRANGERS_PER_S)
+        all.is_none_or(|spent| spent.saturating_add(cost) <= STRANGERS_PER_S)
+            && self.take(Payer::Stranger(from), topic, cost, STRANGER_PER_S)
+            && self.take(Payer::Strangers, topic, cost, STRANGERS_PER_S)
     }
 
     /// Like [`Self::spend`] for a link. The peer also pays for the frames that it relays.
@@ -82,10 +106,11 @@ impl Budgets {
         now: u64,
         peer: Token,
         topic: Topic,
+        cost: u32,
         limit: u32,
     ) -> bool {
         self.advance(now);
-        self.take(Payer::Link(peer), topic, limit)
+        self.take(Payer::Link(peer), topic, cost, limit)
     }
 
     fn advance(&mut self, now: u64) {
@@ -96,10 +121,10 @@ impl Budgets {
         }
     }
 
-    fn take(&mut self, payer: Payer, topic: Topic, limit: u32) -> bool {
+    fn take(&mut self, payer: Payer, topic: Topic, cost: u32, limit: u32) -> bool {
         let spent = self.spent.entry((payer, topic)).or_default();
-        let left = *spent < limit;
-        *spent += u32::from(left);
+        let left = spent.saturating_add(cost) <= limit;
+        *spent += if left { cost } else { 0 };
         left
     }
 }
@@ -126,7 +151,7 @@ mod tests {
         wanted: u32,
     ) -> u32 {
         (0..wanted)
-            .map(|_| u32::from(budgets.spend(now, author, from, topic)))
+            .map(|_| u32::from(budgets.spend(now, author, from, topic, 1)))
             .sum()
     }
 
@@ -146,10 +171,10 @@ mod tests {
             STRANGER_PER_S
         );
         // another name is no other purse
-        assert!(!all.spend(999, OTHER, port(1), Topic::Other));
-        assert!(all.spend(1_000, BUSY, port(1), Topic::Other));
+        assert!(!all.spend(999, OTHER, port(1), Topic::Other, 1));
+        assert!(all.spend(1_000, BUSY, port(1), Topic::Other, 1));
         assert!(
-            all.spend(999, BUSY, port(1), Topic::Other),
+            all.spend(999, BUSY, port(1), Topic::Other, 1),
             "a clock that was read before"
         );
         assert_eq!(
@@ -170,7 +195,7 @@ mod tests {
             all.spent.len()
         );
         assert!(
-            !all.spend(10, OTHER, port(1), Topic::Other),
+            !all.spend(10, OTHER, port(1), Topic::Other, 1),
             "not heard yet"
         );
         assert_eq!(
@@ -184,11 +209,20 @@ mod tests {
         let mut all = Budgets::default();
         for from in [port(1), port(2)] {
             made(&mut all, 0, BUSY, from, Topic::Trade, 10_000);
-            assert!(all.spend(0, BUSY, from, Topic::Other));
+            assert!(all.spend(0, BUSY, from, Topic::Other, 1));
             all.heard(0, BUSY, from);
             // 512 offers, three times a second
             assert_eq!(made(&mut all, 0, BUSY, from, Topic::Trade, 1_536), 1_536);
         }
+    }
+
+    #[test]
+    fn a_frame_that_costs_more_than_is_left_is_refused_and_costs_nothing() {
+        let mut all = Budgets::default();
+        all.heard(0, BUSY, port(1));
+        let costs = [TRADES_PER_S - 2, 3, u32::MAX, 2, 1];
+        let allowed = costs.map(|cost| all.spend(0, BUSY, port(1), Topic::Trade, cost));
+        assert_eq!(allowed, [true, false, false, true, false]);
     }
 
     #[test]

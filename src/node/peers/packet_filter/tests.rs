@@ -7,17 +7,17 @@ use synod_wire::message::TradeRequest;
 use synod_wire::seal::{FRAME_LEN_MAX, Sealer};
 use synod_wire::trade::{Side, Signature};
 use synod_wire::{
-    Address, Clock as VectorClock, ClusterId, Message, Offer, SessionKey, Terms, TradeId, Wh,
+    Address, Clock as VectorClock, ClusterId, Message, Offer, SessionKey, Terms, Tick, TradeId, Wh,
 };
 
 const ME: Token = Token(1);
-const ALICE: Token = Token(2);
+pub(crate) const ALICE: Token = Token(2);
 /// Registered, and not let in.
 const UNADMITTED: Token = Token(3);
 /// Which session of a member; the first one.
-const FIRST: Incarnation = Incarnation(1);
+pub(crate) const FIRST: Incarnation = Incarnation(1);
 
-struct Directory(BTreeMap<Token, (Incarnation, SessionPublic)>);
+pub(crate) struct Directory(BTreeMap<Token, (Incarnation, SessionPublic)>);
 
 impl Sessions for Directory {
     fn session(&self, token: Token) -> Option<(Incarnation, SessionPublic)> {
@@ -44,7 +44,7 @@ fn group() -> GroupKey {
 }
 
 /// We run for the second time; the first session had the key 9.
-fn filter() -> (PacketFilter, Directory) {
+pub(crate) fn filter() -> (PacketFilter, Directory) {
     let opener = Opener {
         cluster: cluster(),
         me: ME,
@@ -59,10 +59,44 @@ fn filter() -> (PacketFilter, Directory) {
 }
 
 /// A frame, and the same as its author sends it.
-fn said(author: Token, incarnation: Incarnation, by: u8, message: &Message) -> [Vec<u8>; 2] {
+pub(crate) fn said(
+    author: Token,
+    incarnation: Incarnation,
+    by: u8,
+    message: &Message,
+) -> [Vec<u8>; 2] {
     let frame = Sealer::new(cluster(), author, incarnation).seal(&key(by), None, message);
     let datagram = group().of(author, &key(by).public()).seal(&frame);
     [frame, datagram]
+}
+
+pub(crate) fn trade() -> Message {
+    let offer = Offer {
+        id: TradeId {
+            proposer: ALICE,
+            incarnation: FIRST,
+            sequence: 1,
+        },
+        side: Side::Sell,
+        with: ME,
+        amount: Wh(1),
+        expires_ms: 1,
+        first: None,
+        terms: Terms::default(),
+    };
+    let mut clock = VectorClock::default();
+    clock.set(
+        ALICE,
+        Tick {
+            incarnation: FIRST,
+            sequence: 1,
+        },
+    );
+    Message::TradeRequest(TradeRequest {
+        clock,
+        offer,
+        signature: Signature([7; 64]),
+    })
 }
 
 fn at(port: u16) -> SocketAddr {
@@ -189,35 +223,18 @@ fn strangers_and_later_sessions_make_us_read_the_chain_now_and_then() {
 #[test]
 fn trades_of_one_port_leave_checks_for_beats_and_a_member_that_was_heard_has_more() {
     let (filter, directory) = filter();
-    let offer = Offer {
-        id: TradeId {
-            proposer: ALICE,
-            incarnation: FIRST,
-            sequence: 0,
-        },
-        side: Side::Sell,
-        with: ME,
-        amount: Wh(1),
-        expires_ms: 1,
-        first: None,
-        terms: Terms::default(),
-    };
-    let trade = Message::TradeRequest(TradeRequest {
-        clock: VectorClock::default(),
-        offer,
-        signature: Signature([7; 64]),
-    });
-    let [_, trade] = said(ALICE, FIRST, 2, &trade);
+    let [_, trade] = said(ALICE, FIRST, 2, &trade());
     let [_, beat] = said(ALICE, FIRST, 2, &Message::Leave);
     let passed = |datagram: &[u8]| {
-        let checked = (0..2 * MEMBER_PER_S).map(|_| verdict(&filter, &directory, datagram));
+        let checked = (0..TRADES_PER_S).map(|_| verdict(&filter, &directory, datagram));
         let (passed, refused): (Vec<_>, Vec<_>) = checked.partition(Result::is_ok);
         assert!(refused.iter().all(|why| *why == Err(Some("too many"))));
         passed.len()
     };
-    assert_eq!(passed(&trade), STRANGER_PER_S as usize);
+    // A single trade has two signatures.
+    assert_eq!(passed(&trade), STRANGER_PER_S as usize / 2);
     assert_eq!(passed(&beat), STRANGER_PER_S as usize);
     filter.heard(0, ALICE, at(1));
-    assert_eq!(passed(&trade), MEMBER_PER_S as usize);
+    assert_eq!(passed(&trade), TRADES_PER_S as usize / 2);
     assert_eq!(passed(&beat), MEMBER_PER_S as usize);
 }

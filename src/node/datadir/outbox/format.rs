@@ -1,0 +1,136 @@
+//! The lines of the outbox file. The first is a JSON list of requests, and each further one is a [`Change`].
+
+use serde::{Deserialize, Serialize};
+use synod_ledger::{Intent, Wish};
+use synod_wire::terms::{Note, Price, WishName};
+use synod_wire::trade::Side;
+use synod_wire::{Incarnation, Offer, Terms, Token, TradeId, Wh};
+
+/// The ascending positions to remove, and the requests to append in either form.
+#[derive(Deserialize)]
+struct Change(Vec<usize>, Vec<Intent>, #[serde(default)] Vec<Row>);
+
+/// An offered request in a fifth of the bytes. Release 9bb57b5 stops reading at such a line, so it needs level 2.
+#[derive(Serialize, Deserialize)]
+struct Row(
+    (Token, Incarnation, u64),
+    Side,
+    Token,
+    Wh,
+    u64,
+    Option<(Incarnation, u64)>,
+    (Option<Price>, Note, Option<WishName>),
+    bool,
+);
+
+impl Row {
+    fn of(intent: &Intent) -> Option<Self> {
+        let offer = intent
+            .offered
+            .as_ref()
+            .filter(|offer| intent.wish.is_of(offer))?;
+        let (id, terms) = (offer.id, &offer.terms);
+        Some(Self(
+            (id.proposer, id.incarnation, id.sequence),
+            offer.side,
+            offer.with,
+            offer.amount,
+            offer.expires_ms,
+            offer.first,
+            (terms.price, terms.note, terms.name),
+            intent.cancelled,
+        ))
+    }
+
+    fn into_intent(self) -> Intent {
+        let Self(id, side, with, amount, expires_ms, first, (price, note, name), cancelled) = self;
+        let ((proposer, incarnation, sequence), terms) = (id, Terms { price, note, name });
+        let offer = Offer {
+            id: TradeId {
+                proposer,
+                incarnation,
+                sequence,
+            },
+            side,
+            with,
+            amount,
+            expires_ms,
+            first,
+            terms,
+        };
+        Intent {
+            wish: Wish {
+                side,
+                with,
+                amount,
+                terms,
+            },
+            offered: Some(offer),
+            cancelled,
+        }
+    }
+}
+
+/// Serializes rows one by one, because a list of them is large.
+struct Rows<'a>(&'a [Intent]);
+
+impl Serialize for Rows<'_> {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.iter().filter_map(Row::of))
+    }
+}
+
+fn line(value: &impl Serialize) -> serde_json::Result<Vec<u8>> {
+    let mut bytes = serde_json::to_vec(value)?;
+    bytes.push(b'\n');
+    Ok(bytes)
+}
+
+/// The start of a file.
+pub(super) fn list(intents: &[Intent], is_compact: bool) -> serde_json::Result<Vec<u8>> {
+    match is_compact {
+        true => Ok([b"[]\n", &change(&[], intents, true)?[..]].concat()),
+        false => line(&intents),
+    }
+}
+
+pub(super) fn change(
+    gone: &[usize],
+    new: &[Intent],
+    is_compact: bool,
+) -> serde_json::Result<Vec<u8>> {
+    let has_row = |intent: &Intent| {
+        intent
+            .offered
+            .as_ref()
+            .is_some_and(|offer| intent.wish.is_of(offer))
+    };
+    match is_compact && new.iter().all(has_row) {
+        true => line(&(gone, [(); 0], Rows(new))),
+        false => line(&(gone, new)),
+    }
+}
+
+pub(super) fn parse(bytes: &[u8]) -> serde_json::Result<Vec<Intent>> {
+    let mut lines = bytes.split(|byte| *byte == b'\n');
+    // An earlier version wrote only this list, without a line break.
+    let mut intents: Vec<Intent> = serde_json::from_slice(lines.next().unwrap_or_default())?;
+    for line in lines {
+        let Ok(Change(gone, new, rows)) = serde_json::from_slice(line) else {
+            break;
+        };
+        if !gone.is_empty() {
+            let mut places = 0..;
+            intents.retain(|_| {
+                places
+                    .next()
+                    .is_some_and(|place| gone.binary_search(&place).is_err())
+            });
+        }
+        intents.extend(
+            new.into_iter()
+                .chain(rows.into_iter().map(Row::into_intent)),
+        );
+    }
+    Ok(intents)
+}

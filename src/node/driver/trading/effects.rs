@@ -1,0 +1,175 @@
+//! Carries out what the ledger core asks for: outbox writes, frames, proposals and notifications.
+
+use super::{SYNC_AFTER_MS, Trading};
+use crate::clock::wall_ms;
+use crate::datadir::{Outbox, Unsynced};
+use crate::driver::context::Applied;
+use crate::driver::outbound::{Network, Outbound, Route};
+use crate::observe::messages;
+use synod_cluster::{Cluster, Health};
+use synod_ledger::{Effect, News, Output};
+use synod_wire::message::Kind;
+use synod_wire::{Message, Offer};
+
+/// With more open trades, the status snapshot is updated early only for a client that is told of an open one.
+const PUBLISHED_EARLY_MAX: usize = 128;
+
+impl Trading {
+    /// Carries out the ledger's effects in order, so an offer is in the outbox before it is sent. Returns outbox lines
+    /// to sync in the background.
+    pub async fn perform(
+        &mut self,
+        now: u64,
+        log: &impl Applied,
+        cluster: &Cluster,
+        outbound: &mut Outbound<impl Network>,
+    ) -> Option<Unsynced> {
+        if self.save_at.is_some_and(|at| now >= at) {
+            self.save(now, Outbox::rewrite);
+        }
+        // No settlement may overtake one that found the queue full.
+        let mut not_taken = Vec::new();
+        while let Some(output) = self.ledger.poll_output() {
+            match output {
+                Output::Added(intents) => self.save(now, |outbox| outbox.add(&intents)),
+                Output::Removed(ids) => self.save(now, |outbox| outbox.remove(&ids)),
+                Output::Settle(batch) => {
+                    if !not_taken.is_empty() || !self.proposals.settle_batch(batch.clone()) {
+                        not_taken.extend(batch.ids());
+                    }
+                }
+                Output::Effect(Effect::Settle(settlement)) => {
+                    if !not_taken.is_empty() || !self.proposals.settle(settlement) {
+                        not_taken.push(settlement.offer.id);
+                    }
+                }
+                Output::Effect(Effect::News(news)) => {
+                    self.trace(log, &news);
+                    if let Some(news) = self.hold(log, news) {
+                        self.notify(now, cluster, &news);
+                    }
+                }
+                Output::Effect(effect) => self.perform_effect(now, effect, outbound).await,
+                _ => unreachable!("the ledger has no other output"),
+            }
+        }
+        self.ledger.not_taken(now, &not_taken);
+        while let Some(news) = self.outbox.next_told() {
+            self.notify(now, cluster, &news);
+        }
+        self.wake_clients(log);
+        self.sync_due(now)
+    }
+
+    async fn perform_effect(
+        &mut self,
+        now: u64,
+        effect: Effect,
+        outbound: &mut Outbound<impl Network>,
+    ) {
+        match effect {
+            Effect::Keep(intents) => self.save(now, |outbox| outbox.keep(&intents)),
+            Effect::Note(intents) => self.save(now, |outbox| outbox.note(&intents)),
+            Effect::Told(index) => self.reported = Some(index),
+            // The ledger repeats them.
+            Effect::Spread { .. } | Effect::Relay { .. } if self.save_at.is_some() => {}
+            Effect::Spread { kind, frame } => {
+                outbound.transmit(now, Route::All(kind), &frame).await
+            }
+            Effect::Relay { to, frames } => {
+                for frame in frames {
+                    outbound.transmit(now, Route::Relay(to), &frame).await;
+                }
+            }
+            Effect::Ask { to, range } => {
+                outbound
+                    .send(now, Some(to), &Message::CausalAsk(range))
+                    .await
+            }
+            Effect::AskClocks => self.baseline.restart(now, outbound).await,
+            Effect::Base {
+                to,
+                incarnation,
+                first,
+            } => {
+                let base = Message::CausalBase { incarnation, first };
+                outbound.send(now, Some(to), &base).await;
+            }
+            Effect::Close {
+                token,
+                incarnation,
+                last,
+            } => self.proposals.close(token, incarnation, last),
+            Effect::Settle(_) | Effect::News(_) => unreachable!("`perform` handles these"),
+        }
+    }
+
+    fn trace(&self, log: &impl Applied, news: &News) {
+        let (trace, ledger) = (&self.cx.metrics.trace, &self.ledger);
+        match *news {
+            News::HeldBack { from, sequence } => trace.held(ledger.clock(), || {
+                log.read_local(|state| ledger.held_back(&state.accounts, from, sequence))
+            }),
+            News::Heard(offer) => trace.delivered(Kind::TradeRequest, offer.id),
+            News::Answered(offer, _) => trace.delivered(Kind::TradeConfirm, offer.id),
+            _ => {}
+        }
+    }
+
+    /// Returns the news unless it has to wait for the outbox. A trade that the log has decided needs no outbox.
+    fn hold(&mut self, log: &impl Applied, news: News) -> Option<News> {
+        let is_decided = |id| log.read_local(|state| state.accounts.is_decided(id));
+        match matches!(&news, News::AskedBefore { offer, .. } if is_decided(&offer.id)) {
+            true => Some(news),
+            false => self.outbox.hold(news),
+        }
+    }
+
+    fn sync_due(&mut self, now: u64) -> Option<Unsynced> {
+        let lines = self.outbox.unsynced().filter(|_| self.outbox.is_awaited());
+        let at = self.sync_at.unwrap_or(now + SYNC_AFTER_MS);
+        self.sync_at = (lines.is_some() && now < at).then_some(at);
+        lines.filter(|_| now >= at)
+    }
+
+    /// Notifies the client and the operator. A decision first releases what was held about its trade.
+    fn notify(&mut self, now: u64, cluster: &Cluster, news: &News) {
+        let held = match news {
+            News::Decided { record, .. } => self.outbox.decided(&record.offer.id),
+            _ => Vec::new(),
+        };
+        self.is_status_awaited |= matches!(news, News::Offered { .. } | News::Decided { .. });
+        for news in held.iter().chain([news]) {
+            self.complete.extend(self.cx.commands.record(news));
+            self.journal.news(now, news, &self.removals);
+            if let News::Offered { offer, .. } | News::OfferedAnew { offer, .. } = news {
+                self.warn_if_unreachable(now, cluster, offer);
+            }
+        }
+    }
+
+    /// A client may read the status right after its response. Readers leave out the open trades that the log has
+    /// decided, so a long list of them may stay as it is unless the client looks for one.
+    fn wake_clients(&mut self, log: &impl Applied) {
+        if std::mem::take(&mut self.is_status_awaited) && !self.published {
+            let shows_open = || self.complete.iter().any(|orders| orders.has_open());
+            if self.ledger.open_count() <= PUBLISHED_EARLY_MAX || shows_open() {
+                self.publish(log);
+            } else if !self.complete.is_empty() {
+                let clock = self.ledger.clock().clone();
+                self.cx.status.update(|status| status.ledger.clock = clock);
+            }
+        }
+        self.complete.drain(..).for_each(|orders| orders.wake());
+    }
+
+    /// Otherwise an offer to a failed member would expire without an explanation.
+    fn warn_if_unreachable(&mut self, now: u64, cluster: &Cluster, offer: &Offer) {
+        let mut peers = cluster.peers();
+        if !peers.any(|(token, health, ..)| token == offer.with && health != Health::Failed) {
+            let me = self.cx.config.token;
+            self.journal
+                .routine(now, || Some(messages::waits(me, offer, wall_ms())));
+        }
+    }
+}
