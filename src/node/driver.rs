@@ -17,7 +17,6 @@ mod probes;
 pub(crate) mod proposals;
 mod publish;
 mod quorum;
-mod requests;
 mod sources;
 mod stalls;
 pub mod tasks;
@@ -37,10 +36,11 @@ use crate::contract::watcher::Sight;
 use crate::identity::boot::{Identity, Membership};
 use crate::observe::alerts::Alert;
 use crate::observe::messages::Severity;
-use crate::peers::admission::{Change, Standing, appraiser};
+use crate::peers::admission::{Change, appraiser};
 use crate::peers::directory::PeerDirectory;
-use crate::peers::reception::Queued;
+use crate::peers::reception::{Queued, TradeFrame};
 use anchors::{Anchors, Stopping};
+use commands::Ask;
 use contract_view::ContractView;
 use election::Election;
 use history::History;
@@ -53,7 +53,6 @@ use std::sync::Arc;
 use synod_chain::Wallet;
 use synod_cluster::{Effect, Event, Notice, leader_confirmations};
 use synod_counter::Replica;
-use synod_ledger::Event as LedgerEvent;
 use synod_log::{Recovery, Status};
 use synod_net::paths::PeerPath;
 use synod_wire::message::Join;
@@ -229,10 +228,8 @@ impl Driver {
         from.udp()
             .inspect(|address| self.directory.learn(now, author, *address));
         if matches!(message, Message::CausalAsk(_) | Message::CausalBase { .. }) {
-            let (message, bytes) = (frame, bytes.to_vec());
-            return self
-                .trading
-                .handle(now, &self.log, LedgerEvent::Frame { message, bytes });
+            let frame = TradeFrame::Single(frame, bytes.to_vec());
+            return self.trading.receive(now, &self.log, frame);
         }
         if let Message::Heartbeat(beat) = message
             && let Some(difference) =
@@ -319,13 +316,41 @@ impl Driver {
     }
 
     fn on_admission(&self, change: &Change) {
-        let severity = match change.standing {
-            Standing::Admitted => Severity::Debug,
-            Standing::Pending | Standing::Refused | Standing::Unattested => Severity::Warn,
-        };
-        self.cx.say(severity, &appraiser::line(change));
+        self.cx
+            .say(appraiser::severity(change), &appraiser::line(change));
         // The peer's rejected frames may have announced a change of the contract.
         self.cx.polls.ask();
+    }
+
+    /// Handles this command and those behind it. A reply is dropped if its client has gone.
+    async fn on_commands(&mut self, first: Ask, queue: &mut mpsc::Receiver<Ask>) {
+        let mut asks = vec![first];
+        self.cx.commands.drain(queue, &mut asks);
+        for ask in asks {
+            match ask {
+                Ask::Trade { ticket, wish } => self.history.order(ticket, wish),
+                Ask::Say { id, word, reply } => {
+                    let decided = self
+                        .trading
+                        .decide(self.clock.now_ms(), &self.log, id, word);
+                    self.perform_trading().await;
+                    drop(reply.send(decided.and_then(|()| self.trading.confirm(id, word))));
+                }
+                Ask::CallElection { reply } => self.election.call(self.clock.now_ms(), reply),
+                Ask::Recover { reply } => drop(reply.send(self.election.accept_loss())),
+            }
+        }
+    }
+
+    /// Offers the orders that need no search. Each batch leaves before the next is signed.
+    async fn offer_orders(&mut self) {
+        while self.history.has_orders() {
+            let release = |accounts: &_| self.history.release(accounts);
+            if !self.trading.offer(self.clock.now_ms(), &self.log, release) {
+                break;
+            }
+            self.perform_trading().await;
+        }
     }
 
     fn tick(&mut self) {
@@ -360,11 +385,7 @@ impl Driver {
         let (now, view) = (self.clock.now_ms(), &self.contract.view);
         self.election
             .update_fencing(now, view, raft, || self.directory.ended());
-        let cluster = &self.election.cluster;
-        let term = self.election.lifecycle.claimed_term(now, cluster);
-        self.log
-            .require_votes(cluster.highest_term(), cluster.required_votes());
-        self.log.claim(term.map(|term| (term, view.block.number)));
+        self.election.update_claim(now, view, &self.log);
     }
 
     fn tick_trading(&mut self, applied: u64) {
@@ -461,13 +482,7 @@ impl Driver {
     }
 
     fn publish(&mut self) {
-        let (now, ledger) = (self.clock.now_ms(), self.trading.ledger());
-        let (listed, closed) = self.log.read_local(|state| {
-            (
-                ledger.is_listed(&state.accounts),
-                ledger.is_closed(&state.accounts),
-            )
-        });
+        let (now, (listed, closed)) = (self.clock.now_ms(), self.trading.session(&self.log));
         let observed = Observed {
             me: self.cx.config.token,
             cluster: &self.election.cluster,

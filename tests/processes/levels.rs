@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 const WITHIN: Duration = Duration::from_secs(60);
-const OLD: &str = "--max-feature-level=1";
+pub const OLD: &str = "--max-feature-level=1";
 
 /// Asks for level 2 until the response has this status and text.
-async fn raise(world: &World, id: u64, status: u16, text: &str) -> Result<()> {
+pub async fn raise(world: &World, id: u64, status: u16, text: &str) -> Result<()> {
     let url = format!("http://127.0.0.1:{}/upgrade", world.node(id).http);
     eventually(WITHIN, text, async || {
         let request = client().post(&url).json(&json!({ "level": 2 }));
@@ -23,7 +23,7 @@ async fn raise(world: &World, id: u64, status: u16, text: &str) -> Result<()> {
 }
 
 /// Restarts a node without the limit, and waits until all members have caught up.
-async fn upgrade(world: &mut World, id: u64) -> Result<Value> {
+pub async fn upgrade(world: &mut World, id: u64) -> Result<Value> {
     world.stop(id, WITHIN).await?;
     world.nodes[id as usize - 1].args.retain(|arg| arg != OLD);
     world.start(id)?;

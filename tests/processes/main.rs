@@ -7,6 +7,7 @@ mod agent_command;
 mod agents;
 mod alone;
 mod attested;
+mod batches;
 mod beside;
 mod checkpoint;
 mod clients;

@@ -10,7 +10,7 @@ use crate::observe::messages::{self, Severity};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use synod_cluster::{Cluster, Effect, Ended, EngineFacts, Event, Health, Lifecycle, Mute, Notice};
-use synod_log::{Promise, Role, Status};
+use synod_log::{Log, Promise, Role, Status};
 use synod_wire::{ChainView, Incarnation, Token};
 
 pub(super) struct Election {
@@ -149,6 +149,13 @@ impl Election {
                 until_ms: p.until_ms,
             });
         });
+    }
+
+    /// Tells the log which votes it needs, and in which term this node may lead.
+    pub fn update_claim(&mut self, now: u64, view: &ChainView, log: &Log) {
+        let term = self.lifecycle.claimed_term(now, &self.cluster);
+        log.require_votes(self.cluster.highest_term(), self.cluster.required_votes());
+        log.claim(term.map(|term| (term, view.block.number)));
     }
 
     /// Follows up on changes of the log and the leader. Returns the end of an outgoing node that is no longer needed.

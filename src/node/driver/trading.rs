@@ -107,6 +107,17 @@ impl Trading {
         &self.ledger
     }
 
+    /// Whether the log lists this node's session, and whether it has closed it.
+    pub fn session(&self, log: &impl Applied) -> (bool, bool) {
+        let ledger = &self.ledger;
+        log.read_local(|state| {
+            (
+                ledger.is_listed(&state.accounts),
+                ledger.is_closed(&state.accounts),
+            )
+        })
+    }
+
     pub fn closed_sessions(&self, log: &impl Applied) -> Option<Vec<Token>> {
         log.read_local(|state| self.ledger.closed_sessions(&state.accounts))
     }

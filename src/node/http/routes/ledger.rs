@@ -10,6 +10,9 @@ use synod_ledger::{Accounts, Contradiction, Decision, OpenTrade, TradeRecord};
 use synod_wire::trade::Reply;
 use synod_wire::{Offer, Wh};
 
+/// Open trades in one page. With the longest notes, the page stays below the 4 MiB that the API client reads.
+const OPEN_SHOWN_MAX: usize = 2_048;
+
 pub(super) async fn balances(
     State(backend): State<Shared>,
     ReadBarrier(consistency): ReadBarrier,
@@ -152,7 +155,7 @@ impl NodeBackend {
             let pending = snapshot.ledger.open.iter().filter(undecided);
             let page = types::TradesPage {
                 trades: recent.iter().map(decided).collect(),
-                open: pending.map(open).collect(),
+                open: pending.take(OPEN_SHOWN_MAX).map(open).collect(),
                 total_trades: total,
                 next: (positions.end < total).then_some(positions.end),
                 applied_index: state.log.applied_index,

@@ -6,6 +6,7 @@
 use super::{Admissions, Change, Due, Standing};
 use crate::clock::Clock;
 use crate::identity::attester::Attester;
+use crate::observe::messages::Severity;
 use rand_core::{OsRng, RngCore};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -227,6 +228,14 @@ impl Appraiser {
             hash: block.hash.0,
         };
         Ok((nonce, block.time))
+    }
+}
+
+/// The log level of [`line()`].
+pub(crate) fn severity(change: &Change) -> Severity {
+    match change.standing {
+        Standing::Admitted => Severity::Debug,
+        Standing::Pending | Standing::Refused | Standing::Unattested => Severity::Warn,
     }
 }
 
