@@ -54,7 +54,6 @@ struct List {
 /// The response that the order alone would have had, with its HTTP status as a field.
 #[derive(Serialize)]
 #[serde(untagged)]
-#[expect(clippy::large_enum_variant, reason = "most rows are trades")]
 enum Row {
     Trade {
         idempotency_hit: bool,
