@@ -24,9 +24,6 @@ pub struct Terms {
     pub name: Option<WishName>,
 }
 
-/// [`Note::read`] or [`Note::read_level_2`].
-pub(crate) type ReadNote = fn(&mut Reader<'_>) -> Result<Note, BadBytes>;
-
 impl Terms {
     pub(crate) fn write(&self, w: Writer) -> Writer {
         let price = self.price.map_or(0, |price| price.0.get());
@@ -34,12 +31,12 @@ impl Terms {
         self.note.write(w.u64(price).u64(name))
     }
 
-    pub(crate) fn read(r: &mut Reader<'_>, read_note: ReadNote) -> Result<Self, BadBytes> {
+    pub(crate) fn read(r: &mut Reader<'_>) -> Result<Self, BadBytes> {
         let (price, name) = (r.u64("price")?, r.u64("name of the wish")?);
         Ok(Self {
             price: NonZeroU64::new(price).map(Price),
             name: NonZeroU64::new(name).map(WishName),
-            note: read_note(r)?,
+            note: Note::read(r)?,
         })
     }
 }

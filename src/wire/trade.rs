@@ -4,7 +4,7 @@
 use crate::bytes::{BadBytes, Reader, Writer};
 use crate::ids::{ClusterId, Incarnation, Token};
 use crate::key::{SessionKey, SessionPublic};
-use crate::terms::{LINE_LEN_MAX, Note, ReadNote, Terms};
+use crate::terms::{LINE_LEN_MAX, Terms};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 use sha2::{Digest, Sha256};
 use std::fmt;
@@ -120,7 +120,7 @@ pub enum BadOffer {
 }
 
 impl Offer {
-    /// The size of the longest offer in a message. An offer without a note has 82 bytes.
+    /// The size of the longest offer as it is signed. An offer without a note has 82 bytes.
     pub const LEN_MAX: usize = 84 + LINE_LEN_MAX;
 
     /// Who gives.
@@ -218,15 +218,6 @@ impl Offer {
 
     /// Reads an offer whose note fits feature level 1.
     pub(crate) fn read(r: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        Self::read_with(r, Note::read)
-    }
-
-    /// Reads an offer with any note.
-    pub fn read_level_2(r: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        Self::read_with(r, Note::read_level_2)
-    }
-
-    fn read_with(r: &mut Reader<'_>, read_note: ReadNote) -> Result<Self, BadBytes> {
         let id = TradeId {
             proposer: Token(r.u64("proposer")?),
             incarnation: Incarnation(r.u64("proposer's incarnation")?),
@@ -258,7 +249,7 @@ impl Offer {
                 }
                 (incarnation, sequence) => Some((Incarnation(incarnation), sequence)),
             },
-            terms: Terms::read(r, read_note)?,
+            terms: Terms::read(r)?,
         })
     }
 }

@@ -98,7 +98,7 @@ impl Note {
         fits_level_1(self.as_str())
     }
 
-    /// Each note has one encoding, which is level 1's if the note fits it.
+    /// The bytes that are signed: level 1's if the note fits it, and otherwise a form that level 1 rejects.
     pub(crate) fn write(&self, w: Writer) -> Writer {
         let text = self.as_str();
         match fits_level_1(text) {
@@ -111,18 +111,6 @@ impl Note {
     pub(crate) fn read(r: &mut Reader<'_>) -> Result<Self, BadBytes> {
         let note = r.text("note")?.parse();
         note.map_err(|_| BadBytes::Text { field: "note" })
-    }
-
-    /// Reads any note.
-    pub(crate) fn read_level_2(r: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        let (len, is_marked) = match r.u8("note")? {
-            LEVEL_2_MARKER => (r.u16("note")?, true),
-            len => (len.into(), false),
-        };
-        let text = std::str::from_utf8(r.take("note", len.into())?).ok();
-        text.filter(|text| fits_level_1(text) != is_marked)
-            .and_then(|text| Self::from_line(text).ok())
-            .ok_or(BadBytes::Text { field: "note" })
     }
 }
 
@@ -297,15 +285,13 @@ mod tests {
     }
 
     #[test]
-    fn only_level_2_reads_a_note_that_level_1_cannot_carry() {
+    fn a_wide_note_is_signed_whole_and_level_1_rejects_it() {
         for text in level_2_notes() {
             let note = Note::from_line(&text).expect(&text);
             assert_eq!((note.as_str(), note.fits_level_1()), (&*text, false));
             assert!(text.parse::<Note>().is_err(), "{text:?}");
             let bytes = note.write(Writer::new()).done();
-            let mut reader = Reader::new(&bytes);
-            assert_eq!(Note::read_level_2(&mut reader), Ok(note));
-            assert_eq!(reader.end(), Ok(()));
+            assert!(bytes.ends_with(text.as_bytes()), "{text:?}");
             // Other fields follow a note in a message.
             let padded = [bytes, vec![b'x'; 300]].concat();
             assert!(Note::read(&mut Reader::new(&padded)).is_err(), "{text:?}");
@@ -314,23 +300,9 @@ mod tests {
 
     #[test]
     fn a_note_has_one_encoding() {
-        let read = |bytes: &[u8]| Note::read_level_2(&mut Reader::new(bytes)).ok();
         let encoded = |text| Note::from_line(text).unwrap().write(Writer::new()).done();
         assert_eq!(encoded("hi"), b"\x02hi");
         assert_eq!(encoded("-5"), b"\xff\x00\x02-5");
-        assert_eq!(read(b"\x02hi"), "hi".parse().ok());
-        let too_long = [&b"\xff\x01\x01"[..], &[b'x'; 257]].concat();
-        for bad in [
-            &b"\xff\x00\x02hi"[..],
-            b"\x02-5",
-            b"\xff\x00\x00",
-            b"\xff\x00\x02-\n",
-            b"\xff\x00\x02-\xff",
-            b"\xff\x00\x03-5",
-            &too_long,
-        ] {
-            assert_eq!(read(bad), None, "{bad:?}");
-        }
     }
 
     #[test]
