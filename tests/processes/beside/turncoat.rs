@@ -79,8 +79,11 @@ async fn overheard(
         let Ok(frame) = member.unseal(&bytes, group, listed, &Windows::default()) else {
             continue;
         };
-        let opened = member.open(&frame, listed, &mut Windows::default())?;
-        if let Message::TradeConfirm(confirm) = opened.value() {
+        let message = match synod_wire::batch::is_batch(&frame) {
+            true => member.open_batch(&frame, listed)?.summary().clone(),
+            false => (member.open(&frame, listed, &mut Windows::default())?).into_value(),
+        };
+        if let Message::TradeConfirm(confirm) = message {
             return Ok(Settlement {
                 offer: confirm.offer,
                 offered: confirm.offered,

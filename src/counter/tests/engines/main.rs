@@ -1,6 +1,7 @@
 //! Engines that really run, several in one process, over a network that can be broken.
 #![allow(clippy::unwrap_used)] // helpers of tests
 
+mod batches;
 mod changes;
 mod clients;
 mod cold_start;

@@ -79,7 +79,7 @@ impl World {
         all
     }
 
-    fn lines_with(&self, text: &str) -> usize {
+    pub fn lines_with(&self, text: &str) -> usize {
         self.trace.iter().filter(|line| line.contains(text)).count()
     }
 

@@ -2,7 +2,7 @@
 //! the entry, telling people. Whoever wanted the trade and was not answered asks again under the same name: it is settled once. So it is when the machine loses
 //! its power while the disk syncs the wish, and the offer has left.
 
-use crate::world::{World, cluster};
+use crate::world::{Mode, World, cluster};
 use synod_ledger::{
     Decision, Effect, Event, Facts, Identity, Intent, Ledger, News, Settings, Wish,
 };
@@ -16,8 +16,8 @@ const LEADER: Token = Token(3);
 const HEALED_MS: u64 = 60_000;
 
 /// False: the trade had ended before there was anything left to interrupt.
-fn dies_after(victim: Token, effects: u64, side: Side, dark: bool) -> bool {
-    let mut world = World::new(3, effects);
+fn dies_after(mode: Mode, victim: Token, effects: u64, side: Side, dark: bool) -> bool {
+    let mut world = World::in_mode(mode, 3, effects, Settings::default());
     (world.fuse, world.dark) = (Some((victim, effects)), dark);
     let (from, with) = match side {
         Side::Sell => (PAYER, PAYEE),
@@ -66,10 +66,14 @@ fn dies_after(victim: Token, effects: u64, side: Side, dark: bool) -> bool {
 }
 
 fn all_die_at_each_step(dark: bool) {
-    for side in [Side::Sell, Side::Buy] {
+    let modes = [Mode::Single, Mode::Batches];
+    for (mode, side) in modes
+        .map(|mode| [(mode, Side::Sell), (mode, Side::Buy)])
+        .concat()
+    {
         for victim in [PAYER, PAYEE, LEADER] {
             let steps = (0..)
-                .take_while(|step| dies_after(victim, *step, side, dark))
+                .take_while(|step| dies_after(mode, victim, *step, side, dark))
                 .count();
             println!("{side:?}: {victim} died at each of {steps} steps");
             assert!(steps >= 3, "{side:?}, {victim}: {steps} steps");

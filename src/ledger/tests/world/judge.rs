@@ -1,7 +1,8 @@
 //! Follows what one node says it has delivered and compares it with what the authors had delivered when they spoke.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use synod_ledger::{Accounts, News};
+use synod_wire::batch::BatchFrame;
 use synod_wire::{Clock, Incarnation, Message, Tick, Token, TradeId};
 
 /// Every causal message that was ever said, by author and number, with its clock.
@@ -10,9 +11,22 @@ pub struct Said {
     clocks: BTreeMap<(Token, Tick), Clock>,
     requests: BTreeMap<TradeId, Tick>,
     answers: BTreeMap<(TradeId, Token), Vec<Tick>>,
+    /// The trades that follow the first one of a batch, by author and message.
+    followers: BTreeSet<(Token, Tick, TradeId)>,
 }
 
 impl Said {
+    pub fn note_batch(&mut self, frame: &BatchFrame) {
+        let (from, tick) = (frame.from(), frame.tick());
+        if self.clocks.contains_key(&(from, tick)) {
+            return;
+        }
+        self.note(from, frame.summary());
+        for id in frame.batch().ids().skip(1) {
+            self.followers.insert((from, tick, id));
+        }
+    }
+
     pub fn note(&mut self, from: Token, message: &Message) {
         let Some(clock) = message.clock() else {
             return;
@@ -61,16 +75,22 @@ impl Judge {
         news: &News,
     ) {
         let (me, mine) = me;
-        let (author, ticks) = match news {
-            News::Offered { offer, .. } | News::OfferedAnew { offer, .. } => {
-                (me, vec![said.requests[&offer.id]])
+        let (author, id) = match news {
+            News::Offered { offer, .. } | News::OfferedAnew { offer, .. } | News::Heard(offer) => {
+                (offer.id.proposer, offer.id)
             }
-            News::Heard(offer) => (offer.id.proposer, vec![said.requests[&offer.id]]),
-            News::Answered(offer, reply) => {
-                let speaker = offer.speaker(*reply);
-                (speaker, said.answers[&(offer.id, speaker)].clone())
-            }
+            News::Answered(offer, reply) => (offer.speaker(*reply), offer.id),
             _ => return,
+        };
+        if said
+            .followers
+            .contains(&(author, self.delivered.tick(author), id))
+        {
+            return;
+        }
+        let ticks = match news {
+            News::Answered(..) => said.answers[&(id, author)].clone(),
+            _ => vec![said.requests[&id]],
         };
         let before = self.delivered.tick(author);
         let listed = accounts.session(author).map(|s| s.incarnation);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use synod_ledger::{Accounts, Session, Settlement, Window};
+use synod_wire::batch::Batch;
 use synod_wire::{Incarnation, Token};
 
 #[derive(Clone)]
@@ -11,6 +12,7 @@ pub enum Entry {
     Term,
     Members(BTreeMap<Token, Session>),
     Settle(Settlement),
+    Batches(Vec<Batch>),
     Close(Token, Incarnation, u64),
     /// Feature level 2 begins.
     Raise(Window),
@@ -46,6 +48,16 @@ impl Log {
                 let judged = accounts.settle(place as u64 + 1, *time, settlement);
                 let wrong = matches!(judged, synod_ledger::Judgement::Wrong(_));
                 assert!(!wrong, "an honest leader wrote {settlement:?}: {judged:?}");
+            }
+            Entry::Batches(batches) => {
+                assert!(
+                    self.entries[..place]
+                        .iter()
+                        .any(|(_, it)| matches!(it, Entry::Raise(_))),
+                    "an honest leader wrote a batch at level 1"
+                );
+                let settled = accounts.settle_batches(place as u64 + 1, *time, batches);
+                assert_eq!(settled, Ok(()), "an honest leader wrote {batches:?}");
             }
             Entry::Close(token, incarnation, last) => accounts.close(*token, *incarnation, *last),
         }

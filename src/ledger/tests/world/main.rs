@@ -4,12 +4,15 @@
 #![allow(clippy::unwrap_used)] // tests: a panic is the report
 
 mod archive;
+mod batch_attacks;
+mod batches;
 mod deaths;
 mod dice;
 mod forger;
 mod judge;
 mod limits;
 mod log;
+mod news;
 mod seeds;
 mod stories;
 mod story;

@@ -1,10 +1,10 @@
 //! Random histories: loss, doubling, reordering, restarts, changes of the leader. Nothing may break at any step (the
 //! world asserts sums and causal order), and when the network is well again everything is decided and at rest.
 
-use crate::world::{World, cluster};
+use crate::world::{Mode, World, cluster};
 use std::collections::{BTreeMap, BTreeSet};
-use synod_ledger::{Decision, Intent, Settings, Wish};
-use synod_wire::terms::WishName;
+use synod_ledger::{Decision, Event, Intent, Settings, Wish, Word};
+use synod_wire::terms::{Note, WishName};
 use synod_wire::trade::Side;
 use synod_wire::{Terms, Token, Wh};
 
@@ -19,15 +19,20 @@ struct Run {
 
 impl Run {
     fn new(seed: u64) -> Self {
+        Self::in_mode(Mode::Single, seed)
+    }
+
+    fn in_mode(mode: Mode, seed: u64) -> Self {
         let nodes = 3 + seed % 3;
         let settings = Settings {
             offer_ttl_ms: 8_000,
             gap_ttl_ms: 3_000,
             // small enough to be reached
             held_per_author_max: 6,
+            owner_decides: mode != Mode::Single && seed % 4 == 3,
             ..Settings::default()
         };
-        let mut world = World::with(nodes, seed, settings);
+        let mut world = World::in_mode(mode, nodes, seed, settings);
         world.delay_max_ms = 60;
         Self { world, wishes: 0 }
     }
@@ -110,6 +115,41 @@ impl Run {
                 );
             }
             _ => {}
+        }
+    }
+
+    /// Lists of requests, some with keys or long notes, and decisions about single open trades.
+    fn trouble_with_lists(&mut self) {
+        let (tokens, dice) = (self.world.tokens(), &mut self.world.dice);
+        let token = dice.one_of(&tokens);
+        if dice.percent(40) {
+            let len = dice.between(2, 12);
+            let wish = |_| Wish {
+                side: dice.one_of(&[Side::Sell, Side::Buy]),
+                with: dice.one_of(&tokens),
+                amount: Wh(dice.between(1, 30_000)),
+                terms: Terms {
+                    price: None,
+                    note: Note::from_line(dice.one_of(&["", "", "roof", "say \"hi\""])).unwrap(),
+                    name: (dice.percent(30))
+                        .then(|| WishName::of(&dice.between(0, 40).to_string())),
+                },
+            };
+            let wishes: Vec<_> = (0..len).map(wish).collect();
+            return self.world.ask_all(token, &wishes);
+        }
+        let ledger = self.world.nodes[&token].ledger.iter();
+        let open: Vec<_> = ledger
+            .flat_map(|it| it.open())
+            .map(|it| it.offer.id)
+            .collect();
+        for _ in 0..open.len().min(4) {
+            let id = self.world.dice.one_of(&open);
+            let word = self
+                .world
+                .dice
+                .one_of(&[Word::Accept, Word::Reject, Word::Cancel]);
+            self.world.tell(token, Event::Say { id, word });
         }
     }
 
@@ -263,6 +303,56 @@ fn no_request_is_decided_twice_while_trades_are_archived() {
     assert!(archived > 500 && repeated > 50, "{archived}, {repeated}");
 }
 
+/// Even seeds start at level 2. Odd ones raise the level at a random moment, and keep almost no records in memory.
+fn survive_in_batches(seeds: std::ops::Range<u64>) {
+    let (mut outcomes, mut shared_entries) = (BTreeSet::new(), 0);
+    for seed in seeds {
+        eprintln!("seed {seed}");
+        let is_raised_later = seed % 2 == 1;
+        let mode = [Mode::Batches, Mode::BatchesLater][usize::from(is_raised_later)];
+        let (mut run, mut outboxes) = (Run::in_mode(mode, seed), BTreeMap::new());
+        let mut raise_at = is_raised_later.then(|| run.world.dice.between(0, TROUBLE_MS / 2));
+        run.world.log_places = if seed % 5 == 0 { 2 } else { usize::MAX };
+        while run.world.now < TROUBLE_MS {
+            if raise_at.take_if(|at| *at <= run.world.now).is_some() {
+                run.world.raise(usize::try_from(seed % 5).unwrap());
+            }
+            run.trouble();
+            run.trouble_with_lists();
+            if is_raised_later {
+                run.trouble_with_archives(&mut outboxes);
+            }
+            let pause = run.world.dice.between(1, 40) * 5;
+            run.world.advance(pause);
+        }
+        for node in run.world.nodes.values_mut() {
+            node.archive.is_down = false;
+        }
+        run.heal();
+        if is_raised_later {
+            // An old outbox has its trades reported again.
+            run.world.decided.clear();
+        }
+        run.judge(seed);
+        let history = run.world.history(Token(1));
+        assert_eq!(history, run.world.history(Token(2)));
+        outcomes.extend(history.iter().map(|record| record.decision));
+        shared_entries += history
+            .windows(2)
+            .filter(|w| w[0].index == w[1].index)
+            .count();
+    }
+    assert!(
+        outcomes.len() >= 4 && shared_entries > 100,
+        "{outcomes:?}, {shared_entries}"
+    );
+}
+
+#[test]
+fn batches_are_decided_once_after_healing_and_across_a_level_raise() {
+    survive_in_batches(200..230);
+}
+
 #[test]
 fn seeds_0_to_29_decide_everything_after_healing() {
     survive(0..30);
@@ -329,5 +419,7 @@ fn further_seeds_decide_everything_after_healing() {
         std::env::var(name).map_or(or, |n| n.parse().expect("a number of seeds"))
     };
     let from = 1_000 + number("SYNOD_SEEDS_FROM", 0);
-    survive(from..from + number("SYNOD_SEEDS", 10));
+    let seeds = from..from + number("SYNOD_SEEDS", 10);
+    survive(seeds.clone());
+    survive_in_batches(seeds);
 }

@@ -1,10 +1,20 @@
 //! Every transcript in testdata, by the sentence it proves.
 
 use crate::story::check;
+use crate::world::Mode;
+
+/// Batches of one trade tell the same story. The forger of `forged.txt` answers in the single format only.
+fn check_both_formats(file: &str) {
+    check(file, Mode::Single);
+    check(file, Mode::BatchesLater);
+    if file != "forged.txt" {
+        check(file, Mode::Batches);
+    }
+}
 
 macro_rules! stories {
     ($($sentence:ident => $file:literal),* $(,)?) => {
-        $(#[test] fn $sentence() { check($file); })*
+        $(#[test] fn $sentence() { check_both_formats($file); })*
 
         #[test]
         #[allow(clippy::disallowed_methods)] // looks for transcripts that nobody runs

@@ -2,18 +2,18 @@
 //! saw instead, for a reader to agree or not.
 #![allow(clippy::disallowed_methods)] // reads the transcripts that it is asked to check
 
-use crate::world::{STEP_MS, World};
+use crate::world::{Mode, STEP_MS, World};
 use std::path::PathBuf;
 use synod_ledger::{Event, Word};
 use synod_wire::trade::Side;
 use synod_wire::{Token, Wh};
 
-pub fn check(name: &str) -> World {
+pub fn check(name: &str, mode: Mode) -> World {
     let path: PathBuf = [env!("CARGO_MANIFEST_DIR"), "testdata", name]
         .iter()
         .collect();
     let text = std::fs::read_to_string(&path).unwrap_or_else(|why| panic!("{name}: {why}"));
-    let mut world = World::new(3, 1);
+    let mut world = World::in_mode(mode, 3, 1, Default::default());
     let mut seen = String::new();
     for block in text.split("\n\n").filter(|b| !b.trim().is_empty()) {
         let commands = block.split("\n----").next().unwrap_or_default();
@@ -27,7 +27,7 @@ pub fn check(name: &str) -> World {
         seen.push('\n');
     }
     let seen = seen.trim_end().to_owned() + "\n";
-    if std::env::var_os("STORIES").is_some_and(|v| v == "write") {
+    if mode == Mode::Single && std::env::var_os("STORIES").is_some_and(|v| v == "write") {
         std::fs::write(&path, &seen).unwrap();
     } else {
         assert_eq!(
@@ -68,7 +68,7 @@ fn obey(world: &mut World, command: &str) {
     match *verb {
         "nodes" => {
             let trace = std::mem::take(&mut world.trace);
-            *world = World::new(number(0), 1);
+            *world = World::in_mode(world.mode, number(0), 1, Default::default());
             world.trace = trace;
         }
         "kept" => {
@@ -76,7 +76,7 @@ fn obey(world: &mut World, command: &str) {
                 kept_per_author_max: rest[0].parse().unwrap(),
                 ..world.settings.clone()
             };
-            *world = World::with(3, 1, settings);
+            *world = World::in_mode(world.mode, 3, 1, settings);
         }
         "sell" | "buy" => {
             let side = if *verb == "sell" {
@@ -91,7 +91,7 @@ fn obey(world: &mut World, command: &str) {
                 owner_decides: true,
                 ..world.settings.clone()
             };
-            *world = World::with(3, 1, settings);
+            *world = World::in_mode(world.mode, 3, 1, settings);
         }
         "accept" => say(world, tokens[0], rest[1], Word::Accept),
         "reject" => say(world, tokens[0], rest[1], Word::Reject),

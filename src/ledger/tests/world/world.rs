@@ -5,13 +5,15 @@ use crate::dice::Dice;
 use crate::judge::{Judge, Said};
 use crate::log::{Entry, Log};
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use synod_ledger::{
-    Accounts, Effect, Event, Facts, Heard, Hearsay, Identity, Intent, Ledger, News, Session,
-    Settings, Wish,
+    Accounts, Effect, Event, Facts, Heard, Hearsay, Identity, Intent, Ledger, Output, Session,
+    Settings, Window, Wish,
 };
+use synod_wire::batch::{BatchFrame, is_batch};
 use synod_wire::seal::{Opener, Sealer, Sessions, Windows};
-use synod_wire::trade::{Reply, Side};
+use synod_wire::trade::Side;
 use synod_wire::{
     Authentic, ClusterId, Hash, Incarnation, Message, SessionKey, SessionPublic, Token, Wh,
 };
@@ -55,13 +57,26 @@ pub struct Node {
 )]
 pub enum Due {
     Frame(Token, Arc<Authentic<Message>>, Vec<u8>),
+    Batch(Token, Arc<BatchFrame>),
     /// Reaches the log only if its author is still in office.
     Entry(Token, Incarnation, Entry),
     /// How far the others are, for whoever asked.
     Clocks(Token),
 }
 
+/// How the nodes trade.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    /// One by one, at every level.
+    Single,
+    /// In batches, once the level has been raised.
+    BatchesLater,
+    /// In batches from the start.
+    Batches,
+}
+
 pub struct World {
+    pub mode: Mode,
     pub now: u64,
     pub dice: Dice,
     pub settings: Settings,
@@ -86,13 +101,14 @@ pub struct World {
     /// Somebody says what is no news: what is delivered cannot be told from the news alone.
     pub forged: bool,
     opened: BTreeMap<Vec<u8>, Arc<Authentic<Message>>>,
+    pub batches: BTreeMap<Vec<u8>, Arc<BatchFrame>>,
     /// Who dies after so many more of his effects.
     pub fuse: Option<(Token, u64)>,
     /// His machine loses its power then.
     pub dark: bool,
 }
 
-struct Only(Token, Incarnation, SessionPublic);
+pub struct Only(pub Token, pub Incarnation, pub SessionPublic);
 
 impl Sessions for Only {
     fn session(&self, token: Token) -> Option<(Incarnation, SessionPublic)> {
@@ -114,7 +130,13 @@ impl World {
     }
 
     pub fn with(nodes: u64, seed: u64, settings: Settings) -> Self {
+        Self::in_mode(Mode::Single, nodes, seed, settings)
+    }
+
+    pub fn in_mode(mode: Mode, nodes: u64, seed: u64, settings: Settings) -> Self {
         let mut world = Self {
+            mode,
+            batches: BTreeMap::new(),
             now: 0,
             dice: Dice::new(seed),
             settings,
@@ -143,6 +165,10 @@ impl World {
             world.add(token);
         }
         world.write_members();
+        if mode == Mode::Batches {
+            let window = Window::new(NonZeroUsize::new(1_024).unwrap(), 2_048);
+            world.log.write(0, Entry::Raise(window));
+        }
         for token in world.tokens() {
             world.boot(token);
             world.catch_up(token);
@@ -189,7 +215,7 @@ impl World {
 
     /// The process begins: an empty replica, the durable outbox, the session that is registered.
     pub fn boot(&mut self, token: Token) {
-        let settings = self.settings.clone();
+        let (settings, mode) = (self.settings.clone(), self.mode);
         let node = self.node(token);
         let me = Identity {
             token,
@@ -205,7 +231,10 @@ impl World {
         node.judge = Judge::default();
         node.skipped = 0;
         node.ticked_at_entry = 0;
-        node.ledger = Some(Ledger::new(settings, me));
+        node.ledger = Some(match mode {
+            Mode::Single => Ledger::new(settings, me),
+            Mode::BatchesLater | Mode::Batches => Ledger::with_batches(settings, me),
+        });
         let (intents, told) = (node.outbox.clone(), node.told);
         if let Some(told) = told {
             self.tell(token, Event::Told(told));
@@ -381,6 +410,7 @@ impl World {
                     self.tell(to, Event::Frame { message, bytes });
                 }
             }
+            Due::Batch(to, frame) => self.receive(to, &frame),
             Due::Entry(author, incarnation, entry) => {
                 let same = self.nodes[&author].incarnation == incarnation;
                 if self.leader == Some(author) && same {
@@ -430,16 +460,21 @@ impl World {
     }
 
     pub fn tell(&mut self, token: Token, event: Event) {
+        self.act(token, |world| world.deliver(token, event));
+    }
+
+    /// Lets `input` call a running node's ledger, and carries out what that wants.
+    pub fn act(&mut self, token: Token, input: impl FnOnce(&mut Self)) {
         let (now, wall_ms) = (self.now, self.wall(token));
         let node = self.nodes.get_mut(&token).unwrap();
         let Some(ledger) = &mut node.ledger else {
             return;
         };
         ledger.set_wall_clock(now, wall_ms);
-        self.deliver(token, event);
+        input(self);
         let node = self.nodes.get_mut(&token).unwrap();
         let ledger = node.ledger.as_mut().unwrap();
-        let effects: Vec<Effect> = std::iter::from_fn(|| ledger.poll()).collect();
+        let outputs: Vec<Output> = std::iter::from_fn(|| ledger.poll_output()).collect();
         let (clock, skipped) = (ledger.clock().clone(), ledger.stats().skipped);
         // a gap that became history in this very step: its deliveries cannot be told apart
         let blind = node.skipped != skipped || self.forged;
@@ -448,8 +483,8 @@ impl World {
             node.judge.take_over(&clock);
         }
         let mut not_taken = Vec::new();
-        for effect in effects {
-            if let (Effect::News(news), false) = (&effect, blind) {
+        for output in outputs {
+            if let (Output::Effect(Effect::News(news)), false) = (&output, blind) {
                 let node = self.nodes.get_mut(&token).unwrap();
                 let me = (token, node.incarnation);
                 node.judge.check(me, &self.said, &node.accounts, news);
@@ -460,14 +495,16 @@ impl World {
                     false => self.kill(token),
                 };
             }
-            match &effect {
-                // as the driver does: none overtakes one that found no place
-                Effect::Settle(s) if !not_taken.is_empty() || !self.has_place() => {
-                    not_taken.push(s.offer.id);
-                }
-                _ => self.perform(token, effect),
+            // as the driver does: none overtakes one that found no place
+            let is_full = !not_taken.is_empty() || !self.has_place();
+            match output {
+                Output::Effect(Effect::Settle(s)) if is_full => not_taken.push(s.offer.id),
+                Output::Settle(batch) if is_full => not_taken.extend(batch.ids()),
+                Output::Effect(effect) => self.perform(token, effect),
+                other => self.perform_batched(token, other),
             }
         }
+        self.check_totals(token);
         let node = self.node(token);
         if let Some(ledger) = &mut node.ledger {
             ledger.not_taken(now, &not_taken);
@@ -503,8 +540,13 @@ impl World {
             Effect::Note(intents) => self.node(token).outbox = intents,
             Effect::Told(index) => self.node(token).told = Some(index),
             Effect::Spread { frame, .. } => {
-                let message = self.open(token, &frame);
-                self.said.note(token, message.value());
+                if is_batch(&frame) {
+                    let opened = self.open_batch(token, &frame);
+                    self.said.note_batch(&opened);
+                } else {
+                    let message = self.open(token, &frame);
+                    self.said.note(token, message.value());
+                }
                 for to in self.tokens().into_iter().filter(|to| *to != token) {
                     self.send(token, to, &frame);
                 }
@@ -558,51 +600,12 @@ impl World {
         self.log_places == usize::MAX || entries.count() < self.log_places
     }
 
-    fn propose(&mut self, token: Token, entry: Entry) {
+    pub fn propose(&mut self, token: Token, entry: Entry) {
         if self.dice.percent(self.log_loss_percent) {
             return;
         }
         let incarnation = self.nodes[&token].incarnation;
         self.later(10, Due::Entry(token, incarnation, entry));
-    }
-
-    fn hear(&mut self, token: Token, news: &News) {
-        if let News::Decided { record, .. } = news {
-            self.decided.entry(token).or_default().push(record.offer.id);
-        }
-        let line = match news {
-            News::Offered { offer, .. } => {
-                let (side, amount, with) = (offer.side.name(), offer.amount, offer.with);
-                format!("offers {}: {side} {amount} with {with}", offer.id)
-            }
-            News::AskedBefore { offer, .. } => format!("was asked before: {}", offer.id),
-            News::Declined { why, .. } => format!("declined: {why}"),
-            News::Heard(offer) => format!("hears {}", offer.id),
-            News::Asks(offer) => format!("asks its owner about {}", offer.id),
-            News::Answered(offer, Reply::Accepted) => {
-                format!("{} accepted", offer.id)
-            }
-            News::Answered(offer, Reply::Refused(why)) => {
-                format!("{} refused: {}", offer.id, why.reason())
-            }
-            News::Decided { record, .. } => {
-                let (payer, payee) = (record.payer_after, record.payee_after);
-                let name = record.decision.name();
-                format!("{} {name}; payer {payer}, payee {payee}", record.offer.id)
-            }
-            News::OfferedAnew { void, offer } => format!("offers {void} anew as {}", offer.id),
-            News::Void(offer) => format!("{} is void", offer.id),
-            News::Outdone { offer, by } => {
-                let (mine, other) = (offer.amount, by.amount);
-                format!(
-                    "{} of {mine} refused: the log decided another one, of {other}",
-                    offer.id
-                )
-            }
-            News::HeldBack { from, sequence } => format!("holds back {from}:{sequence}"),
-            News::Refused { from, why } => format!("refuses {from}: {why}"),
-        };
-        self.note(format!("{token}: {line}"));
     }
 
     pub fn open(&mut self, from: Token, frame: &[u8]) -> Arc<Authentic<Message>> {
@@ -637,7 +640,10 @@ impl World {
         if self.cut.contains(&(by, to)) || self.dice.percent(self.loss_percent) {
             return;
         }
-        let message = self.open(author, frame);
+        let due = match is_batch(frame) {
+            true => Due::Batch(to, self.open_batch(author, frame)),
+            false => Due::Frame(to, self.open(author, frame), frame.to_vec()),
+        };
         let copies = if self.dice.percent(self.double_percent) {
             2
         } else {
@@ -645,41 +651,12 @@ impl World {
         };
         for _ in 0..copies {
             let delay = self.dice.between(self.delay_min_ms, self.delay_max_ms);
-            self.later(delay, Due::Frame(to, message.clone(), frame.to_vec()));
+            self.later(delay, due.clone());
         }
     }
 
     fn later(&mut self, delay: u64, due: Due) {
         self.counter += 1;
         self.due.insert((self.now + delay, self.counter), due);
-    }
-
-    /// Everything is decided, delivered and forgotten, and nobody wants to be woken.
-    pub fn unrest(&self) -> Vec<String> {
-        let mut found = Vec::new();
-        for (token, node) in &self.nodes {
-            let Some(ledger) = &node.ledger else {
-                continue;
-            };
-            let open: Vec<String> = ledger.open().map(|t| t.offer.id.to_string()).collect();
-            let reserved = ledger.reserved(&node.accounts);
-            if !open.is_empty()
-                || ledger.buffered() > 0
-                || !node.outbox.is_empty()
-                || reserved != Wh(0)
-            {
-                let (held, kept) = (ledger.buffered(), node.outbox.len());
-                found.push(format!(
-                    "{token}: open {open:?}, {held} held, {kept} in the outbox, {reserved} reserved"
-                ));
-            }
-            if node.applied < self.log.entries.len() {
-                found.push(format!("{token}: its log is behind"));
-            }
-            if ledger.deadline() != u64::MAX {
-                found.push(format!("{token}: wants a tick at {}", ledger.deadline()));
-            }
-        }
-        found
     }
 }

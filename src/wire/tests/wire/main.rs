@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)] // tests: a panic is the report
 
 mod ballots;
+mod batches;
 mod bytes;
 mod causal;
 mod clocks;

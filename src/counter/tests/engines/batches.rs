@@ -1,0 +1,87 @@
+//! Batches of trades in the log of three engines: one entry decides them all, and each has a receipt of its own.
+
+use crate::trades::trade;
+use crate::world::*;
+use std::ops::Range;
+use synod_counter::{AlarmKind, Command, Replica, Response, SETTLE_BATCHES_MAX};
+use synod_ledger::WrongTrade;
+use synod_log::{Outcome, Proposal};
+use synod_proof::{Operation, Series};
+use synod_wire::batch::Batch;
+use synod_wire::seal::Sealer;
+use synod_wire::terms::Note;
+use synod_wire::trade::Reply;
+use synod_wire::{Clock, Incarnation, Offer, Token, Wh};
+
+/// Node 1 sells node 2 one Wh for each sequence. `signer` signs the offers.
+fn agreed(sequences: Range<u64>, signer: u64) -> Batch {
+    let mut template = trade(1).offer;
+    template.amount = Wh(1);
+    template.terms.note = Note::from_line("say \"hi\"").unwrap();
+    let number = |sequence| {
+        let mut offer = template;
+        offer.id.sequence = sequence;
+        offer
+    };
+    let offers: Vec<Offer> = sequences.map(number).collect();
+    let sealer = |token| Sealer::new(CLUSTER, Token(token), Incarnation(1));
+    let offered = sealer(1).seal_offers(&key(signer), Clock::default(), &offers);
+    let (offered, replies) = (offered.unwrap(), vec![Some(Reply::Accepted); offers.len()]);
+    let answered = sealer(2).seal_answers(&key(2), Clock::default(), offered.batch(), replies);
+    answered.unwrap().batch().clone()
+}
+
+async fn settle(log: &Replica, batches: Vec<Batch>) -> Option<Response> {
+    let proposal = Proposal::Command(Command::SettleBatches(batches));
+    match log.propose(proposal, PATIENCE).await.ok()?.outcome {
+        Outcome::Applied(response) => Some(response),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_entry_of_batches_needs_level_2_settles_once_and_proves_each_trade() {
+    let world = World::born().await;
+    let leader = Replica::from(world.engine(1).clone());
+    let entry = vec![agreed(1..4, 1), agreed(4..9, 1)];
+    assert_eq!(settle(&leader, entry.clone()).await, None);
+    world.raise().await;
+    for decided in [8, 0] {
+        let response = settle(&leader, entry.clone()).await;
+        assert_eq!(response, Some(Response::Decided(decided)));
+    }
+    let good = agreed(9..11, 1);
+    for (entry, why) in [
+        (
+            vec![good.clone(), agreed(11..13, 3)],
+            WrongTrade::OfferSignature,
+        ),
+        (vec![good; SETTLE_BATCHES_MAX + 1], WrongTrade::Offer),
+    ] {
+        let Some(Response::Refused(alarm)) = settle(&leader, entry).await else {
+            panic!("an invalid entry took effect");
+        };
+        assert_eq!(alarm.kind, AlarmKind::WrongTrade(why));
+    }
+    world.agree(0).await;
+    for token in 1..=3 {
+        let log = Replica::from(world.engine(token).clone());
+        let accounts = log.read_local(|state| state.accounts.clone());
+        assert_eq!(accounts.balance(Token(2)), Some(Wh(100_008)));
+        for (position, record) in (0..).zip(accounts.trades()) {
+            assert_eq!(accounts.position(&record.offer.id), Some(position));
+            let id = log.find_operation(Series::Trades, position).await.unwrap();
+            let (operation, inclusion) = log.prove_operation(id, id.index).await.unwrap();
+            let Operation::Trade(proven) = operation else {
+                panic!("{operation:?}");
+            };
+            assert_eq!(
+                (proven.sequence, proven.note.as_str()),
+                (position + 1, "say \"hi\"")
+            );
+            assert_eq!((id.index, inclusion.position), (record.index, position + 1));
+            assert_eq!(record.root, accounts.trades()[7].root);
+        }
+        assert_ne!(accounts.trades()[0].root, synod_wire::Hash::ZERO);
+    }
+}
