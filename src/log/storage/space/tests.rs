@@ -181,3 +181,13 @@ fn what_waiting_does_not_mend_is_told_at_once() {
     assert!(done.is_err());
     assert_eq!((tries, room.full()), (1, None));
 }
+
+#[test]
+fn redb_cannot_write_to_the_journal() {
+    let (file, space) = (Arc::new(InMemoryBackend::new()), Arc::default());
+    let backend = Patient { file, space };
+    backend.set_len(2 * PADDING.end).unwrap();
+    let writes = |offset| backend.write(offset, &[1, 1]).is_ok();
+    assert!(writes(PADDING.start - 2) && writes(PADDING.end));
+    assert!(!writes(PADDING.start - 1) && !writes(PADDING.end - 1));
+}
