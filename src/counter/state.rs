@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use snapshot::Snapshot;
 use std::collections::VecDeque;
 use std::ops::Range;
-use synod_ledger::{Accounts, Decision, Judgement, Session, Settlement, WrongTrade};
+use synod_ledger::{Accounts, Decision, Judgement, Session, Settlement};
 use synod_log::{Context, Control, Event, FeatureLevel, LegacyFormat, StateMachine};
 use synod_proof::Series;
 use synod_wire::batch::Batch;
@@ -144,12 +144,13 @@ impl StateMachine for Counter {
 
     fn validate(command: &Command) -> Result<(), &'static str> {
         match command {
-            Command::Increment { .. }
-            | Command::Settle(_)
-            | Command::Close { .. }
-            | Command::SettleBatches(_) => {
+            Command::Increment { .. } | Command::Settle(_) | Command::Close { .. } => {
                 Err("only the leader writes this command, in an entry of its own")
             }
+            Command::SettleBatches(batches) => (1..=SETTLE_BATCHES_MAX)
+                .contains(&batches.len())
+                .then_some(())
+                .ok_or("the command has no batch of trades, or too many"),
             Command::Requests { requests, .. } => increments::are_valid(requests)
                 .then_some(())
                 .ok_or("the batch is empty or too long, or has an invalid count"),
@@ -165,9 +166,13 @@ impl StateMachine for Counter {
         }
     }
 
-    /// The first command of a term fixes the leader's wallet, so no other member may submit one that names it.
+    /// The first command of a term fixes the leader's wallet, so no other member may submit one that names it. The
+    /// order of settlements is the leader's too.
     fn is_packed(command: &Command) -> bool {
-        matches!(command, Command::Requests { .. })
+        matches!(
+            command,
+            Command::Requests { .. } | Command::SettleBatches(_)
+        )
     }
 
     fn apply(&mut self, context: &mut Context, command: Command) -> Response {
@@ -288,9 +293,6 @@ impl Counter {
         batches: &[Batch],
     ) -> Result<Response, AlarmKind> {
         context.notify();
-        if !(1..=SETTLE_BATCHES_MAX).contains(&batches.len()) {
-            return Err(AlarmKind::WrongTrade(WrongTrade::Offer));
-        }
         let (index, position) = (context.index(), self.accounts.trades_total());
         let settled = (self.accounts).settle_batches(index, context.time_ms(), batches);
         settled.map_err(AlarmKind::WrongTrade)?;

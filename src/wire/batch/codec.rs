@@ -92,7 +92,12 @@ impl Offers {
             };
             // A leaf writes a missing first id as zeros, so no first id may have the sequence 0.
             let is_numbered = |id: TradeId| (1..=SEQUENCE_MAX).contains(&id.sequence);
-            if offer.check().is_err() || !is_numbered(id) || !is_numbered(offer.wish()) {
+            let is_canonical = rest.len() - more.len() == encoded_len(&offer);
+            if offer.check().is_err()
+                || !is_canonical
+                || !is_numbered(id)
+                || !is_numbered(offer.wish())
+            {
                 return Err(invalid("offer", list.len()));
             }
             list.push(offer);

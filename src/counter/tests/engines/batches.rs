@@ -51,18 +51,20 @@ async fn an_entry_of_batches_needs_level_2_settles_once_and_proves_each_trade() 
         assert_eq!(response, Some(Response::Decided(decided)));
     }
     let good = agreed(9..11, 1);
-    for (entry, why) in [
-        (
-            vec![good.clone(), agreed(11..13, 3)],
-            WrongTrade::OfferSignature,
-        ),
-        (vec![good; SETTLE_BATCHES_MAX + 1], WrongTrade::Offer),
-    ] {
-        let Some(Response::Refused(alarm)) = settle(&leader, entry).await else {
-            panic!("an invalid entry took effect");
-        };
-        assert_eq!(alarm.kind, AlarmKind::WrongTrade(why));
+    let entry = vec![good.clone(), agreed(11..13, 3)];
+    let Some(Response::Refused(alarm)) = settle(&leader, entry).await else {
+        panic!("an invented batch took effect");
+    };
+    assert_eq!(
+        alarm.kind,
+        AlarmKind::WrongTrade(WrongTrade::OfferSignature)
+    );
+    for count in [0, SETTLE_BATCHES_MAX + 1] {
+        assert_eq!(settle(&leader, vec![good.clone(); count]).await, None);
     }
+    let follower = Replica::from(world.engine(2).clone());
+    let submitted = follower.submit(Command::SettleBatches(vec![good])).await;
+    assert!(submitted.is_err(), "only the leader settles: {submitted:?}");
     world.agree(0).await;
     for token in 1..=3 {
         let log = Replica::from(world.engine(token).clone());
@@ -84,4 +86,5 @@ async fn an_entry_of_batches_needs_level_2_settles_once_and_proves_each_trade() 
         }
         assert_ne!(accounts.trades()[0].root, synod_wire::Hash::ZERO);
     }
+    world.end().await;
 }

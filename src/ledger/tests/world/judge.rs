@@ -11,8 +11,8 @@ pub struct Said {
     clocks: BTreeMap<(Token, Tick), Clock>,
     requests: BTreeMap<TradeId, Tick>,
     answers: BTreeMap<(TradeId, Token), Vec<Tick>>,
-    /// The trades that follow the first one of a batch, by author and message.
-    followers: BTreeSet<(Token, Tick, TradeId)>,
+    /// The trades that follow the first one of a batch, by author and message, and whether it has answers.
+    followers: BTreeSet<(Token, Tick, bool, TradeId)>,
 }
 
 impl Said {
@@ -22,8 +22,9 @@ impl Said {
             return;
         }
         self.note(from, frame.summary());
+        let is_answer = frame.batch().answerer().is_some();
         for id in frame.batch().ids().skip(1) {
-            self.followers.insert((from, tick, id));
+            self.followers.insert((from, tick, is_answer, id));
         }
     }
 
@@ -82,17 +83,17 @@ impl Judge {
             News::Answered(offer, reply) => (offer.speaker(*reply), offer.id),
             _ => return,
         };
-        if said
-            .followers
-            .contains(&(author, self.delivered.tick(author), id))
-        {
+        let (before, is_answer) = (
+            self.delivered.tick(author),
+            matches!(news, News::Answered(..)),
+        );
+        if said.followers.contains(&(author, before, is_answer, id)) {
             return;
         }
         let ticks = match news {
             News::Answered(..) => said.answers[&(id, author)].clone(),
             _ => vec![said.requests[&id]],
         };
-        let before = self.delivered.tick(author);
         let listed = accounts.session(author).map(|s| s.incarnation);
         let next = |tick: &&Tick| {
             Some(tick.incarnation) == listed

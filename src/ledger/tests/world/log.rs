@@ -35,6 +35,10 @@ impl Log {
             .map_or(0, |last| self.entries[last].0)
     }
 
+    pub fn is_raised(&self) -> bool {
+        (self.entries.iter()).any(|(_, entry)| matches!(entry, Entry::Raise(_)))
+    }
+
     /// Applies the entry at this place.
     pub fn apply(&self, place: usize, accounts: &mut Accounts) {
         let (time, entry) = &self.entries[place];
@@ -50,12 +54,6 @@ impl Log {
                 assert!(!wrong, "an honest leader wrote {settlement:?}: {judged:?}");
             }
             Entry::Batches(batches) => {
-                assert!(
-                    self.entries[..place]
-                        .iter()
-                        .any(|(_, it)| matches!(it, Entry::Raise(_))),
-                    "an honest leader wrote a batch at level 1"
-                );
                 let settled = accounts.settle_batches(place as u64 + 1, *time, batches);
                 assert_eq!(settled, Ok(()), "an honest leader wrote {batches:?}");
             }

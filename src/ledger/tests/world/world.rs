@@ -165,10 +165,6 @@ impl World {
             world.add(token);
         }
         world.write_members();
-        if mode == Mode::Batches {
-            let window = Window::new(NonZeroUsize::new(1_024).unwrap(), 2_048);
-            world.log.write(0, Entry::Raise(window));
-        }
         for token in world.tokens() {
             world.boot(token);
             world.catch_up(token);
@@ -225,6 +221,10 @@ impl World {
         };
         node.accounts = Accounts::default();
         node.accounts.genesis(cluster(), CREDIT);
+        if mode == Mode::Batches {
+            let window = Window::new(NonZeroUsize::new(1_024).unwrap(), 2_048);
+            node.accounts.start_archiving(window);
+        }
         node.applied = 0;
         node.may_speak = false;
         node.log_paused = false;
@@ -541,6 +541,8 @@ impl World {
             Effect::Told(index) => self.node(token).told = Some(index),
             Effect::Spread { frame, .. } => {
                 if is_batch(&frame) {
+                    let is_raised = self.mode == Mode::Batches || self.log.is_raised();
+                    assert!(is_raised, "{token} sent a batch at level 1");
                     let opened = self.open_batch(token, &frame);
                     self.said.note_batch(&opened);
                 } else {

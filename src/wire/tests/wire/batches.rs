@@ -188,6 +188,18 @@ fn the_largest_batch_fits_a_frame_and_a_larger_one_is_refused() {
 }
 
 #[test]
+fn an_offer_has_one_encoding() {
+    let mut bytes = seal(&offers(1)).unwrap().batch().encode();
+    assert_eq!(
+        bytes[40..44],
+        [0, 6, 0, 1],
+        "the length, the side and the amount"
+    );
+    bytes.splice(41..44, [7, 0, 0x81, 0]);
+    assert!(Batch::decode(&bytes).is_err());
+}
+
+#[test]
 fn every_trade_of_a_batch_is_provable_by_itself() {
     for count in [1, 2, 3, 7, 8, 13] {
         let replies = [YES, None, NO].into_iter().cycle().take(count);
