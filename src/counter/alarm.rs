@@ -93,7 +93,7 @@ pub struct Alarm {
     pub bytes: Vec<u8>,
 }
 
-/// Longest entry that an alarm keeps. Trades are shorter.
+/// Longest entry that an alarm keeps. A single trade is shorter, but a batch may not be.
 const PROOF_LEN_MAX: usize = 1_024;
 
 impl Alarm {
