@@ -14,7 +14,7 @@ use super::types::{RaftVote, Types};
 use crate::fencing::{Fence, is_about_entries};
 use crate::format::entry::ENTRY_LEN_MAX;
 use crate::format::level::FeatureLevel;
-use crate::format::rpc::{Request, Response, Rpc, decode, encode};
+use crate::format::rpc::{AppendResponse, Request, Response, Rpc, decode, encode};
 use crate::format::types::LogId;
 use crate::snapshot::Snapshots;
 use crate::storage::LogStore;
@@ -215,7 +215,8 @@ impl Outbound {
         let is_small = !writes && !matches!(&rpc, Rpc::Snapshot(_));
         let (raft_term, sent) = (Barrier::raft_term_of(&rpc), Instant::now());
         let answer = self.call(to, office, prev_hash, rpc, ttl).await?;
-        if writes {
+        // A conflict may only mean that the peer has refused the append before this one.
+        if writes && matches!(answer, Response::Append(AppendResponse::Success)) {
             self.fence.dispute(to, false);
         }
         if is_small {

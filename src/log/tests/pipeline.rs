@@ -9,6 +9,8 @@ use futures_util::future::{BoxFuture, join_all};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, Instant};
+use synod_wire::{Term, Token};
+use tempfile::TempDir;
 
 /// The index of the write's entry.
 type Written = Result<u64, ProposeError>;
@@ -144,5 +146,50 @@ async fn writes_in_flight_get_truthful_answers_when_the_leader_changes() {
     let written = join_all(writes).await;
     assert!(written.iter().any(Result::is_ok));
     check(&world, &written).await;
+    world.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replies_to_appends_in_flight_confirm_no_read_on_a_leader_that_is_cut_off() {
+    let world = distant().await;
+    world.raise().await;
+    let most = watch_window(&world);
+    let writes = submit_until(world.engine(1).handle(), |_| most.load(SeqCst) >= 4).await;
+    // The replies to earlier appends still arrive, and commit their entries.
+    world.links.cut.lock().unwrap().insert(1);
+    assert!(world.engine(1).read_barrier(None, PATIENCE).await.is_err());
+    world.links.cut.lock().unwrap().clear();
+    check(&world, &join_all(writes).await).await;
+    world.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_append_in_flight_commits_before_every_voter_of_a_cold_start_has_answered() {
+    let mut world = distant().await;
+    world.raise().await;
+    let dir = world.stop(3).await;
+    let (leader, before) = (world.engine(1).clone(), world.engine(1).status().appended);
+    // A reply of node 3 that is still under way must not count.
+    world.name(1);
+    leader.require_votes(Term(world.term), [2, 3].map(Token).into());
+    let is_enough = |len| world.engine(2).status().appended > before + 3 || len >= 100;
+    let writes = submit_until(leader.handle(), is_enough).await;
+    let is_synced = || world.engine(2).status().position.index >= leader.status().appended;
+    eventually("a majority has the entries", is_synced).await;
+    assert_eq!(leader.status().committed, before);
+    world.restart(3, dir).await;
+    check(&world, &join_all(writes).await).await;
+    world.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_that_loses_its_disk_while_appends_are_in_flight_is_repaired() {
+    let mut world = distant().await;
+    world.raise().await;
+    let most = watch_window(&world);
+    let writes = submit_until(world.engine(1).handle(), |_| most.load(SeqCst) >= 4).await;
+    world.stop(2).await;
+    world.restart(2, TempDir::new().unwrap()).await;
+    check(&world, &join_all(writes).await).await;
     world.end().await;
 }

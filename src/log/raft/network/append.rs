@@ -185,8 +185,10 @@ impl<'a> Pipeline<'a> {
             ..self.label(None)
         };
         let (out, to) = (self.out, self.to);
+        // On the link it waits behind the entries in flight.
+        let timeout = out.entry_timeout(to, self.window_len());
         let reply = async move {
-            let answer = out.send(to, Rpc::Append(notice), out.peers.timeout(to.0));
+            let answer = out.send(to, Rpc::Append(notice), timeout);
             out.append_response(to, answer.await?)
         };
         self.window.push(sent, Box::pin(reply));

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::format::rpc::{Request, decode};
-use crate::tests::world::World;
+use crate::tests::world::{PATIENCE, World};
 use crate::tests::{app, id, large, normal};
 use futures_util::{FutureExt as _, stream};
 
@@ -42,9 +42,13 @@ async fn an_append_that_left_before_a_read_is_reported_only_with_a_later_reply()
         let rpc = decode::<Request>(request).unwrap().rpc;
         answer.is_none() || !matches!(rpc, Rpc::Append(append) if append.prev_log_id.is_none())
     });
-    for reads in [0, 1] {
+    let leader = world.engine(1);
+    for reads in [false, true] {
         let commit = async move {
-            out.reads_begun.fetch_add(reads, Ordering::SeqCst);
+            if reads {
+                let read = tokio::task::unconstrained(leader.read_barrier(None, PATIENCE));
+                assert!(read.now_or_never().is_none());
+            }
             request(out, out.store.last(), Vec::new())
         };
         let input = stream::iter([repeat_last(out).await]).chain(stream::once(commit));
@@ -52,7 +56,7 @@ async fn an_append_that_left_before_a_read_is_reported_only_with_a_later_reply()
         let mut pipeline = Pipeline::new(out, FOLLOWER, &mut pacer, input.boxed());
         let first = pipeline.next().await;
         let is_reported = matches!(first, Some(Ok(Progress::Matched(_))));
-        assert_eq!(is_reported, reads == 0);
+        assert_eq!(is_reported, !reads);
     }
     world.end().await;
 }
