@@ -176,13 +176,12 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
         match self {
             Self::Leaf(entries) => {
                 let entries = Arc::make_mut(entries);
-                match entries.binary_search_by(|(it, _)| it.cmp(&key)) {
-                    Ok(at) => Some(std::mem::replace(&mut entries[at], (key, value)).1),
-                    Err(at) => {
-                        insert_at(entries, at, (key, value));
-                        None
-                    }
+                let at = count(entries, |it| *it <= key);
+                if let Some(equal) = entries[..at].last_mut().filter(|(it, _)| *it == key) {
+                    return Some(std::mem::replace(equal, (key, value)).1);
                 }
+                insert_at(entries, at, (key, value));
+                None
             }
             Self::Branch(children) => {
                 let children = Arc::make_mut(children);
@@ -250,8 +249,8 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
             false => self.len() / 2,
         };
         let rest = match self {
-            Self::Leaf(entries) => Self::Leaf(Arc::make_mut(entries).split_off(at).into()),
-            Self::Branch(children) => Self::Branch(Arc::make_mut(children).split_off(at).into()),
+            Self::Leaf(entries) => Self::Leaf(split_off(entries, at)),
+            Self::Branch(children) => Self::Branch(split_off(children, at)),
         };
         rest.into_child()
     }
@@ -270,9 +269,10 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
     }
 }
 
-/// The number of leading items whose key satisfies `is_before`.
+/// The number of leading items whose key satisfies `is_before`. A scan takes about half the time of a binary search,
+/// which waits for each cache miss before it can cause the next.
 fn count<K, T>(items: &[(K, T)], is_before: impl Fn(&K) -> bool) -> usize {
-    items.partition_point(|(key, _)| is_before(key))
+    items.iter().take_while(|(key, _)| is_before(key)).count()
 }
 
 /// `Vec::insert` would double the capacity, which a node never needs.
@@ -281,6 +281,12 @@ fn insert_at<T>(items: &mut Vec<T>, at: usize, item: T) {
         items.reserve_exact(NODE_LEN_MAX + 1 - items.len());
     }
     items.insert(at, item);
+}
+
+fn split_off<T: Clone>(items: &mut Arc<Vec<T>>, at: usize) -> Arc<Vec<T>> {
+    let mut rest = Vec::with_capacity(NODE_LEN_MAX + 1);
+    rest.extend(Arc::make_mut(items).drain(at..));
+    Arc::new(rest)
 }
 
 fn split_if_long<K: Ord + Clone, V: Clone>(

@@ -22,7 +22,7 @@ fn check(index: &Index<u64, ()>, expected: &BTreeSet<u64>, fill_percent: usize) 
         };
         let after = index.seek(is_before).map(|(key, ())| key).take(100);
         assert!(after.eq(expected.range(bound..).take(100)), "{bound}");
-        assert!(compared.get() <= 6 * height);
+        assert!(compared.get() <= NODE_LEN_MAX * height);
         let before = index.last_before(is_before).map(|(key, ())| key);
         assert_eq!(before, expected.range(..bound).next_back());
     }
