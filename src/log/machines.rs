@@ -12,6 +12,7 @@ use crate::format::types::Payload;
 use crate::operations::recorder::Recorder;
 use crate::state::{LogState, Outcome, Violation};
 use crate::state_machine::{Context, Event, StateMachine};
+use postcard::ser_flavors::Size;
 use std::any::Any;
 use std::io;
 use std::ops::{Deref, Range};
@@ -252,7 +253,10 @@ pub fn encode_commands<M: StateMachine>(commands: &[M::Command]) -> Result<Vec<u
     {
         return Ok(body);
     }
-    let body = postcard::to_extend(commands, vec![M::TAG])?;
+    let len = postcard::serialize_with_flavor(commands, Size::default())?;
+    let mut body = Vec::with_capacity(1 + len);
+    body.push(M::TAG);
+    let body = postcard::to_extend(commands, body)?;
     // An entry that the followers refuse would block the log.
     check_commands::<M>(&body).map(|()| body)
 }
@@ -261,26 +265,43 @@ fn decode_commands<M: StateMachine>(body: &[u8]) -> Result<Vec<M::Command>, BadE
     if let Some(legacy) = M::LEGACY.filter(|_| body[0] != M::TAG) {
         return Ok(vec![(legacy.decode)(body)?]);
     }
-    match postcard::from_bytes(&body[1..])? {
-        1..=BATCH_LEN_MAX => Ok(postcard::from_bytes(&body[1..])?),
-        len => Err(BadEntry::Postcard(format!("a batch of {len} commands"))),
+    split_batch(body)?;
+    Ok(postcard::from_bytes(&body[1..])?)
+}
+
+/// The number of commands in a body, and their bytes.
+fn split_batch(body: &[u8]) -> Result<(usize, &[u8]), BadEntry> {
+    match postcard::take_from_bytes(&body[1..])? {
+        batch @ (1..=BATCH_LEN_MAX, _) => Ok(batch),
+        (len, _) => Err(BadEntry::Postcard(format!("a batch of {len} commands"))),
     }
 }
 
 fn check_commands<M: StateMachine>(body: &[u8]) -> Result<(), BadEntry> {
-    let commands = decode_commands::<M>(body)?;
-    let canonical = match M::LEGACY.filter(|_| body[0] != M::TAG) {
-        Some(legacy) => (legacy.encode)(&commands[0]),
-        None => {
-            let valid = commands.iter().try_for_each(M::validate);
-            valid.map_err(|why| BadEntry::Postcard(why.to_owned()))?;
-            Some(postcard::to_extend(&commands, vec![M::TAG])?)
-        }
+    let is_canonical = match M::LEGACY.filter(|_| body[0] != M::TAG) {
+        Some(legacy) => (legacy.encode)(&(legacy.decode)(body)?).as_deref() == Some(body),
+        None => check_batch::<M>(body)?,
     };
-    match canonical.as_deref() == Some(body) {
+    match is_canonical {
         true => Ok(()),
         false => Err(BadEntry::NotCanonical),
     }
+}
+
+/// Returns whether the encoding is canonical. It holds one command at a time, which keeps its memory in the cache.
+fn check_batch<M: StateMachine>(body: &[u8]) -> Result<bool, BadEntry> {
+    let (len, mut rest) = split_batch(body)?;
+    let mut encoded = postcard::to_extend(&len, vec![M::TAG])?;
+    let mut is_canonical = encoded == body[..body.len() - rest.len()];
+    for _ in 0..len {
+        let (command, after) = postcard::take_from_bytes::<M::Command>(rest)?;
+        M::validate(&command).map_err(|why| BadEntry::Postcard(why.to_owned()))?;
+        encoded.clear();
+        encoded = postcard::to_extend(&command, encoded)?;
+        is_canonical &= encoded == rest[..rest.len() - after.len()];
+        rest = after;
+    }
+    Ok(is_canonical && rest.is_empty())
 }
 
 /// Encodes the state that one state machine had when the section was made.

@@ -9,6 +9,7 @@ use super::level::{FeatureLevel, RaiseLevel};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 use sha2::{Digest, Sha256};
 use std::fmt;
+use std::sync::Arc;
 use synod_wire::{Anchor, BlockRef, ClusterId, Hash, Incarnation, SessionPublic, Term, Token, Wh};
 
 /// The largest encoded entry at feature level 1, in bytes.
@@ -141,7 +142,8 @@ impl From<postcard::Error> for BadEntry {
 /// An entry. It is encoded once, and those bytes are stored, sent and hashed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Entry {
-    bytes: Vec<u8>,
+    /// Shared, because Raft clones an entry for the disk, for each follower and for apply.
+    bytes: Arc<Vec<u8>>,
     time_ms: u64,
     body_start: usize,
     control: Option<Box<Control>>,
@@ -158,7 +160,7 @@ impl Entry {
             .then(|| postcard::from_bytes(body).ok())
             .flatten();
         Self {
-            bytes,
+            bytes: Arc::new(bytes),
             time_ms,
             body_start,
             control,
@@ -228,7 +230,7 @@ impl Entry {
 
     /// SHA-256 of the canonical encoding.
     pub fn hash(&self) -> Hash {
-        Hash(Sha256::digest(&self.bytes).into())
+        Hash(Sha256::digest(self.as_bytes()).into())
     }
 }
 
