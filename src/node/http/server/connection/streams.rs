@@ -15,7 +15,7 @@ const STARTED_MAX: usize = 256;
 
 type Stream = BoxFuture<'static, ()>;
 
-/// The connection's limits on concurrent and reset streams bound the queue.
+/// The queue holds only what the connection has accepted since the task last ran, as Tokio's own queue would.
 #[derive(Clone)]
 pub(super) struct Streams(UnboundedSender<Stream>);
 
@@ -40,11 +40,11 @@ async fn run(mut queue: UnboundedReceiver<Stream>) {
     loop {
         tokio::select! {
             biased;
-            Some(_) = running.next() => {}
             1.. = queue.recv_many(&mut started, STARTED_MAX) => {
                 // A panic resets only its own stream.
                 running.extend(started.drain(..).map(|stream| AssertUnwindSafe(stream).catch_unwind()));
             }
+            Some(_) = running.next() => {}
             else => return,
         }
     }
