@@ -86,9 +86,9 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
 /// One record of RFC 4180, in which no cell is a formula.
 fn csv_line(row: &[String]) -> String {
     let cells = row.iter().map(|cell| {
-        // In many locales a spreadsheet splits the line at semicolons, even inside our quotes.
-        let parts: Vec<_> = cell.split(';').map(without_formula).collect();
-        let cell = parts.join(";");
+        // A spreadsheet may split the line at semicolons or tabs instead, even inside our quotes.
+        let parts = cell.split_inclusive([';', '\t']);
+        let cell: String = parts.map(without_formula).collect();
         match cell.contains([',', ';', '"', '\t', '\r', '\n']) || cell.trim() != cell {
             true => format!("\"{}\"", cell.replace('"', "\"\"")),
             false => cell,
@@ -192,7 +192,8 @@ mod tests {
             ("=IF(1,\"a\")", r#""'=IF(1,""a"")""#),
             ("＝1", "'＝1"),
             ("  ＠x", "'  ＠x"),
-            ("\t=1", "\"'\t=1\""),
+            ("\t=1", "\"\t'=1\""),
+            ("a\t=1+1\tb", "\"a\t'=1+1\tb\""),
             ("\u{feff}\u{200b}=1", "'\u{feff}\u{200b}=1"),
             ("'=1", "''=1"),
             ("a; b;=1;\"-1", r#""a; b;'=1;'""-1""#),
