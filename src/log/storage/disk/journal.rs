@@ -133,7 +133,7 @@ fn head(epoch: u64, synced: u16) -> Vec<u8> {
     head
 }
 
-/// `None` if the head is torn, or was never written.
+/// `None` if the head is damaged, or was never written.
 fn parse_head(bytes: &[u8]) -> Option<(u64, usize)> {
     let (epoch, rest) = bytes.split_first_chunk()?;
     let epoch = u64::from_be_bytes(*epoch);
@@ -172,6 +172,13 @@ fn parse(bytes: &[u8], epoch: u64, mut before: Hash) -> Result<Vec<Record>, Stri
             let [from, to] = [end, synced - 1].map(|at| PADDING.start + at as u64);
             Err(format!(
                 "bytes {from} to {to}: a synced entry in the journal is unreadable"
+            ))
+        }
+        // A disk does not tear the few bytes of the head, so they were damaged, perhaps along with the first record.
+        None if epoch > 0 && records.is_empty() && bytes[..HEAD_ROOM] != [0; HEAD_ROOM] => {
+            let [from, to] = [0, HEAD_ROOM - 1].map(|at| PADDING.start + at as u64);
+            Err(format!(
+                "bytes {from} to {to}: the head of the journal is unreadable"
             ))
         }
         Some(_) | None => Ok(records),

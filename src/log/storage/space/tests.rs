@@ -6,6 +6,8 @@ use crate::storage::LogStore;
 use crate::storage::disk::{Disk, WriteOp};
 use crate::tests::alone::{ME, SOON};
 use crate::tests::{app::up, append, id, normal, owner};
+use crate::util::to_usize;
+use crate::{FeatureLevel, Proposal};
 use redb::backends::InMemoryBackend;
 use std::time::Instant;
 use tokio::sync::oneshot;
@@ -53,7 +55,7 @@ impl StorageBackend for Moody {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        if offset == 0 && self.moods.full.load(Ordering::Acquire) {
+        if offset < PADDING.end && self.moods.full.load(Ordering::Acquire) {
             return Err(full());
         }
         StorageBackend::write(&self.bytes, offset, data)
@@ -180,6 +182,37 @@ fn what_waiting_does_not_mend_is_told_at_once() {
     });
     assert!(done.is_err());
     assert_eq!((tries, room.full()), (1, None));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_to_the_journal_waits_for_space_and_a_shutdown_does_not() {
+    let (store, moods) = log(1 << 20);
+    let raise = normal(id(1, 0), 0, Proposal::raise(FeatureLevel::V2));
+    append(&store, vec![raise]).await.unwrap();
+    moods.full.store(true, Ordering::Release);
+    let writer = store.clone();
+    let entries = vec![normal(id(1, 1), 0, up(1))];
+    let writing = tokio::spawn(async move { append(&writer, entries).await });
+    timeout(SOON, store.space().ends()).await.unwrap();
+    assert!(!writing.is_finished());
+    assert_eq!(*store.durable().borrow(), Some(id(1, 0)));
+    moods.full.store(false, Ordering::Release);
+    writing.await.unwrap().unwrap();
+    assert_eq!(store.space().full(), None);
+
+    // The shutdown cannot move the entry into the tables, so it has to stay in the journal.
+    let file = store.space().file().unwrap();
+    moods.full.store(true, Ordering::Release);
+    store.space().give_up();
+    store.close().await;
+    let (disk, mut bytes) = (Moody::default(), vec![0; to_usize(file.len().unwrap())]);
+    file.read(0, &mut bytes).unwrap();
+    disk.bytes.set_len(bytes.len() as u64).unwrap();
+    StorageBackend::write(&disk.bytes, 0, &bytes).unwrap();
+    let (db, space) = on(disk, 1 << 20).unwrap();
+    let path = Path::new("a copy").to_owned();
+    let store = LogStore::with(|durable| Disk::on(db, space, path, &owner(ME), durable));
+    assert_eq!(store.unwrap().last(), Some(id(1, 1)));
 }
 
 #[test]

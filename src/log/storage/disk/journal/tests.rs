@@ -54,7 +54,8 @@ fn a_torn_write_keeps_all_earlier_entries_and_is_not_damage() {
             assert_eq!(found(&old, &all), Ok(acknowledged));
             assert_eq!(found(&new, &all), Ok(all.len()));
             let is_kept = |bytes: Vec<u8>| found(&bytes, &all).unwrap() >= acknowledged;
-            for cut in 0..=room() {
+            // The head of an epoch's first write is assumed not to tear.
+            for cut in (0..=room()).filter(|cut| acknowledged > 0 || *cut >= HEAD_ROOM) {
                 assert!(is_kept([&new[..cut], &old[cut..]].concat()), "{cut}");
                 assert!(is_kept([&old[..cut], &new[cut..]].concat()), "{cut}");
             }
@@ -89,6 +90,9 @@ fn damage_before_the_newest_write_is_refused_with_its_offset() {
         let named = words[1].parse().unwrap()..=words[3].parse::<u64>().unwrap();
         assert!(named.contains(&(PADDING.start + at as u64)), "{at}: {why}");
     }
+    let mut burst = whole.clone();
+    burst[10..HEAD_ROOM + 8].fill(0xff);
+    assert!(found(&burst, &all).is_err());
     let mut erased = whole;
     erased[HEAD_ROOM..].fill(0);
     assert!(found(&erased, &all).is_err());
