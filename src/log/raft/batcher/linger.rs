@@ -7,8 +7,10 @@
 use crate::format::entry::BATCH_LEN_MAX;
 use std::time::Duration;
 
-/// Whoever is not back so long after the answers is not waited for.
-pub const BACK_WITHIN: Duration = Duration::from_millis(3);
+/// The time that a busy node needs to send one response and to read the client's next write.
+const WAIT_PER_WRITE: Duration = Duration::from_micros(40);
+const WAIT_MIN: Duration = Duration::from_millis(3);
+const WAIT_MAX: Duration = Duration::from_millis(12);
 /// Entries that wait for nobody after a wait in vain, at the most.
 const PAUSE_MAX: u32 = 1_024;
 /// So many waits in a row that were worth it, and those in vain are forgotten.
@@ -28,6 +30,12 @@ impl Linger {
     /// For how many writes the next entry waits.
     pub fn awaited(&self) -> usize {
         self.awaited
+    }
+
+    /// How long after the responses the next entry waits for them at most.
+    pub fn wait_max(&self) -> Duration {
+        let awaited = u32::try_from(self.awaited).unwrap_or(u32::MAX);
+        (WAIT_PER_WRITE * awaited).clamp(WAIT_MIN, WAIT_MAX)
     }
 
     /// An entry of so many writes has ended, and so many others have come meanwhile.

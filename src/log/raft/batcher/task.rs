@@ -5,7 +5,7 @@
 //! that follows the round trip, so a write does not wait for the previous entry's replies.
 
 use super::Batchable;
-use super::linger::{BACK_WITHIN, Linger};
+use super::linger::Linger;
 use super::queue::{Client, WriteQueue};
 use crate::format::level::FeatureLevel;
 use crate::machines::encode_commands;
@@ -157,7 +157,7 @@ impl<W: Batchable> Batcher<W> {
                 Err(why) => Err(why.clone()),
             });
         }
-        self.lingers_until = Instant::now() + BACK_WITHIN;
+        self.lingers_until = Instant::now() + self.linger.wait_max();
     }
 }
 
