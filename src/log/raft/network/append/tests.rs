@@ -11,7 +11,6 @@ const FOLLOWER: Token = Token(2);
 async fn at_level_2() -> World {
     let world = World::born().await;
     world.raise().await;
-    world.agree(0).await;
     *world.links.far.lock().unwrap() = Duration::from_millis(50);
     world
 }
