@@ -19,19 +19,19 @@ use serde::{Deserialize, Serialize};
 use snapshot::Snapshot;
 use std::collections::VecDeque;
 use std::ops::Range;
-use synod_ledger::{Accounts, Decision, Judgement, Session, Settlement};
+use synod_ledger::{Accounts, Decision, Judgement, Session, Settlement, WrongTrade};
 use synod_log::{Context, Control, Event, FeatureLevel, LegacyFormat, StateMachine};
 use synod_proof::Series;
 use synod_wire::batch::Batch;
 use synod_wire::trade::TradeRefusal;
 use synod_wire::{Address, Incarnation, Token};
 
+pub use trades::SETTLE_BATCHES_MAX;
+
 /// Older alarms are dropped.
 pub(crate) const ALARMS_LEN_MAX: usize = 256;
 /// Older increments are only counted.
 pub const OPERATIONS_LEN_MAX: usize = 10_000;
-/// The most batches in one [`Command::SettleBatches`].
-pub const SETTLE_BATCHES_MAX: usize = 16;
 /// The usual size of an [`Operation`] in a snapshot.
 const OPERATION_BYTES: u64 = 36;
 
@@ -68,8 +68,9 @@ pub enum Command {
         /// From 1 to [`synod_log::BATCH_LEN_MAX`], applied in order.
         requests: Vec<Request>,
     },
-    /// Decides the trades of 1 to [`SETTLE_BATCHES_MAX`] batches, in order. It needs feature level 2.
-    SettleBatches(Vec<Batch>),
+    /// Decides the trades of 1 to [`SETTLE_BATCHES_MAX`] batches, in order. It needs feature level 2, and an entry of
+    /// its own.
+    SettleBatches(#[serde(deserialize_with = "trades::decode_batches")] Vec<Batch>),
 }
 
 /// The result of a [`Command`].
@@ -293,6 +294,11 @@ impl Counter {
         batches: &[Batch],
     ) -> Result<Response, AlarmKind> {
         context.notify();
+        // It seals the entry, after which another command would take effect without a receipt. The number of
+        // commands follows the entry's tag.
+        if context.entry().body().get(1) != Some(&1) {
+            return Err(AlarmKind::WrongTrade(WrongTrade::Offer));
+        }
         let (index, position) = (context.index(), self.accounts.trades_total());
         let settled = (self.accounts).settle_batches(index, context.time_ms(), batches);
         settled.map_err(AlarmKind::WrongTrade)?;

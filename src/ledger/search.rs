@@ -8,8 +8,12 @@
 use crate::machine::Ledger;
 use crate::trades::Group;
 use crate::{Accounts, Intent, News, TradeRecord, Wish};
+use std::collections::BTreeMap;
 use synod_wire::terms::WishName;
 use synod_wire::{Offer, Token, TradeId};
+
+/// The record that each query found, if any.
+type Outcomes = BTreeMap<Query, Option<TradeRecord>>;
 
 /// Asks for the first decided trade of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -133,52 +137,75 @@ impl Ledger {
 
     /// Takes the result of one of [`Self::queries`]. A search that did not go far enough changes nothing.
     pub fn resolve(&mut self, now: u64, accounts: &Accounts, query: &Query, search: &Search) {
-        let outcome = accounts.outcome(query, search);
-        let Some(record) = outcome.filter(|_| self.is_listed(accounts)) else {
+        self.resolve_all(now, accounts, [(*query, *search)]);
+    }
+
+    /// [`Self::resolve`] for many results, with one pass over the open requests.
+    pub fn resolve_all(
+        &mut self,
+        now: u64,
+        accounts: &Accounts,
+        results: impl IntoIterator<Item = (Query, Search)>,
+    ) {
+        let outcome =
+            |(query, search): (Query, Search)| Some((query, accounts.outcome(&query, &search)?));
+        let outcomes: Outcomes = results.into_iter().filter_map(outcome).collect();
+        if outcomes.is_empty() || !self.is_listed(accounts) {
             return;
-        };
+        }
         self.step(now, accounts, |ledger| {
             // Recent trades are reported there, and must not be reported twice.
             ledger.read_log(accounts);
-            ledger.resolve_restored(query, record);
-            ledger.resolve_missed(accounts, query, record);
+            ledger.resolve_restored(&outcomes);
+            ledger.resolve_missed(accounts, &outcomes);
         });
     }
 
-    fn resolve_restored(&mut self, query: &Query, record: Option<TradeRecord>) {
-        let is_asked = |intent: &Intent| self.query(intent) == *query;
-        let Some(place) = self.restored.iter().position(is_asked) else {
-            return;
-        };
-        let Some(record) = record else {
-            self.undecided.insert(*query);
-            return;
-        };
-        let intent = self.restored.remove(place);
-        let ticket = None;
-        self.news(News::Decided { ticket, record });
-        match intent.offered {
-            Some(offer) => self.note_removed(vec![offer.id]),
+    fn resolve_restored(&mut self, outcomes: &Outcomes) {
+        let (mut restored, mut ended) = (std::mem::take(&mut self.restored), Vec::new());
+        restored.retain(|intent| {
+            let query = self.query(intent);
+            match outcomes.get(&query) {
+                Some(Some(record)) => {
+                    let (ticket, record) = (None, *record);
+                    self.news(News::Decided { ticket, record });
+                    ended.push(intent.offered.map(|offer| offer.id));
+                    return false;
+                }
+                Some(None) => self.undecided.extend([query]),
+                None => {}
+            }
+            true
+        });
+        self.restored = restored;
+        // A line that was never offered has no id by which to remove it.
+        match ended.into_iter().collect::<Option<Vec<_>>>() {
+            Some(ids) => self.note_removed(ids),
             None => self.note(),
         }
     }
 
-    fn resolve_missed(&mut self, accounts: &Accounts, query: &Query, record: Option<TradeRecord>) {
+    fn resolve_missed(&mut self, accounts: &Accounts, outcomes: &Outcomes) {
         let open = self.trades.ours().flat_map(Group::open);
-        let mut asked = open.filter(|(offer, _)| Query::of(offer) == *query);
-        let missed = asked.find(|(offer, _)| is_missed(accounts, offer));
-        let Some(offer) = missed.map(|(offer, _)| *offer) else {
-            return;
-        };
-        drop(asked);
-        let ticket = self.trades.finish(&offer.id).flatten();
+        let missed = open.filter(|(offer, _)| is_missed(accounts, offer));
+        let found = missed.filter_map(|(it, _)| Some((*it, outcomes.get(&Query::of(it))?)));
+        let (mut ended, mut void) = (Vec::new(), Vec::new());
+        for (offer, record) in found.collect::<Vec<_>>() {
+            let ticket = self.trades.finish(&offer.id).flatten();
+            if let Some(record) = *record {
+                self.news(News::Decided { ticket, record });
+                ended.push(offer.id);
+            } else {
+                void.push(offer);
+            }
+        }
         self.trades.tidy();
-        if let Some(record) = record {
-            self.news(News::Decided { ticket, record });
-            self.note_removed(vec![offer.id]);
-        } else {
-            // It expired so long ago that the log records nothing about it. A restart must not offer it again.
-            self.keep();
+        if void.is_empty() {
+            return self.note_removed(ended);
+        }
+        // They expired so long ago that the log records nothing about them. A restart must not offer them again.
+        self.keep();
+        for offer in void {
             self.news(News::Void(offer));
         }
     }

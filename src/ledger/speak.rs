@@ -12,6 +12,7 @@ use crate::{
 };
 use plan::{Draft, Plan, unnumbered};
 use std::collections::BTreeSet;
+use synod_wire::clock::SEQUENCE_MAX;
 use synod_wire::message::Kind;
 use synod_wire::trade::Side;
 use synod_wire::{Clock, Offer, TradeId, Wh};
@@ -337,9 +338,10 @@ impl Ledger {
         let mut restored = std::mem::take(&mut self.restored);
         restored.retain(|intent| {
             let (wish, earlier) = (&intent.wish, intent.offered.as_ref());
+            let is_numbered = |id: TradeId| (1..=SEQUENCE_MAX).contains(&id.sequence);
             let is_sane = wish.with != me
                 && wish.amount > Wh(0)
-                && earlier.is_none_or(|it| it.check().is_ok() && it.wish().sequence > 0);
+                && earlier.is_none_or(|it| it.check().is_ok() && is_numbered(it.wish()));
             // The counterparty, or the feature level that the note needs, may be those of a log that was lost.
             let lives = is_sane
                 && !intent.cancelled

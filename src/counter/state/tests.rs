@@ -326,3 +326,42 @@ fn invalid_batches_are_not_written_and_a_foreign_author_changes_nothing() {
     assert_eq!(alarm.kind, AlarmKind::ForeignAuthor);
     assert_eq!(now(machine.one(write(id, 1, 1))).new_value, 1);
 }
+
+#[test]
+fn batches_of_trades_cannot_share_an_entry_and_end_its_receipts() {
+    use synod_wire::{Clock, Incarnation, Offer, SessionKey, Terms, TradeId, seal, trade};
+    let (proposer, incarnation) = (Token(1), Incarnation(1));
+    let offer = Offer {
+        id: TradeId {
+            proposer,
+            incarnation,
+            sequence: 1,
+        },
+        side: trade::Side::Sell,
+        with: Token(2),
+        amount: Wh(1),
+        expires_ms: 0,
+        first: None,
+        terms: Terms::default(),
+    };
+    let sealer = seal::Sealer::new(ClusterId(Hash([9; 32])), proposer, incarnation);
+    let key = SessionKey::from_bytes(&[7; 32]).unwrap();
+    let frame = sealer
+        .seal_offers(&key, Clock::default(), &[offer])
+        .unwrap();
+    let command = Command::SettleBatches(vec![frame.batch().clone()]);
+    // Alone, the command gets as far as the check of its parties.
+    for (count, why) in [(1, WrongTrade::Party), (2, WrongTrade::Offer)] {
+        let mut state = Machine::new().state;
+        let body = postcard::to_extend(&vec![command.clone(); count], vec![Counter::TAG]).unwrap();
+        let payload = synod_log::Payload::Normal(synod_log::Entry::new(1, &body));
+        let index = state.log.applied_index + 1;
+        let Outcome::Applied(responses) = state.apply(index, &payload).unwrap().0 else {
+            panic!("the entry was not applied");
+        };
+        let Some(Response::Refused(alarm)) = responses.of::<Counter>().pop() else {
+            panic!("the command took effect");
+        };
+        assert_eq!(alarm.kind, AlarmKind::WrongTrade(why));
+    }
+}

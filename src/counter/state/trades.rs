@@ -1,8 +1,40 @@
-//! Describes a decided trade for receipts.
+//! Decodes the batches of a settlement, and describes a decided trade for receipts.
 
+use serde::de::{Deserializer, Error as _, SeqAccess, Visitor};
+use std::fmt;
 use synod_ledger::{Decision, TradeRecord};
 use synod_proof::{Operation, TradeOperation, TradeOutcome};
+use synod_wire::batch::Batch;
 use synod_wire::trade::TradeRefusal;
+
+/// The most batches in one [`crate::Command::SettleBatches`].
+pub const SETTLE_BATCHES_MAX: usize = 16;
+
+/// Stops at the limit, because a decoded batch is some 50 times larger than its bytes.
+pub fn decode_batches<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Batch>, D::Error> {
+    struct Limited;
+
+    impl<'de> Visitor<'de> for Limited {
+        type Value = Vec<Batch>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            write!(f, "at most {SETTLE_BATCHES_MAX} batches of trades")
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Vec<Batch>, A::Error> {
+            let mut batches = Vec::new();
+            while let Some(batch) = seq.next_element()? {
+                if batches.len() == SETTLE_BATCHES_MAX {
+                    return Err(A::Error::invalid_length(batches.len() + 1, &self));
+                }
+                batches.push(batch);
+            }
+            Ok(batches)
+        }
+    }
+
+    deserializer.deserialize_seq(Limited)
+}
 
 pub fn operation(position: u64, record: &TradeRecord) -> Operation {
     let (offer, first) = (&record.offer, record.offer.wish());

@@ -4,8 +4,8 @@ use super::Ledger;
 use crate::accounts::is_due;
 use crate::causal::{Arrival, Delivery};
 use crate::signed::Signed;
-use crate::{Accounts, News, Output, Refusal};
-use synod_wire::batch::BatchFrame;
+use crate::{Accounts, Effect, News, Output, Refusal};
+use synod_wire::batch::{BatchFrame, fits_datagram};
 use synod_wire::{Authentic, Message, Tick};
 
 impl Ledger {
@@ -24,8 +24,36 @@ impl Ledger {
             batch: Some(frame.batch().clone()),
         };
         self.step(now, accounts, |ledger| {
+            ledger.relay_copy(now, &frame);
             ledger.arrive(now, accounts, arrived, frame.bytes().to_vec());
         });
+    }
+
+    /// A frame that fits no datagram travels over links alone. If its author repeats it, one of them may be down, so
+    /// this node passes the copy on to the leader, and a request also to a counterparty that has not answered.
+    fn relay_copy(&mut self, now: u64, frame: &BatchFrame) {
+        let (from, tick, batch) = (frame.from(), frame.tick(), frame.batch());
+        let is_copy = tick.sequence <= self.causal.delivered(from, tick.incarnation);
+        if !is_copy || fits_datagram(frame.bytes()) {
+            return;
+        }
+        let (offer, is_answer) = (&batch.offers()[0], batch.answerer().is_some());
+        let Some(group) = self.trades.groups.get_mut(&offer.id) else {
+            return;
+        };
+        let due = &mut group.relay_at[usize::from(is_answer)];
+        if now < *due {
+            return;
+        }
+        *due = now.saturating_add(self.settings.resend_ms);
+        let with = (!is_answer && group.totals.unanswered > 0).then_some(offer.with);
+        let leader = self.facts.leader.filter(|leader| Some(*leader) != with);
+        for to in with.into_iter().chain(leader) {
+            if to != from && to != self.me.token {
+                let frames = vec![frame.bytes().to_vec()];
+                self.effect(Effect::Relay { to, frames });
+            }
+        }
     }
 
     pub(super) fn frame(

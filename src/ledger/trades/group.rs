@@ -28,6 +28,8 @@ pub(crate) struct Group {
     pub(crate) answers: BTreeMap<u64, Answered>,
     /// When the expiry was last proposed to the log.
     expiry_at: Option<u64>,
+    /// When a copy of the request, and one of an answer, may next be relayed.
+    pub(crate) relay_at: [u64; 2],
     pub(crate) totals: Totals,
     /// A trade has ended since the last refresh.
     pub(crate) is_stale: bool,
@@ -105,6 +107,7 @@ impl Group {
             said: BTreeMap::new(),
             answers: BTreeMap::new(),
             expiry_at: None,
+            relay_at: [0; 2],
             totals: Totals::default(),
             is_stale: false,
         };
@@ -166,6 +169,9 @@ impl Group {
         log_time_ms: u64,
         accounts: &Accounts,
     ) -> Option<Signed> {
+        if self.is_blocked(rank) {
+            return None;
+        }
         if let Some(answered) = self.answers.get_mut(&rank) {
             answered.proposed_at = Some(now);
             match accounts.review(log_time_ms, &answered.signed) {
@@ -178,6 +184,17 @@ impl Group {
         self.expiry_at = Some(now);
         let reviewed = accounts.review(log_time_ms, &self.offered);
         reviewed.is_ok().then(|| self.offered.clone())
+    }
+
+    /// Whether these answers include one to a trade whose earlier reply is still undecided. They wait for that, so that a
+    /// lost entry cannot let an acceptance overtake a cancellation.
+    fn is_blocked(&self, rank: u64) -> bool {
+        let answered = self.answers.get(&rank).into_iter();
+        let mut replies = answered.flat_map(|answered| answered.signed.replies());
+        replies.any(|(place, _)| {
+            let trade = &self.trades[place];
+            !trade.is_done && trade.answer.is_some_and(|(first, _)| first < rank)
+        })
     }
 
     /// The answers of an ended incarnation make room for those of the new one.

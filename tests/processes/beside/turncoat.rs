@@ -8,13 +8,15 @@ use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
-use synod_counter::{Body, Outcome};
+use synod_counter::{Alarm, Command, Replica, Response};
 use synod_ledger::Settlement;
+use synod_log::{Outcome, Proposal};
 use synod_node::Inside;
 use synod_node::udp::{Datagram, Udp, UdpSettings};
+use synod_wire::batch::{Batch, is_batch};
 use synod_wire::seal::{Opener, Sessions, Windows};
 use synod_wire::trade::{Answer, Reply};
-use synod_wire::{ChainView, Incarnation, Message, Offer, SessionPublic, Token, TradeId, Wh};
+use synod_wire::{ChainView, Incarnation, Offer, SessionPublic, Token, TradeId, Wh};
 use tokio::sync::mpsc;
 
 const SOON: Duration = Duration::from_secs(60);
@@ -66,7 +68,7 @@ async fn overheard(
     turncoat: &Turncoat,
     inside: &Inside,
     listed: &Listed,
-) -> Result<Settlement> {
+) -> Result<Batch> {
     let member = Opener {
         cluster: turncoat.config.cluster(),
         me: Token(TURNCOAT),
@@ -79,45 +81,42 @@ async fn overheard(
         let Ok(frame) = member.unseal(&bytes, group, listed, &Windows::default()) else {
             continue;
         };
-        let message = match synod_wire::batch::is_batch(&frame) {
-            true => member.open_batch(&frame, listed)?.summary().clone(),
-            false => (member.open(&frame, listed, &mut Windows::default())?).into_value(),
-        };
-        if let Message::TradeConfirm(confirm) = message {
-            return Ok(Settlement {
-                offer: confirm.offer,
-                offered: confirm.offered,
-                answer: Some(confirm.answer),
-            });
+        if is_batch(&frame) {
+            let opened = member.open_batch(&frame, listed)?;
+            if opened.batch().answerer().is_some() {
+                return Ok(opened.batch().clone());
+            }
         }
     }
     anyhow::bail!("expected a TRADE_CONFIRM among {DATAGRAMS_MAX} datagrams, found none")
 }
 
-/// With both sides' own signatures, for five times as much, as if it were another one.
-fn altered(genuine: &Settlement) -> Settlement {
-    let offer = Offer {
-        id: TradeId {
-            sequence: genuine.offer.id.sequence + 1_000,
-            ..genuine.offer.id
-        },
-        amount: Wh(genuine.offer.amount.0 * 5),
-        ..genuine.offer
-    };
-    Settlement { offer, ..*genuine }
+/// With both sides' own signatures, for more credits, as if it were another one.
+fn altered(genuine: &Batch) -> Result<Batch> {
+    let mut bytes = genuine.encode();
+    // The second lowest byte of the first sequence, and the high byte of the first amount.
+    bytes[22] += 1;
+    bytes[44] += 1;
+    let altered = Batch::decode(&bytes)?;
+    let (before, after) = (genuine.offers()[0], altered.offers()[0]);
+    ensure!(
+        after.id != before.id && after.amount > before.amount,
+        "{after:?}"
+    );
+    Ok(altered)
 }
 
 /// The proposer of that trade sells the turncoat half of what it has left, and knows nothing of it. The buyer's own signature is good.
-fn invented(genuine: &Settlement, turncoat: &Turncoat, inside: &Inside) -> Settlement {
+fn invented(genuine: &Offer, turncoat: &Turncoat, inside: &Inside) -> Settlement {
     let (cluster, key) = (turncoat.config.cluster(), &inside.identity.session);
     let offer = Offer {
         id: TradeId {
-            sequence: genuine.offer.id.sequence + 2_000,
-            ..genuine.offer.id
+            sequence: genuine.id.sequence + 2_000,
+            ..genuine.id
         },
         with: Token(TURNCOAT),
         amount: Wh(45_000),
-        ..genuine.offer
+        ..*genuine
     };
     let yes = Answer::sign(cluster, key, &offer, Incarnation(1), Reply::Accepted);
     Settlement {
@@ -151,13 +150,19 @@ async fn sell(world: &World) -> Result<()> {
 }
 
 /// It names the entries, has them as proof, counts them, and says who led.
-async fn raises_alarms(world: &World, node: u64, proofs: &[(u64, String)]) -> Result<()> {
+async fn raises_alarms(world: &World, node: u64, proofs: &[Alarm]) -> Result<()> {
     let page = world.get(node, "/proofs").await?;
     let status = world.status(node).await?;
-    for (index, entry) in proofs {
+    for Alarm {
+        index,
+        entry,
+        bytes,
+        ..
+    } in proofs
+    {
         let found = &page["alarms"][index.to_string()];
-        ensure!(*found == entry.as_str(), "{page}");
-        let named = format!("entry {index} (Settle) is a no-op");
+        ensure!(!bytes.is_empty() && *found == hex::encode(bytes), "{page}");
+        let named = format!("entry {index} ({entry}) is a no-op");
         let mut alarms = status["alarms"].as_array().into_iter().flatten();
         let names = |alarm: &Value| alarm.as_str().is_some_and(|it| it.starts_with(&named));
         ensure!(alarms.any(names), "{}", status["alarms"]);
@@ -197,13 +202,20 @@ async fn an_elected_leader_that_invents_and_alters_trades_moves_nothing_and_both
     have(&world, [90_000, 110_000, 100_000]).await?;
     let genuine = overheard(&mut heard, &turncoat, &inside, &listed).await?;
     let mut proofs = Vec::new();
-    for lie in [altered(&genuine), invented(&genuine, &turncoat, &inside)] {
-        let written = inside.engine.propose(Body::Settle(lie), SOON).await?;
-        let alarm = match written.outcome {
-            Outcome::Refused(alarm) => alarm,
+    let log = Replica::from(inside.engine.clone());
+    for (lie, entry) in [
+        (Command::SettleBatches(vec![altered(&genuine)?]), "Batch"),
+        (
+            Command::Settle(invented(&genuine.offers()[0], &turncoat, &inside)),
+            "Settle",
+        ),
+    ] {
+        let alarm = match log.propose(Proposal::Command(lie), SOON).await?.outcome {
+            Outcome::Applied(Response::Refused(alarm)) => alarm,
             other => anyhow::bail!("it took effect: {other:?}"),
         };
-        proofs.push((written.index, hex::encode(&alarm.bytes)));
+        ensure!(alarm.entry == entry, "{alarm}");
+        proofs.push(alarm);
     }
     for node in [1, 2] {
         eventually(SOON, &format!("node {node} raises alarms"), async || {

@@ -62,6 +62,8 @@ async fn an_entry_of_batches_needs_level_2_settles_once_and_proves_each_trade() 
     for count in [0, SETTLE_BATCHES_MAX + 1] {
         assert_eq!(settle(&leader, vec![good.clone(); count]).await, None);
     }
+    let long = postcard::to_stdvec(&Command::SettleBatches(vec![good.clone(); 17])).unwrap();
+    assert!(postcard::from_bytes::<Command>(&long).is_err());
     let follower = Replica::from(world.engine(2).clone());
     let submitted = follower.submit(Command::SettleBatches(vec![good])).await;
     assert!(submitted.is_err(), "only the leader settles: {submitted:?}");

@@ -1,7 +1,7 @@
 //! The disk of a node at feature level 2, and requests whose records have left the memory.
 
 use crate::log::Entry;
-use crate::world::World;
+use crate::world::{Mode, World};
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use synod_ledger::{Decision, Event, Query, Search, TradeRecord, Window, Wish};
@@ -48,7 +48,7 @@ impl World {
 
     /// Passes an event to a node's ledger, and searches its archive as the driver does.
     pub fn deliver(&mut self, token: Token, event: Event) {
-        let (now, node) = (self.now, self.node(token));
+        let (now, mode, node) = (self.now, self.mode, self.node(token));
         let (ledger, accounts) = (node.ledger.as_mut().unwrap(), &node.accounts);
         if let Event::Wish { ticket, wish } = event {
             let query = wish.terms.name.map(|key| Query::by_key(token, key));
@@ -56,8 +56,12 @@ impl World {
         }
         let is_tick = matches!(event, Event::Tick(_));
         ledger.handle(now, accounts, event);
-        for query in ledger.queries(accounts).iter().filter(|_| is_tick) {
-            ledger.resolve(now, accounts, query, &node.archive.search(Some(*query)));
+        let queries = ledger.queries(accounts).into_iter().filter(|_| is_tick);
+        let results = queries.map(|query| (query, node.archive.search(Some(query))));
+        if mode == Mode::Single {
+            results.for_each(|(query, search)| ledger.resolve(now, accounts, &query, &search));
+        } else {
+            ledger.resolve_all(now, accounts, results);
         }
     }
 

@@ -288,3 +288,51 @@ fn a_burst_beyond_the_window_is_limited_and_reported_without_the_archive() {
     assert!(all_settled(&world.rest(), 8_192));
     assert_eq!(world.decided[&ONE].len(), 8_192);
 }
+
+#[test]
+fn an_acceptance_does_not_overtake_a_cancellation_whose_entry_was_lost() {
+    let mut world = world(Mode::Batches);
+    world.cut.insert((ONE, TWO));
+    world.ask_all(ONE, &[wish(Side::Sell, TWO, 1); 2]);
+    world.log_loss_percent = 100;
+    world.say(ONE, "1-1-1", Word::Cancel);
+    world.advance(100);
+    world.log_loss_percent = 0;
+    world.cut.clear();
+    let decided = decisions(&world.rest());
+    assert_eq!(world.lines_with("3: 1-1-1 accepted"), 1);
+    let expected = [
+        Decision::Refused(TradeRefusal::Cancelled),
+        Decision::Settled,
+    ];
+    assert!(
+        decided.iter().map(|(_, it)| *it).eq(expected),
+        "{decided:?}"
+    );
+}
+
+#[test]
+fn a_batch_that_needs_links_goes_around_one_that_is_down() {
+    for down in [(ONE, TWO), (TWO, THREE)] {
+        let mut world = world(Mode::Batches);
+        world.cut.insert(down);
+        world.ask_all(ONE, &[with_note(&"x".repeat(200)); 10]);
+        world.advance(5_000);
+        assert!(all_settled(&world.history(ONE), 10), "{down:?}");
+    }
+}
+
+#[test]
+fn an_outbox_line_with_an_impossible_id_is_void_and_the_others_are_offered() {
+    let mut world = world(Mode::Batches);
+    world.cut.extend([(ONE, TWO), (ONE, THREE)]);
+    world.ask_all(ONE, &[wish(Side::Sell, TWO, 1); 3]);
+    world.kill(ONE);
+    for (line, sequence) in world.node(ONE).outbox.iter_mut().zip([0, u64::MAX]) {
+        line.offered.as_mut().unwrap().id.sequence = sequence;
+    }
+    world.cut.clear();
+    world.start(ONE);
+    assert!(all_settled(&world.rest(), 1));
+    assert_eq!(world.lines_with("is void"), 2);
+}
