@@ -168,9 +168,7 @@ impl Driver {
                 Some(report) = from.reports.recv() => self.on_report(report),
                 Some(change) = from.admitted.recv() => self.on_admission(&change),
                 Some(ask) = from.asks.recv(), if gathers_until.is_none() => self.on_commands(ask, &mut from.asks).await,
-                found = self.history.next() => if let Some((query, search)) = found {
-                    self.trading.resolve(self.clock.now_ms(), &self.log, &query, &search);
-                },
+                found = self.history.next() => self.trading.resolve(self.clock.now_ms(), &self.log, found),
                 () = changes.changed(), if follows_log => {
                     self.tasks.log_changed();
                     self.tick_trading(self.log.status().applied);

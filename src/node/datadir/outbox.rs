@@ -21,7 +21,7 @@ use synod_wire::TradeId;
 const FILE_LEN: usize = 512 << 10;
 /// At level 2 a new file has room for three times its first list, up to this many bytes.
 const ROOM_MAX: usize = 4 << 20;
-/// A longer list keeps decided requests until they are a quarter of it, because each removal moves the whole list.
+/// A longer list puts off removals until they are a quarter of it, because each one moves the whole list.
 const SHORT_LIST_MAX: usize = 256;
 /// Notifications that may wait for a sync. Further ones are dropped, and their clients see an unknown outcome.
 const HELD_MAX: usize = 16_384;
@@ -161,6 +161,14 @@ impl Outbox {
     pub(crate) fn remove(&mut self, ids: &[TradeId]) -> Result<(), DataDirError> {
         self.decided.extend_from_slice(ids);
         if self.file.is_some() && self.intents.len() > SHORT_LIST_MAX.max(4 * self.decided.len()) {
+            return Ok(());
+        }
+        self.drop_decided()
+    }
+
+    /// Makes the removals that [`Self::remove`] has put off.
+    pub(crate) fn drop_decided(&mut self) -> Result<(), DataDirError> {
+        if self.decided.is_empty() {
             return Ok(());
         }
         let (mut decided, mut gone, mut places) =

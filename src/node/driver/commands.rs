@@ -203,6 +203,14 @@ impl CommandQueue {
         }
     }
 
+    /// Whether this order's client has no use for its offer before the log's decision.
+    pub(super) fn awaits_decision(&self, ticket: u64) -> bool {
+        let waiting = lock(&self.waiting);
+        waiting
+            .get(&ticket)
+            .is_some_and(|it| matches!(it.client, Client::List { waits: true, .. }))
+    }
+
     /// Like [`Self::tell`], but returns a list that is now complete instead of waking its client.
     pub(super) fn record(&self, news: &News) -> Option<Arc<Orders>> {
         let (ticket, progress, last) = match news {

@@ -46,7 +46,6 @@ pub(super) struct History {
     cx: Arc<Context>,
     log: Replica,
     orders: VecDeque<Order>,
-    outcomes: Vec<(Query, Search)>,
     running: Option<Running>,
     /// The position below which the index is complete, and whether the last search has moved it.
     indexed: (u64, bool),
@@ -61,7 +60,6 @@ impl History {
             cx,
             log,
             orders: VecDeque::new(),
-            outcomes: Vec::new(),
             running: None,
             indexed: (0, false),
             poll_at: 0,
@@ -105,7 +103,7 @@ impl History {
     /// Starts the next search, if there is a need for one. Call it in every turn of the event loop.
     pub fn poll(&mut self, now: u64, ledger: &Ledger) {
         let has_results = self.orders.front().is_some_and(|o| o.search.is_some());
-        if self.running.is_some() || has_results || !self.outcomes.is_empty() {
+        if self.running.is_some() || has_results {
             return;
         }
         let (me, (indexed, is_indexing)) = (self.cx.config.token, self.indexed);
@@ -132,27 +130,22 @@ impl History {
         });
     }
 
-    /// Waits for the answer to one of the ledger's queries. `None` asks for calls of [`Self::release`] and
-    /// [`Self::poll`]. It is safe to cancel.
-    pub async fn next(&mut self) -> Option<(Query, Search)> {
-        if let Some(outcome) = self.outcomes.pop() {
-            return Some(outcome);
-        }
+    /// Waits for the end of a search, and returns the answers to the ledger's queries. Call [`Self::release`] and
+    /// [`Self::poll`] next. It is safe to cancel.
+    pub async fn next(&mut self) -> Vec<(Query, Search)> {
         let Some(running) = &mut self.running else {
             return std::future::pending().await;
         };
         let (searches, indexed) = (&mut running.task).await.unwrap_or_default();
-        let Running {
-            orders, queries, ..
-        } = self.running.take()?;
+        let (orders, queries) = (running.orders, std::mem::take(&mut running.queries));
+        self.running = None;
         self.indexed = (indexed, indexed > self.indexed.0);
         let mut searches = searches.into_iter();
         for order in self.orders.range_mut(..orders) {
             let search = order.wish.terms.name.and_then(|_| searches.next());
             order.search = Some(search.unwrap_or_default());
         }
-        self.outcomes = queries.into_iter().zip(searches).collect();
-        None
+        queries.into_iter().zip(searches).collect()
     }
 
     /// Returns up to one batch of orders that no search can help any more, and refuses those that are too old. The

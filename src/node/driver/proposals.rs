@@ -58,13 +58,18 @@ pub(super) async fn write_in_order(log: Replica, mut queue: mpsc::Receiver<Comma
     let mut batch = Vec::new();
     while queue.recv_many(&mut batch, BATCH_MAX).await > 0 {
         let commands = merge(retain_due(&log, std::mem::take(&mut batch)));
-        let names: Vec<String> = commands.iter().map(name).collect();
+        let logged = commands
+            .iter()
+            .filter(|_| tracing::enabled!(tracing::Level::DEBUG));
+        let names: Vec<Vec<String>> = logged.map(names).collect();
         let proposals = commands.into_iter().map(Proposal::Command).collect();
         let written = log.propose_in_order(proposals, PROPOSE_DEADLINE).await;
-        for (name, outcome) in names.iter().zip(written) {
-            match outcome {
-                Ok(at) => tracing::debug!("entry {name} at {}: {:?}", at.index, at.outcome),
-                Err(why) => tracing::debug!("entry {name} failed: {why}"),
+        for (names, outcome) in names.iter().zip(written) {
+            for name in names {
+                match &outcome {
+                    Ok(at) => tracing::debug!("entry {name} at {}: {:?}", at.index, at.outcome),
+                    Err(why) => tracing::debug!("entry {name} failed: {why}"),
+                }
             }
         }
     }
@@ -104,11 +109,15 @@ fn merge(commands: Vec<Command>) -> Vec<Command> {
     merged
 }
 
-fn name(command: &Command) -> String {
+/// For the debug log, which has a line for each trade.
+fn names(command: &Command) -> Vec<String> {
+    let settle = |id| format!("Settle {id}");
     match command {
-        Command::Settle(settlement) => format!("Settle {}", settlement.offer.id),
-        Command::SettleBatches(batches) => format!("SettleBatches ({})", batches.len()),
-        other => format!("{other:?}"),
+        Command::Settle(settlement) => vec![settle(settlement.offer.id)],
+        Command::SettleBatches(batches) => {
+            batches.iter().flat_map(Batch::ids).map(settle).collect()
+        }
+        other => vec![format!("{other:?}")],
     }
 }
 

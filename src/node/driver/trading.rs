@@ -32,10 +32,12 @@ use synod_wire::{Token, TradeId};
 const SAVE_AGAIN_MS: u64 = 250;
 /// A client waits this long before the outbox is synced. The log decides most trades sooner, which saves the sync.
 const SYNC_AFTER_MS: u64 = 10;
+/// The same while every client waits for the log's decision, and so gains nothing from the sync.
+const SYNC_LATE_MS: u64 = 250;
 /// At level 1, a follower reacts to each applied entry only up to this many open trades, because a tick scans them all.
 const AWAITED_MAX: usize = 16;
 /// While a batch is undecided, new orders gather for up to this long after it. A lone order never waits.
-const GATHER_MS: u64 = 4;
+const GATHER_MS: u64 = 10;
 
 /// This node's part in the cluster, as far as the ledger depends on it.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -60,6 +62,8 @@ pub(super) struct Trading {
     /// dropped like lost datagrams. A leader still settles the trades of others.
     save_at: Option<u64>,
     sync_at: Option<u64>,
+    /// A client may be waiting for the sync itself until then.
+    sync_awaited_until: u64,
     /// The log is at level 2.
     is_batching: bool,
     gather_until: u64,
@@ -92,6 +96,7 @@ impl Trading {
             reported: None,
             save_at: None,
             sync_at: None,
+            sync_awaited_until: 0,
             is_batching: false,
             gather_until: 0,
             journal: Journal::new(Arc::clone(&cx)),
@@ -211,11 +216,13 @@ impl Trading {
         has_offered
     }
 
-    /// Passes on what the trade history on disk says about one of the ledger's queries.
-    pub fn resolve(&mut self, now: u64, log: &impl Applied, query: &Query, search: &Search) {
-        self.step(now, log, |ledger, accounts| {
-            ledger.resolve(now, accounts, query, search)
-        });
+    /// Passes on what the trade history on disk says about the ledger's queries.
+    pub fn resolve(&mut self, now: u64, log: &impl Applied, found: Vec<(Query, Search)>) {
+        if !found.is_empty() {
+            self.step(now, log, |ledger, accounts| {
+                ledger.resolve_all(now, accounts, found)
+            });
+        }
     }
 
     /// Ticks the ledger if it is due, or if the log or the role has changed.
@@ -315,6 +322,9 @@ impl Trading {
     /// Records how far trades were reported. After a crash before this, they are reported again.
     pub fn save_reported(&mut self, now: u64) {
         self.journal.advance(now);
+        if self.save_at.is_none() {
+            self.save(now, Outbox::drop_decided);
+        }
         if let Some(index) = self.reported.take() {
             self.cx.disk.keep_told(index);
         }

@@ -312,6 +312,8 @@ fn deltas_survive_a_restart_in_both_forms_and_across_new_files() {
     assert!(scratch.outbox.since > since, "the file was replaced");
     let open: Vec<_> = (151..=160).flat_map(hundred).collect();
     assert!(scratch.found().ends_with(&open));
+    scratch.outbox.drop_decided().expect("room");
+    assert_eq!(scratch.found()[1..], open);
     for round in 151..=160 {
         scratch.outbox.remove(&ids(round)).expect("room");
     }

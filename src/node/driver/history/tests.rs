@@ -65,7 +65,7 @@ async fn search(
         }
         history.poll(0, ledger);
         let outcome = tokio::time::timeout(SOON, history.next()).await.unwrap();
-        assert!(outcome.is_none(), "the ledger has no query");
+        assert!(outcome.is_empty(), "the ledger has no query");
     }
     let result = |(place, (ticket, wish, search)): (u64, (u64, Wish, Search))| {
         assert_eq!(ticket, place, "orders keep their order");

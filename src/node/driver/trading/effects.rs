@@ -1,6 +1,6 @@
 //! Carries out what the ledger core asks for: outbox writes, frames, proposals and notifications.
 
-use super::{SYNC_AFTER_MS, Trading};
+use super::{SYNC_AFTER_MS, SYNC_LATE_MS, Trading};
 use crate::clock::wall_ms;
 use crate::datadir::{Outbox, Unsynced};
 use crate::driver::context::Applied;
@@ -45,7 +45,7 @@ impl Trading {
                 }
                 Output::Effect(Effect::News(news)) => {
                     self.trace(log, &news);
-                    if let Some(news) = self.hold(log, news) {
+                    if let Some(news) = self.hold(now, log, news) {
                         self.notify(now, cluster, &news);
                     }
                 }
@@ -117,7 +117,17 @@ impl Trading {
     }
 
     /// Returns the news unless it has to wait for the outbox. A trade that the log has decided needs no outbox.
-    fn hold(&mut self, log: &impl Applied, news: News) -> Option<News> {
+    fn hold(&mut self, now: u64, log: &impl Applied, news: News) -> Option<News> {
+        let awaits_sync = match news {
+            News::Offered { ticket, .. } => {
+                !ticket.is_some_and(|it| self.cx.commands.awaits_decision(it))
+            }
+            News::AskedBefore { .. } => true,
+            _ => false,
+        };
+        if awaits_sync {
+            self.sync_awaited_until = now + SYNC_LATE_MS;
+        }
         let is_decided = |id| log.read_local(|state| state.accounts.is_decided(id));
         match matches!(&news, News::AskedBefore { offer, .. } if is_decided(&offer.id)) {
             true => Some(news),
@@ -127,7 +137,12 @@ impl Trading {
 
     fn sync_due(&mut self, now: u64) -> Option<Unsynced> {
         let lines = self.outbox.unsynced().filter(|_| self.outbox.is_awaited());
-        let at = self.sync_at.unwrap_or(now + SYNC_AFTER_MS);
+        let after = if now < self.sync_awaited_until {
+            SYNC_AFTER_MS
+        } else {
+            SYNC_LATE_MS
+        };
+        let at = self.sync_at.unwrap_or(u64::MAX).min(now + after);
         self.sync_at = (lines.is_some() && now < at).then_some(at);
         lines.filter(|_| now >= at)
     }

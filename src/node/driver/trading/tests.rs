@@ -101,6 +101,26 @@ async fn an_offer_is_sent_at_once_but_confirmed_only_after_the_outbox_is_synced(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_a_client_that_does_not_wait_for_the_decision_hastens_the_sync() {
+    let mut trader = Trader::new().await;
+    let cx = trader.node.cx();
+    let wish = Wish {
+        side: Side::Sell,
+        with: THREE,
+        amount: Wh(7),
+        terms: Terms::default(),
+    };
+    let clients = [true, false].map(|waits| cx.commands.submit(&[(wish, waits)]).unwrap());
+    for (ticket, sync_at) in [(1, SYNC_LATE_MS), (2, SYNC_AFTER_MS)] {
+        let order = |_: &Accounts| vec![(ticket, wish, Search::default())];
+        assert!(trader.trading.offer(0, &trader.state, order));
+        assert!(trader.perform(0).await.is_none());
+        assert_eq!(trader.trading.sync_at, Some(sync_at));
+    }
+    assert!(clients.iter().all(|client| !client.orders.has_open()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_applied_settlement_reaches_the_client_once_without_a_sync() {
     let mut trader = Trader::new().await;
     let (offer, mut client) = trader.sell().await;

@@ -152,10 +152,13 @@ impl NodeBackend {
             let place = |at: u64| usize::try_from(at.saturating_sub(first)).unwrap_or(usize::MAX);
             let recent = &accounts.trades()[place(positions.start)..place(positions.end)];
             let undecided = |trade: &&OpenTrade| !accounts.is_decided(&trade.offer.id);
-            let pending = snapshot.ledger.open.iter().filter(undecided);
+            let pending = shown_open(
+                self.config.token,
+                snapshot.ledger.open.iter().filter(undecided).collect(),
+            );
             let page = types::TradesPage {
                 trades: recent.iter().map(decided).collect(),
-                open: pending.take(OPEN_SHOWN_MAX).map(open).collect(),
+                open: pending.into_iter().map(open).collect(),
                 total_trades: total,
                 next: (positions.end < total).then_some(positions.end),
                 applied_index: state.log.applied_index,
@@ -164,6 +167,16 @@ impl NodeBackend {
             (page, positions.start..positions.end.min(first))
         })
     }
+}
+
+/// Of too many open trades, keeps those that need the owner's answer, and then this node's offers.
+fn shown_open(me: Token, mut open: Vec<&OpenTrade>) -> Vec<&OpenTrade> {
+    if open.len() > OPEN_SHOWN_MAX {
+        open.sort_by_key(|trade| (!trade.asks, trade.offer.id.proposer != me));
+        open.truncate(OPEN_SHOWN_MAX);
+        open.sort_by_key(|trade| trade.offer.id);
+    }
+    open
 }
 
 pub(super) fn vector_clock(node: &NodeBackend, snapshot: &StatusSnapshot) -> types::ClockView {

@@ -15,8 +15,11 @@ pub(super) const STRANGER_PER_S: u32 = 200;
 pub(super) const STRANGERS_PER_S: u32 = 1_000;
 /// For a member at a known address.
 pub(super) const MEMBER_PER_S: u32 = 2_000;
-/// For a member's trades, at a known address and again on its links.
+/// For the trades on one member's links, and for those of all known addresses together. One thread verifies the
+/// latter and reads the heartbeats too, and anybody can replay a trade from a forged address.
 pub(crate) const TRADES_PER_S: u32 = 8_000;
+/// What each known address may spend on trades before it draws on that shared budget.
+pub(super) const OWN_TRADES_PER_S: u32 = 250;
 /// Decoding and hashing this many bytes of a batch takes as long as one verification.
 const BYTES_PER_VERIFICATION: usize = 512;
 /// How long a verified frame makes its source address known.
@@ -50,6 +53,7 @@ impl Topic {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Payer {
     Member(Token, SocketAddr),
+    Members,
     Link(Token),
     Stranger(SocketAddr),
     Strangers,
@@ -87,11 +91,14 @@ impl Budgets {
         if addresses
             .any(|(address, at)| *address == from && now.saturating_sub(*at) < ADDRESS_TTL_MS)
         {
-            let limit = match topic {
-                Topic::Trade => TRADES_PER_S,
-                Topic::Other | Topic::Former => MEMBER_PER_S,
+            let member = Payer::Member(author, from);
+            return match topic {
+                Topic::Trade => {
+                    self.take(member, topic, cost, OWN_TRADES_PER_S)
+                        || self.take(Payer::Members, topic, cost, TRADES_PER_S)
+                }
+                Topic::Other | Topic::Former => self.take(member, topic, cost, MEMBER_PER_S),
             };
-            return self.take(Payer::Member(author, from), topic, cost, limit);
         }
         // The order bounds the map, and keeps a source that is over its own limit from draining the shared budget.
         let all = self.spent.get(&(Payer::Strangers, topic));
@@ -220,9 +227,12 @@ mod tests {
     fn a_frame_that_costs_more_than_is_left_is_refused_and_costs_nothing() {
         let mut all = Budgets::default();
         all.heard(0, BUSY, port(1));
-        let costs = [TRADES_PER_S - 2, 3, u32::MAX, 2, 1];
+        let costs = [OWN_TRADES_PER_S, TRADES_PER_S - 2, 3, u32::MAX, 2, 1];
         let allowed = costs.map(|cost| all.spend(0, BUSY, port(1), Topic::Trade, cost));
-        assert_eq!(allowed, [true, false, false, true, false]);
+        assert_eq!(allowed, [true, true, false, false, true, false]);
+        all.heard(0, OTHER, port(2));
+        let left = made(&mut all, 0, OTHER, port(2), Topic::Trade, TRADES_PER_S);
+        assert_eq!(left, OWN_TRADES_PER_S, "members share the rest");
     }
 
     #[test]

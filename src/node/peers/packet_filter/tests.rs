@@ -1,6 +1,6 @@
 //! Tests of the packet filter: the reason for each rejection, and the rate limits.
 
-use super::budgets::{MEMBER_PER_S, STRANGER_PER_S, STRANGERS_PER_S};
+use super::budgets::{MEMBER_PER_S, OWN_TRADES_PER_S, STRANGER_PER_S, STRANGERS_PER_S};
 use super::*;
 use std::collections::BTreeMap;
 use synod_wire::message::TradeRequest;
@@ -235,6 +235,9 @@ fn trades_of_one_port_leave_checks_for_beats_and_a_member_that_was_heard_has_mor
     assert_eq!(passed(&trade), STRANGER_PER_S as usize / 2);
     assert_eq!(passed(&beat), STRANGER_PER_S as usize);
     filter.heard(0, ALICE, at(1));
-    assert_eq!(passed(&trade), TRADES_PER_S as usize / 2);
+    assert_eq!(
+        passed(&trade),
+        (OWN_TRADES_PER_S + TRADES_PER_S) as usize / 2
+    );
     assert_eq!(passed(&beat), MEMBER_PER_S as usize);
 }

@@ -187,10 +187,9 @@ impl Request {
         }
         let mut record = outcome(&self.log, Query::of(offer)).await?;
         if record.is_none() && asked.wait {
-            record = timeout_at(deadline, ending(&self.log, offer))
-                .await
-                .ok()
-                .flatten();
+            // After the deadline, the trade is shown as open.
+            let _ = timeout_at(deadline, decision(&self.log, offer)).await;
+            record = outcome(&self.log, Query::of(offer)).await?;
         }
         let trade = record.map_or_else(|| offered(offer), |record| decided(&record));
         Ok((trade.into(), true))
@@ -251,17 +250,18 @@ async fn outcome(log: &Replica, query: Query) -> Result<Option<TradeRecord>, Tra
     known.ok_or_else(|| unavailable(KEY_UNCHECKED))
 }
 
-/// Waits until the log has decided this offer's request, under any id. `None` if the log has stopped.
-async fn ending(log: &Replica, offer: &Offer) -> Option<TradeRecord> {
+/// Waits until the log has decided this offer's request under any id, or has stopped. One entry can move the record
+/// to the archive at once, so the record's absence says nothing.
+async fn decision(log: &Replica, offer: &Offer) {
     loop {
-        let (applied, record) = log.read_local(|state| {
-            let record = state.accounts.ending(offer).copied();
-            (state.log.applied_index, record)
+        let (applied, is_decided) = log.read_local(|state| {
+            let accounts = &state.accounts;
+            let is_decided = accounts.is_decided(&offer.id) || accounts.ending(offer).is_some();
+            (state.log.applied_index, is_decided)
         });
-        if record.is_some() {
-            return record;
+        if is_decided || log.wait_applied(applied + 1, TRADE_WAIT_MAX).await.is_err() {
+            return;
         }
-        log.wait_applied(applied + 1, TRADE_WAIT_MAX).await.ok()?;
     }
 }
 
