@@ -329,6 +329,11 @@ fn survive_in_batches(seeds: std::ops::Range<u64>) {
             node.archive.is_down = false;
         }
         run.heal();
+        // A closed session offers nothing from its outbox. A real node registers again by itself.
+        for _ in run.world.tokens() {
+            run.restart_closed();
+            run.heal();
+        }
         if is_raised_later {
             // An old outbox has its trades reported again.
             run.world.decided.clear();
