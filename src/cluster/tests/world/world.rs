@@ -70,6 +70,7 @@ pub struct Node {
     pub clocks: Clocks,
 }
 
+#[expect(clippy::large_enum_variant, reason = "most events are frames")]
 pub enum Due {
     /// To whom; its number only grows.
     Frame(Token, u64, Authentic<Message>),
