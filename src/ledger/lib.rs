@@ -165,7 +165,7 @@ pub enum Effect {
     /// Make the outbox say exactly this, durably, before anything behind it is done.
     Keep(Vec<Intent>),
     /// Make the outbox say exactly this, so that it outlives this process, before anything behind it is done. That it outlives the machine's power too is waited
-    /// for by people alone: before that nobody is told [`News::Offered`] or [`News::AskedBefore`], unless the log has decided the trade. `Ledger::wish` says why.
+    /// for by people alone: before that nobody is told [`News::Offered`] or [`News::AskedBefore`], unless the log has decided the trade. `Ledger::wishes` says why.
     Note(Vec<Intent>),
     /// A causal frame of ours, new or again: to all.
     Spread {
@@ -174,7 +174,7 @@ pub enum Effect {
         /// The sealed frame.
         frame: Vec<u8>,
     },
-    /// To one member, over the link only: frames that it asked for.
+    /// To one member, over the link only: frames that it asked for, or may have missed.
     Relay {
         /// Who asked.
         to: Token,

@@ -65,7 +65,7 @@ pub trait StateMachine: Default + Send + Sync + 'static {
         0
     }
 
-    /// Whether only the leader's [`crate::Batchable::pack`] may create this command. The log then refuses it from a
+    /// Whether only the leader may create this command, as in [`crate::Batchable::pack`]. The log then refuses it from a
     /// [`crate::Handle`]'s `submit`, which any member can call.
     fn is_packed(_command: &Self::Command) -> bool {
         false

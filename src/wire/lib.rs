@@ -1,7 +1,7 @@
 //! What is said, and by whom: ids, roster, canonical bytes, frames, ballots.
 //!
-//! Pure: no clock, socket, environment or randomness. Only [`seal::Opener::open`] makes an
-//! [`seal::Authentic`], so whoever holds one knows the author.
+//! Pure: no clock, socket, environment or randomness. Only a [`seal::Opener`] makes a
+//! [`seal::Authentic`] or a [`batch::BatchFrame`], so the author of either is verified.
 
 pub mod amount;
 pub mod ballot;

@@ -64,7 +64,7 @@ pub enum TraceEvent {
     Send,
     /// It received a message with a valid signature.
     Receive,
-    /// It passed a trade message on to a member that had asked for it.
+    /// It passed a trade message on to a member that may have missed it.
     Relay,
     /// It held a trade message back for causal delivery.
     Held,

@@ -123,7 +123,7 @@ pub struct Trade {
 pub struct TradesPage {
     /// Finished trades, oldest first.
     pub trades: Vec<Trade>,
-    /// Pending trades known to this node. Repeated on every page.
+    /// Up to 2,048 pending trades known to this node. Repeated on every page.
     pub open: Vec<Trade>,
     /// Number of finished trades in the whole log.
     pub total_trades: u64,

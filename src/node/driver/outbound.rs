@@ -59,7 +59,7 @@ pub(super) enum Route {
     All(Kind),
     /// To one member.
     One(Kind, Token),
-    /// A frame of any author that this member has asked for. It takes only the link.
+    /// A frame of any author that this member has asked for, or may have missed. It takes only the link.
     Relay(Token),
 }
 
