@@ -22,6 +22,8 @@ use synod_wire::{Hash, Term};
 const TOGETHER: usize = 5;
 /// Lives that end and begin at one time.
 const AT_ONCE: usize = 4;
+/// Snapshots and compaction run in the background. After this many flushes, the writer waits so as not to outrun them.
+const UNPACED_ROUNDS: usize = 20;
 
 type Body = Proposal<Up>;
 
@@ -89,7 +91,11 @@ async fn work(engine: &Replica, told: &mut Entries) -> Result<(), String> {
     for body in [genesis(1).into(), start(1, &[]).into(), members(1).into()] {
         write(engine, told, vec![body]).await?;
     }
-    for _ in 0..100 {
+    for round in 0..100 {
+        if round >= UNPACED_ROUNDS {
+            engine.0.out.snapshots.idle().await;
+            tokio::time::sleep(SOON / 100).await;
+        }
         if engine.status().begins > 1 {
             return Ok(());
         }
