@@ -1,7 +1,7 @@
 # The measured image: one static program, one empty folder, nothing else. Who builds this commit again is meant to get the same
 # program (docs/deploy-dstack.md, "Rebuild the image"):
 #   docker build --build-arg SOURCE_DATE_EPOCH=$(git log -1 --format=%ct) --build-arg REVISION=$(git rev-parse HEAD) -t synod .
-# RUST_IMAGE: Rust 1.95 and a C compiler on glibc, by digest, so that nobody builds from a tag that moves.
+# RUST_IMAGE: Rust 1.95 and a C compiler on glibc 2.36 or later, by digest, so that nobody builds from a tag that moves.
 ARG RUST_IMAGE=rust:1.95-slim-bookworm@sha256:d7482085ff5b415f84dba5647ae71606650bdef00db7aeb69f4b3d170c3e4082
 
 FROM --platform=linux/amd64 ${RUST_IMAGE} AS build
@@ -11,6 +11,8 @@ WORKDIR /build
 COPY . .
 # static: glibc is in the program, so names are resolved without any library of the image; paths of the builder are not
 ENV RUSTFLAGS="-C target-feature=+crt-static --remap-path-prefix=/build=synod --remap-path-prefix=/usr/local/cargo=cargo"
+# The image may take 20 MB. Packed relocations save 0.7 MB, and smaller tables in libsecp256k1 save 1 MB.
+ENV RUSTFLAGS="$RUSTFLAGS -C link-arg=-Wl,-z,pack-relative-relocs" CFLAGS="-UECMULT_WINDOW_SIZE -DECMULT_WINDOW_SIZE=10"
 # not given, the profile holds; tests of the image do without optimisation (.ci/image --quick)
 ARG CARGO_PROFILE_DIST_LTO
 ARG CARGO_PROFILE_DIST_OPT_LEVEL
