@@ -53,6 +53,15 @@ def whole(value):
     return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
+def misuses_session(case):
+    """A session needs its id and a sequence number in one place, and excludes an idempotency key."""
+    fields = {name for wish in wishes(case.body) for name, value in wish.items() if value is not None}
+    given = {*(case.headers or {}), *fields}
+    session = given & {"Synod-Session", "Synod-Sequence", "session", "sequence"}
+    is_whole = session in ({"Synod-Session", "Synod-Sequence"}, {"session", "sequence"})
+    return bool(session) and (not is_whole or bool(given & {"Idempotency-Key", "key"}))
+
+
 @schemathesis.hook
 def filter_case(context, case):
     # a wish has one key: in the header or in the body, and in a list each has its own
@@ -62,6 +71,8 @@ def filter_case(context, case):
     wrong = case.meta is not None and not case.meta.generation.mode.is_positive
     # the document's description allows other spellings, so they are not invalid requests
     if wrong and any(map(has_other_spelling, [case.query or {}, *wishes(case.body)])):
+        return False
+    if not wrong and misuses_session(case):
         return False
     notes = [wish["note"] for wish in wishes(case.body) if isinstance(wish.get("note"), str)]
     # JSON Schema counts characters, and the node counts bytes.
