@@ -19,6 +19,8 @@ const VIEW_LAG_MAX: Duration = Duration::from_secs(20);
 const PAUSE_MAX: Duration = Duration::from_secs(45);
 /// How far below the newest block a quote is bound.
 const QUOTE_DEPTH: u64 = 2;
+/// How much older than the newest block that block may be.
+const QUOTE_BLOCK_AGE_MAX_S: u64 = 300;
 
 pub(super) fn backoff() -> Backoff {
     Backoff::new(RETRY_MIN, PAUSE_MAX)
@@ -88,11 +90,18 @@ pub(crate) async fn connect_anchors(
     Context { config, status }.read_chain(connect).await?
 }
 
-/// A quote that is bound to the newest block would become invalid if the chain reorganised that block.
+/// A quote that is bound to the newest block would become invalid if the chain reorganised that block. But peers
+/// date the quote by its block, so they would refuse one that is bound to a block from before a long pause of the chain.
 pub(crate) async fn block_for_quote(chain: &Chain) -> Result<BlockRef, ChainError> {
     let head = chain.head().await?;
-    let number = head.number.saturating_sub(QUOTE_DEPTH);
-    Ok(chain.block(number).await?.unwrap_or(head))
+    for number in head.number.saturating_sub(QUOTE_DEPTH)..head.number {
+        if let Some(block) = chain.block(number).await?
+            && head.time.saturating_sub(block.time) <= QUOTE_BLOCK_AGE_MAX_S
+        {
+            return Ok(block);
+        }
+    }
+    Ok(head)
 }
 
 /// A view that includes `block`, or the newest one after `VIEW_LAG_MAX`. A receipt can arrive before the endpoint

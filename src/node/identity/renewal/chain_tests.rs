@@ -9,6 +9,7 @@ use crate::observe::alerts::Notifier;
 use crate::observe::metrics::Metrics;
 use crate::observe::status::SharedStatus;
 use dstack_simulator::{InstanceConfig, World, WorldSpec};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use synod_chain::operator::{self, DeployParams};
@@ -16,6 +17,7 @@ use synod_chain::{Chain, ChainSettings, Pace, Roots, Wallet};
 use synod_devchain::{DEV_ADDRESSES, DEV_CHAIN_ID, DEV_KEYS, Settings};
 use synod_net::tls::TlsIdentity;
 use synod_wire::{Address, ChainView, Token};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const TOKEN: Token = Token(1);
 const GAS_WEI: u128 = 1_000_000_000_000_000_000;
@@ -217,4 +219,36 @@ async fn it_is_renewed_in_time_and_without_a_chain_it_ends_with_warnings_at_the_
         why.contains("Expired") && why.contains("register again"),
         "{why}"
     );
+}
+
+/// Mines an empty block, `seconds` after the newest one.
+async fn mine(chain: SocketAddr, seconds: u64) {
+    let body = format!(r#"{{"id":1,"method":"evm_increaseTime","params":[{seconds}]}}"#);
+    let request = format!(
+        "POST / HTTP/1.1\r\nhost: {chain}\r\nconnection: close\r\ncontent-type: application/json\r\n\
+         content-length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let mut stream = tokio::net::TcpStream::connect(chain).await.unwrap();
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    assert!(response.contains("\"result\""), "{response}");
+}
+
+#[tokio::test]
+async fn a_quote_is_not_bound_to_a_block_from_before_a_pause_of_the_chain() {
+    let settings = Settings {
+        bind: "127.0.0.1:0".parse().unwrap(),
+        journal: None,
+        chain_id: DEV_CHAIN_ID,
+    };
+    let running = synod_devchain::serve(settings).await.unwrap();
+    let rpc = format!("http://{}", running.address());
+    let chain = deployed(&rpc, Address([1; 20]), Address([2; 20])).await;
+    for (seconds, depth) in [(2 * 86_400, 0), (12, 1), (12, 2), (12, 2)] {
+        mine(running.address(), seconds).await;
+        let block = boot::block_for_quote(&chain).await.unwrap();
+        assert_eq!(block.number + depth, chain.head().await.unwrap().number);
+    }
 }
