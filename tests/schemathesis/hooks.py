@@ -100,6 +100,9 @@ def is_no_farewell(body):
 
 @schemathesis.hook
 def before_call(context, case, kwargs):
+    # The examples phase sends the examples of all headers together, and skips filter_case.
+    if case.meta is not None and case.meta.generation.mode.is_positive and misuses_session(case):
+        case.headers.pop("Idempotency-Key", None)
     # whoever signs is judged by it, also where everybody may write: the node says 401 and stays
     if case.operation.label == "POST /leave" and case.method == "POST" and not is_no_farewell(case.body):
         case.headers["Authorization"] = "Synod nobody"
