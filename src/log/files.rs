@@ -116,6 +116,7 @@ impl Files {
             }
         }
         snapshots.remove_draft();
+        snapshots.remove_superseded();
         let snapshots = Arc::new(snapshots);
         Ok(Self {
             store,

@@ -228,6 +228,15 @@ impl Snapshots {
         self.remove(DRAFT);
     }
 
+    /// Removes a version 2 snapshot that a crash left beside the loaded one. The caller must hold the directory's lock.
+    pub(crate) fn remove_superseded(&self) {
+        let name = *lock(&self.name);
+        // The crash may have come before the new name was durable.
+        if name == FILE && self.exists(RELEASED_FILE) && self.folder.sync().is_ok() {
+            self.remove(RELEASED_FILE);
+        }
+    }
+
     /// A snapshot is durable under this name.
     fn use_name(&self, name: &'static str) {
         *lock(&self.name) = name;

@@ -57,6 +57,24 @@ fn a_snapshot_is_loaded_despite_a_torn_draft() {
 }
 
 #[test]
+fn the_released_file_is_removed_only_if_a_later_one_was_loaded() {
+    let dir = TempDir::new().unwrap();
+    let [released, later] = [RELEASED_FILE, FILE].map(|name| dir.path().join(name));
+    let snapshots = Snapshots::open(dir.path());
+    write(&snapshots, 1).unwrap();
+    std::fs::rename(snapshots.path(), &released).unwrap();
+    let files_after_restart = || {
+        let snapshots = Snapshots::open(dir.path());
+        load(&snapshots).unwrap().unwrap();
+        snapshots.remove_superseded();
+        (released.exists(), later.exists())
+    };
+    assert_eq!(files_after_restart(), (true, false));
+    std::fs::copy(&released, &later).unwrap();
+    assert_eq!(files_after_restart(), (false, true));
+}
+
+#[test]
 fn a_snapshot_on_a_full_disk_is_confirmed_to_others_and_leaves_no_file() {
     let dir = TempDir::new().unwrap();
     let (snapshots, draft) = (Snapshots::open(dir.path()), dir.path().join(DRAFT));
