@@ -116,7 +116,7 @@ pub(super) fn leave_command() -> Command {
         .about("Deregister a node and stop it; its token and credits remain")
         .arg(switch(
             "refund",
-            "Send the node's remaining ether to whoever owned the token when it registered [default: keep it]",
+            "Send the node's remaining ether to the account that owned the token at registration [default: keep it]",
         ))
         .arg(yes_flag())
         .after_help(signer::help(
@@ -145,7 +145,7 @@ pub(super) fn request_command() -> Command {
 pub(super) async fn leave(args: &ArgMatches) -> anyhow::Result<()> {
     let refund = args.get_flag("refund");
     let gas = match refund {
-        true => "Its remaining ether goes to whoever owned the token when it registered",
+        true => "Its remaining ether goes to the account that owned the token at registration",
         false => "Its ether stays in its wallet unless you pass --refund",
     };
     let what = format!("The node leaves the cluster and stops until it is started again. {gas}");

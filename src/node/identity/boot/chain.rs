@@ -19,7 +19,7 @@ const VIEW_LAG_MAX: Duration = Duration::from_secs(20);
 const PAUSE_MAX: Duration = Duration::from_secs(45);
 /// How far below the newest block a quote is bound.
 const QUOTE_DEPTH: u64 = 2;
-/// How much older than the newest block that block may be.
+/// The longest time between a quote's block and the newest block.
 const QUOTE_BLOCK_AGE_MAX_S: u64 = 300;
 
 pub(super) fn backoff() -> Backoff {

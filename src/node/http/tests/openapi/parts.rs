@@ -462,7 +462,7 @@ pub(crate) fn leave() -> Value {
             "refund": {
                 "enum": [true, false, 1, 0, "true", "false", "1", "0"],
                 "default": false,
-                "description": "Send the wallet's remaining ether to whoever owned the token when the node registered.",
+                "description": "Send the wallet's remaining ether to the account that owned the token at registration.",
             },
         },
     });
