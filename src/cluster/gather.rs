@@ -87,7 +87,7 @@ impl Cluster {
             token: from,
             signature,
         };
-        // A node of the first release answers an ordinary request by its disk, even after its owner has decided.
+        // A node of release 0.1.0 answers an ordinary request by its disk, even after its owner has decided.
         let known = gathering.votes.get(&from).copied();
         let is_new = known.is_none() || (known, voice) == (Some(Voice::Disk), Voice::Owner);
         if ballot != gathering.ballot || !is_new || !self.me.domain.verify(&key, &ballot, &signed) {

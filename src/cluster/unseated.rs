@@ -4,7 +4,7 @@
 //!
 //! Their disks may be stale. So both sides must see the cold start, a winner that is behind another voter does not
 //! ask, and the term must have begun after the voter's registration. At any other tolerance they vote only by a ballot
-//! before the election (`gather.rs`), which nodes of the first release do not give.
+//! before the election (`gather.rs`), which nodes of release 0.1.0 do not give.
 
 use crate::{Cluster, Effect, RollbackTolerance};
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! The public names of release 9bb57b5, as re-exports of and facades over `synod_log` and this crate.
+//! The public names of release 0.1.0, as re-exports of and facades over `synod_log` and this crate.
 
 mod engine;
 mod entry;

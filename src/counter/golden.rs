@@ -1,4 +1,4 @@
-//! The bytes of log records, snapshots and Raft RPCs, compared with those that release 9bb57b5 produced.
+//! The bytes of log records, snapshots and Raft RPCs, compared with those that release 0.1.0 produced.
 
 mod samples;
 
@@ -18,7 +18,7 @@ use synod_wire::terms::Note;
 use synod_wire::{Hash, Token};
 use tempfile::TempDir;
 
-const GOLDEN: &str = include_str!("../../tests/compat/bytes-9bb57b5.txt");
+const GOLDEN: &str = include_str!("../../tests/compat/bytes-0.1.0.txt");
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 

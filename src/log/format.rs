@@ -1,5 +1,5 @@
 //! Everything that is stored or transmitted. The encoding is postcard, so the order of fields and variants is part of
-//! the format. `src/counter/golden.rs` compares these bytes with those of the last release.
+//! the format. `src/counter/golden.rs` compares these bytes with those of each release.
 
 pub mod entry;
 pub mod level;

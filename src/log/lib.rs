@@ -18,7 +18,7 @@ mod state;
 mod state_machine;
 mod util;
 
-// These three are public only for the tests that compare their bytes with those of the last release.
+// These three are public only for the tests that compare their bytes with those of each release.
 #[doc(hidden)]
 pub mod format;
 #[doc(hidden)]

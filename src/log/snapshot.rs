@@ -28,7 +28,7 @@ use tokio::sync::{OwnedMutexGuard, watch};
 
 /// Snapshot version 2.
 const RELEASED_FILE: &str = "snapshot";
-/// Later versions. Under the released name, release 9bb57b5 would report them as damage and advise to discard the log.
+/// Later versions. Under the released name, release 0.1.0 would report them as damage and advise to discard the log.
 const FILE: &str = "snapshot.v3";
 /// The snapshot that this node is writing.
 const DRAFT: &str = "snapshot.new";

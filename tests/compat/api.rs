@@ -1,4 +1,4 @@
-//! Uses every public Rust item of release 9bb57b5. Nothing here runs: the test is that it compiles.
+//! Uses every public Rust item of release 0.1.0. Nothing here runs: the test is that it compiles.
 //!
 //! An error in these modules means that a change breaks callers of the release. Undo the change, and add a new type or
 //! function instead.

@@ -88,7 +88,7 @@ fn describe(plan: &Plan) -> String {
             (true, true) => "ready",
         };
         let version = match (&status.version, status.max_feature_level) {
-            (None, Some(_)) => Some("9bb57b5".to_owned()),
+            (None, Some(_)) => Some("0.1.0".to_owned()),
             (version, _) => version.clone(),
         };
         let restart = if member.can_restart { "yes" } else { "no" };

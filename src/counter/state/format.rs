@@ -1,4 +1,4 @@
-//! The entry and snapshot formats of release 9bb57b5. They are frozen: nodes of different releases exchange these
+//! The entry and snapshot formats of release 0.1.0. They are frozen: nodes of different releases exchange these
 //! entries, and compare the hashes of their snapshots.
 
 use super::{Command, Counter};

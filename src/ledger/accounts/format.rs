@@ -59,7 +59,7 @@ impl<'de> Deserialize<'de> for Accounts {
     }
 }
 
-/// The offer of a `Settle` entry. Release 9bb57b5 cannot decode one with a wider note, so no node may.
+/// The offer of a `Settle` entry. Release 0.1.0 cannot decode one with a wider note, so no node may.
 pub(super) fn level_1_offer<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Offer, D::Error> {
     let offer = Offer::deserialize(deserializer)?;
     match offer.terms.note.fits_level_1() {

@@ -17,7 +17,7 @@ const RAISE_LEVEL: u8 = 0;
 pub struct FeatureLevel(NonZeroU8);
 
 impl FeatureLevel {
-    /// The formats of release 9bb57b5. Every log begins at this level.
+    /// The formats of release 0.1.0. Every log begins at this level.
     pub const V1: Self = Self(NonZeroU8::MIN);
     /// Further state machines, large entries and streamed snapshots.
     pub const V2: Self = Self(NonZeroU8::MIN.saturating_add(1));

@@ -19,7 +19,7 @@ const TEXT_LEN_MAX: usize = 200;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Support {
-    /// Its version, in printable ASCII. `None` for release 9bb57b5, which cannot report one.
+    /// Its version, in printable ASCII. `None` for release 0.1.0, which cannot report one.
     pub version: Option<String>,
     /// The highest feature level that it supports.
     pub highest: FeatureLevel,
@@ -125,7 +125,7 @@ impl Inner {
         let response = out.transport.call(token, request, deadline).await.ok()?;
         let support = match decode(&response).ok()? {
             Response::Features(features) => self.compare_features(&features),
-            // Release 9bb57b5 cannot decode the request. Any other refusal says nothing about the member.
+            // Release 0.1.0 cannot decode the request. Any other refusal says nothing about the member.
             Response::Refused { reason, .. } if reason == "malformed" => Support {
                 version: None,
                 highest: FeatureLevel::V1,

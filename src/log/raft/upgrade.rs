@@ -42,7 +42,7 @@ impl Log {
             if log.ensure_elected().is_ok() {
                 return self.raise_as_leader(level, log.token, deadline).await;
             }
-            // A leader of release 9bb57b5 could not say why it refuses.
+            // A leader of release 0.1.0 could not say why it refuses.
             if !self.check_raise(level, log.token).await? {
                 return Ok(false);
             }

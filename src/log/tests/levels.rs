@@ -271,7 +271,7 @@ async fn neither_a_forwarded_write_nor_a_learner_can_raise_the_level() {
     world.end().await;
 }
 
-/// Makes requests for features undecodable for node 3, as they are for release 9bb57b5.
+/// Makes requests for features undecodable for node 3, as they are for release 0.1.0.
 struct ToReleased(Arc<Post>);
 
 impl Transport for ToReleased {

@@ -43,7 +43,7 @@ impl Monitor {
                 if is_new {
                     self.alert(token, level, &obstacle);
                 }
-                // Release 9bb57b5 reports no version, and cannot read a notice.
+                // Release 0.1.0 reports no version, and cannot read a notice.
                 let reads_notices = support.is_some_and(|it| it.version.is_some());
                 if reads_notices && (is_new || round % NOTICE_EVERY_ROUNDS == 0) {
                     self.notify(token, level, &obstacle).await;

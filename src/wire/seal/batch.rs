@@ -1,5 +1,5 @@
 //! Frames that carry a batch. They have the header of TRADE_REQUEST or TRADE_CONFIRM with byte 7 set to 1, which release
-//! 9bb57b5 refuses. Their signature is the batch's, and covers the rest of the frame through its hash.
+//! 0.1.0 refuses. Their signature is the batch's, and covers the rest of the frame through its hash.
 //!
 //! ```text
 //! TRADE_REQUEST   header, clock, offers, signature

@@ -1,4 +1,4 @@
-//! Today's client against a contract deployed from the init code of release 9bb57b5.
+//! Today's client against a contract deployed from the init code of release 0.1.0.
 
 use crate::common::{Kms, dev, devchain, settings, url};
 use crate::life::life_cycle_on;
@@ -9,7 +9,7 @@ use synod_chain::governance::{Decision, decide};
 use synod_chain::{Bookmark, Chain, News, operator};
 use synod_wire::Hash;
 
-const INIT_CODE: &[u8] = include_bytes!("../../../../contracts/released/9bb57b5.bin");
+const INIT_CODE: &[u8] = include_bytes!("../../../../contracts/released/0.1.0.bin");
 
 /// With the same arguments as `common::deploy`.
 pub async fn deploy_released(rpc: &str) -> Chain {

@@ -1,4 +1,4 @@
-//! A recovery with a node of the first release, which signs as an owner only when the request says so.
+//! A recovery with a node of release 0.1.0, which signs as an owner only when the request says so.
 
 use crate::{elected, identity, key, said};
 use synod_cluster::{Cluster, Effect, EngineFacts, Event, Settings};

@@ -124,7 +124,7 @@ impl<'a> Pipeline<'a> {
         }
     }
 
-    /// Release 9bb57b5 checks concurrent appends in any order, so it could miss a differing chain hash.
+    /// Release 0.1.0 checks concurrent appends in any order, so it could miss a differing chain hash.
     fn may_pipeline(&self) -> bool {
         self.window_len() == 0 || self.out.level() >= FeatureLevel::V2
     }

@@ -141,7 +141,7 @@ impl Connection {
         let mut offset = match self.send_chunk(transfer, RESUME, Vec::new()).await? {
             Response::Installed(vote) => return Ok(vote),
             Response::Resume(offset) if offset < len => offset,
-            // Release 9bb57b5 always starts again.
+            // Release 0.1.0 always starts again.
             Response::Chunk => 0,
             _ => return Err(self.unexpected()),
         };

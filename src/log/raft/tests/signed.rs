@@ -331,7 +331,7 @@ async fn level_1_sends_no_request_for_signatures_in_the_background() {
     world.end().await;
 }
 
-/// Release 9bb57b5 knows the requests up to `ReadTraced`, and rejects any other as malformed.
+/// Release 0.1.0 knows the requests up to `ReadTraced`, and rejects any other as malformed.
 #[test]
 fn the_new_requests_have_numbers_that_the_last_release_rejects() {
     let number = |rpc: Rpc| crate::format::extend(Vec::new(), &rpc)[0];

@@ -214,7 +214,7 @@ async fn one_transfer_suffices_although_the_leader_writes_newer_snapshots() {
     assert!(lock(&link).chunks.iter().all(|chunk| chunk.0 == index));
 }
 
-/// Announces snapshots as release 9bb57b5 does, so that the receiver also answers as that release does.
+/// Announces snapshots as release 0.1.0 does, so that the receiver also answers as that release does.
 struct WithoutResume(Arc<Post>);
 
 impl Transport for WithoutResume {

@@ -1,4 +1,4 @@
-//! The format marker of the log file. At feature level 1 it is the one of release 9bb57b5. The transaction that stores
+//! The format marker of the log file. At feature level 1 it is the one of release 0.1.0. The transaction that stores
 //! a level entry changes it, so an older program refuses the file. Truncating that entry changes it back.
 
 use super::{META, read_meta};

@@ -136,7 +136,7 @@ impl Writer {
         self.transact(batch, committed)
     }
 
-    /// The batch's records, if it only extends the log. Release 9bb57b5 knows no journal, so level 1 has none.
+    /// The batch's records, if it only extends the log. Release 0.1.0 knows no journal, so level 1 has none.
     fn plain_appends<'a>(&self, batch: &'a [WriteOp]) -> Option<Vec<&'a Record>> {
         let mut all = Vec::new();
         for operation in batch {

@@ -1,4 +1,4 @@
-//! The format marker, by which release 9bb57b5 decides whether it can open a log file.
+//! The format marker, by which release 0.1.0 decides whether it can open a log file.
 
 use super::V2;
 use crate::format::types::LogEntry;

@@ -10,7 +10,7 @@ use synod_wire::{Incarnation, Offer, Terms, Token, TradeId, Wh};
 #[derive(Deserialize)]
 struct Change(Vec<usize>, Vec<Intent>, #[serde(default)] Vec<Row>);
 
-/// An offered request in a fifth of the bytes. Release 9bb57b5 stops reading at such a line, so it needs level 2.
+/// An offered request in a fifth of the bytes. Release 0.1.0 stops reading at such a line, so it needs level 2.
 #[derive(Serialize, Deserialize)]
 struct Row(
     (Token, Incarnation, u64),

@@ -216,7 +216,7 @@ async fn a_small_append_costs_one_write_and_one_sync() {
     assert_eq!(drive.steps() - before, 2);
 }
 
-/// Release 9bb57b5 reads only the tables.
+/// Release 0.1.0 reads only the tables.
 #[tokio::test]
 async fn the_tables_hold_every_entry_at_level_1_and_after_a_shutdown() {
     let (drive, mut model) = (Drive::default(), Model::default());

@@ -18,7 +18,7 @@ const OFFERED_WITHIN: Duration = Duration::from_secs(5);
 const KEY_UNCHECKED: &str = "this node cannot check the Idempotency-Key yet, because it is catching up or rebuilding \
     its trade history. Nothing was offered; retry with the same key";
 
-/// At feature level 1 the snapshot holds every trade, and release 9bb57b5 refuses one of more than 1 GiB. This leaves
+/// At feature level 1 the snapshot holds every trade, and release 0.1.0 refuses one of more than 1 GiB. This leaves
 /// 200 bytes for each trade, beside a full table of keys.
 const LEVEL_1_TRADES_MAX: usize = 5_000_000;
 
