@@ -28,6 +28,12 @@ async fn mine(rpc: &str, blocks: u64, seconds: u64) {
     }
 }
 
+/// The development chain mines an empty block whenever a request finds its head older than the wall clock. With the
+/// head an hour ahead, only the test adds blocks.
+async fn stop_automatic_blocks(rpc: &str) {
+    mine(rpc, 1, 3_600).await;
+}
+
 fn changes(list: &AllowList) -> Vec<ListChange> {
     let all = list.events.iter().map(|event| event.change);
     all.filter(|change| *change != ListChange::Other).collect()
@@ -67,6 +73,7 @@ fn no_logs() -> Option<Said> {
 async fn additions_and_removals_are_read_with_their_block_times_on_both_contracts() {
     let running = devchain(None).await;
     let rpc = url(&running);
+    stop_automatic_blocks(&rpc).await;
     for (chain, is_released) in [
         (deploy(&rpc, &Kms::new()).await, false),
         (deploy_released(&rpc).await, true),
@@ -133,6 +140,7 @@ async fn the_contracts_own_delay_is_read_and_applied() {
     let running = devchain(None).await;
     let rpc = url(&running);
     let chain = deploy(&rpc, &Kms::new()).await;
+    stop_automatic_blocks(&rpc).await;
     send(&chain, Action::SetDelay(5_000)).await;
     allow_all(&chain).await;
     let mut reader = AllowListReader::new(chain.clone(), 60);
