@@ -1,5 +1,6 @@
 //! The bytes of log records, snapshots and Raft RPCs, compared with those that release 0.1.0 produced.
 
+mod level2;
 mod samples;
 
 use crate::state::Command;
@@ -18,7 +19,10 @@ use synod_wire::terms::Note;
 use synod_wire::{Hash, Token};
 use tempfile::TempDir;
 
-const GOLDEN: &str = include_str!("../../tests/compat/bytes-0.1.0.txt");
+const GOLDEN: &str = concat!(
+    include_str!("../../tests/compat/bytes-0.1.0.txt"),
+    include_str!("../../tests/compat/bytes-0.2.0.txt")
+);
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 

@@ -24,14 +24,14 @@ const CANDIDATE: Vote = Vote {
     voted_for: 2,
     committed: false,
 };
-const TIME_MS: u64 = 1_800_000_000_000;
-const INCARNATION: Incarnation = Incarnation(4);
+pub const TIME_MS: u64 = 1_800_000_000_000;
+pub const INCARNATION: Incarnation = Incarnation(4);
 const BLOCK: BlockRef = BlockRef {
     number: 500,
     hash: Hash([0xb1; 32]),
     time: 1_799_999_990,
 };
-const ABOUT: SnapshotId = SnapshotId {
+pub const ABOUT: SnapshotId = SnapshotId {
     index: 900,
     len: 70_000,
     hash: Hash([0xab; 32]),
@@ -48,7 +48,7 @@ pub fn leader_vote() -> Vote {
     }
 }
 
-fn key(token: Token) -> SessionKey {
+pub fn key(token: Token) -> SessionKey {
     SessionKey::from_bytes(&[u8::try_from(token.0).unwrap(); 32]).unwrap()
 }
 
@@ -59,7 +59,7 @@ fn keyed_add() -> Add {
     }
 }
 
-fn offer(sequence: u64) -> Offer {
+pub fn offer(sequence: u64) -> Offer {
     Offer {
         id: TradeId {
             proposer: Token(1),
@@ -183,7 +183,7 @@ pub fn entry(time_ms: u64, body: &Body) -> Entry {
     Entry::new(time_ms, &body.unwrap())
 }
 
-fn rest(value: &impl serde::Serialize) -> Rest {
+pub fn rest(value: &impl serde::Serialize) -> Rest {
     Rest(postcard::to_stdvec(value).unwrap())
 }
 
