@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Writes Rust that uses every public item of the checked-out commit, one file a library crate.
 
-Usage: tests/compat/generate_api.py OUTPUT_DIRECTORY
+Usage: tests/compat/generate_api.py VERSION
+It writes api/vVERSION/ beside this script, and leaves out what the files of other releases already check.
 The input is rustdoc's JSON, whose format is unstable. This script reads that of rust-toolchain.toml.
 """
 
@@ -21,21 +22,25 @@ Json = Any
 # rustdoc names a foreign item by the place of its definition. These rules give the path that a caller writes.
 RENAMED = {
     r"^(core|alloc)::": "std::",
+    r"^serde_core::de::DeserializeOwned": "serde::de::DeserializeOwned",
     r"^serde_core::(ser|de)::": "serde::",
     r"^futures_core::": "futures_util::",
     r"^axum_core::response::\w+::": "axum::response::",
+    r"^axum_core::(error::)?": "axum::",
+    r"^http::": "axum::http::",
+    r"^http_body::": "hyper::body::",
     r"^bytes::bytes::": "axum::body::",
     r"^url::": "reqwest::",
-    r"^(rcgen|reqwest|rustls|toml)::(\w+::)+": r"\1::",
+    r"^(postcard|prost|rcgen|reqwest|rustls|toml)::(\w+::)+": r"\1::",
     r"^rustls_pki_types::": "rustls::pki_types::",
-    r"^std::(collections|future|io|iter|net|ops|panic|str)::(\w+::)+": r"std::\1::",
+    r"^std::(collections|future|io|iter|net|num|ops|panic|str)::(\w+::)+": r"std::\1::",
     r"^tokio::(runtime::)?(io|net|task|time)::(\w+::)+": r"tokio::\2::",
     r"^tokio::sync::(mpsc::)?(bounded|notify)::": r"tokio::sync::\1",
 }
 # Unstable, or not usable as a bound.
 SKIPPED_TRAITS = {"Drop", "Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"}
 # The JSON does not say whether a future is Send. Those of all other `async fn` without type parameters are.
-NOT_SEND = {"boot_identify", "boot_register", "run"}
+NOT_SEND = {"identity_boot_identify", "identity_boot_register", "run", "run_extended", "run_with"}
 
 
 def run(*command: str, env: dict[str, str] | None = None) -> str:
@@ -80,10 +85,12 @@ def variant(value: Json) -> tuple[str, Json]:
 
 
 def exports(crate: Json, module: int, prefix: str) -> Iterator[tuple[str, int]]:
-    """Every public path under a module, with the id of its item."""
+    """Every public path under a module, with the id of its item. Hidden paths are for tests or earlier releases."""
     for item in (crate["index"][str(child)] for child in crate["index"][str(module)]["inner"]["module"]["items"]):
         kind, inner = variant(item["inner"])
         name, target = (inner["name"], inner["id"]) if kind == "use" else (item["name"], item["id"])
+        if {"other": "#[doc(hidden)]"} in item["attrs"]:
+            continue
         if kind == "use" and inner["is_glob"]:
             yield from exports(crate, target, prefix)
         elif kind != "impl":
@@ -163,6 +170,8 @@ class Writer:
                 )
             case "function_pointer", pointer:
                 return "fn" + self.arrow([t for _, t in pointer["sig"]["inputs"]], pointer["sig"]["output"])
+            case "qualified_path", path if path["trait"] and path["trait"]["path"]:
+                return f"<{self.type(path['self_type'])} as {self.path(path['trait'])}>::{path['name']}"
             case "qualified_path", path:
                 return f"{self.type(path['self_type'])}::{path['name']}"
         raise ValueError(f"Cannot write the type {value}. Add its kind to Writer.type.")
@@ -201,6 +210,8 @@ class Writer:
         if re.search(r"'s\b", result):
             types[0], extra = re.sub(r"^&('\w+ )?", "&'s ", types[0]), ("'s", *extra)
         params = {chr(ord("a") + n): t for n, t in enumerate(types)}
+        named = [p["name"] for p in function["generics"]["params"] if re.fullmatch(r"\w+", p["name"])]
+        callee += f"::<{', '.join(named)}>" * bool(named)
         call = f"{callee}({', '.join(p if nameable(t) else f'any::<{t}>()' for p, t in params.items())})"
         generics = self.generics(*scopes, function["generics"], extra=extra)
         if header["is_async"]:
@@ -248,9 +259,10 @@ class Writer:
                 self.emit(
                     name, generics, f"(mut v: {own})", " ".join(f"v.{f} = {value};" for f, value in fields.items())
                 )
-        self.impls(name, inner["impls"])
+        self.impls(name, inner["impls"], generics[1])
 
-    def impls(self, name: str, ids: list[int]) -> None:
+    def impls(self, name: str, ids: list[int], where: str = "") -> None:
+        """`where` has the bounds of the type itself, which rustdoc leaves out for auto traits."""
         traits: dict[tuple[str, tuple[str, str]], list[str]] = defaultdict(list)
         for impl in (self.item(i)["inner"]["impl"] for i in ids):
             if impl["blanket_impl"] or impl["is_negative"]:
@@ -267,6 +279,8 @@ class Writer:
             elif definition(self.crate, impl["trait"]["id"]).split("::")[-1] not in SKIPPED_TRAITS:
                 types = tuple(f"{m} = {self.type(inner['type'])}" for m, kind, inner in members if kind == "assoc_type")
                 bound, generics = self.path(impl["trait"], types), self.generics(impl["generics"])
+                if impl["is_synthetic"] and where:
+                    generics = generics[0], where + generics[1].replace(" where", ",", 1)
                 bound = re.sub("&(?!')", "&'static ", bound)
                 if bound.startswith("«serde::Deserialize»") and generics == ("<'de>", ""):
                     bound, generics = "«serde::de::DeserializeOwned»", ("", "")
@@ -275,10 +289,23 @@ class Writer:
         for (own, generics), bounds in traits.items():
             self.emit(f"{name}_traits", generics, f"(v: {own}) -> impl {' + '.join(sorted(bounds))}", "v")
 
+    def associated(self, trait: str, path: str, member: Json) -> list[str]:
+        """Uses an associated constant. Returns the definition that an implementation needs for a type or constant."""
+        name, (kind, inner) = member["name"], variant(member["inner"])
+        if kind == "assoc_type":
+            return [f"    type {name} = T::{name};"]
+        self.self_type = "This"
+        self.emit(f"{trait}_{name}", (f"<This: {path}>", ""), f"() -> {self.type(inner['type'])}", f"This::{name}")
+        self.self_type = "Self"
+        return [] if inner["value"] else [f"    const {name}: {self.type(inner['type'])} = T::{name};"]
+
     def trait(self, name: str, path: str, trait: Json) -> None:
         """Calls every method, and implements only the required ones, so that a new required method is noticed."""
         required = []
         for member in map(self.item, trait["items"]):
+            if "function" not in member["inner"]:
+                required += self.associated(name, path, member)
+                continue
             function, self.self_type = member["inner"]["function"], "This"
             self.function(f"{name}_{member['name']}", f"This::{member['name']}", function, extra=(f"This: {path}",))
             if not function["has_body"]:
@@ -289,8 +316,10 @@ class Writer:
                 head = "async " * function["header"]["is_async"] + f"fn {member['name']}{generics[0]}({params})"
                 required.append(f"    {head} -> {result}{generics[1]} {{ {body} }}")
         supertraits = self.bounds(trait["bounds"])
-        self.lines += [f"struct My{name}<T>(T); impl<T> {path} for My{name}<T> where Self: {supertraits} {{"]
-        self.lines += [*required, "}"]
+        head = f"struct My{name}<T>(T); impl<T: {path}> {path} for My{name}<T> where Self: {supertraits} {{"
+        # A second implementation would conflict with a blanket one.
+        if not any("generic" in self.item(i)["inner"]["impl"]["for"] for i in trait["implementations"]):
+            self.lines.append("\n".join([head, *required, "}"]))
         if trait["is_dyn_compatible"]:
             self.emit(f"{name}_dyn", ("", ""), f"(_: &dyn {path})", "")
         self.impls(name, [i for i in trait["implementations"] if not self.is_own_type(i)])
@@ -306,7 +335,9 @@ class Writer:
         match variant(item["inner"]):
             case "function", function:
                 self.function("_".join(path.split("::")[1:]), path, function)
-            case "constant" | "static", constant:
+            case "static", static:
+                self.emit(item["name"], ("", ""), "()", f"let _: &{self.type(static['type'])} = &{path};")
+            case "constant", constant:
                 self.emit(item["name"], ("", ""), "()", f"let _: &{self.type(constant['type'])} = &const {{ {path} }};")
             case "trait", trait:
                 self.trait(item["name"], f"«{path}»", trait)
@@ -314,6 +345,13 @@ class Writer:
                 self.data(item, f"«{path}»", kind, inner)
             case kind, _:
                 raise ValueError(f"Cannot use the {kind} {path}. Add its kind to Writer.export.")
+
+    def omit(self, earlier: str) -> None:
+        """Drops the lines that an earlier release's file has too, with the same paths behind their names."""
+        uses = re.findall(r"^use (.*)::\{(.*)\};$", earlier, re.MULTILINE)
+        short = {f"{module}::{name}": name for module, names in uses for name in names.split(", ")}
+        known = set(earlier.splitlines())
+        self.lines = [it for it in self.lines if re.sub("«(.*?)»", lambda m: short.get(m[1], m[1]), it) not in known]
 
     def text(self) -> str:
         """The lines, with every path imported whose last segment is unique."""
@@ -326,15 +364,17 @@ class Writer:
             imports[module] += [name] * (last[name] == 1)
             body = body.replace(f"«{path}»", name if last[name] == 1 else path)
         uses = "".join(f"use {module}::{{{', '.join(names)}}};\n" for module, names in imports.items() if names)
-        return f"use super::{{any, send}};\n{uses}\n{body}\n"
+        return f"use crate::api::{{any, send}};\n{uses}\n{body}\n"
 
 
 def nameable(text: str) -> bool:
     return not re.search(r"(?<![\w'])_(?!\w)", text)
 
 
-def main(output: Path) -> None:
-    commit = run("git", "rev-parse", "--short=7", "HEAD").strip()
+def main(version: str) -> None:
+    output = Path(__file__).parent / "api" / f"v{version.replace('.', '_')}"
+    output.mkdir()
+    header = f"//! Generated by generate_api.py from release {version}. Do not edit.\n\n"
     with tempfile.TemporaryDirectory() as scratch:
         crates = document(Path(scratch))
     exported = {name: sorted(exports(crate, crate["root"], name)) for name, crate in crates.items()}
@@ -347,13 +387,15 @@ def main(output: Path) -> None:
         writer = Writer(crate, public)
         for path, item in exported[name]:
             writer.export(path, item)
-        header = (
-            f"//! Generated by generate_api.py from commit {commit}: every public item of `{name}`. Do not edit.\n\n"
-        )
-        (output / f"{name}.rs").write_text(header + writer.text())
+        for earlier in output.parent.glob(f"*/{name}.rs"):
+            writer.omit(earlier.read_text())
+        if writer.lines:
+            (output / f"{name}.rs").write_text(header + writer.text())
+    modules = "".join(f"mod {file.stem};\n" for file in sorted(output.iterdir()))
+    (output / "mod.rs").write_text(header + modules)
 
 
 if __name__ == "__main__":
     if len(sys.argv) != 2:
         sys.exit(__doc__)
-    main(Path(sys.argv[1]))
+    main(sys.argv[1])
