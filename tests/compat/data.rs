@@ -1,5 +1,6 @@
-//! A data directory that the release wrote opens whole and accepts new writes.
+//! A data directory that a release wrote opens whole and accepts new writes.
 
+mod level2;
 mod migration;
 
 use crate::support::up::Up;
@@ -9,10 +10,11 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
+use tempfile::TempDir;
 
 const SOON: Duration = Duration::from_secs(30);
 const NODES: u16 = 3;
-/// The release served node `n` on this port plus `n`.
+/// The releases served node `n` on this port plus `n`.
 const RELEASED_PORT_BASE: u64 = 8080;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -27,15 +29,24 @@ async fn released_data_opens_whole_and_accepts_writes() -> Result<()> {
 
 /// Starts a cluster on the released directory, and returns it with the contents of expected.json.
 async fn open(archive: &Path) -> Result<(Up, Value)> {
+    let (dir, expected) = unpack(archive)?;
+    let mut up = start(dir)?;
+    up.ready().await?;
+    Ok((up, expected))
+}
+
+/// The default retention would compact the released history of the keys.
+fn start(dir: TempDir) -> Result<Up> {
+    Up::on(NODES, dir, &[("SYNOD_KV_RETENTION", "off")])
+}
+
+fn unpack(archive: &Path) -> Result<(TempDir, Value)> {
     let dir = tempfile::tempdir()?;
     let mut tar = Command::new("tar");
     tar.args(["--strip-components=1", "-xzf"]).arg(archive);
     ensure!(tar.current_dir(&dir).status()?.success(), "tar failed");
     let expected = std::fs::read(dir.path().join("expected.json"))?;
-    let expected = serde_json::from_slice(&expected)?;
-    let mut up = Up::on(NODES, dir)?;
-    up.ready().await?;
-    Ok((up, expected))
+    Ok((dir, serde_json::from_slice(&expected)?))
 }
 
 async fn holds_and_accepts_writes(up: &Up, mut expected: Value) -> Result<()> {
@@ -76,7 +87,14 @@ async fn all_show(up: &Up, expected: &Value) -> Result<()> {
     expected.remove("trade_replays");
     let expected = Value::Object(expected);
     for node in 1..=NODES {
-        let shows = async || contains(&state(up, node).await?, &expected);
+        let shows = async || {
+            let mut state = state(up, node).await?;
+            if expected.get("kv").is_some() {
+                state["kv"] = level2::kv(up, node).await?;
+                state["named_counter"] = level2::named_counter(up, node).await?;
+            }
+            contains(&state, &expected)
+        };
         let what = format!("node {node} shows the expected state");
         let shown = eventually(SOON, &what, shows).await;
         shown.with_context(|| up.out())?;

@@ -1,4 +1,4 @@
-//! Holds release 0.1.0 in place: its data, its command line and HTTP API, and its public Rust items. See README.md.
+//! The data, command line, HTTP API and public Rust items of every release still work. See README.md.
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // tests are the outside world
 
 mod api;

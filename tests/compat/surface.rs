@@ -1,26 +1,29 @@
-//! Every command, flag, variable, route, JSON field, error code and metric of the release still exists. The program
+//! Every command, flag, variable, route, JSON field, error code and metric of each release still exists. The program
 //! itself is asked: its command line parser, and a new cluster.
 
 use crate::support::up::Up;
 use crate::support::{SYNOD, client, eventually, turn};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 use std::time::Duration;
 
+const FILES: [&str; 2] = ["surface-9bb57b5.txt", "surface-47a92c3.txt"];
 const COMMAND_LINE_KINDS: [&str; 3] = ["command", "flag", "variable"];
 
-/// The lines of the surface file, each split into its kind and the rest.
+/// The distinct lines of the surface files, each split into its kind and the rest.
 fn surface(test: &str) -> Option<Vec<(String, String)>> {
-    let text = std::fs::read_to_string(crate::released(test, "surface-9bb57b5.txt")?).unwrap();
-    let split = |line: &str| {
-        let (kind, rest) = line.split_once(' ').unwrap();
-        (kind.to_owned(), rest.to_owned())
-    };
-    let lines: Vec<_> = text.lines().map(split).collect();
-    assert!(!lines.is_empty(), "the surface file is empty");
-    Some(lines)
+    let mut lines = BTreeSet::new();
+    for file in FILES {
+        let text = std::fs::read_to_string(crate::released(test, file)?).unwrap();
+        assert!(!text.is_empty(), "{file} is empty");
+        for line in text.lines() {
+            let (kind, rest) = line.split_once(' ').unwrap();
+            lines.insert((kind.to_owned(), rest.to_owned()));
+        }
+    }
+    Some(Vec::from_iter(lines))
 }
 
 /// Standard output and standard error of `command --help`, where `command` begins with `synod`.
@@ -78,7 +81,18 @@ async fn released_routes_fields_errors_and_metrics_exist() -> Result<()> {
     up.ready().await?;
     // These also put an item into the lists of /log and /trades.
     let sale = json!({ "type": "sell", "with": 2, "amount": 1 });
+    let created = eventually(Duration::from_secs(30), "a named counter", async || {
+        let request = client().put(up.url(1, "counters/disk"));
+        let request = request.json(&json!({ "nonce": "01".repeat(32) }));
+        Ok(request
+            .send()
+            .await?
+            .error_for_status()?
+            .json::<Value>()
+            .await?)
+    });
     let posted = json!({
+        "/counters/{}": created.await?,
         "/increment": up.post(1, "increment?forward=true", "add", &json!({})).await?,
         "/trades": up.post(1, "trades", "sale", &sale).await?,
     });
@@ -105,7 +119,7 @@ async fn released_routes_fields_errors_and_metrics_exist() -> Result<()> {
 /// Node 1 of a cluster.
 struct Node<'a> {
     up: &'a Up,
-    /// Answers to POST requests, by path.
+    /// Answers to POST and PUT requests, by path.
     posted: &'a Value,
     /// Answers to GET requests, by path.
     bodies: BTreeMap<String, String>,
@@ -116,7 +130,7 @@ impl Node<'_> {
         let words: Vec<&str> = line.split(' ').collect();
         Ok(match (kind, words.as_slice()) {
             ("route", [method, path]) => self.allows(method, path).await?,
-            ("field", ["POST", path, field]) => has_field(&self.posted[path], field),
+            ("field", ["POST" | "PUT", path, field]) => has_field(&self.posted[path], field),
             ("field", ["GET", path, field]) => {
                 has_field(&serde_json::from_str(self.get(path).await?)?, field)
             }

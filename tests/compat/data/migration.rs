@@ -1,5 +1,5 @@
-//! The released data directory migrates to feature level 2, even if every node is killed on the way. strace kills each
-//! node at a given call that changes its disk.
+//! The data directory of release 0.1.0 migrates to the latest feature level, even if every node is killed on the way.
+//! strace kills each node at a given call that changes its disk.
 
 use super::{NODES, SOON, all_show, holds_and_accepts_writes, open};
 use crate::support::up::Up;
@@ -10,6 +10,7 @@ use serde_json::json;
 use std::io::Write as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use synod_log::FeatureLevel;
 
 const ARCHIVE: &str = "data-9bb57b5.tar.gz";
 const CALLS: [&str; 6] = [
@@ -39,11 +40,14 @@ async fn kill_at(pid: u32, call: &str, count: u32) -> Result<Child> {
     Ok(strace)
 }
 
-/// Asks for level 2, and says whether every node has migrated its files.
+/// Asks for the latest level, and says whether every node has migrated its files.
 async fn migrate(up: &Up) -> bool {
     let request = client().post(up.url(1, "upgrade"));
     // The request fails if a node dies meanwhile.
-    let _ = request.json(&json!({ "level": 2 })).send().await;
+    let _ = request
+        .json(&json!({ "level": FeatureLevel::LATEST }))
+        .send()
+        .await;
     (1..=NODES).all(|node| {
         let log = up.dir.path().join(format!("node{node}/log"));
         log.join("snapshot.v3").exists() && !log.join("snapshot").exists()

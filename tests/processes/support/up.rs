@@ -64,11 +64,11 @@ impl Up {
     }
 
     /// On an existing data directory, with the chain that is kept there.
-    pub fn on(nodes: u16, dir: tempfile::TempDir) -> Result<Self> {
+    pub fn on(nodes: u16, dir: tempfile::TempDir, env: &[(&str, &str)]) -> Result<Self> {
         let http = api_ports(nodes);
         Ok(Self {
             program: SYNOD.into(),
-            child: Self::spawn(Path::new(SYNOD), nodes, http, dir.path(), &[], &[])?,
+            child: Self::spawn(Path::new(SYNOD), nodes, http, dir.path(), &[], env)?,
             http,
             dir,
             chain: (Vec::new(), None),
