@@ -199,7 +199,11 @@ impl Driver {
         let stopping = match self.anchors.take().filter(|_| is_clean) {
             Some(anchors) => {
                 anchors
-                    .stop(&self.contract.view, &self.election.cluster)
+                    .stop(
+                        self.clock.now_ms(),
+                        &self.contract.view,
+                        &self.election.cluster,
+                    )
                     .await
             }
             None => Stopping::default(),

@@ -22,7 +22,7 @@ use synod_cluster::{AnchorCheck, Cluster};
 use synod_log::{FeatureLevel, Log, Status};
 use synod_wire::{ChainView, Hash};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use verifier::{Question, Verifier};
 
 const SIGN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,8 +43,6 @@ pub(super) struct Anchors {
     sending: JoinSet<(Attempt, Option<String>)>,
     /// Why this node's last attempt failed.
     error: Option<String>,
-    /// Whether the anchor may be replaced. The contract would let a fork overwrite the evidence against it.
-    may_replace: bool,
     facts: Facts,
 }
 
@@ -79,7 +77,6 @@ impl Anchors {
             alerts: Alerts::default(),
             sending: JoinSet::new(),
             error: None,
-            may_replace: false,
             facts: Facts::default(),
         })
     }
@@ -90,39 +87,43 @@ impl Anchors {
             // This aborts the attempt, whose nonce an election may need.
             self.sending = JoinSet::new();
         }
-        let is_current = |read: &(Hash, Option<Anchored>)| read.0 == view.block.hash;
-        let read = self
-            .read
-            .filter(is_current)
-            .or_else(|| self.cx.polls.anchors.at(view.block.hash));
-        let Some((_, anchor)) = read else {
-            self.may_replace = false;
+        let Some(anchor) = self.read_anchor(view) else {
             return cluster.set_anchor_check(AnchorCheck::Unread);
         };
-        self.read = read;
         self.observe(now, view, anchor, !cluster.mute().may_speak());
         let check = anchor.map_or(AnchorCheck::Passed, |anchor| {
-            let asked = Question {
-                size: anchor.size,
-                root: anchor.root,
-                mined_in: anchor.term,
-                recovery_term: self.facts.applied.recovery_term,
-                may_replay: cluster.needs_anchor_check(),
-            };
+            let asked = self.question(anchor, cluster);
             self.verifier
                 .check(now, asked, raft, |size| self.sender.log.root_at(size))
         });
         cluster.set_anchor_check(check);
         self.alerts.warn_if_unproven(&self.cx, now, check);
-        self.may_replace = matches!(check, AnchorCheck::Passed | AnchorCheck::Unproven(_));
         let conflict = match check {
             AnchorCheck::Forked(_) => true,
             // Any other node may only lag.
             AnchorCheck::Short(_) => cluster.in_office() || cluster.missing_anchor().is_some(),
             _ => false,
         };
-        self.send_if_due(now, view, cluster.in_office());
+        self.send_if_due(now, view, cluster.in_office(), check);
         self.publish(now, anchor, conflict);
+    }
+
+    /// The contract's anchor, if any, at the view's block. `None` if it has not been read there.
+    fn read_anchor(&mut self, view: &ChainView) -> Option<Option<Anchored>> {
+        let known = self.read.filter(|(block, _)| *block == view.block.hash);
+        let read = known.or_else(|| self.cx.polls.anchors.at(view.block.hash))?;
+        self.read = Some(read);
+        Some(read.1)
+    }
+
+    fn question(&self, anchor: Anchored, cluster: &Cluster) -> Question {
+        Question {
+            size: anchor.size,
+            root: anchor.root,
+            mined_in: anchor.term,
+            recovery_term: self.facts.applied.recovery_term,
+            may_replay: cluster.needs_anchor_check(),
+        }
     }
 
     fn observe(
@@ -166,7 +167,7 @@ impl Anchors {
         self.schedule.observe(now, self.facts);
     }
 
-    fn send_if_due(&mut self, now: u64, view: &ChainView, leads: bool) {
+    fn send_if_due(&mut self, now: u64, view: &ChainView, leads: bool, check: AnchorCheck) {
         if let Some(ended) = self.sending.try_join_next() {
             let (attempt, error) =
                 ended.unwrap_or_else(|why| (Attempt::Failed, Some(why.to_string())));
@@ -187,7 +188,7 @@ impl Anchors {
             self.error = None;
         } else if self.sender.log.feature_level() < FeatureLevel::V2 {
             self.error = Some(NEEDS_UPGRADE.to_owned());
-        } else if self.may_replace && self.sending.is_empty() && self.schedule.is_due(now) {
+        } else if may_replace(check) && self.sending.is_empty() && self.schedule.is_due(now) {
             let (sender, view, size) = (self.sender.clone(), view.clone(), self.facts.applied.size);
             self.sending.spawn(async move {
                 match sender.sign(&view, size, SIGN_TIMEOUT).await {
@@ -225,15 +226,9 @@ impl Anchors {
 
     /// Begins a clean shutdown. The leader stops writing and collects a last checkpoint, before it announces that it
     /// leaves: after that, its followers would reject the commit index that they need to sign.
-    pub async fn stop(self, view: &ChainView, cluster: &Cluster) -> Stopping {
-        let Self {
-            cx,
-            sender,
-            sending,
-            facts,
-            ..
-        } = self;
-        drop(sending);
+    pub async fn stop(mut self, now: u64, view: &ChainView, cluster: &Cluster) -> Stopping {
+        let (cx, sender, facts) = (Arc::clone(&self.cx), self.sender.clone(), self.facts);
+        self.sending.abort_all();
         cx.gate.update(|fence| fence.pen_down = true);
         let (began, mut stopping) = (Instant::now(), Stopping::default());
         let last = Position {
@@ -249,12 +244,14 @@ impl Anchors {
             stopping.signs_until = Some(began + LAST_SIGN_TIMEOUT);
             return stopping;
         }
-        if !self.may_replace {
-            return stopping;
-        }
-        let signed = sender.sign(view, last.size, LAST_SIGN_TIMEOUT).await;
+        // Followers stay only briefly to sign, so the signatures cannot wait for the check.
+        let (checked, signed) = tokio::join!(
+            self.last_check(now, view, cluster),
+            sender.sign(view, last.size, LAST_SIGN_TIMEOUT)
+        );
         stopping.sending.spawn(async move {
             let sent = timeout_at(began + LAST_ANCHOR_TIMEOUT, async {
+                checked?;
                 sender.send(signed?).await
             });
             match sent.await {
@@ -267,6 +264,36 @@ impl Anchors {
         });
         stopping
     }
+
+    /// Waits for the comparison with the current anchor. An error says why that anchor must stay.
+    async fn last_check(
+        &mut self,
+        now: u64,
+        view: &ChainView,
+        cluster: &Cluster,
+    ) -> Result<(), &'static str> {
+        let read = self.read_anchor(view);
+        let Some(anchor) = read.ok_or("the current anchor could not be read from the chain")?
+        else {
+            return Ok(());
+        };
+        let (asked, log) = (self.question(anchor, cluster), &self.sender.log);
+        let check = self
+            .verifier
+            .wait(now, asked, || log.status(), |size| log.root_at(size));
+        match timeout(LAST_SIGN_TIMEOUT, check).await {
+            Ok(check) if may_replace(check) => Ok(()),
+            Ok(AnchorCheck::Pending) | Err(_) => {
+                Err("the comparison with the current anchor did not finish")
+            }
+            Ok(_) => Err("this node's log does not contain the current anchor"),
+        }
+    }
+}
+
+/// Whether the anchor may be replaced. The contract would let a fork overwrite the evidence against it.
+fn may_replace(check: AnchorCheck) -> bool {
+    matches!(check, AnchorCheck::Passed | AnchorCheck::Unproven(_))
 }
 
 impl Stopping {

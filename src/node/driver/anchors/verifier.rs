@@ -4,7 +4,7 @@
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use synod_cluster::AnchorCheck;
-use synod_log::{NoProof, Status};
+use synod_log::{NoProof, Role, Status};
 use synod_wire::{Hash, Term};
 
 /// The pause before an unknown root is computed again. Missing leaves may have arrived meanwhile.
@@ -36,6 +36,8 @@ struct Key {
 #[derive(Default)]
 pub(super) struct Verifier {
     key: Key,
+    /// The Raft term that this node led at the last check.
+    led: Option<u64>,
     result: AnchorCheck,
     /// When to compute the root. `None` once it is known.
     due: Option<u64>,
@@ -60,10 +62,17 @@ impl Verifier {
         if log.appended.max(log.position.index).max(log.applied) < size {
             return AnchorCheck::Short(size);
         }
+        // A leader installs no snapshot, so within its term only compaction moves `begins`, and that changes no root.
+        let leads = (log.role == Role::Leader).then_some(log.raft_term);
+        let kept_leading = std::mem::replace(&mut self.led, leads) == leads && leads.is_some();
         let key = Key {
             anchor: (size, root),
             cut: log.cut,
-            begins: log.begins,
+            begins: if kept_leading {
+                self.key.begins
+            } else {
+                log.begins
+            },
         };
         // A fork stays one until a root shows otherwise, so that damaged leaves cannot hide it.
         let is_forked = self.key.anchor == key.anchor && self.result == AnchorCheck::Forked(size);
@@ -102,6 +111,25 @@ impl Verifier {
             }
         }
         self.result
+    }
+
+    /// Like [`Self::check`], but waits for a root that is not known yet.
+    pub async fn wait(
+        &mut self,
+        now: u64,
+        asked: Question,
+        log: impl Fn() -> Status,
+        root_at: impl Fn(u64) -> Root,
+    ) -> AnchorCheck {
+        // A computation in progress may be for an earlier anchor.
+        self.running = None;
+        if self.check(now, asked, &log(), &root_at) == AnchorCheck::Pending
+            && let Some((_, root)) = &self.running
+        {
+            // The next check reads the result.
+            let _ = root.clone().await;
+        }
+        self.check(now, asked, &log(), &root_at)
     }
 }
 
@@ -183,6 +211,57 @@ mod tests {
             verifier.check(3, COLD, &log(8, 12, 6), gives(Ok(OTHER))),
             Forked(10)
         );
+    }
+
+    fn compacted(role: Role, raft_term: u64, begins: u64) -> Status {
+        Status {
+            role,
+            raft_term,
+            begins,
+            ..log(20, 20, 0)
+        }
+    }
+
+    fn never(_: u64) -> Root {
+        std::future::pending().boxed()
+    }
+
+    #[test]
+    fn a_leaders_compaction_keeps_the_result_and_a_computation_in_progress() {
+        let (mut verifier, (sender, root)) = (Verifier::default(), oneshot::channel());
+        let leader = |begins| compacted(Role::Leader, 3, begins);
+        let slow = |_| async { root.await.unwrap() }.boxed();
+        assert_eq!(verifier.check(0, ASKED, &leader(1), slow), Pending);
+        sender.send(Ok(ROOT)).unwrap();
+        assert_eq!(verifier.check(1, ASKED, &leader(5), never), Passed);
+        assert_eq!(verifier.check(2, ASKED, &leader(15), never), Passed);
+    }
+
+    #[test]
+    fn a_snapshot_that_may_have_been_installed_voids_the_result() {
+        use Role::{Follower, Leader};
+        for (before, after, term) in [
+            (Follower, Follower, 3),
+            (Follower, Leader, 3),
+            (Leader, Follower, 3),
+            (Leader, Leader, 5),
+        ] {
+            let mut verifier = Verifier::default();
+            let (before, after) = (compacted(before, 3, 1), compacted(after, term, 15));
+            assert_eq!(verifier.check(0, ASKED, &before, gives(Ok(ROOT))), Passed);
+            assert_eq!(verifier.check(1, ASKED, &after, never), Pending);
+        }
+    }
+
+    #[tokio::test]
+    async fn waiting_gives_the_result_for_the_newest_anchor() {
+        for (root, expected) in [(ROOT, Passed), (OTHER, Forked(10))] {
+            let (mut verifier, status) = (Verifier::default(), || log(20, 20, 0));
+            let earlier = Question { size: 9, ..ASKED };
+            assert_eq!(verifier.check(0, earlier, &status(), never), Pending);
+            let slow = |_| tokio::spawn(ready(Ok(root))).map(Result::unwrap).boxed();
+            assert_eq!(verifier.wait(0, ASKED, status, slow).await, expected);
+        }
     }
 
     #[test]
