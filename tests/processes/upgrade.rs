@@ -10,6 +10,7 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use synod_devchain::DEV_KEYS;
+use synod_log::FeatureLevel;
 use tokio::task::JoinHandle;
 
 const WITHIN: Duration = Duration::from_secs(90);
@@ -70,7 +71,10 @@ impl Load {
             eventually(WITHIN, "every node has every write", has_all).await?;
             let status = world.status(node.id).await?;
             let (level, cold_starts) = (&status["feature_level"], &status["cold_starts"]);
-            ensure!(level == 2 && cold_starts == 0, "{status}");
+            ensure!(
+                level == FeatureLevel::LATEST.get() && cold_starts == 0,
+                "{status}"
+            );
         }
         let gaps = acknowledged.windows(2).map(|pair| pair[1].1 - pair[0].1);
         let gap = gaps.max().unwrap_or_default();
@@ -104,8 +108,10 @@ async fn next(world: &World, id: u64, steps: &[&str]) -> Result<Value> {
 }
 
 async fn raise(world: &World, id: u64) -> Result<()> {
-    ensure!(next(world, id, &["raise"]).await?["level"] == 2);
-    let words = ["--raise", "2", "--yes", "--token", &id.to_string()];
+    let latest = FeatureLevel::LATEST.get();
+    ensure!(next(world, id, &["raise"]).await?["level"] == latest);
+    let (level, token) = (latest.to_string(), id.to_string());
+    let words = ["--raise", &level, "--yes", "--token", &token];
     let raised = async || upgrade(world, id, &words).await;
     eventually(WITHIN, "the level rises", raised).await?;
     next(world, id, &["none"]).await.map(drop)
@@ -118,7 +124,7 @@ async fn take_down(world: &mut World, load: &Load, id: u64) -> Result<()> {
     load.progresses(world).await
 }
 
-/// `.ci/full upgrade` builds the last release and names it in `SYNOD_RELEASED`. Otherwise this build imitates an old one.
+/// `.ci/full upgrade` names each release's binary in `SYNOD_RELEASED`. Otherwise this build imitates an old one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_roll_forward_under_load() -> Result<()> {
     let _turn = turn().await;
@@ -157,7 +163,8 @@ async fn roll_to_another_compose_hash() -> Result<()> {
     }
     raise(&world, asked).await?;
     let shown = upgrade(&world, asked, &[]).await?;
-    ensure!(shown.starts_with("Feature level 2."), "{shown}");
+    let headline = format!("Feature level {}.", FeatureLevel::LATEST);
+    ensure!(shown.starts_with(&headline), "{shown}");
     load.finish(&world).await
 }
 
@@ -179,6 +186,27 @@ async fn trade(world: &World, id: u64, key: &str) -> Result<Value> {
     settled.await.with_context(|| world.logs())
 }
 
+/// Writes one more key through node `id`, and checks that every node has it and the `earlier` ones.
+async fn add_key(world: &World, id: u64, earlier: usize) -> Result<()> {
+    let kv = async |id, method: &str, body: Value| -> Result<Value> {
+        let url = format!("http://127.0.0.1:{}/v3/kv/{method}", world.node(id).http);
+        let response = client().post(url).json(&body).send().await?;
+        Ok(response.error_for_status()?.json().await?)
+    };
+    let stored = eventually(WITHIN, "every node has every key", async || {
+        // Any four digits are valid base64.
+        kv(id, "put", json!({ "key": format!("{earlier:04}") })).await?;
+        for node in world.running() {
+            let all = json!({ "key": "AA==", "range_end": "AA==" });
+            let found = kv(node.id, "range", all).await?;
+            let count = found["kvs"].as_array().map(Vec::len);
+            ensure!(count == Some(earlier + 1), "{found}");
+        }
+        Ok(())
+    });
+    stored.await.with_context(|| world.logs())
+}
+
 async fn roll_from_release(released: String) -> Result<()> {
     let mut world = World::new(3).await?;
     for id in 1..=3 {
@@ -191,6 +219,8 @@ async fn roll_from_release(released: String) -> Result<()> {
     world.all_speak(WITHIN).await?;
     let load = Load::start(&world);
     let first = trade(&world, 1, "first").await?;
+    // Release 0.1.0 has neither feature levels nor keys.
+    let has_keys = world.status(1).await?["feature_level"].as_u64() >= Some(2);
 
     // Node 3 leads whenever it runs. It goes forward and back, and snapshots cross the releases in both directions.
     let rolls = [
@@ -209,6 +239,9 @@ async fn roll_from_release(released: String) -> Result<()> {
         start_program(&mut world, id, program)?;
         world.all_speak(WITHIN).await?;
         trade(&world, id, &format!("step {step}")).await?;
+        if has_keys {
+            add_key(&world, id, step).await?;
+        }
         if id == 2 {
             ensure!(next(&world, 2, &["restart"]).await?["node"] == 3);
         }
@@ -216,10 +249,15 @@ async fn roll_from_release(released: String) -> Result<()> {
     raise(&world, 1).await?;
     ensure!(trade(&world, 1, "first").await? == first);
     ensure!(world.get(1, "/trades").await?["total_trades"] == rolls.len() + 1);
-
-    // The release must refuse the migrated directory and leave it intact.
+    add_key(&world, 1, if has_keys { rolls.len() } else { 0 }).await?;
     take_down(&mut world, &load, 2).await?;
-    start_program(&mut world, 2, &released)?;
+    refuses_the_migrated_directory(&mut world, &released).await?;
+    load.finish(&world).await
+}
+
+/// The release must also leave the directory of node 2 intact.
+async fn refuses_the_migrated_directory(world: &mut World, released: &str) -> Result<()> {
+    start_program(world, 2, released)?;
     let ended = async || world.ended(2)?.context("it is still running");
     ensure!(
         !eventually(WITHIN, "the release stops", ended)
@@ -229,11 +267,10 @@ async fn roll_from_release(released: String) -> Result<()> {
     let log = std::fs::read_to_string(&world.node(2).log)?;
     let last = log.lines().last().unwrap_or_default();
     ensure!(
-        last.contains("format") && !last.contains("damaged"),
+        (last.contains("format") || last.contains("feature level")) && !last.contains("damaged"),
         "{last}"
     );
     world.kill(2)?;
     world.start(2)?;
-    world.all_speak(WITHIN).await?;
-    load.finish(&world).await
+    world.all_speak(WITHIN).await
 }
