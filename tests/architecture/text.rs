@@ -26,8 +26,12 @@ fn nothing_is_ignored_or_left_undone() {
     ];
     let mut faults = Vec::new();
     for (file, text) in rust_files() {
+        // An ignored test must name the stage that runs it.
+        let is_image = file == "tests/processes/image.rs";
+        let stage = if is_image { "image" } else { "soak" };
+        let deferred = format!("{} = \".ci/full {stage}\"]", needles[0]);
         for (number, line) in text.lines().enumerate() {
-            if needles.iter().any(|needle| line.contains(needle)) {
+            if line.trim() != deferred && needles.iter().any(|needle| line.contains(needle)) {
                 faults.push(format!("{file}:{}: {}", number + 1, line.trim()));
             }
         }

@@ -74,7 +74,17 @@ fn count() -> usize {
 }
 
 #[test]
+fn a_thousand_hostile_documents_are_refused_without_a_panic_and_in_bounded_memory() {
+    refuses(1_000);
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
 fn ten_thousand_hostile_documents_are_refused_without_a_panic_and_in_bounded_memory() {
+    refuses(count());
+}
+
+fn refuses(documents: usize) {
     let mut shown = guest().show();
     shown.document.endorsements = shown.endorsements.clone();
     let good = shown.document.to_json();
@@ -88,7 +98,7 @@ fn ten_thousand_hostile_documents_are_refused_without_a_panic_and_in_bounded_mem
     let (mut slowest, mut alike, mut refused) = (Duration::ZERO, 0, 0);
     let mut kinds = std::collections::BTreeMap::new();
     let started = Instant::now();
-    while refused < count() {
+    while refused < documents {
         let (kind, bytes) = breeder.document();
         let begun = Instant::now();
         let judged = judge(&shown, &bytes);

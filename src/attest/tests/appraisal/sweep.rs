@@ -1,5 +1,6 @@
-//! No quote with one flipped bit passes: every bit of the first 1,252 bytes and one bit of every later byte, in an own quote
-//! and in a real one. `SYNOD_SWEEP` = percent of all bits besides (`.ci/campaign sweep` asks for all).
+//! No quote with one flipped bit passes: the default run flips a sample. The soak tests flip every bit of the first 1,252
+//! bytes and one bit of every later byte, in a simulated quote and in a real one.
+//! `SYNOD_SWEEP` = percent of all bits besides (`.ci/campaign sweep` asks for all).
 
 #![allow(clippy::disallowed_methods)] // asks the environment how much to sweep
 
@@ -14,7 +15,7 @@ use synod_attest::{Anchors, Policy, judge_platform};
 const BEFORE_CERTIFICATES: usize = 1_252;
 
 /// Bits by their number: eight of each byte, the lowest first.
-fn in_ci(bytes: usize) -> impl Iterator<Item = usize> {
+fn dense(bytes: usize) -> impl Iterator<Item = usize> {
     let first = BEFORE_CERTIFICATES.min(bytes);
     (0..first * 8).chain((first..bytes).map(|byte| byte * 8 + byte % 8))
 }
@@ -93,13 +94,26 @@ fn sweep_real(test: &str, bits: impl FnOnce(usize) -> Vec<usize>) {
 }
 
 #[test]
+fn no_flipped_bit_of_a_sample_passes() {
+    // An odd step below 16 reaches every bit position, and every field of two bytes before the certificates.
+    let sample = |bytes| dense(bytes).step_by(15).collect();
+    sweep_own("own, version 4, sample", QuoteForm::V4, sample);
+    sweep_own("own, version 5, sample", QuoteForm::V5Td15Ex, |_| {
+        (0..1_100 * 8).step_by(15).collect()
+    });
+    sweep_real("no_flipped_bit_of_a_sample_passes", sample);
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
 fn no_flipped_bit_of_an_own_quote_passes() {
     sweep_own("own, version 4", QuoteForm::V4, |bytes| {
-        in_ci(bytes).collect()
+        dense(bytes).collect()
     });
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn no_flipped_bit_of_a_version_5_quote_passes() {
     // header, body and what is between them and the QE report; behind it the forms are alike
     sweep_own("own, version 5", QuoteForm::V5Td15Ex, |_| {
@@ -108,9 +122,10 @@ fn no_flipped_bit_of_a_version_5_quote_passes() {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn no_flipped_bit_of_a_real_quote_passes() {
     sweep_real("no_flipped_bit_of_a_real_quote_passes", |bytes| {
-        in_ci(bytes).collect()
+        dense(bytes).collect()
     });
 }
 

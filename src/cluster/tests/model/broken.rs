@@ -55,6 +55,7 @@ fn without_the_comparison_of_terms_a_deposed_leader_keeps_the_elected_one_out() 
 
 /// The chain takes an election back, and elects somebody else for the same term.
 #[test]
+#[ignore = ".ci/full soak"]
 fn without_the_first_term_start_a_reorganisation_makes_two_leaders_of_one_term() {
     let (elections, writes, reorganisations) = (2, 0, 1);
     let budget = Budget {

@@ -40,6 +40,7 @@ fn any_of_four_restarts_with_a_disk_of_any_age() {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn the_chain_takes_an_election_of_four_back() {
     let (elections, writes, reorganisations) = (2, 0, 1);
     holds(four(Budget {
@@ -91,6 +92,7 @@ fn with_a_rule_less_four_nodes_elect_whom_the_log_refuses() {
     clippy::disallowed_methods,
     reason = "a campaign's size comes from outside the test"
 )]
+#[ignore = ".ci/full soak"]
 fn further_searches_find_nothing_either() {
     let steps = std::env::var("SYNOD_MODEL_STEPS")
         .map_or(FURTHER_STEPS, |n| n.parse().expect("a number of steps"));

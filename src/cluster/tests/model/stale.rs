@@ -130,6 +130,7 @@ fn three_nodes_with_a_stale_disk_in_every_order_of_steps() {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn all_three_nodes_restart() {
     holds(coarse(three(Budget {
         restarts: 3,
@@ -409,6 +410,7 @@ fn without_the_ballots_of_unseated_voters_three_of_four_elect_nobody() {
     clippy::disallowed_methods,
     reason = "a campaign may search deeper than a test"
 )]
+#[ignore = ".ci/full soak"]
 fn deep_searches() {
     a_third_voter_has_no_seat_yet();
     if std::env::var_os("SYNOD_MODEL_DEEP").is_none() {

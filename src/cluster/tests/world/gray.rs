@@ -466,6 +466,7 @@ fn gray_failures_first_half() {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn gray_failures_second_half() {
     survive(SEEDS / 2..SEEDS);
 }

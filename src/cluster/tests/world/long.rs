@@ -28,17 +28,27 @@ fn settled_with(n: u64, settings: Settings) -> (World, u64) {
 }
 
 #[test]
+fn ten_minutes_at_20_percent_loss_depose_no_living_leader() {
+    leader_survives_loss(600);
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
 fn an_hour_at_20_percent_loss_deposes_no_living_leader() {
+    leader_survives_loss(3_600);
+}
+
+fn leader_survives_loss(seconds: u32) {
     let (mut world, _) = settled(3);
     world.network.loss_percent = 20;
     world.network.delay_max_ms = 40;
     let mut written = 0;
-    for _ in 0..HOUR_MS / 1_000 {
+    for _ in 0..seconds {
         world.advance(1_000);
         written += u32::from(world.write());
     }
     assert_eq!(world.contract.elections.len(), 1, "{}", history(&world));
-    assert!(written > 3_500, "only {written} writes");
+    assert!(written > seconds * 35 / 36, "only {written} writes");
 }
 
 #[test]

@@ -303,16 +303,19 @@ fn seeds_0_to_49_keep_every_promise() {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn seeds_50_to_99_keep_every_promise() {
     survive(50..100);
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn seeds_100_to_149_keep_every_promise() {
     survive(100..150);
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn seeds_150_to_199_keep_every_promise() {
     survive(150..200);
 }
@@ -329,6 +332,7 @@ const BUG_WITHIN_SEEDS: u64 = 200;
 /// Each rule is there for something, and these histories show it: with one switched off in the model they go wrong soon.
 /// (That only the id ranks takes the longest: 166 seeds.) What takes a rarer order of events is found by `swarm.rs`, and has its transcript in `known_bugs.rs`.
 #[test]
+#[ignore = ".ci/full soak"]
 fn random_histories_find_a_missing_rule_within_a_few_seeds() {
     let goes_wrong = |seed: &u64, bugs: Bugs| Run::with(*seed, bugs).play().is_bad();
     let finds = |what: &str, bugs: Bugs| {
@@ -356,12 +360,13 @@ pub fn tell_bug(what: &str, seed: Option<u64>) {
     println!("known bug: {what}: found within {} seeds", seed + 1);
 }
 
-/// `.ci/campaign seeds` says which; a plain test run takes a hundredth of them.
+/// `.ci/campaign seeds` says which; the soak stage takes a hundredth of them.
 #[test]
 #[expect(
     clippy::disallowed_methods,
     reason = "a campaign's size comes from outside the test"
 )]
+#[ignore = ".ci/full soak"]
 fn further_seeds_keep_every_promise() {
     let number = |name: &str, or: u64| {
         std::env::var(name).map_or(or, |n| n.parse().expect("a number of seeds"))

@@ -364,6 +364,7 @@ fn seeds_0_to_29_decide_everything_after_healing() {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn seeds_30_to_59_decide_everything_after_healing() {
     survive(30..60);
 }
@@ -419,6 +420,7 @@ fn one_seed_is_one_history() {
     clippy::disallowed_methods,
     reason = "a campaign's size comes from outside the test"
 )]
+#[ignore = ".ci/full soak"]
 fn further_seeds_decide_everything_after_healing() {
     let number = |name: &str, or: u64| {
         std::env::var(name).map_or(or, |n| n.parse().expect("a number of seeds"))

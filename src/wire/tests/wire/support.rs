@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 use synod_wire::clock::{CLOCK_LEN_MAX, SEQUENCE_MAX};
 use synod_wire::message::{
     BallotRefusal, CausalRange, Cold, Heartbeat, Join, JoinResponse, MEMBERS_MAX, Role,
@@ -43,8 +44,12 @@ impl Sessions for Roster {
 
 /// Tokens 1 to 3, all in incarnation 1.
 pub fn roster() -> Roster {
-    let member = |n| (Token(n), (Incarnation(1), key(Token(n)).public()));
-    Roster((1..=3).map(member).collect())
+    // Deriving the public keys for each case would take most of a sweep's time.
+    static ROSTER: LazyLock<Roster> = LazyLock::new(|| {
+        let member = |n| (Token(n), (Incarnation(1), key(Token(n)).public()));
+        Roster((1..=3).map(member).collect())
+    });
+    Roster(ROSTER.0.clone())
 }
 
 /// Alice speaks, Bob listens.
