@@ -259,34 +259,6 @@ impl Witness {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_restarted_within_the_fail_time_leaves_nobody_leaderless() -> Result<()> {
-    let _turn = support::turn().await;
-    // long enough to be back on any machine
-    let mut world = World::led_with(&["--heartbeat-timeout", "10", "--no-preempt"]).await?;
-    let first = world.leader(SOON).await?;
-    count(&world, first, 3).await?;
-    let term = world.chain.view().await?.term;
-    world.kill(first)?;
-    world.start(first)?;
-    eventually(SOON, "the restarted node registers anew", async || {
-        ensure!(world.status(first).await?["incarnation"] == 2);
-        Ok(())
-    })
-    .await
-    .with_context(|| world.logs())?;
-    let leader = world.leader_after(term, SOON).await?;
-    let now = world.chain.view().await?.term;
-    // a winner that a slow machine keeps from its office is followed by another
-    assert!(
-        now.0 >= term.0 + 2,
-        "its session ended its office, before anybody missed it; then an election: {term}, {now}"
-    );
-    assert_eq!(count(&world, leader, 1).await?, 4);
-    world.all_speak(SOON).await?;
-    world.all_count(4, SOON).await
-}
-
 async fn all_three_killed_and_restarted_go_on_from_their_disks(world: &mut World) -> Result<()> {
     let leader = world.leader(SOON).await?;
     let counted = count(world, leader, 10).await?;

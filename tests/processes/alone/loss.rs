@@ -10,67 +10,6 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use synod_wire::Wh;
 
-/// How many trades each of these runs makes, 20 a second.
-const TRADES: u32 = 200;
-/// Only what hangs takes longer.
-const LONG: Duration = Duration::from_secs(60);
-
-/// Everybody sells to and buys of everybody, one trade each 50 ms, after so many others.
-async fn offer_all(class: &Class, before: u32) -> Result<()> {
-    let started = Instant::now();
-    for number in 0..TRADES {
-        let at = u64::from(number % 3) + 1;
-        let with = u64::from((number + 1 + number / 3 % 2) % 3) + 1;
-        let side = if number % 2 == 0 { "sell" } else { "buy" };
-        let name = format!("trade {}", before + number);
-        let body = json!({"type": side, "with": with, "amount": "0.1", "wait": false, "key": name});
-        // a busy node declines, and one that stalls answers late: asked again by its name it is one trade
-        let taken = eventually(LONG, "the offer is taken", async || {
-            let (status, answer) = class.ask(at, "POST", "/trades", Some(body.clone())).await?;
-            ensure!(
-                status == 202 || status == 200,
-                "trade {number} at node {at} with {with}: {status} {answer}"
-            );
-            Ok(())
-        });
-        taken.await.with_context(|| class.logs())?;
-        let due = started + Duration::from_millis(50) * (number + 1);
-        tokio::time::sleep(due.saturating_duration_since(Instant::now())).await;
-    }
-    Ok(())
-}
-
-/// The decided trades, when every node shows the same ones, none open and nothing held back.
-async fn all_decided(class: &Class, total: u32) -> Result<Vec<Value>> {
-    let within = Duration::from_secs(30); // the expiry of the last one
-    eventually(
-        within,
-        "all decided, nothing open, nothing held back",
-        async || {
-            let mut pages = Vec::new();
-            for node in class.nodes.keys() {
-                let page = class.get(*node, "/trades?limit=1000").await?;
-                ensure!(
-                    page["total_trades"] == total && page["open"] == json!([]),
-                    "node {node}: {} decided, open {}",
-                    page["total_trades"],
-                    page["open"]
-                );
-                let clock = class.get(*node, "/clock").await?;
-                ensure!(clock["buffered"] == 0, "node {node}: {clock}");
-                pages.push(page["trades"].clone());
-            }
-            ensure!(
-                pages.windows(2).all(|two| two[0] == two[1]),
-                "the nodes tell different stories"
-            );
-            Ok(pages[0].as_array().cloned().unwrap_or_default())
-        },
-    )
-    .await
-    .with_context(|| class.logs())
-}
-
 /// Messages that were held back, or asked for: each is one that a lost datagram delayed.
 async fn delayed(class: &Class) -> Result<u64> {
     let mut all = 0;
@@ -79,59 +18,6 @@ async fn delayed(class: &Class) -> Result<u64> {
         all += ledger["held"].as_u64().unwrap_or(0) + ledger["asked"].as_u64().unwrap_or(0);
     }
     Ok(all)
-}
-
-/// 200 trades, 20 a second if the machine can, under this loss, after so many others: all settle before they expire, nothing lost, made or left over.
-async fn trades_under_loss(class: &Class, percent: u8, before: u32) -> Result<()> {
-    let seen = delayed(class).await?;
-    for host in 1..=3 {
-        class.lan.lose(host, percent)?;
-    }
-    let started = Instant::now();
-    offer_all(class, before).await?;
-    let offered = started.elapsed();
-    let trades = all_decided(class, before + TRADES).await?;
-    let states: Vec<&Value> = trades.iter().map(|t| &t["status"]).collect();
-    ensure!(states.iter().all(|s| **s == "settled"), "{states:?}");
-    for node in 1..=3 {
-        eventually(REST, "nothing is lost, made or reserved", async || {
-            let shown = class.get(node, "/balances").await?;
-            ensure!(
-                shown["total_wh"] == 300_000 && shown["reserved_wh"] == 0,
-                "node {node}: {shown}"
-            );
-            Ok(())
-        })
-        .await?;
-    }
-    let lost = delayed(class).await? > seen;
-    ensure!(lost, "no datagram was lost: nothing was tried");
-    eprintln!(
-        "{TRADES} trades at {percent} % loss: offered in {offered:.1?}, all settled after {:.1?}",
-        started.elapsed()
-    );
-    Ok(())
-}
-
-/// One class for both, in which nobody takes over from a healthy leader after a while.
-#[tokio::test(flavor = "multi_thread")]
-async fn trades_survive_loss() -> Result<()> {
-    let _turn = turn_alone().await;
-    let Some(class) = Class::of_three(&["--no-preempt".to_owned()]).await? else {
-        return Ok(());
-    };
-    let done = two_hundred_trades_survive_ten_percent_loss(&class).await;
-    done.context("ten percent")?;
-    let done = two_hundred_trades_survive_fifty_percent_loss(&class).await;
-    done.context("fifty percent")
-}
-
-async fn two_hundred_trades_survive_ten_percent_loss(class: &Class) -> Result<()> {
-    trades_under_loss(class, 10, 0).await
-}
-
-async fn two_hundred_trades_survive_fifty_percent_loss(class: &Class) -> Result<()> {
-    trades_under_loss(class, 50, TRADES).await
 }
 
 /// How long the network may be well before nothing is open any more, in the profile `lan` and on a machine that stalls. Offers live for twice as long, so

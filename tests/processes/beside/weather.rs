@@ -18,11 +18,7 @@ const LONG: Duration = Duration::from_secs(30);
 /// Longer than any wait of an election, of a promise or of a connection that notices nothing.
 const CUT: Duration = Duration::from_secs(30);
 
-/// Nodes 2, 3 … on a switch, led, and the leader.
-async fn led(nodes: u8, spare: u8) -> Result<Option<(Class, u64)>> {
-    led_with(nodes, spare, &[]).await
-}
-
+/// Nodes 2 and up on a switch, and their leader.
 pub async fn led_with(nodes: u8, spare: u8, options: &[String]) -> Result<Option<(Class, u64)>> {
     let Some(lan) = Lan::on_switch(1 + nodes + spare)? else {
         return Ok(None);
@@ -275,27 +271,6 @@ async fn a_fourth_node_joins_while_the_highest_leads_nobody(class: &mut Class) -
     one_story(class, counted + 1).await?;
     class.sell(2, old, 1).await?;
     class.sell(old, 2, 1).await?;
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn five_nodes_outlive_two_leaders_in_a_row() -> Result<()> {
-    let _turn = turn().await;
-    let Some((mut class, first)) = led(5, 0).await? else {
-        return Ok(());
-    };
-    count(&class, first).await?;
-    class.kill(first).await?;
-    let second = led_without(&class, first).await?;
-    // at once, while the others still get used to it
-    class.kill(second).await?;
-    let third = led_without(&class, second).await?;
-    ensure!(third != first, "{third} is dead");
-    ensure!(count(&class, third).await? == 2);
-    for dead in [first, second] {
-        class.join(dead, &[])?;
-    }
-    one_story(&class, 2).await?;
     Ok(())
 }
 

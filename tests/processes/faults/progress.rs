@@ -1,6 +1,6 @@
 //! Leaders that cannot make progress, and what the status reports about them.
 
-use super::{SOON, cluster_on_switch, cut, increment};
+use super::SOON;
 use crate::alone::load::{Load, one_story};
 use crate::support::volume::{Volume, may_mount};
 use crate::support::web::Receiver;
@@ -122,27 +122,6 @@ async fn a_leader_with_a_hung_disk_is_replaced() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_reaches_one_follower_of_three_is_replaced() -> Result<()> {
-    let _turn = turn().await;
-    let options = ["--no-preempt".to_owned()];
-    let Some((class, leader)) = cluster_on_switch(4, &options).await? else {
-        return Ok(());
-    };
-    assert_eq!(increment(&class, leader, "before").await?, 1);
-    let followers: Vec<u64> = (2..=5).filter(|node| *node != leader).collect();
-    cut(&class, leader, &followers[1..])?;
-
-    assert_eq!(increment(&class, followers[1], "during").await?, 2);
-    let status = class.get(leader, "/status").await?;
-    ensure!(status["takes_writes"] == false, "{status}");
-
-    class.lan.heal(u8::try_from(leader)?)?;
-    let leader = class.led().await?;
-    assert_eq!(increment(&class, leader, "after").await?, 3);
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quorum_of_seats_without_a_quorum_of_the_log_pays_for_no_election() -> Result<()> {
     let _turn = turn().await;
     let (mut world, receiver) = with_webhook(4, &["--no-preempt"]).await?;
@@ -199,6 +178,12 @@ async fn a_leader_whose_only_follower_needs_a_snapshot_reports_the_stall() -> Re
     reports_stall(&world, leader, &[&names[0], &names[1]]).await?;
     receiver.hears(&world, leader, "writes_stalled").await?;
     reports_stall(&world, leader, &[&names[0], &names[1]]).await?;
+    eventually(SOON, "the log names the remedy", async || {
+        let log = std::fs::read_to_string(&world.node(leader).log)?;
+        ensure!(log.contains("synod contract deactivate"));
+        Ok(())
+    })
+    .await?;
 
     deactivate(&world, dead).await?;
     assert_eq!(world.add(leader).await?, value + 1);

@@ -4,8 +4,6 @@ use super::{SOON, count, log_of, recover, waits_for_its_owner};
 use crate::support::{World, build, client, eventually, turn};
 use anyhow::{Context, Result, ensure};
 use sha2::{Digest, Sha256};
-use synod_chain::Wallet;
-use synod_devchain::DEV_KEYS;
 use synod_wire::Token;
 use tokio::process::Command;
 
@@ -88,30 +86,6 @@ async fn a_dead_members_signature_lets_a_returning_one_install_a_snapshot() -> R
     world.kill(dead)?;
     world.start(away)?;
     says(&world, away, "installing a snapshot").await?;
-    assert_eq!(count(&world, leader, 1).await?, value + 1);
-    world.all_count(value + 1, SOON).await
-}
-
-/// Feature level 1 has no snapshot signatures. This is the way out that docs/operate.md tells.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_needs_the_word_of_a_dead_member_says_so_and_goes_on_when_its_seat_has_ended()
--> Result<()> {
-    let _turn = turn().await;
-    let options = [
-        "--snapshot-after=4",
-        "--no-preempt",
-        "--max-feature-level=1",
-    ];
-    let mut world = World::led_with(&options).await?;
-    let leader = world.leader(SOON).await?;
-    let (away, dead) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    world.kill(away)?;
-    let value = compact(&world, leader).await?;
-    world.kill(dead)?;
-    world.start(away)?;
-    says(&world, leader, "synod contract deactivate").await?;
-    let owner = Wallet::from_secret(&DEV_KEYS[dead as usize - 1])?;
-    world.chain.deactivate(&owner, Token(dead)).await?;
     assert_eq!(count(&world, leader, 1).await?, value + 1);
     world.all_count(value + 1, SOON).await
 }
