@@ -69,6 +69,7 @@ async fn two_tokens_that_are_sold_at_once_leave_the_third_counting() -> Result<(
 
 /// Whoever has only just begun has judged nobody's evidence, has not caught up with the log, and is the only one that may lead it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/full soak"]
 async fn the_last_one_that_is_not_sold_may_just_have_begun_anew() -> Result<()> {
     let _turn = turn().await;
     for begins_before_the_sale in [true, false] {
@@ -109,6 +110,7 @@ async fn the_last_one_that_is_not_sold_may_just_have_begun_anew() -> Result<()> 
 /// The last member dies before it can lead. Sold nodes wait for its boot, even if that takes longer than they would wait
 /// for a leader that does without them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/full soak"]
 async fn the_last_one_finds_those_that_were_sold_after_a_long_boot() -> Result<()> {
     const BOOT: Duration = Duration::from_secs(10);
     let _turn = turn().await;

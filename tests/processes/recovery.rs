@@ -153,6 +153,7 @@ async fn everybody_tells_of_it(world: &World) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/full soak"]
 async fn old_copies_of_all_disks_lead_nobody_before_owners_accept_what_is_missing() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::led(3).await?;
@@ -364,6 +365,7 @@ async fn first_answer(world: &World, id: u64) -> Result<u64> {
 
 /// In turns of whoever leads and of one that follows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/full soak"]
 async fn a_copy_of_any_age_is_noticed_before_it_answers_and_answers_nothing_old() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::led(3).await?;

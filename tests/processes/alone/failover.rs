@@ -75,6 +75,7 @@ fn time_of_day(line: &str) -> Option<f64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/full soak"]
 async fn whoever_leads_is_killed_and_the_next_one_counts_on() -> Result<()> {
     let _turn = turn_alone().await;
     let kills = std::env::var("SYNOD_KILLS").map_or(2, |n| n.parse().expect("a number"));

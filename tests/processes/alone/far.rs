@@ -71,6 +71,7 @@ async fn handed_over(class: &Class) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = ".ci/full soak"]
 async fn members_that_are_far_apart_count_read_and_replace_their_leader() -> Result<()> {
     let _turn = turn_alone().await;
     let options = as_deployed()?;
@@ -101,6 +102,7 @@ async fn term(class: &Class, node: u64) -> Result<u64> {
 
 /// The default options, and 200 ms each way between all hosts, the chain's included.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = ".ci/full soak"]
 async fn distant_members_bootstrap_write_read_and_fail_over_in_one_election() -> Result<()> {
     let _turn = turn_alone().await;
     let Some(lan) = Lan::on_switch(4)? else {

@@ -143,6 +143,7 @@ async fn comes_back(world: &mut World, lost: u64, value: u64) -> Result<[f64; 2]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/full soak"]
 async fn a_node_that_lost_its_disk_is_served_by_members_that_let_old_entries_go() -> Result<()> {
     let _turn = turn_alone().await;
     let length = Length::asked_for();

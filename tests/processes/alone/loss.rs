@@ -31,6 +31,7 @@ const WEATHERS: [(u8, u64); 4] = [(0, 200), (10, 200), (30, 100), (50, 50)];
 
 /// Frames come late, doubled, turned around or never; for a while one node does not hear another. Then all is well.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = ".ci/full soak"]
 async fn whatever_the_weather_every_trade_ends_and_all_is_at_rest_soon_after_it() -> Result<()> {
     let _turn = turn_alone().await;
     let stays = ["--no-preempt".to_owned()];

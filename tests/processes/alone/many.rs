@@ -50,6 +50,7 @@ async fn ends(port: u16, mut wishes: Vec<Value>) -> Result<Vec<Value>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = ".ci/full soak"]
 async fn two_thousand_trades_from_three_nodes_at_once_all_end_and_each_proposer_is_told()
 -> Result<()> {
     let _turn = turn_alone().await;

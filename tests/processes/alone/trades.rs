@@ -415,6 +415,7 @@ async fn settled_without(world: &World, party: u64, leader: u64, trade: &str) ->
 
 /// Every step between any two effects is tried in `src/ledger/tests/world/deaths.rs`; here with disks, sockets and `kill -9`.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = ".ci/full soak"]
 async fn whoever_dies_at_a_step_of_a_trade_finds_it_settled_once() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::led_with(&PATIENT).await?;
@@ -538,6 +539,7 @@ pub(super) async fn show_the_same(world: &World, one: u64, other: u64) -> Result
 
 /// A member that comes when the log is long: it gets log, balances, trades and clock, and trades.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = ".ci/full soak"]
 async fn a_late_joiner_gets_everything_there_was() -> Result<()> {
     let _turn = turn_alone().await;
     let mut world = World::founded(support::anvil::TestChain::chosen()?, 3, 2).await?;
@@ -597,7 +599,7 @@ async fn all_decided_up_to(world: &World, count: u64) -> Result<()> {
 
 /// `SYNOD_IDLE_S=60` watches for a minute; so long in virtual time: `an_idle_ledger_says_nothing_and_changes_nothing` in `src/ledger/tests/world/limits.rs`.
 fn idle() -> Duration {
-    let seconds = std::env::var("SYNOD_IDLE_S").map_or(10, |s| s.parse().expect("seconds"));
+    let seconds = std::env::var("SYNOD_IDLE_S").map_or(2, |s| s.parse().expect("seconds"));
     Duration::from_secs(seconds)
 }
 
@@ -620,7 +622,6 @@ async fn clocks_stand_still_while_nobody_trades(world: &World) -> Result<()> {
         Ok(clocks)
     })
     .await?;
-    // the prototype's rose by a dozen ticks a minute with no trade at all: by two in 10 s
     let spent = async || -> Result<Vec<u128>> {
         let mut all = Vec::new();
         for member in world.chain.view().await?.members {

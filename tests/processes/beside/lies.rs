@@ -55,6 +55,7 @@ async fn ends_or_serves(world: &mut World) -> Result<Option<ExitStatus>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/full soak"]
 async fn a_node_whose_only_endpoint_lies_believes_nothing_and_goes_on_with_the_truth() -> Result<()>
 {
     let _turn = turn().await;

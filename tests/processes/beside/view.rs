@@ -262,6 +262,7 @@ fn outage() -> Duration {
 const NO_ELECTION: &str = "an election cannot complete";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/full soak"]
 async fn while_the_chain_stands_still_or_is_away_the_leader_counts_and_nobody_is_elected_until_it_is_back()
 -> Result<()> {
     let _turn = turn().await;

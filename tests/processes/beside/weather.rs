@@ -199,6 +199,7 @@ async fn trades_again(class: &Class, node: u64) -> Result<()> {
 
 /// One class for both, in which the highest id takes over soon, and which has room for a fourth machine.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = ".ci/full soak"]
 async fn the_highest_id_leads_nobody_while_it_is_cut_off() -> Result<()> {
     let _turn = turn().await;
     let soon = ["--preempt-after", "2"].map(str::to_owned);
@@ -299,6 +300,7 @@ async fn a_leader_that_slept_for_ten_seconds_wakes_up_and_writes_nothing(
 
 /// One class for all of them; the last one leaves it in bad weather. Nobody takes over from a healthy leader after a while.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = ".ci/full soak"]
 async fn a_leader_that_is_deaf_or_dumb_asleep_or_in_a_storm_is_replaced() -> Result<()> {
     let _turn = turn().await;
     let stays = ["--no-preempt".to_owned()];

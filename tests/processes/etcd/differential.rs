@@ -46,6 +46,16 @@ const REQUIRED_ERRORS: [&str; 12] = [
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_requests_get_the_same_responses_as_from_etcd() -> Result<()> {
+    compare_with_etcd(STEPS / 8).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/full soak"]
+async fn every_method_field_and_error_gets_the_same_response_as_from_etcd() -> Result<()> {
+    compare_with_etcd(STEPS).await
+}
+
+async fn compare_with_etcd(default_steps: u32) -> Result<()> {
     let Some(program) = installed("etcd", "etcd-server") else {
         return Ok(());
     };
@@ -54,7 +64,7 @@ async fn random_requests_get_the_same_responses_as_from_etcd() -> Result<()> {
             let (seed, steps) = setting.split_once(':').context("expected SEED:STEPS")?;
             (seed.parse()?, steps.parse()?)
         }
-        Err(_) => (SEED, STEPS),
+        Err(_) => (SEED, default_steps),
     };
     let _turn = turn().await;
     on_new_cluster(async |world| {

@@ -59,6 +59,7 @@ struct Run {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/full soak"]
 async fn histories_are_linearizable_and_watches_complete_under_partitions_pauses_and_kills()
 -> Result<()> {
     let _turn = turn_alone().await;
