@@ -3,7 +3,7 @@
 //! finds the leader by itself.
 
 use crate::support::events::Listener;
-use crate::support::{SYNOD, World, client, eventually, turn, turn_alone};
+use crate::support::{SYNOD, World, client, eventually, turn};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -105,8 +105,8 @@ async fn what_cannot_be_is_refused(port: u16, key: &str) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wish_said_at_two_followers_counts_once_and_every_node_reads_it() -> Result<()> {
-    let _turn = turn_alone().await;
-    let world = World::led(3).await?;
+    let _turn = turn().await;
+    let world = World::led_with(&crate::spine::PATIENT).await?;
     let leader = world.leader(Duration::from_secs(15)).await?;
     let followers: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     for (follower, again) in followers.iter().zip([false, true]) {

@@ -1,7 +1,7 @@
 //! Who leads is the contract's decision: without the chain a leader goes on, and nobody follows it when it dies.
 
 use crate::spine::{PATIENT, count};
-use crate::support::{World, eventually, turn_alone};
+use crate::support::{World, eventually, turn};
 use anyhow::{Result, ensure};
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ const SOON: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_contract_decides_without_the_chain_nobody_leads() -> Result<()> {
-    let _turn = turn_alone().await;
+    let _turn = turn().await;
     // without the chain nobody could follow a leader that a stall has cost its office
     let mut world = World::led_with(&PATIENT).await?;
     let leader = world.leader(SOON).await?;

@@ -3,7 +3,7 @@
 
 use super::load::{Load, SOON, one_story};
 use crate::support::volume::{Volume, may_mount};
-use crate::support::{World, build, client, eventually, turn_alone};
+use crate::support::{World, build, client, eventually, turn};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::time::Instant;
@@ -78,7 +78,7 @@ async fn whoever_has_a_full_disk_is_read_only_until_there_is_room() -> Result<()
     if !may_mount("disk") {
         return Ok(());
     }
-    let _turn = turn_alone().await;
+    let _turn = turn().await;
     let (mut world, volumes) = on_small_disks().await?;
     let leader = world.leader(SOON).await?;
     let follower = (1..=3).find(|id| *id != leader).context("a follower")?;

@@ -53,6 +53,8 @@ const BUILD: &str = "SYNOD_BINARY";
 /// Of every world's simulated KMS and hardware.
 pub const SEED: [u8; 32] = [7; 32];
 const FIRST_GAS_WEI: u128 = 1_000_000_000_000_000_000;
+const POLL_MIN: Duration = Duration::from_millis(20);
+const POLL_MAX: Duration = Duration::from_millis(150);
 
 /// What nodes run.
 pub fn build() -> String {
@@ -644,7 +646,8 @@ pub async fn eventually<T>(
             Err(why) if started.elapsed() > within => {
                 bail!("not within {within:?}: {what}: {why:#}")
             }
-            Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+            // Polling takes CPU time from the nodes, so a long wait polls less often.
+            Err(_) => tokio::time::sleep((started.elapsed() / 4).clamp(POLL_MIN, POLL_MAX)).await,
         }
     }
 }

@@ -1,39 +1,37 @@
-//! Clusters take turns: a node that is starved is rightly replaced, so not everybody may run at a time. Two places there are; whoever judges times or
-//! fills disks takes both. `SYNOD_TEST_TURNS=1` lets everybody run alone, for a machine that is too slow or a test that fails only in company.
+//! Limits how many clusters run at a time, because a leader that gets no CPU time is replaced.
+//! `SYNOD_TEST_TURNS` sets the limit. Use 1 on a slow machine, or for a test that fails only beside others.
 
+use std::num::NonZeroU32;
+use std::sync::LazyLock;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-const SETTING: &str = "SYNOD_TEST_TURNS";
-const PLACES: u32 = 2;
+/// Four unoptimised clusters keep two cores busy.
+const CLUSTERS_DEFAULT: u32 = 4;
 
-/// Whoever waits for more is not overtaken by those who want less.
-static FREE: Semaphore = Semaphore::const_new(PLACES as usize);
-
-/// A cluster beside at most one other, until this value ends.
-pub async fn turn() -> SemaphorePermit<'static> {
-    take(places_of_one(std::env::var(SETTING).ok().as_deref())).await
-}
-
-/// Nobody else: something is judged here that another cluster would disturb.
-pub async fn turn_alone() -> SemaphorePermit<'static> {
-    take(PLACES).await
-}
-
-async fn take(places: u32) -> SemaphorePermit<'static> {
-    FREE.acquire_many(places).await.expect("it is never closed")
-}
-
-/// As many clusters may run as the setting says: one, or two.
-fn places_of_one(setting: Option<&str>) -> u32 {
-    match setting {
-        None | Some("" | "2") => 1,
-        Some("1") => PLACES,
-        Some(other) => panic!("{SETTING}: expected 1 or 2, found {other:?}"),
+static CLUSTERS: LazyLock<u32> = LazyLock::new(|| {
+    let setting = std::env::var("SYNOD_TEST_TURNS").unwrap_or_default();
+    if setting.is_empty() {
+        return CLUSTERS_DEFAULT;
     }
+    let limit = setting.parse().map(NonZeroU32::get);
+    limit.expect("SYNOD_TEST_TURNS must be a positive number")
+});
+
+/// The semaphore is fair, so a test that waits for all permits is not overtaken.
+static FREE: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(*CLUSTERS as usize));
+
+/// Permission to run one cluster beside others.
+pub async fn turn() -> SemaphorePermit<'static> {
+    take(1).await
 }
 
-#[test]
-fn two_may_run_unless_the_setting_says_one() {
-    assert_eq!([None, Some("2")].map(places_of_one), [1, 1]);
-    assert_eq!(places_of_one(Some("1")), PLACES);
+/// Permission to run the only cluster. All other clusters wait, so this is for soak tests.
+pub async fn turn_alone() -> SemaphorePermit<'static> {
+    take(*CLUSTERS).await
+}
+
+async fn take(permits: u32) -> SemaphorePermit<'static> {
+    FREE.acquire_many(permits)
+        .await
+        .expect("it is never closed")
 }
