@@ -20,6 +20,7 @@ const SOON: Duration = Duration::from_secs(20);
 const STOP_WITHIN: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/full image"]
 async fn three_containers_register_elect_count_and_stop_with_leave_in_time() -> Result<()> {
     let Some(image) = image() else { return Ok(()) };
     let _turn = turn().await;
@@ -148,6 +149,7 @@ async fn keys_stay_inside(world: &World, id: u64, data: &Path) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/full image"]
 async fn a_crash_leaves_no_core_behind() -> Result<()> {
     let Some(image) = image() else { return Ok(()) };
     let mut world = World::new(1).await?;
@@ -188,6 +190,7 @@ async fn a_crash_leaves_no_core_behind() -> Result<()> {
 
 /// Names are resolved by the program itself (there is no libnss), and `https://` begins with a TLS hello.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/full image"]
 async fn in_the_empty_root_names_are_resolved_and_a_tls_handshake_begins() -> Result<()> {
     let (Some(image), Some(lan)) = (image(), Lan::new(2)?) else {
         return Ok(());
@@ -224,6 +227,7 @@ async fn in_the_empty_root_names_are_resolved_and_a_tls_handshake_begins() -> Re
 
 /// What a host may try: each is refused by name, and nothing was registered.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/full image"]
 async fn whoever_contradicts_the_measured_file_or_hides_the_agent_reads_why_it_does_not_start()
 -> Result<()> {
     let Some(image) = image() else { return Ok(()) };
@@ -279,6 +283,7 @@ async fn whoever_contradicts_the_measured_file_or_hides_the_agent_reads_why_it_d
 
 /// A volume of a few megabytes fills up: the node refuses and says why, and can be told to stop; what it acknowledged is there when there is room.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/full image"]
 async fn a_full_volume_costs_no_acknowledged_increment() -> Result<()> {
     let Some(image) = image() else { return Ok(()) };
     let mut world = World::new(1).await?;
@@ -325,6 +330,7 @@ async fn a_full_volume_costs_no_acknowledged_increment() -> Result<()> {
 
 /// Of what `.ci/image` built last; how large it may be, that script says of the optimised one.
 #[test]
+#[ignore = ".ci/full image"]
 fn the_image_is_static_and_knows_no_demo() -> Result<()> {
     let Some(image) = image() else { return Ok(()) };
     let program = std::fs::read(image.join("synod"))?;
