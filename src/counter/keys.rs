@@ -12,7 +12,8 @@ use synod_wire::Term;
 /// How long a key is remembered.
 pub const KEY_TTL_MS: u64 = 24 * 60 * 60 * 1_000;
 /// Keys that one client can hold. The table has twice as many places.
-pub const KEYS_LEN_MAX: usize = 1 << 20;
+// This crate's unit tests fill the table, which takes half a minute at its real size.
+pub const KEYS_LEN_MAX: usize = if cfg!(test) { 1 << 15 } else { 1 << 20 };
 /// The usual size of a key in a snapshot.
 const KEY_BYTES: u64 = 48;
 
