@@ -127,6 +127,8 @@ pub struct World {
     pub block: u64,
     /// The snapshot interval that Genesis sets, in bytes.
     pub snapshot_after: u64,
+    /// The feature level that the cluster has from its first term on.
+    pub initial_level: FeatureLevel,
 }
 
 pub fn settings(token: u64, dir: &Path) -> Settings {
@@ -180,7 +182,13 @@ pub async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 impl World {
     /// Three nodes that are members and know of no election.
     pub async fn new() -> Self {
+        Self::new_at(FeatureLevel::V1).await
+    }
+
+    /// As [`Self::new`], for a cluster that will bootstrap at this feature level.
+    pub async fn new_at(level: FeatureLevel) -> Self {
         let mut world = Self::asleep();
+        world.initial_level = level;
         for token in 1..=3 {
             world
                 .start(token, TempDir::new().unwrap(), Mute::Unmuted)
@@ -203,12 +211,18 @@ impl World {
             seated: (1..=3).map(Token).collect(),
             block: 1,
             snapshot_after: SNAPSHOT_AFTER,
+            initial_level: FeatureLevel::V1,
         }
     }
 
     /// A born log with Genesis, TermStart and Members under leader 1.
     pub async fn born() -> Self {
-        let mut world = Self::new().await;
+        Self::born_at(FeatureLevel::V1).await
+    }
+
+    /// As [`Self::born`], at this feature level.
+    pub async fn born_at(level: FeatureLevel) -> Self {
+        let mut world = Self::new_at(level).await;
         world.bear().await;
         world
     }
@@ -230,7 +244,7 @@ impl World {
         );
     }
 
-    /// Genesis and the first TermStart, by whoever leads.
+    /// The leader writes Genesis, the initial level and the first TermStart, in the same order as a real node.
     pub async fn begin(&self, members: &[Token]) {
         let block = BlockRef {
             number: 1,
@@ -247,7 +261,12 @@ impl World {
             self.propose(self.leader, genesis).await.unwrap().outcome,
             Outcome::Genesis
         );
+        if self.initial_level > FeatureLevel::V1 {
+            let raise = Body::raise(self.initial_level);
+            self.propose(self.leader, raise).await.unwrap();
+        }
         assert_eq!(self.term_start().await, Outcome::TermStarted(true));
+        assert_eq!(self.engine(self.leader).feature_level(), self.initial_level);
     }
 
     pub async fn start(&mut self, token: u64, dir: TempDir, mute: Mute) {

@@ -42,7 +42,7 @@ async fn settle(log: &Replica, batches: Vec<Batch>) -> Option<Response> {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_entry_of_batches_needs_level_2_settles_once_and_proves_each_trade() {
     let world = World::born().await;
-    let leader = Replica::from(world.engine(1).clone());
+    let leader = world.engine(1).clone();
     let entry = vec![agreed(1..4, 1), agreed(4..9, 1)];
     assert_eq!(settle(&leader, entry.clone()).await, None);
     world.raise().await;
@@ -64,12 +64,12 @@ async fn an_entry_of_batches_needs_level_2_settles_once_and_proves_each_trade() 
     }
     let long = postcard::to_stdvec(&Command::SettleBatches(vec![good.clone(); 17])).unwrap();
     assert!(postcard::from_bytes::<Command>(&long).is_err());
-    let follower = Replica::from(world.engine(2).clone());
+    let follower = world.engine(2).clone();
     let submitted = follower.submit(Command::SettleBatches(vec![good])).await;
     assert!(submitted.is_err(), "only the leader settles: {submitted:?}");
     world.agree(0).await;
     for token in 1..=3 {
-        let log = Replica::from(world.engine(token).clone());
+        let log = world.engine(token).clone();
         let accounts = log.read_local(|state| state.accounts.clone());
         assert_eq!(accounts.balance(Token(2)), Some(Wh(100_008)));
         for (position, record) in (0..).zip(accounts.trades()) {

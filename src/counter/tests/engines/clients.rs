@@ -1,10 +1,12 @@
 //! Concurrent clients share log entries, each gets its own value, and a retry counts once.
 
+use crate::levels::at_both_levels;
 use crate::world::*;
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use synod_counter::*;
+use synod_counter::{Add, Added, WriteKey, Written};
+use synod_log::{BATCH_LEN_MAX, ProposeError, WAITING_LEN_MAX};
 use synod_wire::TraceContext;
 
 fn keyed(count: u32, key: &str) -> Add {
@@ -21,186 +23,228 @@ fn now(added: Result<Added, ProposeError>) -> Written {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn clients_that_ask_at_once_share_entries_and_each_has_a_value_of_its_own() {
-    let world = World::born().await;
-    let engine = world.engine(1);
-    let (before, flushes) = (engine.with_state(|s| s.applied_index), engine.flushes());
-    let all = (0..2_000).map(|_| engine.add(Add::ONE, PATIENCE));
-    let written: Vec<Written> = join_all(all).await.into_iter().map(now).collect();
-    let values: BTreeSet<u64> = written.iter().map(|w| w.new_value).collect();
-    assert_eq!(values, (1..=2_000).collect());
-    let entries = engine.with_state(|s| s.applied_index) - before;
-    assert!(entries <= 200, "2,000 increments took {entries} entries");
-    let flushes = engine.flushes() - flushes;
-    assert!(
-        flushes <= 2 * entries + 2,
-        "{flushes} flushes for {entries} entries"
-    );
-    world.agree(2_000).await;
-    world.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_wish_that_is_asked_again_and_again_across_a_change_of_leaders_counts_once() {
-    let mut world = World::born().await;
-    let first = now(world.engine(1).add(keyed(5, "a"), PATIENCE).await);
-    // a storm, at every node, while the leader dies
-    let storm = |world: &World| {
-        let asked: Vec<_> = [1, 2, 3]
-            .into_iter()
-            .filter_map(|token| world.nodes.get(&token).map(|node| node.engine.clone()))
-            .flat_map(|engine| (0..20).map(move |n| (engine.clone(), format!("storm {}", n % 4))))
-            .collect();
-        join_all(asked.into_iter().map(|(engine, key)| async move {
-            engine
-                .forward(keyed(1, &key), Duration::from_millis(400))
-                .await
-        }))
-    };
-    world.agree(5).await;
-    // the others get its entry and it hears of none of them: nothing of the storm is decided when it dies
-    world.tap(|from, _, request, answer| {
-        // an increment names its leader's wallet, a heartbeat does not
-        let increments = request.windows(20).any(|bytes| bytes == [1; 20]);
-        from != 1 || answer.is_none() || !increments
-    });
-    let dying = tokio::spawn(storm(&world));
-    eventually("node 3 holds a part of the storm", || {
-        world.engine(3).view().position.index > first.index
-    })
-    .await;
-    assert_eq!(world.engine(1).with_state(|s| s.value), 5);
-    world.stop(1).await;
-    dying.await.unwrap();
-    let longest = |token: &u64| world.engine(*token).view().position;
-    let next = [2, 3].into_iter().max_by_key(longest).unwrap();
-    world.elect(next).await;
-    let inherited = world.engine(next).with_state(|s| s.value);
-    assert!(inherited > 5, "nobody was told of what counts now");
-    let told = storm(&world).await;
-    let mut values = BTreeSet::new();
-    for added in told {
-        match added {
-            Ok(Added::Now(written) | Added::Before(written)) => values.insert(written.new_value),
-            other => panic!("{other:?}"),
-        };
-    }
-    assert_eq!(values, (6..=9).collect(), "four wishes, four values");
-    world.agree(9).await;
-    let again = world.engine(next).add(keyed(5, "a"), PATIENCE).await;
-    assert_eq!(
-        again,
-        Ok(Added::Before(first)),
-        "the same answer, of another leader"
-    );
-    let other = world.engine(next).add(keyed(6, "a"), PATIENCE).await;
-    assert_eq!(other, Ok(Added::OtherCount(5)));
-    world.agree(9).await;
-    world.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_full_queue_refuses_at_once_and_counts_nothing_that_it_refused() {
-    let world = World::born().await;
-    let engine = world.engine(1);
-    world.links.cut.lock().unwrap().extend([2, 3]);
-    // an entry is on its way without a majority, and holds as many as fit
-    let wishes = WAITING_LEN_MAX + 4 * ADDS_LEN_MAX;
-    let asked = join_all((0..wishes).map(|_| engine.add(Add::ONE, PATIENCE)));
-    let healed = async {
-        let is_full = || engine.increments_waiting() == WAITING_LEN_MAX as u64;
-        eventually("the queue is full", is_full).await;
-        world.links.cut.lock().unwrap().clear();
-    };
-    let (told, ()) = futures_util::join!(asked, healed);
-    let (counted, refused): (Vec<_>, Vec<_>) = told.into_iter().partition(Result::is_ok);
-    assert!(!refused.is_empty());
-    for why in refused {
-        let full =
-            matches!(&why, Err(ProposeError::Unavailable { why }) if why.contains("queue is full"));
-        assert!(full, "{why:?}");
-    }
-    let values: BTreeSet<u64> = counted.into_iter().map(|a| now(a).new_value).collect();
-    assert!(values.len() >= WAITING_LEN_MAX);
-    assert_eq!(values, (1..=values.len() as u64).collect());
-    world.agree(values.len() as u64).await;
-    world.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_broken_member_spoils_no_entry_that_others_share() {
-    let world = World::born().await;
-    let nothing = Add {
-        count: 0,
-        key: None,
-    };
-    let (bad, good) = (world.engine(2), world.engine(1));
-    // some of them name the request that they do it for
-    let traced: TraceContext = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
-        .parse()
-        .unwrap();
-    let spoil =
-        |n: u32| bad.forward_traced(nothing, n.is_multiple_of(2).then_some(traced), PATIENCE);
-    let spoil = join_all((0..50).map(spoil));
-    let count = join_all((0..50).map(|_| good.add(Add::ONE, PATIENCE)));
-    let (spoilt, counted) = futures_util::join!(spoil, count);
-    assert!(spoilt.iter().all(Result::is_err));
-    let values: BTreeSet<u64> = counted
-        .into_iter()
-        .map(|added| now(added).new_value)
-        .collect();
-    assert_eq!(values, (1..=50).collect());
-    assert_eq!(world.refused(1, "malformed"), 50);
-    assert!(good.with_state(|s| s.alarms.is_empty()));
-    world.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_puts_its_pen_down_adds_for_nobody() {
-    let world = World::born().await;
-    let pen = |down| world.nodes[&1].gate.update(|s| s.pen_down = down);
-    pen(true);
-    for engine in [world.engine(1), world.engine(2)] {
-        let refused = engine.forward(Add::ONE, PATIENCE).await;
+#[test]
+fn clients_that_ask_at_once_share_entries_and_each_has_a_value_of_its_own() {
+    at_both_levels(async |level| {
+        let world = World::born_at(level).await;
+        let engine = world.engine(1);
+        let (before, flushes) = (engine.read_local(|s| s.log.applied_index), engine.flushes());
+        let all = (0..2_000).map(|_| engine.increments().submit_as_leader(Add::ONE, PATIENCE));
+        let written: Vec<Written> = join_all(all).await.into_iter().map(now).collect();
+        let values: BTreeSet<u64> = written.iter().map(|w| w.new_value).collect();
+        assert_eq!(values, (1..=2_000).collect());
+        let entries = engine.read_local(|s| s.log.applied_index) - before;
+        assert!(entries <= 200, "2,000 increments took {entries} entries");
+        let flushes = engine.flushes() - flushes;
         assert!(
-            matches!(refused, Err(ProposeError::Unavailable { .. })),
-            "{refused:?}"
+            flushes <= 2 * entries + 2,
+            "{flushes} flushes for {entries} entries"
         );
-    }
-    pen(false);
-    now(world.engine(2).forward(Add::ONE, PATIENCE).await);
-    world.agree(1).await;
-    world.end().await;
+        world.agree(2_000).await;
+        world.end().await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn any_member_reads_whatever_was_acknowledged_before_it_was_asked() {
-    let world = World::born().await;
-    for value in 1..=100 {
-        let at = 1 + value % 3;
-        let written = now(world.engine(at).forward(Add::ONE, PATIENCE).await);
-        assert_eq!(written.new_value, value);
-        let reader = world.engine(1 + (value + 1) % 3);
-        reader.catch_up(None, PATIENCE).await.unwrap();
-        assert!(reader.with_state(|s| s.value) >= value);
-    }
-    // many readers share a confirmation
-    let engine = world.engine(2);
-    let reads = join_all((0..500).map(|_| engine.catch_up(None, PATIENCE))).await;
-    assert!(reads.iter().all(Result::is_ok));
-    let late = engine.applied(1 << 40, Duration::from_millis(50)).await;
-    assert!(
-        matches!(late, Err(ProposeError::Unavailable { .. })),
-        "{late:?}"
-    );
-    // without a majority there is no fresh read, and the old one is not taken for it
-    world.links.cut.lock().unwrap().extend([2, 3]);
-    let alone = world
-        .engine(1)
-        .catch_up(None, Duration::from_millis(400))
+#[test]
+fn a_wish_that_is_asked_again_and_again_across_a_change_of_leaders_counts_once() {
+    at_both_levels(async |level| {
+        let mut world = World::born_at(level).await;
+        let first = now(world
+            .engine(1)
+            .increments()
+            .submit_as_leader(keyed(5, "a"), PATIENCE)
+            .await);
+        // a storm, at every node, while the leader dies
+        let storm = |world: &World| {
+            let asked: Vec<_> = [1, 2, 3]
+                .into_iter()
+                .filter_map(|token| world.nodes.get(&token).map(|node| node.engine.clone()))
+                .flat_map(|engine| {
+                    (0..20).map(move |n| (engine.clone(), format!("storm {}", n % 4)))
+                })
+                .collect();
+            join_all(asked.into_iter().map(|(engine, key)| async move {
+                engine
+                    .increments()
+                    .submit(keyed(1, &key), None, Duration::from_millis(400))
+                    .await
+            }))
+        };
+        world.agree(5).await;
+        // the others get its entry and it hears of none of them: nothing of the storm is decided when it dies
+        world.tap(|from, _, request, answer| {
+            // an increment names its leader's wallet, a heartbeat does not
+            let increments = request.windows(20).any(|bytes| bytes == [1; 20]);
+            from != 1 || answer.is_none() || !increments
+        });
+        let dying = tokio::spawn(storm(&world));
+        eventually("node 3 holds a part of the storm", || {
+            world.engine(3).status().position.index > first.index
+        })
         .await;
-    assert!(alone.is_err(), "{alone:?}");
-    world.links.cut.lock().unwrap().clear();
-    world.end().await;
+        assert_eq!(world.engine(1).read_local(|s| s.value), 5);
+        world.stop(1).await;
+        dying.await.unwrap();
+        let longest = |token: &u64| world.engine(*token).status().position;
+        let next = [2, 3].into_iter().max_by_key(longest).unwrap();
+        world.elect(next).await;
+        let inherited = world.engine(next).read_local(|s| s.value);
+        assert!(inherited > 5, "nobody was told of what counts now");
+        let told = storm(&world).await;
+        let mut values = BTreeSet::new();
+        for added in told {
+            match added {
+                Ok(Added::Now(written) | Added::Before(written)) => {
+                    values.insert(written.new_value)
+                }
+                other => panic!("{other:?}"),
+            };
+        }
+        assert_eq!(values, (6..=9).collect(), "four wishes, four values");
+        world.agree(9).await;
+        let again = world
+            .engine(next)
+            .increments()
+            .submit_as_leader(keyed(5, "a"), PATIENCE)
+            .await;
+        assert_eq!(
+            again,
+            Ok(Added::Before(first)),
+            "the same answer, of another leader"
+        );
+        let other = world
+            .engine(next)
+            .increments()
+            .submit_as_leader(keyed(6, "a"), PATIENCE)
+            .await;
+        assert_eq!(other, Ok(Added::OtherCount(5)));
+        world.agree(9).await;
+        world.end().await;
+    });
+}
+
+#[test]
+fn a_full_queue_refuses_at_once_and_counts_nothing_that_it_refused() {
+    at_both_levels(async |level| {
+        let world = World::born_at(level).await;
+        let engine = world.engine(1);
+        world.links.cut.lock().unwrap().extend([2, 3]);
+        // an entry is on its way without a majority, and holds as many as fit
+        let wishes = WAITING_LEN_MAX + 4 * BATCH_LEN_MAX;
+        let asked =
+            join_all((0..wishes).map(|_| engine.increments().submit_as_leader(Add::ONE, PATIENCE)));
+        let healed = async {
+            let is_full = || engine.increments().waiting() == WAITING_LEN_MAX as u64;
+            eventually("the queue is full", is_full).await;
+            world.links.cut.lock().unwrap().clear();
+        };
+        let (told, ()) = futures_util::join!(asked, healed);
+        let (counted, refused): (Vec<_>, Vec<_>) = told.into_iter().partition(Result::is_ok);
+        assert!(!refused.is_empty());
+        for why in refused {
+            let full = matches!(&why, Err(ProposeError::Unavailable { why }) if why.contains("queue is full"));
+            assert!(full, "{why:?}");
+        }
+        let values: BTreeSet<u64> = counted.into_iter().map(|a| now(a).new_value).collect();
+        assert!(values.len() >= WAITING_LEN_MAX);
+        assert_eq!(values, (1..=values.len() as u64).collect());
+        world.agree(values.len() as u64).await;
+        world.end().await;
+    });
+}
+
+#[test]
+fn a_broken_member_spoils_no_entry_that_others_share() {
+    at_both_levels(async |level| {
+        let world = World::born_at(level).await;
+        let nothing = Add {
+            count: 0,
+            key: None,
+        };
+        let (bad, good) = (world.engine(2), world.engine(1));
+        // some of them name the request that they do it for
+        let traced: TraceContext = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
+            .parse()
+            .unwrap();
+        let spoil = |n: u32| {
+            bad.increments()
+                .submit(nothing, n.is_multiple_of(2).then_some(traced), PATIENCE)
+        };
+        let spoil = join_all((0..50).map(spoil));
+        let count =
+            join_all((0..50).map(|_| good.increments().submit_as_leader(Add::ONE, PATIENCE)));
+        let (spoilt, counted) = futures_util::join!(spoil, count);
+        assert!(spoilt.iter().all(Result::is_err));
+        let values: BTreeSet<u64> = counted
+            .into_iter()
+            .map(|added| now(added).new_value)
+            .collect();
+        assert_eq!(values, (1..=50).collect());
+        assert_eq!(world.refused(1, "malformed"), 50);
+        assert!(good.read_local(|s| s.alarms.is_empty()));
+        world.end().await;
+    });
+}
+
+#[test]
+fn a_leader_that_puts_its_pen_down_adds_for_nobody() {
+    at_both_levels(async |level| {
+        let world = World::born_at(level).await;
+        let pen = |down| world.nodes[&1].fence.update(|s| s.pen_down = down);
+        pen(true);
+        for engine in [world.engine(1), world.engine(2)] {
+            let refused = engine.increments().submit(Add::ONE, None, PATIENCE).await;
+            assert!(
+                matches!(refused, Err(ProposeError::Unavailable { .. })),
+                "{refused:?}"
+            );
+        }
+        pen(false);
+        now(world
+            .engine(2)
+            .increments()
+            .submit(Add::ONE, None, PATIENCE)
+            .await);
+        world.agree(1).await;
+        world.end().await;
+    });
+}
+
+#[test]
+fn any_member_reads_whatever_was_acknowledged_before_it_was_asked() {
+    at_both_levels(async |level| {
+        let world = World::born_at(level).await;
+        for value in 1..=100 {
+            let at = 1 + value % 3;
+            let written = now(world
+                .engine(at)
+                .increments()
+                .submit(Add::ONE, None, PATIENCE)
+                .await);
+            assert_eq!(written.new_value, value);
+            let reader = world.engine(1 + (value + 1) % 3);
+            reader.read_barrier(None, PATIENCE).await.unwrap();
+            assert!(reader.read_local(|s| s.value) >= value);
+        }
+        // many readers share a confirmation
+        let engine = world.engine(2);
+        let reads = join_all((0..500).map(|_| engine.read_barrier(None, PATIENCE))).await;
+        assert!(reads.iter().all(Result::is_ok));
+        let late = engine
+            .wait_applied(1 << 40, Duration::from_millis(50))
+            .await;
+        assert!(
+            matches!(late, Err(ProposeError::Unavailable { .. })),
+            "{late:?}"
+        );
+        // without a majority there is no fresh read, and the old one is not taken for it
+        world.links.cut.lock().unwrap().extend([2, 3]);
+        let alone = world
+            .engine(1)
+            .read_barrier(None, Duration::from_millis(400))
+            .await;
+        assert!(alone.is_err(), "{alone:?}");
+        world.links.cut.lock().unwrap().clear();
+        world.end().await;
+    });
 }

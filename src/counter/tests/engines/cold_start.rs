@@ -1,8 +1,9 @@
 //! What the log does so that a stale disk's forgotten Raft vote does no harm.
 
+use crate::levels::at_both_levels;
 use crate::world::*;
 use std::time::Duration;
-use synod_counter::*;
+use synod_log::{Outcome, Role};
 use synod_wire::{Term, Token};
 
 /// Lets node 1 win the next term of the contract, with node 3 cut off and its vote required.
@@ -14,40 +15,44 @@ fn win_without_a_required_voter(world: &mut World) {
     world.name(1);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_majority_does_not_elect_while_a_required_vote_is_missing() {
-    let mut world = World::born().await;
-    let led = world.engine(1).view().raft_term;
-    world.engine(1).resign().await.unwrap();
-    let follows = || world.engine(1).view().role == Role::Follower;
-    eventually("the leader resigns", follows).await;
+#[test]
+fn a_majority_does_not_elect_while_a_required_vote_is_missing() {
+    at_both_levels(async |level| {
+        let mut world = World::born_at(level).await;
+        let led = world.engine(1).status().raft_term;
+        world.engine(1).resign().await.unwrap();
+        let follows = || world.engine(1).status().role == Role::Follower;
+        eventually("the leader resigns", follows).await;
 
-    win_without_a_required_voter(&mut world);
-    // Node 2 grants two rounds of votes, so the first one has not been enough.
-    while world.engine(2).view().raft_term < led + 3 {
-        assert_ne!(world.engine(1).view().role, Role::Leader);
-        world.engine(1).seek().await.unwrap();
-        tokio::time::sleep(Duration::from_millis(25)).await;
-    }
+        win_without_a_required_voter(&mut world);
+        // Node 2 grants two rounds of votes, so the first one has not been enough.
+        while world.engine(2).status().raft_term < led + 3 {
+            assert_ne!(world.engine(1).status().role, Role::Leader);
+            world.engine(1).campaign().await.unwrap();
+            tokio::time::sleep(Duration::from_millis(25)).await;
+        }
 
-    world.links.cut.lock().unwrap().clear();
-    world.win().await;
-    assert_eq!(world.term_start().await, Outcome::TermStarted(true));
-    world.end().await;
+        world.links.cut.lock().unwrap().clear();
+        world.win().await;
+        assert_eq!(world.term_start().await, Outcome::TermStarted(true));
+        world.end().await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_sitting_raft_leader_commits_nothing_while_a_required_voter_is_missing() {
-    let mut world = World::born().await;
-    let committed = world.engine(1).view().committed;
-    win_without_a_required_voter(&mut world);
-    let start = start_of(world.term, 1);
-    let proposed = world.engine(1).propose(start, Duration::from_secs(1));
-    assert!(proposed.await.is_err());
-    assert_eq!(world.engine(1).view().committed, committed);
+#[test]
+fn a_sitting_raft_leader_commits_nothing_while_a_required_voter_is_missing() {
+    at_both_levels(async |level| {
+        let mut world = World::born_at(level).await;
+        let committed = world.engine(1).status().committed;
+        win_without_a_required_voter(&mut world);
+        let start = start_of(world.term, 1);
+        let proposed = world.engine(1).propose(start, Duration::from_secs(1));
+        assert!(proposed.await.is_err());
+        assert_eq!(world.engine(1).status().committed, committed);
 
-    world.links.cut.lock().unwrap().clear();
-    world.term_start().await;
-    assert!(world.engine(1).view().committed > committed);
-    world.end().await;
+        world.links.cut.lock().unwrap().clear();
+        world.term_start().await;
+        assert!(world.engine(1).status().committed > committed);
+        world.end().await;
+    });
 }

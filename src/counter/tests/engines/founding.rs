@@ -1,11 +1,12 @@
 //! The first leader does not live to write its first entry.
 
+use crate::levels::at_both_levels;
 use crate::world::*;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use synod_counter::*;
+use synod_log::{Fence, LogError, Mute, Transport, TransportError};
 use synod_wire::Token;
 
 /// Its machine stops when the first vote for it is on somebody's disk: that answer never arrives, and nothing leaves any more.
@@ -14,14 +15,14 @@ struct Dying {
     dead: Arc<AtomicBool>,
 }
 
-impl Courier for Dying {
+impl Transport for Dying {
     fn call(
         &self,
         to: Token,
         request: Vec<u8>,
         deadline: Duration,
-    ) -> BoxFuture<'static, Result<Vec<u8>, CourierError>> {
-        let gone = || CourierError::new("the machine has stopped".to_owned());
+    ) -> BoxFuture<'static, Result<Vec<u8>, TransportError>> {
+        let gone = || TransportError::new("the machine has stopped".to_owned());
         let dead = Arc::clone(&self.dead);
         if dead.load(Ordering::SeqCst) {
             return Box::pin(async move { Err(gone()) });
@@ -31,7 +32,7 @@ impl Courier for Dying {
         Box::pin(async move {
             let answer = call.await?;
             let engine = engines.engines.lock().unwrap().get(&to.0).cloned();
-            if engine.is_some_and(|engine| engine.view().raft_term > 0) {
+            if engine.is_some_and(|engine| engine.status().raft_term > 0) {
                 dead.store(true, Ordering::SeqCst);
             }
             if dead.load(Ordering::SeqCst) {
@@ -42,57 +43,63 @@ impl Courier for Dying {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_log_is_born_although_its_first_leader_died_with_our_vote() {
-    let mut world = World::new().await;
-    let dir = world.stop(3).await;
-    let gate = Arc::new(Gate::new(Token(3)));
-    gate.update(|s| s.mute = Mute::Unmuted);
-    let dead = Arc::new(AtomicBool::new(false));
-    let post = Post {
-        from: 3,
-        links: Arc::clone(&world.links),
-    };
-    let dying = Arc::new(Dying {
-        post,
-        dead: Arc::clone(&dead),
+#[test]
+fn a_log_is_born_although_its_first_leader_died_with_our_vote() {
+    at_both_levels(async |level| {
+        let mut world = World::new_at(level).await;
+        let dir = world.stop(3).await;
+        let fence = Arc::new(Fence::new(Token(3)));
+        fence.update(|s| s.mute = Mute::Unmuted);
+        let dead = Arc::new(AtomicBool::new(false));
+        let post = Post {
+            from: 3,
+            links: Arc::clone(&world.links),
+        };
+        let dying = Arc::new(Dying {
+            post,
+            dead: Arc::clone(&dead),
+        });
+        let engine = open(settings(3, dir.path()), Arc::clone(&fence), dying);
+        let engine = engine.await.unwrap();
+        world
+            .links
+            .engines
+            .lock()
+            .unwrap()
+            .insert(3, engine.clone());
+        world.nodes.insert(3, Node { dir, fence, engine });
+
+        let all = [Token(1), Token(2), Token(3)];
+        world.name(3);
+        // whoever begins a log has one, so nobody else may
+        let other = world.engine(1).bootstrap(&all).await;
+        assert_eq!(other, Err(LogError::NotInOffice));
+        world.engine(3).bootstrap(&all).await.unwrap();
+        let seeker = world.engine(3).clone();
+        let seek = async {
+            while !dead.load(Ordering::SeqCst) {
+                seeker.campaign().await.unwrap();
+                tokio::time::sleep(Duration::from_millis(25)).await;
+            }
+        };
+        tokio::time::timeout(PATIENCE, seek).await.unwrap();
+        let disk = world.stop(3).await;
+        let voted = [1, 2].map(|token| world.engine(token).status());
+        assert!(
+            voted
+                .iter()
+                .any(|status| status.raft_term > 0 && !status.born)
+        );
+        let voter = if voted[0].raft_term > 0 { 1 } else { 2 };
+
+        // whoever has voted begins the log, and everybody goes on with it, the dead one too
+        world.name(voter);
+        world.engine(voter).bootstrap(&all).await.unwrap();
+        world.win().await;
+        world.begin(&all).await;
+        world.count(5).await;
+        world.restart(3, disk).await;
+        world.agree(5).await;
+        world.end().await;
     });
-    let engine = Engine::open(settings(3, dir.path()), Arc::clone(&gate), dying);
-    let engine = engine.await.unwrap();
-    world
-        .links
-        .engines
-        .lock()
-        .unwrap()
-        .insert(3, engine.clone());
-    world.nodes.insert(3, Node { dir, gate, engine });
-
-    let all = [Token(1), Token(2), Token(3)];
-    world.name(3);
-    // whoever begins a log has one, so nobody else may
-    let other = world.engine(1).birth(&all).await;
-    assert_eq!(other, Err(EngineError::NotInOffice));
-    world.engine(3).birth(&all).await.unwrap();
-    let seeker = world.engine(3).clone();
-    let seek = async {
-        while !dead.load(Ordering::SeqCst) {
-            seeker.seek().await.unwrap();
-            tokio::time::sleep(Duration::from_millis(25)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, seek).await.unwrap();
-    let disk = world.stop(3).await;
-    let voted = [1, 2].map(|token| world.engine(token).view());
-    assert!(voted.iter().any(|view| view.raft_term > 0 && !view.born));
-    let voter = if voted[0].raft_term > 0 { 1 } else { 2 };
-
-    // whoever has voted begins the log, and everybody goes on with it, the dead one too
-    world.name(voter);
-    world.engine(voter).birth(&all).await.unwrap();
-    world.win().await;
-    world.begin(&all).await;
-    world.count(5).await;
-    world.restart(3, disk).await;
-    world.agree(5).await;
-    world.end().await;
 }

@@ -2,9 +2,9 @@
 
 use crate::world::*;
 use std::ops::Range;
-use synod_counter::*;
+use synod_counter::{Command, Replica, Response};
 use synod_ledger::{Query, Settlement, TradeRecord};
-use synod_log::{PROPOSE_LEN_MAX, Proposal};
+use synod_log::{MembersStep, Outcome, PROPOSE_LEN_MAX, Proposal};
 use synod_wire::terms::WishName;
 use synod_wire::trade::Side;
 use synod_wire::{Incarnation, Offer, Terms, Token, TradeId, Wh};
@@ -34,10 +34,6 @@ fn expiry(sequence: u64) -> Settlement {
         answer: None,
         offer,
     }
-}
-
-fn replica(world: &World, token: u64) -> Replica {
-    world.engine(token).clone().into()
 }
 
 /// A busy machine may refuse a batch, which is then written again.
@@ -78,7 +74,7 @@ async fn the_history_survives_the_migration_and_reaches_a_new_member() {
     let mut world = World::new().await;
     world.snapshot_after = 256 << 10;
     world.bear().await;
-    let leader = replica(&world, 1);
+    let leader = world.engine(1).clone();
     decide(&leader, 0..3_100).await;
     let before = history(&leader).await;
     assert_eq!(leader.archive_status().blocks, 0);
@@ -94,7 +90,7 @@ async fn the_history_survives_the_migration_and_reaches_a_new_member() {
     let repeated = leader.propose(Proposal::Command(Command::Settle(expiry(0))), PATIENCE);
     assert_eq!(
         repeated.await.unwrap().outcome,
-        synod_log::Outcome::Applied(Response::Void)
+        Outcome::Applied(Response::Void)
     );
     let old = all[1_500];
     let by_key = Query::by_key(ONE, old.offer.terms.name.unwrap());
@@ -116,7 +112,7 @@ async fn the_history_survives_the_migration_and_reaches_a_new_member() {
     world.join(4).await;
     world.adopt(&[1, 2, 3, 4]).await;
     world.follow(MembersStep::Promoted(Token(4))).await;
-    let newcomer = replica(&world, 4);
+    let newcomer = world.engine(4).clone();
     let accounts = |log: &Replica| log.read_local(|state| state.accounts.clone());
     eventually("it has the state", || {
         accounts(&newcomer) == accounts(&leader)

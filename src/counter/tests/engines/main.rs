@@ -1,18 +1,22 @@
-//! Engines that really run, several in one process, over a network that can be broken.
+//! The built-in application on real Raft instances in one process, with network faults.
 #![allow(clippy::unwrap_used)] // helpers of tests
 
+mod app;
 mod batches;
 mod changes;
 mod clients;
 mod cold_start;
 mod founding;
 mod history;
+mod levels;
 mod membership;
 mod operations;
 mod proofs;
+mod released;
 mod sessions;
 mod slow_links;
 mod snapshots;
 mod three_engines;
 mod trades;
+#[path = "../../../log/tests/world.rs"]
 mod world;

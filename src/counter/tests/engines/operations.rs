@@ -1,13 +1,13 @@
 //! Every node records the same increments, trades and revisions, and proves them under a signed checkpoint.
 
-use crate::trades::trade;
+use crate::trades::{settlement, trade};
 use crate::world::*;
 use sha2::{Digest, Sha256};
 use std::path::Path;
 use std::time::{Duration, Instant};
-use synod_counter::*;
+use synod_counter::{ClientId, Command, Replica, Reply, Request, WriteKey};
 use synod_kv::{Kv, PutRequest};
-use synod_log::{OperationError, OperationId};
+use synod_log::{FeatureLevel, MembersStep, OperationError, OperationId, Proposal};
 use synod_proof::{
     IncrementOperation, IncrementRequest, KvChange, KvOperation, Operation, ProvenOperation,
     Series, TradeOutcome,
@@ -16,10 +16,6 @@ use synod_wire::{Address, Hash, Token};
 
 /// More entries than a node proves from memory.
 const OLD: u64 = 1_100;
-
-fn replica(world: &World, token: u64) -> Replica {
-    Replica::from(world.engine(token).clone())
-}
 
 async fn receipt(log: &Replica, series: Series, serial: u64) -> ProvenOperation {
     let id = log.find_operation(series, serial).await.unwrap();
@@ -43,7 +39,7 @@ fn has_operation_files(dir: &Path) -> bool {
 
 /// Writes one entry with six requests, of which three take effect. Returns their operations.
 async fn mixed_batch(world: &World) -> [Operation; 3] {
-    let (log, client) = (replica(world, 1), ClientId::of("a test"));
+    let (log, client) = (world.engine(1).clone(), ClientId::of("a test"));
     let nonce = [7; 8];
     let open = Request::Open { client, nonce };
     let Ok(Reply::Opened(session)) = log.requests().submit(open, None, PATIENCE).await else {
@@ -60,7 +56,7 @@ async fn mixed_batch(world: &World) -> [Operation; 3] {
     let (first, last) = (keyed(a, 1), keyed(b, 5));
     let requests = vec![first, first, sequenced, sequenced, open, last];
     let leader = Address([1; 20]);
-    let batch = synod_log::Proposal::Command(Command::Requests { leader, requests });
+    let batch = Proposal::Command(Command::Requests { leader, requests });
     log.propose(batch, PATIENCE).await.unwrap();
     let id = u128::from_str_radix(&session.to_string(), 16).unwrap();
     let digest = Sha256::digest([&b"synod/session/v1\0"[..], &id.to_be_bytes()].concat());
@@ -78,7 +74,7 @@ async fn every_node_proves_each_increment_of_a_batch_and_shows_no_neighbour() {
     world.raise().await;
     let expected = mixed_batch(&world).await;
     world.agree(7).await;
-    for log in [1, 2, 3].map(|token| replica(&world, token)) {
+    for log in [1, 2, 3].map(|token| world.engine(token).clone()) {
         for (at, value) in [1, 2, 7].into_iter().enumerate() {
             let proven = receipt(&log, Series::Increments, value).await;
             assert_eq!(proven.operation, expected[at]);
@@ -94,7 +90,7 @@ async fn every_node_proves_each_increment_of_a_batch_and_shows_no_neighbour() {
             assert_eq!(found, Err(why));
         }
     }
-    let log = replica(&world, 2);
+    let log = world.engine(2).clone();
     let own = receipt(&log, Series::Increments, 2).await;
     let bytes = postcard::to_stdvec(&own).unwrap();
     let shows = |part: &[u8]| {
@@ -119,9 +115,9 @@ async fn every_node_proves_each_increment_of_a_batch_and_shows_no_neighbour() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_trade_and_a_put_are_recorded_once_and_a_trade_keeps_the_root_of_its_entry() {
     let world = World::born().await;
-    world.propose(1, Body::Settle(trade(1))).await.unwrap();
+    world.propose(1, settlement(trade(1))).await.unwrap();
     world.raise().await;
-    let (log, settle) = (replica(&world, 1), Body::Settle(trade(2)));
+    let (log, settle) = (world.engine(1).clone(), settlement(trade(2)));
     world.propose(1, settle.clone()).await.unwrap();
     let record = log.read_local(|state| state.accounts.trades()[1]);
     assert_eq!((record.index, record.root), log.root());
@@ -130,7 +126,7 @@ async fn a_trade_and_a_put_are_recorded_once_and_a_trade_keeps_the_root_of_its_e
     log.handle::<Kv>().submit(put).await.unwrap().unwrap();
     world.agree(0).await;
 
-    let log = replica(&world, 3);
+    let log = world.engine(3).clone();
     let proven = receipt(&log, Series::Trades, 1).await;
     let Operation::Trade(found) = proven.operation else {
         panic!("{proven:?}");
@@ -166,14 +162,14 @@ async fn a_trade_and_a_put_are_recorded_once_and_a_trade_keeps_the_root_of_its_e
 
 #[tokio::test(flavor = "multi_thread")]
 async fn level_1_stores_no_operations() {
-    let mut world = crate::snapshots::compacted().await;
+    let mut world = crate::snapshots::compacted(FeatureLevel::V1).await;
     assert!(!has_operation_files(world.stop(3).await.path()));
     world.end().await;
 }
 
 /// Proves an increment in the tree that ends with its entry. A backfill of leaves may delay that.
 async fn stored(world: &World, token: u64, value: u64) -> Result<Operation, OperationError> {
-    let (log, deadline) = (replica(world, token), Instant::now() + PATIENCE);
+    let (log, deadline) = (world.engine(token).clone(), Instant::now() + PATIENCE);
     let id = loop {
         match log.find_operation(Series::Increments, value).await {
             Err(OperationError::Unavailable(_)) if Instant::now() < deadline => {}
@@ -182,7 +178,7 @@ async fn stored(world: &World, token: u64, value: u64) -> Result<Operation, Oper
         tokio::time::sleep(Duration::from_millis(5)).await;
     };
     let proved = log.prove_operation(id, id.index).await?;
-    let leader = replica(world, world.leader);
+    let leader = world.engine(world.leader).clone();
     assert_eq!(leader.prove_operation(id, id.index).await?, proved);
     Ok(proved.0)
 }
@@ -194,7 +190,7 @@ async fn old_operations_survive_a_restart_but_not_an_edit_or_a_snapshot_transfer
     world.grow(OLD).await;
     world.agree(OLD).await;
     let plain = |value| increment(value, 1, IncrementRequest::Anonymous);
-    let proven = receipt(&replica(&world, 2), Series::Increments, 1).await;
+    let proven = receipt(world.engine(2), Series::Increments, 1).await;
     assert_eq!(proven.operation, plain(1));
 
     let dir = world.stop(3).await;

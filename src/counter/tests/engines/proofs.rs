@@ -1,12 +1,13 @@
 //! What a receipt needs when the entries are long gone, on every node, however it came by it: a leaf of each entry, and who could sign when.
 
+use crate::levels::at_both_levels;
 use crate::snapshots::{MANY, compacted};
 use crate::world::*;
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
-use synod_counter::*;
+use synod_log::{Entry, FeatureLevel, LogState, MembersStep, NoProof, Payload, entry_leaf};
 use synod_wire::{Hash, Token};
 
 fn file(world: &World, token: u64) -> PathBuf {
@@ -29,6 +30,21 @@ fn flip(world: &World, token: u64) {
     found.unwrap().write_all_at(&leaf.0, 0).unwrap();
 }
 
+/// The leaf of a control entry. Genesis precedes the first feature level that has salts.
+fn leaf(log: &LogState, index: u64, bytes: &[u8]) -> Hash {
+    let entry = Entry::parse(bytes).unwrap();
+    if log.level == FeatureLevel::V1 || log.log_id == Some(entry.hash()) {
+        return entry_leaf(index, bytes);
+    }
+    let mut salted = LogState {
+        level: log.level,
+        salt_secret: log.salt_secret,
+        ..LogState::default()
+    };
+    salted.record(index, &Payload::Normal(entry));
+    salted.tree.last()
+}
+
 /// Waits until this node proves anything; then a path leads to its log's root from the first entry, from each roster and from each `TermStart`.
 async fn proves(world: &World, token: u64, first: Hash) {
     let engine = world.engine(token);
@@ -38,12 +54,15 @@ async fn proves(world: &World, token: u64, first: Hash) {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let mut leaves = vec![(1, first)];
-    engine.with_state(|state| {
-        let rosters = state.charter.entries();
-        leaves.extend(rosters.map(|(index, bytes)| (index, entry_leaf(index, bytes))));
-        for term in state.terms.iter().chain(&state.term) {
-            let bytes = term.entry().encode();
-            leaves.push((term.index, entry_leaf(term.index, &bytes)));
+    engine.read_local(|state| {
+        let log = state.log;
+        let rosters = log.history.entries();
+        leaves.extend(rosters.map(|(index, bytes)| (index, leaf(log, index, bytes))));
+        for term in log.terms.iter().chain(&log.term) {
+            let bytes = synod_counter::TermRecord::from(term.clone())
+                .entry()
+                .encode();
+            leaves.push((term.index, leaf(log, term.index, &bytes)));
         }
     });
     assert_eq!(leaves.len(), 5, "Genesis, two rosters, one term");
@@ -55,56 +74,60 @@ async fn proves(world: &World, token: u64, first: Hash) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_came_by_a_snapshot_proves_the_first_entry_and_every_roster() {
-    let mut world = compacted().await;
-    let first = first_leaf(&world, 1).unwrap();
-    world.join(4).await;
-    world.adopt(&[1, 2, 3, 4]).await;
-    world.follow(MembersStep::Promoted(Token(4))).await;
-    world.agree(MANY).await;
-    proves(&world, 4, first).await;
-    // what it wrote itself since then goes, too, and nobody is there to be asked
-    world.grow(MANY).await;
-    world.agree(2 * MANY).await;
-    eventually("node 4 lets go of entries that it was sent", || {
-        world.engine(4).view().begins > MANY
-    })
-    .await;
-    let dir = world.stop(4).await;
-    world.links.cut.lock().unwrap().extend([1, 2, 3]);
-    world.restart(4, dir).await;
-    proves(&world, 4, first).await;
-    // a bit of its disk is lost
-    flip(&world, 4);
-    let nothing = world.engine(4).prove(1).await;
-    assert_eq!(nothing, Err(NoProof::Missing));
-    world.links.cut.lock().unwrap().clear();
-    world.agree(2 * MANY).await;
-    proves(&world, 4, first).await;
-    assert_eq!(first_leaf(&world, 4), Some(first));
-    world.end().await;
+#[test]
+fn a_member_that_came_by_a_snapshot_proves_the_first_entry_and_every_roster() {
+    at_both_levels(async |level| {
+        let mut world = compacted(level).await;
+        let first = first_leaf(&world, 1).unwrap();
+        world.join(4).await;
+        world.adopt(&[1, 2, 3, 4]).await;
+        world.follow(MembersStep::Promoted(Token(4))).await;
+        world.agree(MANY).await;
+        proves(&world, 4, first).await;
+        // what it wrote itself since then goes, too, and nobody is there to be asked
+        world.grow(MANY).await;
+        world.agree(2 * MANY).await;
+        eventually("node 4 lets go of entries that it was sent", || {
+            world.engine(4).status().begins > MANY
+        })
+        .await;
+        let dir = world.stop(4).await;
+        world.links.cut.lock().unwrap().extend([1, 2, 3]);
+        world.restart(4, dir).await;
+        proves(&world, 4, first).await;
+        // a bit of its disk is lost
+        flip(&world, 4);
+        let nothing = world.engine(4).prove(1).await;
+        assert_eq!(nothing, Err(NoProof::Missing));
+        world.links.cut.lock().unwrap().clear();
+        world.agree(2 * MANY).await;
+        proves(&world, 4, first).await;
+        assert_eq!(first_leaf(&world, 4), Some(first));
+        world.end().await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn leaves_that_make_another_root_are_refused_and_whoever_died_meanwhile_asks_again() {
-    let mut world = compacted().await;
-    let first = first_leaf(&world, 1).unwrap();
-    [1, 2, 3].iter().for_each(|liar| flip(&world, *liar));
-    world.join(4).await;
-    world.adopt(&[1, 2, 3, 4]).await;
-    world.follow(MembersStep::Learning(Token(4))).await;
-    eventually(
-        "node 4 did not believe 2 and 3 and asked the leader",
-        || first_leaf(&world, 4) == first_leaf(&world, 1),
-    )
-    .await;
-    assert_eq!(world.engine(4).prove(1).await, Err(NoProof::Missing));
-    let dir = world.stop(4).await;
-    flip(&world, 3);
-    world.restart(4, dir).await;
-    world.agree(MANY).await;
-    proves(&world, 4, first).await;
-    assert_eq!(first_leaf(&world, 4), Some(first));
-    world.end().await;
+#[test]
+fn leaves_that_make_another_root_are_refused_and_whoever_died_meanwhile_asks_again() {
+    at_both_levels(async |level| {
+        let mut world = compacted(level).await;
+        let first = first_leaf(&world, 1).unwrap();
+        [1, 2, 3].iter().for_each(|liar| flip(&world, *liar));
+        world.join(4).await;
+        world.adopt(&[1, 2, 3, 4]).await;
+        world.follow(MembersStep::Learning(Token(4))).await;
+        eventually(
+            "node 4 did not believe 2 and 3 and asked the leader",
+            || first_leaf(&world, 4) == first_leaf(&world, 1),
+        )
+        .await;
+        assert_eq!(world.engine(4).prove(1).await, Err(NoProof::Missing));
+        let dir = world.stop(4).await;
+        flip(&world, 3);
+        world.restart(4, dir).await;
+        world.agree(MANY).await;
+        proves(&world, 4, first).await;
+        assert_eq!(first_leaf(&world, 4), Some(first));
+        world.end().await;
+    });
 }

@@ -3,10 +3,11 @@
 use crate::world::*;
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
-use synod_counter::*;
+use synod_counter::{Added, ClientId, Command, Replica, Reply, Request, SESSION_WINDOW, SessionId};
+use synod_log::ProposeError;
 use synod_wire::Address;
 
-async fn submit(engine: Engine, request: Request) -> Result<Reply, ProposeError> {
+async fn submit(engine: Replica, request: Request) -> Result<Reply, ProposeError> {
     engine.requests().submit(request, None, PATIENCE).await
 }
 
@@ -15,7 +16,7 @@ fn open() -> Request {
     Request::Open { client, nonce }
 }
 
-async fn opened(engine: &Engine) -> SessionId {
+async fn opened(engine: &Replica) -> SessionId {
     match submit(engine.clone(), open()).await {
         Ok(Reply::Opened(id)) => id,
         other => panic!("{other:?}"),
@@ -48,14 +49,14 @@ async fn session_writes_need_level_2_and_share_entries() {
     );
     world.raise().await;
     let sessions = join_all((0..32).map(|_| opened(engine))).await;
-    let before = engine.view().applied;
+    let before = engine.status().applied;
     let writes = sessions
         .iter()
         .flat_map(|id| (0..SESSION_WINDOW).map(|n| write(*id, n)));
     let replies = join_all(writes.map(|request| submit(engine.clone(), request))).await;
     let values: BTreeSet<u64> = replies.into_iter().map(value).collect();
     assert_eq!(values, (1..=2_048).collect());
-    let entries = engine.view().applied - before;
+    let entries = engine.status().applied - before;
     assert!(entries <= 200, "2,048 writes took {entries} entries");
     world.agree(2_048).await;
     world.end().await;
@@ -71,7 +72,7 @@ async fn retries_count_once_across_a_failover_and_a_restart() {
         1
     );
     world.agree(1).await;
-    let applied = world.engine(1).view().position.index;
+    let applied = world.engine(1).status().position.index;
     // The followers get the leader's entries, which name its wallet, but their acknowledgements are lost.
     world.tap(|from, _, request, answer| {
         from != 1 || answer.is_none() || !request.windows(20).any(|bytes| bytes == [1; 20])
@@ -84,16 +85,16 @@ async fn retries_count_once_across_a_failover_and_a_restart() {
     };
     let lost = tokio::spawn(at_all_nodes(&world));
     eventually("node 3 holds an unacknowledged write", || {
-        world.engine(3).view().position.index > applied
+        world.engine(3).status().position.index > applied
     })
     .await;
     let dir = world.stop(1).await;
     lost.abort();
     let _ = lost.await;
-    let longest = |token: &u64| world.engine(*token).view().position;
+    let longest = |token: &u64| world.engine(*token).status().position;
     let next = [2, 3].into_iter().max_by_key(longest).unwrap();
     world.elect(next).await;
-    assert!(world.engine(next).with_state(|state| state.value) > 1);
+    assert!(world.engine(next).read_local(|state| state.value) > 1);
     let values: BTreeSet<u64> = at_all_nodes(&world).await.into_iter().map(value).collect();
     assert_eq!(values, (2..=9).collect());
     *world.links.tap.lock().unwrap() = None;

@@ -1,403 +1,441 @@
 //! Three engines that are born, count, die, come back and disagree with the contract.
 
+use crate::levels::at_both_levels;
 use crate::world::*;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use synod_counter::*;
+use synod_counter::AlarmKind;
+use synod_log::{Difference, Fence, LogError, Mute, OpenError, Outcome, ProposeError, Role};
 use synod_wire::{Term, Token};
 use tempfile::TempDir;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn three_nodes_are_born_and_count_to_a_hundred_alike() {
-    let world = World::born().await;
-    world.count(100).await;
-    world.agree(100).await;
-    let state = world.engine(2).with_state(State::clone);
-    assert_eq!(state.operations.len(), 100);
-    assert!(
-        state
-            .operations
-            .iter()
-            .zip(1..)
-            .all(|(o, value)| o.new_value == value)
-    );
-    assert!(state.alarms.is_empty());
-    let read = world.engine(1).catch_up(None, PATIENCE).await.unwrap();
-    assert_eq!(read, state.applied_index);
-    let read = world.engine(2).catch_up(None, PATIENCE).await.unwrap();
-    assert_eq!(read, state.applied_index, "a member asks the leader");
-    assert!(matches!(
-        world.propose(2, up(2)).await,
-        Err(ProposeError::NotLeader { .. })
-    ));
-    // the followers' majority may commit before the leader's own disk has answered
-    eventually("the leader's disk has all of it", || {
-        world.engine(1).view().position.index == state.applied_index
-    })
-    .await;
-    let view = world.engine(1).view();
-    assert_eq!(view.applied, state.applied_index);
-    assert!(view.born && view.quorum_ack_age_ms.is_some_and(|age| age < 1_000));
-    let members = [Token(1), Token(2), Token(3)];
-    assert!(matches!(
-        world.engine(1).birth(&members).await,
-        Err(EngineError::AlreadyBorn(_))
-    ));
-    world.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_leader_dies_another_is_elected_and_the_restarted_one_replays_and_does_not_lead() {
-    let mut world = World::born().await;
-    world.count(50).await;
-    world.agree(50).await; // whoever lacks an entry of the others cannot win
-    let dir = world.stop(1).await;
-    world.elect(3).await;
-    world.count(50).await;
-    world.agree(100).await;
-    // back with its own committed vote on disk
-    world.restart(1, dir).await;
-    assert_ne!(world.engine(1).view().role, Role::Leader);
-    assert!(
-        world.engine(1).with_state(|s| s.value >= 40),
-        "rebuilt from its own disk before anybody spoke to it"
-    );
-    world.agree(100).await;
-    assert_eq!(world.engine(1).view().role, Role::Follower);
-    world.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_restarts_at_once_leads_again_only_by_a_new_term() {
-    let mut world = World::born().await;
-    world.count(5).await;
-    let dir = world.stop(1).await;
-    world.restart(1, dir).await;
-    let quiet = Instant::now() + Duration::from_millis(900); // three leases: the engine had its chances
-    while Instant::now() < quiet {
-        assert_ne!(world.engine(1).view().role, Role::Leader);
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    world.nodes[&1].gate.update(|s| s.mute = Mute::Unmuted);
-    world.elect(1).await;
-    world.count(5).await;
-    world.agree(10).await;
-    world.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_muted_node_takes_appends_and_does_not_vote() {
-    let mut world = World::born().await;
-    let dir = world.stop(2).await;
-    world.count(10).await;
-    world.restart(2, dir).await;
-    world.agree(10).await; // it takes appends
-    world.stop(1).await;
-    world.name(3);
-    let refused = || {
-        world.nodes[&2]
-            .gate
-            .refusals()
-            .get("muted")
-            .copied()
-            .unwrap_or(0)
-    };
-    let deadline = Instant::now() + PATIENCE;
-    while refused() < 5 {
-        assert!(Instant::now() < deadline);
-        world.engine(3).seek().await.unwrap();
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    assert_ne!(world.engine(3).view().role, Role::Leader);
-    world.nodes[&2].gate.update(|s| s.mute = Mute::ColdStart);
-    world.win().await;
-    assert_eq!(world.term_start().await, Outcome::TermStarted(true));
-    world.agree(10).await;
-    world.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn what_a_node_asks_that_the_contract_did_not_elect_is_refused_counted_and_without_effect() {
-    let world = World::born().await;
-    world.count(3).await;
-    world.agree(3).await;
-    let raft_term = world.engine(2).view().raft_term;
-    // node 3 believes (or pretends) that it is elected
-    world.nodes[&3].gate.update(|s| s.leader = Some(Token(3)));
-    world.engine(3).claim(Some((Term(1), 1)));
-    let refused = |token| {
-        world.nodes[&token]
-            .gate
-            .refusals()
-            .get("not_elected")
-            .copied()
-            .unwrap_or(0)
-    };
-    let deadline = Instant::now() + PATIENCE;
-    while refused(1) < 3 || refused(2) < 3 {
-        assert!(Instant::now() < deadline, "{} {}", refused(1), refused(2));
-        world.engine(3).seek().await.unwrap();
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    assert_eq!(world.engine(2).view().raft_term, raft_term);
-    world.count(3).await;
-    assert_eq!(world.engine(1).with_state(|s| s.value), 6);
-    // without the office in its own gate it does not even ask
-    world.nodes[&3].gate.update(|s| s.leader = Some(Token(1)));
-    assert_eq!(world.engine(3).seek().await, Err(EngineError::NotInOffice));
-    world.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_lease_of_a_deposed_leader_that_hears_no_news_runs_out() {
-    let mut world = World::born().await;
-    world.count(3).await;
-    world.agree(3).await; // with a shorter log nobody wins
-    let behind = world.nodes[&1].gate.behind();
-    // n2 and n3 know term 2 and its leader 3; the chain is hidden from n1
-    world.term = 2;
-    for token in [2, 3] {
-        world.nodes[&token]
-            .gate
-            .update(|s| (s.term, s.leader, s.block) = (Term(2), Some(Token(3)), 2));
-    }
-    world.engine(3).claim(Some((Term(2), 2)));
-    tokio::time::timeout(PATIENCE, behind.notified())
-        .await
-        .expect("n1 is told that a later term began");
-    eventually("the lease of n1 ran out", || {
-        world
-            .engine(1)
-            .view()
-            .quorum_ack_age_ms
-            .is_none_or(|age| age > 500)
-    })
-    .await;
-    assert!(world.nodes[&2].gate.refusals().contains_key("deposed"));
-    let late = world
-        .engine(1)
-        .propose(up(1), Duration::from_millis(300))
+#[test]
+fn three_nodes_are_born_and_count_to_a_hundred_alike() {
+    at_both_levels(async |level| {
+        let world = World::born_at(level).await;
+        world.count(100).await;
+        world.agree(100).await;
+        let (log, state) = state_of(world.engine(2));
+        assert_eq!(state.operations.len(), 100);
+        assert!(
+            state
+                .operations
+                .iter()
+                .zip(1..)
+                .all(|(o, value)| o.new_value == value)
+        );
+        assert!(state.alarms.is_empty());
+        let read = world.engine(1).read_barrier(None, PATIENCE).await.unwrap();
+        assert_eq!(read, log.applied_index);
+        let read = world.engine(2).read_barrier(None, PATIENCE).await.unwrap();
+        assert_eq!(read, log.applied_index, "a member asks the leader");
+        assert!(matches!(
+            world.propose(2, up(2)).await,
+            Err(ProposeError::NotLeader { .. })
+        ));
+        // the followers' majority may commit before the leader's own disk has answered
+        eventually("the leader's disk has all of it", || {
+            world.engine(1).status().position.index == log.applied_index
+        })
         .await;
-    assert!(
-        matches!(
-            late,
-            Err(ProposeError::Unavailable { .. } | ProposeError::Unknown { .. })
-        ),
-        "{late:?}"
-    );
-    world.leader = 3;
-    world.win().await;
-    assert_eq!(world.term_start().await, Outcome::TermStarted(true));
-    world.count(3).await;
-    assert_eq!(world.engine(3).with_state(|s| s.value), 6);
-    world.announce(); // the news reaches n1
-    world.agree(6).await;
-    world.end().await;
+        let status = world.engine(1).status();
+        assert_eq!(status.applied, log.applied_index);
+        assert!(status.born && status.quorum_ack_age_ms.is_some_and(|age| age < 1_000));
+        let members = [Token(1), Token(2), Token(3)];
+        assert!(matches!(
+            world.engine(1).bootstrap(&members).await,
+            Err(LogError::AlreadyBorn(_))
+        ));
+        world.end().await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn an_older_disk_is_repaired_after_readmission() {
-    let mut world = World::born().await;
-    world.count(40).await;
-    world.agree(40).await;
-    let dir = world.stop(2).await;
-    let older = copy(dir.path());
-    world.start(2, dir, Mute::Unmuted).await;
-    world.count(20).await;
-    world.agree(60).await;
-    world.stop(2).await;
-    world.restart(2, older).await;
-    world.count(5).await;
-    world.agree(65).await;
-    assert_eq!(world.engine(1).view().fault, None);
-    world.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_empty_disk_is_repaired_after_readmission() {
-    let mut world = World::born().await;
-    world.count(20).await;
-    world.agree(20).await;
-    world.stop(2).await;
-    world.restart(2, TempDir::new().unwrap()).await;
-    world.count(5).await;
-    world.agree(25).await;
-    assert_eq!(world.engine(1).view().fault, None);
-    world.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_roster_that_the_followers_chains_do_not_show_rests_until_they_do() {
-    let world = World::born().await;
-    world.agree(0).await; // or the true roster is refused together with the lie
-    let (body, lie) = roster(66);
-    let refused = world.engine(1).propose(body, Duration::from_secs(1)).await;
-    assert!(
-        matches!(refused, Err(ProposeError::Unknown { .. })),
-        "{refused:?}"
-    );
-    assert!(world.nodes[&2].gate.refusals().contains_key("unconfirmed"));
-    for node in world.nodes.values() {
-        assert_eq!(
-            node.engine
-                .with_state(|s| s.members.as_ref().map(|m| m.roster_hash)),
-            Some(roster(1).1)
+#[test]
+fn the_leader_dies_another_is_elected_and_the_restarted_one_replays_and_does_not_lead() {
+    at_both_levels(async |level| {
+        let mut world = World::born_at(level).await;
+        world.count(50).await;
+        world.agree(50).await; // whoever lacks an entry of the others cannot win
+        let dir = world.stop(1).await;
+        world.elect(3).await;
+        world.count(50).await;
+        world.agree(100).await;
+        // back with its own committed vote on disk
+        world.restart(1, dir).await;
+        assert_ne!(world.engine(1).status().role, Role::Leader);
+        assert!(
+            world.engine(1).read_local(|s| s.value >= 40),
+            "rebuilt from its own disk before anybody spoke to it"
         );
-    }
-    world.nodes[&2]
-        .gate
-        .update(|s| s.rosters.see(lie, synod_wire::Hash::ZERO, 0)); // one honest view makes a quorum
-    eventually("the roster is in force", || {
-        world
+        world.agree(100).await;
+        assert_eq!(world.engine(1).status().role, Role::Follower);
+        world.end().await;
+    });
+}
+
+#[test]
+fn a_leader_that_restarts_at_once_leads_again_only_by_a_new_term() {
+    at_both_levels(async |level| {
+        let mut world = World::born_at(level).await;
+        world.count(5).await;
+        let dir = world.stop(1).await;
+        world.restart(1, dir).await;
+        let quiet = Instant::now() + Duration::from_millis(900); // three leases: the engine had its chances
+        while Instant::now() < quiet {
+            assert_ne!(world.engine(1).status().role, Role::Leader);
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        world.nodes[&1].fence.update(|s| s.mute = Mute::Unmuted);
+        world.elect(1).await;
+        world.count(5).await;
+        world.agree(10).await;
+        world.end().await;
+    });
+}
+
+#[test]
+fn a_muted_node_takes_appends_and_does_not_vote() {
+    at_both_levels(async |level| {
+        let mut world = World::born_at(level).await;
+        let dir = world.stop(2).await;
+        world.count(10).await;
+        world.restart(2, dir).await;
+        world.agree(10).await; // it takes appends
+        world.stop(1).await;
+        world.name(3);
+        let refused = || {
+            world.nodes[&2]
+                .fence
+                .refusals()
+                .get("muted")
+                .copied()
+                .unwrap_or(0)
+        };
+        let deadline = Instant::now() + PATIENCE;
+        while refused() < 5 {
+            assert!(Instant::now() < deadline);
+            world.engine(3).campaign().await.unwrap();
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        assert_ne!(world.engine(3).status().role, Role::Leader);
+        world.nodes[&2].fence.update(|s| s.mute = Mute::ColdStart);
+        world.win().await;
+        assert_eq!(world.term_start().await, Outcome::TermStarted(true));
+        world.agree(10).await;
+        world.end().await;
+    });
+}
+
+#[test]
+fn what_a_node_asks_that_the_contract_did_not_elect_is_refused_counted_and_without_effect() {
+    at_both_levels(async |level| {
+        let world = World::born_at(level).await;
+        world.count(3).await;
+        world.agree(3).await;
+        let raft_term = world.engine(2).status().raft_term;
+        // node 3 believes (or pretends) that it is elected
+        world.nodes[&3].fence.update(|s| s.leader = Some(Token(3)));
+        world.engine(3).claim(Some((Term(1), 1)));
+        let refused = |token| {
+            world.nodes[&token]
+                .fence
+                .refusals()
+                .get("not_elected")
+                .copied()
+                .unwrap_or(0)
+        };
+        let deadline = Instant::now() + PATIENCE;
+        while refused(1) < 3 || refused(2) < 3 {
+            assert!(Instant::now() < deadline, "{} {}", refused(1), refused(2));
+            world.engine(3).campaign().await.unwrap();
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        assert_eq!(world.engine(2).status().raft_term, raft_term);
+        world.count(3).await;
+        assert_eq!(world.engine(1).read_local(|s| s.value), 6);
+        // without the office in its own fence it does not even ask
+        world.nodes[&3].fence.update(|s| s.leader = Some(Token(1)));
+        assert_eq!(world.engine(3).campaign().await, Err(LogError::NotInOffice));
+        world.end().await;
+    });
+}
+
+#[test]
+fn the_lease_of_a_deposed_leader_that_hears_no_news_runs_out() {
+    at_both_levels(async |level| {
+        let mut world = World::born_at(level).await;
+        world.count(3).await;
+        world.agree(3).await; // with a shorter log nobody wins
+        let behind = world.nodes[&1].fence.behind();
+        // n2 and n3 know term 2 and its leader 3; the chain is hidden from n1
+        world.term = 2;
+        for token in [2, 3] {
+            world.nodes[&token]
+                .fence
+                .update(|s| (s.term, s.leader, s.block) = (Term(2), Some(Token(3)), 2));
+        }
+        world.engine(3).claim(Some((Term(2), 2)));
+        tokio::time::timeout(PATIENCE, behind.notified())
+            .await
+            .expect("n1 is told that a later term began");
+        eventually("the lease of n1 ran out", || {
+            world
+                .engine(1)
+                .status()
+                .quorum_ack_age_ms
+                .is_none_or(|age| age > 500)
+        })
+        .await;
+        assert!(world.nodes[&2].fence.refusals().contains_key("deposed"));
+        let late = world
             .engine(1)
-            .with_state(|s| s.members.as_ref().map(|m| m.roster_hash) == Some(lie))
-    })
-    .await;
-    world.end().await;
+            .propose(up(1), Duration::from_millis(300))
+            .await;
+        assert!(
+            matches!(
+                late,
+                Err(ProposeError::Unavailable { .. } | ProposeError::Unknown { .. })
+            ),
+            "{late:?}"
+        );
+        world.leader = 3;
+        world.win().await;
+        assert_eq!(world.term_start().await, Outcome::TermStarted(true));
+        world.count(3).await;
+        assert_eq!(world.engine(3).read_local(|s| s.value), 6);
+        world.announce(); // the news reaches n1
+        world.agree(6).await;
+        world.end().await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_second_term_start_of_a_term_is_a_no_op_on_every_node() {
-    let world = World::born().await;
-    assert_eq!(
-        world.propose(1, start_of(1, 2)).await.unwrap().outcome,
-        Outcome::TermStarted(false)
-    );
-    world.count(1).await;
-    world.agree(1).await;
-    for node in world.nodes.values() {
-        assert_eq!(
-            node.engine
-                .with_state(|s| s.term.as_ref().map(|t| t.leader)),
-            Some(Token(1))
-        );
-        assert_eq!(
-            node.engine.with_state(|s| s.alarms.back().map(|a| a.kind)),
-            Some(AlarmKind::SecondLeader)
-        );
-    }
-    world.end().await;
+#[test]
+fn an_older_disk_is_repaired_after_readmission() {
+    at_both_levels(async |level| {
+        let mut world = World::born_at(level).await;
+        world.count(40).await;
+        world.agree(40).await;
+        let dir = world.stop(2).await;
+        let older = copy(dir.path());
+        world.start(2, dir, Mute::Unmuted).await;
+        world.count(20).await;
+        world.agree(60).await;
+        world.stop(2).await;
+        world.restart(2, older).await;
+        world.count(5).await;
+        world.agree(65).await;
+        assert_eq!(world.engine(1).status().fault, None);
+        world.end().await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn all_three_restart_and_go_on_where_they_were() {
-    let mut world = World::born().await;
-    world.count(30).await;
-    world.agree(30).await;
-    let mut dirs = Vec::new();
-    for token in 1..=3 {
-        dirs.push((token, world.stop(token).await));
-    }
-    for (token, dir) in dirs {
-        world.restart(token, dir).await;
-        assert_eq!(
-            world.engine(token).with_state(|s| s.value),
-            30,
-            "closing wrote the commit index"
+#[test]
+fn an_empty_disk_is_repaired_after_readmission() {
+    at_both_levels(async |level| {
+        let mut world = World::born_at(level).await;
+        world.count(20).await;
+        world.agree(20).await;
+        world.stop(2).await;
+        world.restart(2, TempDir::new().unwrap()).await;
+        world.count(5).await;
+        world.agree(25).await;
+        assert_eq!(world.engine(1).status().fault, None);
+        world.end().await;
+    });
+}
+
+#[test]
+fn a_roster_that_the_followers_chains_do_not_show_rests_until_they_do() {
+    at_both_levels(async |level| {
+        let world = World::born_at(level).await;
+        world.agree(0).await; // or the true roster is refused together with the lie
+        let (body, lie) = roster(66);
+        let refused = world.engine(1).propose(body, Duration::from_secs(1)).await;
+        assert!(
+            matches!(refused, Err(ProposeError::Unknown { .. })),
+            "{refused:?}"
         );
-        world.nodes[&token]
-            .gate
-            .update(|s| s.mute = Mute::ColdStart);
-    }
-    world.elect(2).await;
-    world.count(3).await;
-    world.agree(33).await;
-    world.end().await;
+        assert!(world.nodes[&2].fence.refusals().contains_key("unconfirmed"));
+        for node in world.nodes.values() {
+            assert_eq!(
+                node.engine
+                    .read_local(|s| s.log.members.as_ref().map(|m| m.roster_hash)),
+                Some(roster(1).1)
+            );
+        }
+        world.nodes[&2]
+            .fence
+            .update(|s| s.rosters.see(lie, synod_wire::Hash::ZERO, 0)); // one honest view makes a quorum
+        eventually("the roster is in force", || {
+            world
+                .engine(1)
+                .read_local(|s| s.log.members.as_ref().map(|m| m.roster_hash) == Some(lie))
+        })
+        .await;
+        world.end().await;
+    });
+}
+
+#[test]
+fn a_second_term_start_of_a_term_is_a_no_op_on_every_node() {
+    at_both_levels(async |level| {
+        let world = World::born_at(level).await;
+        assert_eq!(
+            world.propose(1, start_of(1, 2)).await.unwrap().outcome,
+            Outcome::TermStarted(false)
+        );
+        world.count(1).await;
+        world.agree(1).await;
+        for node in world.nodes.values() {
+            assert_eq!(
+                node.engine
+                    .read_local(|s| s.log.term.as_ref().map(|t| t.leader)),
+                Some(Token(1))
+            );
+            assert_eq!(
+                node.engine.read_local(|s| s.alarms.back().map(|a| a.kind)),
+                Some(AlarmKind::SecondLeader)
+            );
+        }
+        world.end().await;
+    });
+}
+
+#[test]
+fn all_three_restart_and_go_on_where_they_were() {
+    at_both_levels(async |level| {
+        let mut world = World::born_at(level).await;
+        world.count(30).await;
+        world.agree(30).await;
+        let mut dirs = Vec::new();
+        for token in 1..=3 {
+            dirs.push((token, world.stop(token).await));
+        }
+        for (token, dir) in dirs {
+            world.restart(token, dir).await;
+            assert_eq!(
+                world.engine(token).read_local(|s| s.value),
+                30,
+                "closing wrote the commit index"
+            );
+            world.nodes[&token]
+                .fence
+                .update(|s| s.mute = Mute::ColdStart);
+        }
+        world.elect(2).await;
+        world.count(3).await;
+        world.agree(33).await;
+        world.end().await;
+    });
 }
 
 /// Its disk, its memory or its program is at fault, and so may be whatever it says from now on.
-#[tokio::test(flavor = "multi_thread")]
-async fn whose_log_is_another_one_than_that_of_most_members_takes_no_part_any_more() {
-    let mut world = World::born().await;
-    world.count(3).await;
-    world.agree(3).await;
-    let engine = world.engine(1);
-    let (index, root) = engine.root();
-    let other = synod_wire::Hash([9; 32]);
-    assert_eq!(engine.compare(Token(2), index, root), None);
-    let named = engine.compare(Token(3), index, other);
-    assert_eq!(named, Some(Difference::Theirs(Token(3), index)));
-    assert_eq!(engine.view().role, Role::Leader, "one against two");
-    let wrong = engine.compare(Token(2), index, other);
-    assert_eq!(wrong, Some(Difference::Ours(index)));
-    let view = engine.view();
-    assert_eq!(view.role, Role::Stopped);
-    assert!(view.fault.is_some_and(|why| why.contains("log differs")));
-    let refused = world.propose(1, up(1)).await;
-    assert!(
-        matches!(refused, Err(ProposeError::NotLeader { .. })),
-        "{refused:?}"
-    );
-    world.elect(3).await;
-    world.count(3).await;
-    eventually("the others go on", || {
-        world.engine(2).with_state(|s| s.value) == 6
-    })
-    .await;
-    assert_eq!(world.engine(1).with_state(|s| s.value), 3);
-    world.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_leader_cut_off_says_unknown_or_unavailable_and_never_success() {
-    let mut world = World::born().await;
-    world.count(3).await;
-    world.agree(3).await; // with a shorter log nobody wins
-    world.links.cut.lock().unwrap().insert(1);
-    let lost = world
-        .engine(1)
-        .propose(up(1), Duration::from_millis(700))
-        .await;
-    assert!(
-        matches!(
-            lost,
-            Err(ProposeError::Unknown { .. } | ProposeError::Unavailable { .. })
-        ),
-        "{lost:?}"
-    );
-    assert!(matches!(
-        world
-            .engine(1)
-            .catch_up(None, Duration::from_millis(300))
-            .await,
-        Err(ProposeError::Unavailable { .. })
-    ));
-    world.elect(2).await;
-    world.count(3).await;
-    world.links.cut.lock().unwrap().clear();
-    world.agree(6).await; // what the old leader wrote alone is gone, on its own disk too
-    world.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_another_token_is_refused_by_the_engine() {
-    let mut world = World::new().await;
-    let dir = world.stop(3).await;
-    let post = Arc::new(Post {
-        from: 2,
-        links: Arc::clone(&world.links),
-    });
-    let foreign = Engine::open(settings(2, dir.path()), Arc::new(Gate::new(Token(2))), post).await;
-    assert!(matches!(
-        foreign.err(),
-        Some(OpenError::Foreign {
-            found_token: Token(3),
-            token: Token(2),
-            ..
+#[test]
+fn whose_log_is_another_one_than_that_of_most_members_takes_no_part_any_more() {
+    at_both_levels(async |level| {
+        let mut world = World::born_at(level).await;
+        world.count(3).await;
+        world.agree(3).await;
+        let engine = world.engine(1);
+        let (index, root) = engine.root();
+        let other = synod_wire::Hash([9; 32]);
+        assert_eq!(engine.compare(Token(2), index, root), None);
+        let named = engine.compare(Token(3), index, other);
+        assert_eq!(named, Some(Difference::Theirs(Token(3), index)));
+        assert_eq!(engine.status().role, Role::Leader, "one against two");
+        let wrong = engine.compare(Token(2), index, other);
+        assert_eq!(wrong, Some(Difference::Ours(index)));
+        let status = engine.status();
+        assert_eq!(status.role, Role::Stopped);
+        assert!(status.fault.is_some_and(|why| why.contains("log differs")));
+        let refused = world.propose(1, up(1)).await;
+        assert!(
+            matches!(refused, Err(ProposeError::NotLeader { .. })),
+            "{refused:?}"
+        );
+        world.elect(3).await;
+        world.count(3).await;
+        eventually("the others go on", || {
+            world.engine(2).read_local(|s| s.value) == 6
         })
-    ));
-    world.end().await;
+        .await;
+        assert_eq!(world.engine(1).read_local(|s| s.value), 3);
+        world.end().await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn entries_that_take_longer_than_a_heartbeat_reach_a_follower_all_the_same() {
-    let mut world = World::born().await;
-    let dir = world.stop(3).await;
-    world.grow(100).await;
-    // a heartbeat arrives well within its 37 ms, the entries that were missed do not
-    let narrow = (3, Duration::from_micros(50));
-    world.links.narrow.lock().unwrap().extend([narrow]);
-    world.restart(3, dir).await;
-    world.agree(100).await;
-    world.end().await;
+#[test]
+fn a_leader_cut_off_says_unknown_or_unavailable_and_never_success() {
+    at_both_levels(async |level| {
+        let mut world = World::born_at(level).await;
+        world.count(3).await;
+        world.agree(3).await; // with a shorter log nobody wins
+        world.links.cut.lock().unwrap().insert(1);
+        let lost = world
+            .engine(1)
+            .propose(up(1), Duration::from_millis(700))
+            .await;
+        assert!(
+            matches!(
+                lost,
+                Err(ProposeError::Unknown { .. } | ProposeError::Unavailable { .. })
+            ),
+            "{lost:?}"
+        );
+        assert!(matches!(
+            world
+                .engine(1)
+                .read_barrier(None, Duration::from_millis(300))
+                .await,
+            Err(ProposeError::Unavailable { .. })
+        ));
+        world.elect(2).await;
+        world.count(3).await;
+        world.links.cut.lock().unwrap().clear();
+        world.agree(6).await; // what the old leader wrote alone is gone, on its own disk too
+        world.end().await;
+    });
+}
+
+#[test]
+fn a_directory_of_another_token_is_refused_by_the_engine() {
+    at_both_levels(async |level| {
+        let mut world = World::born_at(level).await;
+        world.agree(0).await;
+        let dir = world.stop(3).await;
+        let post = Arc::new(Post {
+            from: 2,
+            links: Arc::clone(&world.links),
+        });
+        let foreign = open(
+            settings(2, dir.path()),
+            Arc::new(Fence::new(Token(2))),
+            post,
+        )
+        .await;
+        assert!(matches!(
+            foreign.err(),
+            Some(OpenError::Foreign {
+                found_token: Token(3),
+                token: Token(2),
+                ..
+            })
+        ));
+        world.end().await;
+    });
+}
+
+#[test]
+fn entries_that_take_longer_than_a_heartbeat_reach_a_follower_all_the_same() {
+    at_both_levels(async |level| {
+        let mut world = World::born_at(level).await;
+        let dir = world.stop(3).await;
+        world.grow(100).await;
+        // a heartbeat arrives well within its 37 ms, the entries that were missed do not
+        let narrow = (3, Duration::from_micros(50));
+        world.links.narrow.lock().unwrap().extend([narrow]);
+        world.restart(3, dir).await;
+        world.agree(100).await;
+        world.end().await;
+    });
 }

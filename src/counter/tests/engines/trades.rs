@@ -1,21 +1,20 @@
 //! Trades in the log of three engines: what is agreed moves credits once, what is invented moves none, and entries
 //! that are proposed together keep their order.
 
+use crate::levels::at_both_levels;
 use crate::world::*;
 use std::time::{Duration, Instant};
-use synod_counter::*;
+use synod_counter::{AlarmKind, Command, Counter, Decided, Response};
 use synod_ledger::{Settlement, WrongTrade};
+use synod_log::{
+    Control, ENTRY_LEN_MAX, Entry, FeatureLevel, Mute, Outcome, PROPOSE_LEN_MAX, Payload, Proposal,
+    ProposeError, wall_ms,
+};
 use synod_wire::trade::{Answer, Reply, Side};
 use synod_wire::{Incarnation, Offer, Token, TradeId, Wh};
 use tempfile::TempDir;
 
 /// Token 1 sells token 2 one credit, signed by both.
-/// Entries carry the leader's clock, and no offer may outlast it by more than ten minutes.
-fn wall_ms() -> u64 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    u64::try_from(since.unwrap().as_millis()).unwrap()
-}
-
 pub fn trade(sequence: u64) -> Settlement {
     let id = TradeId {
         proposer: Token(1),
@@ -39,62 +38,79 @@ pub fn trade(sequence: u64) -> Settlement {
     }
 }
 
-fn balances(state: &State) -> Vec<(u64, u64)> {
+pub fn settlement(trade: Settlement) -> Proposal<Command> {
+    Proposal::Command(Command::Settle(trade))
+}
+
+fn balances(state: &Counter) -> Vec<(u64, u64)> {
     let accounts = state.accounts.balances();
     accounts.map(|(token, wh)| (token.0, wh.0)).collect()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn an_agreed_trade_moves_credits_once_and_an_invented_one_moves_none_on_any_node() {
-    let world = World::born().await;
-    let settle = |s| world.propose(1, Body::Settle(s));
-    for _ in 0..2 {
-        let done = settle(trade(1)).await.unwrap();
-        assert_eq!(done.outcome, Outcome::Settled(Decided::Settled));
-    }
-    let mut invented = trade(2);
-    invented.offer.amount = Wh(50_000);
-    let Outcome::Refused(alarm) = settle(invented).await.unwrap().outcome else {
-        panic!("an invented trade took effect");
-    };
-    let why = AlarmKind::WrongTrade(WrongTrade::OfferSignature);
-    assert_eq!((alarm.kind, alarm.entry.as_str()), (why, "Settle"));
-    let proof = Entry::decode(&alarm.bytes).map(|entry| entry.body);
-    assert_eq!(proof, Ok(Body::Settle(invented)), "the entry itself");
-    let close = Body::Close {
-        token: Token(2),
-        incarnation: Incarnation(1),
-        last: 9,
-    };
-    assert_eq!(
-        world.propose(1, close).await.unwrap().outcome,
-        Outcome::Closed
-    );
-    world.agree(0).await; // the whole state, accounts and alarms included
-    for token in 1..=3 {
-        let state = world.engine(token).with_state(State::clone);
-        let expected = [(1, 99_000), (2, 101_000), (3, 100_000)];
-        assert_eq!(balances(&state), expected, "node {token}");
-        assert_eq!(state.alarms.back(), Some(&alarm), "node {token}");
-        assert_eq!(state.accounts.trades().len(), 1);
-    }
-    world.end().await;
+#[test]
+fn an_agreed_trade_moves_credits_once_and_an_invented_one_moves_none_on_any_node() {
+    at_both_levels(async |level| {
+        let world = World::born_at(level).await;
+        let settle = |s| world.propose(1, settlement(s));
+        for _ in 0..2 {
+            let done = settle(trade(1)).await.unwrap();
+            assert_eq!(
+                done.outcome,
+                Outcome::Applied(Response::Settled(Decided::Settled))
+            );
+        }
+        let mut invented = trade(2);
+        invented.offer.amount = Wh(50_000);
+        let Outcome::Applied(Response::Refused(alarm)) = settle(invented).await.unwrap().outcome
+        else {
+            panic!("an invented trade took effect");
+        };
+        let why = AlarmKind::WrongTrade(WrongTrade::OfferSignature);
+        assert_eq!((alarm.kind, alarm.entry.as_str()), (why, "Settle"));
+        let proof = Entry::parse(&alarm.bytes).unwrap();
+        let proposed = settlement(invented).stamp::<Counter>(proof.time_ms());
+        assert_eq!(Ok(Payload::Normal(proof)), proposed, "the entry itself");
+        let close = Command::Close {
+            token: Token(2),
+            incarnation: Incarnation(1),
+            last: 9,
+        };
+        assert_eq!(
+            world
+                .propose(1, Proposal::Command(close))
+                .await
+                .unwrap()
+                .outcome,
+            Outcome::Applied(Response::Closed)
+        );
+        world.agree(0).await; // the whole state, accounts and alarms included
+        for token in 1..=3 {
+            let state = state_of(world.engine(token)).1;
+            let expected = [(1, 99_000), (2, 101_000), (3, 100_000)];
+            assert_eq!(balances(&state), expected, "node {token}");
+            assert_eq!(state.alarms.back(), Some(&alarm), "node {token}");
+            assert_eq!(state.accounts.trades().len(), 1);
+        }
+        world.end().await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn accounts_are_the_same_after_a_restart() {
-    let mut world = World::born().await;
-    world.propose(1, Body::Settle(trade(1))).await.unwrap();
-    world.agree(0).await;
-    let before = world.engine(3).with_state(|s| s.accounts.clone());
-    let dir = world.stop(3).await;
-    world.restart(3, dir).await;
-    assert_eq!(
-        world.engine(3).with_state(|s| s.accounts.clone()),
-        before,
-        "rebuilt from its own disk"
-    );
-    world.end().await;
+#[test]
+fn accounts_are_the_same_after_a_restart() {
+    at_both_levels(async |level| {
+        let mut world = World::born_at(level).await;
+        world.propose(1, settlement(trade(1))).await.unwrap();
+        world.agree(0).await;
+        let before = world.engine(3).read_local(|s| s.accounts.clone());
+        let dir = world.stop(3).await;
+        world.restart(3, dir).await;
+        assert_eq!(
+            world.engine(3).read_local(|s| s.accounts.clone()),
+            before,
+            "rebuilt from its own disk"
+        );
+        world.end().await;
+    });
 }
 
 /// Who has a settlement on disk when the leader that wrote it dies.
@@ -107,39 +123,48 @@ enum Appended {
 }
 
 /// Nobody knows whether the entry counts. The ledger of whoever leads next holds both signatures as well, and writes it again.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_trade_whose_leader_dies_between_append_and_commit_settles_once_whoever_leads_next() {
-    use Appended::{Alone, Everywhere};
-    for (appended, next) in [(Alone, 2), (Alone, 1), (Everywhere, 2)] {
-        let settle = Body::Settle(trade(1));
-        let (mut world, dead) = dead_between_append_and_commit(appended, &settle).await;
-        if next == 1 {
-            world.restart(1, dead).await;
-            world.nodes[&1].gate.update(|s| s.mute = Mute::Unmuted);
-            world.elect(1).await;
-        } else {
-            world.elect(next).await;
-            world.restart(1, dead).await;
+#[test]
+fn a_trade_whose_leader_dies_between_append_and_commit_settles_once_whoever_leads_next() {
+    at_both_levels(async |level| {
+        use Appended::{Alone, Everywhere};
+        for (appended, next) in [(Alone, 2), (Alone, 1), (Everywhere, 2)] {
+            let settle = settlement(trade(1));
+            let (mut world, dead) = dead_between_append_and_commit(level, appended, &settle).await;
+            if next == 1 {
+                world.restart(1, dead).await;
+                world.nodes[&1].fence.update(|s| s.mute = Mute::Unmuted);
+                world.elect(1).await;
+            } else {
+                world.elect(next).await;
+                world.restart(1, dead).await;
+            }
+            let again = world.propose(next, settle).await.unwrap();
+            assert_eq!(
+                again.outcome,
+                Outcome::Applied(Response::Settled(Decided::Settled))
+            );
+            world.agree(0).await;
+            for token in 1..=3 {
+                let state = state_of(world.engine(token)).1;
+                let found = (state.accounts.trades().len(), balances(&state));
+                let expected = (1, vec![(1, 99_000), (2, 101_000), (3, 100_000)]);
+                assert_eq!(found, expected, "{appended:?}, {next} leads: node {token}");
+            }
+            world.end().await;
         }
-        let again = world.propose(next, settle).await.unwrap();
-        assert_eq!(again.outcome, Outcome::Settled(Decided::Settled));
-        world.agree(0).await;
-        for token in 1..=3 {
-            let state = world.engine(token).with_state(State::clone);
-            let found = (state.accounts.trades().len(), balances(&state));
-            let expected = (1, vec![(1, 99_000), (2, 101_000), (3, 100_000)]);
-            assert_eq!(found, expected, "{appended:?}, {next} leads: node {token}");
-        }
-        world.end().await;
-    }
+    });
 }
 
 /// Nodes 2 and 3 run, and the disk of node 1 is as a power cut left it: a settlement more than it ever saw committed.
-async fn dead_between_append_and_commit(appended: Appended, settle: &Body) -> (World, TempDir) {
-    let mut world = World::born().await;
+async fn dead_between_append_and_commit(
+    level: FeatureLevel,
+    appended: Appended,
+    settle: &Proposal<Command>,
+) -> (World, TempDir) {
+    let mut world = World::born_at(level).await;
     world.agree(0).await;
-    let last = world.engine(1).with_state(|s| s.applied_index);
-    let holds = |world: &World, token, index| world.engine(token).view().position.index == index;
+    let last = world.engine(1).read_local(|s| s.log.applied_index);
+    let holds = |world: &World, token, index| world.engine(token).status().position.index == index;
     for token in 1..=3 {
         eventually("all disks are equal", || holds(&world, token, last)).await;
     }
@@ -156,7 +181,7 @@ async fn dead_between_append_and_commit(appended: Appended, settle: &Body) -> (W
         eventually("it is appended", || holds(&world, token, last + 1)).await;
     }
     for token in 1..=3 {
-        let applied = world.engine(token).with_state(|s| s.applied_index);
+        let applied = world.engine(token).read_local(|s| s.log.applied_index);
         assert_eq!(applied, last, "node {token}: nobody knows it committed");
     }
     let dead = copy(world.nodes[&1].dir.path());
@@ -165,84 +190,88 @@ async fn dead_between_append_and_commit(appended: Appended, settle: &Body) -> (W
     (world, dead)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn what_is_proposed_together_keeps_its_order_and_shares_its_flushes() {
-    let world = World::born().await;
-    let trades = |from: u64| (from..from + 50).map(|n| Body::Settle(trade(n)));
-    let flushes = || world.engine(1).flushes();
-    let (begun, before) = (Instant::now(), flushes());
-    let results = world
-        .engine(1)
-        .propose_in_order(trades(1).collect(), PATIENCE)
-        .await;
-    let together = (begun.elapsed(), flushes() - before);
-    let indexes: Vec<u64> = results.iter().map(|r| r.as_ref().unwrap().index).collect();
-    let first = indexes.first().copied().unwrap();
-    assert_eq!(indexes, (first..first + 50).collect::<Vec<_>>());
-    let order: Vec<u64> = world.engine(1).with_state(|s| {
-        let trades = s.accounts.trades().iter();
-        trades.map(|t| t.offer.id.sequence).collect()
+#[test]
+fn what_is_proposed_together_keeps_its_order_and_shares_its_flushes() {
+    at_both_levels(async |level| {
+        let world = World::born_at(level).await;
+        let trades = |from: u64| (from..from + 50).map(|n| settlement(trade(n)));
+        let flushes = || world.engine(1).flushes();
+        let (begun, before) = (Instant::now(), flushes());
+        let results = world
+            .engine(1)
+            .propose_in_order(trades(1).collect(), PATIENCE)
+            .await;
+        let together = (begun.elapsed(), flushes() - before);
+        let indexes: Vec<u64> = results.iter().map(|r| r.as_ref().unwrap().index).collect();
+        let first = indexes.first().copied().unwrap();
+        assert_eq!(indexes, (first..first + 50).collect::<Vec<_>>());
+        let order: Vec<u64> = world.engine(1).read_local(|s| {
+            let trades = s.accounts.trades().iter();
+            trades.map(|t| t.offer.id.sequence).collect()
+        });
+        assert_eq!(order, (1..=50).collect::<Vec<_>>());
+        let (begun, before) = (Instant::now(), flushes());
+        for body in trades(51) {
+            world.propose(1, body).await.unwrap();
+        }
+        let alone = (begun.elapsed(), flushes() - before);
+        println!("50 trades (time, flushes): together {together:?}, one by one {alone:?}");
+        assert!(together.1 <= 25, "{together:?} against {alone:?}");
+        world.end().await;
     });
-    assert_eq!(order, (1..=50).collect::<Vec<_>>());
-    let (begun, before) = (Instant::now(), flushes());
-    for body in trades(51) {
-        world.propose(1, body).await.unwrap();
-    }
-    let alone = (begun.elapsed(), flushes() - before);
-    println!("50 trades (time, flushes): together {together:?}, one by one {alone:?}");
-    assert!(together.1 <= 25, "{together:?} against {alone:?}");
-    world.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn each_entry_of_a_batch_has_its_own_result() {
-    let world = World::born().await;
-    let refused = world
-        .engine(2)
-        .propose_in_order(vec![up(2); 3], PATIENCE)
-        .await;
-    assert_eq!(refused.len(), 3);
-    assert!(
-        refused
-            .iter()
-            .all(|r| matches!(r, Err(ProposeError::NotLeader { .. })))
-    );
-    assert!(
-        world
+#[test]
+fn each_entry_of_a_batch_has_its_own_result() {
+    at_both_levels(async |level| {
+        let world = World::born_at(level).await;
+        let refused = world
+            .engine(2)
+            .propose_in_order(vec![up(2); 3], PATIENCE)
+            .await;
+        assert_eq!(refused.len(), 3);
+        assert!(
+            refused
+                .iter()
+                .all(|r| matches!(r, Err(ProposeError::NotLeader { .. })))
+        );
+        assert!(
+            world
+                .engine(1)
+                .propose_in_order(vec![], PATIENCE)
+                .await
+                .is_empty()
+        );
+        // one too many, and one too long in the middle
+        let mut bodies = vec![up(1); PROPOSE_LEN_MAX + 1];
+        bodies[1] = Proposal::Control(Control::TermStart {
+            term: synod_wire::Term(1),
+            leader: Token(1),
+            incarnation: Incarnation(1),
+            tx: synod_wire::Hash::ZERO,
+            block: 1,
+            voted_muted: vec![Token(u64::MAX); ENTRY_LEN_MAX],
+            recovery: None,
+        });
+        let results = world.engine(1).propose_in_order(bodies, PATIENCE).await;
+        for (place, result) in results.iter().enumerate() {
+            let written = place != 1 && place < PROPOSE_LEN_MAX;
+            assert_eq!(result.is_ok(), written, "{place}: {result:?}");
+        }
+        let why = results[PROPOSE_LEN_MAX].as_ref().unwrap_err().to_string();
+        assert!(why.contains("at most 256") && why.contains("257"), "{why}");
+        world.agree(255).await;
+        // without a majority nobody knows what became of them
+        world.links.cut.lock().unwrap().insert(1);
+        let deadline = Duration::from_millis(200);
+        let lost = world
             .engine(1)
-            .propose_in_order(vec![], PATIENCE)
-            .await
-            .is_empty()
-    );
-    // one too many, and one too long in the middle
-    let mut bodies = vec![up(1); PROPOSE_LEN_MAX + 1];
-    bodies[1] = Body::TermStart {
-        term: synod_wire::Term(1),
-        leader: Token(1),
-        incarnation: Incarnation(1),
-        tx: synod_wire::Hash::ZERO,
-        block: 1,
-        voted_muted: vec![Token(u64::MAX); ENTRY_LEN_MAX],
-        recovery: None,
-    };
-    let results = world.engine(1).propose_in_order(bodies, PATIENCE).await;
-    for (place, result) in results.iter().enumerate() {
-        let written = place != 1 && place < PROPOSE_LEN_MAX;
-        assert_eq!(result.is_ok(), written, "{place}: {result:?}");
-    }
-    let why = results[PROPOSE_LEN_MAX].as_ref().unwrap_err().to_string();
-    assert!(why.contains("at most 256") && why.contains("257"), "{why}");
-    world.agree(255).await;
-    // without a majority nobody knows what became of them
-    world.links.cut.lock().unwrap().insert(1);
-    let deadline = Duration::from_millis(200);
-    let lost = world
-        .engine(1)
-        .propose_in_order(vec![up(1); 3], deadline)
-        .await;
-    assert!(lost.iter().all(|r| matches!(
-        r,
-        Err(ProposeError::Unknown { .. } | ProposeError::Unavailable { .. })
-    )));
-    world.end().await;
+            .propose_in_order(vec![up(1); 3], deadline)
+            .await;
+        assert!(lost.iter().all(|r| matches!(
+            r,
+            Err(ProposeError::Unknown { .. } | ProposeError::Unavailable { .. })
+        )));
+        world.end().await;
+    });
 }

@@ -1,0 +1,27 @@
+//! Runs a test at the oldest and the newest feature level. Level 1 has neither pipelined appends nor the journal.
+
+use std::thread;
+use synod_log::FeatureLevel;
+use tokio::runtime::Runtime;
+
+pub const LEVELS: [FeatureLevel; 2] = [FeatureLevel::V1, FeatureLevel::LATEST];
+
+/// The two runs overlap, because they mostly wait. A panic message names the level as its thread.
+pub fn at_both_levels(test: impl AsyncFn(FeatureLevel) + Sync) {
+    let test = &test;
+    thread::scope(|scope| {
+        for level in LEVELS {
+            let run = move || Runtime::new().unwrap().block_on(test(level));
+            let named = thread::Builder::new().name(format!("feature level {level}"));
+            named.spawn_scoped(scope, run).unwrap();
+        }
+    });
+}
+
+/// The name of the snapshot file in a log directory.
+pub fn snapshot_name(level: FeatureLevel) -> &'static str {
+    match level {
+        FeatureLevel::V1 => "snapshot",
+        _ => "snapshot.v3",
+    }
+}
