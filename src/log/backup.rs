@@ -28,6 +28,7 @@ const DRAFT: &str = "restoring";
 const STAGED: &str = "restored";
 /// Restored blocks are written to disk in groups of this many.
 const UNSYNCED_BLOCKS_MAX: usize = 32;
+const TRUNCATED: &str = "the backup is truncated";
 
 /// The state of a log at one index.
 pub struct Backup {
@@ -183,8 +184,11 @@ fn read_snapshot(
 fn read_blocks(snapshots: &Snapshots, state: &State, input: &mut dyn Read) -> io::Result<()> {
     let (archive, manifest) = (&snapshots.archive, &state.log.archive);
     for block in (0..manifest.count()).filter_map(|number| manifest.block(number)) {
-        let mut bytes = vec![0; to_usize(block.len)];
-        input.read_exact(&mut bytes)?;
+        // The buffer grows only as bytes arrive, because the length comes from the backup.
+        let mut bytes = Vec::new();
+        if input.take(block.len).read_to_end(&mut bytes)? < to_usize(block.len) {
+            return Err(invalid(TRUNCATED));
+        }
         if !archive.insert(block, bytes) {
             return Err(invalid("a block of the history has the wrong hash"));
         }
@@ -249,7 +253,10 @@ pub(crate) fn activate(live: &Path, owner: &Owner) -> Result<(), OpenError> {
 
 fn array<const N: usize>(input: &mut dyn Read) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
-    input.read_exact(&mut bytes).map(|()| bytes)
+    match input.read_exact(&mut bytes) {
+        Err(why) if why.kind() == io::ErrorKind::UnexpectedEof => Err(invalid(TRUNCATED)),
+        result => result.map(|()| bytes),
+    }
 }
 
 fn invalid(why: impl Into<String>) -> io::Error {

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)] // helpers of tests
 
 mod app;
+mod backups;
 mod batches;
 mod changes;
 mod clients;
