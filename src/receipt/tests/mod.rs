@@ -1,176 +1,19 @@
-//! Receipts from simulated guests, with a log of two entries.
+//! Issuing, parsing and verifying receipts.
+
+mod cluster;
 
 use crate::signer::Rules;
 use crate::*;
-use dstack_simulator::{Guest, Traits, World, WorldSpec};
+use cluster::*;
+use dstack_simulator::World;
 use serde_json::{Value, json};
-use std::sync::Arc;
-use synod_attest::report_data::{Binding, Nonce, bind};
-use synod_attest::{
-    Anchor, AnchorClass, Anchors, Document, Endorsements, KeyChain, Own, Policy, Statement,
-    keychain, quote,
-};
-use synod_proof::{
-    Checkpoint, EntryLeaf, Inclusion, IncrementOperation, IncrementRequest, Operation,
-    ProvenOperation, Signature, SignedCheckpoint, Voter, merkle, operation_leaf,
-};
-use synod_wire::{Address, ClusterId, Hash, Incarnation, SessionKey, Term, Token};
+use synod_attest::{Anchor, AnchorClass, Anchors, Endorsements, quote};
+use synod_proof::Voter;
+use synod_wire::{Address, Token};
 
-const NOW: u64 = 1_790_000_000;
 const DAY: u64 = 86_400;
-const CONTRACT: Address = Address([0xab; 20]);
-
-fn world(seed: u8) -> Arc<World> {
-    Arc::new(World::build(WorldSpec::new([seed; 32])).unwrap())
-}
-
-fn key(token: u8) -> SessionKey {
-    SessionKey::from_bytes(&[token; 32]).unwrap()
-}
-
-fn voter(token: u8) -> Voter {
-    Voter {
-        token: Token(token.into()),
-        incarnation: Incarnation(1),
-        session: key(token).public(),
-    }
-}
-
-fn document(world: &Arc<World>, chain_id: u64, token: u8, instance: u8) -> Document {
-    let guest = Guest::boot(world.clone(), &[instance; 32], Traits::default());
-    let instance_id = guest.instance_id().unwrap();
-    let instance = hex::encode(instance_id);
-    let purpose = format!("synod-v1:{chain_id}:{CONTRACT}:{instance}");
-    let (derived_public, signatures) = guest.key_chain("wallet", &purpose).unwrap();
-    let binding = Binding {
-        chain_id,
-        contract: CONTRACT.0,
-        token: token.into(),
-        instance_id,
-        wallet: keychain::address_of(&derived_public).unwrap(),
-        session_public: key(token).public().0,
-        tls_spki: [token; 32],
-    };
-    let nonce = Nonce::Challenge([0xcd; 32]);
-    let evidence = guest.evidence(&bind(&binding, &nonce));
-    Document {
-        statement: Statement { binding, nonce },
-        quote: evidence.quote,
-        event_log: evidence.event_log,
-        compose: evidence.compose,
-        vm_config: evidence.vm_config,
-        key_chain: KeyChain {
-            purpose,
-            derived_public,
-            signatures: signatures.into(),
-        },
-        endorsements: Some(Endorsements::parse(&world.collateral(NOW)).unwrap()),
-    }
-}
-
-/// Three voters that all sign, and a fourth node that is not a voter.
-struct Cluster {
-    world: Arc<World>,
-    chain_id: u64,
-    documents: Vec<Document>,
-    voters: Vec<u8>,
-    time_s: u64,
-}
 
 impl Cluster {
-    fn new() -> Self {
-        Self::on(DEVELOPMENT_CHAIN)
-    }
-
-    fn on(chain_id: u64) -> Self {
-        let world = world(1);
-        let documents = (1..=4).map(|token| document(&world, chain_id, token, token));
-        Self {
-            documents: documents.collect(),
-            world,
-            chain_id,
-            voters: vec![1, 2, 3],
-            time_s: NOW,
-        }
-    }
-
-    fn proof(&self) -> ProvenOperation {
-        let operation = Operation::Increment(IncrementOperation {
-            value: 7,
-            count: 2,
-            request: IncrementRequest::Key { hash: [0xef; 16] },
-        });
-        let (hash, time_ms) = (Hash([0xaa; 32]), self.time_s * 1_000);
-        let leaf = operation_leaf(&hash, &operation.encode());
-        let entry = EntryLeaf {
-            index: 2,
-            time_ms,
-            operations: 2,
-            entry_hash: hash,
-            operations_root: merkle::above(leaf, hash),
-        };
-        let voters: Vec<_> = self.voters.iter().copied().map(voter).collect();
-        let checkpoint = Checkpoint {
-            cluster: ClusterId::of(self.chain_id, CONTRACT),
-            log_id: hash,
-            size: 2,
-            root: merkle::above(hash, entry.hash()),
-            voters_hash: Voter::hash(&voters),
-            cold_starts: 0,
-            recoveries: 0,
-            recovery_term: Term(0),
-            time_ms,
-        };
-        let sign = |token| Signature::new(&checkpoint, voter(token).token, &key(token));
-        let signed = SignedCheckpoint {
-            checkpoint,
-            voters,
-            signatures: self.voters.iter().copied().map(sign).collect(),
-        };
-        let inclusion = Inclusion {
-            salt: hash,
-            position: 1,
-            operations: 2,
-            operation_path: vec![hash],
-            index: 2,
-            time_ms,
-            entry_hash: hash,
-            entry_path: vec![hash],
-        };
-        ProvenOperation {
-            operation,
-            inclusion,
-            signed,
-        }
-    }
-
-    /// The issuer has the evidence of the `known` nodes.
-    fn issue(&self, issuer: u8, known: &[u8]) -> Result<Receipt, IssueError> {
-        let (proof, issuer) = (self.proof(), key(issuer));
-        Receipt::issue(self.chain_id, CONTRACT, proof, &issuer, |session| {
-            let token = known.iter().find(|it| key(**it).public() == *session)?;
-            let document = self.documents[usize::from(*token) - 1].clone();
-            Some(Evidence::new(NOW, document))
-        })
-    }
-
-    fn receipt(&self) -> Receipt {
-        self.issue(1, &[1, 2, 3]).unwrap()
-    }
-
-    /// It has no KMS root, so that the key chains are among the parts that only the issuer's signature covers.
-    fn verifier(&self) -> Verifier {
-        let mut policy = Policy {
-            insecure_simulator_root: Some(self.world.root_certificate_sha256()),
-            same_as_own: true,
-            ..Policy::default()
-        };
-        for document in &self.documents {
-            policy = policy.with_own(&Own::of(&document.evidence()).unwrap());
-        }
-        Verifier::new(policy)
-    }
-
     fn refusal(&self, change: impl FnOnce(&mut Verifier)) -> Option<&'static str> {
         let mut verifier = self.verifier();
         change(&mut verifier);
