@@ -1,4 +1,4 @@
-//! What the targets share: a simulated guest that is spoken to in memory, and the strict reader of its answers.
+//! A simulated guest that is spoken to in memory, and the strict reader of its answers.
 //!
 //! Rule: a target panics exactly when a promise is broken; what the simulator may answer to nonsense is listed here, and
 //! whatever is not listed is a finding. Time is tokio's paused clock, so a timeout of the simulator costs nothing and a
@@ -49,7 +49,7 @@ static GUEST: LazyLock<Guest> = LazyLock::new(|| {
 });
 
 thread_local! {
-    static RUNTIME: Runtime = Builder::new_current_thread()
+    pub static RUNTIME: Runtime = Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .build()

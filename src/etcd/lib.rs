@@ -6,6 +6,9 @@
 mod call;
 mod duties;
 mod error;
+#[cfg(fuzzing)]
+#[doc(hidden)]
+pub mod fuzz;
 mod methods;
 mod metrics;
 mod node;

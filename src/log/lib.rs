@@ -10,6 +10,8 @@ mod backup;
 mod checkpoints;
 mod fencing;
 mod files;
+#[cfg(fuzzing)]
+pub mod fuzz;
 mod machines;
 mod merkle;
 mod operations;
