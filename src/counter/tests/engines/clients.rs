@@ -102,21 +102,14 @@ fn a_wish_that_is_asked_again_and_again_across_a_change_of_leaders_counts_once()
         }
         assert_eq!(values, (6..=9).collect(), "four wishes, four values");
         world.agree(9).await;
-        let again = world
-            .engine(next)
-            .increments()
-            .submit_as_leader(keyed(5, "a"), PATIENCE)
-            .await;
+        let writer = world.engine(next).increments();
+        let again = writer.submit_as_leader(keyed(5, "a"), PATIENCE).await;
         assert_eq!(
             again,
             Ok(Added::Before(first)),
             "the same answer, of another leader"
         );
-        let other = world
-            .engine(next)
-            .increments()
-            .submit_as_leader(keyed(6, "a"), PATIENCE)
-            .await;
+        let other = writer.submit_as_leader(keyed(6, "a"), PATIENCE).await;
         assert_eq!(other, Ok(Added::OtherCount(5)));
         world.agree(9).await;
         world.end().await;

@@ -92,14 +92,15 @@ fn a_member_that_came_by_a_snapshot_proves_the_first_entry_and_every_roster() {
         })
         .await;
         let dir = world.stop(4).await;
-        world.links.cut.lock().unwrap().extend([1, 2, 3]);
+        // Requests to these nodes fail at once. On a cut link, each would wait for its timeout.
+        let unreachable = std::mem::take(&mut *world.links.engines.lock().unwrap());
         world.restart(4, dir).await;
         proves(&world, 4, first).await;
         // a bit of its disk is lost
         flip(&world, 4);
         let nothing = world.engine(4).prove(1).await;
         assert_eq!(nothing, Err(NoProof::Missing));
-        world.links.cut.lock().unwrap().clear();
+        world.links.engines.lock().unwrap().extend(unreachable);
         world.agree(2 * MANY).await;
         proves(&world, 4, first).await;
         assert_eq!(first_leaf(&world, 4), Some(first));

@@ -102,14 +102,14 @@ fn a_leader_alone_convinces_nobody_of_a_state() {
     at_both_levels(async |level| {
         let mut world = compacted(level).await;
         world.stop(3).await;
-        world.links.cut.lock().unwrap().insert(2);
+        let unreachable = world.links.engines.lock().unwrap().remove_entry(&2);
         world.restart(3, TempDir::new().unwrap()).await;
         eventually("node 3 asked and was told too little", || {
             world.refused(3, "unvouched") > 2
         })
         .await;
         assert_eq!(world.engine(3).status().applied, 0);
-        world.links.cut.lock().unwrap().clear();
+        world.links.engines.lock().unwrap().extend(unreachable);
         world.agree(MANY).await;
         world.end().await;
     });
