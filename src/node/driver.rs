@@ -5,6 +5,7 @@
 mod alarms;
 mod anchors;
 mod baseline;
+mod bridge;
 pub mod commands;
 mod context;
 mod contract_view;
@@ -196,16 +197,9 @@ impl Driver {
     }
 
     async fn stop(&mut self, is_clean: bool) {
+        let (now, view) = (self.clock.now_ms(), &self.contract.view);
         let stopping = match self.anchors.take().filter(|_| is_clean) {
-            Some(anchors) => {
-                anchors
-                    .stop(
-                        self.clock.now_ms(),
-                        &self.contract.view,
-                        &self.election.cluster,
-                    )
-                    .await
-            }
+            Some(anchors) => anchors.stop(now, view, &self.election.cluster).await,
             None => Stopping::default(),
         };
         for _ in 0..self.cx.config.timing.join_copies.min(LEAVE_COPIES_MAX) {

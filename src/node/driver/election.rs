@@ -2,6 +2,7 @@
 //! notices.
 
 use crate::contract::watcher::Reason;
+use crate::driver::bridge;
 use crate::driver::commands::Reply;
 use crate::driver::context::{Applied, Context};
 use crate::driver::trading;
@@ -9,8 +10,8 @@ use crate::observe::alerts::Alert;
 use crate::observe::messages::{self, Severity};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use synod_cluster::{Cluster, Effect, Ended, EngineFacts, Event, Health, Lifecycle, Mute, Notice};
-use synod_log::{Log, Promise, Role, Status};
+use synod_cluster::{Cluster, Effect, Ended, Event, Lifecycle, Notice};
+use synod_log::{Log, Status};
 use synod_wire::{ChainView, Incarnation, Token};
 
 pub(super) struct Election {
@@ -80,23 +81,7 @@ impl Election {
 
     pub fn tick(&mut self, now: u64, view: &ChainView, raft: &Status, log: &impl Applied) {
         let fail_ms = self.cx.config.timing.fail_ms;
-        let leads = raft.role == Role::Leader;
-        let acknowledged = raft.quorum_ack_age_ms.is_some_and(|age| age < fail_ms);
-        let facts = log.read_local(|state| EngineFacts {
-            position: raft.position,
-            appended: raft.appended,
-            committed: raft.committed,
-            applied: raft.applied,
-            born: raft.born,
-            leading: leads && acknowledged,
-            stalled: leads && !acknowledged,
-            stopped: raft.role == Role::Stopped,
-            append_age_ms: raft.append_age_ms,
-            voters: raft.electorate.clone(),
-            log_term: state.log.term.as_ref().map(|t| (t.term, t.leader)),
-            begun: state.log.term.as_ref().map(|t| (t.index, t.anchor)),
-            held_anchor: state.log.has_anchor(view.anchor).then_some(view.anchor),
-        });
+        let facts = log.read_local(|state| bridge::raft_facts(raft, state.log, view, fail_ms));
         self.cluster.handle(now, Event::Tick(facts));
         self.needs_tick = false;
     }
@@ -120,34 +105,11 @@ impl Election {
         let inherits = self.lifecycle.inherits(cluster);
         let mut ended = inherits.then(removed).unwrap_or_default();
         ended.retain(|token, _| raft.needed.contains(token));
-        let active = || view.members.iter().filter(|m| m.active);
-        let committed = cluster.peers().filter_map(|(token, health, _, beat)| {
-            let beat = beat.filter(|beat| !beat.muted && health != Health::Failed)?;
-            Some((token, beat.committed))
-        });
-        let accepts_writes = self.accepts_writes(now);
-        let voters = active().filter(|m| m.seated);
-        gate.set_voter_keys(voters.map(|m| (m.token, m.session)).collect());
-        gate.update(|standing| {
-            standing.term = cluster.highest_term();
-            standing.leader = cluster.leader();
-            standing.block = view.block.number;
-            standing.confirmations = self.cx.config.confirmations;
-            standing.incarnations = active().map(|m| (m.token, m.incarnation)).collect();
-            standing.ended = ended;
-            standing.seated = active().filter(|m| m.seated).map(|m| m.token).collect();
-            standing.committed = committed.collect();
-            standing.mute = match cluster.mute() {
-                Mute::Unmuted => synod_log::Mute::Unmuted,
-                Mute::Muted { .. } => synod_log::Mute::Muted,
-                Mute::ColdStart { .. } => synod_log::Mute::ColdStart,
-            };
-            standing.accepts_loss = cluster.accepts_loss();
-            standing.pen_down = !accepts_writes;
-            standing.promise = cluster.promise().map(|p| Promise {
-                term: p.term,
-                until_ms: p.until_ms,
-            });
+        let (confirmations, accepts_writes) =
+            (self.cx.config.confirmations, self.accepts_writes(now));
+        bridge::update_fence(gate, cluster, view, |fence| {
+            (fence.confirmations, fence.ended, fence.pen_down) =
+                (confirmations, ended, !accepts_writes);
         });
     }
 

@@ -6,6 +6,7 @@ mod election;
 use crate::config::Config;
 use crate::contract::backoff::Backoff;
 use crate::datadir::Unsynced;
+use crate::driver::bridge;
 use crate::driver::proposals::PROPOSE_DEADLINE;
 use crate::lock;
 use crate::peers::directory::PeerDirectory;
@@ -16,9 +17,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use synod_chain::{Chain, Wallet, urgent};
-use synod_cluster::{roster_change, seats_due};
+use synod_cluster::seats_due;
 use synod_counter::Replica;
-use synod_log::{Control, MemberKey, MembersStep, Recovery, RosterAt};
+use synod_log::{Control, MembersStep, Recovery, RosterAt};
 use synod_wire::{ChainView, Incarnation, Term, Token, Wh};
 use tokio::sync::mpsc;
 
@@ -212,36 +213,11 @@ impl BackgroundTasks {
 
     /// Writes the contract's roster to the log, if it has changed and is confirmed.
     pub fn adopt_roster(&self, view: &ChainView, is_confirmed: impl Fn(&RosterAt) -> bool) {
-        let change = self.log.read_local(|state| {
-            let logged = state.log.members.as_ref().map(|logged| {
-                let tokens = logged.members.iter().map(|m| m.token);
-                (logged.roster_hash, logged.block.number, tokens)
-            });
-            roster_change(view, logged)
-        });
-        let change = change.map(|change| RosterAt {
-            roster: change.roster,
-            block: view.block.number,
-            others: change.tokens,
-        });
-        let Some(roster_hash) = change.filter(is_confirmed).map(|change| change.roster) else {
+        let entry = self
+            .log
+            .read_local(|state| bridge::membership_entry(state.log, view, is_confirmed));
+        let Some(entry @ Control::Members { roster_hash, .. }) = entry else {
             return;
-        };
-        let members = view
-            .members
-            .iter()
-            .filter(|m| m.active)
-            .map(|m| MemberKey {
-                token: m.token,
-                incarnation: m.incarnation,
-                seated: m.seated,
-                session: m.session,
-            })
-            .collect();
-        let entry = Control::Members {
-            block: view.block,
-            roster_hash,
-            members,
         };
         let log = self.log.clone();
         self.run(&self.adopting, async move {

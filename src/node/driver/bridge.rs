@@ -1,0 +1,97 @@
+//! Translates between the election core, the contract's view and the log.
+//!
+//! The simulation compiles this file too, so it uses nothing else of this crate.
+
+use synod_cluster::{Cluster, EngineFacts, Health, Mute, roster_change};
+use synod_log::{Control, Fence, FenceState, LogState, MemberKey, Promise, Role, RosterAt, Status};
+use synod_wire::{ChainView, Member};
+
+/// Raft's state, as the election core needs it.
+pub(super) fn raft_facts(
+    raft: &Status,
+    log: &LogState,
+    view: &ChainView,
+    fail_ms: u64,
+) -> EngineFacts {
+    let leads = raft.role == Role::Leader;
+    let acknowledged = raft.quorum_ack_age_ms.is_some_and(|age| age < fail_ms);
+    EngineFacts {
+        position: raft.position,
+        appended: raft.appended,
+        committed: raft.committed,
+        applied: raft.applied,
+        born: raft.born,
+        leading: leads && acknowledged,
+        stalled: leads && !acknowledged,
+        stopped: raft.role == Role::Stopped,
+        append_age_ms: raft.append_age_ms,
+        voters: raft.electorate.clone(),
+        log_term: log.term.as_ref().map(|t| (t.term, t.leader)),
+        begun: log.term.as_ref().map(|t| (t.index, t.anchor)),
+        held_anchor: log.has_anchor(view.anchor).then_some(view.anchor),
+    }
+}
+
+/// Sets the rules by which the log accepts Raft requests. `also` makes further changes in the same atomic step.
+pub(super) fn update_fence(
+    fence: &Fence,
+    cluster: &Cluster,
+    view: &ChainView,
+    also: impl FnOnce(&mut FenceState),
+) {
+    let active = || view.members.iter().filter(|m| m.active);
+    let committed = cluster.peers().filter_map(|(token, health, _, beat)| {
+        let beat = beat.filter(|beat| !beat.muted && health != Health::Failed)?;
+        Some((token, beat.committed))
+    });
+    let voters = active().filter(|m| m.seated);
+    fence.set_voter_keys(voters.map(|m| (m.token, m.session)).collect());
+    fence.update(|state| {
+        also(state);
+        state.term = cluster.highest_term();
+        state.leader = cluster.leader();
+        state.block = view.block.number;
+        state.incarnations = active().map(|m| (m.token, m.incarnation)).collect();
+        state.seated = active().filter(|m| m.seated).map(|m| m.token).collect();
+        state.committed = committed.collect();
+        state.mute = match cluster.mute() {
+            Mute::Unmuted => synod_log::Mute::Unmuted,
+            Mute::Muted { .. } => synod_log::Mute::Muted,
+            Mute::ColdStart { .. } => synod_log::Mute::ColdStart,
+        };
+        state.accepts_loss = cluster.accepts_loss();
+        state.promise = cluster.promise().map(|p| Promise {
+            term: p.term,
+            until_ms: p.until_ms,
+        });
+    });
+}
+
+/// The entry that records the contract's membership, if that has changed and is confirmed.
+pub(super) fn membership_entry(
+    log: &LogState,
+    view: &ChainView,
+    is_confirmed: impl Fn(&RosterAt) -> bool,
+) -> Option<Control> {
+    let logged = log.members.as_ref().map(|logged| {
+        let tokens = logged.members.iter().map(|m| m.token);
+        (logged.roster_hash, logged.block.number, tokens)
+    });
+    let change = roster_change(view, logged)?;
+    let change = RosterAt {
+        roster: change.roster,
+        block: view.block.number,
+        others: change.tokens,
+    };
+    let key = |m: &Member| MemberKey {
+        token: m.token,
+        incarnation: m.incarnation,
+        seated: m.seated,
+        session: m.session,
+    };
+    is_confirmed(&change).then(|| Control::Members {
+        block: view.block,
+        roster_hash: change.roster,
+        members: view.members.iter().filter(|m| m.active).map(key).collect(),
+    })
+}
