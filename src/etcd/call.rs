@@ -17,6 +17,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use synod_kv::{Command, Kv, Response};
+use synod_log::runtime;
 use synod_log::{ProposeError, StateMachine as _};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -236,7 +237,7 @@ impl Call {
         let turn = self.scope().pools.scans.take(1).await;
         let turn = turn.ok_or(TOO_MANY_REQUESTS)?;
         let kv = log.read_local(Kv::clone);
-        let scanning = tokio::task::spawn_blocking(move || (read(&kv), turn));
+        let scanning = runtime::spawn_blocking(move || (read(&kv), turn));
         let (result, turn) = scanning.await.map_err(|_| INTERNAL)?;
         self.set_scan_turn(Some(turn));
         Ok(result)

@@ -98,6 +98,7 @@ impl AppScopes {
                 }
             }
             tokio::select! {
+                biased;
                 () = self.added.notified() => {}
                 () = wait_for_entry(&stores.shared, applied + 1), if !self.is_empty() => {}
             }

@@ -52,12 +52,13 @@ impl Etcd {
         });
         let mut health = shared.health.subscribe();
         tokio::select! {
+            biased;
             _ = health.wait_for(|health| health.is_stopping) => {}
             () = shared.monitor() => {}
-            () = shared.scope.hub.run(stores.of(None)) => {}
-            () = shared.apps.wake_watchers(stores) => {}
             () = duties::run(shared, &stores.shared) => {}
             () = duties::namespaces::run(shared, &stores.namespaces) => {}
+            () = shared.scope.hub.run(stores.of(None)) => {}
+            () = shared.apps.wake_watchers(stores) => {}
         }
     }
 

@@ -25,9 +25,9 @@ pub use voters::{Before, VoterSets};
 use crate::util::{lock, millis};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
 use synod_wire::{Hash, Incarnation, SessionPublic, Term, Token};
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 
 /// A follower passes on nothing further ahead of its own clock.
 pub const CLOCK_AHEAD_MAX_MS: u64 = 60_000;
@@ -259,14 +259,11 @@ pub struct Fence {
 impl Fence {
     /// For this token; the monotonic clock of promises starts now. Everything is refused until [`Fence::update`].
     pub fn new(token: Token) -> Self {
-        Self::since(token, Instant::now())
+        Self::since(token, Instant::now().into_std())
     }
 
     /// As [`Fence::new`], with the node's own zero: a promise's `until_ms` counts from there.
-    pub fn since(token: Token, epoch: Instant) -> Self {
-        Self {
-            token,
-            epoch,
+    pub fn since(token: Token, epoch: std::time::Instant) -> Self { Self { token, epoch: epoch.into(),
             standing: Mutex::new(FenceState::default()),
             refusals: Mutex::new(BTreeMap::new()),
             behind: Arc::new(Notify::new()),

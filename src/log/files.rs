@@ -6,6 +6,7 @@ use crate::format::snapshot::{Decoded, SnapshotError};
 use crate::format::types::log_index;
 use crate::machines::State;
 use crate::raft::{Log, Settings, Transport};
+use crate::runtime;
 use crate::snapshot::Snapshots;
 use crate::storage::disk::{FILE, Owner};
 use crate::storage::{LogStore, OpenError, told};
@@ -32,19 +33,35 @@ impl Files {
         token: Token,
         application: Application,
     ) -> Result<Self, OpenError> {
-        let opening = tokio::task::spawn_blocking(move || {
-            let owner = Owner {
-                cluster,
-                token,
-                layout: application.state.layout(),
-                highest: application.state.highest_level(),
-            };
+        let opening = runtime::spawn_blocking(move || {
+            let owner = owner(cluster, token, &application);
             crate::backup::activate(&dir, &owner)?;
             let store = || LogStore::open(&dir, &owner);
             Self::of(&dir, Snapshots::open(&dir), store, application)
         });
         let opened = opening.await;
         opened.map_err(|why| OpenError::Engine(why.to_string()))?
+    }
+
+    /// As [`Self::open`], on a simulated disk.
+    #[cfg(feature = "simulation")]
+    #[doc(hidden)]
+    pub fn simulated(
+        file: impl redb::StorageBackend,
+        folder: Arc<dyn crate::storage::folder::Folder>,
+        settings: &Settings,
+        application: Application,
+    ) -> Result<Self, OpenError> {
+        use crate::storage::{disk::Disk, space};
+        let (dir, owner) = (
+            &settings.dir,
+            owner(settings.cluster, settings.token, &application),
+        );
+        let store = || {
+            let (db, space) = space::on(file, space::CACHE_BYTES).map_err(|why| told(dir, why))?;
+            LogStore::with(|durable| Disk::on(db, space, dir.join(FILE), &owner, durable))
+        };
+        Self::of(dir, Snapshots::within(folder, dir), store, application)
     }
 
     /// Restores the snapshot, applies the entries up to the saved commit index, and starts Raft as a follower.
@@ -124,5 +141,14 @@ impl Files {
             restored,
             application,
         })
+    }
+}
+
+fn owner(cluster: ClusterId, token: Token, application: &Application) -> Owner {
+    Owner {
+        cluster,
+        token,
+        layout: application.state.layout(),
+        highest: application.state.highest_level(),
     }
 }

@@ -20,6 +20,10 @@ mod state;
 mod state_machine;
 mod util;
 
+// Public only for the crates that run in the simulation.
+#[doc(hidden)]
+pub mod runtime;
+
 // These three are public only for the tests that compare their bytes with those of each release.
 #[doc(hidden)]
 pub mod format;

@@ -32,6 +32,8 @@ mod pins;
 mod propose;
 mod reads;
 mod signer;
+#[cfg(feature = "simulation")]
+mod simulated;
 mod snapshot_signatures;
 mod status;
 #[cfg(test)]
@@ -62,6 +64,7 @@ use crate::machines::{State, View};
 use crate::merkle::leaves::NoProof;
 use crate::merkle::proof::Proof;
 use crate::merkle::roots::Difference;
+use crate::runtime;
 use crate::snapshot::Snapshots;
 use crate::state::LogState;
 use crate::storage::disk::Owner;
@@ -79,9 +82,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use synod_wire::{Address, ClusterId, Hash, Token};
 use tokio::sync::{Semaphore, watch};
+use tokio::time::Instant;
 use types::Types;
 
 /// The settings of a log.
@@ -265,8 +269,7 @@ impl Log {
     /// Proves that an entry is included under [`Log::root`]. The first proof of a process reads all leaves.
     pub async fn prove(&self, index: u64) -> Result<Proof, NoProof> {
         let ((size, root), snapshots) = (self.root(), Arc::clone(&self.0.out.snapshots));
-        let proving =
-            tokio::task::spawn_blocking(move || snapshots.leaves.prove(index, size, root));
+        let proving = runtime::spawn_blocking(move || snapshots.leaves.prove(index, size, root));
         let proven = proving.await;
         proven.unwrap_or_else(|why| Err(NoProof::Disk(why.to_string())))
     }
@@ -296,7 +299,7 @@ impl Log {
     pub fn readmit(&self, token: Token) {
         let (raft, out) = (self.0.raft.clone(), Arc::clone(&self.0.out));
         lock(&out.readmitting).push(token);
-        tokio::spawn(async move {
+        runtime::spawn(async move {
             // not the leader, or nobody that gets the log (voter or learner): there is nothing to allow
             if let Ok(Err(why)) = raft.trigger().allow_next_revert(&token.0, true).await {
                 tracing::debug!(%token, %why, "no replication to allow a revert for");
@@ -340,7 +343,7 @@ impl Log {
             self.0.out.snapshots.operations.idle().await;
             let snapshots = Arc::clone(&self.0.out.snapshots);
             // A panic there is already in the log output.
-            let _ = tokio::task::spawn_blocking(move || snapshots.archive.close()).await;
+            let _ = runtime::spawn_blocking(move || snapshots.archive.close()).await;
             self.0.out.store.close().await;
         })
     }
@@ -376,14 +379,14 @@ impl Inner {
     /// Each task ends when the log is closed or dropped.
     fn spawn_tasks(self: &Arc<Self>) {
         let weak = || Arc::downgrade(self);
-        tokio::spawn(compaction::run(weak()));
-        tokio::spawn(lease::send_heartbeats(weak(), self.out.heartbeat));
-        tokio::spawn(install::expire_partials(weak()));
-        tokio::spawn(backfill::serve(weak()));
-        tokio::spawn(cosign::collect(weak()));
-        tokio::spawn(snapshot_signatures::collect(weak()));
+        runtime::spawn(compaction::run(weak()));
+        runtime::spawn(lease::send_heartbeats(weak(), self.out.heartbeat));
+        runtime::spawn(install::expire_partials(weak()));
+        runtime::spawn(backfill::serve(weak()));
+        runtime::spawn(cosign::collect(weak()));
+        runtime::spawn(snapshot_signatures::collect(weak()));
         self.archive().started();
-        tokio::spawn(archive::maintain(weak()));
+        runtime::spawn(archive::maintain(weak()));
     }
 
     /// The highest id known to be committed, whether or not it is applied.

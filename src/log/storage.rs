@@ -15,6 +15,7 @@ use crate::format::extend;
 use crate::format::level::FeatureLevel;
 use crate::format::record::Record;
 use crate::format::types::{LogEntry, LogId, Payload, Vote, log_index};
+use crate::runtime::spawn_blocking;
 use crate::util::lock;
 use disk::{Disk, Flushed, Owner, Recovered, WriteOp};
 use latency::CommitTimer;
@@ -27,7 +28,6 @@ use std::sync::{Arc, Mutex};
 use synod_wire::Hash;
 use tail::{TAIL_LEN, Tail};
 use tokio::sync::{Semaphore, watch};
-use tokio::task::spawn_blocking;
 
 /// Bytes of entries in one answer to the replication task.
 const CHUNK_BYTES_MAX: usize = 1024 * 1024;

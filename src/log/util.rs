@@ -1,7 +1,7 @@
 //! Helpers for locks, lengths and clocks.
 
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 /// Ignores poisoning: the values behind these locks are replaced whole, never in part.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -27,6 +27,5 @@ pub fn millis(duration: Duration) -> u64 {
 
 /// The clock that entries are stamped with, in Unix milliseconds.
 pub fn wall_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    millis(since.unwrap_or_default())
+    millis(crate::runtime::system_time())
 }

@@ -41,6 +41,7 @@ pub async fn keep_alive(call: &Call, mut input: Reader, mut output: Sender) -> R
     let (mut renewals, mut has_input) = (FuturesOrdered::new(), true);
     loop {
         tokio::select! {
+            biased;
             request = input.next(), if has_input && renewals.len() < KEEP_ALIVES_MAX => match request? {
                 Some(request) => renewals.push_back(renew(call, request)),
                 None => has_input = false,

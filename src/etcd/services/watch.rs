@@ -53,17 +53,18 @@ pub async fn watch(call: &Call, mut input: Reader, output: Sender) -> Result<()>
     let mut has_input = true;
     loop {
         tokio::select! {
+            biased;
+            _ = progress.tick() => stream.notify_progress().await?,
             request = input.next(), if has_input => match request? {
                 Some(request) => stream.serve(request).await?,
                 // A client of the gateway sends its requests, and then only reads.
                 None => has_input = false,
             },
-            active = stream.subscription.next_active() => {
-                for id in active {
-                    stream.deliver(id, i64::MAX).await?;
-                }
-            }
-            _ = progress.tick() => stream.notify_progress().await?,
+            () = stream.subscription.until_active() => {}
+        }
+        // One batch follows each request, so that neither requests nor events can starve the other.
+        if let Some(id) = stream.subscription.take_next_active() {
+            stream.deliver(id, i64::MAX).await?;
         }
     }
 }

@@ -12,6 +12,7 @@ use http_body_util::StreamBody;
 use hyper::body::Frame;
 use std::convert::Infallible;
 use std::time::Duration;
+use synod_log::runtime;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tonic::Code;
@@ -54,6 +55,7 @@ impl Receiver {
         let (reply, mut message) = oneshot::channel();
         self.demand.send(reply).await.ok();
         let message = tokio::select! {
+            biased;
             message = &mut message => message.ok(),
             // A request that races with the end of the task may stay in the channel unanswered.
             () = self.demand.closed() => message.try_recv().ok(),
@@ -91,7 +93,7 @@ pub async fn stream<F: Future<Output = Result<()>> + Send + 'static>(
     produce: impl FnOnce(Sender) -> F,
 ) -> Response<Body> {
     let (ask, demand) = mpsc::channel(1);
-    let task = tokio::spawn(produce(Sender {
+    let task = runtime::spawn(produce(Sender {
         demand,
         protocol,
         stall_timeout,

@@ -6,6 +6,7 @@ use crate::pool::{Permit, Pool};
 use bytes::{BufMut as _, Bytes};
 use prost::Message;
 use serde::Serialize;
+use synod_log::runtime;
 use tonic::Code;
 
 /// A message of up to this size is not counted, so clients that do not read cannot hold up ordinary calls. An
@@ -66,7 +67,7 @@ impl Writer {
         if len <= INLINE_BYTES_MAX {
             return counted();
         }
-        let encoding = tokio::task::spawn_blocking(counted);
+        let encoding = runtime::spawn_blocking(counted);
         encoding.await.map_err(|_| INTERNAL)?
     }
 

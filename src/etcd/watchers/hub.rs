@@ -110,6 +110,7 @@ impl Hub {
             self.scan_to(log, revision).await;
             let is_occupied = !lock(&self.parking).index.is_empty();
             tokio::select! {
+                biased;
                 // The first watcher may have read an older state than the one that was just scanned.
                 () = self.occupied.notified() => {}
                 () = wait_for_entry(&log, applied + 1), if is_occupied => {}

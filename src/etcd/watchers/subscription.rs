@@ -30,6 +30,8 @@ pub struct Subscription<'a> {
     inbox: Arc<Inbox>,
     watchers: BTreeMap<i64, Watcher>,
     active: BTreeSet<i64>,
+    /// Active watchers take turns, from this id on.
+    turn: i64,
 }
 
 struct Watcher {
@@ -60,6 +62,7 @@ impl<'a> Subscription<'a> {
             inbox: Arc::default(),
             watchers: BTreeMap::new(),
             active: BTreeSet::new(),
+            turn: 0,
         }
     }
 
@@ -100,13 +103,29 @@ impl<'a> Subscription<'a> {
 
     /// Waits for active watchers, and returns them. The caller must [`Self::read`] each. It is cancel-safe.
     pub async fn next_active(&mut self) -> BTreeSet<i64> {
-        loop {
-            self.receive();
-            if !self.active.is_empty() {
-                return std::mem::take(&mut self.active);
-            }
+        self.until_active().await;
+        std::mem::take(&mut self.active)
+    }
+
+    /// Waits until a watcher is active. It is cancel-safe.
+    pub async fn until_active(&mut self) {
+        self.receive();
+        while self.active.is_empty() {
             self.inbox.notify.notified().await;
+            self.receive();
         }
+    }
+
+    /// The active watcher whose turn it is. The caller must [`Self::read`] it.
+    pub fn take_next_active(&mut self) -> Option<i64> {
+        self.receive();
+        let id = *self
+            .active
+            .range(self.turn..)
+            .next()
+            .or(self.active.first())?;
+        self.turn = id.wrapping_add(1);
+        self.active.take(&id)
     }
 
     /// Like [`Self::next_active`], but returns at once with the watchers that may be owed an event up to `revision`.

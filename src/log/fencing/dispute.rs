@@ -3,8 +3,9 @@
 
 use super::Fence;
 use crate::util::lock;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use synod_wire::Token;
+use tokio::time::Instant;
 
 /// Refusals that are further apart are no one dispute.
 const REFUSAL_LASTS: Duration = Duration::from_secs(2);

@@ -1,7 +1,6 @@
 //! The secret behind the salts in a log's Merkle leaves. A proof shows the hashes of neighbouring operations and
 //! entries, and without salts its holder could test guesses about them.
 
-use rand_core::{OsRng, RngCore};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::fmt;
@@ -16,9 +15,7 @@ pub struct SaltSecret(pub(crate) [u8; 32]);
 
 impl SaltSecret {
     pub(crate) fn random() -> Self {
-        let mut bytes = [0; 32];
-        OsRng.fill_bytes(&mut bytes);
-        Self(bytes)
+        Self(crate::runtime::random_bytes())
     }
 
     fn hash(&self, domain: u8, parts: &[&[u8]]) -> Hash {

@@ -9,6 +9,7 @@ use super::segments::{FILE_LEN_MAX, Segments};
 use super::tree::OperationTree;
 use crate::format::salt::SaltSecret;
 use crate::merkle::leaves::Leaves;
+use crate::runtime;
 use crate::storage::folder::Folder;
 use crate::util::lock;
 use std::collections::VecDeque;
@@ -105,7 +106,7 @@ impl Operations {
         unwritten.queue.push_back(Arc::new(chunk));
         if !self.is_writing.send_replace(true) {
             let store = Arc::clone(self);
-            tokio::task::spawn_blocking(move || store.write_queue());
+            runtime::spawn_blocking(move || store.write_queue());
         }
     }
 

@@ -9,6 +9,7 @@ use crate::format::snapshot::{Decoded, SnapshotHeader, SnapshotId};
 use crate::format::types::{LogEntry, Payload, log_index};
 use crate::machines::{Responses, State, View};
 use crate::merkle::roots::Roots;
+use crate::runtime::spawn_blocking;
 use crate::snapshot::Snapshots;
 use crate::snapshot::file::{Draft, SnapshotFile};
 use crate::snapshot::queue::Job;
@@ -25,7 +26,6 @@ use std::sync::{Arc, Mutex, OnceLock, RwLock};
 use synod_wire::Hash;
 use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
-use tokio::task::spawn_blocking;
 
 /// What the applier shares with the rest of the log.
 pub struct Applied {

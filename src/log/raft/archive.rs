@@ -10,11 +10,12 @@ use crate::archive::manifest::Block;
 use crate::archive::{Archive, ArchiveError, ArchiveStatus};
 use crate::fencing::Refusal;
 use crate::format::rpc::{Response, Rpc};
+use crate::runtime::spawn_blocking;
 use crate::util::{lock, to_usize};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use synod_wire::Token;
-use tokio::task::spawn_blocking;
+use tokio::time::Instant;
 use tokio::time::sleep;
 
 /// How long a reader waits for a missing block.
@@ -125,9 +126,10 @@ pub async fn maintain(log: Weak<Inner>) {
         return;
     };
     tokio::select! {
+        biased;
+        _ = closed.wait_for(|closed| *closed) => {}
         _ = write_and_check(&log) => {}
         _ = fetch_missing(&log) => {}
-        _ = closed.wait_for(|closed| *closed) => {}
     }
 }
 

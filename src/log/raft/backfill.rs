@@ -8,12 +8,13 @@ use crate::fencing::Refusal;
 use crate::format::rpc::{Response, Rpc};
 use crate::merkle::leaves::{Leaves, PIECE_LEN};
 use crate::merkle::tree::Tree;
+use crate::runtime::spawn_blocking;
 use crate::util::to_usize;
 use std::io;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use synod_wire::{Hash, Token};
-use tokio::task::spawn_blocking;
+use tokio::time::Instant;
 
 /// A piece is here within this.
 const PIECE_WITHIN: Duration = Duration::from_secs(10);
@@ -29,8 +30,9 @@ pub async fn serve(log: Weak<Inner>) {
         return;
     };
     tokio::select! {
-        () = fill(log) => {}
+        biased;
         _ = closed.wait_for(|closed| *closed) => {}
+        () = fill(log) => {}
     }
 }
 

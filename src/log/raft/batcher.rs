@@ -14,6 +14,7 @@ use crate::fencing::Refusal;
 use crate::format::level::FeatureLevel;
 use crate::format::rpc::{REQUEST_LEN_MAX, Response, Rest, Rpc, decode_exact};
 use crate::format::{encoded_len, extend};
+use crate::runtime;
 use crate::state_machine::{Message, StateMachine};
 use crate::util::lock;
 use futures_util::future::BoxFuture;
@@ -313,7 +314,7 @@ pub(crate) type StartBatcher = fn(Weak<Inner>, Address) -> Box<dyn Queue>;
 pub(crate) fn start_batcher<W: Batchable>(log: Weak<Inner>, wallet: Address) -> Box<dyn Queue> {
     let writes = Arc::new(Mutex::new(WriteQueue::new()));
     let (wake, woken) = mpsc::channel(1);
-    tokio::spawn(Batcher::<W>::new(Arc::clone(&writes), wallet).run(log, woken));
+    runtime::spawn(Batcher::<W>::new(Arc::clone(&writes), wallet).run(log, woken));
     let forwarded_bytes = Arc::new(Semaphore::new(WAITING_BYTES_MAX));
     Box::new(Inlet::<W> {
         writes,

@@ -45,6 +45,7 @@ impl Changes {
             }
         };
         tokio::select! {
+            biased;
             Ok(()) = self.events.changed() => {}
             Ok(()) = self.disk_full.changed() => {}
             () = server => {}

@@ -9,7 +9,8 @@ use crate::snapshot::SnapshotIndexes;
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use std::sync::Weak;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 use tokio::time::{sleep, timeout};
 
 /// The pause after each step, in which Raft appends.

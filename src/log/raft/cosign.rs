@@ -7,6 +7,7 @@ use super::{Inner, Log};
 use crate::format::rpc::{Cosignature, Response, Rpc};
 use crate::operations::error::OperationError;
 use crate::operations::recorder::OperationId;
+use crate::runtime;
 use crate::util::lock;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -153,7 +154,7 @@ impl Log {
             }
             let log = Arc::clone(&self.0);
             // The result is cached even if the caller has left.
-            let round = tokio::spawn(async move {
+            let round = runtime::spawn(async move {
                 let noted = log.round(true).await.map(Arc::new).map_err(unavailable);
                 *cache = Some((Instant::now(), noted.clone()));
                 noted
@@ -202,8 +203,9 @@ pub async fn collect(log: Weak<Inner>) {
         }
     };
     tokio::select! {
-        () = serve => {}
+        biased;
         _ = closed.wait_for(|closed| *closed) => {}
+        () = serve => {}
     }
 }
 
@@ -301,7 +303,7 @@ impl Inner {
         let permit = permits.acquire_owned().await;
         let out = Arc::clone(&self.out);
         // The permit lasts until the voter has answered, even if the round ends first.
-        let calling = tokio::spawn(async move {
+        let calling = runtime::spawn(async move {
             let _permit = permit;
             let term = out.fence.read(|state| (state.term, state.block));
             let (rpc, deadline) = (Rpc::Sign { size, as_note }, out.peers.timeout(to.0));

@@ -11,8 +11,8 @@ use futures_util::future::BoxFuture;
 use openraft::errors::{InitializeError, RaftError};
 use openraft::raft::{AppendEntriesResponse, VoteRequest};
 use std::collections::BTreeSet;
-use std::time::Instant;
 use synod_wire::{Term, Token};
+use tokio::time::Instant;
 
 /// Token ids start at 1.
 const NOBODY: u64 = 0;

@@ -20,9 +20,9 @@ use futures_util::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Instant;
 use synod_wire::{Hash, Token, TraceContext};
 use tokio::sync::{MutexGuard, oneshot};
+use tokio::time::Instant;
 
 /// The newest append that has passed its checks.
 pub struct Appending {

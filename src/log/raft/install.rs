@@ -11,6 +11,8 @@ use crate::fencing::{FenceState, Refusal};
 use crate::format::rpc::{Chunk, RESUME, Response, Rpc};
 use crate::format::snapshot::{SnapshotError, SnapshotId};
 use crate::format::types::{Vote, log_index};
+use crate::runtime;
+use crate::runtime::spawn_blocking;
 use crate::snapshot::Snapshots;
 use crate::snapshot::file::Partial;
 use crate::util::lock;
@@ -20,9 +22,9 @@ use openraft::Snapshot;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use synod_wire::{Hash, Token};
-use tokio::task::spawn_blocking;
+use tokio::time::Instant;
 
 /// No file can be longer. The real limit is the free disk space.
 const LEN_MAX: u64 = i64::MAX as u64;
@@ -85,7 +87,7 @@ impl Inner {
         let mut incoming = Arc::clone(&self.incoming).lock_owned().await;
         let log = Arc::clone(self);
         // The work goes on if the link breaks or the sender's deadline passes.
-        let serving = tokio::spawn(async move {
+        let serving = runtime::spawn(async move {
             if *log.closed.borrow() {
                 return Err(refuse_stopped("the log is closed"));
             }

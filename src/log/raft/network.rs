@@ -34,8 +34,9 @@ use openraft::{EmptyNode, OptionalSend, StorageError};
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use synod_wire::{Hash, Term, Token};
+use tokio::time::Instant;
 
 /// A peer that refused or did not answer is asked again after this.
 const BACKOFF: Duration = Duration::from_millis(50);
@@ -449,6 +450,7 @@ impl RaftNetworkV2<Types> for Connection {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let sent = tokio::select! {
+            biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),
             sent = self.send_snapshot(vote.into(), snapshot.snapshot.file) => sent,
         };

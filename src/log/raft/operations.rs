@@ -4,10 +4,10 @@ use super::Log;
 use crate::operations::error::OperationError;
 use crate::operations::recorder::OperationId;
 use crate::operations::store::{Operations, Trusted};
+use crate::runtime::spawn_blocking;
 use std::sync::Arc;
 use std::time::Duration;
 use synod_proof::{Inclusion, Operation, Series};
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 /// How long a reader waits for its turn and for the disk.

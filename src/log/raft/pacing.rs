@@ -1,7 +1,8 @@
 //! Sizes bulk transfers by the delay that they cause. At most one chunk's bytes are in flight, and heartbeats queue
 //! behind them, so a chunk should occupy the link only briefly.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// 66 ms at 1 Mbit/s.
 const CHUNK_LEN_MIN: usize = 8 << 10;

@@ -6,13 +6,13 @@ use crate::machines::Fork;
 use crate::merkle::leaves::NoProof;
 use crate::merkle::proof::Proof;
 use crate::merkle::tree::{Tree, above};
+use crate::runtime::spawn_blocking;
 use crate::storage::LogStore;
 use crate::util::lock;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use synod_wire::Hash;
 use tokio::runtime::Handle;
-use tokio::task::spawn_blocking;
 
 impl Log {
     /// The root over the first `size` entries.

@@ -4,7 +4,8 @@ use crate::util::lock;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Time for a peer to handle a request, including its fsync.
 const HANDLING: Duration = Duration::from_secs(2);

@@ -4,7 +4,8 @@
 use crate::util::lock;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// A pin ends this long after the member last answered a chunk.
 const SILENCE_MAX: Duration = Duration::from_secs(60);

@@ -120,6 +120,7 @@ impl Inner {
             false => Rpc::ReadTraced(traced),
         };
         let answer = tokio::select! {
+            biased;
             answer = self.out.call_leader(rpc, deadline) => answer.map_err(|why| unavailable(why.into_reason()))?,
             // The reads that wait behind this one can then ask the next leader.
             () = self.leader_lost() => return Err(unavailable("the leader stopped responding")),

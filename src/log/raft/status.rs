@@ -8,8 +8,9 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{Instant as _, ServerState};
 use std::collections::BTreeSet;
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use synod_wire::{LogPosition, Token};
+use tokio::time::Instant;
 
 /// What Raft is at the moment. It says nothing about the office: the contract and the log do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

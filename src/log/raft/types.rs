@@ -10,6 +10,11 @@ use openraft::alias::EntryPayloadOf;
 use openraft::raft::{self, AppendEntriesRequest, AppendEntriesResponse};
 use openraft::vote::leader_id_std::{CommittedLeaderId, LeaderId};
 
+#[cfg(feature = "simulation")]
+type Runtime = super::simulated::Runtime;
+#[cfg(not(feature = "simulation"))]
+type Runtime = openraft::impls::TokioRuntime;
+
 openraft::declare_raft_types!(
     /// Node ids are the contract's tokens. A term has one leader (`leader_id_std`).
     pub Types:
@@ -19,6 +24,7 @@ openraft::declare_raft_types!(
         Node = openraft::EmptyNode,
         Term = u64,
         LeaderId = LeaderId<u64, u64>,
+        AsyncRuntime = Runtime,
 );
 
 /// Never leaves the process.

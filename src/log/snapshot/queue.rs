@@ -5,6 +5,7 @@
 //! Each snapshot therefore has a rank that is the same on every node, and the highest-ranked of the replaced writes is
 //! kept too. Ranks follow the marks of a ruler: however slow the nodes are, some rank is rare enough that all write it.
 
+use crate::runtime;
 use crate::util::lock;
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -92,9 +93,8 @@ impl Queue {
             return drop_in_background(waiting.push(job));
         }
         let shared = Arc::clone(&self.waiting);
-        let thread = std::thread::Builder::new().name("snapshot-writer".to_owned());
-        match thread.spawn(move || work(job, &shared)) {
-            Ok(_) => waiting.is_running = true,
+        match runtime::spawn_background("snapshot-writer", move || work(job, &shared)) {
+            Ok(()) => waiting.is_running = true,
             Err(why) => tracing::warn!(%why, "cannot start a thread; skipping a snapshot"),
         }
     }
@@ -110,14 +110,11 @@ impl Queue {
 /// A view may be the last owner of a large state, which takes long to free.
 fn drop_in_background(job: Option<Job>) {
     if let Some(job) = job {
-        tokio::task::spawn_blocking(move || drop(job));
+        runtime::spawn_blocking(move || drop(job));
     }
 }
 
 fn work(first: Job, waiting: &Mutex<Waiting>) {
-    // Linux keeps a nice value for each thread. Without it, the write merely competes with requests.
-    #[cfg(target_os = "linux")]
-    let _ = rustix::process::nice(5);
     let mut next = Some(first);
     while let Some(job) = next {
         if catch_unwind(AssertUnwindSafe(job.run)).is_err() {

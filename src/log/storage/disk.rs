@@ -22,9 +22,10 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use synod_wire::{ClusterId, Hash, Token};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 use writer::{Noted, Thread, Writer};
 
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
@@ -149,6 +150,7 @@ impl Disk {
             durable: Box::new(durable),
             levels: found.levels.clone(),
             layout: owner.layout.clone(),
+            broken: None,
         };
         let writer = writer.spawn(queue).map_err(|e| OpenError::Disk {
             path,
@@ -171,7 +173,11 @@ impl Disk {
         let mut order = (operation, done);
         loop {
             order = match self.orders.try_send(order) {
-                Ok(()) => return Ok(()),
+                Ok(()) => {
+                    #[cfg(feature = "simulation")]
+                    self._writer.queued.notify_one();
+                    return Ok(());
+                }
                 Err(TrySendError::Full(order)) => order,
                 Err(TrySendError::Disconnected(_)) => return Err(stopped()),
             };

@@ -3,7 +3,8 @@
 
 use crate::util::lock;
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Running totals of the timed entries. The difference of two readings gives the mean latency between them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -18,7 +18,7 @@ mod tests;
 /// Between two tries.
 const AGAIN: Duration = Duration::from_millis(250);
 /// Of the file, in memory; half of it at most waits to be written. The newest entries are in memory anyway (`Store`).
-const CACHE_BYTES: usize = 1 << 20;
+pub(crate) const CACHE_BYTES: usize = 1 << 20;
 
 /// These bytes of the file only pad redb's header to a page, and hold the journal. redb is not allowed to write them.
 pub(crate) const PADDING: Range<u64> = 480..4_096;

@@ -4,7 +4,7 @@ use futures_util::FutureExt;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use synod_cluster::{Cluster, Link};
-use synod_counter::Replica;
+use synod_log::{Log, runtime};
 use synod_wire::Token;
 use tokio::task::JoinHandle;
 
@@ -20,7 +20,7 @@ pub(crate) struct Probes {
 }
 
 impl Probes {
-    pub(crate) fn poll(&mut self, now_ms: u64, cluster: &mut Cluster, log: &Replica) {
+    pub(crate) fn poll(&mut self, now_ms: u64, cluster: &mut Cluster, log: &Log) {
         self.running.retain(|token, probe| {
             let Some(answered) = probe.now_or_never() else {
                 return true;
@@ -39,7 +39,7 @@ impl Probes {
             self.due_ms = now_ms + PROBE_EVERY_MS;
             self.running.entry(token).or_insert_with(|| {
                 let log = log.clone();
-                tokio::spawn(async move { log.reaches(token, PROBE_DEADLINE).await })
+                runtime::spawn(async move { log.reaches(token, PROBE_DEADLINE).await })
             });
         }
     }

@@ -13,6 +13,7 @@ use synod_kv::{
     Compare, CompareResult, CompareTarget, DeleteRequest, KeyRange, KeyValue, Op, OpResponse,
     PutRequest, RangeRequest, SortOrder, SortTarget, Txn, TxnResponse, WatchCursor,
 };
+use synod_log::runtime;
 use tonic::Code;
 
 /// The time to live of the lease that a request without one gets, as in etcd.
@@ -113,7 +114,7 @@ pub async fn acquire(
     call.until_interrupted(async {
         // A task finishes the write even if the client leaves meanwhile. Its result then removes the key again.
         let joining = join(call.detached(), place, prefix.clone(), lease, value);
-        let (mut waiter, head_at) = tokio::spawn(joining).await.map_err(|_| INTERNAL)??;
+        let (mut waiter, head_at) = runtime::spawn(joining).await.map_err(|_| INTERNAL)??;
         let revision = match head_at {
             Some(revision) => revision,
             None => wait_for_turn(call, &prefix, &waiter.own).await?,
@@ -187,7 +188,7 @@ async fn wait_for_turn(call: &Call, prefix: &KeyRange, own: &KeyValue) -> Result
 
 impl Drop for Waiter {
     fn drop(&mut self) {
-        let (Some((call, place)), Ok(runtime)) =
+        let (Some((call, place)), Ok(_)) =
             (self.cleanup.take(), tokio::runtime::Handle::try_current())
         else {
             return;
@@ -197,7 +198,7 @@ impl Drop for Waiter {
         let unchanged = Compare::new(key.clone(), CompareResult::Equal, target);
         let delete = Op::Delete(DeleteRequest::new(key, false));
         let txn = Txn::new(vec![unchanged], vec![delete], vec![]);
-        runtime.spawn(async move {
+        runtime::spawn(async move {
             if let Err(Error { message, .. }) = persist(|| write_txn(&call, txn.clone())).await {
                 tracing::warn!(why = %message, "cannot remove an abandoned lock key; it ends with its lease");
             }

@@ -18,8 +18,9 @@ use crate::util::lock;
 use futures_util::stream::{BoxStream, FuturesUnordered, StreamExt};
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use synod_wire::Token;
+use tokio::time::Instant;
 use tokio::time::{Sleep, sleep};
 
 /// Appends to one peer that wait for their reply. A link carries 256 requests.

@@ -6,13 +6,14 @@ use super::{CallError, Connection};
 use crate::format::rpc::{Chunk, RESUME, Response, Rpc};
 use crate::format::stream::Decoder;
 use crate::format::types::Vote;
+use crate::runtime::spawn_blocking;
 use crate::snapshot::file::SnapshotFile;
 use crate::util::lock;
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use synod_wire::Token;
-use tokio::task::spawn_blocking;
+use tokio::time::Instant;
 
 /// The first pause after a failure. It doubles each time.
 const RETRY_MIN: Duration = Duration::from_millis(25);

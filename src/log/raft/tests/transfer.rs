@@ -12,7 +12,8 @@ use futures_util::future::BoxFuture;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 use synod_wire::Token;
 use tempfile::TempDir;
 

@@ -14,7 +14,8 @@ use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Orders in one transaction.
 const BATCH_LEN_MAX: usize = 512;
@@ -35,6 +36,8 @@ pub struct Writer {
     pub levels: StoredLevels,
     /// As [`crate::State::layout`].
     pub layout: String,
+    /// Why a write has failed. Nothing is written after that.
+    pub broken: Option<String>,
 }
 
 /// The commit index in the file, and since when it stands there.
@@ -55,67 +58,111 @@ impl Noted {
 }
 
 /// The writer's thread. Whoever drops this waits for its end: until then it holds the lock on the file.
-pub struct Thread(Option<JoinHandle<()>>);
+#[derive(Default)]
+pub struct Thread {
+    handle: Option<JoinHandle<()>>,
+    /// Wakes the task that replaces the thread in a simulation.
+    #[cfg(feature = "simulation")]
+    pub queued: Arc<tokio::sync::Notify>,
+}
+
+type Order = (WriteOp, Flushed);
 
 impl Drop for Thread {
     fn drop(&mut self) {
         // a panic of the writer is on stderr, and its orders were answered by being dropped
-        let _ = self.0.take().map(JoinHandle::join);
+        let _ = self.handle.take().map(JoinHandle::join);
     }
 }
 
 impl Writer {
     /// Runs until it is told to close, or nobody can give orders any more.
-    pub fn spawn(self, queue: Receiver<(WriteOp, Flushed)>) -> io::Result<Thread> {
-        let thread = std::thread::Builder::new().name("log-writer".to_owned());
-        Ok(Thread(Some(thread.spawn(move || self.run(&queue))?)))
+    pub fn spawn(self, queue: Receiver<Order>) -> io::Result<Thread> {
+        let mut thread = Thread::default();
+        #[cfg(feature = "simulation")]
+        if let Some(host) = crate::runtime::simulated::host() {
+            let running = self.simulate(queue, Arc::clone(&thread.queued));
+            host.spawn(Box::pin(futures_util::FutureExt::map(running, drop)));
+            return Ok(thread);
+        }
+        let builder = std::thread::Builder::new().name("log-writer".to_owned());
+        thread.handle = Some(builder.spawn(move || _ = self.run(&queue))?);
+        Ok(thread)
     }
 
-    fn run(mut self, queue: &Receiver<(WriteOp, Flushed)>) {
-        let mut broken: Option<String> = None;
+    fn run(mut self, queue: &Receiver<Order>) -> Option<()> {
         loop {
             let first = match queue.recv_timeout(IDLE) {
                 Ok(order) => Some(order),
                 Err(RecvTimeoutError::Timeout) => None,
-                Err(RecvTimeoutError::Disconnected) => return,
+                Err(RecvTimeoutError::Disconnected) => return None,
             };
-            let at_rest = first.is_none();
-            let (mut batch, mut waiting, mut closing) = (Vec::new(), Vec::new(), None);
-            let queued = queue.try_iter().take(BATCH_LEN_MAX);
-            for (operation, done) in first.into_iter().chain(queued) {
-                if matches!(operation, WriteOp::Close) {
-                    closing = Some(done);
-                } else {
-                    batch.push(operation);
-                    waiting.push(done);
-                }
+            self = self.step(
+                first
+                    .into_iter()
+                    .chain(queue.try_iter().take(BATCH_LEN_MAX))
+                    .collect(),
+            )?;
+        }
+    }
+
+    /// As [`Self::run`], in virtual time. A power loss during the disk's latency loses the batch.
+    #[cfg(feature = "simulation")]
+    async fn simulate(
+        mut self,
+        queue: Receiver<Order>,
+        queued: Arc<tokio::sync::Notify>,
+    ) -> Option<()> {
+        loop {
+            let orders: Vec<_> = queue.try_iter().take(BATCH_LEN_MAX).collect();
+            if !orders.is_empty() {
+                let latency = crate::runtime::simulated::host()?.disk_latency();
+                tokio::time::sleep(latency).await;
+            } else if tokio::time::timeout(IDLE, queued.notified()).await.is_ok() {
+                continue;
             }
-            let at_rest = at_rest || closing.is_some();
-            let committed = *lock(&self.committed);
-            let committed = self.noted.due(committed, &batch, at_rest);
-            // After a shutdown, the checksums of the tables cover even the last entry.
-            let drain = closing.is_some() && !self.journal.is_empty();
-            let flush = !batch.is_empty() || committed.is_some() || drain;
-            if flush
-                && broken.is_none()
-                && let Err(why) = self.write(&batch, committed, closing.is_some())
-            {
-                tracing::error!(%why, "cannot write the log; this node has stopped replicating. Restart it with a working disk");
-                broken = Some(why.to_string());
-            }
-            if flush && broken.is_none() {
-                (self.durable)(self.last);
-            }
-            for done in waiting {
-                let why = broken.as_deref();
-                done(why.map_or(Ok(()), |why| Err(io::Error::other(why))));
-            }
-            if let Some(done) = closing {
-                drop(self);
-                done(Ok(()));
-                return;
+            self = self.step(orders)?;
+        }
+    }
+
+    /// Stores the orders with one sync, and completes them. Returns `None` once the file is closed.
+    fn step(mut self, orders: Vec<Order>) -> Option<Self> {
+        let at_rest = orders.is_empty();
+        let (mut batch, mut waiting, mut closing) = (Vec::new(), Vec::new(), None);
+        for (operation, done) in orders {
+            if matches!(operation, WriteOp::Close) {
+                closing = Some(done);
+            } else {
+                batch.push(operation);
+                waiting.push(done);
             }
         }
+        let at_rest = at_rest || closing.is_some();
+        let committed = *lock(&self.committed);
+        let committed = self.noted.due(committed, &batch, at_rest);
+        // After a shutdown, the checksums of the tables cover even the last entry.
+        let drain = closing.is_some() && !self.journal.is_empty();
+        let flush = !batch.is_empty() || committed.is_some() || drain;
+        if flush
+            && self.broken.is_none()
+            && let Err(why) = self.write(&batch, committed, closing.is_some())
+        {
+            tracing::error!(%why, "cannot write the log; this node has stopped replicating. Restart it with a working disk");
+            self.broken = Some(why.to_string());
+        }
+        if flush && self.broken.is_none() {
+            (self.durable)(self.last);
+        }
+        for done in waiting {
+            let why = self.broken.as_deref();
+            done(why.map_or(Ok(()), |why| Err(io::Error::other(why))));
+        }
+        if let Some(done) = closing {
+            drop(self);
+            done(Ok(()));
+            return None;
+        }
+        Some(self)
     }
 
     /// One fsync.
@@ -238,8 +285,9 @@ fn note(
 mod tests {
     use super::{IDLE, Noted, WriteOp};
     use crate::format::types::LogId;
-    use std::time::{Duration, Instant};
+    use std::time::Duration;
     use synod_wire::Hash;
+    use tokio::time::Instant;
 
     fn id(index: u64) -> LogId {
         LogId { term: 1, index }
