@@ -263,7 +263,10 @@ impl Fence {
     }
 
     /// As [`Fence::new`], with the node's own zero: a promise's `until_ms` counts from there.
-    pub fn since(token: Token, epoch: std::time::Instant) -> Self { Self { token, epoch: epoch.into(),
+    pub fn since(token: Token, epoch: std::time::Instant) -> Self {
+        Self {
+            token,
+            epoch: epoch.into(),
             standing: Mutex::new(FenceState::default()),
             refusals: Mutex::new(BTreeMap::new()),
             behind: Arc::new(Notify::new()),

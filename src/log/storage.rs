@@ -276,6 +276,11 @@ impl LogStore {
         decode(records)
     }
 
+    /// The first of these entries, up to a bounded size. It blocks on the disk.
+    pub(crate) fn read_some(&self, indexes: Range<u64>) -> io::Result<Vec<LogEntry>> {
+        decode(self.records(indexes.start, indexes.end, CHUNK_BYTES_MAX)?)
+    }
+
     pub async fn save_vote(&self, vote: Vote) -> io::Result<()> {
         self.0.disk.write(WriteOp::Vote(vote)).await?;
         lock(&self.0.shared).vote = Some(vote);

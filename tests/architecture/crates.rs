@@ -72,6 +72,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("base2histogram", &[]),
     ("simulator", &["input"]),
     ("devchain", &[]),
+    ("simulation", &["etcd", "log"]),
 ];
 
 /// Told what happened, answer what to do.

@@ -12,7 +12,6 @@ use crate::util::lock;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use synod_wire::Hash;
-use tokio::runtime::Handle;
 
 impl Log {
     /// The root over the first `size` entries.
@@ -22,14 +21,14 @@ impl Log {
     /// state, which is expensive, and the root holds only as long as they are not truncated.
     pub fn root_at(&self, size: u64) -> BoxFuture<'static, Result<Hash, NoProof>> {
         let out = Arc::clone(&self.0.out);
-        let (log, runtime) = (self.clone(), Handle::current());
+        let log = self.clone();
         let compute = move || {
             let (applied, root, fork) = log.with_state(|state| {
                 let fork = (state.log.applied_index < size).then(|| state.fork());
                 (state.log.applied_index, state.log.tree.root(), fork)
             });
             if let Some(fork) = fork {
-                return replay(&runtime, &out.store, fork, size);
+                return replay(&out.store, fork, size);
             }
             let recent = lock(&out.applied.roots).at(size);
             match recent.or((size == applied).then_some(root)) {
@@ -50,11 +49,11 @@ fn failed(why: impl ToString) -> NoProof {
 }
 
 /// Blocks the thread.
-fn replay(runtime: &Handle, store: &LogStore, fork: Fork, size: u64) -> Result<Hash, NoProof> {
+fn replay(store: &LogStore, fork: Fork, size: u64) -> Result<Hash, NoProof> {
     let mut state = fork().map_err(failed)?;
     while state.log.applied_index < size {
         let applied = state.log.applied_index;
-        let entries = runtime.block_on(store.first_entries(applied..size));
+        let entries = store.read_some(applied..size);
         let entries = entries.map_err(failed)?;
         // The log is too short, or was compacted meanwhile.
         if entries

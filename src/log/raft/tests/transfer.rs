@@ -13,9 +13,9 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::time::Instant;
 use synod_wire::Token;
 use tempfile::TempDir;
+use tokio::time::Instant;
 
 const NEW: u64 = 4;
 /// Notes of 60 KB: a snapshot of 4.8 MB.

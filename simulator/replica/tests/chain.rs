@@ -1,0 +1,61 @@
+//! The chain: the membership contract's model, the anchor, and the time that a transaction takes.
+
+use crate::contract::Contract;
+use crate::scheduler::{now_ms, random, sleep_ms};
+use std::cell::{Cell, RefCell, RefMut};
+use synod_wire::{ChainView, Hash, Term};
+
+pub struct Chain {
+    contract: RefCell<Contract>,
+    block_ms: u64,
+    pub anchor: Cell<Option<Anchored>>,
+    /// It still answers, but makes no blocks.
+    pub is_halted: Cell<bool>,
+    pub reorganisations: Cell<u64>,
+    /// The last election that can be taken back.
+    pub revertible: Cell<Option<Term>>,
+}
+
+#[derive(Clone, Copy)]
+pub struct Anchored {
+    pub size: u64,
+    pub root: Hash,
+    pub mined_in: Term,
+}
+
+impl Chain {
+    pub fn new(founders: u64, block_ms: u64) -> Self {
+        Self {
+            contract: Contract::new(founders).into(),
+            block_ms,
+            anchor: None.into(),
+            is_halted: false.into(),
+            reorganisations: 0.into(),
+            revertible: None.into(),
+        }
+    }
+
+    pub fn view(&self) -> ChainView {
+        match self.is_halted.get() {
+            true => self.contract.borrow().view.clone(),
+            false => self.contract.borrow_mut().read(now_ms()),
+        }
+    }
+
+    /// Waits for the next block, in which the caller may change the contract.
+    pub async fn mine(&self) -> RefMut<'_, Contract> {
+        sleep_ms(random(1..=self.block_ms)).await;
+        while self.is_halted.get() {
+            sleep_ms(self.block_ms).await;
+        }
+        self.contract.borrow_mut()
+    }
+
+    /// Removes the election of the current term, if there was one.
+    pub fn reorganise(&self) {
+        if self.revertible.take() == Some(self.view().term) {
+            self.contract.borrow_mut().take_back_election(now_ms());
+        }
+        self.reorganisations.update(|count| count + 1);
+    }
+}

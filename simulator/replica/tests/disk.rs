@@ -1,0 +1,179 @@
+//! A disk in memory. A power loss keeps what was synced, and a random part of the rest.
+
+use crate::scheduler::chance;
+use std::collections::BTreeMap;
+use std::io::{self, Cursor, Read};
+use std::sync::{Arc, Mutex};
+use synod_log::storage::folder::{Folder, Page};
+
+#[derive(Default)]
+pub struct Disk {
+    names: Mutex<BTreeMap<String, File>>,
+    synced_names: Mutex<BTreeMap<String, File>>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct File(Arc<Mutex<Content>>);
+
+#[derive(Debug, Default)]
+struct Content {
+    current: Vec<u8>,
+    synced: Vec<u8>,
+    unsynced: Vec<Change>,
+}
+
+#[derive(Debug)]
+enum Change {
+    Write(usize, Vec<u8>),
+    Resize(usize),
+}
+
+impl Change {
+    fn apply(&self, file: &mut Vec<u8>) {
+        // `Vec::resize` is slow in an unoptimised build.
+        let mut grow = |len: usize| file.append(&mut vec![0; len.saturating_sub(file.len())]);
+        match self {
+            Self::Resize(len) => {
+                grow(*len);
+                file.truncate(*len);
+            }
+            Self::Write(at, bytes) => {
+                grow(at + bytes.len());
+                file[*at..][..bytes.len()].copy_from_slice(bytes);
+            }
+        }
+    }
+}
+
+impl Disk {
+    pub fn file(&self, name: &str) -> File {
+        self.names
+            .lock()
+            .unwrap()
+            .entry(name.to_owned())
+            .or_default()
+            .clone()
+    }
+
+    /// A separate disk, with what this one would hold if the power failed now.
+    pub fn image(&self) -> Arc<Self> {
+        let names = if chance(50) {
+            &self.names
+        } else {
+            &self.synced_names
+        };
+        let mut names = names.lock().unwrap().clone();
+        names.values_mut().for_each(|file| *file = file.image());
+        Arc::new(Self {
+            names: names.clone().into(),
+            synced_names: names.into(),
+        })
+    }
+}
+
+impl File {
+    fn image(&self) -> Self {
+        let content = self.0.lock().unwrap();
+        let mut synced = content.synced.clone();
+        for change in content.unsynced.iter().filter(|_| chance(50)) {
+            change.apply(&mut synced);
+        }
+        let (current, unsynced) = (synced.clone(), Vec::new());
+        Self(Arc::new(Mutex::new(Content {
+            current,
+            synced,
+            unsynced,
+        })))
+    }
+
+    fn change(&self, change: Change) -> io::Result<()> {
+        let mut content = self.0.lock().unwrap();
+        change.apply(&mut content.current);
+        content.unsynced.push(change);
+        Ok(())
+    }
+}
+
+impl Folder for Disk {
+    fn read(&self, name: &str, from: u64) -> io::Result<Option<Box<dyn Read>>> {
+        Ok(self.names.lock().unwrap().get(name).map(|file| {
+            let mut reader = Cursor::new(file.0.lock().unwrap().current.clone());
+            reader.set_position(from);
+            Box::new(reader) as Box<dyn Read>
+        }))
+    }
+
+    fn open(&self, name: &str) -> io::Result<Box<dyn Page>> {
+        Ok(Box::new(self.file(name)))
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        let mut names = self.names.lock().unwrap();
+        let file = names.remove(from).ok_or(io::ErrorKind::NotFound)?;
+        names.insert(to.to_owned(), file);
+        Ok(())
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.names.lock().unwrap().remove(name);
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        *self.synced_names.lock().unwrap() = self.names.lock().unwrap().clone();
+        Ok(())
+    }
+}
+
+impl Page for File {
+    fn size(&self) -> io::Result<u64> {
+        Ok(self.0.lock().unwrap().current.len() as u64)
+    }
+
+    fn get(&self, at: u64, bytes: &mut [u8]) -> io::Result<()> {
+        let content = self.0.lock().unwrap();
+        content
+            .current
+            .get(at as usize..)
+            .unwrap_or_default()
+            .read_exact(bytes)
+    }
+
+    fn clear(&self) -> io::Result<()> {
+        self.change(Change::Resize(0))
+    }
+
+    fn put(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
+        self.change(Change::Write(at as usize, bytes.to_vec()))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        let Content {
+            synced, unsynced, ..
+        } = &mut *self.0.lock().unwrap();
+        unsynced.drain(..).for_each(|change| change.apply(synced));
+        Ok(())
+    }
+}
+
+impl redb::StorageBackend for File {
+    fn len(&self) -> io::Result<u64> {
+        self.size()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.get(offset, out)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.change(Change::Resize(len as usize))
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.sync()
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.put(offset, data)
+    }
+}

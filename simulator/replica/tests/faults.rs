@@ -1,0 +1,111 @@
+//! The faults of random runs. Each ends by itself, and together they stay within the fault model of SECURITY.md.
+
+use crate::scheduler::{chance, pick, random, sleep_ms};
+use crate::world::World;
+use synod_wire::Token;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    Loss,
+    Delay,
+    Partition,
+    OneWayCut,
+    Pause,
+    Hiccups,
+    SlowDisk,
+    ClockStep,
+    HaltedChain,
+    Reorganisation,
+    PowerLoss,
+    Blackout,
+    StaleDisk,
+    ClonedDisk,
+}
+
+use Fault::*;
+
+/// One of these can overlap with one of [`RESTARTS`].
+pub const DISTURBANCES: [Fault; 10] = [
+    Loss,
+    Delay,
+    Partition,
+    OneWayCut,
+    Pause,
+    Hiccups,
+    SlowDisk,
+    ClockStep,
+    HaltedChain,
+    Reorganisation,
+];
+pub const RESTARTS: [Fault; 4] = [PowerLoss, Blackout, StaleDisk, ClonedDisk];
+
+impl Fault {
+    pub async fn inject(self, world: &World) {
+        let any = || pick(&world.tokens());
+        let (victim, ms) = (
+            if chance(50) { world.leader() } else { any() },
+            random(200..=12_000),
+        );
+        let (network, process) = (&world.network, world.process(victim));
+        tracing::info!("{self:?} for {ms} ms, at node {victim}");
+        match self {
+            Loss => set_for(&network.loss_percent, random(1..=30), ms).await,
+            Delay => set_for(&network.delay_ms, random(10..=200), ms).await,
+            SlowDisk => set_for(&process.disk_latency_ms, random(20..=1_000), ms).await,
+            HaltedChain => set_for(&world.chain.is_halted, true, ms).await,
+            ClockStep => set_for(&process.clock_offset_ms, 0, ms).await,
+            Partition | OneWayCut => {
+                network.isolate(&[victim, any()]);
+                network
+                    .cuts
+                    .borrow_mut()
+                    .retain(|_| self == Partition || chance(50));
+                sleep_ms(ms).await;
+                network.heal();
+            }
+            Pause => process.pause(ms).await,
+            Hiccups => {
+                for _ in 0..4 {
+                    process.pause(random(500..=2_000)).await;
+                    sleep_ms(ms / 3).await;
+                }
+            }
+            Reorganisation => world.chain.reorganise(),
+            PowerLoss => power_cycle(world, &[victim], ms).await,
+            Blackout => power_cycle(world, &world.tokens(), ms / 4).await,
+            StaleDisk | ClonedDisk => {
+                let copy = world.copy_disk(victim);
+                sleep_ms(ms).await;
+                world
+                    .until("the node has registered", async || {
+                        world.replica(victim).is_some()
+                    })
+                    .await;
+                if self == StaleDisk {
+                    world.power_off(victim);
+                }
+                world.start(victim, copy);
+                // A second stale disk would exceed the rollback tolerance.
+                world
+                    .until("the stale node has caught up", async || {
+                        world.has_caught_up(victim)
+                    })
+                    .await;
+            }
+        }
+    }
+}
+
+async fn set_for<T>(setting: &std::cell::Cell<T>, value: T, ms: u64) {
+    let before = setting.replace(value);
+    sleep_ms(ms).await;
+    setting.set(before);
+}
+
+pub async fn power_cycle(world: &World, tokens: &[Token], off_ms: u64) {
+    let disks = Vec::from_iter(tokens.iter().map(|token| (*token, world.power_off(*token))));
+    sleep_ms(off_ms).await;
+    for (token, disk) in disks {
+        world.start(token, disk);
+    }
+}

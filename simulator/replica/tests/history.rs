@@ -1,0 +1,191 @@
+//! The one history that all replicas and all responses have to agree with.
+//!
+//! Every response names its revision, so the order of operations need not be searched for. They are linearizable if
+//! each result matches the history at its revision, and if no operation has a lower revision than one that had
+//! finished before it began.
+
+use crate::replica::Replica;
+use crate::scheduler::{self, now_ms};
+use crate::world::world;
+use bytes::Bytes;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::rc::Rc;
+use std::time::Duration;
+use synod_etcd::pb::KeyValue;
+use synod_kv::{KeyRange, WatchCursor, WatchEvent};
+
+/// A longer time without a commit counts as an outage.
+const OUTAGE_MS: u64 = 700;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Property {
+    /// All replicas, before and after restarts, apply the same change at each revision.
+    Agreement,
+    /// A disk opens after a power loss.
+    Durability,
+    Linearizability,
+    /// A watcher gets every event once and in order, or is told that it is compacted.
+    Watches,
+    /// A lease lasts for its TTL after each acknowledged renewal, and for as long as its holder tries to renew it.
+    LeaseHeld,
+    LeaseEnds,
+    BoundedHistory,
+    Progress,
+}
+
+#[derive(Default)]
+pub struct History {
+    pub violation: RefCell<Option<(Property, String)>>,
+    /// The changes of each revision. A delete has version 0.
+    revisions: RefCell<BTreeMap<i64, Vec<KeyValue>>>,
+    versions: RefCell<BTreeMap<Bytes, BTreeMap<i64, KeyValue>>>,
+    deleted_at_ms: RefCell<BTreeMap<Bytes, u64>>,
+    /// Values that have been sent, and neither applied nor refused. No two writes have the same value.
+    pending: RefCell<BTreeSet<Bytes>>,
+    issued: Cell<u64>,
+    /// The highest revision of a finished operation.
+    pub acknowledged: Cell<i64>,
+    /// The highest compacted revision of any replica.
+    pub compacted: Cell<i64>,
+    /// The time for which the cluster has been committing.
+    pub available_ms: Cell<u64>,
+    last_commit_ms: Cell<u64>,
+}
+
+/// Records everything that a replica applies.
+pub async fn observe(replica: Rc<Replica>) {
+    let (world, mut cursor) = (world(), WatchCursor::new(KeyRange::prefix(""), 1));
+    loop {
+        let (applied, kv) = (replica.store.root().0, world.keyspace(&replica));
+        world
+            .history
+            .compacted
+            .update(|it| it.max(kv.compacted_revision()));
+        cursor.next_revision = cursor.next_revision.max(kv.compacted_revision());
+        while cursor.next_revision <= kv.revision() {
+            let events = kv.events(&mut cursor).unwrap();
+            for events in events.chunk_by(|a, b| a.kv.mod_revision == b.kv.mod_revision) {
+                world.history.record(events.iter().map(convert).collect());
+            }
+        }
+        if replica.process.is_dead() || replica.store.stop_reason().is_some() {
+            return;
+        }
+        drop(
+            replica
+                .store
+                .wait_applied(applied + 1, Duration::from_secs(60))
+                .await,
+        );
+    }
+}
+
+fn convert(WatchEvent { kv, .. }: &WatchEvent) -> KeyValue {
+    KeyValue {
+        key: kv.key.clone(),
+        create_revision: kv.create_revision,
+        mod_revision: kv.mod_revision,
+        version: kv.version,
+        value: kv.value.clone(),
+        lease: kv.lease,
+    }
+}
+
+impl History {
+    pub fn fail(&self, property: Property, why: String) {
+        self.violation
+            .borrow_mut()
+            .get_or_insert((property, format!("at {} ms: {why}", now_ms())));
+        scheduler::stop();
+    }
+
+    pub fn require(&self, holds: bool, property: Property, why: impl FnOnce() -> String) {
+        if !holds {
+            self.fail(property, why());
+        }
+    }
+
+    fn record(&self, changes: Vec<KeyValue>) {
+        let revision = changes[0].mod_revision;
+        if let Some(known) = self.revisions.borrow().get(&revision) {
+            return self.require(*known == changes, Property::Agreement, || {
+                format!("revision {revision} has two contents")
+            });
+        }
+        for change in &changes {
+            match change.version {
+                0 => {
+                    _ = self
+                        .deleted_at_ms
+                        .borrow_mut()
+                        .insert(change.key.clone(), now_ms())
+                }
+                _ => self.settle(&change.value),
+            }
+            self.versions
+                .borrow_mut()
+                .entry(change.key.clone())
+                .or_default()
+                .insert(revision, change.clone());
+        }
+        self.revisions.borrow_mut().insert(revision, changes);
+        let gap_ms = now_ms() - self.last_commit_ms.replace(now_ms());
+        if gap_ms < OUTAGE_MS {
+            self.available_ms.update(|ms| ms + gap_ms);
+        }
+    }
+
+    pub fn new_value(&self, len: usize) -> Bytes {
+        self.issued.update(|count| count + 1);
+        let mut value = vec![0; len];
+        value[..8].copy_from_slice(&self.issued.get().to_be_bytes());
+        let value = Bytes::from(value);
+        self.pending.borrow_mut().insert(value.clone());
+        value
+    }
+
+    /// A write was applied or refused. Only one of the two may happen, and only once.
+    pub fn settle(&self, value: &Bytes) {
+        let was_pending = self.pending.borrow_mut().remove(value);
+        self.require(was_pending, Property::Linearizability, || {
+            "a write was applied twice, or although it was refused".to_owned()
+        });
+    }
+
+    pub fn revision(&self) -> i64 {
+        self.revisions
+            .borrow()
+            .keys()
+            .next_back()
+            .copied()
+            .unwrap_or(1)
+    }
+
+    pub fn get(&self, key: &[u8], revision: i64) -> Option<KeyValue> {
+        let versions = self.versions.borrow();
+        let (_, found) = versions.get(key)?.range(..=revision).next_back()?;
+        (found.version > 0).then(|| found.clone())
+    }
+
+    pub fn all_at(&self, revision: i64) -> Vec<KeyValue> {
+        self.versions
+            .borrow()
+            .keys()
+            .filter_map(|key| self.get(key, revision))
+            .collect()
+    }
+
+    pub fn changes(&self, revisions: RangeInclusive<i64>) -> Vec<KeyValue> {
+        let all = self.revisions.borrow();
+        let found = all
+            .range(revisions.start()..)
+            .take_while(|(at, _)| revisions.contains(at));
+        found.flat_map(|(_, changes)| changes.clone()).collect()
+    }
+
+    pub fn deleted_at_ms(&self, key: &str) -> Option<u64> {
+        self.deleted_at_ms.borrow().get(key.as_bytes()).copied()
+    }
+}

@@ -1,0 +1,116 @@
+//! Datagrams and links between replicas, with loss, delay and partitions.
+
+use crate::replica::{Input, Replica};
+use crate::scheduler::{chance, now_ms, random, sleep_ms, spawn};
+use crate::world::world;
+use futures_util::future::BoxFuture;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use synod_log::{Fence, Peer, Transport, TransportError};
+use synod_wire::{Authentic, Message, Token};
+use tokio::sync::oneshot;
+
+/// TCP resends a lost segment after this long, and what follows it waits.
+const RETRANSMIT_MS: u64 = 200;
+
+#[derive(Default)]
+pub struct Network {
+    pub delay_ms: Cell<u64>,
+    pub loss_percent: Cell<u64>,
+    /// Pairs of sender and receiver between which nothing passes.
+    pub cuts: RefCell<BTreeSet<(Token, Token)>>,
+    /// When the last message of each link arrives.
+    arrivals: RefCell<BTreeMap<(Token, Token), u64>>,
+}
+
+impl Network {
+    /// Separates these nodes from all others.
+    pub fn isolate(&self, side: &[Token]) {
+        for other in world().tokens().into_iter().filter(|it| !side.contains(it)) {
+            self.cuts
+                .borrow_mut()
+                .extend(side.iter().flat_map(|it| [(*it, other), (other, *it)]));
+        }
+    }
+
+    pub fn heal(&self) {
+        self.cuts.take();
+    }
+
+    fn delay(&self, from: Token, to: Token) -> Option<u64> {
+        let ms = self.delay_ms.get();
+        (!self.cuts.borrow().contains(&(from, to))).then(|| random(ms..=ms + ms / 4 + 1))
+    }
+
+    pub fn send_datagram(&self, to: Rc<Replica>, frame: Authentic<Message>) {
+        if let Some(ms) = self
+            .delay(frame.from(), to.peer.token)
+            .filter(|_| !chance(self.loss_percent.get()))
+        {
+            spawn(async move {
+                sleep_ms(ms).await;
+                to.tell(Input::Frame(Box::new(frame)));
+            });
+        }
+    }
+
+    /// Ends when a message that is sent now arrives, or never.
+    fn carry(&self, from: Token, to: Token) -> impl Future<Output = ()> + use<> {
+        let ms = self.delay(from, to).map(|ms| {
+            let mut arrivals = self.arrivals.borrow_mut();
+            let last = arrivals.entry((from, to)).or_default();
+            *last = (*last)
+                .max(now_ms() + ms + RETRANSMIT_MS * u64::from(chance(self.loss_percent.get())));
+            *last - now_ms()
+        });
+        async move {
+            match ms {
+                Some(ms) => sleep_ms(ms).await,
+                None => std::future::pending().await,
+            }
+        }
+    }
+}
+
+/// One replica's links. As with TLS, they reach only the incarnations that it has seen in the contract.
+pub struct Links(pub Peer, pub Arc<Fence>);
+
+impl Transport for Links {
+    fn call(
+        &self,
+        to: Token,
+        request: Vec<u8>,
+        deadline: Duration,
+    ) -> BoxFuture<'static, Result<Vec<u8>, TransportError>> {
+        let (from, incarnation) = (self.0, self.1.read(|it| it.incarnations.get(&to).copied()));
+        let target = incarnation.and_then(|it| world().incarnation(to, it));
+        let (arrival, (reply, response)) =
+            (world().network.carry(from.token, to), oneshot::channel());
+        let exchange = async move {
+            arrival.await;
+            let Some(target) = target else {
+                return Err(TransportError::unsent("connection refused"));
+            };
+            let (log, (done, served)) = (target.store.clone(), oneshot::channel());
+            target
+                .process
+                .run(async move { drop(done.send(log.serve(from, &request).await)) });
+            let served = served.await;
+            world().network.carry(to, from.token).await;
+            served.map_err(|_| TransportError::new("connection reset"))
+        };
+        spawn(async move {
+            if let Ok(result) = tokio::time::timeout(deadline, exchange).await {
+                drop(reply.send(result));
+            }
+        });
+        Box::pin(async {
+            response
+                .await
+                .unwrap_or_else(|_| Err(TransportError::new("timed out")))
+        })
+    }
+}

@@ -1,0 +1,387 @@
+//! A model of the node's event loop, without trading, sockets and gas. The rules that it connects are the real ones.
+
+use super::{Input, Replica, Status, cluster_id};
+use crate::bridge;
+use crate::chain::Anchored;
+use crate::history::Property;
+use crate::probes::Probes;
+use crate::scheduler::{now_ms, sleep_ms, spawn};
+use crate::verifier::{Question, Verifier};
+use crate::world::{World, world};
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use synod_cluster::{AnchorCheck, Cluster, Effect, Event, Health, Identity, Lifecycle};
+use synod_log::{Control, FeatureLevel, Fence, Peer, Proposal, ProposeError, Recovery};
+use synod_wire::seal::{Opener, Sealer, Sessions, Windows};
+use synod_wire::{
+    Anchor, Authentic, ChainView, Hash, Incarnation, Message, SessionKey, SessionPublic, Term,
+    Token, Wh,
+};
+use tokio::sync::mpsc;
+
+const POLL_MS: u64 = 500;
+const DEADLINE: Duration = Duration::from_secs(5);
+
+pub struct Driver {
+    world: Rc<World>,
+    replica: Rc<Replica>,
+    fence: Arc<Fence>,
+    session: Arc<SessionKey>,
+    began_ms: u64,
+    cluster: Cluster,
+    lifecycle: Lifecycle,
+    probes: Probes,
+    verifier: Verifier,
+    view: ChainView,
+    anchor: Option<Anchored>,
+    reorganisations: u64,
+    poll_due: u64,
+    /// Signatures are slow, so a repeated message is signed once.
+    last_frame: Option<Authentic<Message>>,
+    /// The kinds of background tasks that are running.
+    busy: Rc<RefCell<BTreeSet<&'static str>>>,
+}
+
+impl Sessions for Driver {
+    fn session(&self, _: Token) -> Option<(Incarnation, SessionPublic)> {
+        Some((self.replica.peer.incarnation, self.session.public()))
+    }
+}
+
+impl Driver {
+    pub fn new(replica: Rc<Replica>, fence: Arc<Fence>, identity: Identity, began_ms: u64) -> Self {
+        let (world, session) = (world(), identity.session.clone());
+        let mut cluster = Cluster::new(world.config.timing.clone(), identity, now_ms() - began_ms);
+        cluster.set_rollback_tolerance(world.config.tolerance);
+        Self {
+            view: world.chain.view(),
+            reorganisations: world.chain.reorganisations.get(),
+            world,
+            replica,
+            fence,
+            session,
+            began_ms,
+            cluster,
+            lifecycle: Lifecycle::default(),
+            probes: Probes::default(),
+            verifier: Verifier::default(),
+            anchor: None,
+            poll_due: 0,
+            last_frame: None,
+            busy: Rc::default(),
+        }
+    }
+
+    fn now(&self) -> u64 {
+        now_ms() - self.began_ms
+    }
+
+    /// Returns when the contract has ended this incarnation.
+    pub async fn run(mut self, mut inputs: mpsc::UnboundedReceiver<Input>) {
+        let (mut changes, mut needs_tick) = (self.replica.store.subscribe(), true);
+        while self.now() < self.poll_due || self.read_chain() {
+            if self.now() >= self.cluster.deadline() {
+                self.tick();
+                needs_tick = false;
+            }
+            self.publish();
+            while let Some(effect) = self.cluster.poll() {
+                self.perform(effect);
+            }
+            let due = if needs_tick {
+                self.cluster.deadline()
+            } else {
+                self.cluster.idle_deadline()
+            };
+            tokio::select! {
+                biased;
+                () = sleep_ms(due.min(self.poll_due).saturating_sub(self.now())) => {}
+                Some(input) = inputs.recv() => self.receive(input),
+                () = changes.changed() => {}
+            }
+            needs_tick = true;
+        }
+    }
+
+    fn read_chain(&mut self) -> bool {
+        let (now, chain) = (self.now(), &self.world.chain);
+        let view = chain.view();
+        (self.anchor, self.poll_due) = (chain.anchor.get(), now + POLL_MS);
+        if self.reorganisations != chain.reorganisations.get() {
+            self.reorganisations = chain.reorganisations.get();
+            self.fence.update(|fence| fence.rosters.forget());
+            self.lifecycle.reorganised(now);
+            self.cluster.handle(now, Event::ChainTurned);
+        }
+        if self.lifecycle.observe(now, &self.cluster, &view).is_err() {
+            return false;
+        }
+        for member in &view.members {
+            if self
+                .view
+                .member(member.token)
+                .is_some_and(|old| old.incarnation < member.incarnation)
+            {
+                self.replica.store.readmit(member.token);
+            }
+        }
+        self.fence.update(|fence| {
+            fence
+                .rosters
+                .see(view.roster_hash(), view.tokens_hash(), view.block.number)
+        });
+        self.view = view.clone();
+        self.cluster.handle(now, Event::Chain(view));
+        self.check_anchor(&self.replica.store.status());
+        true
+    }
+
+    fn receive(&mut self, input: Input) {
+        let event = match input {
+            Input::Recover => {
+                self.cluster.accept_loss();
+                return;
+            }
+            Input::Elected { term, mined } => {
+                self.poll_due = 0;
+                Event::Elected { term, mined }
+            }
+            Input::Frame(frame) => {
+                if self
+                    .view
+                    .member(frame.as_ref().from())
+                    .is_none_or(|it| it.incarnation != frame.incarnation())
+                {
+                    return;
+                }
+                match frame.value() {
+                    Message::Heartbeat(beat) => {
+                        self.replica.store.compare(
+                            frame.as_ref().from(),
+                            beat.applied.index,
+                            beat.applied.root,
+                        );
+                        Event::Frame(*frame)
+                    }
+                    _ => Event::Undated(*frame),
+                }
+            }
+        };
+        self.cluster.handle(self.now(), event);
+    }
+
+    fn tick(&mut self) {
+        let (now, log) = (self.now(), self.replica.store.clone());
+        let (raft, fail_ms) = (log.status(), self.world.config.timing.fail_ms);
+        if let Some(why) = &raft.fault {
+            self.world.history.fail(Property::Agreement, why.clone());
+        }
+        self.check_anchor(&raft);
+        self.probes.poll(now, &mut self.cluster, &log);
+        let facts =
+            log.read_local(|state| bridge::raft_facts(&raft, state.log, &self.view, fail_ms));
+        self.cluster.handle(now, Event::Tick(facts));
+        self.lifecycle
+            .rest_if_disputed(now, &self.cluster, |timeout| {
+                self.fence.is_disputed(&raft.voters, timeout)
+            });
+        if self.accepts_writes()
+            && let Some(entry) =
+                log.read_local(|state| bridge::membership_entry(state.log, &self.view, |_| true))
+        {
+            self.background(
+                "membership",
+                async move { log.propose(entry, DEADLINE).await },
+            );
+        }
+    }
+
+    fn accepts_writes(&self) -> bool {
+        self.cluster.in_office() && !self.lifecycle.pauses_writes(self.now(), &self.cluster)
+    }
+
+    /// Passes the core's decisions to the log and to the etcd services.
+    fn publish(&mut self) {
+        let (now, cluster, log) = (self.now(), &self.cluster, &self.replica.store);
+        bridge::update_fence(&self.fence, cluster, &self.view, |fence| {
+            fence.pen_down = !self.accepts_writes()
+        });
+        log.require_votes(cluster.highest_term(), cluster.required_votes());
+        log.claim(
+            self.lifecycle
+                .claimed_term(now, cluster)
+                .map(|term| (term, self.view.block.number)),
+        );
+        let is_alive = |leader: &Token| match *leader == self.replica.peer.token {
+            true => cluster.in_office(),
+            false => cluster
+                .peers()
+                .any(|(token, health, ..)| token == *leader && health != Health::Failed),
+        };
+        *self.replica.status.0.lock().unwrap() = Status {
+            has_caught_up: cluster.mute().may_speak(),
+            leader: cluster.leader().filter(is_alive),
+        };
+    }
+
+    fn check_anchor(&mut self, raft: &synod_log::Status) {
+        let Some(interval_ms) = self.world.config.anchor_interval_ms else {
+            return;
+        };
+        let (log, world) = (self.replica.store.clone(), self.world.clone());
+        let check = self.anchor.map_or(
+            AnchorCheck::Passed,
+            |Anchored {
+                 size,
+                 root,
+                 mined_in,
+             }| {
+                let recovery_term = log.read_local(|state| state.log.recovery_term());
+                let may_replay = self.cluster.needs_anchor_check();
+                let asked = Question {
+                    size,
+                    root,
+                    mined_in,
+                    recovery_term,
+                    may_replay,
+                };
+                self.verifier
+                    .check(self.now(), asked, raft, |size| log.root_at(size))
+            },
+        );
+        self.cluster.set_anchor_check(check);
+        if !self.cluster.in_office() || check != AnchorCheck::Passed {
+            return;
+        }
+        self.background("anchor", async move {
+            if let Ok(signed) = log.checkpoint(log.root().0, DEADLINE).await {
+                let (size, root) = (signed.checkpoint.size, signed.checkpoint.root);
+                let mined_in = world.chain.mine().await.view.term;
+                if world.chain.anchor.get().is_none_or(|old| old.size < size) {
+                    world.chain.anchor.set(Some(Anchored {
+                        size,
+                        root,
+                        mined_in,
+                    }));
+                }
+            }
+            sleep_ms(interval_ms).await;
+        });
+    }
+
+    fn background(&self, kind: &'static str, task: impl Future + 'static) {
+        let busy = self.busy.clone();
+        if busy.borrow_mut().insert(kind) {
+            self.replica.process.run(async move {
+                task.await;
+                busy.borrow_mut().remove(kind);
+            });
+        }
+    }
+
+    fn perform(&mut self, effect: Effect) {
+        let (log, replica, world) = (
+            self.replica.store.clone(),
+            self.replica.clone(),
+            self.world.clone(),
+        );
+        match effect {
+            Effect::Send { to, message } => self.send(to, message),
+            // A transaction outlives its sender.
+            Effect::Elect(certificate) => spawn(async move {
+                let term = certificate.ballot.term;
+                let mined = world
+                    .chain
+                    .mine()
+                    .await
+                    .elect(now_ms(), &certificate)
+                    .is_ok();
+                if mined {
+                    world.chain.revertible.set(Some(term));
+                }
+                replica.tell(Input::Elected { term, mined });
+            }),
+            Effect::Birth(members) => {
+                self.background("bootstrap", async move { log.bootstrap(&members).await })
+            }
+            Effect::Seek if self.cluster.has_outdated_raft_leadership() => {
+                self.background("campaign", async move { log.resign().await })
+            }
+            Effect::Seek => self.background("campaign", async move { log.campaign().await }),
+            Effect::StartTerm {
+                term,
+                voted_muted,
+                recovered,
+            } => self.start_term(term, voted_muted, recovered),
+            Effect::LookAtChain => self.poll_due = self.poll_due.min(self.now() + 20),
+            Effect::Baseline { .. } => {}
+            Effect::Notice(notice) => tracing::info!("{notice:?}"),
+        }
+    }
+
+    fn start_term(&self, term: Term, voted_muted: Vec<Token>, by: Vec<Token>) {
+        let (log, level, let_go) = (
+            self.replica.store.clone(),
+            self.world.config.level,
+            self.view.anchor,
+        );
+        let genesis = Control::Genesis {
+            cluster: cluster_id(),
+            block: self.view.block,
+            members: self.world.tokens(),
+            initial_credit: Wh(0),
+            snapshot_after_bytes: self.world.config.snapshot_after_bytes,
+        };
+        let start = Control::TermStart {
+            term,
+            leader: self.replica.peer.token,
+            incarnation: self.replica.peer.incarnation,
+            tx: Hash::ZERO,
+            block: self.view.elected_block,
+            voted_muted,
+            recovery: (!by.is_empty()).then_some(Recovery { by, let_go }),
+        };
+        self.background("term", async move {
+            if log.read_local(|state| state.log.log_id.is_none()) {
+                log.propose(genesis, DEADLINE).await?;
+            }
+            if log.feature_level() == FeatureLevel::V1 {
+                log.propose(Proposal::raise(level), DEADLINE).await?;
+            }
+            log.propose(start, DEADLINE).await?;
+            Ok::<_, ProposeError>(())
+        });
+    }
+
+    fn send(&mut self, to: Option<Token>, mut message: Message) {
+        if let Message::Heartbeat(beat) = &mut message {
+            let (index, root) = self.replica.store.root();
+            beat.applied = Anchor { index, root };
+        }
+        let (cluster, Peer { token, incarnation }) = (cluster_id(), self.replica.peer);
+        let frame = self
+            .last_frame
+            .take()
+            .filter(|it| *it.value() == message)
+            .unwrap_or_else(|| {
+                let bytes =
+                    Sealer::new(cluster, token, incarnation).seal(&self.session, None, &message);
+                let me = Token(u64::MAX);
+                Opener { cluster, me }
+                    .open(&bytes, self, &mut Windows::default())
+                    .unwrap()
+            });
+        let members = self
+            .view
+            .members
+            .iter()
+            .filter(|it| it.token != token && to.is_none_or(|to| to == it.token));
+        for target in members.filter_map(|it| self.world.incarnation(it.token, it.incarnation)) {
+            self.world.network.send_datagram(target, frame.clone());
+        }
+        self.last_frame = Some(frame);
+    }
+}

@@ -1,0 +1,73 @@
+//! A healthy majority commits, and the others catch up.
+
+use super::passes;
+use crate::client::Client;
+use crate::faults::power_cycle;
+use crate::scheduler::{now_ms, sleep_ms};
+use crate::world::Config;
+
+#[test]
+fn three_of_five_commit_after_the_leader_and_a_follower_fail() {
+    passes(
+        Config {
+            nodes: 5,
+            ..Config::deployed()
+        },
+        async |world| {
+            let (nodes, began) = (world.by_role(), now_ms());
+            world.power_off(nodes[0]);
+            world.network.isolate(&[nodes[1]]);
+            world.write_through(nodes[2]).await;
+            assert!(now_ms() - began < 20_000);
+            world.network.heal();
+            world.verify().await;
+        },
+    );
+}
+
+#[test]
+fn a_replica_that_was_cut_off_catches_up_from_a_snapshot() {
+    passes(
+        Config {
+            snapshot_after_bytes: 1 << 10,
+            ..Config::deployed()
+        },
+        async |world| {
+            let (leader, behind) = (world.leader(), world.by_role()[1]);
+            let status = |token| world.replica(token).unwrap().store.status();
+            world.network.isolate(&[behind]);
+            let is_compacted = async || {
+                Client::at(leader).put("key", 500, 0).await.unwrap();
+                status(leader).begins > status(behind).appended + 1
+            };
+            world.until("the log is compacted", is_compacted).await;
+            world.network.heal();
+            world.verify().await;
+        },
+    );
+}
+
+#[test]
+fn writes_survive_a_power_loss_right_after_their_acknowledgement() {
+    passes(Config::local(), async |world| {
+        for len in [8, 8_000, 8] {
+            for token in world.tokens() {
+                world.process(token).disk_latency_ms.set(20);
+            }
+            Client::anywhere().put("key", len, 0).await.unwrap();
+            power_cycle(world, &world.tokens(), 100).await;
+            world.verify().await;
+        }
+    });
+}
+
+#[test]
+fn writes_continue_while_the_chain_is_halted() {
+    passes(Config::deployed(), async |world| {
+        world.chain.is_halted.set(true);
+        for _ in 0..30 {
+            sleep_ms(3_000).await;
+            Client::anywhere().put("key", 8, 0).await.unwrap();
+        }
+    });
+}

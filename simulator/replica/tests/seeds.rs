@@ -1,0 +1,109 @@
+//! Random runs. A seed chooses the cluster, a subset of the faults, the clients' requests and the order of all tasks.
+
+use crate::faults::{DISTURBANCES, Fault, RESTARTS};
+use crate::scheduler::{chance, now_ms, pick, random, sleep_ms, spawn};
+use crate::workload::{churn, every, lease_holder, operation, watcher};
+use crate::world::{Config, Outcome, World, simulate};
+use std::time::{Duration, Instant};
+use synod_etcd::Retention;
+use synod_wire::Address;
+
+const FAULTS_MS: u64 = 50_000;
+
+fn config() -> Config {
+    Config {
+        nodes: pick(&[3, 3, 5]),
+        delay_ms: pick(&[1, 5, 25]),
+        anchor_interval_ms: pick(&[None, Some(5_000)]),
+        snapshot_after_bytes: pick(&[8 << 10, 64 << 10, 8 << 20]),
+        retention: pick(&[
+            None,
+            Some(Retention::Revisions(20)),
+            Some(Retention::Age(Duration::from_secs(5))),
+        ]),
+        app: chance(25).then_some(Address([7; 20])),
+        ..pick(&[Config::local(), Config::deployed(), Config::deployed()])
+    }
+}
+
+async fn scenario(world: &World) {
+    every(150, operation);
+    every(6_000, || {
+        lease_holder(pick(&[6, 20]), pick(&[0, 3_000, 20_000]))
+    });
+    spawn(watcher());
+    if chance(15) {
+        churn(12_000).await;
+    }
+    let subset = |all: &[Fault]| Vec::from_iter(all.iter().copied().filter(|_| chance(40)));
+    let (disturbances, mut restarts) = (subset(&DISTURBANCES), subset(&RESTARTS));
+    if disturbances.contains(&Fault::Reorganisation) {
+        // With an old disk it can lose writes. `scenarios::limits` shows how.
+        restarts.retain(|it| !matches!(it, Fault::StaleDisk | Fault::ClonedDisk));
+    }
+    let end = now_ms() + FAULTS_MS;
+    let inject = async |faults: Vec<Fault>, pause_ms| {
+        while now_ms() < end {
+            sleep_ms(random(0..=pause_ms)).await;
+            if !faults.is_empty() {
+                pick(&faults).inject(world).await;
+            }
+        }
+    };
+    tokio::join!(inject(disturbances, 5_000), inject(restarts, 15_000));
+    world.until_ready().await;
+    world
+        .until("a lease has ended", async || {
+            lease_holder(2, 0).await.is_some()
+        })
+        .await;
+    world.verify().await;
+}
+
+fn run(seed: u64) -> Outcome {
+    simulate(seed, config, scenario)
+}
+
+/// `SIMULATION_SEEDS` selects one seed, or a range such as `100..200`.
+#[test]
+fn random_faults_violate_no_property() {
+    let seeds = std::env::var("SIMULATION_SEEDS").unwrap_or_else(|_| "0..4".to_owned());
+    let number = |text: &str| -> u64 {
+        text.trim()
+            .parse()
+            .expect("SIMULATION_SEEDS must look like 7 or 0..100")
+    };
+    let seeds = match seeds.split_once("..") {
+        Some((first, end)) => number(first)..number(end),
+        None => number(&seeds)..number(&seeds) + 1,
+    };
+    assert!(!seeds.is_empty(), "SIMULATION_SEEDS selects no seed");
+    let (began, mut hours, mut failed) = (Instant::now(), 0.0, Vec::new());
+    for seed in seeds {
+        let violation = std::panic::catch_unwind(|| run(seed)).map(|outcome| {
+            hours += outcome.elapsed_ms as f64 / 3.6e6;
+            outcome.violation
+        });
+        match violation {
+            Ok(None) => continue,
+            Ok(Some((property, why))) => println!("seed {seed}: {property:?} {why}"),
+            Err(_) => println!("seed {seed}: panicked"),
+        }
+        failed.push(seed);
+    }
+    println!(
+        "simulated {hours:.2} cluster-hours in {:.0?}",
+        began.elapsed()
+    );
+    assert!(
+        failed.is_empty(),
+        "Replay each of {failed:?} with SIMULATION_SEEDS=N SIMULATION_LOG=info"
+    );
+}
+
+#[test]
+fn a_seed_replays_exactly() {
+    let outcome = run(4);
+    assert!(outcome.revision > 50, "{outcome:?}");
+    assert_eq!(outcome, run(4));
+}
