@@ -18,6 +18,7 @@ mod events;
 mod freshness;
 mod gather;
 mod handover;
+mod invariants;
 mod join;
 mod lifecycle;
 mod log_quorum;
@@ -208,6 +209,7 @@ impl Cluster {
     /// Tell what happened at `now` (monotonic milliseconds).
     pub fn handle(&mut self, now: u64, event: Event) {
         self.now = self.now.max(now);
+        let before = (self.mute, self.effects.len());
         match event {
             Event::Tick(facts) => {
                 self.watch_progress(facts);
@@ -235,6 +237,7 @@ impl Cluster {
             Event::Elected { term, mined } => self.submitted(term, mined),
             Event::CannotPay(term) => self.cannot_pay(term),
         }
+        self.check_invariants(before);
     }
 
     /// What to do next; none = nothing more for now.
