@@ -137,6 +137,11 @@ impl<M: StateMachine> Handle<M> {
         self.0.submit(Plain(command), None, DEADLINE).await
     }
 
+    /// As [`Self::submit`], but fails on a follower. A leader's own decisions must not reach its successor.
+    pub async fn submit_as_leader(&self, command: M::Command) -> Result<M::Response, ProposeError> {
+        self.0.submit_as_leader(Plain(command), DEADLINE).await
+    }
+
     /// A linearizable read on any node: it sees every write that was acknowledged before the call.
     pub async fn read<R>(&self, look: impl FnOnce(&StateRef<M>) -> R) -> Result<R, ProposeError> {
         self.read_barrier(None, DEADLINE).await?;

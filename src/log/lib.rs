@@ -69,8 +69,9 @@ pub use raft::{
     WAITING_LEN_MAX, Writer,
 };
 pub use raft::{CheckpointError, CheckpointStats};
+#[doc(inline)]
+pub use runtime::wall_ms;
 pub use snapshot::schedule::Schedule;
 pub use state::{LogState, MembersRecord, MembershipHistory, Outcome, TermRecord, Violation};
 pub use state_machine::{Context, Event, LegacyFormat, Message, StateMachine};
 pub use storage::{CommitLatency, OpenError};
-pub use util::wall_ms;

@@ -194,6 +194,10 @@ impl State {
             Payload::Blank | Payload::Membership(_) => Ok((Outcome::Raft, true)),
         };
         self.recorder.seal(&mut self.log.tree);
+        if self.log.level >= FeatureLevel::V3 {
+            let size_bytes = self.size_bytes();
+            self.log.schedule.follow_size(size_bytes);
+        }
         applied
     }
 
@@ -205,6 +209,7 @@ impl State {
             // A term's anchor is the root that includes its TermStart.
             self.recorder.seal(&mut self.log.tree);
         }
+        let level_before = self.log.level;
         let handled = match self.log.apply(entry).transpose() {
             Some(handled) => handled,
             None => {
@@ -219,7 +224,6 @@ impl State {
         self.recorder.seal(&mut self.log.tree);
         let level = self.log.level;
         let (outcome, event) = match handled {
-            Ok(raised @ Outcome::LevelRaised(true)) => (raised, Some(Event::LevelRaised(level))),
             Ok(outcome) => (outcome, entry.control().map(Event::Control)),
             Err(why) => {
                 let outcome = match why {
@@ -230,7 +234,12 @@ impl State {
                 (outcome, Some(Event::Rejected(why)))
             }
         };
-        if let Some(event) = event {
+        // One entry can pass several levels, and a state machine may have to convert its state for each.
+        let passed = (level_before.get()..=level.get())
+            .skip(1)
+            .filter_map(FeatureLevel::new);
+        let raises = passed.map(|level| (level, Event::LevelRaised(level)));
+        for (level, event) in raises.chain(event.map(|event| (level, event))) {
             // A node that lacks a later state machine must reach the same state.
             let machines = self.machines.iter_mut();
             for machine in machines.filter(|machine| machine.first_level() <= level) {

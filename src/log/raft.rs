@@ -20,9 +20,11 @@ mod features;
 mod in_order;
 mod inbound;
 mod install;
+mod invariants;
 mod lease;
 mod log_store;
 mod membership;
+mod messages;
 mod network;
 mod operations;
 mod pacing;
@@ -130,6 +132,9 @@ pub(crate) struct Inner {
     levels: features::Levels,
     confirmations: reads::Confirmations,
     keys: OnceLock<signer::Keys>,
+    on_message: OnceLock<messages::Handler>,
+    /// No file holds an entry up to this index.
+    erased: watch::Sender<u64>,
     collector: cosign::Collector,
     /// The snapshot that is being received.
     incoming: Arc<tokio::sync::Mutex<install::Incoming>>,
@@ -197,14 +202,13 @@ impl Log {
             lease_renewed: Mutex::default(),
             append_order: tokio::sync::Mutex::default(),
             stamp: tokio::sync::Mutex::default(),
-            batchers: batchers
-                .into_iter()
-                .map(|(tag, start)| (tag, start(weak.clone(), settings.wallet)))
-                .collect(),
+            batchers: batcher::start_all(batchers, weak, settings.wallet),
             forwarding: Semaphore::new(batcher::FORWARDED_MAX),
             levels: features::Levels::default(),
             confirmations: reads::Confirmations::default(),
             keys: OnceLock::new(),
+            on_message: OnceLock::new(),
+            erased: watch::Sender::default(),
             collector: cosign::Collector::default(),
             incoming: Arc::default(),
             closed: watch::Sender::default(),

@@ -3,11 +3,16 @@
 //! The simulation replaces them, so `log` and `etcd` must not get them elsewhere. For the same reason both use
 //! `tokio::time::Instant`, and every `select!` is `biased`. See `docs/design/simulation.md`.
 
+mod clock;
 #[cfg(feature = "simulation")]
 pub mod simulated;
 
+pub use clock::SteadyClock;
+
+use crate::util::{lock, millis};
 use rand_core::{OsRng, RngCore};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::{LazyLock, Mutex};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use tokio::task::JoinHandle;
 
 /// As [`tokio::spawn`].
@@ -54,15 +59,37 @@ pub(crate) fn spawn_background(
     thread.spawn(run).map(drop)
 }
 
-/// The time since the Unix epoch. The machine's host can set it to anything.
-pub(crate) fn system_time() -> Duration {
+/// The system clock in Unix milliseconds. The machine's host can set it to anything.
+pub(crate) fn system_ms() -> u64 {
     #[cfg(feature = "simulation")]
     if let Some(host) = simulated::host() {
-        return host.system_time();
+        return host.system_ms();
     }
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
+    millis(
+        SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default(),
+    )
+}
+
+/// The clock that entries are stamped with, in Unix milliseconds. It follows a step of the system clock gradually.
+pub fn wall_ms() -> u64 {
+    steady_ms(None)
+}
+
+/// Takes the time of a new block, which can confirm that a step of the system clock was a correction.
+pub fn witness_time(unix_s: u64) {
+    steady_ms(Some(unix_s.saturating_mul(1_000)));
+}
+
+fn steady_ms(witness_ms: Option<u64>) -> u64 {
+    static CLOCK: LazyLock<(Instant, Mutex<SteadyClock>)> =
+        LazyLock::new(|| (Instant::now(), SteadyClock::new(system_ms()).into()));
+    #[cfg(feature = "simulation")]
+    if let Some(host) = simulated::host() {
+        return host.steady_ms(witness_ms);
+    }
+    lock(&CLOCK.1).read(millis(CLOCK.0.elapsed()), system_ms(), witness_ms)
 }
 
 pub(crate) fn random_bytes() -> [u8; 32] {

@@ -47,6 +47,8 @@ pub(crate) struct SnapshotIndexes {
     pub previous: u64,
     /// The number of snapshots since the start of the process.
     pub count: u64,
+    /// The entries up to this index are to be erased, once a snapshot covers them.
+    pub erase: u64,
 }
 
 /// The newest snapshot on disk, and the Merkle leaves and archive blocks that it refers to.
@@ -126,6 +128,10 @@ impl Snapshots {
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<SnapshotIndexes> {
         self.indexes.subscribe()
+    }
+
+    pub(crate) fn request_erasure(&self, index: u64) {
+        self.indexes.send_modify(|indexes| indexes.erase = index);
     }
 
     /// Waits for the writes that are due.

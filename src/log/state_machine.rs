@@ -88,7 +88,7 @@ pub enum Event<'a> {
     Control(&'a Control),
     /// It ignored an invalid entry.
     Rejected(Violation),
-    /// It raised the cluster's feature level to this one.
+    /// It raised the cluster's feature level to this one. An entry that skips levels causes one event for each.
     LevelRaised(FeatureLevel),
 }
 
@@ -160,6 +160,14 @@ impl<'a> Context<'a> {
         let is_next = self.log.level >= FeatureLevel::V2 && number == self.log.archive.count();
         assert!(is_next, "cannot append block {number} to the archive");
         self.log.archive.append(block);
+    }
+
+    /// Makes every node take a snapshot after this entry, and erase the entries up to it from its disk. It has no effect
+    /// below feature level 3. [`crate::Log::wait_erased`] waits for it.
+    pub fn erase_log(&mut self) {
+        if self.log.level >= FeatureLevel::V3 {
+            self.log.schedule.request_erasure();
+        }
     }
 
     /// Wakes the log's subscribers ([`crate::Changes`]). Commands do not wake them otherwise.

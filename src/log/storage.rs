@@ -219,6 +219,11 @@ impl LogStore {
         Ok(own.map(|own| (own.id == entry.log_id, same_bytes(&own))))
     }
 
+    /// Replaces the file by a copy that has no trace of removed entries.
+    pub(crate) async fn rewrite(&self) -> io::Result<()> {
+        self.0.disk.write(WriteOp::Rewrite).await
+    }
+
     /// Flush and let go of the file.
     pub async fn close(&self) {
         self.0.disk.close().await;

@@ -1,4 +1,4 @@
-//! Helpers for locks, lengths and clocks.
+//! Helpers for locks, lengths and durations.
 
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
@@ -23,9 +23,4 @@ pub fn to_usize(len: u64) -> usize {
 
 pub fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// The clock that entries are stamped with, in Unix milliseconds.
-pub fn wall_ms() -> u64 {
-    millis(crate::runtime::system_time())
 }

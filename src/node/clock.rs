@@ -40,8 +40,3 @@ pub fn wall_seconds() -> f64 {
 pub fn unix_seconds() -> u64 {
     wall_seconds() as u64
 }
-
-/// Unix milliseconds.
-pub(crate) fn wall_ms() -> u64 {
-    (wall_seconds() * 1_000.0) as u64
-}

@@ -39,6 +39,8 @@ pub const DISTURBANCES: [Fault; 10] = [
 ];
 pub const RESTARTS: [Fault; 4] = [PowerLoss, Blackout, StaleDisk, ClonedDisk];
 
+pub const CLOCK_STEPS_MS: [i64; 4] = [40_000, -40_000, 86_400_000, -86_400_000];
+
 impl Fault {
     pub async fn inject(self, world: &World) {
         let any = || pick(&world.tokens());
@@ -53,7 +55,7 @@ impl Fault {
             Delay => set_for(&network.delay_ms, random(10..=200), ms).await,
             SlowDisk => set_for(&process.disk_latency_ms, random(20..=1_000), ms).await,
             HaltedChain => set_for(&world.chain.is_halted, true, ms).await,
-            ClockStep => set_for(&process.clock_offset_ms, 0, ms).await,
+            ClockStep => set_for(&process.clock_offset_ms, pick(&CLOCK_STEPS_MS), ms).await,
             Partition | OneWayCut => {
                 network.isolate(&[victim, any()]);
                 network

@@ -15,6 +15,7 @@ use std::rc::{Rc, Weak};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
+use synod_log::runtime::SteadyClock;
 use synod_log::runtime::simulated::{Host, enter};
 use tokio::time::Instant;
 
@@ -195,6 +196,7 @@ pub struct Process {
     pauses: Cell<u32>,
     /// Tasks that were woken during a pause.
     held: RefCell<Vec<Waker>>,
+    clock: RefCell<SteadyClock>,
     pub clock_offset_ms: Cell<i64>,
     pub disk_latency_ms: Cell<u64>,
 }
@@ -207,6 +209,7 @@ impl Process {
             is_dead: false.into(),
             pauses: 0.into(),
             held: RefCell::default(),
+            clock: SteadyClock::new(UNIX * 1_000).into(),
             clock_offset_ms: 0.into(),
             disk_latency_ms: 2.into(),
         })
@@ -259,10 +262,14 @@ impl Host for Process {
         self.run(task);
     }
 
-    fn system_time(&self) -> Duration {
-        Duration::from_millis(
-            (UNIX * 1_000 + now_ms()).saturating_add_signed(self.clock_offset_ms.get()),
-        )
+    fn system_ms(&self) -> u64 {
+        (UNIX * 1_000 + now_ms()).saturating_add_signed(self.clock_offset_ms.get())
+    }
+
+    fn steady_ms(&self, witness_ms: Option<u64>) -> u64 {
+        self.clock
+            .borrow_mut()
+            .read(now_ms(), self.system_ms(), witness_ms)
     }
 
     fn random_bytes(&self) -> [u8; 32] {

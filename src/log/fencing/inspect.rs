@@ -42,6 +42,7 @@ impl Request {
             | Rpc::Write { .. }
             | Rpc::LegacyWrite(_)
             | Rpc::LegacyWriteTraced(_)
+            | Rpc::Message(_)
             | Rpc::Features
             | Rpc::RaiseLevel(_)
             | Rpc::SnapshotAt(_)

@@ -29,6 +29,7 @@ impl Request {
             Rpc::Write { .. } | Rpc::LegacyWrite(_) | Rpc::LegacyWriteTraced(_) => Ok(()),
             Rpc::Features | Rpc::RaiseLevel(_) | Rpc::Sign { .. } => Ok(()),
             Rpc::SnapshotSignatures(_) => Ok(()),
+            Rpc::Message(_) => Ok(()),
             Rpc::Block { .. } | Rpc::Transfer | Rpc::Read | Rpc::SnapshotAt(_) => Ok(()),
         };
         done.map_err(|why| Refusal::Malformed(why.to_owned()))

@@ -21,8 +21,10 @@ impl FeatureLevel {
     pub const V1: Self = Self(NonZeroU8::MIN);
     /// Further state machines, large entries and streamed snapshots.
     pub const V2: Self = Self(NonZeroU8::MIN.saturating_add(1));
+    /// Keep-alives outside the log, compaction on demand, and revisions that never repeat.
+    pub const V3: Self = Self(NonZeroU8::MIN.saturating_add(2));
     /// The highest level that this build supports.
-    pub const LATEST: Self = Self::V2;
+    pub const LATEST: Self = Self::V3;
 
     /// `None` for 0.
     pub fn new(number: u8) -> Option<Self> {

@@ -83,6 +83,8 @@ pub enum Rpc {
     },
     /// Asks for the signatures of the peer's snapshot at this index. Older nodes reject it as malformed.
     SnapshotSignatures(u64),
+    /// A message of the application that is not logged, at feature level 3. The response is `Written`.
+    Message(Rest),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -225,18 +227,20 @@ pub trait Framed: Serialize + DeserializeOwned {
 impl Framed for Request {
     fn rest(&self) -> Option<&Rest> {
         match &self.rpc {
-            Rpc::Write { body, .. } | Rpc::LegacyWrite(body) | Rpc::LegacyWriteTraced(body) => {
-                Some(body)
-            }
+            Rpc::Write { body, .. }
+            | Rpc::LegacyWrite(body)
+            | Rpc::LegacyWriteTraced(body)
+            | Rpc::Message(body) => Some(body),
             _ => None,
         }
     }
 
     fn rest_mut(&mut self) -> Option<&mut Rest> {
         match &mut self.rpc {
-            Rpc::Write { body, .. } | Rpc::LegacyWrite(body) | Rpc::LegacyWriteTraced(body) => {
-                Some(body)
-            }
+            Rpc::Write { body, .. }
+            | Rpc::LegacyWrite(body)
+            | Rpc::LegacyWriteTraced(body)
+            | Rpc::Message(body) => Some(body),
             _ => None,
         }
     }

@@ -187,6 +187,9 @@ impl Applier {
         let view = {
             let mut state = write(&self.shared.state);
             let size_bytes = state.size_bytes();
+            if state.log.schedule.is_erasure_due() {
+                snapshots.request_erasure(index);
+            }
             state.log.schedule.restart();
             state.log.schedule.wrote(size_bytes);
             state.view(header)

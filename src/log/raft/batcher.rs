@@ -20,6 +20,7 @@ use crate::util::lock;
 use futures_util::future::BoxFuture;
 use queue::{Client, WriteQueue, full_of_bytes};
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use synod_wire::{Address, Token, TraceContext};
@@ -321,4 +322,15 @@ pub(crate) fn start_batcher<W: Batchable>(log: Weak<Inner>, wallet: Address) -> 
         wake,
         forwarded_bytes,
     })
+}
+
+pub(super) fn start_all(
+    batchers: BTreeMap<Option<u8>, StartBatcher>,
+    log: &Weak<Inner>,
+    wallet: Address,
+) -> BTreeMap<Option<u8>, Box<dyn Queue>> {
+    batchers
+        .into_iter()
+        .map(|(tag, start)| (tag, start(log.clone(), wallet)))
+        .collect()
 }

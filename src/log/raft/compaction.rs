@@ -1,9 +1,11 @@
 //! Compacts the log up to the second-newest snapshot, so that a member that lags only a little receives entries instead
 //! of a snapshot. Raft appends nothing during a purge, so a long one is split into steps.
+//!
+//! An erasure compacts up to the newest snapshot, and then rewrites the file, whose free pages still hold old entries.
 
-use super::Inner;
 use super::membership::matched;
 use super::types::Types;
+use super::{Inner, Log};
 use crate::format::types::log_index;
 use crate::snapshot::SnapshotIndexes;
 use openraft::RaftMetrics;
@@ -17,6 +19,20 @@ use tokio::time::{sleep, timeout};
 const PAUSE: Duration = Duration::from_millis(10);
 /// How often compaction that is held back is tried again.
 const RETRY: Duration = Duration::from_secs(1);
+
+/// An erasure waits this long for members that still need the entries, or have not signed the snapshot.
+const ERASURE_WAIT: Duration = Duration::from_secs(1);
+
+impl Log {
+    /// Waits for the [`crate::Context::erase_log`] of an entry at or after `index`. Returns `false` at the deadline.
+    pub async fn wait_erased(&self, index: u64, deadline: Duration) -> bool {
+        let mut erased = self.0.erased.subscribe();
+        matches!(
+            timeout(deadline, erased.wait_for(|erased| *erased >= index)).await,
+            Ok(Ok(_))
+        )
+    }
+}
 
 /// Reacts to new snapshots until the log is closed or dropped.
 pub async fn run(log: Weak<Inner>) {
@@ -52,6 +68,8 @@ struct Request {
     upto: u64,
     /// The newest snapshot at that time.
     snapshot: u64,
+    /// The newest erasure that a snapshot covers, and since when it does.
+    erasure: Option<(u64, Instant)>,
 }
 
 impl Inner {
@@ -68,18 +86,51 @@ impl Inner {
         let has = |member| log_index(matched(&metrics, member));
         let pins = &self.out.pins;
         let allowed = pins.limit(written.previous, written.count, Instant::now(), has);
-        let allowed = allowed.min(self.hold_for_signed_snapshots());
+        let signed = self.hold_for_signed_snapshots();
+        let mut allowed = allowed.min(signed);
+        if written.erase <= known
+            && requested
+                .erasure
+                .is_none_or(|(index, _)| index < written.erase)
+        {
+            requested.erasure = Some((written.erase, Instant::now()));
+        }
+        if let Some((index, since)) = requested
+            .erasure
+            .filter(|(index, _)| *index > *self.erased.borrow())
+        {
+            let mut members = metrics.replication.iter().flat_map(|all| all.keys());
+            if purged >= index {
+                self.erase(index).await;
+            } else if since.elapsed() >= ERASURE_WAIT
+                || signed >= index && members.all(|it| has(*it) >= index)
+            {
+                allowed = allowed.max(pins.limit(index, written.count, Instant::now(), has));
+            }
+        }
         // Raft postpones a purge while it replicates those entries, and forgets it if it stops leading.
         let is_pending = purged < requested.upto && requested.snapshot == written.last;
         let from = purged.max(requested.upto);
         if !is_pending && from < allowed && allowed <= known {
             let snapshot = written.last;
             match self.purge_step(from, allowed).await {
-                Ok(upto) => *requested = Request { upto, snapshot },
+                Ok(upto) => (requested.upto, requested.snapshot) = (upto, snapshot),
                 Err(why) => tracing::debug!(%why, "cannot compact the log"),
             }
         }
-        known < written.last || purged < written.previous
+        known < written.last || purged < written.previous || *self.erased.borrow() < written.erase
+    }
+
+    async fn erase(&self, index: u64) {
+        // This closes the older snapshots.
+        self.hold_for_signed_snapshots();
+        match self.out.store.rewrite().await {
+            Ok(()) => _ = self.erased.send_replace(index),
+            Err(why) => {
+                tracing::warn!(%why, "cannot rewrite the log file; deleted data stays on the disk until that succeeds");
+                sleep(RETRY).await;
+            }
+        }
     }
 
     /// Asks Raft to purge some entries after `from`, at most up to `upto`. Returns the last of them.

@@ -14,8 +14,9 @@ use super::{Inner, Log};
 use crate::fencing::{Before, CLOCK_AHEAD_MAX_MS, Peer, Refusal, RequestKind};
 use crate::format::rpc::{AppendRequest, Request, Response, Rpc, decode, encode};
 use crate::format::types::{LogEntry, LogId, Membership, Payload, log_index, tokens};
+use crate::runtime::{system_ms, wall_ms};
 use crate::state::MembersRecord;
-use crate::util::{lock, wall_ms};
+use crate::util::lock;
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use std::collections::BTreeSet;
@@ -91,7 +92,8 @@ async fn admit<'a>(
     let committed = believed(log, from.token, &request.rpc);
     let before = before(log, &request).await?;
     let mut head = request.head(held, committed, before)?;
-    let wall_ms = wall_ms();
+    // After a step of the system clock, either of the two may be the right one.
+    let wall_ms = wall_ms().max(system_ms());
     let latest = wall_ms.saturating_add(CLOCK_AHEAD_MAX_MS);
     // only then: it reads what we hold
     if head.newest_time_ms.is_some_and(|time_ms| time_ms > latest) {
@@ -143,7 +145,11 @@ async fn dispatch(
     let write = |tag, is_traced, body| handle.serve_write(from.token, tag, is_traced, body);
     match request.rpc {
         Rpc::PreVote(vote) => Ok(Response::Vote(log.pre_vote(vote.into()).await?.into())),
-        Rpc::Vote(vote) => Ok(Response::Vote(log.vote(vote.into()).await?.into())),
+        Rpc::Vote(vote) => {
+            let (last, response) = (vote.last_log_id, log.vote(vote.into()).await?.into());
+            log.check_vote(last, &response);
+            Ok(Response::Vote(response))
+        }
         Rpc::Append(append) => {
             compare(log, from.token, &append, request.prev_hash).await?;
             log.renew_lease(append.vote);
@@ -152,12 +158,15 @@ async fn dispatch(
                 *lock(&log.last_append) = Some(Instant::now());
             }
             let (_answering, answered) = oneshot::channel();
+            let last = append.entries.last().map(|entry| entry.log_id);
+            let cut = log.out.store.cut();
             if let Some(mut turn) = turn {
-                let last = append.entries.last().map(|entry| entry.log_id);
                 *turn = last.map(|last| Appending { last, answered });
             }
             let answer = log.raft.append_entries(append.into()).await;
-            Ok(Response::Append(answer.map_err(refuse_stopped)?.into()))
+            let answer = answer.map_err(refuse_stopped)?.into();
+            log.check_append(last, cut, &answer);
+            Ok(Response::Append(answer))
         }
         Rpc::Read => read_for(log, from, &[]).await,
         Rpc::ReadTraced(of) => read_for(log, from, &of).await,
@@ -179,6 +188,7 @@ async fn dispatch(
         Rpc::SnapshotAt(index) => Ok(Response::SnapshotAt(log.out.snapshots.known_at(index))),
         Rpc::Leaves(first) => log.give_leaves(first, u64::MAX).await,
         Rpc::LeavesUpTo { first, count } => log.give_leaves(first, count).await,
+        Rpc::Message(message) => log.serve_message(message).await,
         Rpc::Features => Ok(Response::Features(log.features())),
         Rpc::RaiseLevel(level) => handle.serve_raise(from.token, level).await,
         Rpc::Block {

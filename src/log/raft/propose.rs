@@ -9,8 +9,9 @@ use super::{Inner, Log};
 use crate::format::entry::Entry;
 use crate::format::types::log_index;
 use crate::machines::Responses;
+use crate::runtime::wall_ms;
 use crate::state::Outcome;
-use crate::util::{lock, wall_ms};
+use crate::util::lock;
 use futures_util::future::BoxFuture;
 use openraft::alias::CommittedLeaderIdOf;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -130,7 +131,7 @@ impl Inner {
         for pending in handed_over {
             results.push(match pending {
                 Ok(pending) => match timeout_at(until, pending).await {
-                    Ok(Ok(answer)) => written(answer),
+                    Ok(Ok(answer)) => written(answer).inspect(|it| self.check_written(it.index)),
                     Ok(Err(_)) => Err(unknown("Raft stopped").into()),
                     Err(_) => Err(unknown("no quorum responded before the deadline").into()),
                 },

@@ -11,8 +11,10 @@ use tokio::task::JoinHandle;
 pub trait Host {
     /// Adds a task, which pauses and dies with the process.
     fn spawn(&self, task: BoxFuture<'static, ()>);
-    /// The time since the Unix epoch.
-    fn system_time(&self) -> Duration;
+    /// The system clock in Unix milliseconds.
+    fn system_ms(&self) -> u64;
+    /// Reads this process's [`super::SteadyClock`].
+    fn steady_ms(&self, witness_ms: Option<u64>) -> u64;
     /// Bytes that depend only on the seed.
     fn random_bytes(&self) -> [u8; 32];
     /// How long the next write to the disk takes.

@@ -47,6 +47,23 @@ impl Schedule {
         self.since_bytes = u64::MAX;
     }
 
+    /// As [`Self::make_due`], and asks for all entries up to that snapshot to be erased from the disk.
+    pub(crate) fn request_erasure(&mut self) {
+        (self.since_bytes, self.written_bytes) = (u64::MAX, u64::MAX);
+    }
+
+    pub(crate) fn is_erasure_due(&self) -> bool {
+        self.written_bytes == u64::MAX
+    }
+
+    /// Frees the disk once the state has shrunk to a quarter of its last snapshot.
+    pub(crate) fn follow_size(&mut self, size_bytes: u64) {
+        if size_bytes < self.written_bytes / 4 && self.written_bytes - size_bytes > self.after_bytes
+        {
+            self.request_erasure();
+        }
+    }
+
     /// Starts the next interval. This precedes the encoding, so that a restored node has the same schedule.
     pub(crate) fn restart(&mut self) {
         self.since_bytes = 0;

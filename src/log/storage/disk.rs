@@ -3,6 +3,7 @@
 
 mod journal;
 mod marker;
+mod rewrite;
 mod writer;
 
 use super::damage::{self, OpenError};
@@ -67,6 +68,8 @@ pub enum WriteOp {
     Truncate(Option<LogId>),
     /// Removes the entries up to this one. The next entry's chain continues from the hash.
     Purge(LogId, Hash),
+    /// Replaces the file by a copy of its current content. A failure leaves the old file in use.
+    Rewrite,
     /// Completes once the writer has released the file.
     Close,
 }
@@ -88,10 +91,13 @@ impl Recovered {
     }
 }
 
+/// The database for reads, until it is closed.
+type Reader = Arc<RwLock<Option<Arc<Database>>>>;
+
 /// Handle on the file; the writer thread holds the other one.
 pub struct Disk {
     pub space: Arc<DiskSpace>,
-    reader: RwLock<Option<Arc<Database>>>,
+    reader: Reader,
     journaled: Journaled,
     orders: SyncSender<(WriteOp, Flushed)>,
     /// For the writer.
@@ -115,6 +121,7 @@ impl Disk {
         }
         damage::named(&path, || {
             let (db, space) = space::open(&path).map_err(told)?;
+            rewrite::remove_draft(&path).map_err(|why| told(why.into()))?;
             Self::on(db, space, path.clone(), owner, durable)
         })
     }
@@ -138,8 +145,11 @@ impl Disk {
         let db = Arc::new(db);
         let (orders, queue) = sync_channel(QUEUE_LEN_MAX);
         let committed = Arc::new(Mutex::new(found.committed));
+        let reader = Arc::new(RwLock::new(Some(Arc::clone(&db))));
         let writer = Writer {
-            db: Arc::clone(&db),
+            db,
+            reader: Arc::clone(&reader),
+            space: Arc::clone(&space),
             journal,
             last: found.newest().map(|(id, _)| id),
             committed: Arc::clone(&committed),
@@ -158,7 +168,7 @@ impl Disk {
         })?;
         let disk = Self {
             space,
-            reader: RwLock::new(Some(db)),
+            reader,
             journaled,
             orders,
             committed,
@@ -243,10 +253,7 @@ fn stopped() -> io::Error {
 
 /// A file that was never whole would be refused for ever: it gets its name when it is.
 fn make(dir: &Path, path: &Path, owner: &Owner) -> Result<(), redb::Error> {
-    let beside = dir.join(format!("{FILE}.new"));
-    if beside.exists() {
-        std::fs::remove_file(&beside)?;
-    }
+    let beside = rewrite::remove_draft(path)?;
     claim_file(&space::open(&beside)?.0, owner)?;
     std::fs::rename(&beside, path)?;
     Ok(std::fs::File::open(dir)?.sync_all()?)

@@ -6,9 +6,9 @@ use redb::{BackendError, Database, StorageBackend};
 use std::fs::OpenOptions;
 use std::io::{self, ErrorKind};
 use std::ops::{Bound, Range};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -31,9 +31,31 @@ pub struct DiskSpace {
     /// Who opens a log or closes it does not wait: he is told.
     patient: AtomicBool,
     file: Option<Weak<dyn StorageBackend>>,
+    /// Unset on a simulated disk.
+    pub(super) path: OnceLock<PathBuf>,
 }
 
 impl DiskSpace {
+    /// Opens the successor of the first file.
+    pub(super) fn reopen(
+        self: &Arc<Self>,
+        path: &Path,
+    ) -> Result<(Database, Arc<dyn StorageBackend>), redb::Error> {
+        let file: Arc<dyn StorageBackend> = Arc::new(open_file(path)?);
+        Ok((self.database(Arc::clone(&file), CACHE_BYTES)?, file))
+    }
+
+    fn database(
+        self: &Arc<Self>,
+        file: Arc<dyn StorageBackend>,
+        cache_bytes: usize,
+    ) -> Result<Database, redb::Error> {
+        let (mut builder, space) = (Database::builder(), Arc::clone(self));
+        Ok(builder
+            .set_cache_size(cache_bytes)
+            .create_with_backend(Patient { file, space })?)
+    }
+
     /// The file under the database, for writes to its [`PADDING`].
     pub(super) fn file(&self) -> Option<Arc<dyn StorageBackend>> {
         self.file.as_ref()?.upgrade()
@@ -109,9 +131,15 @@ fn is_full(why: &io::Error) -> bool {
 
 /// Opens or makes the file; it is written as soon as there is room for it.
 pub fn open(path: &Path) -> Result<(Database, Arc<DiskSpace>), redb::Error> {
+    let (db, space) = on(open_file(path)?, CACHE_BYTES)?;
+    space.path.get_or_init(|| path.to_owned());
+    Ok((db, space))
+}
+
+fn open_file(path: &Path) -> Result<FileBackend, redb::Error> {
     let mut options = OpenOptions::new();
     let file = options.read(true).write(true).create(true).truncate(false);
-    on(FileBackend::new(file.open(path)?)?, CACHE_BYTES)
+    Ok(FileBackend::new(file.open(path)?)?)
 }
 
 pub(crate) fn on(
@@ -123,13 +151,7 @@ pub(crate) fn on(
         file: Some(Arc::downgrade(&file)),
         ..DiskSpace::default()
     });
-    let patient = Patient {
-        file,
-        space: Arc::clone(&space),
-    };
-    let mut builder = Database::builder();
-    let database = builder.set_cache_size(cache_bytes);
-    Ok((database.create_with_backend(patient)?, space))
+    Ok((space.database(file, cache_bytes)?, space))
 }
 
 #[derive(Debug)]

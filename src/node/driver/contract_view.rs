@@ -51,6 +51,9 @@ impl ContractView {
             let before = self.incarnations.insert(m.token, m.incarnation);
             restarted.extend(before.filter(|old| *old < m.incarnation).map(|_| m.token));
         }
+        if view.block.number > self.view.block.number {
+            synod_log::runtime::witness_time(view.block.time);
+        }
         self.view = view;
         restarted
     }

@@ -1,11 +1,11 @@
 //! The queue of the ledger's entries. One task writes them to the log in order, and those that have queued
 //! meanwhile share one sync. Consecutive batches of trades also share an entry.
 
-use crate::clock::wall_ms;
 use std::time::Duration;
 use synod_counter::{Command, Replica, SETTLE_BATCHES_MAX};
 use synod_ledger::Settlement;
 use synod_log::Proposal;
+use synod_log::wall_ms;
 use synod_wire::batch::Batch;
 use synod_wire::{Incarnation, Token};
 use tokio::sync::mpsc;

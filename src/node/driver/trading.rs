@@ -7,7 +7,6 @@
 mod effects;
 mod journal;
 
-use crate::clock::wall_ms;
 use crate::contract::removals::Removals;
 use crate::datadir::{DataDirError, Outbox};
 use crate::driver::baseline::Baseline;
@@ -25,6 +24,7 @@ use std::sync::Arc;
 use synod_cluster::{Cluster, Ended};
 use synod_ledger::{Accounts, Event, Facts, Identity, Ledger, Query, Search, Wish, Word};
 use synod_log::FeatureLevel;
+use synod_log::wall_ms;
 use synod_wire::message::Join;
 use synod_wire::{Token, TradeId};
 

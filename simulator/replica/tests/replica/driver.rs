@@ -133,6 +133,9 @@ impl Driver {
                 .rosters
                 .see(view.roster_hash(), view.tokens_hash(), view.block.number)
         });
+        if view.block.number > self.view.block.number {
+            synod_log::runtime::witness_time(view.block.time);
+        }
         self.view = view.clone();
         self.cluster.handle(now, Event::Chain(view));
         self.check_anchor(&self.replica.store.status());

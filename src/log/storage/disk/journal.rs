@@ -88,6 +88,12 @@ impl Journal {
         Ok(true)
     }
 
+    /// Continues in a new file that has the same epoch.
+    pub fn move_to(&mut self, file: Arc<dyn StorageBackend>) {
+        assert!(self.is_empty(), "the new file has only the tables");
+        self.file = Some(file);
+    }
+
     /// Call it once a transaction has stored the journal's entries and this epoch.
     pub fn restart(&mut self, epoch: u64) {
         (self.epoch, self.image) = (epoch, Some(Image::new()));

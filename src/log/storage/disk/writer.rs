@@ -3,12 +3,13 @@
 
 use super::journal::{EPOCH_KEY, Journal};
 use super::marker::StoredLevels;
-use super::{Flushed, LOG, META, WriteOp};
+use super::{Flushed, LOG, META, Reader, WriteOp, rewrite};
 use crate::format::extend;
 use crate::format::level::FeatureLevel;
 use crate::format::record::Record;
 use crate::format::types::{LogId, log_index};
-use crate::util::lock;
+use crate::storage::space::DiskSpace;
+use crate::util::{lock, write};
 use redb::{Database, Durability, ReadableTable, Table, WriteTransaction};
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -25,6 +26,8 @@ const IDLE: Duration = Duration::from_millis(200);
 /// Ends with its queue.
 pub struct Writer {
     pub db: Arc<Database>,
+    pub reader: Reader,
+    pub space: Arc<DiskSpace>,
     pub journal: Journal,
     /// The last entry in the file.
     pub last: Option<LogId>,
@@ -153,9 +156,13 @@ impl Writer {
         if flush && self.broken.is_none() {
             (self.durable)(self.last);
         }
-        for done in waiting {
-            let why = self.broken.as_deref();
-            done(why.map_or(Ok(()), |why| Err(io::Error::other(why))));
+        for (operation, done) in batch.iter().zip(waiting) {
+            done(match (self.broken.as_deref(), operation) {
+                (Some(why), _) => Err(io::Error::other(why)),
+                // The batch's transaction has emptied the journal.
+                (None, WriteOp::Rewrite) => self.rewrite().map_err(io::Error::other),
+                (None, _) => Ok(()),
+            });
         }
         if let Some(done) = closing {
             drop(self);
@@ -163,6 +170,22 @@ impl Writer {
             return None;
         }
         Some(self)
+    }
+
+    fn rewrite(&mut self) -> Result<(), redb::Error> {
+        let Some(path) = self.space.path.get() else {
+            return Ok(());
+        };
+        let dir = std::fs::File::open(path.with_file_name("."))?;
+        let (db, file) = rewrite::replace(&self.db, path, &self.space)?;
+        let old = std::mem::replace(&mut self.db, Arc::new(db));
+        self.journal.move_to(file);
+        *write(&self.reader) = Some(Arc::clone(&self.db));
+        // If the name is not durable, a power loss would undo all later writes.
+        dir.sync_all()
+            .inspect_err(|why| self.broken = Some(why.to_string()))?;
+        drop(old);
+        Ok(())
     }
 
     /// One fsync.
@@ -232,7 +255,7 @@ impl Writer {
                             last = Some(*upto);
                         }
                     }
-                    WriteOp::Close => {}
+                    WriteOp::Rewrite | WriteOp::Close => {}
                 }
             }
             // never newer than the log in this same file

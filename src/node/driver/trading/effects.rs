@@ -1,13 +1,13 @@
 //! Carries out what the ledger core asks for: outbox writes, frames, proposals and notifications.
 
 use super::{SYNC_AFTER_MS, SYNC_LATE_MS, Trading};
-use crate::clock::wall_ms;
 use crate::datadir::{Outbox, Unsynced};
 use crate::driver::context::Applied;
 use crate::driver::outbound::{Network, Outbound, Route};
 use crate::observe::messages;
 use synod_cluster::{Cluster, Health};
 use synod_ledger::{Effect, News, Output};
+use synod_log::wall_ms;
 use synod_wire::message::Kind;
 use synod_wire::{Message, Offer};
 
