@@ -1,7 +1,10 @@
 //! Leases and their deadlines in log time. The keyspace knows which keys a lease has.
+//!
+//! From feature level 3 on, the etcd API keeps the deadlines that count in memory, and `ExpireLeases` ignores these.
 
 use crate::error::Error;
 use crate::index::Index;
+use crate::moment::Moment;
 use serde::{Deserialize, Serialize};
 
 /// A new term renews every lease in one step, so their number is bounded.
@@ -16,12 +19,19 @@ const TTL_MAX_S: i64 = 9_000_000_000;
 pub(crate) struct Lease {
     pub(crate) ttl_s: i64,
     pub(crate) deadline_ms: u64,
+    /// The [`Moment::index`] at which the log last granted or renewed it.
+    #[serde(skip)]
+    pub(crate) index: u64,
 }
 
 impl Lease {
-    fn starting(now_ms: u64, ttl_s: i64) -> Self {
-        let deadline_ms = now_ms.saturating_add(ttl_s.unsigned_abs() * 1_000);
-        Self { ttl_s, deadline_ms }
+    fn starting(at: Moment, ttl_s: i64) -> Self {
+        let deadline_ms = at.time_ms.saturating_add(ttl_s.unsigned_abs() * 1_000);
+        Self {
+            ttl_s,
+            deadline_ms,
+            index: at.index,
+        }
     }
 }
 
@@ -29,6 +39,8 @@ impl Lease {
 pub(crate) struct Leases {
     by_id: Index<i64, Lease>,
     by_deadline: Index<(u64, i64), ()>,
+    /// The value is the time to live.
+    by_index: Index<(u64, i64), i64>,
     pub(crate) last_generated_id: i64,
 }
 
@@ -50,8 +62,14 @@ impl Leases {
         self.by_deadline.iter().map(|(entry, ())| *entry)
     }
 
+    pub(crate) fn after(&self, index: u64) -> impl Iterator<Item = (i64, i64)> {
+        self.by_index
+            .seek(|(at, _)| *at <= index)
+            .map(|((_, id), ttl_s)| (*id, *ttl_s))
+    }
+
     /// Returns the lease's id and its time to live.
-    pub(crate) fn grant(&mut self, now_ms: u64, id: i64, ttl_s: i64) -> Result<(i64, i64), Error> {
+    pub(crate) fn grant(&mut self, at: Moment, id: i64, ttl_s: i64) -> Result<(i64, i64), Error> {
         if ttl_s > TTL_MAX_S {
             return Err(Error::LeaseTtlTooLarge);
         }
@@ -62,11 +80,11 @@ impl Leases {
             return Err(Error::TooManyLeases);
         }
         let id = match id {
-            0 => self.generate_id(now_ms),
+            0 => self.generate_id(at.time_ms),
             chosen => chosen,
         };
         let ttl_s = ttl_s.max(TTL_MIN_S);
-        self.insert(id, Lease::starting(now_ms, ttl_s));
+        self.insert(id, Lease::starting(at, ttl_s));
         Ok((id, ttl_s))
     }
 
@@ -82,23 +100,25 @@ impl Leases {
     }
 
     /// Restarts the time to live, and returns it.
-    pub(crate) fn renew(&mut self, now_ms: u64, id: i64) -> Option<i64> {
+    pub(crate) fn renew(&mut self, at: Moment, id: i64) -> Option<i64> {
         let ttl_s = self.get(id)?.ttl_s;
-        self.insert(id, Lease::starting(now_ms, ttl_s));
+        self.insert(id, Lease::starting(at, ttl_s));
         Some(ttl_s)
     }
 
-    pub(crate) fn renew_all(&mut self, now_ms: u64) {
+    pub(crate) fn renew_all(&mut self, at: Moment) {
         let old = std::mem::take(&mut self.by_id);
-        self.by_deadline = Index::default();
+        (self.by_deadline, self.by_index) = Default::default();
         for (id, lease) in old.iter() {
-            self.insert(*id, Lease::starting(now_ms, lease.ttl_s));
+            let index = at.index.max(lease.index);
+            self.insert(*id, Lease::starting(Moment { index, ..at }, lease.ttl_s));
         }
     }
 
     pub(crate) fn remove(&mut self, id: i64) -> Result<(), Error> {
         let lease = self.by_id.remove(&id).ok_or(Error::LeaseNotFound)?;
         self.by_deadline.remove(&(lease.deadline_ms, id));
+        self.by_index.remove(&(lease.index, id));
         Ok(())
     }
 
@@ -115,7 +135,9 @@ impl Leases {
     fn insert(&mut self, id: i64, lease: Lease) {
         if let Some(old) = self.by_id.insert(id, lease) {
             self.by_deadline.remove(&(old.deadline_ms, id));
+            self.by_index.remove(&(old.index, id));
         }
         self.by_deadline.insert((lease.deadline_ms, id), ());
+        self.by_index.insert((lease.index, id), lease.ttl_s);
     }
 }

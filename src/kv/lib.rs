@@ -10,6 +10,7 @@ mod index;
 mod keyspace;
 mod leases;
 mod machine;
+mod moment;
 mod namespaces;
 mod nesting;
 mod operations;

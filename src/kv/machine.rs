@@ -5,6 +5,7 @@ use crate::check::{check_key, check_txn};
 use crate::error::Error;
 use crate::keyspace::Keyspace;
 use crate::leases::{LEASE_BYTES, Leases};
+use crate::moment::{Moment, Transition};
 use crate::operations;
 use crate::request::{Command, PutRequest, RangeRequest, Txn};
 use crate::response::{LeaseStatus, PutResponse, RangeResponse, Response, TxnResponse};
@@ -15,15 +16,18 @@ use crate::version::Version;
 use crate::watch::{self, Pulled, WatchCursor, WatchEvent};
 use bytes::Bytes;
 use std::ops::Range;
-use synod_log::{Context, Control, Event, StateMachine};
+use synod_log::{Context, Event, FeatureLevel, StateMachine};
 use synod_proof::{KvOperation, Operation, Series};
 use synod_wire::Address;
 
 /// The quota until a leader sets another one.
 pub const DEFAULT_QUOTA_BYTES: u64 = 512 << 20;
 /// One `Expire` ends with the lease at which it reaches either limit.
-const EXPIRE_LEASES_MAX: u64 = 1_000;
+const EXPIRE_LEASES_MAX: usize = 1_000;
 const EXPIRE_KEYS_MAX: usize = 4_096;
+
+/// A write that needs space drops this fraction of the revisions at a time.
+const DROP_DIVISOR: i64 = 16;
 
 /// The key-value store. A clone takes O(1), and later commands do not change it.
 #[derive(Clone)]
@@ -37,6 +41,7 @@ impl Default for Kv {
             timeline: Timeline::default(),
             quota_bytes: DEFAULT_QUOTA_BYTES,
             alarm: false,
+            keeps_history: false,
         })
     }
 }
@@ -70,9 +75,17 @@ impl StateMachine for Kv {
     }
 
     fn observe(&mut self, context: &mut Context, event: Event) {
-        // No client could renew a lease while there was no leader, however long that took.
-        if let Event::Control(Control::TermStart { .. }) = event {
-            self.0.leases.renew_all(context.time_ms());
+        if let Some(transition) = Transition::of(context, event) {
+            self.pass(Moment::of(context), transition);
+        }
+    }
+
+    fn level(command: &Command) -> FeatureLevel {
+        match command {
+            Command::ExpireLeases { .. } | Command::KeepHistory(_) | Command::Defragment => {
+                FeatureLevel::V3
+            }
+            _ => Self::LEVEL,
         }
     }
 
@@ -91,7 +104,10 @@ impl Kv {
         command: Command,
     ) -> Result<Response, Error> {
         let before = self.revision();
-        let response = self.execute(context.time_ms(), &command)?;
+        let response = self.execute(Moment::of(context), &command)?;
+        if matches!(command, Command::Defragment) {
+            context.erase_log();
+        }
         for revision in before + 1..=self.revision() {
             context.record(&Operation::Kv(KvOperation {
                 app,
@@ -107,33 +123,55 @@ impl Kv {
         2..self.revision().cast_unsigned() + 1
     }
 
-    pub(crate) fn execute(&mut self, now_ms: u64, command: &Command) -> Result<Response, Error> {
+    pub(crate) fn pass(&mut self, at: Moment, transition: Transition) {
+        match transition {
+            // No client could renew a lease while there was no leader. Deadlines in memory allow for that by themselves.
+            Transition::NewTerm => self.0.leases.renew_all(Moment { index: 0, ..at }),
+            Transition::Recovery => {
+                self.0.leases.renew_all(at);
+                self.0.keyspace.skip_revisions(at.term);
+                self.0.timeline = Timeline::default();
+                self.0.timeline.record(at, self.0.keyspace.revision());
+            }
+            Transition::Level3 => {
+                self.0.leases.renew_all(at);
+                // Existing history stays until the leader has replicated its setting.
+                self.0.keeps_history = self.history_bytes() > 0;
+            }
+        }
+    }
+
+    pub(crate) fn execute(
+        &mut self,
+        at: impl Into<Moment>,
+        command: &Command,
+    ) -> Result<Response, Error> {
         command.check_fields()?;
-        let before = self.revision();
-        let response = self.dispatch(now_ms, command);
+        let (at, before) = (at.into(), self.revision());
+        let response = self.dispatch(at, command);
         if self.revision() != before {
-            self.0.timeline.record(now_ms, self.0.keyspace.revision());
+            self.0.timeline.record(at, self.0.keyspace.revision());
         }
         response
     }
 
-    fn dispatch(&mut self, now_ms: u64, command: &Command) -> Result<Response, Error> {
+    fn dispatch(&mut self, at: Moment, command: &Command) -> Result<Response, Error> {
         let budget = &mut Budget::for_write(self.used_bytes());
         let revision = self.revision();
         match *command {
-            Command::Put(ref put) => return self.put(put, budget).map(Response::Put),
+            Command::Put(ref put) => return self.put(at, put, budget).map(Response::Put),
             Command::Delete(ref delete) => {
                 let writer = &mut self.0.keyspace.writer();
                 return txn::delete(writer, delete, budget).map(Response::Delete);
             }
-            Command::Txn(ref txn) => return self.txn(txn, budget).map(Response::Txn),
+            Command::Txn(ref txn) => return self.txn(at, txn, budget).map(Response::Txn),
             Command::Grant { id, ttl } => {
-                self.reserve(LEASE_BYTES)?;
-                let (id, ttl) = self.0.leases.grant(now_ms, id, ttl)?;
+                self.reserve(at, LEASE_BYTES)?;
+                let (id, ttl) = self.0.leases.grant(at, id, ttl)?;
                 return Ok(Response::Lease { revision, id, ttl });
             }
             Command::KeepAlive { id } => {
-                let ttl = self.0.leases.renew(now_ms, id).unwrap_or(0);
+                let ttl = self.0.leases.renew(at, id).unwrap_or(0);
                 return Ok(Response::Lease { revision, id, ttl });
             }
             Command::SetAlarm { active } => {
@@ -143,37 +181,89 @@ impl Kv {
                     was_active,
                 });
             }
-            Command::Expire => return self.expire(now_ms),
-            Command::Compact { revision } => {
-                self.0.keyspace.compact(revision)?;
-                self.0.keyspace.sweep();
-                self.0.timeline.forget_up_to(revision);
+            Command::Expire => {
+                let due = self
+                    .0
+                    .leases
+                    .by_deadline()
+                    .take_while(|(deadline_ms, _)| *deadline_ms <= at.time_ms);
+                let ids = Vec::from_iter(due.map(|(_, id)| id).take(EXPIRE_LEASES_MAX));
+                return self.expire(&ids, u64::MAX);
             }
+            Command::ExpireLeases {
+                term,
+                as_of,
+                ref ids,
+            } => return self.expire(if term == at.term { ids } else { &[] }, as_of),
+            Command::Compact { revision } => self.compact(revision)?,
+            Command::KeepHistory(keeps) => self.0.keeps_history = keeps,
+            Command::Defragment => {}
             Command::Revoke { id } => _ = self.revoke(id)?,
             Command::Sweep => self.0.keyspace.sweep(),
-            Command::RenewLeases => self.0.leases.renew_all(now_ms),
+            Command::RenewLeases => self.0.leases.renew_all(at),
             Command::SetQuota { bytes } => self.0.quota_bytes = bytes,
         }
         let revision = self.revision();
         Ok(Response::Done { revision })
     }
 
+    fn compact(&mut self, revision: i64) -> Result<(), Error> {
+        self.0.keyspace.compact(revision)?;
+        self.0.keyspace.sweep();
+        self.0.timeline.forget_up_to(revision);
+        Ok(())
+    }
+
+    /// Whether [`Self::drop_history`] makes progress.
+    pub(crate) fn can_drop_history(&self) -> bool {
+        self.is_sweeping()
+            || !self.0.keeps_history
+                && self.history_bytes() > 0
+                && self.compacted_revision() < self.revision()
+    }
+
+    /// Frees a bounded part of the oldest history.
+    pub(crate) fn drop_history(&mut self) {
+        if self.is_sweeping() {
+            return self.0.keyspace.sweep();
+        }
+        let oldest = self.compacted_revision().max(1);
+        let step = ((self.revision() - oldest) / DROP_DIVISOR).max(1);
+        self.compact(oldest + step)
+            .expect("there is history to drop");
+    }
+
     /// Raises the alarm if the store has no room for `bytes`, and fails while it is raised.
-    fn reserve(&mut self, bytes: u64) -> Result<(), Error> {
-        self.0.alarm |= self.used_bytes() + bytes > self.0.quota_bytes;
+    fn reserve(&mut self, at: Moment, bytes: u64) -> Result<(), Error> {
+        let quota_bytes = self.0.quota_bytes;
+        if at.has_level_3()
+            && !self.0.alarm
+            && self.used_bytes() - self.history_bytes() + bytes <= quota_bytes
+        {
+            // The leader usually compacts in time. If writes outrun it, they do the work themselves.
+            while self.used_bytes() + bytes > quota_bytes && self.can_drop_history() {
+                self.drop_history();
+            }
+        }
+        self.0.alarm |= self.used_bytes() + bytes > quota_bytes;
         match self.0.alarm {
             true => Err(Error::NoSpace),
             false => Ok(()),
         }
     }
 
-    fn put(&mut self, put: &PutRequest, budget: &mut Budget) -> Result<PutResponse, Error> {
-        self.reserve(txn::put_cost_bytes(&self.0.keyspace, put))?;
+    fn put(
+        &mut self,
+        at: Moment,
+        put: &PutRequest,
+        budget: &mut Budget,
+    ) -> Result<PutResponse, Error> {
+        self.reserve(at, txn::put_cost_bytes(&self.0.keyspace, put))?;
         txn::check_lease(&self.0.leases, put)?;
         txn::put(&mut self.0.keyspace.writer(), put, budget)
     }
 
-    fn txn(&mut self, txn: &Txn, budget: &mut Budget) -> Result<TxnResponse, Error> {
+    fn txn(&mut self, at: Moment, txn: &Txn, budget: &mut Budget) -> Result<TxnResponse, Error> {
         if self.0.alarm && txn::may_put(txn) {
             return Err(Error::NoSpace);
         }
@@ -182,7 +272,7 @@ impl Kv {
         let costs = plan.puts().map(|put| txn::put_cost_bytes(keyspace, put));
         let cost_bytes: u64 = costs.sum();
         if cost_bytes > 0 {
-            self.reserve(cost_bytes)?;
+            self.reserve(at, cost_bytes)?;
         }
         plan.write(&mut self.0.keyspace, &self.0.leases, budget)
     }
@@ -195,15 +285,14 @@ impl Kv {
         Ok(versions.len())
     }
 
-    fn expire(&mut self, now_ms: u64) -> Result<Response, Error> {
+    fn expire(&mut self, ids: &[i64], as_of: u64) -> Result<Response, Error> {
         let (mut leases, mut keys) = (0, 0);
-        while leases < EXPIRE_LEASES_MAX && keys < EXPIRE_KEYS_MAX {
-            let earliest = self.0.leases.by_deadline().next();
-            let Some((_, id)) = earliest.filter(|(deadline_ms, _)| *deadline_ms <= now_ms) else {
-                break;
-            };
-            keys += self.revoke(id)?;
-            leases += 1;
+        for id in ids.iter().take(EXPIRE_LEASES_MAX) {
+            if keys < EXPIRE_KEYS_MAX && self.0.leases.get(*id).is_some_and(|it| it.index <= as_of)
+            {
+                keys += self.revoke(*id)?;
+                leases += 1;
+            }
         }
         let revision = self.revision();
         Ok(Response::Expired { revision, leases })
@@ -290,6 +379,16 @@ impl Kv {
     /// The ids of all leases, earliest deadline first.
     pub fn leases(&self) -> Vec<i64> {
         self.0.leases.by_deadline().map(|(_, id)| id).collect()
+    }
+
+    /// The id and the time to live of each lease that the log has granted or renewed after this index, at feature level 3.
+    pub fn leases_after(&self, index: u64) -> impl Iterator<Item = (i64, i64)> {
+        self.0.leases.after(index)
+    }
+
+    /// As set by [`Command::KeepHistory`].
+    pub fn keeps_history(&self) -> bool {
+        self.0.keeps_history
     }
 
     /// The log time from which `Expire` has work to do.

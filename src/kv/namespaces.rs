@@ -6,6 +6,7 @@
 use crate::error::Error;
 use crate::index::Index;
 use crate::machine::Kv;
+use crate::moment::{Moment, Transition};
 use crate::request::Command;
 use crate::response::Response;
 use crate::snapshot::Snapshot;
@@ -13,7 +14,7 @@ use crate::txn;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::Range;
-use synod_log::{Context, Control, Event, StateMachine};
+use synod_log::{Context, Event, FeatureLevel, StateMachine};
 use synod_proof::Series;
 use synod_wire::Address;
 
@@ -30,7 +31,7 @@ pub(crate) const APP_LEASES_MAX: u64 = 10_000;
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum NamespaceCommand {
-    /// Runs a command in the store of this app id. It must not be `SetQuota`.
+    /// Runs a command in the store of this app id. It must not be `SetQuota`, `KeepHistory` or `Defragment`.
     App(Address, Command),
     /// From the leader. Restarts the time to live of every lease in every namespace: `Done`, with revision 0.
     RenewLeases,
@@ -41,6 +42,8 @@ pub enum NamespaceCommand {
         /// The quota of all namespaces together.
         all_apps_bytes: u64,
     },
+    /// As [`Command::KeepHistory`], for every namespace: `Done`, with revision 0.
+    KeepHistory(bool),
 }
 
 /// Operators read the log output, so this shows neither the app id nor the command.
@@ -50,6 +53,7 @@ impl fmt::Debug for NamespaceCommand {
             Self::App(..) => "App(..)",
             Self::RenewLeases => "RenewLeases",
             Self::SetQuotas { .. } => "SetQuotas",
+            Self::KeepHistory(_) => "KeepHistory",
         })
     }
 }
@@ -106,7 +110,7 @@ impl StateMachine for Namespaces {
     type Snapshot = NamespacesSnapshot;
 
     fn apply(&mut self, context: &mut Context, command: NamespaceCommand) -> Self::Response {
-        self.execute(context.time_ms(), command, |kv, app, command| {
+        self.execute(Moment::of(context), command, |kv, app, command| {
             kv.apply_as(context, Some(app), command)
         })
     }
@@ -130,7 +134,10 @@ impl StateMachine for Namespaces {
             ..Self::default()
         };
         let is_sorted = snapshot.stores.is_sorted_by(|a, b| a.0 < b.0);
-        if !is_unused(&all.blank) || !is_sorted || snapshot.stores.len() > NAMESPACES_MAX {
+        if !is_unused(&all.blank, &all.blank)
+            || !is_sorted
+            || snapshot.stores.len() > NAMESPACES_MAX
+        {
             return Err("the list of namespaces is inconsistent");
         }
         for (app, change, store) in snapshot.stores {
@@ -147,14 +154,27 @@ impl StateMachine for Namespaces {
             NamespaceCommand::App(_, Command::SetQuota { .. }) => {
                 Err("a namespace cannot set its own quota")
             }
+            NamespaceCommand::App(_, Command::KeepHistory(_) | Command::Defragment) => {
+                Err("the command is not for a single namespace")
+            }
             NamespaceCommand::App(_, command) => Kv::validate(command),
-            NamespaceCommand::RenewLeases | NamespaceCommand::SetQuotas { .. } => Ok(()),
+            NamespaceCommand::RenewLeases
+            | NamespaceCommand::SetQuotas { .. }
+            | NamespaceCommand::KeepHistory(_) => Ok(()),
         }
     }
 
     fn observe(&mut self, context: &mut Context, event: Event) {
-        if let Event::Control(Control::TermStart { .. }) = event {
-            self.renew_leases(context.time_ms());
+        if let Some(transition) = Transition::of(context, event) {
+            self.pass(Moment::of(context), transition);
+        }
+    }
+
+    fn level(command: &NamespaceCommand) -> FeatureLevel {
+        match command {
+            NamespaceCommand::App(_, command) => Kv::level(command),
+            NamespaceCommand::KeepHistory(_) => FeatureLevel::V3,
+            NamespaceCommand::RenewLeases | NamespaceCommand::SetQuotas { .. } => Self::LEVEL,
         }
     }
 
@@ -171,8 +191,9 @@ impl StateMachine for Namespaces {
 }
 
 /// Whether no client could tell the store from a new one.
-fn is_unused(kv: &Kv) -> bool {
-    kv.revision() == 1 && kv.compacted_revision() < 0 && kv.lease_count() == 0 && !kv.alarm()
+fn is_unused(kv: &Kv, blank: &Kv) -> bool {
+    let revisions = |kv: &Kv| (kv.revision(), kv.compacted_revision());
+    revisions(kv) == revisions(blank) && kv.used_bytes() == 0 && !kv.alarm()
 }
 
 /// Commands.
@@ -180,24 +201,29 @@ impl Namespaces {
     /// `run` applies a command to one store.
     pub(crate) fn execute(
         &mut self,
-        now_ms: u64,
+        at: impl Into<Moment>,
         command: NamespaceCommand,
         run: impl FnOnce(&mut Kv, Address, Command) -> Result<Response, Error>,
     ) -> Result<Response, Error> {
+        let at = at.into();
         match command {
             NamespaceCommand::App(app, command) => {
+                if at.has_level_3() {
+                    self.make_room();
+                }
                 self.check_room(app, &command)?;
                 return self.change(app, |kv| run(kv, app, command));
             }
-            NamespaceCommand::RenewLeases => self.renew_leases(now_ms),
+            NamespaceCommand::RenewLeases => self.change_leased(|kv| kv.0.leases.renew_all(at)),
+            NamespaceCommand::KeepHistory(keeps) => {
+                self.change_all(|kv| kv.0.keeps_history = keeps)
+            }
             NamespaceCommand::SetQuotas {
                 app_bytes,
                 all_apps_bytes,
             } => {
-                (self.blank.0.quota_bytes, self.quota_bytes) = (app_bytes, all_apps_bytes);
-                for app in Vec::from_iter(self.changed_after(0)) {
-                    self.change(app, |kv| kv.0.quota_bytes = app_bytes);
-                }
+                self.quota_bytes = all_apps_bytes;
+                self.change_all(|kv| kv.0.quota_bytes = app_bytes);
             }
         }
         Ok(Response::Done { revision: 0 })
@@ -230,16 +256,55 @@ impl Namespaces {
         Ok(())
     }
 
-    fn renew_leases(&mut self, now_ms: u64) {
+    /// Drops the largest histories while they are what fills the total quota.
+    fn make_room(&mut self) {
+        while self.used_bytes >= self.quota_bytes
+            && self.used_bytes - self.history_bytes < self.quota_bytes
+        {
+            let droppable = self
+                .stores
+                .iter()
+                .filter(|(_, (kv, _))| kv.can_drop_history());
+            let Some((&app, _)) = droppable.max_by_key(|(_, (kv, _))| kv.history_bytes()) else {
+                return;
+            };
+            self.change(app, Kv::drop_history);
+        }
+    }
+
+    pub(crate) fn pass(&mut self, at: Moment, transition: Transition) {
+        match transition {
+            Transition::NewTerm => self.change_leased(|kv| kv.pass(at, transition)),
+            // The lost writes may have created namespaces, so new ones skip revisions too.
+            Transition::Recovery => self.change_all(|kv| kv.pass(at, transition)),
+            Transition::Level3 => {
+                let has_history = self.history_bytes > 0;
+                self.change_all(|kv| {
+                    kv.pass(at, transition);
+                    kv.0.keeps_history = has_history;
+                });
+            }
+        }
+    }
+
+    fn change_leased(&mut self, change: impl Fn(&mut Kv)) {
         for app in Vec::from_iter(self.expiring_by(u64::MAX)) {
-            self.change(app, |kv| kv.0.leases.renew_all(now_ms));
+            self.change(app, &change);
+        }
+    }
+
+    /// Changes every namespace, and those that will be created.
+    fn change_all(&mut self, change: impl Fn(&mut Kv)) {
+        change(&mut self.blank);
+        for app in Vec::from_iter(self.changed_after(0)) {
+            self.change(app, &change);
         }
     }
 
     pub(crate) fn change<R>(&mut self, app: Address, change: impl FnOnce(&mut Kv) -> R) -> R {
         let mut kv = self.remove(app).unwrap_or_else(|| self.blank.clone());
         let result = change(&mut kv);
-        if is_unused(&kv) {
+        if is_unused(&kv, &self.blank) {
             // A later namespace of this application must not generate the same lease id again.
             let last_id = &mut self.blank.0.leases.last_generated_id;
             *last_id = kv.0.leases.last_generated_id.max(*last_id);
@@ -296,6 +361,11 @@ impl Namespaces {
         let expiries = self.by_expiry.iter().map(|(entry, ())| *entry);
         let due = expiries.take_while(move |(expiry_ms, _)| *expiry_ms <= time_ms);
         due.map(|(_, app)| app)
+    }
+
+    /// As set by [`NamespaceCommand::KeepHistory`].
+    pub fn keeps_history(&self) -> bool {
+        self.blank.keeps_history()
     }
 
     /// The number of namespaces.

@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 use synod_proof::KvChange;
 use synod_wire::Hash;
 
-/// The steps of a revision that `command` has just made. Only `Expire` makes more than one revision.
+/// The steps of a revision that `command` has just made. Only an expiry makes more than one revision.
 pub(crate) fn changes(
     keyspace: &Keyspace,
     revision: i64,
@@ -23,7 +23,9 @@ pub(crate) fn changes(
             follow(keyspace, revision, txn, response, &mut changes);
             changes
         }
-        (Command::Revoke { .. } | Command::Expire, _) => vec![revoke(keyspace, revision)],
+        (Command::Revoke { .. } | Command::Expire | Command::ExpireLeases { .. }, _) => {
+            vec![revoke(keyspace, revision)]
+        }
         _ => unreachable!("no other command makes a revision"),
     }
 }

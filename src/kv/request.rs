@@ -361,4 +361,17 @@ pub enum Command {
         /// The quota.
         bytes: u64,
     },
+    /// From the leader, at feature level 3. Revokes a bounded number of these leases: `Expired`.
+    ExpireLeases {
+        /// The leader's term. The command does nothing in another, whose leader may have renewed the leases.
+        term: u64,
+        /// The index that the leader had applied. A lease that was granted after it is spared.
+        as_of: u64,
+        /// The leases.
+        ids: Vec<i64>,
+    },
+    /// From the leader, at feature level 3. Replicates whether history must stay when a write needs its space: `Done`.
+    KeepHistory(bool),
+    /// At feature level 3. Makes every node erase what has been compacted and swept from its files: `Done`.
+    Defragment,
 }

@@ -21,6 +21,7 @@ pub(crate) struct Contents {
     pub(crate) timeline: Timeline,
     pub(crate) quota_bytes: u64,
     pub(crate) alarm: bool,
+    pub(crate) keeps_history: bool,
 }
 
 /// A view of the store that later commands do not change. A decoded one may instead hold the reason why it is
@@ -41,6 +42,9 @@ enum Item<B> {
     Header(Header),
     Lease(i64, Lease),
     Keyspace(Record<B>),
+    /// This variant and the next need feature level 3.
+    IndexedLease(i64, Lease, u64),
+    KeepsHistory,
 }
 
 impl Serialize for Snapshot {
@@ -53,9 +57,16 @@ impl Serialize for Snapshot {
             last_generated_id: leases.last_generated_id,
             samples: contents.timeline.samples().collect(),
         });
-        let mut out = out.serialize_seq(Some(1 + leases.len() + keyspace.record_count()))?;
+        let keeps_history = contents.keeps_history.then_some(Item::KeepsHistory);
+        let mut out = out.serialize_seq(Some(
+            1 + keeps_history.iter().len() + leases.len() + keyspace.record_count(),
+        ))?;
         std::iter::once(header)
-            .chain(leases.by_id().map(|(id, lease)| Item::Lease(id, lease)))
+            .chain(keeps_history)
+            .chain(leases.by_id().map(|(id, lease)| match lease.index {
+                0 => Item::Lease(id, lease),
+                index => Item::IndexedLease(id, lease, index),
+            }))
             .chain(keyspace.records().map(Item::Keyspace))
             .try_for_each(|item| out.serialize_element(&item))?;
         out.end()
@@ -71,6 +82,7 @@ impl<'de> Deserialize<'de> for Snapshot {
 #[derive(Default)]
 struct Reader {
     header: Option<Header>,
+    keeps_history: bool,
     leases: Leases,
     keyspace: Loader,
 }
@@ -100,6 +112,11 @@ impl Reader {
             },
             Item::Lease(id, lease) => self.leases.load(id, lease),
             Item::Keyspace(record) => self.keyspace.add(record),
+            Item::IndexedLease(id, lease, index) => self.leases.load(id, Lease { index, ..lease }),
+            Item::KeepsHistory => {
+                self.keeps_history = true;
+                Ok(())
+            }
         }
     }
 
@@ -119,6 +136,7 @@ impl Reader {
             leases,
             quota_bytes: header.quota_bytes,
             alarm: header.alarm,
+            keeps_history: self.keeps_history,
         })
     }
 }

@@ -4,6 +4,7 @@ mod history;
 mod index;
 mod keys;
 mod leases;
+mod level3;
 mod limits;
 mod model;
 mod namespaces;

@@ -1,11 +1,12 @@
 //! Samples of the revision over log time. They are replicated, so a new leader can compact by age at once.
 
+use crate::moment::Moment;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// The last write of each period is sampled.
 const PERIOD_MS: u64 = 10_000;
-/// At this many samples, every other one is dropped.
+/// The samples are thinned out at this number.
 pub(crate) const SAMPLES_MAX: usize = 1_024;
 
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
@@ -23,12 +24,17 @@ pub(crate) struct Timeline {
 }
 
 impl Timeline {
-    pub(crate) fn record(&mut self, time_ms: u64, revision: i64) {
+    pub(crate) fn record(&mut self, at: Moment, revision: i64) {
+        let time_ms = at.time_ms;
         let previous = self.newest.replace(Sample { time_ms, revision });
         if let Some(previous) = previous.filter(|it| it.time_ms / PERIOD_MS != time_ms / PERIOD_MS)
         {
             let closed = Arc::make_mut(&mut self.closed);
-            if closed.len() + 1 >= SAMPLES_MAX {
+            if closed.len() + 1 >= SAMPLES_MAX && at.has_level_3() {
+                // Leaving the smallest gap keeps the samples evenly spread, however long the retention is.
+                let gap_ms = |at: &usize| closed[at + 1].time_ms - closed[at - 1].time_ms;
+                closed.remove((1..closed.len() - 1).min_by_key(gap_ms).unwrap_or(0));
+            } else if closed.len() + 1 >= SAMPLES_MAX {
                 *closed = closed.iter().copied().step_by(2).collect();
             }
             closed.push(previous);

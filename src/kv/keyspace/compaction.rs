@@ -13,6 +13,11 @@ const SWEEP_KEYS: usize = 2_048;
 /// What the quota charges for a tombstone on top of its key.
 const TOMBSTONE_OVERHEAD_BYTES: u64 = 128;
 
+/// After a recovery in term T, revisions continue from T times this. No cluster makes as many revisions for each term.
+pub(super) const REVISIONS_PER_TERM: i64 = 1 << 40;
+/// Keeps revisions far from an overflow.
+const TERM_MAX: u64 = 1 << 21;
+
 pub(super) fn tombstone_bytes(keys: &[Bytes]) -> u64 {
     let cost = |key: &Bytes| TOMBSTONE_OVERHEAD_BYTES + key.len() as u64;
     keys.iter().map(cost).sum()
@@ -27,6 +32,20 @@ impl Keyspace {
         self.compacted = revision;
         self.sweep_from = Some(Position::default());
         Ok(())
+    }
+
+    /// Skips every revision that a lost part of the log may have used, and drops all history. The contract's term
+    /// survives that loss, so even two restores of one backup get different revisions.
+    pub(crate) fn skip_revisions(&mut self, term: u64) {
+        let epoch = term
+            .min(TERM_MAX)
+            .cast_signed()
+            .max(self.revision / REVISIONS_PER_TERM + 1);
+        self.revision = epoch * REVISIONS_PER_TERM;
+        (self.compacted, self.sweep_from) = (self.revision, Some(Position::default()));
+        while self.is_sweeping() {
+            self.sweep();
+        }
     }
 
     pub(crate) fn is_sweeping(&self) -> bool {

@@ -1,7 +1,7 @@
 //! A keyspace as a stream of records: its revisions, the versions that are older than the history, and the history.
 //! Loading replays the records, which rebuilds the indexes and checks each record against the ones before it.
 
-use super::compaction::tombstone_bytes;
+use super::compaction::{REVISIONS_PER_TERM, tombstone_bytes};
 use super::{Change, DELETE_BLOCK_LEN, Keyspace, NEVER_COMPACTED, NOT_DELETED};
 use crate::check::REQUEST_BYTES_MAX;
 use crate::version::{Metadata, Position, Version};
@@ -64,7 +64,7 @@ impl Keyspace {
 
     /// The versions that precede the first change, in key order. A key has at most one.
     fn base(&self) -> impl Iterator<Item = &Version> {
-        let first = self.first_position().unwrap_or_default();
+        let first = self.first_position();
         self.latest.iter().filter_map(move |(latest, _)| {
             if latest.0.position() < first {
                 return Some(&latest.0);
@@ -73,9 +73,17 @@ impl Keyspace {
         })
     }
 
-    /// `None` only before the first write, because the newest revision always stays in the history.
-    fn first_position(&self) -> Option<Position> {
-        self.changes.iter().next().map(|(first, _)| *first)
+    /// The history is empty before the first write, and right after a recovery.
+    fn first_position(&self) -> Position {
+        self.changes
+            .iter()
+            .next()
+            .map_or(Position::first_of(self.revision + 1), |(first, _)| *first)
+    }
+
+    /// The compacted revision, if a recovery may have skipped to it. It then has no changes.
+    fn skipped_to(&self) -> Option<i64> {
+        Some(self.compacted).filter(|it| *it > 0 && it % REVISIONS_PER_TERM == 0)
     }
 }
 
@@ -137,10 +145,12 @@ impl Loader {
 
     pub(crate) fn finish(self) -> Result<Keyspace, &'static str> {
         let keyspace = self.keyspace;
-        let newest = self.last_change.map_or(1, |last| last.revision);
+        let newest = self
+            .last_change
+            .map_or(keyspace.skipped_to().unwrap_or(1), |last| last.revision);
         let is_complete = self.has_revisions
             && newest == keyspace.revision
-            && (self.newest_base.is_none() || self.newest_base < keyspace.first_position());
+            && self.newest_base < Some(keyspace.first_position());
         ensure(is_complete, "the history does not match the revisions")?;
         Ok(keyspace)
     }
@@ -162,7 +172,13 @@ impl Loader {
         let follows = match self.last_change.replace(position) {
             Some(last) => [last.next(), Position::first_of(last.revision + 1)].contains(&position),
             None if self.keyspace.sweep_from == Some(position) => position <= oldest,
-            None => position == oldest,
+            None => {
+                position == oldest
+                    || self
+                        .keyspace
+                        .skipped_to()
+                        .is_some_and(|it| position == Position::first_of(it + 1))
+            }
         };
         let is_valid = follows && (2..=self.keyspace.revision).contains(&position.revision);
         ensure(is_valid, "the history has a gap")

@@ -95,7 +95,16 @@ fn the_number_of_leases_is_bounded() {
     let mut kv = Kv::default();
     for id in 1..=LEASES_MAX as i64 {
         let (ttl_s, deadline_ms) = (5, 0);
-        kv.0.leases.load(id, Lease { ttl_s, deadline_ms }).unwrap();
+        kv.0.leases
+            .load(
+                id,
+                Lease {
+                    ttl_s,
+                    deadline_ms,
+                    index: 0,
+                },
+            )
+            .unwrap();
     }
     let command = Command::Grant { id: 0, ttl: 5 };
     assert_eq!(kv.run(command.clone()), Err(Error::TooManyLeases));

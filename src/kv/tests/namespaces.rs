@@ -146,7 +146,7 @@ fn leases_are_bounded_for_each_namespace_and_for_all() {
     for number in 0..ALL_APPS_LEASES_MAX / APP_LEASES_MAX {
         all.change(app(number), |kv| {
             for _ in 0..APP_LEASES_MAX {
-                kv.0.leases.grant(0, 0, 5).unwrap();
+                kv.0.leases.grant(0.into(), 0, 5).unwrap();
             }
         });
         let refused = all.run(app(number), grant.clone());

@@ -1,0 +1,64 @@
+//! What the store knows about the entry that it applies.
+
+use synod_log::{Context, Control, Event, FeatureLevel};
+
+#[derive(Clone, Copy)]
+pub(crate) struct Moment {
+    pub time_ms: u64,
+    /// The entry's index. It is 0 below feature level 3, whose snapshots are the first to store it.
+    pub index: u64,
+    pub term: u64,
+}
+
+impl Moment {
+    pub fn of(context: &Context) -> Self {
+        let log = context.log();
+        Self {
+            time_ms: context.time_ms(),
+            index: if log.level >= FeatureLevel::V3 {
+                context.index()
+            } else {
+                0
+            },
+            term: log.term.as_ref().map_or(0, |it| it.term.0),
+        }
+    }
+
+    pub fn has_level_3(self) -> bool {
+        self.index > 0
+    }
+}
+
+/// An entry at feature level 2.
+impl From<u64> for Moment {
+    fn from(time_ms: u64) -> Self {
+        Self {
+            time_ms,
+            index: 0,
+            term: 0,
+        }
+    }
+}
+
+/// An event of the log that changes a store.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Transition {
+    NewTerm,
+    /// A term that follows a restore, or owners' consent to a loss. Only from feature level 3 on.
+    Recovery,
+    Level3,
+}
+
+impl Transition {
+    pub fn of(context: &Context, event: Event) -> Option<Self> {
+        let (index, term) = (Moment::of(context).index, context.log().term.as_ref());
+        // A leader may repeat its `TermStart`, and only the first counts.
+        let recovers = term.is_some_and(|it| it.index == index && !it.recovered.is_empty());
+        match event {
+            Event::Control(Control::TermStart { .. }) if recovers => Some(Self::Recovery),
+            Event::Control(Control::TermStart { .. }) => Some(Self::NewTerm),
+            Event::LevelRaised(FeatureLevel::V3) => Some(Self::Level3),
+            _ => None,
+        }
+    }
+}
