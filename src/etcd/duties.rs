@@ -1,31 +1,24 @@
 //! The leader's duties: it expires leases, replicates its quota and compacts. With nothing to do, it writes nothing.
+//! Expiry has its own loop, so that it cannot starve compaction.
 
+pub mod expiry;
 pub mod namespaces;
 
 use crate::settings::{Retention, Settings};
 use crate::shared::{Shared, TICK, now_ms};
 use std::time::Duration;
-use synod_kv::{Command, Kv, Response};
-use synod_log::{Handle, Log, StateMachine as _, StateRef};
+use synod_kv::{Command, Kv};
+use synod_log::{FeatureLevel, Handle, Log, LogState, StateMachine as _, StateRef};
 use tokio::time::Instant;
 
-/// After this long without being able to write, the leader renews all leases, because their owners could not.
-const OUTAGE_MIN: Duration = Duration::from_secs(1);
 /// The time between two compactions, unless the quota is near.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(10);
 
-/// When this node last did something.
-#[derive(Default)]
-struct Last {
-    led: Option<Instant>,
-    compacted: Option<Instant>,
-}
-
 /// Runs for ever, and acts while this node leads.
 pub async fn run(shared: &Shared, log: &Handle<Kv>) {
-    let mut last = Last::default();
+    let mut compacted = None;
     loop {
-        let has_more = is_leading(shared, log) && step(shared, log, &mut last).await;
+        let has_more = is_leading(shared, log) && step(shared, log, &mut compacted).await;
         if !has_more {
             tokio::time::sleep(TICK).await;
         }
@@ -41,52 +34,42 @@ fn is_older(at: Option<Instant>, age: Duration) -> bool {
 }
 
 /// Writes at most one command, and returns whether the next may follow at once.
-async fn step(shared: &Shared, log: &Handle<Kv>, last: &mut Last) -> bool {
-    let Some(command) = log.read_local(|kv| next_command(kv, &shared.settings, last)) else {
-        last.led = Some(Instant::now());
+async fn step(shared: &Shared, log: &Handle<Kv>, compacted: &mut Option<Instant>) -> bool {
+    let Some(command) = log.read_local(|kv| next_command(kv, &shared.settings, *compacted)) else {
         return false;
     };
-    let began = Instant::now();
-    // The command queues behind the keep-alives that have already arrived.
-    let response = match log.submit(command.clone()).await {
-        Ok(response) => response,
-        Err(why) => {
-            tracing::debug!(%why, ?command, "the leader could not maintain the key-value store");
-            return false;
+    let response = log.submit_as_leader(command.clone()).await;
+    match (&response, command) {
+        (Err(why), command) => {
+            tracing::debug!(%why, ?command, "the leader could not maintain the key-value store")
         }
-    };
-    last.led = Some(began);
-    match (command, response) {
-        (_, Err(_)) => return false,
-        (_, Ok(Response::Expired { leases, .. })) => {
-            shared.leases_expired.add(leases);
-            return leases > 0;
-        }
-        (Command::Compact { .. }, Ok(_)) => {
+        (Ok(Ok(_)), Command::Compact { .. }) => {
             shared.compactions.add(1);
-            last.compacted = Some(began);
+            *compacted = Some(Instant::now());
         }
-        // If the disk is always this slow, leases still have to expire.
-        (Command::RenewLeases, Ok(_)) => last.led = Some(Instant::now()),
-        _ => {}
+        (Ok(_), _) => {}
     }
-    true
+    matches!(response, Ok(Ok(_)))
 }
 
-fn next_command(kv: &StateRef<Kv>, settings: &Settings, last: &Last) -> Option<Command> {
-    if let Some(expiry_ms) = kv.next_expiry_ms() {
-        if is_older(last.led, OUTAGE_MIN) {
-            return Some(Command::RenewLeases);
-        }
-        if expiry_ms <= now_ms(kv.log) {
-            return Some(Command::Expire);
-        }
+/// Whether writes must not drop history. The stores have that setting from feature level 3 on.
+fn keeps_history(log: &LogState, settings: &Settings) -> bool {
+    log.level >= FeatureLevel::V3 && settings.retention == Retention::Off
+}
+
+fn next_command(
+    kv: &StateRef<Kv>,
+    settings: &Settings,
+    compacted: Option<Instant>,
+) -> Option<Command> {
+    if kv.keeps_history() != keeps_history(kv.log, settings) {
+        return Some(Command::KeepHistory(!kv.keeps_history()));
     }
     if kv.quota_bytes() != settings.quota_bytes {
         let bytes = settings.quota_bytes;
         return Some(Command::SetQuota { bytes });
     }
-    let turn_ms = is_older(last.compacted, COMPACTION_INTERVAL).then(|| now_ms(kv.log));
+    let turn_ms = is_older(compacted, COMPACTION_INTERVAL).then(|| now_ms(kv.log));
     compaction(kv, settings.retention, turn_ms, u64::MAX)
 }
 
@@ -117,7 +100,7 @@ fn compaction(
 /// The oldest revision that has to be kept at this time.
 fn retention_limit(kv: &Kv, retention: Retention, now_ms: u64) -> i64 {
     match retention {
-        Retention::Off => 0,
+        Retention::Off | Retention::Space => 0,
         Retention::Age(age) => {
             let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
             kv.revision_at(now_ms.saturating_sub(age_ms))

@@ -9,6 +9,7 @@ mod error;
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub mod fuzz;
+mod leases;
 mod methods;
 mod metrics;
 mod node;

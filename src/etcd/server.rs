@@ -3,6 +3,7 @@
 use crate::call::{Call, within};
 use crate::duties;
 use crate::error::{Error, Result};
+use crate::leases::Lessor;
 use crate::methods::{self, METHODS, Responding};
 use crate::metrics::{Counter, MethodCount, Metrics};
 use crate::node::{Access, Denied, Node};
@@ -46,15 +47,24 @@ impl Etcd {
     /// The log must have [`synod_kv::Namespaces`] too.
     pub async fn run(self, log: Handle<Kv>) {
         let shared = &self.0.shared;
-        let stores = shared.log.get_or_init(|| Stores {
+        let stores = Stores {
             namespaces: log.handle(),
             shared: log,
-        });
+        };
+        let (lessor, serving) = Lessor::start(
+            shared.settings.token,
+            Arc::clone(&shared.node),
+            stores.clone(),
+        );
+        let lessor = shared.lessor.get_or_init(|| lessor);
+        let stores = shared.log.get_or_init(|| stores);
         let mut health = shared.health.subscribe();
         tokio::select! {
             biased;
             _ = health.wait_for(|health| health.is_stopping) => {}
             () = shared.monitor() => {}
+            () = serving => {}
+            () = duties::expiry::run(shared, stores, lessor) => {}
             () = duties::run(shared, &stores.shared) => {}
             () = duties::namespaces::run(shared, &stores.namespaces) => {}
             () = shared.scope.hub.run(stores.of(None)) => {}

@@ -20,6 +20,8 @@ pub enum Retention {
     Age(Duration),
     /// This many revisions.
     Revisions(u64),
+    /// As much as the quota has room for.
+    Space,
 }
 
 /// The settings of one node. The leader's quotas and retention apply to the cluster.
@@ -72,7 +74,7 @@ impl Settings {
             quota_bytes: QUOTA_BYTES_DEFAULT,
             app_quota_bytes: APP_QUOTA_BYTES_DEFAULT,
             all_apps_quota_bytes: ALL_APPS_QUOTA_BYTES_DEFAULT,
-            retention: Retention::Age(Duration::from_secs(5 * 60)),
+            retention: Retention::Space,
             streams_max: 8_192,
             watchers_max: 65_536,
             stream_watchers_max: 16_384,

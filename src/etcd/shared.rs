@@ -1,5 +1,6 @@
 //! The state that all calls and background tasks of a node share.
 
+use crate::leases::Lessor;
 use crate::metrics::Counter;
 use crate::node::Node;
 use crate::pb::ResponseHeader;
@@ -21,6 +22,8 @@ pub struct Shared {
     pub settings: Settings,
     pub node: Arc<dyn Node>,
     pub log: OnceLock<Stores>,
+    /// It is set before `log`.
+    pub lessor: OnceLock<Arc<Lessor>>,
     pub health: watch::Sender<Health>,
     /// The scope of the shared keyspace.
     pub scope: Scope,
@@ -51,6 +54,7 @@ impl Shared {
         Self {
             node,
             log: OnceLock::new(),
+            lessor: OnceLock::new(),
             health: watch::Sender::default(),
             scope: Scope::new(None, pools, Arc::clone(&watchers)),
             apps: AppScopes::new(Pools::for_all_apps(&settings), Arc::clone(&watchers)),

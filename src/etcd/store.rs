@@ -6,6 +6,7 @@ use synod_log::{Handle, Log, LogState, ProposeError};
 use synod_wire::Address;
 
 /// The two state machines that hold keys.
+#[derive(Clone)]
 pub struct Stores {
     pub shared: Handle<Kv>,
     pub namespaces: Handle<Namespaces>,
@@ -32,6 +33,17 @@ impl Store<'_> {
         };
         let command = NamespaceCommand::App(app, command);
         self.stores.namespaces.submit(command).await
+    }
+
+    pub async fn submit_as_leader(
+        &self,
+        command: Command,
+    ) -> Result<Result<Response, Error>, ProposeError> {
+        let Some(app) = self.app else {
+            return self.stores.shared.submit_as_leader(command).await;
+        };
+        let command = NamespaceCommand::App(app, command);
+        self.stores.namespaces.submit_as_leader(command).await
     }
 
     /// Reads this node's applied state. No entry is applied while `look` runs.

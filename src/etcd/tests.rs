@@ -1,6 +1,7 @@
 //! Runs the services on three real logs, and calls them through [`Etcd::handle`] as JSON and with tonic's client.
 
 mod concurrency;
+mod erasure;
 mod failures;
 mod gateway;
 mod leader;

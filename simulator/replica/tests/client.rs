@@ -297,6 +297,16 @@ impl Client {
         Ok(response.ttl > 0)
     }
 
+    pub async fn time_to_live(&self, id: i64) -> Result<i64> {
+        let response: pb::LeaseTimeToLiveResponse = self
+            .call(
+                "Lease/LeaseTimeToLive",
+                pb::LeaseTimeToLiveRequest { id, keys: false },
+            )
+            .await?;
+        Ok(response.ttl)
+    }
+
     pub fn watch_all(&self, start_revision: i64) -> Responses {
         let create = pb::WatchCreateRequest {
             key: bytes("\0"),

@@ -1,5 +1,7 @@
 //! Scripted runs. The properties of random runs are checked in these too.
 
+mod history;
+mod leases;
 mod limits;
 mod replication;
 

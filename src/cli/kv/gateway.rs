@@ -28,7 +28,7 @@ const ADVICE: [(&str, &str); 9] = [
     ),
     (
         "has been compacted",
-        "That history is gone. Read the current state, or raise --kv-retention on the nodes",
+        "That history is gone. Read the current state, or raise --kv-quota or --kv-retention on the nodes",
     ),
     (
         "future revision",

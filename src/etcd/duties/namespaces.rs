@@ -1,23 +1,23 @@
-//! The leader's duties in the namespaces. It looks only at those that have changed, have a lease that is due, or have
-//! history that will become too old, so an idle namespace costs nothing.
+//! The leader compacts the namespaces. It looks only at those that have changed, or have history that will become too
+//! old, so an idle namespace costs nothing.
 
-use super::{COMPACTION_INTERVAL, OUTAGE_MIN, compaction, is_leading, is_older, retention_limit};
+use super::{
+    COMPACTION_INTERVAL, compaction, is_leading, is_older, keeps_history, retention_limit,
+};
 use crate::settings::Settings;
 use crate::shared::{Shared, TICK, now_ms};
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
-use synod_kv::{Command, NamespaceCommand, Namespaces, Response};
-use synod_log::Handle;
+use synod_kv::{Command, NamespaceCommand, Namespaces};
+use synod_log::{Handle, StateRef};
 use synod_wire::Address;
 use tokio::time::Instant;
 
-/// The expiries, and the compactions, that one step submits together.
+/// The compactions that one step submits together.
 const STEP_COMMANDS_MAX: usize = 16;
 
 #[derive(Default)]
 struct Duties {
-    /// When this node was last able to write.
-    led: Option<Instant>,
     /// The last change that `queue` reflects.
     seen: u64,
     /// The namespaces to look at, and whether it is their turn for compaction by retention.
@@ -41,27 +41,20 @@ pub async fn run(shared: &Shared, log: &Handle<Namespaces>) {
 impl Duties {
     /// Returns whether the next step may follow at once.
     async fn step(&mut self, shared: &Shared, log: &Handle<Namespaces>) -> bool {
-        let commands = log.read_local(|all| self.commands(all, now_ms(all.log), &shared.settings));
-        let began = Instant::now();
-        let responses = join_all(commands.iter().map(|it| log.submit(it.clone()))).await;
+        let commands = log.read_local(|all| self.commands(all, &shared.settings));
+        let responses = join_all(commands.iter().map(|it| log.submit_as_leader(it.clone()))).await;
         if let Some(why) = responses.iter().find_map(|it| it.as_ref().err()) {
             tracing::debug!(%why, "the leader could not maintain the namespaces");
             // The commands have left the queue.
             self.seen = 0;
             return false;
         }
-        self.led = Some(began);
         let mut has_progressed = false;
         for (command, response) in commands.iter().zip(responses.into_iter().flatten()) {
-            has_progressed |= !matches!(response, Err(_) | Ok(Response::Expired { leases: 0, .. }));
-            match (command, response) {
-                (_, Ok(Response::Expired { leases, .. })) => shared.leases_expired.add(leases),
-                (NamespaceCommand::App(_, Command::Compact { .. }), Ok(_)) => {
-                    shared.compactions.add(1);
-                }
-                // If the disk is always this slow, leases still have to expire.
-                (NamespaceCommand::RenewLeases, Ok(_)) => self.led = Some(Instant::now()),
-                _ => {}
+            has_progressed |= response.is_ok();
+            if let (NamespaceCommand::App(_, Command::Compact { .. }), Ok(_)) = (command, response)
+            {
+                shared.compactions.add(1);
             }
         }
         has_progressed
@@ -69,26 +62,20 @@ impl Duties {
 
     fn commands(
         &mut self,
-        all: &Namespaces,
-        now_ms: u64,
+        all: &StateRef<Namespaces>,
         settings: &Settings,
     ) -> Vec<NamespaceCommand> {
-        if all.lease_count() > 0 && is_older(self.led, OUTAGE_MIN) {
-            return vec![NamespaceCommand::RenewLeases];
-        }
-        let expire = |app| NamespaceCommand::App(app, Command::Expire);
-        let due = all.expiring_by(now_ms).take(STEP_COMMANDS_MAX);
-        let mut commands = Vec::from_iter(due.map(expire));
         let (app_bytes, all_apps_bytes) = (settings.app_quota_bytes, settings.all_apps_quota_bytes);
-        if (all.app_quota_bytes(), all.quota_bytes()) == (app_bytes, all_apps_bytes) {
-            commands.extend(self.compactions(all, now_ms, settings));
-        } else {
-            commands.push(NamespaceCommand::SetQuotas {
+        if all.keeps_history() != keeps_history(all.log, settings) {
+            vec![NamespaceCommand::KeepHistory(!all.keeps_history())]
+        } else if (all.app_quota_bytes(), all.quota_bytes()) != (app_bytes, all_apps_bytes) {
+            vec![NamespaceCommand::SetQuotas {
                 app_bytes,
                 all_apps_bytes,
-            });
+            }]
+        } else {
+            self.compactions(all, now_ms(all.log), settings)
         }
-        commands
     }
 
     fn compactions(

@@ -111,13 +111,24 @@ pub async fn hash_kv(call: &Call, request: pb::HashKvRequest) -> Result<pb::Hash
     })
 }
 
-/// There is no file to defragment. As in etcd, the space of earlier compactions is free afterwards.
+/// Enough to write a snapshot of a large store. Clients usually have a shorter deadline of their own.
+const ERASURE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(300);
+
+/// Frees the space of earlier compactions. From feature level 3 on, every node erases that data from its files, and
+/// the call waits for this node. An application cannot cause that much work.
 pub async fn defragment(call: &Call, _: pb::DefragmentRequest) -> Result<pb::DefragmentResponse> {
     let log = call.read(Consistency::Linearizable).await?;
     wait_until(log, call.shared.settings.request_timeout, |kv| {
         !kv.is_sweeping()
     })
     .await?;
+    if log.is_shared() && log.feature_level() >= synod_log::FeatureLevel::V3 {
+        let (applied, _) = log.root();
+        call.write(Command::Defragment).await?;
+        if !log.wait_erased(applied + 1, ERASURE_TIMEOUT).await {
+            return Err(crate::error::TIMED_OUT);
+        }
+    }
     let header = call.header(log.read_local(|kv| kv.revision()));
     Ok(pb::DefragmentResponse { header })
 }

@@ -1,7 +1,8 @@
-//! The Lease service. Keep-alives go through the log like other writes, so every node knows every deadline.
+//! The Lease service. Keep-alives go to the [`Lessor`], or through the log at feature level 2.
 
 use crate::call::{Call, Consistency};
-use crate::error::{INTERNAL, Result};
+use crate::error::{INTERNAL, NO_LEADER, Result, STOPPED, TIMED_OUT};
+use crate::leases::{Lessor, Query, Status};
 use crate::pb;
 use crate::shared::now_ms;
 use crate::transport::{Reader, Sender};
@@ -9,7 +10,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesOrdered;
 use synod_kv::{Command, Kv, Response};
 
-/// Keep-alives of one stream that are in progress at one time, so that they can share a log entry.
+/// Keep-alives of one stream that are in progress at one time, so that they can share a batch.
 const KEEP_ALIVES_MAX: usize = 128;
 
 pub async fn grant(call: &Call, request: pb::LeaseGrantRequest) -> Result<pb::LeaseGrantResponse> {
@@ -56,12 +57,36 @@ async fn renew(
     call: &Call,
     request: pb::LeaseKeepAliveRequest,
 ) -> Result<pb::LeaseKeepAliveResponse> {
-    let id = request.id;
-    let Response::Lease { revision, ttl, .. } = call.write(Command::KeepAlive { id }).await? else {
-        return Err(INTERNAL);
+    let (id, lessor) = (request.id, lessor(call).await?);
+    let Status { revision, ttl } = loop {
+        if lessor.is_active() {
+            break ask(call, lessor, Query::KeepAlive((call.scope().app, id))).await?;
+        }
+        match lessor
+            .under_one_leader(call.write(Command::KeepAlive { id }))
+            .await
+            .transpose()?
+        {
+            Some(Response::Lease { revision, ttl, .. }) => break Status { revision, ttl },
+            Some(_) => return Err(INTERNAL),
+            None => {}
+        }
     };
     let header = call.header(revision);
     Ok(pb::LeaseKeepAliveResponse { header, id, ttl })
+}
+
+async fn lessor(call: &Call) -> Result<&Lessor> {
+    call.log().await?;
+    Ok(call.shared.lessor.get().ok_or(INTERNAL)?)
+}
+
+async fn ask(call: &Call, lessor: &Lessor, query: Query) -> Result<Status> {
+    let answer =
+        tokio::time::timeout(call.shared.settings.request_timeout, lessor.ask(query)).await;
+    answer
+        .map_err(|_| call.shared.node.leader().map_or(NO_LEADER, |_| TIMED_OUT))?
+        .ok_or(STOPPED)
 }
 
 pub async fn time_to_live(
@@ -70,14 +95,24 @@ pub async fn time_to_live(
 ) -> Result<pb::LeaseTimeToLiveResponse> {
     let log = call.read(Consistency::Linearizable).await?;
     let now_ms = log.read_with_log(|_, log| now_ms(log));
-    let pb::LeaseTimeToLiveRequest { id, keys } = request;
+    let (pb::LeaseTimeToLiveRequest { id, keys }, lessor) = (request, lessor(call).await?);
+    let left = match lessor.is_active() {
+        true => Some(
+            ask(call, lessor, Query::TimeToLive((call.scope().app, id)))
+                .await?
+                .ttl,
+        ),
+        false => None,
+    };
     let read = move |kv: &Kv| (kv.revision(), kv.lease(id, now_ms, keys));
     let (revision, lease) = match keys {
         true => call.scan(log, read).await?,
         false => log.read_local(read),
     };
     let missing = (-1, 0, Vec::new());
-    let (ttl, granted_ttl, keys) = lease.map_or(missing, |it| (it.ttl, it.granted_ttl, it.keys));
+    let (ttl, granted_ttl, keys) = lease.map_or(missing, |it| {
+        (left.unwrap_or(it.ttl), it.granted_ttl, it.keys)
+    });
     Ok(pb::LeaseTimeToLiveResponse {
         header: call.header(revision),
         id,

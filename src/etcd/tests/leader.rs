@@ -39,8 +39,10 @@ async fn a_lease_expires_under_a_new_leader_and_then_nothing_is_written() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leases_are_renewed_after_an_outage_within_a_term() {
-    let cluster = Cluster::start().await;
+async fn at_level_2_leases_are_renewed_after_an_outage_within_a_term() {
+    let cluster = Cluster::at_level_1(|_| {}).await;
+    let raise = synod_log::Proposal::raise(synod_log::FeatureLevel::V2);
+    cluster.world.propose(1, raise).await.unwrap();
     let node = cluster.node(1);
     cluster.announce(0);
     node.grant(7, 2).await;

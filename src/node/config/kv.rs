@@ -8,7 +8,7 @@ use synod_etcd::{
 
 /// The largest quota that etcd recommends.
 const QUOTA_MIB_MAX: u64 = 8_192;
-const RETENTION_DEFAULT: Retention = Retention::Age(Duration::from_secs(300));
+const RETENTION_DEFAULT: Retention = Retention::Space;
 const AGE_MAX: Duration = Duration::from_secs(30 * 86_400);
 
 /// The options of the key-value store. Those of the current leader apply.
@@ -38,8 +38,8 @@ impl Resolver<'_> {
         let all_apps_quota_bytes =
             self.quota_bytes("kv-all-apps-quota", ALL_APPS_QUOTA_BYTES_DEFAULT);
         let help = (
-            "a duration with a unit from 1s to 30 days, a number of revisions, or off",
-            "write it as in 5m, 10000rev or off",
+            "a duration with a unit from 1s to 30 days, a number of revisions, space, or off",
+            "write it as in 5m, 10000rev, space or off",
         );
         let retention = self.convert("kv-retention", help, retention);
         KvOptions {
@@ -58,6 +58,9 @@ impl Resolver<'_> {
 
 /// A bare number is rejected, because etcd reads it as hours or revisions, and other options here as seconds.
 fn retention(text: &str) -> Option<Retention> {
+    if text == "space" {
+        return Some(Retention::Space);
+    }
     if text == "off" {
         return Some(Retention::Off);
     }
@@ -85,6 +88,7 @@ mod tests {
         assert_eq!(resolve(&[]).unwrap(), KvOptions::default());
         for (text, expected) in [
             ("1H", Retention::Age(Duration::from_secs(3_600))),
+            ("Space", Retention::Space),
             ("10000rev", Retention::Revisions(10_000)),
             ("50 revisions", Retention::Revisions(50)),
             (" Off\r", Retention::Off),

@@ -145,8 +145,8 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
         option("kv-all-apps-quota", "SYNOD_KV_ALL_APPS_QUOTA", Integer, "MIB",
             "Size in MiB at which all applications' namespaces together refuse puts").described_default("256"),
         option("kv-retention", "SYNOD_KV_RETENTION", Word, "HISTORY",
-            "History that automatic compaction keeps: an age, a count such as 10000rev, or off")
-            .described_default("5m"),
+            "History that automatic compaction keeps: space (all that fits), an age, a count such as 10000rev, or off")
+            .described_default("space"),
     ]),
     ("Development (chain 31337 only)", &[
         option("insecure-simulator-root", "SYNOD_INSECURE_SIMULATOR_ROOT", Hex, "SHA256",

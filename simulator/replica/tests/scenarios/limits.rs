@@ -2,7 +2,8 @@
 //! same scenario runs with it too, and the cluster has to stop instead.
 
 use super::violates;
-use crate::history::Property::{Agreement, Progress};
+use crate::client::Client;
+use crate::history::Property::{Agreement, Linearizability, Progress};
 use crate::replica::Input;
 use crate::scheduler::sleep_ms;
 use crate::workload::every;
@@ -15,7 +16,7 @@ async fn one_stale_disk(world: &World) {
     sleep_ms(1_000).await;
     let copy = world.copy_disk(stale);
     world.network.isolate(&[behind]);
-    world.write_through(leader).await;
+    Client::at(leader).put("lost", 8, 0).await.unwrap();
     world.power_off(leader);
     world.power_off(stale);
     world.start(stale, copy);
@@ -49,7 +50,7 @@ pub fn recover() {
 
 #[test]
 fn a_recovery_discards_what_only_the_lost_disks_held() {
-    violates(Agreement, Config::deployed(), async |world| {
+    violates(Linearizability, Config::deployed(), async |world| {
         recover();
         one_stale_disk(world).await;
     });

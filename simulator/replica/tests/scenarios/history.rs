@@ -1,0 +1,122 @@
+//! History goes when its space is needed, and revisions never repeat.
+
+use super::limits::recover;
+use super::passes;
+use crate::client::Client;
+use crate::faults::power_cycle;
+use crate::scheduler::sleep_ms;
+use crate::workload::churn;
+use crate::world::Config;
+use futures_util::future::try_join_all;
+use synod_etcd::pb;
+use synod_log::FeatureLevel;
+use synod_wire::Address;
+
+const KEYSPACES: [Option<Address>; 2] = [None, Some(Address([7; 20]))];
+
+/// At feature level 2 only the leader's compaction keeps the store from filling.
+#[test]
+fn expiring_leases_do_not_starve_compaction() {
+    passes(
+        Config {
+            level: FeatureLevel::V2,
+            delay_ms: 25,
+            ..Config::deployed()
+        },
+        async |world| {
+            churn(10_000).await;
+            assert!(world.history.compacted.get() > 50);
+        },
+    );
+}
+
+#[test]
+fn history_stays_until_writes_need_its_space() {
+    for app in KEYSPACES {
+        passes(
+            Config {
+                app,
+                ..Config::deployed()
+            },
+            async |world| {
+                let client = Client::anywhere();
+                sleep_ms(if world.config.app.is_none() {
+                    330_000
+                } else {
+                    1_000
+                })
+                .await;
+                client.read_all(2).await.unwrap();
+                // Together they are four times the quota, and they arrive between two of the leader's checks.
+                try_join_all((0..64).map(|_| client.put("key", 16 << 10, 0)))
+                    .await
+                    .unwrap();
+                client.read_all(2).await.unwrap_err();
+                world.verify().await;
+            },
+        );
+    }
+}
+
+#[test]
+fn a_defragmentation_purges_the_log_of_every_running_node() {
+    passes(Config::deployed(), async |world| {
+        let [leader, follower, dead] = world.by_role().try_into().unwrap();
+        let defragment = async || {
+            let _: pb::DefragmentResponse = Client::at(follower)
+                .call("Maintenance/Defragment", pb::DefragmentRequest {})
+                .await
+                .unwrap();
+            sleep_ms(5_000).await;
+            for status in world.replicas().iter().map(|it| it.store.status()) {
+                assert!(status.begins > status.applied, "{status:?}");
+            }
+        };
+        defragment().await;
+        let disk = world.power_off(dead);
+        world.write_through(leader).await;
+        defragment().await;
+        world.start(dead, disk);
+        world.verify().await;
+        power_cycle(world, &world.tokens(), 100).await;
+        world.verify().await;
+    });
+}
+
+#[test]
+fn each_recovery_from_the_same_disk_gets_new_revisions() {
+    for app in KEYSPACES {
+        passes(
+            Config {
+                app,
+                ..Config::deployed()
+            },
+            async |world| {
+                let [first, second, lost] = world.by_role().try_into().unwrap();
+                sleep_ms(1_000).await;
+                let copies = [first, second].map(|it| (it, world.copy_disk(it)));
+                world.power_off(lost);
+                recover();
+                for _ in 0..2 {
+                    let before = Client::at(first).put("lost", 8, 0).await.unwrap();
+                    for (token, copy) in &copies {
+                        world.power_off(*token);
+                        world.start(*token, copy.image());
+                    }
+                    // The client checks that these writes get higher revisions.
+                    world.until_ready().await;
+                    let mut watch = Client::anywhere().watch_all(before + 1);
+                    assert!(watch.next::<pb::WatchResponse>().await.unwrap().created);
+                    assert!(
+                        watch
+                            .next::<pb::WatchResponse>()
+                            .await
+                            .unwrap()
+                            .compact_revision
+                            > before + 1
+                    );
+                }
+            },
+        );
+    }
+}

@@ -1,0 +1,241 @@
+//! Leases run on the time in which their holders could renew them.
+
+use super::passes;
+use crate::client::Client;
+use crate::faults::{CLOCK_STEPS_MS, power_cycle};
+use crate::scheduler::{now_ms, sleep_ms};
+use crate::workload::{every, lease_holder, operation};
+use crate::world::{Config, World, world};
+use std::time::Duration;
+use synod_etcd::pb;
+use synod_log::FeatureLevel;
+use synod_wire::Address;
+
+const LEVELS: [FeatureLevel; 2] = [FeatureLevel::V2, FeatureLevel::LATEST];
+
+async fn left_s(world: &World, id: i64) -> i64 {
+    Client::at(world.leader()).time_to_live(id).await.unwrap()
+}
+
+#[test]
+fn an_abandoned_lease_ends_although_the_leader_keeps_pausing() {
+    for app in [None, Some(Address([7; 20]))] {
+        passes(
+            Config {
+                app,
+                ..Config::deployed()
+            },
+            async |_| {
+                every(200, operation);
+                every(4_600, async || {
+                    sleep_ms(1_000).await;
+                    world().process(world().leader()).pause(1_500).await
+                });
+                lease_holder(8, 0).await.unwrap();
+            },
+        );
+    }
+}
+
+#[test]
+fn a_clock_step_affects_neither_leases_nor_writes() {
+    for level in LEVELS {
+        passes(
+            Config {
+                level,
+                ..Config::deployed()
+            },
+            async |world| {
+                let (term, client) = (world.chain.view().term, Client::anywhere());
+                let id = client.grant(0, 100).await.unwrap();
+                for (step_ms, stepped) in CLOCK_STEPS_MS
+                    .into_iter()
+                    .flat_map(|it| [(it, 0..1), (it, 1..3)])
+                {
+                    for (role, token) in world.by_role().into_iter().enumerate() {
+                        world
+                            .process(token)
+                            .clock_offset_ms
+                            .set(if stepped.contains(&role) { step_ms } else { 0 });
+                    }
+                    sleep_ms(5_000).await;
+                    client.put("key", 8, id).await.unwrap();
+                }
+                assert!((59..=60).contains(&left_s(world, id).await));
+                assert_eq!(world.chain.view().term, term);
+            },
+        );
+    }
+}
+
+#[test]
+fn keep_alives_write_nothing() {
+    passes(Config::deployed(), async |world| {
+        let id = Client::anywhere().grant(0, 3).await.unwrap();
+        sleep_ms(1_000).await;
+        let syncs = || {
+            Vec::from_iter(
+                world
+                    .replicas()
+                    .iter()
+                    .map(|it| (it.store.root(), it.store.flushes())),
+            )
+        };
+        let before = syncs();
+        for _ in 0..20 {
+            assert!(Client::anywhere().keep_alive(id).await.unwrap());
+            sleep_ms(1_000).await;
+        }
+        assert_eq!(syncs(), before);
+        sleep_ms(2_500).await;
+        assert!(!Client::anywhere().keep_alive(id).await.unwrap());
+    });
+}
+
+#[test]
+fn a_lease_keeps_its_age_through_a_rolling_restart_but_not_through_a_blackout() {
+    passes(Config::deployed(), async |world| {
+        let id = Client::anywhere().grant(0, 3_600).await.unwrap();
+        let granted_ms = now_ms();
+        sleep_ms(30_000).await;
+        for token in world.by_role().into_iter().rev() {
+            let before = left_s(world, id).await;
+            power_cycle(world, &[token], 10_000).await;
+            world.until_ready().await;
+            let least = 3_599 - (now_ms() - granted_ms).cast_signed() / 1_000;
+            assert!((least..=before).contains(&left_s(world, id).await));
+            sleep_ms(1_000).await;
+        }
+        power_cycle(world, &world.tokens(), 100).await;
+        world.until_ready().await;
+        assert!(left_s(world, id).await >= 3_598);
+    });
+}
+
+#[test]
+fn a_successor_that_missed_a_renewal_honours_it() {
+    for restarts_witness in [false, true] {
+        passes(Config::deployed(), async move |world| {
+            // The higher token wins the election.
+            let [leader, witness, successor] = world.by_role().try_into().unwrap();
+            let id = Client::anywhere().grant(0, 60).await.unwrap();
+            sleep_ms(30_000).await;
+            world.network.isolate(&[successor]);
+            assert!(Client::at(leader).keep_alive(id).await.unwrap());
+            world.network.heal();
+            if restarts_witness {
+                power_cycle(world, &[witness], 0).await;
+                world.until_ready().await;
+            }
+            sleep_ms(5_000).await;
+            world.power_off(leader);
+            world.until_ready().await;
+            assert_eq!(world.leader(), successor);
+            assert!((48..=55).contains(&left_s(world, id).await));
+        });
+    }
+}
+
+#[test]
+fn a_leader_without_a_quorum_renews_nothing_and_the_outage_does_not_count() {
+    passes(Config::deployed(), async |world| {
+        let client = Client::at(world.leader());
+        let (renewed, idle) = (
+            client.grant(0, 20).await.unwrap(),
+            client.grant(0, 20).await.unwrap(),
+        );
+        sleep_ms(10_000).await;
+        world
+            .tokens()
+            .into_iter()
+            .for_each(|it| world.network.isolate(&[it]));
+        client.keep_alive(renewed).await.unwrap_err();
+        sleep_ms(60_000).await;
+        world.network.heal();
+        world.until_ready().await;
+        assert!((7..=10).contains(&left_s(world, idle).await));
+    });
+}
+
+#[test]
+fn a_keep_alive_follows_a_new_leader_at_once() {
+    for level in LEVELS {
+        passes(
+            Config {
+                level,
+                ..Config::local()
+            },
+            async |world| {
+                let (leader, follower) = (world.leader(), world.by_role()[1]);
+                sleep_ms(3_000).await;
+                let id = Client::at(follower).grant(0, 3).await.unwrap();
+                world.network.isolate(&[leader]);
+                let began = now_ms();
+                assert!(Client::at(follower).keep_alive(id).await.unwrap());
+                assert!(now_ms() - began < 2_200, "{}", now_ms() - began);
+            },
+        );
+    }
+}
+
+#[test]
+fn a_keep_alive_does_not_wait_behind_bulk_writes() {
+    passes(
+        Config {
+            delay_ms: 50,
+            quota_bytes: 1 << 30,
+            ..Config::deployed()
+        },
+        async |world| {
+            let client = Client::at(world.by_role()[1]);
+            let id = client.grant(0, 60).await.unwrap();
+            let puts =
+                futures_util::future::join_all((0..24).map(|_| client.put("bulk", 260 << 10, 0)));
+            let renewal = async {
+                sleep_ms(200).await;
+                assert!(client.keep_alive(id).await.unwrap());
+            };
+            let (began, mut puts) = (now_ms(), std::pin::pin!(puts));
+            futures_util::future::select(&mut puts, std::pin::pin!(renewal)).await;
+            assert!(now_ms() - began < 800);
+            assert!(futures_util::poll!(puts).is_pending());
+        },
+    );
+}
+
+#[test]
+fn a_reused_id_starts_a_new_lease() {
+    passes(Config::deployed(), async |world| {
+        let client = Client::anywhere();
+        client.grant(7, 30).await.unwrap();
+        sleep_ms(20_000).await;
+        let _: pb::LeaseRevokeResponse = client
+            .call("Lease/LeaseRevoke", pb::LeaseRevokeRequest { id: 7 })
+            .await
+            .unwrap();
+        client.grant(7, 30).await.unwrap();
+        assert!(left_s(world, 7).await >= 29);
+    });
+}
+
+#[test]
+fn leases_are_held_and_end_across_an_upgrade() {
+    passes(
+        Config {
+            level: FeatureLevel::V2,
+            ..Config::deployed()
+        },
+        async |world| {
+            every(200, operation);
+            let upgrade = async {
+                sleep_ms(4_000).await;
+                let log = &world.replica(world.leader()).unwrap().store;
+                log.raise_level(FeatureLevel::LATEST, Duration::from_secs(5))
+                    .await
+            };
+            let results = tokio::join!(lease_holder(3, 12_000), lease_holder(6, 0), upgrade);
+            assert_eq!(results, (Some(()), Some(()), Ok(true)));
+            world.verify().await;
+        },
+    );
+}

@@ -1,0 +1,45 @@
+//! What nodes send each other about leases, in postcard. New variants go at the end.
+
+use serde::{Deserialize, Serialize};
+use synod_wire::Address;
+
+/// A lease's namespace, if it has one, and its id.
+pub type Key = (Option<Address>, i64);
+
+#[derive(Serialize, Deserialize)]
+pub enum Request {
+    /// Clients' requests, for the leader. The response has a [`Status`] for each.
+    Queries(Vec<Query>),
+    /// From the leader. The empty response means that the voter has restarted these leases.
+    Renewed(Vec<Key>),
+    /// Asks for the [`Page`] that follows a lease, once the receiver has applied this much of the log.
+    Deadlines {
+        source: Source,
+        applied: u64,
+        after: Option<Key>,
+    },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Source {
+    /// The receiver has to be the leader, and to have collected the deadlines.
+    Leader,
+    /// The receiver reports nothing if it may have lost a renewal.
+    Voter,
+}
+
+/// The milliseconds that are left of each lease, in order. Clocks differ, so no deadline is sent.
+pub type Page = Vec<(Key, i64)>;
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub enum Query {
+    KeepAlive(Key),
+    TimeToLive(Key),
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct Status {
+    pub revision: i64,
+    /// The seconds that the holder can rely on, or 0 if the lease has ended.
+    pub ttl: i64,
+}
