@@ -69,7 +69,7 @@ async fn the_level_rises_after_the_last_voter_is_upgraded_and_an_old_node_then_s
     let status = upgrade(&mut world, 1).await?;
     assert_eq!(
         (&status["feature_level"], &status["supported_level"]),
-        (&json!(1), &json!(2))
+        (&json!(1), &json!(synod_log::FeatureLevel::LATEST))
     );
     raise(&world, 1, 200, "feature level 2").await?;
     assert_eq!(world.add(1).await?, 2);

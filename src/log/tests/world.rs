@@ -407,11 +407,12 @@ impl World {
 
     /// The leader raises the cluster to the highest feature level, and every running node applies that.
     pub async fn raise(&self) {
-        let raise = Body::raise(FeatureLevel::LATEST);
+        let level = self.engine(self.leader).highest_level();
+        let raise = Body::raise(level);
         let done = self.propose(self.leader, raise).await.unwrap();
         assert_eq!(done.outcome, Outcome::LevelRaised(true));
         for node in self.nodes.values() {
-            let is_raised = || node.engine.feature_level() == FeatureLevel::LATEST;
+            let is_raised = || node.engine.feature_level() == level;
             eventually("the level is raised", is_raised).await;
         }
     }

@@ -129,7 +129,7 @@ async fn finish(world: World) {
         notes.read_local(|state| Notes::clone(state))
     };
     assert!(notes(NEW) == notes(world.leader) && notes(NEW).notes.len() as u64 == NOTES);
-    assert_eq!(world.engine(NEW).feature_level(), FeatureLevel::V2);
+    assert_eq!(world.engine(NEW).feature_level(), FeatureLevel::LATEST);
     assert!(!partial(&world).exists());
     world.end().await;
 }
