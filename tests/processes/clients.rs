@@ -106,7 +106,7 @@ async fn what_cannot_be_is_refused(port: u16, key: &str) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wish_said_at_two_followers_counts_once_and_every_node_reads_it() -> Result<()> {
     let _turn = turn().await;
-    let world = World::led_with(&crate::spine::PATIENT).await?;
+    let world = World::led_with(&crate::lifecycle::PATIENT).await?;
     let leader = world.leader(Duration::from_secs(15)).await?;
     let followers: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     for (follower, again) in followers.iter().zip([false, true]) {

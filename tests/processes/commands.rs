@@ -1,6 +1,6 @@
 //! Small commands of people and containers, as processes: exit codes, and what is written.
 
-use crate::looking;
+use crate::inspection;
 use crate::support::{World, client, eventually, turn};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;

@@ -3,6 +3,7 @@
 mod anchors;
 mod backup;
 mod compacted;
+mod long_log;
 
 use crate::owner::by_cold_wallet;
 use crate::support::liar::config_of;

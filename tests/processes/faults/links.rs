@@ -1,6 +1,6 @@
 //! Slow links, distant members, clock steps and mismatched timing.
 
-use crate::beside::weather::count;
+use crate::network::partitions::count;
 use crate::support::class::Class;
 use crate::support::lan::Lan;
 use crate::support::{SYNOD, World, eventually, turn, turn_alone};

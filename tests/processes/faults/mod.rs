@@ -1,6 +1,10 @@
-//! Stale disks and gray failures: faults in which every process stays alive.
+//! Crashes, full and stale disks, and gray failures.
 
+mod crashes;
+mod failover;
+mod full_disk;
 mod links;
+pub mod load;
 mod progress;
 mod rollback;
 

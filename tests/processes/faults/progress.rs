@@ -1,7 +1,7 @@
 //! Leaders that cannot make progress, and what the status reports about them.
 
 use super::SOON;
-use crate::alone::load::{Load, one_story};
+use crate::faults::load::{Load, one_story};
 use crate::support::volume::{Volume, may_mount};
 use crate::support::web::Receiver;
 use crate::support::{World, client, eventually, turn, turn_alone};

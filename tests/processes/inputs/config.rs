@@ -1,6 +1,6 @@
 //! Node options, configuration files and compose files.
 
-use crate::looking::synod;
+use crate::inspection::synod;
 use crate::support::SYNOD;
 use anyhow::{Result, ensure};
 use tokio::process::Command;

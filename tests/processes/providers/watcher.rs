@@ -1,6 +1,6 @@
 //! Request volume of an idle node, and how soon it notices a change.
 
-use crate::beside::forks::count;
+use crate::chain::forks::count;
 use crate::lying_rpc::Liar;
 use crate::support::anvil::TestChain;
 use crate::support::{Shape, World, client, eventually, turn};

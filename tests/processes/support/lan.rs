@@ -4,8 +4,8 @@
 //!            │                           │                     partition: the same at both directions of its port p<i>
 //!           p1 ───────── br0 ────────── p2
 //! ```
-//! Each namespace is held by a process of ours (an anchor, named by its pid), nothing is mounted or named, so the
-//! machine itself is not changed, and all of it vanishes when the anchors' input closes, even if this test is killed.
+//! Each namespace is held by a process of ours (a holder, named by its pid), nothing is mounted or named, so the
+//! machine itself is not changed, and all of it vanishes when the holders' input closes, even if this test is killed.
 //! What runs inside when a `Lan` is dropped is killed. Needs ip, tc, unshare, nsenter and root or user namespaces.
 
 use super::skipped;
@@ -40,7 +40,7 @@ const DROP_MULTICAST: &str =
 /// Hosts that end with this value.
 pub struct Lan {
     /// How to enter; the first holds the bridge, then come the hosts.
-    anchors: Vec<Anchor>,
+    holders: Vec<Holder>,
     device: &'static str,
     /// (host, preference) of every filter that is in place.
     faults: Mutex<BTreeSet<(u8, Fault)>>,
@@ -57,7 +57,7 @@ enum Fault {
     Partition = 13,
 }
 
-struct Anchor {
+struct Holder {
     child: Child,
     /// Open as long as the namespace is wanted.
     input: Option<ChildStdin>,
@@ -98,7 +98,7 @@ impl Lan {
             // the switch takes frames, not the long packets that a network card would cut
             lan.run(host, &["ip", "link", "set", "eth0", "gso_max_segs", "1"])?;
         }
-        let enter = &lan.anchors[0].enter;
+        let enter = &lan.holders[0].enter;
         let mut command = Command::new(&enter[0]);
         command.args(&enter[1..]).arg(std::env::current_exe()?);
         lan.switch = Some(Switch::start(command, hosts)?);
@@ -110,8 +110,8 @@ impl Lan {
         let Some(mut lan) = Self::base("lo")? else {
             return Ok(None);
         };
-        let anchor = lan.anchors[0].another()?;
-        lan.anchors.push(anchor);
+        let holder = lan.holders[0].another()?;
+        lan.holders.push(holder);
         lan.open_door(1)?;
         lan.run(1, &["ip", "route", "add", "224.0.0.0/4", "dev", "lo"])?;
         Ok(Some(lan))
@@ -129,10 +129,10 @@ impl Lan {
     /// that is started *is* the program.
     pub fn wrapper(&self, host: u8) -> &[String] {
         assert!(
-            host >= 1 && usize::from(host) < self.anchors.len(),
+            host >= 1 && usize::from(host) < self.holders.len(),
             "no host {host}"
         );
-        &self.anchors[usize::from(host)].enter
+        &self.holders[usize::from(host)].enter
     }
 
     /// Run this on a thread of its own in the host's network; what it binds stays there, and so do its own threads.
@@ -141,8 +141,8 @@ impl Lan {
         host: u8,
         work: impl FnOnce() -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let anchor = &self.anchors[usize::from(host)];
-        let space = std::fs::File::open(format!("/proc/{}/ns/net", anchor.child.id()))?;
+        let holder = &self.holders[usize::from(host)];
+        let space = std::fs::File::open(format!("/proc/{}/ns/net", holder.child.id()))?;
         let entered = std::thread::spawn(move || {
             let network = Some(rustix::thread::LinkNameSpaceType::Network);
             rustix::thread::move_into_link_name_space(space.as_fd(), network)
@@ -272,9 +272,9 @@ impl Lan {
 
     /// The namespace of the bridge, in which everything that is needed was tried.
     fn base(device: &'static str) -> Result<Option<Self>> {
-        match Anchor::first().and_then(|anchor| {
+        match Holder::first().and_then(|holder| {
             let lan = Self {
-                anchors: vec![anchor],
+                holders: vec![holder],
                 device,
                 faults: Mutex::default(),
                 switch: None,
@@ -315,9 +315,9 @@ impl Lan {
 
     /// A new host with a cable to its port, which is set up with these words.
     fn plug(&mut self, host: u8, port_words: &[&str]) -> Result<()> {
-        let anchor = self.anchors[0].another()?;
-        let (port, pid) = (format!("p{host}"), anchor.child.id().to_string());
-        self.anchors.push(anchor);
+        let holder = self.holders[0].another()?;
+        let (port, pid) = (format!("p{host}"), holder.child.id().to_string());
+        self.holders.push(holder);
         self.bridge(&[
             "link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns", &pid,
         ])?;
@@ -420,18 +420,18 @@ impl Lan {
     }
 
     fn bridge(&self, words: &[&str]) -> Result<()> {
-        self.anchors[0].tool("ip", words)
+        self.holders[0].tool("ip", words)
     }
 
     /// In the namespace of the bridge (0) or of a host.
     fn tc(&self, space: u8, words: &[&str]) -> Result<()> {
-        self.anchors[usize::from(space)].tool("tc", words)
+        self.holders[usize::from(space)].tool("tc", words)
     }
 }
 
 impl Drop for Lan {
     fn drop(&mut self) {
-        // First those who live here, then the anchors: as long as these hold the namespaces, nobody else's can have
+        // First those who live here, then the holders: as long as these hold the namespaces, nobody else's can have
         // the same inodes, so only processes of this test are found.
         for _ in 0..EVICTION_ROUNDS_MAX {
             if self.evict() == 0 {
@@ -439,27 +439,27 @@ impl Drop for Lan {
             }
             std::thread::sleep(Duration::from_millis(5));
         }
-        for anchor in &mut self.anchors {
-            anchor.input = None;
+        for holder in &mut self.holders {
+            holder.input = None;
             // best effort: without its input it ends anyway
-            let _ = anchor.child.kill();
-            let _ = anchor.child.wait();
+            let _ = holder.child.kill();
+            let _ = holder.child.wait();
         }
     }
 }
 
 impl Lan {
-    /// Kill every process in these namespaces but the anchors; how many there were.
+    /// Kill every process in these namespaces but the holders; how many there were.
     fn evict(&self) -> usize {
         let here = |pid: Pid| {
             let space = std::fs::metadata(format!("/proc/{}/ns/net", pid.as_raw_nonzero()));
-            space.is_ok_and(|space| self.anchors.iter().any(|a| a.space == space.ino()))
+            space.is_ok_and(|space| self.holders.iter().any(|a| a.space == space.ino()))
         };
         let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
         processes
             .filter_map(|process| Pid::from_raw(process.file_name().to_str()?.parse().ok()?))
             .filter(|pid| {
-                self.anchors
+                self.holders
                     .iter()
                     .all(|a| Pid::from_child(&a.child) != *pid)
             })
@@ -473,7 +473,7 @@ impl Lan {
     }
 }
 
-impl Anchor {
+impl Holder {
     /// A namespace of its own: as root, or as root of a user namespace.
     fn first() -> Result<Self> {
         let (unshare, nsenter) = (find("unshare")?, find("nsenter")?);
@@ -484,7 +484,7 @@ impl Anchor {
         match Self::hold(vec![unshare.clone()], &root, |pid| {
             vec![nsenter.clone(), "-t".into(), pid, "-n".into()]
         }) {
-            Ok(anchor) => Ok(anchor),
+            Ok(holder) => Ok(holder),
             Err(as_root) => Self::hold(vec![unshare], &as_user, |pid| {
                 let words = ["-U", "--preserve-credentials", "-n"].map(str::to_owned);
                 [vec![nsenter, "-t".into(), pid], words.to_vec()].concat()

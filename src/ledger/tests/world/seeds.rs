@@ -369,7 +369,7 @@ fn seeds_30_to_59_decide_everything_after_healing() {
     survive(30..60);
 }
 
-/// What the profile `lan` promises, in the worst that a network does at once: whole processes have it in parts (`tests/processes/alone/loss.rs`).
+/// What the profile `lan` promises, in the worst that a network does at once: whole processes have it in parts (`tests/processes/trades/packet_loss.rs`).
 #[test]
 fn five_seconds_after_any_weather_every_trade_has_ended_and_both_sides_know() {
     for (seed, loss) in (1..).zip([0, 10, 30, 50, 50, 50]) {

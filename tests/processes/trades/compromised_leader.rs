@@ -1,5 +1,5 @@
-//! A leader whose code was changed: registered, elected and in office like any other, it writes trades into the log that nobody agreed to. Everybody judges
-//! an entry when he applies it, so no credit moves, and whoever follows has the proof.
+//! A compromised leader logs trades that nobody has agreed to. Each node validates an entry when it applies it, so no
+//! credits move, and the followers keep the evidence.
 
 use crate::support::liar::Turncoat;
 use crate::support::{World, client, client_for, eventually, turn};

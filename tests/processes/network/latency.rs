@@ -1,7 +1,6 @@
-//! Members on different continents, with the timing that `app-compose.yaml` gives them: 200 ms there and back, from the first leader's office on.
-//! `SYNOD_ONE_WAY_MS` sets another delay.
+//! Members with a round trip of 200 ms and the timing of `app-compose.yaml`. `SYNOD_ONE_WAY_MS` sets another delay.
 
-use crate::beside::weather::{count, led_with, led_without, one_story};
+use crate::network::partitions::{count, led_with, led_without, one_story};
 use crate::support::class::Class;
 use crate::support::lan::Lan;
 use crate::support::switch::Weather;
@@ -72,7 +71,7 @@ async fn handed_over(class: &Class) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = ".ci/full soak"]
-async fn members_that_are_far_apart_count_read_and_replace_their_leader() -> Result<()> {
+async fn distant_members_write_read_and_replace_their_leader() -> Result<()> {
     let _turn = turn_alone().await;
     let options = as_deployed()?;
     let Some((mut class, _)) = led_with(3, 0, &options).await? else {

@@ -1,4 +1,4 @@
-//! Commands that look at a cluster from outside: what people see, what programs get, how they end. Exit codes are those of docs/cli.md.
+//! Commands that inspect a cluster from outside: their text, their JSON, and the exit codes of docs/cli.md.
 
 use crate::support::{SYNOD, World, free_port, golden, pty, turn};
 use crate::verify_command::node::serving;

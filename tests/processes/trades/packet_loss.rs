@@ -1,6 +1,6 @@
 //! Trades while the network loses datagrams: all settle in time, none is lost, made or left over.
 
-use crate::beside::weather::led_with;
+use crate::network::partitions::led_with;
 use crate::support::class::Class;
 use crate::support::switch::Weather;
 use crate::support::{eventually, figures, turn_alone};
@@ -32,7 +32,7 @@ const WEATHERS: [(u8, u64); 4] = [(0, 200), (10, 200), (30, 100), (50, 50)];
 /// Frames come late, doubled, turned around or never; for a while one node does not hear another. Then all is well.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = ".ci/full soak"]
-async fn whatever_the_weather_every_trade_ends_and_all_is_at_rest_soon_after_it() -> Result<()> {
+async fn every_trade_is_decided_and_queues_drain_under_network_faults() -> Result<()> {
     let _turn = turn_alone().await;
     let stays = ["--no-preempt".to_owned()];
     let Some((class, _)) = led_with(3, 0, &stays).await? else {

@@ -1,6 +1,6 @@
-//! Who leads is the contract's decision: without the chain a leader goes on, and nobody follows it when it dies.
+//! Without the chain the leader keeps working, but no successor can be elected.
 
-use crate::spine::{PATIENT, count};
+use crate::lifecycle::{PATIENT, count};
 use crate::support::{World, eventually, turn};
 use anyhow::{Result, ensure};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use std::time::Duration;
 const SOON: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_contract_decides_without_the_chain_nobody_leads() -> Result<()> {
+async fn no_successor_is_elected_without_the_chain() -> Result<()> {
     let _turn = turn().await;
     // without the chain nobody could follow a leader that a stall has cost its office
     let mut world = World::led_with(&PATIENT).await?;

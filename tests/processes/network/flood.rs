@@ -1,7 +1,7 @@
-//! A flood of hostile datagrams from this machine: all refused and counted, and none answered; what clients notice is measured. `.ci/campaign
-//! flood` sends a million and keeps the figures; here it is some thousands.
+//! A flood of hostile datagrams is refused and counted, and never answered. `.ci/campaign flood` sends a million and
+//! records what clients notice, and this test sends a few thousand.
 //!
-//! The flooder runs the app's code, as a broken member would: it has the group's secret, so its seals open and its signatures have to be checked.
+//! The sender has the group secret, as a compromised node would, so its datagrams decrypt and cost a signature check.
 
 use crate::hostile::beat;
 use crate::support::liar::Liar;

@@ -1,7 +1,7 @@
-//! Clusters in bad weather, on the switch: frames are lost, late and doubled, leaders are cut off, sleep or die. Whatever
-//! happens, one leader is left, and the counter is what was acknowledged.
+//! Frames are lost, delayed and duplicated, and leaders are cut off, paused or killed. One leader must remain, and the
+//! counter must match the acknowledged increments.
 //!
-//! The chain is alone on host 1, node N is on host N: so a leader can lose its followers, its chain, or both.
+//! The chain runs alone on host 1 and node N on host N, so a leader can lose its followers, the chain, or both.
 
 use crate::support::class::Class;
 use crate::support::lan::Lan;
@@ -301,7 +301,7 @@ async fn a_leader_that_slept_for_ten_seconds_wakes_up_and_writes_nothing(
 /// One class for all of them; the last one leaves it in bad weather. Nobody takes over from a healthy leader after a while.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = ".ci/full soak"]
-async fn a_leader_that_is_deaf_or_dumb_asleep_or_in_a_storm_is_replaced() -> Result<()> {
+async fn a_leader_is_replaced_after_one_way_cuts_pauses_and_network_faults() -> Result<()> {
     let _turn = turn().await;
     let stays = ["--no-preempt".to_owned()];
     let Some((mut class, _)) = led_with(3, 0, &stays).await? else {

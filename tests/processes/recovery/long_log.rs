@@ -1,9 +1,9 @@
-//! Whoever lost his disk is served by members that let old entries go. Memory, disk and times are measured, not judged.
-//! `.ci/campaign long` runs it with a million entries; here it is a thousand, and snapshots come more often.
+//! A node that has lost its disk catches up from members that have compacted their logs. Memory, disk space and times are
+//! only measured. `.ci/campaign long` uses a million entries, and this test a thousand with more frequent snapshots.
 
-use super::load::SOON;
-use super::trades::{post, show_the_same};
+use crate::faults::load::SOON;
 use crate::support::{World, build, eventually, figures, turn_alone};
+use crate::trades::settlement::{post, show_the_same};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::path::Path;
@@ -144,7 +144,7 @@ async fn comes_back(world: &mut World, lost: u64, value: u64) -> Result<[f64; 2]
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = ".ci/full soak"]
-async fn a_node_that_lost_its_disk_is_served_by_members_that_let_old_entries_go() -> Result<()> {
+async fn a_node_that_lost_its_disk_catches_up_from_compacted_logs() -> Result<()> {
     let _turn = turn_alone().await;
     let length = Length::asked_for();
     let rate = ["--http-rate", "1000000", "--no-preempt"];

@@ -1,7 +1,7 @@
 //! A fifth of all frames is lost, and the leader stays. `.ci/campaign patience` watches it for ten minutes; here it is a moment.
 //! With `SYNOD_AS_DEPLOYED=1`, the nodes use the timing and transport of `app-compose.yaml`.
 
-use crate::beside::weather::{count, led_with, one_story};
+use crate::network::partitions::{count, led_with, one_story};
 use crate::support::class::Class;
 use crate::support::switch::Weather;
 use crate::support::{figures, turn_alone};
@@ -19,7 +19,7 @@ async fn a_leader_stays_while_a_fifth_of_all_frames_is_lost() -> Result<()> {
     let _turn = turn_alone().await;
     // else whoever has the highest id would take over after a while
     let stays = match std::env::var_os("SYNOD_AS_DEPLOYED") {
-        Some(_) => super::far::as_deployed()?,
+        Some(_) => crate::network::latency::as_deployed()?,
         None => vec!["--no-preempt".to_owned()],
     };
     let Some((class, leader)) = led_with(3, 0, &stays).await? else {

@@ -1,7 +1,7 @@
-//! kill -9 of the leader under load, again and again: how long nobody counts, and that every wish counts once, whatever was on its way when somebody
-//! died. `.ci/campaign failover` runs it 200 times and keeps the figures; here it runs twice.
+//! Kills the leader under load, measures how long writes stop, and checks that each counts once. `.ci/campaign failover`
+//! runs 200 kills, and this test two.
 
-use super::load::{Load, SOON, one_story};
+use crate::faults::load::{Load, SOON, one_story};
 use crate::support::{World, eventually, figures, turn_alone};
 use anyhow::{Context, Result};
 use serde_json::json;
@@ -76,7 +76,7 @@ fn time_of_day(line: &str) -> Option<f64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = ".ci/full soak"]
-async fn whoever_leads_is_killed_and_the_next_one_counts_on() -> Result<()> {
+async fn increments_continue_after_leader_crash() -> Result<()> {
     let _turn = turn_alone().await;
     let kills = std::env::var("SYNOD_KILLS").map_or(2, |n| n.parse().expect("a number"));
     // who leads changes by death alone, and the writers are one address

@@ -1,5 +1,5 @@
-//! Several machines: discovery, the ways a frame can take, a stranger without the class code, one number on two
-//! machines, a death in the middle of a trade. Loss has a file of its own.
+//! Nodes on several machines: discovery, the paths of frames, a node without the class code, one token on two machines,
+//! and a crash during a trade.
 
 use crate::support::class::Class;
 use crate::support::gateway::{DOMAIN, Gateway};
@@ -14,7 +14,7 @@ const SOON: Duration = Duration::from_secs(20);
 
 /// One class for all of them; each story says which one failed, and begins with what the one before has left.
 #[tokio::test(flavor = "multi_thread")]
-async fn three_machines_trade_whatever_befalls_them() -> Result<()> {
+async fn three_machines_trade_through_faults() -> Result<()> {
     let _turn = turn().await;
     let Some(lan) = Lan::new(4)? else {
         return Ok(());

@@ -1,5 +1,4 @@
-//! Members that go for good: sold, or by their own wish. Their votes take them out of the log before they are gone, or those who stay would have no quorum
-//! for anything any more.
+//! Members that are sold or leave. They vote for their own removal from the log first, or the rest would lose the quorum.
 
 use crate::support::proxy::Proxy;
 use crate::support::{World, client, eventually, turn};
@@ -70,7 +69,7 @@ async fn two_tokens_that_are_sold_at_once_leave_the_third_counting() -> Result<(
 /// Whoever has only just begun has judged nobody's evidence, has not caught up with the log, and is the only one that may lead it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = ".ci/full soak"]
-async fn the_last_one_that_is_not_sold_may_just_have_begun_anew() -> Result<()> {
+async fn the_only_unsold_node_may_just_have_restarted() -> Result<()> {
     let _turn = turn().await;
     for begins_before_the_sale in [true, false] {
         let mut world = World::led(3).await?;
@@ -149,7 +148,7 @@ async fn writes_on(world: &World, id: u64, acknowledged: &AtomicU64) -> Result<(
 
 /// Its host sells it, keeps the chain from it, and has it write on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_does_not_know_that_it_was_sold_keeps_nobody_from_office() -> Result<()> {
+async fn a_leader_that_is_unaware_of_its_sale_does_not_block_a_successor() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::new(3).await?;
     let honest = world.rpc.url().trim_start_matches("http://").parse()?;
@@ -190,7 +189,7 @@ async fn a_leader_that_does_not_know_that_it_was_sold_keeps_nobody_from_office()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_of_two_leaves_and_the_other_counts_on() -> Result<()> {
+async fn one_of_two_leaves_and_the_other_keeps_committing() -> Result<()> {
     let _turn = turn().await;
     for stays_leader in [true, false] {
         let mut world = World::led(2).await?;
@@ -213,7 +212,7 @@ async fn one_of_two_leaves_and_the_other_counts_on() -> Result<()> {
 
 /// It runs on while nobody can take it out of the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sold_node_that_is_told_to_leave_gives_the_seller_his_gas_and_ends_well() -> Result<()> {
+async fn a_sold_node_that_leaves_refunds_the_seller_and_exits_cleanly() -> Result<()> {
     const MOST_OF_IT_WEI: u128 = 900_000_000_000_000_000;
     let _turn = turn().await;
     let mut world = World::led(2).await?;
@@ -247,7 +246,7 @@ async fn a_sold_node_that_is_told_to_leave_gives_the_seller_his_gas_and_ends_wel
 
 /// Whoever was asked reads that nothing comes of the trade, that its proposer is gone, and which transaction anybody can look up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_trades_with_a_sold_member_is_told_the_transaction_that_ended_it() -> Result<()> {
+async fn a_trade_with_a_sold_member_names_the_sale() -> Result<()> {
     let _turn = turn().await;
     let world = World::led_with(&["--trades", "ask", "--offer-ttl", "300"]).await?;
     let leader = world.leader(SOON).await?;

@@ -1,5 +1,5 @@
-//! A node whose only RPC endpoint lies, in every way that the chain's client is tried against (`lying_rpc`): while it serves, and while it starts. It says what
-//! is wrong, believes nothing, and goes on when it hears the truth.
+//! A node's only RPC endpoint lies in each way that `lying_rpc` knows, at start-up and later. The node reports the
+//! fault, believes nothing, and continues once the endpoint tells the truth.
 
 use crate::lying_rpc::{LIES, Liar, Lie, Said};
 use crate::support::{World, eventually, turn};

@@ -1,7 +1,7 @@
 //! Trades between whole processes: figures, refusals, order, overdrafts, restarts in the middle. Credits are
 //! conserved on every node whatever happens.
 
-use crate::beside::forks::count;
+use crate::chain::forks::count;
 use crate::support;
 use crate::support::{World, client_for, eventually, figures, turn, turn_alone};
 use anyhow::{Context, Result, ensure};
@@ -27,7 +27,7 @@ async fn trade(
     post(world.node(at).http, &body).await
 }
 
-pub(super) async fn post(port: u16, body: &Value) -> Result<(u16, Value)> {
+pub async fn post(port: u16, body: &Value) -> Result<(u16, Value)> {
     let answer = client_for(Duration::from_secs(40))
         .post(format!("http://127.0.0.1:{port}/trades"))
         .json(body)
@@ -37,7 +37,7 @@ pub(super) async fn post(port: u16, body: &Value) -> Result<(u16, Value)> {
 }
 
 /// Balances in Wh by token, as this node shows them; their sum is what was issued.
-pub(super) async fn balances(world: &World, at: u64) -> Result<Vec<u64>> {
+pub async fn balances(world: &World, at: u64) -> Result<Vec<u64>> {
     let shown = world.get(at, "/balances").await?;
     let list = shown["balances"]
         .as_array()
@@ -55,7 +55,7 @@ pub(super) async fn balances(world: &World, at: u64) -> Result<Vec<u64>> {
 }
 
 /// Every running node shows these balances.
-pub(super) async fn all_have(world: &World, wh: &[u64]) -> Result<()> {
+pub async fn all_have(world: &World, wh: &[u64]) -> Result<()> {
     eventually(SOON, &format!("balances {wh:?} everywhere"), async || {
         for node in world.running() {
             let found = balances(world, node.id).await?;
@@ -68,7 +68,7 @@ pub(super) async fn all_have(world: &World, wh: &[u64]) -> Result<()> {
 }
 
 /// Log and people agree: every node lists the same decided trades, and nothing is open.
-pub(super) async fn all_decided(world: &World, count: u64) -> Result<Vec<Value>> {
+pub async fn all_decided(world: &World, count: u64) -> Result<Vec<Value>> {
     eventually(
         SOON,
         &format!("{count} decided trades everywhere"),
@@ -313,7 +313,7 @@ async fn sold(world: &World, payer: u64, tens: u64) -> Result<()> {
 
 /// The trade cannot end before the death: the payee sleeps. Whoever restarts offers, or answers, in a new session.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_trade_that_death_interrupts_is_offered_anew_and_settles_once() -> Result<()> {
+async fn a_trade_that_a_crash_interrupts_is_offered_again_and_settles_once() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::led_with(&PATIENT).await?;
     let leader = world.leader(SOON).await?;
@@ -416,7 +416,7 @@ async fn settled_without(world: &World, party: u64, leader: u64, trade: &str) ->
 /// Every step between any two effects is tried in `src/ledger/tests/world/deaths.rs`; here with disks, sockets and `kill -9`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = ".ci/full soak"]
-async fn whoever_dies_at_a_step_of_a_trade_finds_it_settled_once() -> Result<()> {
+async fn a_crash_at_any_step_leaves_a_trade_settled_once() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::led_with(&PATIENT).await?;
     let leader = world.leader(SOON).await?;
@@ -509,7 +509,7 @@ async fn offer_each(port: u16, mut names: Vec<u64>) -> Result<()> {
 }
 
 /// Everything that the log says, and the clock of what was delivered; but for what is each node's own.
-pub(super) async fn show_the_same(world: &World, one: u64, other: u64) -> Result<()> {
+pub async fn show_the_same(world: &World, one: u64, other: u64) -> Result<()> {
     let shared = async |node: u64, path: &str| -> Result<Value> {
         let mut body = world.get(node, path).await?;
         for own in [

@@ -1,5 +1,5 @@
-//! Nodes whose guest agent fails now and then, changes its mind, or is shared: a node that can be served is served, and
-//! none runs unnoticed on evidence that proves nothing.
+//! Guest agents that fail at times, change their answers, or are shared. A node starts if it can, and never runs
+//! unnoticed on evidence that proves nothing.
 
 use crate::agents::liar::{Answer, Call, Liar};
 use crate::agents::official;

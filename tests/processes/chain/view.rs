@@ -1,9 +1,8 @@
-//! What nodes make of their own view of the chain: since when a token that came or went counts, and what rests while the endpoint is silent, stands still
-//! or lags.
+//! When a change of membership counts, and what waits while the RPC endpoint is silent, halted or behind.
 //!
-//! Outages last for seconds here (`SYNOD_OUTAGE_S=60`: for a minute), because an hour is no other: a node that hears nothing decides nothing by the chain, and two of its limits run on
-//! meanwhile. How long a shorter chain is waited for is a setting of the watcher, which is tried by itself below; the end of a registration has an outage
-//! of its own in `attested.rs`. The machines live through a minute of silence in `src/cluster/testdata/rpc_down.txt`.
+//! Outages last seconds here, or `SYNOD_OUTAGE_S`. A longer one differs only in two timeouts. The watcher's wait for a
+//! shorter chain is tested below, and the end of a registration in `attested.rs`. `src/cluster/testdata/rpc_down.txt`
+//! simulates a minute of silence.
 
 use crate::lying_rpc::{self, Liar, lags};
 use crate::support::anvil::TestChain;
@@ -93,8 +92,7 @@ async fn taken(world: &World, leader: u64, roster: Hash) -> Result<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_that_went_or_came_counts_when_as_many_blocks_have_followed_as_the_nodes_want()
--> Result<()> {
+async fn a_membership_change_counts_after_its_confirmations() -> Result<()> {
     let _turn = turn().await;
     let shape = Shape {
         founders: 3,
@@ -263,8 +261,8 @@ const NO_ELECTION: &str = "an election cannot complete";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = ".ci/full soak"]
-async fn while_the_chain_stands_still_or_is_away_the_leader_counts_and_nobody_is_elected_until_it_is_back()
--> Result<()> {
+async fn writes_continue_and_elections_wait_while_the_chain_is_halted_or_unreachable() -> Result<()>
+{
     let _turn = turn().await;
     let shape = Shape {
         kept: true,

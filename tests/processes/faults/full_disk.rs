@@ -1,7 +1,7 @@
-//! A full disk, of a follower and of the leader: its node answers what it has, says why it takes nothing, and goes on by itself when there is room. The
-//! others count on without it, and whatever was acknowledged counts once.
+//! A node with a full disk serves reads, says why it takes no writes, and continues once there is space. The others
+//! commit without it, and every acknowledged write counts once.
 
-use super::load::{Load, SOON, one_story};
+use crate::faults::load::{Load, SOON, one_story};
 use crate::support::volume::{Volume, may_mount};
 use crate::support::{World, build, client, eventually, turn};
 use anyhow::{Context, Result, ensure};
@@ -74,7 +74,7 @@ async fn post(world: &World, id: u64, path: &str, body: Value) -> Result<(u16, V
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_has_a_full_disk_is_read_only_until_there_is_room() -> Result<()> {
+async fn a_node_with_a_full_disk_is_read_only_until_there_is_space() -> Result<()> {
     if !may_mount("disk") {
         return Ok(());
     }

@@ -1,4 +1,4 @@
-//! Clients that write under unique keys and read, whoever leads, and the judge of what they saw: one counter, once, in real-time order.
+//! Clients that read and write with unique idempotency keys, and a check that their history is linearizable.
 
 use crate::support::{World, client, eventually};
 use anyhow::{Context, Result, ensure};

@@ -1,5 +1,5 @@
-//! Chains that lie with a whole state: an endpoint on another fork, a reorganisation under a running cluster, a token that is sold while
-//! everybody works. Every fork is a real chain with the same past.
+//! Endpoints on another fork, reorganisations, and the sale of a token under load. Every fork is a real chain with the
+//! same past.
 
 use crate::lying_rpc;
 use crate::support::anvil::TestChain;

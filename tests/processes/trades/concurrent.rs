@@ -1,7 +1,7 @@
-//! Two thousand trades, hundreds of them at once from each of three nodes: each ends, whoever proposed it is told how, and nothing is left over.
+//! Two thousand trades, hundreds at a time from each of three nodes. Each is decided and reported to its proposer.
 
-use super::trades::{all_decided, all_have, post};
 use crate::support::{World, eventually, turn_alone};
+use crate::trades::settlement::{all_decided, all_have, post};
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
@@ -51,8 +51,7 @@ async fn ends(port: u16, mut wishes: Vec<Value>) -> Result<Vec<Value>> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = ".ci/full soak"]
-async fn two_thousand_trades_from_three_nodes_at_once_all_end_and_each_proposer_is_told()
--> Result<()> {
+async fn two_thousand_concurrent_trades_are_decided_and_reported() -> Result<()> {
     let _turn = turn_alone().await;
     // on a slow machine the last of them wait for long, and none may expire
     let world = World::led_with(&["--no-preempt", "--offer-ttl", "300"]).await?;

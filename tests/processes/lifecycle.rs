@@ -1,4 +1,4 @@
-//! From nothing to a replicated counter, with real processes: elect, count, die, come back.
+//! A cluster bootstraps, elects a leader, commits, crashes and restarts.
 
 use crate::support;
 use crate::support::{World, eventually};
@@ -148,7 +148,7 @@ async fn ballots_travelled_as_frames(world: &World) -> Result<()> {
 
 /// One world that dies in parts, then as a whole; each story says which one failed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_outlives_its_leader_and_its_own_death() -> Result<()> {
+async fn a_cluster_survives_a_leader_crash_and_a_full_restart() -> Result<()> {
     let _turn = support::turn().await;
     let mut world = World::led_with(&PATIENT).await?;
     let done = a_killed_leader_is_replaced_and_comes_back_muted_then_speaks(&mut world).await;
@@ -301,7 +301,7 @@ async fn all_three_killed_and_restarted_go_on_from_their_disks(world: &mut World
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_node_alone_leads_counts_and_survives_its_own_death() -> Result<()> {
+async fn one_node_leads_commits_and_survives_a_crash() -> Result<()> {
     let _turn = support::turn().await;
     let mut world = World::led(1).await?;
     assert_eq!(count(&world, 1, 3).await?, 3);

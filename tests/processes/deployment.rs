@@ -66,7 +66,7 @@ fn measured_compose(world: &World, rpc_root: &str) -> Result<String> {
         world.simulator_root,
         json!(rpc_root)
     );
-    let mut text = include_str!("../../../app-compose.yaml").to_owned();
+    let mut text = include_str!("../../app-compose.yaml").to_owned();
     for (shipped, ours) in [
         ("REPLACE-WITH-THE-REGISTRY", "registry.example"),
         ("REPLACE-WITH-THE-DIGEST", &"0".repeat(64)),

@@ -1,8 +1,7 @@
-//! kill -9 of anybody at any moment, under writers and readers, also while somebody comes back and is muted: whatever was on its way, everything that was
-//! acknowledged counts once and in order, and every disk tells the same. `.ci/campaign deaths` runs it 500 times and keeps what was on its way; here it
-//! runs a hundredth of that.
+//! Kills random nodes under reads and writes, also while another is recovering. Every acknowledged write must count once
+//! and in order, and all disks must agree. `.ci/campaign deaths` runs 500 kills, and this test a hundredth of that.
 
-use super::load::{Load, SOON, Seen, one_story};
+use crate::faults::load::{Load, SOON, Seen, one_story};
 use crate::support::{World, eventually, figures, turn_alone};
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::{BoxFuture, ready};
@@ -131,7 +130,7 @@ async fn is_caught_muted(world: &World, id: u64) -> Result<bool> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = ".ci/full soak"]
-async fn anybody_dies_at_any_moment_and_what_was_acknowledged_counts_once() -> Result<()> {
+async fn acknowledged_writes_survive_random_crashes() -> Result<()> {
     let _turn = turn_alone().await;
     let times = std::env::var("SYNOD_DEATHS").map_or(5, |n| n.parse().expect("a number"));
     let since = SystemTime::now().duration_since(UNIX_EPOCH)?;

@@ -1,0 +1,6 @@
+//! Clusters whose chain is unreachable, forked, behind or misreported.
+
+pub mod forks;
+mod lying_endpoint;
+mod outage;
+mod view;

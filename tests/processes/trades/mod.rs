@@ -1,0 +1,10 @@
+//! Trades between real nodes.
+
+mod batches;
+mod compromised_leader;
+mod compromised_member;
+mod concurrent;
+mod consent;
+mod notes;
+mod packet_loss;
+pub mod settlement;
