@@ -357,6 +357,10 @@ impl RaftStateMachine<Types> for Applier {
             snapshots.install(file, &space)
         });
         installing.await.map_err(io::Error::other)??;
+        if state.log.level >= FeatureLevel::V3 {
+            // One of the skipped entries may have asked for it.
+            self.snapshots.request_erasure(id.index);
+        }
         self.adopt(Decoded { id, header, state });
         Ok(())
     }

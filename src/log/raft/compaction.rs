@@ -8,6 +8,7 @@ use super::types::Types;
 use super::{Inner, Log};
 use crate::format::types::log_index;
 use crate::snapshot::SnapshotIndexes;
+use crate::util::lock;
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use std::sync::Weak;
@@ -20,7 +21,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// How often compaction that is held back is tried again.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// An erasure waits this long for members that still need the entries, or have not signed the snapshot.
+/// An erasure waits this long for a minority that still needs the entries, or has not signed the snapshot.
 const ERASURE_WAIT: Duration = Duration::from_secs(1);
 
 impl Log {
@@ -102,8 +103,9 @@ impl Inner {
             let mut members = metrics.replication.iter().flat_map(|all| all.keys());
             if purged >= index {
                 self.erase(index).await;
-            } else if since.elapsed() >= ERASURE_WAIT
-                || signed >= index && members.all(|it| has(*it) >= index)
+            } else if self.is_signed(index)
+                && (since.elapsed() >= ERASURE_WAIT
+                    || signed >= index && members.all(|it| has(*it) >= index))
             {
                 allowed = allowed.max(pins.limit(index, written.count, Instant::now(), has));
             }
@@ -119,6 +121,13 @@ impl Inner {
             }
         }
         known < written.last || purged < written.previous || *self.erased.borrow() < written.erase
+    }
+
+    /// Whether a member that lacks the entries up to `index` could install a snapshot, even if another one fails.
+    fn is_signed(&self, index: u64) -> bool {
+        let keys = self.out.fence.voter_keys();
+        // A log that is given no keys never has signatures.
+        keys.is_empty() || lock(&self.out.snapshots.signatures).signed_index(&keys) >= index
     }
 
     async fn erase(&self, index: u64) {

@@ -12,6 +12,8 @@ pub struct SteadyClock {
     offset_ms: i64,
     /// The monotonic time of the last correction.
     slewed_ms: i64,
+    /// The last witness was far closer to this clock than to the system clock, which is therefore not followed.
+    is_holding: bool,
 }
 
 impl SteadyClock {
@@ -20,6 +22,7 @@ impl SteadyClock {
         Self {
             offset_ms: system_ms.cast_signed(),
             slewed_ms: 0,
+            is_holding: false,
         }
     }
 
@@ -32,17 +35,22 @@ impl SteadyClock {
             (now - self.slewed_ms) / SLEW_DIVISOR,
         );
         self.slewed_ms += earned * SLEW_DIVISOR;
-        let step = earned.clamp(0, SLEW_MS_MAX);
-        self.offset_ms += (target - self.offset_ms).clamp(-step, step);
-        if let Some(witness_ms) = witness_ms
-            && let error_ms @ ..=WITNESS_MS = system_ms.abs_diff(witness_ms)
-            && monotonic_ms
+        if let Some(witness_ms) = witness_ms {
+            let own_error = monotonic_ms
                 .saturating_add_signed(self.offset_ms)
-                .abs_diff(witness_ms)
-                > error_ms + WITNESS_MS
-        {
-            self.offset_ms = target;
+                .abs_diff(witness_ms);
+            let system_error = system_ms.abs_diff(witness_ms);
+            self.is_holding = system_error.saturating_sub(own_error) > WITNESS_MS;
+            if system_error <= WITNESS_MS && own_error > system_error + WITNESS_MS {
+                self.offset_ms = target;
+            }
         }
+        let step = if self.is_holding {
+            0
+        } else {
+            earned.clamp(0, SLEW_MS_MAX)
+        };
+        self.offset_ms += (target - self.offset_ms).clamp(-step, step);
         monotonic_ms.saturating_add_signed(self.offset_ms)
     }
 }
@@ -54,8 +62,8 @@ mod tests {
     const START: u64 = 1_700_000_000_000;
 
     #[test]
-    fn a_step_is_spread_over_a_hundred_times_its_length() {
-        for step in [40_000, -40_000] {
+    fn a_small_step_is_spread_over_a_hundred_times_its_length() {
+        for step in [20_000, -20_000] {
             let mut clock = SteadyClock::new(START);
             for ms in (0..5_000_000).step_by(500) {
                 let found = clock.read(
@@ -63,8 +71,22 @@ mod tests {
                     (START + ms).saturating_add_signed(step),
                     Some(START + ms),
                 );
-                let slewed = (ms.cast_signed() / 100).min(40_000) * step.signum();
+                let slewed = (ms.cast_signed() / 100).min(20_000) * step.signum();
                 assert_eq!(found, (START + ms).saturating_add_signed(slewed));
+            }
+        }
+    }
+
+    #[test]
+    fn a_step_that_the_chain_contradicts_is_never_followed() {
+        for step in [3_600_000, -3_600_000] {
+            let mut clock = SteadyClock::new(START);
+            for ms in (0..86_400_000).step_by(5_000) {
+                let witness = (ms % 25_000 == 0).then_some(START + ms - 2_000);
+                assert_eq!(
+                    clock.read(ms, (START + ms).saturating_add_signed(step), witness),
+                    START + ms
+                );
             }
         }
     }

@@ -422,3 +422,15 @@ async fn a_program_can_add_a_state_machine_while_the_cluster_is_at_level_1() {
     drop(open_files(&dir, 1, stock().with::<Notes>()).await.unwrap());
     drop(open_files(&dir, 1, stock()).await.unwrap());
 }
+
+#[test]
+fn a_state_machine_hears_of_each_level_that_an_entry_passes() {
+    let mut state = program(FeatureLevel::V3).state;
+    for (index, proposal) in (1..).zip([genesis(1 << 20).into(), Proposal::raise(FeatureLevel::V3)])
+    {
+        state
+            .apply(index, &proposal.stamp::<Sink>(0).unwrap())
+            .unwrap();
+    }
+    assert_eq!(state.get::<Sink>().events, [V2, FeatureLevel::V3].map(Some));
+}

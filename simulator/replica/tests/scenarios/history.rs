@@ -120,3 +120,21 @@ fn each_recovery_from_the_same_disk_gets_new_revisions() {
         );
     }
 }
+
+#[test]
+fn an_erasure_keeps_the_entries_until_a_majority_has_signed_its_snapshot() {
+    passes(Config::deployed(), async |world| {
+        let [leader, witness, behind] = world.by_role().try_into().unwrap();
+        world.network.isolate(&[behind]);
+        world.process(witness).disk_latency_ms.set(200);
+        let log = &world.replica(leader).unwrap().store;
+        log.submit(synod_kv::Command::Defragment)
+            .await
+            .unwrap()
+            .unwrap();
+        world.power_off(witness);
+        sleep_ms(5_000).await;
+        world.network.heal();
+        world.verify().await;
+    });
+}
