@@ -244,6 +244,10 @@ impl Kv {
             while self.used_bytes() + bytes > quota_bytes && self.can_drop_history() {
                 self.drop_history();
             }
+            // Only the keys that the newest revision deleted can be left, and the next compaction drops them.
+            if !self.0.keeps_history {
+                return Ok(());
+            }
         }
         self.0.alarm |= self.used_bytes() + bytes > quota_bytes;
         match self.0.alarm {

@@ -2,8 +2,9 @@
 
 use crate::faults::{DISTURBANCES, Fault, RESTARTS};
 use crate::scheduler::{chance, now_ms, pick, random, sleep_ms, spawn};
-use crate::workload::{churn, every, lease_holder, operation, watcher};
+use crate::workload::{churn, every, late_renewal, lease_holder, operation, watcher};
 use crate::world::{Config, Outcome, World, simulate};
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 use synod_etcd::Retention;
 use synod_wire::Address;
@@ -31,7 +32,9 @@ async fn scenario(world: &World) {
     every(6_000, || {
         lease_holder(pick(&[6, 20]), pick(&[0, 3_000, 20_000]))
     });
-    spawn(watcher());
+    every(1_500, late_renewal);
+    let delivered = Rc::default();
+    spawn(watcher(Rc::clone(&delivered)));
     if chance(15) {
         churn(12_000).await;
     }
@@ -58,6 +61,12 @@ async fn scenario(world: &World) {
         })
         .await;
     world.verify().await;
+    let revision = world.history.revision();
+    world
+        .until("the watcher has caught up", async || {
+            delivered.get() >= revision
+        })
+        .await;
 }
 
 fn run(seed: u64) -> Outcome {

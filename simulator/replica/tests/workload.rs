@@ -39,8 +39,8 @@ pub async fn operation() {
     }
 }
 
-/// Watches every key, and resumes on any node as etcd's clients do.
-pub async fn watcher() {
+/// Watches every key, and resumes on any node as etcd's clients do. It reports the revision of its last event.
+pub async fn watcher(delivered: Rc<Cell<i64>>) {
     let (history, mut next) = (&world().history, 2);
     loop {
         let mut stream = Client::anywhere().watch_all(next);
@@ -67,6 +67,9 @@ pub async fn watcher() {
                 || format!("wrong events for revisions {next} to {last}"),
             );
             next = next.max(last + 1);
+            if !events.is_empty() {
+                delivered.set(last);
+            }
             if chance(3) {
                 break;
             }
@@ -129,6 +132,23 @@ pub async fn lease_holder(ttl_s: u64, hold_ms: u64) -> Option<()> {
     history.require(early_ms == 0, Property::LeaseHeld, || {
         format!("{key} ended {early_ms} ms early")
     });
+    Some(())
+}
+
+/// Renews a lease once, late in its life, so that no grace can hide the loss of that renewal.
+pub async fn late_renewal() -> Option<()> {
+    let client = Client::anywhere();
+    let id = client.grant(0, 30).await.ok()?;
+    sleep_ms(12_000).await;
+    let promised_ms = now_ms() + 30_000;
+    client.keep_alive(id).await.ok().filter(|exists| *exists)?;
+    sleep_ms(random(0..=20_000)).await;
+    let ends_ms = (client.time_to_live(id).await.ok()? + 1).cast_unsigned() * 1_000 + now_ms();
+    world()
+        .history
+        .require(ends_ms >= promised_ms, Property::LeaseHeld, || {
+            format!("a renewal of lease {id} was lost")
+        });
     Some(())
 }
 

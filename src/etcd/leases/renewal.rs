@@ -61,10 +61,12 @@ impl Lessor {
         }));
         let voters = {
             let mut table = self.table();
-            table.renew(&keys);
             if !table.has_collected(term) {
+                // The collection could overwrite a renewal that has not reached the voters yet.
                 self.wanted.notify_one();
+                return None;
             }
+            table.renew(&keys);
             table.voters.clone()
         };
         if !keys.is_empty() {

@@ -167,3 +167,13 @@ fn a_long_retention_is_exceeded_by_less_than_a_percent() {
     // Level 2 has to keep the samples that release 0.2.0 keeps.
     assert!(excess(0) > retention / 100);
 }
+
+#[test]
+fn the_keys_of_the_last_delete_do_not_raise_the_alarm() {
+    let mut kv = Kv::numbered(500, "");
+    kv.ok(Command::SetQuota { bytes: 100_000 });
+    kv.ok(Command::Delete(delete(everything())));
+    kv.execute(at(1), &overwrite("a", 60_000)).unwrap();
+    kv.execute(at(1), &overwrite("b", 1)).unwrap();
+    assert!(kv.used_bytes() < 100_000);
+}

@@ -239,3 +239,19 @@ fn leases_are_held_and_end_across_an_upgrade() {
         },
     );
 }
+
+#[test]
+fn a_keep_alive_that_waits_for_an_election_counts() {
+    passes(Config::deployed(), async |world| {
+        let client = Client::at(world.by_role()[1]);
+        let id = client.grant(0, 60).await.unwrap();
+        sleep_ms(5_000).await;
+        world.power_off(world.leader());
+        world
+            .until("the lease is renewed", async || {
+                client.keep_alive(id).await.is_ok()
+            })
+            .await;
+        assert!(left_s(world, id).await >= 59);
+    });
+}
