@@ -3,11 +3,14 @@
 use crate::contract::Contract;
 use crate::scheduler::{now_ms, random, sleep_ms};
 use std::cell::{Cell, RefCell, RefMut};
+use std::collections::BTreeMap;
 use synod_wire::{ChainView, Hash, Term};
 
 pub struct Chain {
     contract: RefCell<Contract>,
     block_ms: u64,
+    /// Every block that a node has read.
+    pub blocks: RefCell<BTreeMap<u64, ChainView>>,
     pub anchor: Cell<Option<Anchored>>,
     /// It still answers, but makes no blocks.
     pub is_halted: Cell<bool>,
@@ -28,6 +31,7 @@ impl Chain {
         Self {
             contract: Contract::new(founders).into(),
             block_ms,
+            blocks: RefCell::default(),
             anchor: None.into(),
             is_halted: false.into(),
             reorganisations: 0.into(),
@@ -36,10 +40,15 @@ impl Chain {
     }
 
     pub fn view(&self) -> ChainView {
-        match self.is_halted.get() {
+        let view = match self.is_halted.get() {
             true => self.contract.borrow().view.clone(),
             false => self.contract.borrow_mut().read(now_ms()),
-        }
+        };
+        self.blocks
+            .borrow_mut()
+            .entry(view.block.number)
+            .or_insert(view)
+            .clone()
     }
 
     /// Waits for the next block, in which the caller may change the contract.

@@ -1,6 +1,6 @@
 //! The faults of random runs. Each ends by itself, and together they stay within the fault model of SECURITY.md.
 
-use crate::scheduler::{chance, pick, random, sleep_ms};
+use crate::scheduler::{chance, pick, random, sleep_ms, stop};
 use crate::world::World;
 use synod_wire::Token;
 
@@ -88,14 +88,31 @@ impl Fault {
                 }
                 world.start(victim, copy);
                 // A second stale disk would exceed the rollback tolerance.
+                let has_caught_up = async || {
+                    if lacks_snapshot_witnesses(world) {
+                        stop();
+                    }
+                    world.has_caught_up(victim)
+                };
                 world
-                    .until("the stale node has caught up", async || {
-                        world.has_caught_up(victim)
-                    })
+                    .until("the stale node has caught up", has_caught_up)
                     .await;
             }
         }
     }
+}
+
+/// Whether a majority needs a snapshot that too few nodes can confirm. SECURITY.md lists that as a limit, and
+/// `scenarios::limits` shows it. A random run ends there.
+pub fn lacks_snapshot_witnesses(world: &World) -> bool {
+    let status = |token| Some(world.replica(token)?.store.status());
+    let begins = status(world.leader()).map_or(0, |it| it.begins);
+    let behind = world
+        .tokens()
+        .into_iter()
+        .filter_map(status)
+        .filter(|it| it.appended + 1 < begins);
+    2 * behind.count() as u64 > world.config.nodes
 }
 
 async fn set_for<T>(setting: &std::cell::Cell<T>, value: T, ms: u64) {

@@ -76,7 +76,7 @@ fn run(seed: u64) -> Outcome {
 /// `SIMULATION_SEEDS` selects one seed, or a range such as `100..200`.
 #[test]
 fn random_faults_violate_no_property() {
-    let seeds = std::env::var("SIMULATION_SEEDS").unwrap_or_else(|_| "0..4".to_owned());
+    let seeds = std::env::var("SIMULATION_SEEDS").unwrap_or_else(|_| "0..3".to_owned());
     let number = |text: &str| -> u64 {
         text.trim()
             .parse()

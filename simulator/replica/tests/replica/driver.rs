@@ -128,11 +128,15 @@ impl Driver {
                 self.replica.store.readmit(member.token);
             }
         }
-        self.fence.update(|fence| {
-            fence
-                .rosters
-                .see(view.roster_hash(), view.tokens_hash(), view.block.number)
-        });
+        let past = self
+            .fence
+            .passed_by()
+            .map(|block| chain.blocks.borrow()[&block].clone());
+        for seen in past.iter().chain([&view]) {
+            let (roster, tokens) = (seen.roster_hash(), seen.tokens_hash());
+            self.fence
+                .update(|fence| fence.rosters.see(roster, tokens, seen.block.number));
+        }
         if view.block.number > self.view.block.number {
             synod_log::runtime::witness_time(view.block.time);
         }

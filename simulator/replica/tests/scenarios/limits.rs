@@ -3,6 +3,7 @@
 
 use super::violates;
 use crate::client::Client;
+use crate::faults::lacks_snapshot_witnesses;
 use crate::history::Property::{Agreement, Linearizability, Progress};
 use crate::replica::Input;
 use crate::scheduler::sleep_ms;
@@ -106,4 +107,30 @@ fn a_reorganisation_and_one_stale_disk_lose_a_write() {
         world.network.heal();
         world.verify().await;
     });
+}
+
+#[test]
+fn one_stale_disk_and_one_node_that_needs_a_snapshot_stop_writes() {
+    violates(
+        Progress,
+        Config {
+            snapshot_after_bytes: 1 << 10,
+            ..Config::deployed()
+        },
+        async |world| {
+            let [leader, stale, behind] = world.by_role().try_into().unwrap();
+            let copy = world.copy_disk(stale);
+            world.network.isolate(&[behind]);
+            for _ in 0..30 {
+                Client::at(leader).put("key", 1_000, 0).await.unwrap();
+                sleep_ms(100).await;
+            }
+            world.power_off(stale);
+            world.start(stale, copy);
+            sleep_ms(4_000).await;
+            world.network.heal();
+            assert!(lacks_snapshot_witnesses(world));
+            world.verify().await;
+        },
+    );
 }
