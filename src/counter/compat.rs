@@ -1,4 +1,4 @@
-//! The public names of release 0.1.0, as re-exports of and facades over `synod_log` and this crate.
+//! The public names of earlier releases, as re-exports of and facades over `synod_log` and this crate.
 
 mod engine;
 mod entry;
@@ -15,3 +15,11 @@ pub use synod_log::{
     RequestKind as Kind, Role, RosterAt, Settings, Status as View, Transport as Courier,
     TransportError as CourierError, VoterSets, WAITING_LEN_MAX, check_request as judge, entry_leaf,
 };
+
+/// The built-in state machines of release 0.2.0. The node's own list is in `synod_node`.
+pub fn application() -> synod_log::Application {
+    crate::register(synod_log::Application::default())
+        .with::<synod_kv::Kv>()
+        .with::<synod_monotonic::NamedCounters>()
+        .with::<synod_kv::Namespaces>()
+}

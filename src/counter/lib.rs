@@ -26,7 +26,7 @@ pub use compat::*;
 pub use increment::{Add, Added, COUNT_MAX, Operation, WriteKey, Written};
 pub use keys::KEYS_LEN_MAX;
 pub use quota::ClientId;
-pub use replica::{CounterState, Replica, application};
+pub use replica::{CounterState, Replica, register};
 pub use request::{Reply, Request};
 pub use sessions::{SESSION_TTL_MS, SESSION_WINDOW, SESSIONS_LEN_MAX, SessionId};
 pub use state::{Command, Counter, Decided, OPERATIONS_LEN_MAX, Response, SETTLE_BATCHES_MAX};

@@ -14,15 +14,12 @@ use synod_wire::Address;
 /// The applied state. It dereferences to the [`Counter`].
 pub type CounterState<'a> = StateRef<'a, Counter>;
 
-/// Every built-in state machine. A log must run them all to open a node's snapshots. Others can be added.
-pub fn application() -> Application {
-    Application::default()
+/// Adds the counter's state machine and its kinds of writes.
+pub fn register(application: Application) -> Application {
+    application
         .with::<Counter>()
         .with_batcher::<Add>()
         .with_batcher::<Request>()
-        .with::<synod_kv::Kv>()
-        .with::<synod_monotonic::NamedCounters>()
-        .with::<synod_kv::Namespaces>()
 }
 
 /// This node's replica of the built-in application. It is cheap to clone, and dereferences to its [`Handle`].
@@ -30,7 +27,7 @@ pub fn application() -> Application {
 pub struct Replica(Arc<(Handle<Counter>, Writer<Add>, Writer<Request>)>);
 
 impl Replica {
-    /// Panics unless the log runs [`application`].
+    /// Panics unless the log's application has passed through [`register`].
     pub fn new(log: &Log) -> Self {
         Self(Arc::new((log.handle(), log.writer(), log.writer())))
     }

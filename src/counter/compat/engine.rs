@@ -1,9 +1,10 @@
 //! The released `Engine`, as a facade over [`Replica`].
 
+use super::application;
 use super::entry::Body;
 use super::state::{Outcome, State};
 use crate::increment::{Add, Added};
-use crate::replica::{Replica, application};
+use crate::replica::Replica;
 use crate::state::Counter;
 use std::ops::Deref;
 use std::path::PathBuf;

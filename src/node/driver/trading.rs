@@ -5,7 +5,7 @@
 //! on disk or the log has decided the trade.
 
 mod effects;
-mod journal;
+mod logger;
 
 use crate::contract::removals::Removals;
 use crate::datadir::{DataDirError, Outbox};
@@ -17,7 +17,7 @@ use crate::driver::proposals::Proposals;
 use crate::observe::messages;
 use crate::observe::status::LedgerStatus;
 use crate::peers::reception::TradeFrame;
-use journal::Journal;
+use logger::Logger;
 use rand_core::{OsRng, RngCore};
 use std::io;
 use std::sync::Arc;
@@ -67,7 +67,7 @@ pub(super) struct Trading {
     /// The log is at level 2.
     is_batching: bool,
     gather_until: u64,
-    journal: Journal,
+    logger: Logger,
     /// Requests whose clients are woken at the end of [`Self::perform`].
     complete: Vec<Arc<Orders>>,
     /// A client has been told something that it may look for in the status.
@@ -99,7 +99,7 @@ impl Trading {
             sync_awaited_until: 0,
             is_batching: false,
             gather_until: 0,
-            journal: Journal::new(Arc::clone(&cx)),
+            logger: Logger::new(Arc::clone(&cx)),
             complete: Vec::new(),
             is_status_awaited: false,
             published: false,
@@ -321,7 +321,7 @@ impl Trading {
 
     /// Records how far trades were reported. After a crash before this, they are reported again.
     pub fn save_reported(&mut self, now: u64) {
-        self.journal.advance(now);
+        self.logger.advance(now);
         if self.save_at.is_none() {
             self.save(now, Outbox::drop_decided);
         }

@@ -9,10 +9,18 @@ pub struct Extension {
     pub(super) routes: Vec<Route>,
 }
 
+/// Every built-in state machine. A log must run them all to open a node's snapshots.
+fn built_in() -> Application {
+    synod_counter::register(Application::default())
+        .with::<synod_kv::Kv>()
+        .with::<synod_monotonic::NamedCounters>()
+        .with::<synod_kv::Namespaces>()
+}
+
 impl Default for Extension {
     fn default() -> Self {
         Self {
-            application: synod_counter::application(),
+            application: built_in(),
             routes: Vec::new(),
         }
     }

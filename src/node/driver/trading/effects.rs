@@ -156,7 +156,7 @@ impl Trading {
         self.is_status_awaited |= matches!(news, News::Offered { .. } | News::Decided { .. });
         for news in held.iter().chain([news]) {
             self.complete.extend(self.cx.commands.record(news));
-            self.journal.news(now, news, &self.removals);
+            self.logger.news(now, news, &self.removals);
             if let News::Offered { offer, .. } | News::OfferedAnew { offer, .. } = news {
                 self.warn_if_unreachable(now, cluster, offer);
             }
@@ -183,7 +183,7 @@ impl Trading {
         let mut peers = cluster.peers();
         if !peers.any(|(token, health, ..)| token == offer.with && health != Health::Failed) {
             let me = self.cx.config.token;
-            self.journal
+            self.logger
                 .routine(now, || Some(messages::waits(me, offer, wall_ms())));
         }
     }

@@ -14,7 +14,7 @@ const REFUSAL_AGAIN_MS: u64 = 10_000;
 /// Routine lines about trades in one second. Further ones are logged at the debug level.
 const LINES_PER_S: u32 = 500;
 
-pub(super) struct Journal {
+pub(super) struct Logger {
     cx: Arc<Context>,
     /// When each fault of each member may be logged again.
     refusals: BTreeMap<(Token, &'static str), u64>,
@@ -23,7 +23,7 @@ pub(super) struct Journal {
     lines: u32,
 }
 
-impl Journal {
+impl Logger {
     pub fn new(cx: Arc<Context>) -> Self {
         Self {
             cx,
@@ -110,12 +110,12 @@ mod tests {
     #[test]
     fn lines_over_the_limit_are_counted_in_one_summary() {
         let node = Fixture::new();
-        let mut journal = Journal::new(node.cx());
+        let mut logger = Logger::new(node.cx());
         for number in 1..=LINES_PER_S + 7 {
-            journal.routine(999, || Some((Severity::Info, format!("line {number}."))));
+            logger.routine(999, || Some((Severity::Info, format!("line {number}."))));
         }
-        journal.routine(1_000, || Some((Severity::Info, "next second".to_owned())));
-        journal.advance(2_000);
+        logger.routine(1_000, || Some((Severity::Info, "next second".to_owned())));
+        logger.advance(2_000);
         let [last, dropped] =
             [LINES_PER_S, LINES_PER_S + 1].map(|number| format!("line {number}."));
         let counts = [
