@@ -10,7 +10,7 @@ const SOON: Duration = Duration::from_secs(20);
 
 /// Exit code, and all that it wrote.
 async fn synod(args: &[&str]) -> Result<(Option<i32>, String)> {
-    let (code, out, err) = looking::synod(args).await?;
+    let (code, out, err) = inspection::synod(args).await?;
     Ok((code, out + &err))
 }
 
@@ -133,13 +133,13 @@ async fn the_measured_file_of_a_compose_text_has_the_hash_that_is_shown() -> Res
         said.contains(&format!("allow-compose {hash}")),
         "the contract's line: {said}"
     );
-    let (code, again, _) = looking::synod(&["compose", &shown(&made)]).await?;
+    let (code, again, _) = inspection::synod(&["compose", &shown(&made)]).await?;
     ensure!(code == Some(0) && again.trim() == hash, "{again} {hash}");
 
     // a final newline gives another hash, and a warning
     let written = std::fs::read_to_string(&made)?;
     std::fs::write(&made, format!("{written}\n"))?;
-    let (code, other, warned) = looking::synod(&["compose", &shown(&made)]).await?;
+    let (code, other, warned) = inspection::synod(&["compose", &shown(&made)]).await?;
     ensure!(
         code == Some(0) && warned.starts_with("warning: file:"),
         "{warned}"
@@ -148,7 +148,7 @@ async fn the_measured_file_of_a_compose_text_has_the_hash_that_is_shown() -> Res
 
     // a file that fails the audit still gets its hash, alone on standard output
     std::fs::write(&made, written.replace("\"docker-compose\"", "\"bash\""))?;
-    let (code, failed, why) = looking::synod(&["compose", &shown(&made)]).await?;
+    let (code, failed, why) = inspection::synod(&["compose", &shown(&made)]).await?;
     ensure!(code == Some(1) && why.contains("error: runner:"), "{why}");
     let (code, alone) = synod(&["compose-hash", &shown(&made)]).await?;
     ensure!(code == Some(0) && alone == failed, "{alone} {failed}");
