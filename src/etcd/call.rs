@@ -33,6 +33,8 @@ pub struct Call {
     /// `None` for the shared keyspace.
     namespace: Option<Arc<Scope>>,
     pub protocol: Protocol,
+    /// The response is a stream.
+    pub is_stream: bool,
     /// The client's deadline, from `grpc-timeout`.
     pub deadline: Option<Instant>,
     /// The client prefers an error to waiting for a leader (`hasleader`).
@@ -82,6 +84,7 @@ impl Call {
             shared,
             access,
             protocol,
+            is_stream: false,
             deadline: grpc_timeout(&request.headers).and_then(|it| Instant::now().checked_add(it)),
             requires_leader: has_leader.is_some_and(|value| value == "true"),
             scan_turn: Mutex::default(),
@@ -95,6 +98,7 @@ impl Call {
             access: Arc::clone(&self.access),
             namespace: self.namespace.clone(),
             protocol: self.protocol,
+            is_stream: false,
             deadline: None,
             requires_leader: false,
             scan_turn: Mutex::default(),
@@ -114,10 +118,23 @@ impl Call {
     }
 
     pub fn check_leader(&self) -> Result<()> {
-        match self.requires_leader && self.shared.node.leader().is_none() {
-            true => Err(NO_LEADER),
+        match self.requires_leader {
+            true => self.leader_error().map_or(Ok(()), Err),
             false => Ok(()),
         }
+    }
+
+    /// Go's client repeats a call after "no leader", but gives up a stream for good. So a stream outlasts an ordinary
+    /// election, even if it opens during one, and a node that is starting never claims that there is no leader.
+    pub fn leader_error(&self) -> Option<Error> {
+        if self.shared.readable_log().is_none() {
+            return Some(NOT_READY);
+        }
+        let has_none = match self.is_stream {
+            true => self.shared.is_leaderless(),
+            false => self.shared.working_leader().is_none(),
+        };
+        has_none.then_some(NO_LEADER)
     }
 
     /// The caller's store, once this node has caught up and the cluster has the feature level.
@@ -192,7 +209,7 @@ impl Call {
             return Ok(());
         }
         tracing::debug!(%why, "an etcd request found no leader that could serve it");
-        Err(self.shared.node.leader().map_or(NO_LEADER, |_| TIMED_OUT))
+        Err(self.leader_error().unwrap_or(TIMED_OUT))
     }
 
     /// The caller's store, once its local state is fresh enough for a read.
@@ -280,7 +297,7 @@ impl Call {
         match health {
             _ if health.is_stopping => Some(STOPPED),
             _ if health.is_unreadable && self.shared.readable_log().is_none() => Some(NOT_READY),
-            _ if health.is_leaderless => self.check_leader().err(),
+            _ if health.is_leaderless && self.requires_leader => Some(NO_LEADER),
             _ => None,
         }
     }

@@ -27,7 +27,7 @@ mod transport;
 mod watchers;
 
 pub use metrics::{MethodCount, Metrics};
-pub use node::{Access, Attested, Denied, Member, Node, Open};
+pub use node::{Access, Attested, Denied, Encrypted, Member, Node, Open};
 pub use server::Etcd;
 pub use settings::{
     ALL_APPS_QUOTA_BYTES_DEFAULT, APP_QUOTA_BYTES_DEFAULT, QUOTA_BYTES_DEFAULT, Retention, Settings,

@@ -3,7 +3,7 @@
 use crate::call::Call;
 use crate::error::{Error, Result};
 use crate::pb::MemberListRequest;
-use crate::services::{admin, concurrency, kv, lease, watch};
+use crate::services::{admin, concurrency, health, kv, lease, watch};
 use crate::transport::{self, Protocol, Reader, SLOW_CLIENT};
 use axum::body::Body;
 use axum::http::request::Parts;
@@ -21,6 +21,15 @@ pub struct Method {
     json_paths: &'static [&'static str],
     pub needs_token: bool,
     pub serve: fn(Call, Reader, &Parts) -> Responding,
+}
+
+impl Method {
+    pub fn is_stream(&self) -> bool {
+        matches!(
+            self.name,
+            "Watch.Watch" | "Lease.LeaseKeepAlive" | "Election.Observe" | "Health.Watch"
+        )
+    }
 }
 
 /// Serves a method that takes one message and returns one.
@@ -57,12 +66,22 @@ macro_rules! streaming {
     };
 }
 
+/// A package's name, which is quoted if it has dots.
+macro_rules! package {
+    ($name:ident) => {
+        stringify!($name)
+    };
+    ($name:literal) => {
+        $name
+    };
+}
+
 /// A row is: the package, service and method in gRPC, the gateway's paths, who may call it, and the implementation.
 macro_rules! methods {
-    ($($package:ident.$service:ident/$method:ident $paths:tt $access:ident $serve:expr;)*) => {
+    ($($package:tt.$service:ident/$method:ident $paths:tt $access:ident $serve:expr;)*) => {
         &[$(Method {
             name: concat!(stringify!($service), ".", stringify!($method)),
-            grpc_path: concat!("/", stringify!($package), ".", stringify!($service), "/", stringify!($method)),
+            grpc_path: concat!("/", package!($package), ".", stringify!($service), "/", stringify!($method)),
             json_paths: &$paths,
             needs_token: $access,
             serve: $serve,
@@ -99,52 +118,60 @@ pub static METHODS: &[Method] = methods! {
     etcdserverpb.Maintenance/Defragment ["maintenance/defragment"] TOKEN unary!(admin::defragment);
     etcdserverpb.Auth/Authenticate ["auth/authenticate"] PUBLIC unary!(admin::authenticate);
     etcdserverpb.Auth/AuthStatus ["auth/status"] PUBLIC unary!(admin::auth_status);
+    "grpc.health.v1".Health/Check [] PUBLIC unary!(health::check);
+    "grpc.health.v1".Health/Watch [] PUBLIC |call, input, _| Box::pin(health::watch(call, input));
 };
 
 /// What Synod does differently: the prefix in gRPC, the prefix in the gateway, and what to use instead.
 const UNSUPPORTED: &[(&str, &str, &str)] = &[
     (
         "/etcdserverpb.Cluster/",
-        "/v3/cluster/",
+        "cluster/",
         "synod: the contract decides the membership; start a node to add it, and use `synod contract` to remove one",
     ),
     (
         "/etcdserverpb.Auth/",
-        "/v3/auth/",
+        "auth/",
         "synod: there are no users or roles; log in with the node's API token (--http-token) as the password",
     ),
     (
         "/etcdserverpb.Maintenance/Snapshot",
-        "/v3/maintenance/snapshot",
+        "maintenance/snapshot",
         "synod: etcd's snapshot format is not supported; use `synod snapshot save`",
     ),
     (
         "/etcdserverpb.Maintenance/MoveLeader",
-        "/v3/maintenance/transfer-leadership",
+        "maintenance/transfer-leadership",
         "synod: the contract records the leader; stop the leader to make it hand over, or see `synod contract`",
     ),
     (
         "/etcdserverpb.Maintenance/Downgrade",
-        "/v3/maintenance/downgrade",
+        "maintenance/downgrade",
         "synod: the feature level never goes down; see `synod upgrade`",
     ),
     (
         "/etcdserverpb.Maintenance/Hash",
-        "/v3/maintenance/hash",
+        "maintenance/hash",
         "synod: there is no database file to hash; use HashKV",
     ),
 ];
 
+/// The rest of a path of the JSON gateway. etcd 3.5 still serves the prefix of release 3.3.
+pub fn gateway_path(path: &str) -> Option<&str> {
+    path.strip_prefix("/v3/")
+        .or_else(|| path.strip_prefix("/v3beta/"))
+}
+
 /// The position of a method in [`METHODS`].
 pub fn find(protocol: Protocol, path: &str) -> Result<usize> {
-    let json_path = path.strip_prefix("/v3/").unwrap_or_default();
+    let json_path = gateway_path(path).unwrap_or_default();
     let found = METHODS.iter().position(|method| match protocol {
         Protocol::Grpc => method.grpc_path == path,
         Protocol::Json => method.json_paths.contains(&json_path),
     });
     found.ok_or_else(|| {
         let mut unsupported = UNSUPPORTED.iter();
-        let advice = unsupported.find(|it| path.starts_with(it.0) || path.starts_with(it.1));
+        let advice = unsupported.find(|it| path.starts_with(it.0) || json_path.starts_with(it.1));
         match (advice, protocol) {
             (Some((.., advice)), _) => Error::new(Code::Unimplemented, advice),
             (None, Protocol::Grpc) => Error::new(Code::Unimplemented, "synod: unknown method"),
@@ -156,7 +183,10 @@ pub fn find(protocol: Protocol, path: &str) -> Result<usize> {
 fn member_list(call: Call, mut input: Reader, request: &Parts) -> Responding {
     let host = || request.headers.get(header::HOST)?.to_str().ok();
     let authority = request.uri.authority().map(|it| it.as_str()).or_else(host);
-    let response = admin::member_list(&call, authority);
+    let response = match admin::member_list(&call, authority, request.extensions.get()) {
+        Ok(response) => response,
+        Err(why) => return Box::pin(std::future::ready(Err(why))),
+    };
     Box::pin(async move {
         input.only::<MemberListRequest>().await?;
         transport::unary(&call.scope().writer, call.protocol, response).await

@@ -11,9 +11,18 @@ pub trait Node: Send + Sync + 'static {
     /// The leader, if this node believes that one is alive. A leader names itself only while it has a quorum.
     fn leader(&self) -> Option<Token>;
 
-    /// The members. `authority` is the host and port that the client has dialled.
+    /// Whether this node sees the cluster commit. A follower can hear a leader that has lost its quorum.
+    fn sees_commits(&self) -> bool {
+        self.leader().is_some()
+    }
+
+    /// The members, or none while the node does not know them. `authority` is the host and port that the client has dialled.
     fn members(&self, authority: Option<&str>) -> Vec<Member>;
 }
+
+/// An extension of requests that arrived over TLS. Their member list has only `https://` URLs.
+#[derive(Clone, Copy, Debug)]
+pub struct Encrypted;
 
 /// An entry of the member list.
 #[derive(Clone, Debug, PartialEq, Eq)]

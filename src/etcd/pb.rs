@@ -6,6 +6,7 @@
 
 mod admin;
 mod concurrency;
+pub(crate) mod health;
 pub(crate) mod json;
 mod kv;
 

@@ -82,7 +82,7 @@ impl Etcd {
     pub fn accepts<B>(request: &Request<B>) -> bool {
         let path = request.uri().path();
         Protocol::of(request.headers()) == Protocol::Grpc
-            || path.starts_with("/v3/")
+            || methods::gateway_path(path).is_some()
             || path == "/version"
     }
 
@@ -135,6 +135,11 @@ impl Etcd {
         if let Some(stores) = shared.log.get() {
             stores.namespaces.read_local(|all| {
                 metrics.namespaces = all.count();
+                let are_all_full = all.used_bytes() >= all.quota_bytes();
+                let full = all
+                    .changed_after(0)
+                    .filter(|app| are_all_full || all.get(*app).alarm());
+                metrics.namespaces_no_space = full.count() as u64;
                 metrics.namespaces_size_bytes = all.used_bytes();
                 metrics.namespaces_quota_bytes = all.quota_bytes();
             });
@@ -188,7 +193,13 @@ impl Server {
     }
 }
 
-fn start(method: &methods::Method, call: Call, request: &Parts, body: Body) -> Result<Responding> {
+fn start(
+    method: &methods::Method,
+    mut call: Call,
+    request: &Parts,
+    body: Body,
+) -> Result<Responding> {
+    call.is_stream = method.is_stream();
     if method.needs_token {
         call.access.authorize(token(&request.headers))?;
     }

@@ -3,6 +3,7 @@
 pub mod admin;
 pub mod concurrency;
 mod convert;
+pub mod health;
 pub mod kv;
 pub mod lease;
 pub mod watch;

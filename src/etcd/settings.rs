@@ -59,7 +59,7 @@ pub struct Settings {
     pub request_timeout: Duration,
     /// A stream ends if its client accepts no message for this long.
     pub stall_timeout: Duration,
-    /// A stream that requires a leader ends after this long without one.
+    /// A stream that requires a leader ends when the node has not seen the cluster commit for this long.
     pub leader_timeout: Duration,
     /// The interval of progress notifications, for watchers that ask for them.
     pub progress_interval: Duration,

@@ -12,6 +12,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use synod_log::{Log, LogState};
+use synod_wire::Token;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -41,7 +42,7 @@ pub struct Health {
     pub is_stopping: bool,
     /// The state was unreadable at the last check.
     pub is_unreadable: bool,
-    /// There has been no leader for [`Settings::leader_timeout`].
+    /// The node has caught up, but has not seen the cluster commit for [`Settings::leader_timeout`].
     pub is_leaderless: bool,
 }
 
@@ -92,18 +93,33 @@ impl Shared {
         })
     }
 
+    /// [`Health::is_leaderless`], which this clears as soon as commits have resumed.
+    pub fn is_leaderless(&self) -> bool {
+        let was_leaderless = self.health.borrow().is_leaderless;
+        if was_leaderless && self.node.sees_commits() {
+            self.health.send_modify(|it| it.is_leaderless = false);
+            return false;
+        }
+        was_leaderless
+    }
+
+    /// The leader that clients are told about.
+    pub fn working_leader(&self) -> Option<Token> {
+        self.node.leader().filter(|_| !self.is_leaderless())
+    }
+
     /// Keeps [`Self::health`] up to date, and closes idle scopes, for ever.
     pub async fn monitor(&self) {
-        let mut had_leader = Instant::now();
+        let mut stalled_since = None;
         loop {
-            if self.node.leader().is_some() {
-                had_leader = Instant::now();
-            }
             let is_readable = self.node.readable().is_ok();
+            stalled_since = (is_readable && !self.node.sees_commits())
+                .then(|| stalled_since.unwrap_or_else(Instant::now));
             self.health.send_if_modified(|health| {
                 let before = *health;
                 health.is_unreadable = !is_readable;
-                health.is_leaderless = had_leader.elapsed() >= self.settings.leader_timeout;
+                health.is_leaderless =
+                    stalled_since.is_some_and(|it| it.elapsed() >= self.settings.leader_timeout);
                 *health != before
             });
             self.apps.close_idle(self.log.get());

@@ -26,6 +26,7 @@ pub struct Client {
     world: Rc<World>,
     /// `None` selects a random process for each call.
     node: Option<Token>,
+    requires_leader: bool,
 }
 
 /// The responses of one call.
@@ -82,6 +83,14 @@ impl Client {
         Self {
             world: world(),
             node: Some(token),
+            requires_leader: false,
+        }
+    }
+
+    pub fn requiring_leader(self) -> Self {
+        Self {
+            requires_leader: true,
+            ..self
         }
     }
 
@@ -89,6 +98,7 @@ impl Client {
         Self {
             world: world(),
             node: None,
+            requires_leader: false,
         }
     }
 
@@ -96,6 +106,7 @@ impl Client {
         let len = u32::try_from(request.encoded_len()).unwrap();
         let body = [&[0][..], &len.to_be_bytes(), &request.encode_to_vec()].concat();
         let request = Request::post(format!("/etcdserverpb.{method}"))
+            .header("hasleader", self.requires_leader.to_string())
             .header("content-type", "application/grpc");
         let (request, (output, responses)) = (request.body(body.into()).unwrap(), mpsc::channel(1));
         let mut replicas = self.world.replicas();

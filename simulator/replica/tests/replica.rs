@@ -42,6 +42,7 @@ pub enum Input {
 #[derive(Clone, Copy, Default)]
 pub struct Status {
     pub has_caught_up: bool,
+    pub sees_commits: bool,
     pub leader: Option<Token>,
 }
 
@@ -60,6 +61,10 @@ impl Node for Published {
 
     fn leader(&self) -> Option<Token> {
         self.0.lock().unwrap().leader
+    }
+
+    fn sees_commits(&self) -> bool {
+        self.0.lock().unwrap().sees_commits
     }
 
     fn members(&self, _: Option<&str>) -> Vec<Member> {
@@ -134,6 +139,8 @@ pub async fn run(token: Token, process: Rc<Process>, disk: Arc<Disk>) {
     (settings.quota_bytes, settings.app_quota_bytes) =
         (world.config.quota_bytes, world.config.quota_bytes);
     settings.retention = world.config.retention.unwrap_or(settings.retention);
+    let election = Duration::from_millis(2 * world.config.timing.fail_ms);
+    settings.leader_timeout = settings.leader_timeout.max(election);
     let (status, (inbox, inputs)) = (Arc::new(Published::default()), mpsc::unbounded_channel());
     let (etcd, store) = (Etcd::new(settings, status.clone()), log.handle());
     process.run(etcd.clone().run(store.clone()));

@@ -4,6 +4,7 @@ mod history;
 mod leases;
 mod limits;
 mod replication;
+mod require_leader;
 
 use crate::history::Property;
 use crate::world::{Config, World, simulate};

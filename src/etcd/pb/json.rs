@@ -1,14 +1,24 @@
 //! The JSON conventions of etcd's gateway, and the macros that define messages and enums.
 //!
 //! Output omits defaults, and writes 64-bit numbers as strings, bytes as base64 and enums by name. Input may also use
-//! bare numbers, `null` and lowerCamelCase names. Unknown fields are ignored.
+//! the other forms of protobuf's JSON mapping: bare numbers, exponents, `null`, lowerCamelCase names, and base64 that is
+//! URL-safe or unpadded. Unknown fields are ignored.
 
 use base64::Engine as _;
 use base64::display::Base64Display;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::DecodePaddingMode;
+use base64::engine::general_purpose::{GeneralPurpose, PAD, STANDARD};
 use bytes::Bytes;
 use serde::{Serialize, Serializer};
 use serde_json::Value;
+
+/// From 2^53 on, a bare number with a fraction or an exponent may have been rounded to another integer.
+const EXACT_FLOAT_END: f64 = 9_007_199_254_740_992.0;
+static LENIENT_BASE64: GeneralPurpose = GeneralPurpose::new(
+    &base64::alphabet::STANDARD,
+    PAD.with_decode_padding_mode(DecodePaddingMode::Indifferent)
+        .with_decode_allow_trailing_bits(true),
+);
 
 /// The names of an enum's values, by number. Empty for other fields.
 pub type Names = &'static [&'static str];
@@ -60,10 +70,44 @@ pub fn is_spelling(key: &str, name: &str) -> bool {
     key == name || key.bytes().eq(camel_case)
 }
 
+/// A whole number that may have a fraction and an exponent, such as `1.5e3`. It is never rounded.
+fn decimal(text: &str) -> Option<i128> {
+    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    whole.parse::<i128>().ok()?;
+    let fraction = fraction.trim_end_matches('0');
+    let digits: i128 = format!("{whole}{fraction}").parse().ok()?;
+    let shift = exponent
+        .parse::<i32>()
+        .ok()?
+        .checked_sub(fraction.len().try_into().ok()?)?;
+    let scale = 10_i128.checked_pow(shift.unsigned_abs())?;
+    match shift {
+        0.. => digits.checked_mul(scale),
+        _ => (digits % scale == 0).then_some(digits / scale),
+    }
+}
+
+/// Like Go's decoder, this skips line breaks, which the `base64` command and MIME encoders insert.
+fn from_base64(text: &str) -> Option<Vec<u8>> {
+    LENIENT_BASE64.decode(text).ok().or_else(|| {
+        let standard = text.bytes().filter_map(|byte| match byte {
+            b'\r' | b'\n' => None,
+            b'-' => Some(b'+'),
+            b'_' => Some(b'/'),
+            _ => Some(byte),
+        });
+        LENIENT_BASE64.decode(Vec::from_iter(standard)).ok()
+    })
+}
+
 fn integer<T: TryFrom<i128>>(value: &Value) -> Result<T, Mismatch> {
     let number = match value {
-        Value::Number(number) => number.as_i128(),
-        Value::String(text) => text.parse().ok(),
+        Value::Number(number) => number.as_i128().or_else(|| {
+            let exact = number.as_f64().filter(|it| it.abs() < EXACT_FLOAT_END)?;
+            decimal(&exact.to_string())
+        }),
+        Value::String(text) => text.parse().ok().or_else(|| decimal(text)),
         _ => None,
     };
     let number = number.and_then(|number| number.try_into().ok());
@@ -114,7 +158,9 @@ impl Json for i32 {
             return integer(&value);
         };
         let found = (0..).zip(names).find(|(_, name)| **name == text);
-        let number = found.map(|(number, _)| number);
+        let number = found
+            .map(|(number, _)| number)
+            .or_else(|| text.parse().ok());
         number.ok_or(Mismatch::expected("a name or number of its enum"))
     }
 }
@@ -148,7 +194,7 @@ impl Json for Bytes {
     }
 
     fn read(value: Value, _: Names) -> Result<Self, Mismatch> {
-        let bytes = value.as_str().and_then(|text| STANDARD.decode(text).ok());
+        let bytes = value.as_str().and_then(from_base64);
         bytes.map(Self::from).ok_or(Mismatch::expected("base64"))
     }
 }

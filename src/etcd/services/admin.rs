@@ -1,8 +1,8 @@
 //! The Cluster, Maintenance and Auth services, as far as they apply to Synod.
 
 use crate::call::{Call, Consistency, wait_until};
-use crate::error::{Error, INTERNAL, NO_LEADER, Result};
-use crate::node::Member;
+use crate::error::{Error, INTERNAL, NO_LEADER, NOT_READY, Result};
+use crate::node::{Encrypted, Member};
 use crate::pb::{self, AlarmAction, AlarmType};
 use synod_kv::{Command, Response};
 use tonic::Code;
@@ -14,26 +14,39 @@ pub const SERVER_VERSION: &str = "3.5.13";
 pub const CLUSTER_VERSION: &str = "3.5.0";
 
 /// It needs no leader and no log, because clients use it to find a node that works.
-pub fn member_list(call: &Call, authority: Option<&str>) -> pb::MemberListResponse {
+pub fn member_list(
+    call: &Call,
+    authority: Option<&str>,
+    tls: Option<&Encrypted>,
+) -> Result<pb::MemberListResponse> {
+    // A client that followed an `http://` URL would lose its certificate, and with it its namespace.
+    let keep_tls = |url: String| match tls.and(url.strip_prefix("http://")) {
+        Some(address) => format!("https://{address}"),
+        None => url,
+    };
     let convert = |member: Member| pb::Member {
         id: member.token.0,
         name: member.name,
         peer_urls: member.peer_urls,
-        client_urls: member.client_urls,
+        client_urls: member.client_urls.into_iter().map(keep_tls).collect(),
         is_learner: member.is_learner,
     };
     let members = call.shared.node.members(authority);
-    pb::MemberListResponse {
+    if members.is_empty() {
+        // Clients replace their endpoints with the list.
+        return Err(NOT_READY);
+    }
+    Ok(pb::MemberListResponse {
         header: call.header(0),
         members: members.into_iter().map(convert).collect(),
-    }
+    })
 }
 
 pub async fn status(call: &Call, _: pb::StatusRequest) -> Result<pb::StatusResponse> {
     let log = call.read(Consistency::Serializable).await?;
     let (revision, used_bytes, has_alarm) =
         log.read_local(|kv| (kv.revision(), kv.used_bytes(), kv.alarm()));
-    let (raft, leader) = (log.status(), call.shared.node.leader());
+    let (raft, leader) = (log.status(), call.shared.working_leader());
     let token = call.shared.settings.token;
     let errors = [
         leader.is_none().then(|| NO_LEADER.message.into_owned()),

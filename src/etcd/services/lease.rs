@@ -1,7 +1,7 @@
 //! The Lease service. Keep-alives go to the [`Lessor`], or through the log at feature level 2.
 
 use crate::call::{Call, Consistency};
-use crate::error::{INTERNAL, NO_LEADER, Result, STOPPED, TIMED_OUT};
+use crate::error::{INTERNAL, Result, STOPPED, TIMED_OUT};
 use crate::leases::{Lessor, Query, Status};
 use crate::pb;
 use crate::shared::now_ms;
@@ -85,7 +85,7 @@ async fn ask(call: &Call, lessor: &Lessor, query: Query) -> Result<Status> {
     let answer =
         tokio::time::timeout(call.shared.settings.request_timeout, lessor.ask(query)).await;
     answer
-        .map_err(|_| call.shared.node.leader().map_or(NO_LEADER, |_| TIMED_OUT))?
+        .map_err(|_| call.leader_error().unwrap_or(TIMED_OUT))?
         .ok_or(STOPPED)
 }
 

@@ -266,7 +266,7 @@ impl Access for Password {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_discovery_and_login_work_without_a_token() {
+async fn only_discovery_health_and_login_work_without_a_token() {
     let cluster = Cluster::start().await;
     let mut node = cluster.node(1);
     node.access = Arc::new(Password);
@@ -274,7 +274,13 @@ async fn only_discovery_and_login_work_without_a_token() {
     let public: Vec<_> = public.map(|method| method.name).collect();
     assert_eq!(
         public,
-        ["Cluster.MemberList", "Auth.Authenticate", "Auth.AuthStatus"]
+        [
+            "Cluster.MemberList",
+            "Auth.Authenticate",
+            "Auth.AuthStatus",
+            "Health.Check",
+            "Health.Watch"
+        ]
     );
     let refused = node.try_put("a", "", 0).await.unwrap_err();
     assert_eq!(

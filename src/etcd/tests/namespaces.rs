@@ -149,6 +149,11 @@ async fn quotas_alarms_status_and_hashes_are_separate() {
     assert_eq!(refused.message(), KvError::NoSpace.message());
     assert_eq!((&view(&operator).await, &view(&b).await), (&blank, &blank));
 
+    operator
+        .until("one namespace is full", |it| {
+            it.namespaces_no_space == 1 && !it.no_space
+        })
+        .await;
     let disarm = json!({"action": "DEACTIVATE", "alarm": "NOSPACE"});
     operator.ok("maintenance/alarm", &disarm).await;
     let own = view(&a).await;

@@ -231,6 +231,7 @@ impl Driver {
         *self.replica.status.0.lock().unwrap() = Status {
             has_caught_up: cluster.mute().may_speak(),
             leader: cluster.leader().filter(is_alive),
+            sees_commits: cluster.stall().is_none(),
         };
     }
 
