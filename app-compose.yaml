@@ -20,6 +20,8 @@ services:
       SYNOD_HTTP_TOKEN: "${SYNOD_HTTP_TOKEN:?a secret of at least 32 characters that is the API token and the etcd password}"
       # Optional https:// URL that receives alerts.
       SYNOD_WEBHOOK: "${SYNOD_WEBHOOK:-}"
+      # Uncomment to open the shared keyspace to client certificates under the operator's CA, as kube-apiserver needs.
+      # SYNOD_HTTP_CLIENT_CA: "${SYNOD_HTTP_CLIENT_CA:-}"
       SYNOD_CONFIG: |
         chain-id = "REPLACE-WITH-THE-CHAIN-ID"
         contract = "REPLACE-WITH-THE-CONTRACT-ADDRESS"

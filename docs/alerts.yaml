@@ -164,6 +164,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the key-value store has raised NOSPACE and refuses puts"
           description: "Delete keys and compact, or raise --kv-quota. Then run etcdctl alarm disarm."
+      - alert: SynodNamespaceFull
+        expr: max by (job) (synod_kv_namespaces_no_space) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: an application's namespace is full and refuses puts"
+          description: "The application must delete keys and disarm its alarm. Or raise --kv-app-quota or --kv-all-apps-quota."
       - alert: SynodStoreNearlyFull
         expr: max by (job) (synod_kv_size_bytes) > 0.8 * max by (job) (synod_kv_quota_bytes)
         for: 10m

@@ -3,12 +3,14 @@
 //! [`ClusterCa`] can certify that key for clients that need one. [`AppPolicy`] identifies clients by their certificates.
 
 mod apps;
+mod clients;
 mod cluster;
 
 pub use apps::{AppPolicy, NoApp};
+pub use clients::{BadClientCa, ClientCa};
 pub use cluster::ClusterCa;
 
-use crate::tls::{TlsFault, TlsIdentity, asking_for_certificate};
+use crate::tls::{TlsFault, TlsIdentity, asking_for_certificate, spki_hash};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::{ServerConfig, ServerConnection};
@@ -51,16 +53,45 @@ struct Loaded {
     tls: Arc<ServerConfig>,
 }
 
+/// What a client's certificate proves. At most one field is set.
+#[derive(Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct Holder {
+    /// The app that a trusted KMS has named.
+    pub app: Option<Address>,
+    /// Whether the operator's [`ClientCa`] has certified the client.
+    pub is_certified: bool,
+}
+
+/// A client certificate whose connection must not be served.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Rejected {
+    /// It claims to be an app's.
+    #[error(
+        "{0}. Check the node's clock, or send the whole chain of a new certificate from GetTlsKey with usage_client_auth"
+    )]
+    App(NoApp),
+    /// It is not valid under the operator's CAs.
+    #[error("{0}. Use a current client certificate under the node's --http-client-ca, or none")]
+    Client(rustls::Error),
+}
+
 /// The newest certificate, for each connection that begins.
 #[derive(Clone)]
 pub struct Certificates {
     shown: watch::Receiver<Arc<ServerConfig>>,
     apps: Option<Arc<AppPolicy>>,
+    client_ca: Option<ClientCa>,
 }
 
 impl Certificates {
     fn new(shown: watch::Receiver<Arc<ServerConfig>>) -> Self {
-        Self { shown, apps: None }
+        Self {
+            shown,
+            apps: None,
+            client_ca: None,
+        }
     }
 
     /// With a policy, each handshake asks for an optional client certificate. The handshake accepts any chain, so the
@@ -69,6 +100,43 @@ impl Certificates {
     pub fn with_apps(self, policy: Option<AppPolicy>) -> Self {
         let apps = policy.map(Arc::new);
         Self { apps, ..self }
+    }
+
+    /// Like [`Self::with_apps`], for an operator's CAs. The server must call [`Self::holder`].
+    #[must_use]
+    pub fn with_client_ca(self, client_ca: Option<ClientCa>) -> Self {
+        Self { client_ca, ..self }
+    }
+
+    /// Whose certificate the client of a finished handshake has presented. A chain with any trace of a KMS is an app's
+    /// or is rejected, whoever else has signed it. Otherwise an app could write its secrets to the shared keyspace.
+    pub fn holder(&self, session: &ServerConnection) -> Result<Holder, Rejected> {
+        let Some(chain) = session.peer_certificates() else {
+            return Ok(Holder::default());
+        };
+        let is_kms_root = |it| {
+            self.apps()
+                .is_some_and(|apps| spki_hash(it).is_ok_and(|key| apps.kms_roots.contains(&key)))
+        };
+        if chain
+            .iter()
+            .any(|it| apps::is_from_dstack(it) || is_kms_root(it))
+        {
+            let app = self.identify(session).unwrap_or(Err(NoApp::NoPolicy));
+            return Ok(Holder {
+                app: Some(app.map_err(Rejected::App)?),
+                is_certified: false,
+            });
+        }
+        let Some(ca) = &self.client_ca else {
+            return Ok(Holder::default());
+        };
+        ca.verify(chain, UnixTime::now())
+            .map_err(Rejected::Client)?;
+        Ok(Holder {
+            app: None,
+            is_certified: true,
+        })
     }
 
     /// The policy of [`Self::with_apps`].
@@ -85,9 +153,9 @@ impl Certificates {
     /// Accepts connections with the current certificate.
     pub fn acceptor(&self) -> TlsAcceptor {
         let shown = Arc::clone(&self.shown.borrow());
-        TlsAcceptor::from(match self.apps {
-            Some(_) => Arc::new(asking_for_certificate(&shown)),
-            None => shown,
+        TlsAcceptor::from(match self.apps.is_some() || self.client_ca.is_some() {
+            true => Arc::new(asking_for_certificate(&shown)),
+            false => shown,
         })
     }
 }

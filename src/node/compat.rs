@@ -105,6 +105,8 @@ mod config_methods {
                 "kv-quota, kv-app-quota, kv-all-apps-quota or kv-retention"
             } else if options.apps.is_some() {
                 "app-kms-roots"
+            } else if options.client_ca.is_some() {
+                "http-client-ca"
             } else if options.anchor.is_some() {
                 "anchor-contract"
             } else if options.cluster_ca {

@@ -274,6 +274,7 @@ impl Resolver<'_> {
         let http_names = self.http_names(&gateways);
         let (http_tls, cluster_ca) = self.http_tls();
         let apps = self.apps();
+        let client_ca = self.client_ca();
         let kv = self.kv();
         let log_level = self.log_level();
         let log_json = self.choice("log-format", [("json", true), ("text", false)]);
@@ -334,6 +335,7 @@ impl Resolver<'_> {
             kv,
             cluster_ca,
             apps,
+            client_ca,
             contract_rule,
             ..Options::new(config, rollback_tolerance)
         })

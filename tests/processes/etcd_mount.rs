@@ -1,4 +1,4 @@
-//! The etcd API in a running node: the control socket, confidentiality of keys and values, metrics, and shutdown.
+//! The etcd API in a running node: the control socket, confidentiality of keys and values, metrics, probes and shutdown.
 
 use crate::support::{World, client, eventually, turn};
 use anyhow::{Context, Result, ensure};
@@ -55,6 +55,37 @@ async fn grpc_put(port: u16) -> Result<()> {
         !response.headers().contains_key("grpc-status"),
         "{response:?}"
     );
+    Ok(())
+}
+
+/// What node 2 tells load balancers and clients about the cluster.
+async fn probe(world: &World, has_quorum: bool) -> Result<()> {
+    for (path, is_ok) in [
+        ("health", true),
+        ("health?exclude=NOSPACE&serializable=true", true),
+        ("health?serializable=false", has_quorum),
+        ("livez/serializable_read?verbose", true),
+        ("readyz/serializable_read", true),
+        ("readyz/data_corruption", true),
+        ("readyz/non_learner", true),
+        ("readyz/linearizable_read", has_quorum),
+        ("readyz?exclude=data_corruption", has_quorum),
+        ("readyz?exclude=linearizable_read", true),
+    ] {
+        let status = get(world, 2, path).await?.status();
+        ensure!(status == if is_ok { 200 } else { 503 }, "{path}: {status}");
+    }
+    let health: Value = get(world, 2, "health").await?.json().await?;
+    ensure!(
+        health["health"] == has_quorum.to_string().as_str(),
+        "{health}"
+    );
+    let list: Value = call(world, 2, "v3/cluster/member/list", &json!({}))
+        .await?
+        .json()
+        .await?;
+    let url = format!("http://127.0.0.1:{}", world.node(1).http);
+    ensure!(list["members"][0]["clientURLs"][0] == url, "{list}");
     Ok(())
 }
 
@@ -119,7 +150,9 @@ async fn keys_and_values_reach_only_etcd_clients_and_a_stop_ends_their_streams()
     let watch = json!({"create_request": {"key": key, "start_revision": 1}});
     let mut watch = call(&world, 1, "v3/watch", &watch).await?;
     read_until(&mut watch, &value).await?;
+    eventually(TIMEOUT, "health", async || probe(&world, true).await).await?;
     ensure!(world.stop(1, TIMEOUT).await?.success());
+    eventually(TIMEOUT, "no quorum", async || probe(&world, false).await).await?;
     watch
         .bytes()
         .await

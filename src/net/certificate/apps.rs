@@ -15,6 +15,8 @@ use x509_cert::Certificate;
 use x509_cert::der::Decode;
 use x509_cert::der::oid::ObjectIdentifier;
 
+/// The prefix of all of dstack's extensions.
+const DSTACK: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.4.1.62397.1");
 /// dstack's extension for the app id.
 const APP_ID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.4.1.62397.1.3");
 /// The DER tag and length of an OCTET STRING of 20 bytes.
@@ -48,6 +50,9 @@ pub enum NoApp {
     /// An app id is missing or malformed, or the two differ.
     #[error("the leaf and the app's CA do not have the same app id")]
     AppId,
+    /// There is no policy.
+    #[error("it is an app's, but this node has no --app-kms-roots")]
+    NoPolicy,
 }
 
 impl AppPolicy {
@@ -91,6 +96,13 @@ impl AppPolicy {
         let app = app_id(app_ca).filter(|app| app_id(leaf) == Some(*app));
         app.ok_or(NoApp::AppId)
     }
+}
+
+/// Whether a certificate has one of dstack's extensions. This searches the bytes, so that it also holds for a certificate
+/// that one parser accepts and another does not.
+pub(super) fn is_from_dstack(certificate: &CertificateDer<'_>) -> bool {
+    let len = DSTACK.as_bytes().len();
+    certificate.windows(len).any(|it| it == DSTACK.as_bytes())
 }
 
 fn app_id(certificate: &CertificateDer<'_>) -> Option<Address> {

@@ -55,6 +55,19 @@ pub(crate) fn of_peer(sent: &str, endpoint: &str, gateways: &Gateways) -> Option
     beside_link(&gateways.allow(endpoint)?, listens.port(), tls)
 }
 
+/// The likely address of a peer that has been down since this node started. Nodes of one compose file have the same
+/// ports. There is none without TLS, because only a certificate check makes a wrong guess harmless.
+pub(crate) fn of_unheard_peer(config: &Config, endpoint: &str) -> Option<String> {
+    let link = config.gateways.allow(endpoint)?;
+    let has_same_ports = match &link {
+        Endpoint::At(address) => address.port() == config.link.port(),
+        Endpoint::Named { .. } => true,
+    };
+    let is_alike =
+        has_same_ports && config.http_tls.is_some() && config.gateways.advertised().is_none();
+    beside_link(&link, config.http.port(), true).filter(|_| is_alike)
+}
+
 /// The form in heartbeats and in `/members`, where `http://` is implied.
 pub(crate) fn short(url: &str) -> String {
     url.strip_prefix("http://").unwrap_or(url).to_owned()

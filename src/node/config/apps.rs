@@ -8,7 +8,6 @@ use synod_net::certificate::AppPolicy;
 const ROOTS_MAX: usize = 16;
 const APPS_MAX: usize = 1_024;
 const RATE_DEFAULT: u32 = 500;
-const TLS_OPTIONS: [&str; 2] = ["http-tls", "http-tls-cert"];
 
 impl Resolver<'_> {
     /// Runs after `http_tls`. `None` unless `--app-kms-roots` is set.
@@ -26,11 +25,7 @@ impl Resolver<'_> {
             }
             return None;
         };
-        let mut read = self.origins.iter();
-        if !read.any(|(name, text, _)| TLS_OPTIONS.contains(&name.as_str()) && !text.is_empty()) {
-            let problem = "client certificates need TLS that ends inside the node";
-            self.reject(&roots.origin, problem, "set --http-tls cluster");
-        }
+        self.require_tls(&roots);
         let help = (
             "a SHA-256 hash of 64 hex digits",
             "hash the DER public key of the KMS's root certificate, as docs/api.md shows",

@@ -1,8 +1,11 @@
 //! TLS on the API's port: this boot's own key, self-signed or under the cluster's CA, or the operator's files.
 
+use super::measured;
 use super::resolver::{Resolver, Value};
 use std::path::PathBuf;
-use synod_net::certificate::{Certificate, CertificateFiles};
+use synod_net::certificate::{Certificate, CertificateFiles, ClientCa};
+
+const TLS_OPTIONS: [&str; 2] = ["http-tls", "http-tls-cert"];
 
 impl Resolver<'_> {
     /// The certificate, and whether the cluster's CA signs it. Without one, only a gateway can encrypt requests.
@@ -10,6 +13,41 @@ impl Resolver<'_> {
         let own = self.optional("http-tls");
         let cluster_ca = own.as_ref().is_some_and(|own| own.text == "cluster");
         (self.certificate(own), cluster_ca)
+    }
+
+    /// Runs after `http_tls`.
+    pub(super) fn client_ca(&mut self) -> Option<ClientCa> {
+        let value = self.optional("http-client-ca")?;
+        self.require_tls(&value);
+        let text = match value.text.contains('\n') || value.text.contains("-----BEGIN") {
+            // An environment file has one line for each variable.
+            true => Ok(value.text.replace("\\n", "\n")),
+            false if !self.has_files() => return None,
+            // Comments between the certificates may be in any encoding.
+            false => measured::file(&value.text, |bytes| {
+                synod_input::text(bytes)
+                    .or_else(|_| Ok(String::from_utf8_lossy(bytes).into_owned()))
+            }),
+        };
+        let ca = text.and_then(|text| ClientCa::from_pem(&text).map_err(|why| why.to_string()));
+        let remedy =
+            "pass the certificate of the CA that signs your clients, as a PEM file or PEM text";
+        ca.map_err(|why| {
+            self.reject(
+                &value.origin,
+                &format!("cannot read the CAs: {why}"),
+                remedy,
+            )
+        })
+        .ok()
+    }
+
+    pub(super) fn require_tls(&mut self, option: &Value) {
+        let mut read = self.origins.iter();
+        if !read.any(|(name, text, _)| TLS_OPTIONS.contains(&name.as_str()) && !text.is_empty()) {
+            let problem = "client certificates need TLS that ends inside the node";
+            self.reject(&option.origin, problem, "set --http-tls cluster");
+        }
     }
 
     fn certificate(&mut self, own: Option<Value>) -> Option<Certificate> {
@@ -53,8 +91,42 @@ impl Resolver<'_> {
 #[cfg(test)]
 mod tests {
     use crate::config::tests::{none, said};
-    use crate::config::{Config, Faults};
+    use crate::config::{Config, Faults, Options};
     use synod_net::certificate::Certificate;
+
+    #[test]
+    fn a_client_ca_is_a_file_or_text_and_needs_tls() {
+        let mut params = rcgen::CertificateParams::default();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let key = rcgen::KeyPair::generate().unwrap();
+        let pem = params.self_signed(&key).unwrap().pem();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, [b"M\xfcller\r\n", pem.as_bytes()].concat()).unwrap();
+        let args = |text: &str| said(&[("http-tls", "self"), ("http-client-ca", text)]);
+        for text in [
+            file.path().display().to_string(),
+            pem.replace('\n', "\\n"),
+            pem.replace('\n', " \r\n  "),
+            pem.trim().repeat(2),
+        ] {
+            assert!(
+                Options::resolve(&args(&text), &none)
+                    .unwrap()
+                    .client_ca
+                    .is_some()
+            );
+            assert!(Config::resolve(&args(&text), &none).is_err());
+        }
+        for wrong in [
+            args("/nowhere"),
+            args(&key.serialize_pem()),
+            args(&format!("{pem}{}", &pem[..99])),
+            said(&[("http-client-ca", &pem)]),
+        ] {
+            let Faults(faults) = Options::resolve(&wrong, &none).unwrap_err();
+            assert_eq!(faults[0].origin, "--http-client-ca");
+        }
+    }
 
     #[test]
     fn a_certificate_is_this_boots_own_or_a_pair_of_files_that_fit() {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use synod_attest::contract::ContractRule;
 use synod_cluster::RollbackTolerance;
 use synod_log::FeatureLevel;
-use synod_net::certificate::AppPolicy;
+use synod_net::certificate::{AppPolicy, ClientCa};
 
 const ROLLBACK_TOLERANCE: &str = "rollback-tolerance";
 /// More than the voters of any cluster.
@@ -30,6 +30,7 @@ pub struct Options {
     /// Whether the cluster's CA certifies the node's own TLS key (`--http-tls cluster`).
     pub(crate) cluster_ca: bool,
     pub(crate) apps: Option<AppPolicy>,
+    pub(crate) client_ca: Option<ClientCa>,
     /// The policy's `contract_delay_s`.
     pub contract_rule: Option<ContractRule>,
 }
@@ -61,6 +62,7 @@ impl Options {
             anchor: None,
             cluster_ca: false,
             apps: None,
+            client_ca: None,
             contract_rule: None,
         }
     }

@@ -61,6 +61,8 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
         option("http-tls-cert", "SYNOD_HTTP_TLS_CERT", Path, "PATH",
             "PEM certificate chain for HTTPS; reloaded within a minute"),
         option("http-tls-key", "SYNOD_HTTP_TLS_KEY", Path, "PATH", "PEM private key of that certificate"),
+        option("http-client-ca", "SYNOD_HTTP_CLIENT_CA", PathOrContent, "PATH",
+            "PEM CAs whose client certificates open the shared etcd keyspace").host_may_set(),
         option("advertise-url", "SYNOD_ADVERTISE_URL", Text, "URL", "API URL given to clients")
             .described_default("from --gateway, --http-host or --host").host_may_set().secret(Secret::UrlPath),
     ]),

@@ -86,6 +86,7 @@ impl Publisher {
             None => status.enter(phase, summary),
         }
         status.count_publication();
+        status.show_commits(cluster.stall().is_none() && node.disk_full.is_none());
         status.show_rollback_tolerance(cluster.rollback_tolerance());
         let peers = cluster.peers().map(|(token, health, age, beat)| {
             let peer = PeerStatus {
@@ -108,6 +109,7 @@ impl Publisher {
                 status.leader_heard_at = Some(wall_seconds() - age_ms as f64 / 1_000.0);
             }
         });
+        status.remember_api_addresses();
     }
 
     fn report_disk(&self, full: Option<&String>) {

@@ -27,6 +27,7 @@ pub(crate) async fn run(status: Arc<SharedStatus>, notifier: Arc<Notifier>) {
         };
         if blocked_rounds == BLOCKED_AFTER_ROUNDS {
             status.update(|snapshot| snapshot.in_office = false);
+            status.show_commits(false);
             status.wait(Phase::ReadOnly, stuck_disk("a blocked event loop"));
         }
         if let Some(summary) =

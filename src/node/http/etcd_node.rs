@@ -2,11 +2,12 @@
 
 use crate::config::{Config, KvOptions, advertised};
 use crate::http::backend::Backend;
-use crate::http::node::{NodeBackend, leader, peer_url};
-use crate::observe::status::StatusSnapshot;
+use crate::http::node::{NodeBackend, leader};
+use crate::observe::status::{SharedStatus, StatusSnapshot};
 use reqwest::Url;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 use synod_etcd::{Etcd, Member, Settings};
 use synod_net::endpoint::socket_address;
 use synod_wire::Token;
@@ -21,6 +22,9 @@ impl NodeBackend {
         (settings.quota_bytes, settings.retention) = (options.quota_bytes, options.retention);
         settings.app_quota_bytes = options.app_quota_bytes;
         settings.all_apps_quota_bytes = options.all_apps_quota_bytes;
+        // Streams have to outlast an ordinary election, which takes longer with slower heartbeats.
+        let election = Duration::from_millis(2 * self.config.timing.fail_ms);
+        settings.leader_timeout = settings.leader_timeout.max(election);
         let node = Arc::new(EtcdNode(Arc::downgrade(self)));
         self.etcd.get_or_init(|| Etcd::new(settings, node)).clone()
     }
@@ -38,21 +42,31 @@ impl synod_etcd::Node for EtcdNode {
         })
     }
 
+    fn sees_commits(&self) -> bool {
+        self.0
+            .upgrade()
+            .is_some_and(|node| node.status.sees_commits())
+    }
+
     fn members(&self, _: Option<&str>) -> Vec<Member> {
         let Some(node) = self.0.upgrade() else {
             return Vec::new();
         };
-        node.status.look(|snapshot| members(&node.config, snapshot))
+        node.status
+            .look(|snapshot| members(&node.config, &node.status, snapshot))
     }
 }
 
-fn members(config: &Config, snapshot: &StatusSnapshot) -> Vec<Member> {
+fn members(config: &Config, status: &SharedStatus, snapshot: &StatusSnapshot) -> Vec<Member> {
     let own = own_url(config, advertised::own(config, snapshot.instance_id));
     let members = snapshot.view.iter().flat_map(|view| &view.members);
     let describe = |member: &synod_wire::Member| {
         let url = match member.token == config.token {
             true => Some(own.clone()),
-            false => peer_url(snapshot, member.token, &config.gateways),
+            false => match status.api_address(member.token) {
+                Some(sent) => advertised::of_peer(&sent, &member.endpoint, &config.gateways),
+                None => advertised::of_unheard_peer(config, &member.endpoint),
+            },
         };
         let mut described = Member::new(member.token);
         described.peer_urls = vec![format!("https://{}", member.endpoint)];
@@ -96,9 +110,11 @@ fn is_loopback(url: &str) -> bool {
 mod tests {
     use super::*;
     use crate::config::Said;
-    use synod_wire::Address;
+    use crate::observe::status::PeerStatus;
+    use synod_wire::message::{Heartbeat, Role};
+    use synod_wire::{Address, Anchor, LogPosition, Term};
 
-    fn own(options: &[(&'static str, &str)]) -> String {
+    fn config(options: &[(&'static str, &str)]) -> Config {
         let least = [
             ("token", "1"),
             ("contract", "0x5fbdb2315678afecb367f032d93f642f64180aa3"),
@@ -107,7 +123,55 @@ mod tests {
         ];
         let said = least.iter().chain(options);
         let said = Said(said.map(|(name, text)| (*name, (*text).into())).collect());
-        let config = Config::resolve(&said, &|_| None).unwrap();
+        Config::resolve(&said, &|_| None).unwrap()
+    }
+
+    #[test]
+    fn a_member_that_is_down_keeps_its_url() {
+        let config = config(&[("http-tls", "self"), ("http-host", "10.0.0.1")]);
+        let all = (1..=4).map(|token| synod_wire::Member {
+            endpoint: format!("10.0.0.{token}:{}", if token == 4 { 7 } else { 6001 }),
+            ..crate::sample::member(Token(token), 1)
+        });
+        let beat = Some(Heartbeat {
+            role: Role::Follower,
+            muted: false,
+            term: Term(1),
+            position: LogPosition::default(),
+            committed: 0,
+            applied: Anchor::default(),
+            http: "https://two.example".to_owned(),
+            unheard: Vec::new(),
+        });
+        let (status, health) = (SharedStatus::default(), synod_cluster::Health::Failed);
+        status.update(|it| it.view = Some(crate::sample::view(all.collect())));
+        for beat in [beat, None] {
+            status.update(|it| {
+                it.peers.insert(
+                    Token(2),
+                    PeerStatus {
+                        health,
+                        age_ms: None,
+                        beat,
+                    },
+                )
+            });
+            status.remember_api_addresses();
+        }
+        let listed = members(&config, &status, &status.read());
+        assert_eq!(
+            Vec::from_iter(listed.iter().map(|it| it.client_urls.concat())),
+            [
+                "https://10.0.0.1:8081",
+                "https://two.example",
+                "https://10.0.0.3:8081",
+                ""
+            ]
+        );
+    }
+
+    fn own(options: &[(&'static str, &str)]) -> String {
+        let config = config(options);
         own_url(&config, advertised::own(&config, Some(Address([0; 20]))))
     }
 

@@ -27,6 +27,8 @@ pub(crate) struct Client {
     pub encrypted: bool,
     /// The app that the client certificate names. Such a connection is never an operator's.
     pub app: Option<Address>,
+    /// The client has a certificate under `--http-client-ca`, which opens only the shared keyspace.
+    pub is_certified: bool,
     pub stop: watch::Receiver<bool>,
 }
 

@@ -19,6 +19,7 @@ mod metrics;
 mod named_counters;
 mod node_backend;
 mod prelude;
+mod probes;
 pub(super) mod receipts;
 pub(super) mod reference;
 mod status;
@@ -51,6 +52,7 @@ macro_rules! routes {
     };
 }
 
+const PROBE: &[&str] = &["verbose", "exclude"];
 const READ: &[&str] = &["consistency", "min_index"];
 const PAGED_READ: &[&str] = &["from", "limit", "consistency", "min_index"];
 
@@ -113,9 +115,21 @@ pub(super) fn all() -> Vec<Route> {
         GET "/info" Protected status::info => "Get the node's address and contract", json::<Info>();
         GET "/wallet-info" Protected status::wallet_info
             => "Get the node's wallet address and key derivation path", json::<WalletInfo>();
-        GET "/health" HealthCheck health::health => "Liveness check in the prototype's format", json::<Health>();
-        GET "/livez" HealthCheck health::livez => "Liveness check", text("text/plain");
-        GET "/readyz" HealthCheck health::readyz, &["verbose"] => "Readiness check", readiness();
+        GET "/health" HealthCheck probes::health, &["serializable", "exclude"]
+            => "Liveness check, or etcd's health check if there is a parameter",
+            json::<probes::Health>().or_json::<probes::Health>(503);
+        GET "/livez" HealthCheck health::livez, PROBE => "Liveness check", text("text/plain");
+        GET "/livez/serializable_read" HealthCheck health::livez, PROBE
+            => "Liveness check under etcd's name", text("text/plain");
+        GET "/readyz" HealthCheck health::readyz, PROBE => "Readiness check", readiness();
+        GET "/readyz/data_corruption" HealthCheck probes::data_corruption, PROBE
+            => "Check that the log has not failed or diverged", text("text/plain").errors(&[NOT_READY]);
+        GET "/readyz/serializable_read" HealthCheck probes::serializable_read, PROBE
+            => "Check that the node serves local reads", text("text/plain").errors(&[NOT_READY]);
+        GET "/readyz/linearizable_read" HealthCheck probes::linearizable_read, PROBE
+            => "Check that the node sees the cluster commit", text("text/plain").errors(&[NOT_READY]);
+        GET "/readyz/non_learner" HealthCheck probes::non_learner, PROBE
+            => "Check that the node is a voter", text("text/plain").errors(&[NOT_READY]);
         GET "/metrics" Protected metrics::metrics
             => "Metrics in the OpenMetrics text format", text("application/openmetrics-text");
         GET "/events" Protected events::stream => "Stream events (server-sent events)", event_stream();

@@ -74,6 +74,8 @@ pub(crate) enum Topic {
     Incompatible(Token),
     /// The key-value store has raised its NOSPACE alarm.
     KvNoSpace,
+    /// One more namespace is full.
+    NamespaceNoSpace,
     /// Part of the trade history on this node's disk is damaged or missing.
     HistoryDamaged,
     /// Entries have been unanchored for too long.
@@ -103,6 +105,7 @@ impl Topic {
             Self::WritesResumed => "writes_resumed",
             Self::Incompatible(_) => "incompatible",
             Self::KvNoSpace => "kv_no_space",
+            Self::NamespaceNoSpace => "kv_namespace_no_space",
             Self::HistoryDamaged => "history_damaged",
             Self::AnchorOverdue => "anchor_overdue",
             Self::AnchorConflict => "anchor_conflict",
@@ -118,6 +121,7 @@ impl Topic {
             | Self::WritesStalled
             | Self::WritesResumed
             | Self::KvNoSpace
+            | Self::NamespaceNoSpace
             | Self::HistoryDamaged
             | Self::AnchorOverdue
             | Self::AnchorConflict

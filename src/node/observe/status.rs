@@ -5,7 +5,7 @@ use crate::{lock, observe::messages};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use synod_chain::ChainError;
 use synod_cluster::{Health, RollbackTolerance};
 use synod_ledger::{CausalStats, Contradiction, OpenTrade};
@@ -287,6 +287,9 @@ pub struct SharedStatus {
     rollback_tolerance: Mutex<RollbackTolerance>,
     /// How often the driver has published the status.
     publications: AtomicU64,
+    sees_commits: AtomicBool,
+    /// The API address in each member's last heartbeat. The election core forgets it when the member shuts down.
+    api_addresses: Mutex<BTreeMap<Token, String>>,
 }
 
 impl SharedStatus {
@@ -326,6 +329,37 @@ impl SharedStatus {
 
     pub(crate) fn rollback_tolerance(&self) -> RollbackTolerance {
         *lock(&self.rollback_tolerance)
+    }
+
+    pub(crate) fn show_commits(&self, sees_commits: bool) {
+        self.sees_commits.store(sees_commits, Ordering::Relaxed);
+    }
+
+    /// Unlike the phase, this has no delay, and ignores paused writes and peers that only this node has lost.
+    pub(crate) fn sees_commits(&self) -> bool {
+        self.sees_commits.load(Ordering::Relaxed)
+    }
+
+    /// Records the addresses in the current snapshot, and forgets those of former members.
+    pub(crate) fn remember_api_addresses(&self) {
+        self.look(|snapshot| {
+            let mut known = lock(&self.api_addresses);
+            for (token, peer) in &snapshot.peers {
+                if let Some(beat) = &peer.beat {
+                    known.entry(*token).or_default().clone_from(&beat.http);
+                }
+            }
+            known.retain(|token, _| {
+                snapshot
+                    .view
+                    .iter()
+                    .any(|view| view.member(*token).is_some())
+            });
+        });
+    }
+
+    pub(crate) fn api_address(&self, token: Token) -> Option<String> {
+        lock(&self.api_addresses).get(&token).cloned()
     }
 
     pub(crate) fn count_publication(&self) {

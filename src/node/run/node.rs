@@ -17,7 +17,7 @@ use crate::peers::admission::monitor::AllowedHashes;
 use std::sync::{Arc, Mutex};
 use synod_cluster::RollbackTolerance;
 use synod_etcd::Etcd;
-use synod_net::certificate::{AppPolicy, Certificates, Issuer};
+use synod_net::certificate::{AppPolicy, Certificates, ClientCa, Issuer};
 use synod_net::tls::{TlsFault, TlsIdentity};
 use synod_wire::ballot::Domain;
 use tokio::net::TcpListener;
@@ -38,6 +38,7 @@ pub(super) struct Node {
     pub tls: TlsIdentity,
     cluster_ca: bool,
     apps: Option<AppPolicy>,
+    client_ca: Option<ClientCa>,
     /// Turns true when the caller or the prompt stops the node.
     pub stop: watch::Receiver<bool>,
 }
@@ -85,6 +86,7 @@ impl Node {
             backend,
             cluster_ca: options.cluster_ca,
             apps: options.apps,
+            client_ca: options.client_ca,
             tls: TlsIdentity::generate().map_err(BootError::keys)?,
             stop,
         };
@@ -99,13 +101,18 @@ impl Node {
     ) -> Result<Tasks, NodeError> {
         let (mut tasks, backend) = (Tasks::default(), || self.backend.clone());
         let certificates = self.certificates(&mut tasks).map_err(BootError::keys)?;
-        let certificates = certificates.map(|it| it.with_apps(self.apps.clone()));
+        let certificates = certificates.map(|it| {
+            it.with_apps(self.apps.clone())
+                .with_client_ca(self.client_ca.clone())
+        });
         let (socket, etcd) = (self.disk.control_socket(), || Some(self.etcd.clone()));
         let control =
             control::serve_node(&socket, backend(), routes.clone(), etcd(), self.stopped());
         tasks.add(&control.await?);
         tasks.spawn(backend().tell());
-        let (access, stopped) = (access(&self.config), self.stopped());
+        let (mut access, stopped) = (access(&self.config), self.stopped());
+        // Like a token, a CA closes the API of a development chain.
+        access.open &= self.client_ca.is_none();
         tasks.spawn(http::serve_node(
             listener,
             certificates,

@@ -250,6 +250,7 @@ fn the_host_may_set_an_option_under_all_of_its_variables_or_none() {
             "collateral",
             "gateway",
             "host",
+            "http-client-ca",
             "http-token",
             "interface",
             "peers",

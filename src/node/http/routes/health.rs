@@ -1,4 +1,4 @@
-//! Health checks. `/health` and `/livez` succeed whenever the process responds. `/readyz` runs the readiness checks in
+//! Health checks. `/livez` succeeds whenever the process responds. `/readyz` runs the readiness checks in
 //! startup order, and names the first that fails. `/readyz?verbose` lists all of them.
 
 use super::prelude::*;
@@ -16,15 +16,6 @@ const LOG: &str = "If the disk has failed, restart the node on a working disk. I
     node, move the `log` directory out of its data directory, and restart it (docs/operate.md). Keep that directory: \
     it may hold writes that the other nodes lack.";
 
-pub(super) async fn health(State(backend): State<Shared>) -> Json<types::Health> {
-    let instance_id = backend.counter().instance_id;
-    Json(types::Health {
-        status: "healthy".to_owned(),
-        instance_id,
-        timestamp: wall_seconds(),
-    })
-}
-
 pub(super) async fn livez() -> &'static str {
     "ok"
 }
@@ -38,7 +29,11 @@ pub(super) async fn readyz(
         "" => Ok(true),
         value => synod_input::boolean(value),
     })?;
-    let parts = backend.readiness(reader);
+    let mut parts = backend.readiness(reader);
+    // etcd's other checks have no part of their own. Like etcd, this ignores unknown names.
+    if super::probes::excludes(&uri, "linearizable_read")? && backend.readable().is_ok() {
+        parts.retain(|part| !["chain", "log", "majority", "leader"].contains(&part.name.as_str()));
+    }
     let missing = parts.iter().find(|part| !part.ok);
     if verbose.contains(&true) {
         let status = match missing {

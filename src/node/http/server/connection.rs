@@ -1,6 +1,7 @@
 //! Accepts connections on TCP and on the control socket. It starts TLS, identifies attested apps, selects the HTTP
 //! version, and lets responses finish at shutdown.
 
+mod authority;
 mod overflow;
 mod protocols;
 mod streams;
@@ -8,6 +9,9 @@ mod streams;
 use super::slots::{Slot, Slots};
 use crate::http::request::Client;
 use axum::Router;
+use axum::extract::Request;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse;
 use overflow::Overflow;
 pub(super) use protocols::Served;
 use protocols::{HEADERS_MAX, STOP_MAX};
@@ -15,9 +19,10 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use synod_api::errors::{APP_FORBIDDEN, TLS_EXPECTED};
+use synod_api::errors::{APP_FORBIDDEN, TLS_EXPECTED, TOKEN_MISSING};
 use synod_api::problem::Problem;
-use synod_net::certificate::NoApp;
+use synod_etcd::{Denied, Etcd};
+use synod_net::certificate::Rejected;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::watch;
@@ -129,6 +134,7 @@ async fn accept_loop<D: Listener>(
             address,
             encrypted: false,
             app: None,
+            is_certified: false,
             stop: stop.subscribe(),
         };
         let slot = slots.enter(address);
@@ -157,23 +163,21 @@ async fn handshake<D: Listener>(
                     client.encrypted = true;
                     let session = stream.get_ref().1;
                     let is_http2 = session.alpn_protocol() == Some(b"h2");
-                    match certificate.identify(session) {
-                        Some(Ok(app)) => {
-                            client.app = Some(app);
-                            if certificate.apps().is_some_and(|policy| !policy.allows(app)) {
+                    match certificate.holder(session) {
+                        Ok(holder) => {
+                            (client.app, client.is_certified) = (holder.app, holder.is_certified);
+                            if certificate
+                                .apps()
+                                .zip(holder.app)
+                                .is_some_and(|(policy, app)| !policy.allows(app))
+                            {
                                 served = refusing(app_not_allowed);
                             }
                         }
-                        // An app that also has the API token would otherwise write to the shared keyspace.
-                        Some(Err(why @ (NoApp::Invalid(_) | NoApp::AppId))) => {
-                            let why = why.to_string();
+                        Err(why) => {
+                            let why = Arc::new(why);
                             served = refusing(move || certificate_rejected(&why));
                         }
-                        // The client is treated like one without a certificate.
-                        Some(Err(why)) => {
-                            tracing::debug!(%why, "a client certificate names no app")
-                        }
-                        None => {}
                     }
                     protocols::serve(stream, is_http2, client, slot, served).await;
                 }
@@ -196,7 +200,18 @@ async fn handshake<D: Listener>(
 
 /// Answers every request with this problem.
 fn refusing(problem: impl Fn() -> Problem + Clone + Send + Sync + 'static) -> Served {
-    let router = Router::new().fallback(move || async move { problem() });
+    let router = Router::new().fallback(move |request: Request| async move {
+        let media = request.headers().get(CONTENT_TYPE);
+        if !media.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc")) {
+            return problem().into_response();
+        }
+        // A gRPC client shows no body.
+        let detail = problem().body()["detail"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned();
+        Etcd::refuse(&request, Denied::Forbidden(detail))
+    });
     Served {
         http2_router: Some(router.clone()),
         router,
@@ -209,11 +224,12 @@ pub(crate) fn app_not_allowed() -> Problem {
         .detail("This app is not in the node's --app-ids. Ask the cluster's owners to add it.")
 }
 
-fn certificate_rejected(why: &str) -> Problem {
-    Problem::of(&APP_FORBIDDEN).detail(format!(
-        "The client certificate was rejected: {why}. Check the node's clock, or get a new certificate from \
-         GetTlsKey with usage_client_auth."
-    ))
+fn certificate_rejected(why: &Rejected) -> Problem {
+    let fault = match why {
+        Rejected::App(_) => &APP_FORBIDDEN,
+        _ => &TOKEN_MISSING,
+    };
+    Problem::of(fault).detail(format!("The client certificate was rejected: {why}."))
 }
 
 /// Gives up if the client is too slow, or if the server stops.

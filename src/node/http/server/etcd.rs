@@ -4,6 +4,8 @@
 //! `Authenticate`, unless the API is open. Requests with a credential are not rate limited, and their connection
 //! becomes trusted. The others are limited in rate, size and number.
 //!
+//! A certificate under `--http-client-ca` takes the place of the token, here and nowhere else.
+//!
 //! An attested app needs no token. It is rate limited, and reaches only its own namespace.
 
 mod tokens;
@@ -23,12 +25,17 @@ use hyper::body::Incoming;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
-use synod_etcd::{Access, Attested, Denied, Etcd, Open};
+use synod_etcd::{Access, Attested, Denied, Encrypted, Etcd, Open};
 use tokens::{Credential, Tokens};
 
 /// The body of a request without a credential. A login has a name and at most 512 bytes of password.
 pub(crate) const ANONYMOUS_BODY_LEN_MAX: usize = 4 << 10;
-const LOGIN_PATHS: [&str; 2] = ["/etcdserverpb.Auth/Authenticate", "/v3/auth/authenticate"];
+const LOGIN_PATHS: [&str; 3] = [
+    "/etcdserverpb.Auth/Authenticate",
+    "/v3/auth/authenticate",
+    "/v3beta/auth/authenticate",
+];
+const HEALTH_SERVICE: &str = "/grpc.health.v1.Health/";
 /// etcd's JSON gateway passes a header with this prefix on as gRPC metadata.
 const TOKEN_HEADERS: [&str; 3] = ["token", "authorization", "grpc-metadata-token"];
 const NOT_ENCRYPTED: &str = "the etcd API needs TLS that ends inside the node, but this request arrived unencrypted. \
@@ -36,8 +43,8 @@ const NOT_ENCRYPTED: &str = "the etcd API needs TLS that ends inside the node, b
     an s after the port. If the request contained the API token, replace that token";
 const FOREIGN_ORIGIN: &str = "cross-site requests are not allowed, and the host name must be an IP address, localhost \
     or a name in --http-names";
-const NO_API_TOKEN: &str =
-    "the etcd API needs a password, but this node has none. Start the node with --http-token";
+const NO_API_TOKEN: &str = "the etcd API needs a credential, but this node has no password. Start the node with \
+    --http-token, or present a certificate under its --http-client-ca";
 
 type Responding = BoxFuture<'static, Result<Response, Infallible>>;
 
@@ -61,10 +68,13 @@ impl EtcdGuard {
 
     pub(super) fn respond(
         self: &Arc<Self>,
-        request: Request<Incoming>,
+        mut request: Request<Incoming>,
         client: &Client,
         slot: &Slot,
     ) -> Responding {
+        if client.encrypted {
+            request.extensions_mut().insert(Encrypted);
+        }
         let Some(authorizer) = &self.authorizer else {
             // Watches must not use up the control socket's few connections.
             slot.trust();
@@ -84,13 +94,16 @@ impl EtcdGuard {
             slot.trust();
             return self.handle(request, Arc::new(Open));
         }
-        let Some(tokens) = &self.tokens else {
-            return refuse(&request, Denied::Forbidden(NO_API_TOKEN.to_owned()), slot);
+        let credential = match &self.tokens {
+            _ if client.is_certified => Credential::Valid,
+            Some(tokens) => tokens.check(presented(request.headers())),
+            None if request.uri().path().starts_with(HEALTH_SERVICE) => Credential::Missing,
+            None => return refuse(&request, Denied::Forbidden(NO_API_TOKEN.to_owned()), slot),
         };
         let caller = Caller {
             guard: Arc::clone(self),
             address: client.address,
-            credential: tokens.check(presented(request.headers()), unix_seconds()),
+            credential,
         };
         match caller.authorize(None) {
             Ok(()) => {
@@ -117,7 +130,7 @@ impl EtcdGuard {
     ) -> Responding {
         // Behind a gateway all clients share one rate limit. Its exhaustion must not keep a valid client from logging in.
         let is_login = LOGIN_PATHS.contains(&request.uri().path());
-        if !is_login && caller.credential != Credential::Expired && !caller.is_within_rate() {
+        if !is_login && !caller.is_within_rate() {
             return refuse(&request, Denied::TooManyRequests, slot);
         }
         let Some(permit) = slot.anonymous_request() else {
@@ -212,7 +225,7 @@ impl Access for Caller {
         match self.credential {
             Credential::Valid => Ok(()),
             Credential::Missing => Err(Denied::NoToken),
-            Credential::Expired | Credential::Invalid => Err(Denied::InvalidToken),
+            Credential::Invalid => Err(Denied::InvalidToken),
         }
     }
 
@@ -221,6 +234,7 @@ impl Access for Caller {
         let tokens = self.guard.tokens.as_ref();
         match tokens.and_then(|tokens| tokens.issue(password, unix_seconds())) {
             Some(token) => Ok(token),
+            None if tokens.is_none() => Err(Denied::AuthNotEnabled),
             None if self.is_within_rate() => Err(Denied::BadPassword),
             None => Err(Denied::TooManyRequests),
         }

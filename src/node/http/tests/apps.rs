@@ -1,5 +1,7 @@
 //! Attested callers: which client certificates name an app, and what an app may call.
 
+mod client_ca;
+
 use super::*;
 use crate::http::request::requester::Requester;
 use crate::http::table::Permission;
@@ -174,6 +176,9 @@ async fn only_a_valid_chain_under_a_configured_root_names_an_app() {
     assert_eq!(whoami(address, Some(&kms.app(2))).await.body, app(2));
     assert_eq!(whoami(address, None).await.body, NOBODY);
 
+    let unrelated = Chain::self_signed(leaf(&[]));
+    assert_eq!(whoami(address, Some(&unrelated)).await.body, NOBODY);
+
     let (own_ca, own) = (kms.app_ca(1), || leaf(&[1; 20]));
     let (mut expired, mut early, mut server_only, mut twice) = (own(), own(), own(), own());
     expired.not_after = rcgen::date_time_ymd(2001, 1, 1);
@@ -194,10 +199,6 @@ async fn only_a_valid_chain_under_a_configured_root_names_an_app() {
         ("signed by the root", kms.issue(own())),
         ("an unused CA", kms.issue(own()).claiming(&own_ca)),
         ("signed by a leaf", kms.app(2).issue(own())),
-    ] {
-        assert_eq!(whoami(address, Some(&chain)).await.body, NOBODY, "{fault}");
-    }
-    for (fault, chain) in [
         ("another KMS's app CA", foreign_ca),
         (
             "not signed by the CA",

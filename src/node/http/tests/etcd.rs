@@ -14,7 +14,7 @@ const FAILED_PRECONDITION: u64 = 9;
 const ADMITTED: u64 = 14;
 const UNAUTHENTICATED: u64 = 16;
 
-struct Starting;
+pub(super) struct Starting;
 
 impl Node for Starting {
     fn readable(&self) -> Result<(), String> {

@@ -71,7 +71,10 @@ async fn the_prototypes_shapes_are_kept_and_fields_are_added() {
     );
     assert_eq!(members["members"][0]["state"], "SELF");
     let health = get("/health").await;
-    assert_eq!(keys(&health), ["instance_id", "status", "timestamp"]);
+    assert_eq!(
+        keys(&health),
+        ["health", "instance_id", "reason", "status", "timestamp"]
+    );
     assert!(health["status"] == "healthy" && health["timestamp"].as_f64().unwrap() > 1.7e9);
     let metrics = ask(&api, "GET /metrics", &[]).await;
     assert!(

@@ -123,6 +123,7 @@ impl Values {
         put("kv_quota_bytes", &gauge(kv.quota_bytes), "Storage quota of the cluster")?;
         put("kv_no_space", &gauge(kv.no_space), "1 while the NOSPACE alarm is raised")?;
         put("kv_namespaces", &gauge(kv.namespaces), "Applications that have a namespace of keys")?;
+        put("kv_namespaces_no_space", &gauge(kv.namespaces_no_space), "Namespaces that are full and refuse puts")?;
         put("kv_namespaces_size_bytes", &gauge(kv.namespaces_size_bytes), "Size of all applications' namespaces together")?;
         put("kv_namespaces_quota_bytes", &gauge(kv.namespaces_quota_bytes), "Quota of all applications' namespaces together")?;
         put("kv_streams", &gauge(kv.streams), "Open etcd API streams")?;

@@ -153,9 +153,9 @@ impl<'a> Background<'a> {
         let node = self.member.node;
         let (etcd, notifier) = (node.etcd.clone(), node.commands.notifier.clone());
         self.tasks.spawn(etcd.clone().run(log.handle()));
-        let is_full = move || etcd.metrics().no_space;
+        let metrics = move || etcd.metrics();
         self.tasks
-            .spawn(kv_space::run(node.config.token, is_full, notifier));
+            .spawn(kv_space::run(node.config.token, metrics, notifier));
     }
 
     /// Asks the driver for a restart if the registration expires.

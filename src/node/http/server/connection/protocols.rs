@@ -1,6 +1,7 @@
 //! Serves HTTP/1.1 or HTTP/2 on one connection, with the limits of each. Both hand etcd's requests to `etcd`, and all
 //! others to the same router, so the access rules do not depend on the version.
 
+use super::authority::SingleAuthority;
 use super::streams::Streams;
 use crate::http::request::{Client, trace};
 use crate::http::server::etcd::EtcdGuard;
@@ -78,7 +79,14 @@ pub(super) async fn serve(
     let serving = match served.http2_router.take().filter(|_| is_http2) {
         Some(router) => {
             stream.set_read_timeout(Some(READ_MAX));
-            serve_http2(Box::pin(stream), client, slot, router, served.etcd).boxed()
+            serve_http2(
+                SingleAuthority::new(Box::pin(stream)),
+                client,
+                slot,
+                router,
+                served.etcd,
+            )
+            .boxed()
         }
         None => serve_http1(Box::pin(stream), client, slot, served).boxed(),
     };

@@ -2,24 +2,23 @@
 //!
 //! The key depends only on the API token and the cluster. So a node stores nothing, and every node with the same API
 //! token accepts a session token, also after a restart. Changing the API token revokes all of them.
+//!
+//! A session does not expire. Some clients log in only once and later move to any node, which cannot know whether the
+//! session was in use elsewhere. Only nodes of release 0.2.0 act on the expiry.
 
 use crate::config::TokenHash;
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
 use synod_wire::ballot::Domain;
 
-/// Long, because some clients log in only once.
+/// What release 0.2.0 accepts.
 const LIFETIME_S: u64 = 24 * 3_600;
-/// How far ahead the clock of the issuing node may be.
-const CLOCK_SKEW_MAX_S: u64 = 3_600;
 
 /// What a request presents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Credential {
     Valid,
     Missing,
-    /// A genuine session token outside its lifetime.
-    Expired,
     Invalid,
 }
 
@@ -49,14 +48,12 @@ impl Tokens {
     }
 
     /// Accepts a session token, or the API token itself. Neither comparison leaks a secret through its duration.
-    pub(super) fn check(&self, token: Option<&str>, now_s: u64) -> Credential {
+    pub(super) fn check(&self, token: Option<&str>) -> Credential {
         let Some(token) = token else {
             return Credential::Missing;
         };
-        let latest_s = now_s.saturating_add(LIFETIME_S + CLOCK_SKEW_MAX_S);
         match self.expiry_s(token) {
-            Some(expiry_s) if now_s < expiry_s && expiry_s <= latest_s => Credential::Valid,
-            Some(_) => Credential::Expired,
+            Some(_) => Credential::Valid,
             None if self.is_api_token(token) => Credential::Valid,
             None => Credential::Invalid,
         }
@@ -82,7 +79,7 @@ impl Tokens {
 
 #[cfg(test)]
 mod tests {
-    use super::Credential::{Expired, Invalid, Missing, Valid};
+    use super::Credential::{Invalid, Missing, Valid};
     use super::*;
     use synod_wire::Address;
 
@@ -96,33 +93,26 @@ mod tests {
     }
 
     #[test]
-    fn a_session_works_on_every_node_with_the_same_api_token_until_it_expires() {
-        let token = node(PASSWORD, 1).issue(PASSWORD, NOW).unwrap();
-        let check = |node: Tokens, now_s| node.check(Some(&token), now_s);
-        for (now_s, expected) in [
-            (NOW - CLOCK_SKEW_MAX_S - 1, Expired),
-            (NOW - CLOCK_SKEW_MAX_S, Valid),
-            (NOW + LIFETIME_S - 1, Valid),
-            (NOW + LIFETIME_S, Expired),
-        ] {
-            assert_eq!(check(node(PASSWORD, 1), now_s), expected, "{now_s}");
-        }
-        assert_eq!(check(node(PASSWORD, 2), NOW), Invalid);
-        assert_eq!(check(node(&"x".repeat(32), 1), NOW), Invalid);
+    fn a_session_of_any_age_works_on_every_node_with_the_same_api_token() {
+        let token = node(PASSWORD, 1).issue(PASSWORD, 0).unwrap();
+        let check = |node: Tokens| node.check(Some(&token));
+        assert_eq!(check(node(PASSWORD, 1)), Valid);
+        assert_eq!(check(node(PASSWORD, 2)), Invalid);
+        assert_eq!(check(node(&"x".repeat(32), 1)), Invalid);
     }
 
     #[test]
-    fn a_session_cannot_be_extended_shortened_or_used_as_a_password() {
+    fn a_session_cannot_be_altered_or_used_as_a_password() {
         let node = node(PASSWORD, 1);
         let token = node.issue(PASSWORD, NOW).unwrap();
         let (_, tag) = token.split_once('.').unwrap();
         let extended = format!("{}.{tag}", NOW + LIFETIME_S + 1);
         for forged in [&extended, &token[..token.len() - 2], "", ".", tag] {
-            assert_eq!(node.check(Some(forged), NOW), Invalid, "{forged}");
+            assert_eq!(node.check(Some(forged)), Invalid, "{forged}");
         }
         assert_eq!(node.issue(&token, NOW), None);
         assert_eq!(node.issue("", NOW), None);
-        assert_eq!(node.check(Some(PASSWORD), NOW), Valid);
-        assert_eq!(node.check(None, NOW), Missing);
+        assert_eq!(node.check(Some(PASSWORD)), Valid);
+        assert_eq!(node.check(None), Missing);
     }
 }

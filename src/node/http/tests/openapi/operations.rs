@@ -66,7 +66,7 @@ impl Operation {
         schema
     }
 
-    fn or_json<T: JsonSchema>(mut self, status: u16) -> Self {
+    pub(crate) fn or_json<T: JsonSchema>(mut self, status: u16) -> Self {
         let schema = self.schema_of::<T>();
         self.or(status, JSON, schema)
     }

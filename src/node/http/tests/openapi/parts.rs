@@ -171,6 +171,20 @@ pub(super) fn parameters() -> Value {
         ),
         (
             "query",
+            "serializable",
+            "Require only local reads, and no quorum",
+            json!({ "type": "boolean", "default": false }),
+            json!(true),
+        ),
+        (
+            "query",
+            "exclude",
+            "A check or an alarm to ignore; may be repeated",
+            json!({ "type": "string" }),
+            json!("NOSPACE"),
+        ),
+        (
+            "query",
             "verbose",
             "Return the result of every readiness check",
             json!({ "type": "boolean", "default": false }),
