@@ -6,6 +6,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
@@ -14,7 +15,10 @@ use x509_cert::ext::pkix::BasicConstraints;
 
 /// The CAs whose client certificates an operator accepts.
 #[derive(Clone, Debug)]
-pub struct ClientCa(Arc<dyn ClientCertVerifier>);
+pub struct ClientCa(Arc<Verifier>);
+
+/// It never changes, and `Certificates` has to stay unwind safe.
+type Verifier = AssertUnwindSafe<Arc<dyn ClientCertVerifier>>;
 
 /// Why a text is not a list of CAs. Certificates count from 1. It never quotes the text, which may hold a key.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -55,7 +59,8 @@ impl ClientCa {
         }
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-        verifier.build().map(Self).map_err(|_| BadClientCa::Empty)
+        let verifier = verifier.build().map_err(|_| BadClientCa::Empty)?;
+        Ok(Self(Arc::new(AssertUnwindSafe(verifier))))
     }
 
     /// The handshake must have proved that the client holds the leaf's key.
