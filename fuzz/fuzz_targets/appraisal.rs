@@ -72,7 +72,7 @@ fn judge(shown: &Shown, document: &Document) -> Verdict {
         document.endorsements.as_ref(),
         &shown.expected,
         &shown.policy,
-        &shown.anchors,
+        &shown.roots,
         shown.now,
     )
 }

@@ -1,41 +1,26 @@
-//! Evidence in, verdict out: what a quote, an event log, a compose text and a key chain prove together, given the
-//! hardware maker's endorsements, a policy, the anchors that count, and the time.
+//! Verifies a quote, event log, compose file and key chain against collateral, a policy, trust roots and the time.
 //!
-//! Rule: pure (no socket, clock, environment or randomness), everything parsed is bounded, and a verdict carries every
-//! comparison that was made, with both values. Only [`appraise`] lets evidence through, and [`contract`] builds on it;
-//! `Simulated` comes out of the same
-//! code as `Verified`, and only the class of the anchor tells them apart.
+//! The layers are `parse`, `platform`, `policy` and `verdict`, and each uses only those before it. The crate is pure,
+//! every input is bounded, and a verdict lists each comparison with both values. Only [`appraise`] admits evidence, and
+//! [`contract`] builds on it. `Simulated` and `Verified` share one code path; only the trust root's class differs.
 
-pub mod anchor;
-pub mod appraisal;
-pub mod bare_quote;
-mod bench;
-mod binding;
-mod config_id;
-pub mod contract;
+mod checks;
+mod compat;
 pub mod date;
-mod dcap;
-pub mod document;
-pub mod endorsements;
-pub mod event_log;
-mod guest;
-mod image;
-pub mod keychain;
-mod keys;
+mod parse;
 mod platform;
 pub mod policy;
-pub mod quote;
-pub mod report_data;
-pub mod tcb;
+mod text;
 pub mod verdict;
 
-pub use anchor::{Anchor, AnchorClass, Anchors};
-pub use appraisal::appraise;
-pub use document::{Document, DocumentRefused};
-pub use endorsements::{Endorsements, EndorsementsRefused, PckCa, PlatformId};
-pub use platform::{PlatformJudged, judge_platform};
-pub use policy::{Measured, NodePolicy, Own, Policy, PolicyRefused};
-pub use verdict::{
-    Age, Check, Class, Evidence, Expected, KeyChain, Outcome, Platform, PlatformFault, Reason,
-    Statement, Verdict,
-};
+pub use checks::{Check, Outcome, PlatformFault, Reason};
+#[doc(hidden)]
+pub use compat::*;
+pub use parse::document::{self, Document, DocumentRefused};
+pub use parse::endorsements::{self, Endorsements, EndorsementsRefused, PckCa, PlatformId};
+pub use parse::{Evidence, KeyChain, Statement, event_log, keychain, quote, report_data};
+pub use platform::{INTEL_ROOT, Platform, RootClass, TrustRoot, TrustRoots};
+pub use policy::{Expected, Measured, NodePolicy, Own, Policy, PolicyRefused};
+pub use verdict::appraisal::{self, appraise};
+pub use verdict::tcb::{self, PlatformJudged, judge_platform};
+pub use verdict::{Age, Class, Verdict, bare_quote, contract};

@@ -2,36 +2,23 @@
 //!
 //! An empty allow list allows nothing, and a missing field has its default. An unknown field is an error.
 
+pub(crate) mod binding;
+mod config_id;
+pub(crate) mod delay;
+pub(crate) mod guest;
+pub(crate) mod image;
+pub(crate) mod keys;
+mod own;
 mod read;
+pub(crate) mod tcb;
 
-use crate::contract::ContractRule;
+pub use crate::parse::image::Measured;
+pub use own::Own;
+
+use crate::parse::report_data::Nonce;
+use crate::platform::TrustRoots;
+use crate::policy::delay::ContractRule;
 use serde::{Deserialize, Deserializer, de::Error};
-
-/// One firmware and image, by what hardware measures of it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Measured {
-    /// Firmware.
-    pub mrtd: [u8; 48],
-    /// Virtual machine: CPUs, memory, ACPI tables. `None` = its log must replay, its value is not pinned.
-    pub rtmr0: Option<[u8; 48]>,
-    /// Kernel.
-    pub rtmr1: [u8; 48],
-    /// Command line and initrd.
-    pub rtmr2: [u8; 48],
-}
-
-/// What a node's own evidence says of itself: what "the same as mine" means.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Own {
-    /// SHA-256 of its compose text.
-    pub compose_hash: [u8; 32],
-    /// Its app.
-    pub app_id: [u8; 20],
-    /// Its key provider's JSON.
-    pub key_provider: String,
-    /// Its firmware and image; RTMR0 is not pinned by it.
-    pub measured: Measured,
-}
 
 /// The rules. `Policy::default()` is the strictest: it allows nobody, because its lists are empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -169,21 +156,10 @@ impl Default for Policy {
 }
 
 impl Policy {
-    /// With what the judging node itself is in the lists, if this policy says `same_as_own`.
-    pub fn with_own(mut self, own: &Own) -> Self {
-        if self.same_as_own {
-            self.compose_hashes.push(own.compose_hash);
-            self.app_ids.push(own.app_id);
-            self.key_providers.push(own.key_provider.clone());
-            self.measurements.push(own.measured.clone());
-        }
-        self
-    }
-
-    /// The anchors that this policy lets count.
-    pub fn anchors(&self) -> crate::Anchors {
+    /// The trust roots of this policy.
+    pub fn trust_roots(&self) -> TrustRoots {
         self.insecure_simulator_root
-            .map_or_else(crate::Anchors::production, crate::Anchors::with_simulator)
+            .map_or_else(TrustRoots::production, TrustRoots::with_simulator)
     }
 
     /// Reads a policy file. Its keys may be at the top level or under a `[policy]` header. A file with
@@ -208,4 +184,32 @@ impl<'de> Deserialize<'de> for Measured {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         read::measured(&toml::Table::deserialize(from)?).map_err(D::Error::custom)
     }
+}
+
+/// What the verifier knows independently. A `None` is shown as "not configured", with two exceptions that refuse:
+/// evidence without a statement needs `report_data`, and `nonce_time` is needed unless [`Policy::any_age`] is set.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Expected {
+    /// All 64 bytes. If there is also a statement, both must match.
+    pub report_data: Option<[u8; 64]>,
+    /// Chain of the contract.
+    pub chain_id: Option<u64>,
+    /// The contract.
+    pub contract: Option<[u8; 20]>,
+    /// The member.
+    pub token: Option<u64>,
+    /// The instance that was enrolled; also compared with the event log's.
+    pub instance_id: Option<[u8; 20]>,
+    /// The wallet.
+    pub wallet: Option<[u8; 20]>,
+    /// Session key of this boot.
+    pub session_public: Option<[u8; 33]>,
+    /// SHA-256 of the TLS SubjectPublicKeyInfo of the connection that it came over.
+    pub tls_spki: Option<[u8; 32]>,
+    /// The challenge that was sent, or the block that the chain confirmed.
+    pub nonce: Option<Nonce>,
+    /// When the nonce was created, in Unix seconds; the quote is newer. `None` refuses unless [`Policy::any_age`].
+    pub nonce_time: Option<u64>,
+    /// End of the registration on chain, unix seconds.
+    pub registered_until: Option<u64>,
 }

@@ -44,17 +44,23 @@ fn nothing_is_ignored_or_left_undone() {
 
 #[test]
 fn only_tests_say_what_hardware_is() {
-    // `Anchors::for_tests` makes a root count as hardware: for the test that swaps the anchor and nothing else
-    let name = concat!("Anchors::for_", "tests");
+    // `TrustRoots::for_tests` makes a root count as hardware: for the test that swaps the root and nothing else
+    let names = ["TrustRoots::for_tests", "Anchors::for_tests"];
     let callers = rust_files().into_iter().filter(|(file, text)| {
-        let defined = ["src/attest/anchor.rs", "tests/architecture/text.rs"]
-            .contains(&file.as_str())
+        let defined = [
+            "src/attest/platform/trust_root.rs",
+            "tests/architecture/text.rs",
+        ]
+        .contains(&file.as_str())
             || file.starts_with(GENERATED);
-        text.contains(name) && !defined && !file.contains("/tests/") && !file.starts_with("fuzz/")
+        names.iter().any(|name| text.contains(name))
+            && !defined
+            && !file.contains("/tests/")
+            && !file.starts_with("fuzz/")
     });
     let faults: Vec<String> = callers.map(|(file, _)| file).collect();
     none(
-        "a root is declared hardware by src/attest/anchor.rs alone",
+        "a root is declared hardware by src/attest/platform/trust_root.rs alone",
         &faults,
     );
 }

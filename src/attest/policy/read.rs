@@ -2,9 +2,9 @@
 //!
 //! A tolerated form never loosens the policy: an unknown key, a key given twice and an empty string are errors.
 
+use super::delay::ContractRule;
 use super::{Measured, NodePolicy, Policy, PolicyRefused, STATUSES};
-use crate::bench::printable;
-use crate::contract::ContractRule;
+use crate::text::printable;
 use std::collections::BTreeSet;
 use toml::{Table, Value};
 

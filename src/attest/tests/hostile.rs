@@ -37,7 +37,7 @@ fn judge(shown: &Shown, bytes: &[u8]) -> Result<Document, String> {
         document.endorsements.as_ref(),
         &shown.expected,
         &shown.policy,
-        &shown.anchors,
+        &shown.roots,
         shown.now,
     );
     for check in verdict.checks() {

@@ -12,7 +12,7 @@ use std::{
     sync::Arc,
     time::{SystemTime, UNIX_EPOCH},
 };
-use synod_attest::{Anchors, Evidence, Expected, PckCa, Policy, appraise, quote::platform_id};
+use synod_attest::{Evidence, Expected, PckCa, Policy, TrustRoots, appraise, quote::platform_id};
 
 const TCB: &str = "/tdx/certification/v4/tcb";
 const QE: &str = "/tdx/certification/v4/qe";
@@ -232,7 +232,7 @@ fn only_intels_own_service_has_the_list_elsewhere_and_there_where_intels_root_sa
     let root = intel().tcb_info_issuer_chain;
     let root: Vec<u8> = pem(&root).pop().unwrap();
     let digest: [u8; 32] = <sha2::Sha256 as sha2::Digest>::digest(&root).into();
-    assert_eq!(digest, synod_attest::anchor::INTEL_ROOT);
+    assert_eq!(digest, synod_attest::INTEL_ROOT);
     assert!(
         root.windows(address.len())
             .any(|window| window == address.as_bytes()),
@@ -263,7 +263,7 @@ async fn a_simulators_evidence_is_judged_by_what_its_socket_and_port_serve() {
         .as_secs();
     let shown = Guest::boot(world.clone(), &[4; 32], Traits::default()).evidence(&[7; 64]);
     let platform = platform_id(&shown.quote).unwrap();
-    let anchors = Anchors::with_simulator(world.root_certificate_sha256());
+    let roots = TrustRoots::with_simulator(world.root_certificate_sha256());
     for place in [
         format!("unix:{}", socket.display()),
         format!("http://{port}"),
@@ -286,7 +286,7 @@ async fn a_simulators_evidence_is_judged_by_what_its_socket_and_port_serve() {
                 Some(endorsements),
                 &expected,
                 &Policy::default(),
-                &anchors,
+                &roots,
                 now,
             )
         };

@@ -60,13 +60,13 @@ impl Peer {
             ..Expected::default()
         };
         let collateral = Endorsements::parse(&self.world.collateral(NOW)).unwrap();
-        let (evidence, anchors) = (self.evidence(), policy.anchors());
+        let (evidence, roots) = (self.evidence(), policy.trust_roots());
         Appraisal::new(
             &evidence,
             Some(&collateral),
             &expected,
             &policy,
-            &anchors,
+            &roots,
             NOW,
         )
     }

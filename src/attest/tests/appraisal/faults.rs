@@ -131,7 +131,7 @@ impl Shown {
             Some(&self.collateral),
             &expected,
             policy,
-            &policy.anchors(),
+            &policy.trust_roots(),
             NOW,
         )
     }

@@ -6,8 +6,8 @@ use crate::vectors;
 use crate::real::{A, B, B0C06F_2025, B0C06F_2026, C, D, E, F, F20A06F, F90C06F, G, H, I, Known};
 use sha2::{Digest, Sha256, Sha384};
 use synod_attest::{
-    AnchorClass, Anchors, Check, Class, Endorsements, Evidence, Expected, Measured, Outcome,
-    Platform, PlatformFault, PlatformJudged, Policy, Reason, Verdict, appraise, event_log,
+    Check, Class, Endorsements, Evidence, Expected, Measured, Outcome, Platform, PlatformFault,
+    PlatformJudged, Policy, Reason, RootClass, TrustRoots, Verdict, appraise, event_log,
     judge_platform,
 };
 
@@ -31,7 +31,13 @@ fn platform(test: &str, quote: &str, (collateral, now): Known) -> Option<Platfor
 }
 
 fn judge(quote: &[u8], collateral: &Endorsements, policy: &Policy, now: u64) -> PlatformJudged {
-    judge_platform(quote, Some(collateral), policy, &Anchors::production(), now)
+    judge_platform(
+        quote,
+        Some(collateral),
+        policy,
+        &TrustRoots::production(),
+        now,
+    )
 }
 
 fn fault(judged: &PlatformJudged) -> (PlatformFault, &str) {
@@ -63,7 +69,7 @@ fn failed(verdict: &Verdict) -> &Check {
 
 fn up_to_date(judged: &PlatformJudged, name: &str) -> Platform {
     assert_eq!(judged.reason, None, "{name}");
-    assert_eq!(judged.class, Some(AnchorClass::Hardware), "{name}");
+    assert_eq!(judged.class, Some(RootClass::Hardware), "{name}");
     let platform = judged.platform.clone().unwrap();
     assert_eq!(platform.tcb_status, "UpToDate", "{name}");
     assert!(platform.advisories.is_empty(), "{name}: {platform:?}");
@@ -282,15 +288,8 @@ fn whole(
         nonce_time: Some(now),
         ..Expected::default()
     };
-    let anchors = Anchors::production();
-    appraise(
-        &evidence,
-        Some(collateral),
-        &expected,
-        policy,
-        &anchors,
-        now,
-    )
+    let roots = TrustRoots::production();
+    appraise(&evidence, Some(collateral), &expected, policy, &roots, now)
 }
 
 #[test]
@@ -405,8 +404,8 @@ fn the_public_simulators_quote_is_genuine_and_refused_by_name() {
         statement: None,
         key_chain: None,
     };
-    let (expected, anchors) = (Expected::default(), Anchors::production());
-    let verdict = appraise(&evidence, None, &expected, &policy, &anchors, now);
+    let (expected, roots) = (Expected::default(), TrustRoots::production());
+    let verdict = appraise(&evidence, None, &expected, &policy, &roots, now);
     assert!(!verdict.is_admissible(), "{verdict}");
 }
 

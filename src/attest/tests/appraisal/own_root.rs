@@ -9,7 +9,7 @@ use dstack_simulator::hardware::QuoteForm;
 use sha2::{Digest, Sha256};
 use synod_attest::verdict::PlatformFault;
 use synod_attest::{
-    Anchor, AnchorClass, Anchors, Class, Endorsements, Outcome, Policy, Reason, judge_platform,
+    Class, Endorsements, Outcome, Policy, Reason, RootClass, TrustRoot, TrustRoots, judge_platform,
 };
 
 /// What a test does to one thing.
@@ -116,17 +116,17 @@ fn a_verdict_counts_what_nobody_configured_and_a_foreign_root_is_shown_with_thos
     assert!(words.contains(&said), "{words}");
 
     let root = hex::encode(simulator(&shown).certificate_sha256);
-    let foreign = shown.with(|it| it.anchors = Anchors::production());
+    let foreign = shown.with(|it| it.roots = TrustRoots::production());
     let words = foreign.verdict().to_string();
-    let values = [&hex::encode(synod_attest::anchor::INTEL_ROOT), &root];
+    let values = [&hex::encode(synod_attest::INTEL_ROOT), &root];
     assert!(values.iter().all(|value| words.contains(*value)), "{words}");
 }
 
 #[test]
 fn a_signed_quote_over_zeros_whose_report_data_was_written_over_is_a_simulators_replay() {
     let zeroed = guest_with(|guest| guest.signed = Box::new(|it| it.report_data = [0; 64]));
-    let hardware = Anchor {
-        class: AnchorClass::Hardware,
+    let hardware = TrustRoot {
+        class: RootClass::Hardware,
         ..simulator(&zeroed)
     };
     let patched = |shown: &Shown| {
@@ -141,7 +141,7 @@ fn a_signed_quote_over_zeros_whose_report_data_was_written_over_is_a_simulators_
     let replayed = patched(
         &zeroed
             .clone()
-            .with(|it| it.anchors = Anchors::for_tests(vec![hardware])),
+            .with(|it| it.roots = TrustRoots::for_tests(vec![hardware])),
     );
     assert_eq!(replayed.refused("replayed"), Reason::DstackFixture);
     // of a simulator, whose key everybody may have, it is a broken signature like any other
@@ -149,7 +149,7 @@ fn a_signed_quote_over_zeros_whose_report_data_was_written_over_is_a_simulators_
     assert_eq!(what, PlatformFault::QuoteSignature);
     // and so is one that was signed over anything but zeros
     let changed = guest().show().flipped(at::REPORT_DATA, 0);
-    let changed = changed.with(|it| it.anchors = Anchors::for_tests(vec![hardware]));
+    let changed = changed.with(|it| it.roots = TrustRoots::for_tests(vec![hardware]));
     assert_eq!(fault(&changed, "changed"), PlatformFault::QuoteSignature);
 }
 
@@ -164,15 +164,15 @@ fn recorded_evidence_of_another_generator_is_simulated_by_its_root_only() {
     };
     let collateral = real::collateral(test, "own-root/collateral.json").unwrap();
     let root: [u8; 32] = Sha256::digest(root).into();
-    let judge = |anchors: Anchors, now| {
-        judge_platform(&quote, Some(&collateral), &Policy::default(), &anchors, now)
+    let judge = |roots: TrustRoots, now| {
+        judge_platform(&quote, Some(&collateral), &Policy::default(), &roots, now)
     };
-    let named = || Anchors::with_simulator(root);
+    let named = || TrustRoots::with_simulator(root);
     for now in [1_771_413_600, 1_771_500_000, 1_774_005_598] {
         let judged = judge(named(), now);
         assert_eq!(
             (judged.reason, judged.class),
-            (None, Some(AnchorClass::Simulator)),
+            (None, Some(RootClass::Simulator)),
             "{now}"
         );
         let platform = judged.platform.unwrap();
@@ -182,46 +182,48 @@ fn recorded_evidence_of_another_generator_is_simulated_by_its_root_only() {
     for now in [1_771_413_599, 1_774_005_600] {
         assert!(judge(named(), now).reason.is_some(), "{now}");
     }
-    for anchors in [Anchors::production(), Anchors::with_simulator([1; 32])] {
-        let reason = judge(anchors, own::NOW).reason;
+    for roots in [
+        TrustRoots::production(),
+        TrustRoots::with_simulator([1; 32]),
+    ] {
+        let reason = judge(roots, own::NOW).reason;
         let unknown = [Reason::UnknownRoot, Reason::SimulatorNotAllowed].map(Some);
         assert!(unknown.contains(&reason), "{reason:?}");
     }
 }
 
 /// The one root that is no hardware maker's.
-fn simulator(shown: &Shown) -> Anchor {
-    let of_class = |it: &&Anchor| it.class == AnchorClass::Simulator;
-    *shown.anchors.iter().find(of_class).unwrap()
+fn simulator(shown: &Shown) -> TrustRoot {
+    let of_class = |it: &&TrustRoot| it.class == RootClass::Simulator;
+    *shown.roots.iter().find(of_class).unwrap()
 }
 
 #[test]
-fn each_makers_evidence_is_refused_under_the_others_anchor() {
+fn each_makers_evidence_is_refused_under_the_others_root() {
     let own = guest().show();
-    own.assert_simulated("own evidence, own anchor");
-    let production = own.clone().with(|it| it.anchors = Anchors::production());
+    own.assert_simulated("own evidence, own root");
+    let production = own.clone().with(|it| it.roots = TrustRoots::production());
     assert_eq!(
         production.refused("own evidence"),
         Reason::SimulatorNotAllowed
     );
-    let other =
-        guest_with(|guest| guest.seed = [8; 32]).with(|it| it.anchors = own.anchors.clone());
+    let other = guest_with(|guest| guest.seed = [8; 32]).with(|it| it.roots = own.roots.clone());
     assert_eq!(
         other.refused("another simulator's"),
         Reason::SimulatorNotAllowed
     );
 
-    let test = "each_makers_evidence_is_refused_under_the_others_anchor";
+    let test = "each_makers_evidence_is_refused_under_the_others_root";
     let Some(quote) = real::quote(test, real::A) else {
         return;
     };
     let collateral = real::collateral(test, real::B0C06F_2025.0);
-    let judge = |anchors: &Anchors| {
+    let judge = |roots: &TrustRoots| {
         let (policy, now) = (Policy::default(), real::B0C06F_2025.1);
-        judge_platform(&quote, collateral.as_ref(), &policy, anchors, now)
+        judge_platform(&quote, collateral.as_ref(), &policy, roots, now)
     };
-    assert_eq!(judge(&Anchors::production()).reason, None);
-    let only_own = Anchors::for_tests(vec![simulator(&own)]);
+    assert_eq!(judge(&TrustRoots::production()).reason, None);
+    let only_own = TrustRoots::for_tests(vec![simulator(&own)]);
     let judged = judge(&only_own);
     assert_eq!(
         (judged.reason, judged.class),
@@ -236,13 +238,13 @@ fn each_makers_evidence_is_refused_under_the_others_anchor() {
 #[test]
 fn simulated_and_verified_are_one_code_path() {
     let simulated = guest().show();
-    let as_hardware = Anchor {
-        class: AnchorClass::Hardware,
+    let as_hardware = TrustRoot {
+        class: RootClass::Hardware,
         ..simulator(&simulated)
     };
     let hardware = simulated
         .clone()
-        .with(|it| it.anchors = Anchors::for_tests(vec![as_hardware]));
+        .with(|it| it.roots = TrustRoots::for_tests(vec![as_hardware]));
     let (simulated, verified) = (simulated.verdict(), hardware.verdict());
     assert_eq!(*simulated.class(), Class::Simulated);
     assert_eq!(*verified.class(), Class::Verified);

@@ -10,7 +10,7 @@ use crate::real::{F, G, H, I};
 use dstack_simulator::hardware::{CollateralSpec, Hardware, QuoteForm, TdReport};
 use serde_json::Value;
 use synod_attest::{
-    Anchors, Check, Class, Endorsements, Evidence, Expected, Measured, Outcome, Policy, Reason,
+    Check, Class, Endorsements, Evidence, Expected, Measured, Outcome, Policy, Reason, TrustRoots,
     Verdict, appraise, event_log,
 };
 
@@ -82,16 +82,9 @@ impl Boot {
             nonce_time: Some(NOW),
             ..Expected::default()
         };
-        let anchors = Anchors::with_simulator(hardware.root_sha256());
+        let roots = TrustRoots::with_simulator(hardware.root_sha256());
         let policy = &self.policy;
-        appraise(
-            &evidence,
-            Some(&collateral),
-            &expected,
-            policy,
-            &anchors,
-            NOW,
-        )
+        appraise(&evidence, Some(&collateral), &expected, policy, &roots, NOW)
     }
 
     pub(crate) fn with(&self, change: impl FnOnce(&mut Self)) -> Self {

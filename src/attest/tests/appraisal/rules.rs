@@ -76,9 +76,9 @@ fn zero_report_data_is_bound_to_nobody_even_if_it_is_expected() {
         report_data: Some([0; 64]),
         ..Default::default()
     };
-    let (policy, anchors) = (&shown.policy, &shown.anchors);
+    let (policy, roots) = (&shown.policy, &shown.roots);
     let collateral = shown.endorsements.as_ref();
-    let verdict = appraise(&evidence, collateral, &expected, policy, anchors, shown.now);
+    let verdict = appraise(&evidence, collateral, &expected, policy, roots, shown.now);
     assert!(!verdict.is_admissible(), "{verdict}");
 }
 
@@ -88,13 +88,13 @@ fn without_a_statement_the_report_data_has_to_be_expected() {
     let mut evidence = shown.document.evidence();
     evidence.statement = None;
     let judge = |expected| {
-        let (policy, anchors) = (&shown.policy, &shown.anchors);
+        let (policy, roots) = (&shown.policy, &shown.roots);
         appraise(
             &evidence,
             shown.endorsements.as_ref(),
             &expected,
             policy,
-            anchors,
+            roots,
             shown.now,
         )
     };

@@ -9,7 +9,7 @@ use crate::real;
 
 use dstack_simulator::hardware::QuoteForm;
 use std::io::Write as _;
-use synod_attest::{Anchors, Policy, judge_platform};
+use synod_attest::{Policy, TrustRoots, judge_platform};
 
 /// Up to here every byte of a version 4 quote has a place of its own; the certificates follow.
 const BEFORE_CERTIFICATES: usize = 1_252;
@@ -81,13 +81,13 @@ fn sweep_real(test: &str, bits: impl FnOnce(usize) -> Vec<usize>) {
     ) else {
         return;
     };
-    let (policy, anchors, now) = (
+    let (policy, roots, now) = (
         Policy::default(),
-        Anchors::production(),
+        TrustRoots::production(),
         real::B0C06F_2025.1,
     );
     let passes = |bytes: &[u8]| {
-        let judged = judge_platform(bytes, Some(&collateral), &policy, &anchors, now);
+        let judged = judge_platform(bytes, Some(&collateral), &policy, &roots, now);
         judged.reason.is_none()
     };
     sweep("A", &quote, bits(quote.len()).into_iter(), passes);

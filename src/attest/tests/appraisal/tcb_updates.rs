@@ -3,7 +3,7 @@
 use crate::own::{NOW, guest_with};
 use crate::real;
 use dstack_simulator::hardware::TcbStatus;
-use synod_attest::{Anchors, Policy, Reason, judge_platform, tcb};
+use synod_attest::{Policy, Reason, TrustRoots, judge_platform, tcb};
 
 const DAY_S: u64 = 86_400;
 /// 2026-08-13, when evaluation 20 became standard.
@@ -24,9 +24,9 @@ fn the_grace_period_starts_on_the_day_intel_demoted_a_real_platform() {
     let (Some(quote), Some(august)) = (real::quote(test, real::A), august) else {
         return;
     };
-    let anchors = Anchors::production();
+    let roots = TrustRoots::production();
     let reason = |collateral, policy: &Policy, now| {
-        judge_platform(&quote, Some(collateral), policy, &anchors, now).reason
+        judge_platform(&quote, Some(collateral), policy, &roots, now).reason
     };
     let rejected = Some(Reason::Check("TCB status"));
     let (policy, end) = (with_grace(14 * DAY_S), DEMOTED_AT + 14 * DAY_S);
@@ -39,20 +39,20 @@ fn the_grace_period_starts_on_the_day_intel_demoted_a_real_platform() {
     let october = real::collateral(test, file).unwrap();
     assert_eq!(reason(&october, &policy, in_october), rejected);
 
-    let assessed = tcb::assess(&quote, &august, &policy, &anchors, end).unwrap();
+    let assessed = tcb::assess(&quote, &august, &policy, &roots, end).unwrap();
     assert!(assessed.demoted && assessed.status == "OutOfDate");
     assert_eq!(assessed.demoted_at, Some(DEMOTED_AT));
     assert_eq!(assessed.grace_until, Some(end));
-    let strict = tcb::assess(&quote, &august, &Policy::default(), &anchors, end).unwrap();
+    let strict = tcb::assess(&quote, &august, &Policy::default(), &roots, end).unwrap();
     assert_eq!((strict.demoted, strict.grace_until), (true, None));
 
     let (file, in_2025) = real::B0C06F_2025;
     let before = real::collateral(test, file).unwrap();
-    let assessed = tcb::assess(&quote, &before, &policy, &anchors, in_2025).unwrap();
+    let assessed = tcb::assess(&quote, &before, &policy, &roots, in_2025).unwrap();
     assert_eq!((assessed.demoted, assessed.demoted_at), (false, None));
     let mut forged = august.clone();
     forged.tcb_info = forged.tcb_info.replace("2025-08-13", "2025-09-13");
-    assert!(tcb::assess(&quote, &forged, &policy, &anchors, end).is_err());
+    assert!(tcb::assess(&quote, &forged, &policy, &roots, end).is_err());
 }
 
 #[test]

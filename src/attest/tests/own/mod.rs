@@ -15,8 +15,8 @@ use sha2::{Digest, Sha256, Sha384};
 use sha3::{Digest as _, Keccak256};
 use synod_attest::report_data::{self, Binding, Nonce};
 use synod_attest::{
-    Anchors, Check, Class, Document, Endorsements, Expected, KeyChain, Measured, Outcome, Policy,
-    Reason, Statement, Verdict, appraise, keychain,
+    Check, Class, Document, Endorsements, Expected, KeyChain, Measured, Outcome, Policy, Reason,
+    Statement, TrustRoots, Verdict, appraise, keychain,
 };
 
 /// When everything here happens, unix seconds.
@@ -127,7 +127,7 @@ pub struct Shown {
     pub endorsements: Option<Endorsements>,
     pub expected: Expected,
     pub policy: Policy,
-    pub anchors: Anchors,
+    pub roots: TrustRoots,
     pub now: u64,
 }
 
@@ -254,7 +254,7 @@ impl Guest {
             endorsements: Some(endorsements(&collateral)),
             expected: expected(&binding, &nonce),
             policy: policy(&report, compose_hash, app_id, hardware.root_sha256()),
-            anchors: Anchors::with_simulator(hardware.root_sha256()),
+            roots: TrustRoots::with_simulator(hardware.root_sha256()),
             now: NOW,
         }
     }
@@ -311,7 +311,7 @@ impl Shown {
             self.endorsements.as_ref(),
             &self.expected,
             &self.policy,
-            &self.anchors,
+            &self.roots,
             self.now,
         )
     }

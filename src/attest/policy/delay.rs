@@ -1,11 +1,7 @@
 //! Admission by the contract: a compose or image hash that the policy does not list counts if the membership contract
 //! allows it, and it was added at least the policy's delay ago.
 //!
-//! All times here are block times. The caller reads the chain, and `candidate` applies the result to a verdict.
-
-mod candidate;
-
-pub use candidate::{Appraisal, BootInfo, Candidate, Ruling, Software};
+//! All times here are block times. The caller reads the chain, and `verdict::contract` applies the result to a verdict.
 
 use std::collections::BTreeMap;
 

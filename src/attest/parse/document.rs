@@ -1,13 +1,11 @@
-//! The evidence document: everything that a stranger needs to judge one node, in one JSON file. Its SHA-256 is what the
-//! contract keeps.
+//! The evidence document: one JSON file with everything needed to verify a node. The contract stores its SHA-256.
 //!
-//! Rule: parsing is bounded and strict (unknown and missing fields refuse), and nothing in it is believed: [`crate::appraise`]
-//! compares.
+//! Parsing is bounded, and rejects unknown and missing fields. Only [`crate::appraise`] verifies the content.
 
-use crate::bench::printable;
-use crate::endorsements::Endorsements;
-use crate::report_data::{Binding, Nonce};
-use crate::verdict::{Evidence, KeyChain, Statement};
+use crate::parse::endorsements::Endorsements;
+use crate::parse::report_data::{Binding, Nonce};
+use crate::parse::{Evidence, KeyChain, Statement};
+use crate::text::printable;
 use serde::{Deserialize, Serialize};
 
 /// Longest document, as JSON.
@@ -18,29 +16,29 @@ pub const VERSION: u32 = 2;
 /// One node's evidence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Document {
-    /// What the quote is said to be bound to.
+    /// The claimed content of the report data.
     pub statement: Statement,
     /// The quote.
     pub quote: Vec<u8>,
     /// JSON array of events, as the agent gave it.
     pub event_log: String,
-    /// The compose text, to the byte.
+    /// The exact bytes of the compose file.
     pub compose: String,
-    /// JSON: shape of the virtual machine, as the host says.
+    /// The host's description of the virtual machine, as JSON.
     pub vm_config: String,
-    /// Who vouches for the wallet's key.
+    /// The signature chain of the wallet's key.
     pub key_chain: KeyChain,
     /// Collateral, if the node holds any.
     pub endorsements: Option<Endorsements>,
 }
 
-/// Why bytes are no document.
+/// Why a document was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DocumentRefused {
     /// Too long.
     #[error("evidence document: larger than the limit of {DOCUMENT_MAX} bytes ({0} bytes read)")]
     TooLong(usize),
-    /// Not this form.
+    /// Malformed.
     #[error("evidence document: {0}")]
     Json(String),
     /// Not the one that was asked for.
@@ -58,7 +56,7 @@ pub enum DocumentRefused {
 }
 
 impl Document {
-    /// What is judged.
+    /// The input of an appraisal.
     pub fn evidence(&self) -> Evidence<'_> {
         Evidence {
             quote: &self.quote,
@@ -70,7 +68,7 @@ impl Document {
         }
     }
 
-    /// From bytes of anybody.
+    /// Parses untrusted bytes.
     pub fn parse(bytes: &[u8]) -> Result<Self, DocumentRefused> {
         if bytes.len() > DOCUMENT_MAX {
             return Err(DocumentRefused::TooLong(bytes.len()));
@@ -78,18 +76,18 @@ impl Document {
         let malformed = |found: &str| {
             DocumentRefused::Json(format!("not a version {VERSION} document: {found}"))
         };
-        let form: Form =
+        let form: Json =
             serde_json::from_slice(bytes).map_err(|why| malformed(&kind(bytes, &why)))?;
         form.document().map_err(malformed)
     }
 
     /// The bytes whose SHA-256 is the evidence hash.
     pub fn to_json(&self) -> Vec<u8> {
-        serde_json::to_vec(&Form::of(self)).expect("a tree of strings and numbers has a JSON form")
+        serde_json::to_vec(&Json::of(self)).expect("a tree of strings and numbers has a JSON form")
     }
 }
 
-/// What bytes are that are no document, for whoever took the wrong file.
+/// Describes input that is not a document, for a user who passed the wrong file.
 fn kind(bytes: &[u8], why: &serde_json::Error) -> String {
     const START: usize = 24;
     let bytes = bytes.trim_ascii();
@@ -114,7 +112,7 @@ fn kind(bytes: &[u8], why: &serde_json::Error) -> String {
 /// The JSON, field by field.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Form {
+struct Json {
     version: u32,
     chain_id: u64,
     contract: String,
@@ -123,31 +121,31 @@ struct Form {
     wallet: String,
     session_public: String,
     tls_spki: String,
-    nonce: NonceForm,
+    nonce: NonceJson,
     quote: String,
     event_log: String,
     app_compose: String,
     vm_config: String,
-    key_chain: KeyChainForm,
+    key_chain: KeyChainJson,
     collateral: Option<Endorsements>,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "lowercase", deny_unknown_fields)]
-enum NonceForm {
+enum NonceJson {
     Block { number: u64, hash: String },
     Challenge { value: String },
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct KeyChainForm {
+struct KeyChainJson {
     purpose: String,
     derived_public: String,
     signatures: Vec<String>,
 }
 
-impl Form {
+impl Json {
     fn of(document: &Document) -> Self {
         let Binding {
             chain_id,
@@ -168,11 +166,11 @@ impl Form {
             session_public: hex::encode(session_public),
             tls_spki: hex::encode(tls_spki),
             nonce: match document.statement.nonce {
-                Nonce::Block { number, hash } => NonceForm::Block {
+                Nonce::Block { number, hash } => NonceJson::Block {
                     number,
                     hash: hex::encode(hash),
                 },
-                Nonce::Challenge(value) => NonceForm::Challenge {
+                Nonce::Challenge(value) => NonceJson::Challenge {
                     value: hex::encode(value),
                 },
             },
@@ -180,7 +178,7 @@ impl Form {
             event_log: document.event_log.clone(),
             app_compose: document.compose.clone(),
             vm_config: document.vm_config.clone(),
-            key_chain: KeyChainForm {
+            key_chain: KeyChainJson {
                 purpose: document.key_chain.purpose.clone(),
                 derived_public: hex::encode(document.key_chain.derived_public),
                 signatures: document
@@ -199,11 +197,11 @@ impl Form {
             return Err("it has another version");
         }
         let nonce = match &self.nonce {
-            NonceForm::Block { number, hash } => Nonce::Block {
+            NonceJson::Block { number, hash } => Nonce::Block {
                 number: *number,
                 hash: fixed(hash).ok_or("nonce.hash is not 32 bytes of hex")?,
             },
-            NonceForm::Challenge { value } => {
+            NonceJson::Challenge { value } => {
                 Nonce::Challenge(fixed(value).ok_or("nonce.value is not 32 bytes of hex")?)
             }
         };

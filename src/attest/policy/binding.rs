@@ -1,43 +1,43 @@
-//! Whose quote it is: report data, the statement they were made of, and whether it is fresh.
+//! Checks that the report data binds the quote to the expected member and to a fresh nonce.
 //!
-//! Rule: a statement counts as far as the report data prove it. What the judging side knows and the evidence does not say is
-//! a failure; what it does not know is shown as not configured. The age alone has to be known, or waived.
+//! A statement counts only if the report data proves it. A field that the verifier expects and the evidence lacks
+//! fails. A field that it does not expect is shown as not configured. Only the age must be known or waived.
 
-use crate::bench::{Bench, Ground, Line};
+use crate::checks::{Checklist, Line, Trust};
 use crate::date::utc;
-use crate::policy::Policy;
-use crate::report_data::{self, Binding, Nonce};
-use crate::verdict::{Expected, Statement};
+use crate::parse::Statement;
+use crate::parse::report_data::{self, Binding, Nonce};
+use crate::policy::{Expected, Policy};
 
 const PART: &str = "binding";
 const INSTANCE: &str = "instance id of the statement";
-/// How far the clocks of the chain or of whoever sent the nonce may be ahead.
+/// How far the clock of the chain or of the nonce's sender may be ahead.
 const AHEAD_MAX_S: u64 = 60;
 
-/// Judges; answers on what ground the statement stands.
-pub(crate) fn judge(
-    bench: &mut Bench,
-    ground: Ground,
+/// Returns whether the statement is proven.
+pub(crate) fn verify(
+    checks: &mut Checklist,
+    trust: Trust,
     found: &[u8; 64],
     statement: Option<&Statement>,
     expected: &Expected,
     policy: &Policy,
     now: u64,
-) -> Ground {
-    let bound = report_data(bench, ground, found, statement, expected);
-    fields(bench, bound, statement, expected);
-    times(bench, bound, expected, policy, now);
+) -> Trust {
+    let bound = check_report_data(checks, trust, found, statement, expected);
+    fields(checks, bound, statement, expected);
+    freshness(checks, bound, expected, policy, now);
     bound
 }
 
-/// All 64 bytes. Zeros are what an unbound quote has, so they never count, whoever asks for them.
-fn report_data(
-    bench: &mut Bench,
-    ground: Ground,
+/// Compares all 64 bytes. An unbound quote has zeros, so zeros never pass, even if they are expected.
+fn check_report_data(
+    checks: &mut Checklist,
+    trust: Trust,
     found: &[u8; 64],
     statement: Option<&Statement>,
     expected: &Expected,
-) -> Ground {
+) -> Trust {
     let shown = hex::encode(found);
     let stated = statement.map(|s| report_data::bind(&s.binding, &s.nonce));
     let Some(first) = stated.or(expected.report_data) else {
@@ -48,8 +48,8 @@ fn report_data(
             wanted,
             format!("neither; the quote has {shown}"),
         );
-        bench.judge(ground, line, false);
-        return Ground::Unproven;
+        checks.record(trust, line, false);
+        return Trust::Unproven;
     };
     let wanted = if first == [0; 64] {
         "report data that is not all zeros".to_owned()
@@ -57,28 +57,33 @@ fn report_data(
         hex::encode(first)
     };
     let line = Line::new(PART, "report data", wanted, &shown);
-    let holds = same(&first, found) && *found != [0; 64];
-    bench.judge(ground, line, holds);
-    let mut bound = ground.and(holds);
+    let holds = constant_time_eq(&first, found) && *found != [0; 64];
+    checks.record(trust, line, holds);
+    let mut bound = trust.and(holds);
     if let Some(asked) = stated.and(expected.report_data) {
         let name = "report data that were asked for";
         let line = Line::new(PART, name, hex::encode(asked), &shown);
-        let holds = same(&asked, found);
-        bench.judge(ground, line, holds);
+        let holds = constant_time_eq(&asked, found);
+        checks.record(trust, line, holds);
         bound = bound.and(holds);
     }
     bound
 }
 
-/// Both are public, but an early end would still tell how much of them was right.
-fn same(a: &[u8; 64], b: &[u8; 64]) -> bool {
+/// Both values are public, but an early exit would still reveal how many bytes match.
+fn constant_time_eq(a: &[u8; 64], b: &[u8; 64]) -> bool {
     a.iter().zip(b).fold(0, |all, (a, b)| all | (a ^ b)) == 0
 }
 
-/// Field by field. Whoever expects one and is shown no statement has not got it; the instance id is in the event log as well.
-fn fields(bench: &mut Bench, bound: Ground, statement: Option<&Statement>, expected: &Expected) {
-    let said = statement.map(|s| &s.binding);
-    let text = |field: fn(&Binding) -> String| said.map(field);
+/// Without a statement, every expected field fails except the instance id, which the event log also has.
+fn fields(
+    checks: &mut Checklist,
+    bound: Trust,
+    statement: Option<&Statement>,
+    expected: &Expected,
+) {
+    let stated = statement.map(|s| &s.binding);
+    let text = |field: fn(&Binding) -> String| stated.map(field);
     let lines = [
         (
             "chain id",
@@ -117,48 +122,48 @@ fn fields(bench: &mut Bench, bound: Ground, statement: Option<&Statement>, expec
         ),
         (
             "nonce",
-            expected.nonce.map(moment),
-            statement.map(|s| moment(s.nonce)),
+            expected.nonce.map(describe),
+            statement.map(|s| describe(s.nonce)),
         ),
     ];
     for (name, wanted, found) in lines {
         match (wanted, found) {
             (Some(wanted), Some(found)) => {
-                bench.equal(bound, Line::new(PART, name, wanted, found));
+                checks.equal(bound, Line::new(PART, name, wanted, found));
             }
-            (None, Some(found)) => bench.open(Line::new(PART, name, "nothing", found)),
+            (None, Some(found)) => checks.unset(Line::new(PART, name, "nothing", found)),
             (Some(wanted), None) if name != INSTANCE => {
                 let line = Line::new(PART, name, wanted, "no statement in the evidence");
-                bench.judge(Ground::Proven, line, false);
+                checks.record(Trust::Proven, line, false);
             }
             (_, None) => {}
         }
     }
 }
 
-fn times(bench: &mut Bench, bound: Ground, expected: &Expected, policy: &Policy, now: u64) {
+fn freshness(checks: &mut Checklist, bound: Trust, expected: &Expected, policy: &Policy, now: u64) {
     let age = policy.max_age_s;
     let today = utc(now);
     let line = |expected: String, found: String| Line::new(PART, "freshness", expected, found);
     match expected.nonce_time {
-        None if policy.any_age => bench.open(line("nothing".into(), "unknown age".into())),
+        None if policy.any_age => checks.unset(line("nothing".into(), "unknown age".into())),
         None => {
             let wanted = format!("a nonce at most {age} s old at {today}");
-            bench.judge(bound, line(wanted, "unknown age".into()), false);
+            checks.record(bound, line(wanted, "unknown age".into()), false);
         }
         Some(time) => {
             let wanted = format!("at most {age} s before and {AHEAD_MAX_S} s after {today}");
             let young = time.saturating_add(age) >= now;
             let begun = time <= now.saturating_add(AHEAD_MAX_S);
-            bench.judge(bound, line(wanted, utc(time)), young && begun);
+            checks.record(bound, line(wanted, utc(time)), young && begun);
         }
     }
     match expected.registered_until {
-        None => bench.open(Line::new(PART, "registration", "nothing", "unknown expiry")),
+        None => checks.unset(Line::new(PART, "registration", "nothing", "unknown expiry")),
         Some(until) => {
             let wanted = format!("expiry after {today}");
             let line = Line::new(PART, "registration", wanted, utc(until));
-            bench.judge(Ground::Proven, line, until > now);
+            checks.record(Trust::Proven, line, until > now);
         }
     }
 }
@@ -167,7 +172,7 @@ fn address(bytes: [u8; 20]) -> String {
     format!("0x{}", hex::encode(bytes))
 }
 
-fn moment(nonce: Nonce) -> String {
+fn describe(nonce: Nonce) -> String {
     match nonce {
         Nonce::Block { number, hash } => format!("block {number}, hash {}", hex::encode(hash)),
         Nonce::Challenge(value) => format!("challenge {}", hex::encode(value)),
@@ -177,7 +182,7 @@ fn moment(nonce: Nonce) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::verdict::{Outcome, Reason};
+    use crate::checks::{Outcome, Reason};
 
     const NOW: u64 = 1_000_000;
     const STATEMENT: Statement = Statement {
@@ -213,17 +218,23 @@ mod tests {
         report_data::bind(&STATEMENT.binding, &STATEMENT.nonce)
     }
 
-    fn check(found: [u8; 64], statement: Option<&Statement>, expected: &Expected) -> Bench {
-        let mut bench = Bench::default();
+    fn check(found: [u8; 64], statement: Option<&Statement>, expected: &Expected) -> Checklist {
+        let mut checks = Checklist::default();
         let policy = Policy {
             max_age_s: 100,
             ..Policy::default()
         };
-        let ground = Ground::Proven;
-        judge(
-            &mut bench, ground, &found, statement, expected, &policy, NOW,
+        let trust = Trust::Proven;
+        verify(
+            &mut checks,
+            trust,
+            &found,
+            statement,
+            expected,
+            &policy,
+            NOW,
         );
-        bench
+        checks
     }
 
     fn reason(change: impl FnOnce(&mut Expected)) -> Option<Reason> {
@@ -234,11 +245,11 @@ mod tests {
 
     #[test]
     fn a_statement_that_says_what_is_expected_passes_in_every_line() {
-        let bench = check(bound(), Some(&STATEMENT), &all());
-        assert_eq!(bench.reason, None);
-        assert_eq!(bench.checks.len(), 11);
+        let checks = check(bound(), Some(&STATEMENT), &all());
+        assert_eq!(checks.reason, None);
+        assert_eq!(checks.list.len(), 11);
         let passed = |check: &crate::Check| check.outcome == Outcome::Passed;
-        assert!(bench.checks.iter().all(passed));
+        assert!(checks.list.iter().all(passed));
     }
 
     #[test]
@@ -287,7 +298,7 @@ mod tests {
 
     #[test]
     fn unknown_age_is_shown_as_a_hole_where_it_was_waived() {
-        let mut bench = Bench::default();
+        let mut checks = Checklist::default();
         let policy = Policy {
             any_age: true,
             ..Policy::default()
@@ -296,10 +307,10 @@ mod tests {
             nonce_time: None,
             ..all()
         };
-        times(&mut bench, Ground::Proven, &expected, &policy, NOW);
-        assert_eq!(bench.reason, None);
-        let [age, _] = &bench.checks[..] else {
-            panic!("{:?}", bench.checks)
+        freshness(&mut checks, Trust::Proven, &expected, &policy, NOW);
+        assert_eq!(checks.reason, None);
+        let [age, _] = &checks.list[..] else {
+            panic!("{:?}", checks.list)
         };
         assert_eq!(age.outcome, Outcome::NotConfigured);
         assert_eq!(age.found, "unknown age");
@@ -308,17 +319,17 @@ mod tests {
             nonce_time: Some(0),
             ..all()
         };
-        times(&mut bench, Ground::Proven, &old, &policy, NOW);
-        assert_eq!(bench.reason, Some(Reason::Check("freshness")));
+        freshness(&mut checks, Trust::Proven, &old, &policy, NOW);
+        assert_eq!(checks.reason, Some(Reason::Check("freshness")));
     }
 
     #[test]
     fn without_the_right_report_data_the_statement_proves_nothing() {
         let mut other = bound();
         other[63] ^= 1;
-        let bench = check(other, Some(&STATEMENT), &all());
-        assert_eq!(bench.reason, Some(Reason::Check("report data")));
-        let wallet = bench.checks.iter().find(|check| check.name == "wallet");
+        let checks = check(other, Some(&STATEMENT), &all());
+        assert_eq!(checks.reason, Some(Reason::Check("report data")));
+        let wallet = checks.list.iter().find(|check| check.name == "wallet");
         assert_eq!(wallet.unwrap().outcome, Outcome::NotReached);
     }
 

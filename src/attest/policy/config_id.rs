@@ -8,9 +8,10 @@
 //!
 //! Evidence does not carry the launch document of version 3. It is rebuilt from the event log.
 
-use crate::bench::{Bench, Ground, Line, printable};
-use crate::event_log::{Event, Identity};
+use crate::checks::{Checklist, Line, Trust};
+use crate::parse::event_log::{Event, Identity};
 use crate::policy::Policy;
+use crate::text::printable;
 use serde::Deserialize;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -50,9 +51,9 @@ pub(crate) struct Launch<'a> {
     pub(crate) expected_instance: Option<[u8; 20]>,
 }
 
-pub(crate) fn judge(
-    bench: &mut Bench,
-    ground: Ground,
+pub(crate) fn verify(
+    checks: &mut Checklist,
+    trust: Trust,
     id: &[u8; 48],
     launch: &Launch<'_>,
     policy: &Policy,
@@ -64,9 +65,9 @@ pub(crate) fn judge(
             let expected = "version 1, 2 or 3 (require_mr_config_id)";
             let line = Line::new(PART, NAME, expected, "zeros: not set at launch");
             if policy.require_mr_config_id {
-                bench.judge(ground, line, false);
+                checks.record(trust, line, false);
             } else {
-                bench.open(line);
+                checks.unset(line);
             }
             return;
         }
@@ -76,8 +77,8 @@ pub(crate) fn judge(
         _ => Err("version 1, 2 or 3 in the first byte, or zeros if the policy allows them".into()),
     };
     match expected {
-        Ok(expected) => bench.equal(ground, Line::new(PART, NAME, hex::encode(expected), found)),
-        Err(expected) => bench.judge(ground, Line::new(PART, NAME, expected, found), false),
+        Ok(expected) => checks.equal(trust, Line::new(PART, NAME, hex::encode(expected), found)),
+        Err(expected) => checks.record(trust, Line::new(PART, NAME, expected, found), false),
     };
 }
 
@@ -224,7 +225,7 @@ fn json(document: &Document) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::verdict::{Check, Outcome};
+    use crate::checks::{Check, Outcome};
 
     const KMS: &str = r#"{"name":"kms","id":"abcd"}"#;
 
@@ -244,9 +245,9 @@ mod tests {
             require_mr_config_id: require,
             ..Policy::default()
         };
-        let mut bench = Bench::default();
-        judge(&mut bench, Ground::Proven, &id, &launch, &policy);
-        bench.checks.remove(0)
+        let mut checks = Checklist::default();
+        verify(&mut checks, Trust::Proven, &id, &launch, &policy);
+        checks.list.remove(0)
     }
 
     fn outcome(id: [u8; 48], provider: &str, require: bool) -> Outcome {

@@ -1,16 +1,15 @@
-//! The fence around dcap-qvl: signatures, certificates, revocation and TCB levels of a quote. Nobody else sees that crate.
+//! Verifies a quote's signatures, certificates, revocation and TCB levels with dcap-qvl, and hides its types.
 //!
-//! Rule: the root is the one certificate that the caller chose; the certificates come from the quote, never from the
-//! collateral; debug and service TDs are never allowed. `claims_only` switches off dcap-qvl's own policy and nothing else
-//! (read in its source: verification is over when a policy is asked); ours is in `platform.rs`, with expected and found.
+//! The caller chooses the one root. Certificates come from the quote, never from the collateral. Debug and service TDs
+//! are never allowed. `claims_only` disables only dcap-qvl's policy, which its source applies after verification. Ours
+//! is in `policy::tcb`, which reports the expected and found values.
 
-use crate::bench::printable;
+use crate::checks::PlatformFault;
 use crate::date::{self, utc};
-use crate::endorsements::{Endorsements, EndorsementsRefused, PckCa, PlatformId};
-use crate::quote::Quote;
-use crate::tcb::Outdated;
-use crate::verdict::{Platform, PlatformFault};
-use dcap_qvl::config::{self, Config, ParsedCert, X509Codec};
+use crate::parse::endorsements::{Endorsements, EndorsementsRefused};
+use crate::parse::quote::Quote;
+use crate::platform::{Attested, Outdated, Platform, Report};
+use crate::text::printable;
 use dcap_qvl::configs::RingConfig;
 use dcap_qvl::quote::TDReport10;
 use dcap_qvl::verify::QuoteVerifier;
@@ -19,19 +18,7 @@ use dcap_qvl::{
 };
 use sha2::{Digest, Sha256};
 
-/// What a quote says about the guest, as far as we use it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Td {
-    pub(crate) mr_signer_seam: [u8; 48],
-    pub(crate) td_attributes: [u8; 8],
-    pub(crate) xfam: [u8; 8],
-    pub(crate) mr_td: [u8; 48],
-    pub(crate) mr_config_id: [u8; 48],
-    pub(crate) rtmr: [[u8; 48]; 4],
-    pub(crate) report_data: [u8; 64],
-}
-
-impl From<&Quote> for Td {
+impl From<&Quote> for Report {
     fn from(quote: &Quote) -> Self {
         Self {
             mr_signer_seam: quote.mr_signer_seam,
@@ -45,7 +32,7 @@ impl From<&Quote> for Td {
     }
 }
 
-impl From<&TDReport10> for Td {
+impl From<&TDReport10> for Report {
     fn from(report: &TDReport10) -> Self {
         Self {
             mr_signer_seam: report.mr_signer_seam,
@@ -59,35 +46,30 @@ impl From<&TDReport10> for Td {
     }
 }
 
-/// A quote whose signatures hold.
-pub(crate) struct Attested {
-    pub(crate) td: Td,
-    pub(crate) platform: Platform,
-    pub(crate) ppid_hash: [u8; 32],
-    claims: QuoteClaims,
-}
+/// The TCB levels that dcap-qvl matched.
+struct Levels<'a>(&'a QuoteClaims);
 
-impl Attested {
+impl Levels<'_> {
     /// The levels that make this platform out of date. `collateral` is the one that the quote was verified with.
     ///
     /// As in Intel's appraisal, the platform is taken at launch, and one that only needs a relaunch is not out of date.
-    pub(crate) fn outdated(&self, collateral: &Endorsements) -> Vec<Outdated> {
+    fn outdated(&self, collateral: &Endorsements) -> Vec<Outdated> {
         // A level without a usable date gets no grace period.
         let no_grace = vec![Outdated {
             date: 0,
             successor: None,
         }];
         let relaunch = matches!(
-            self.claims.tcb.status,
+            self.0.tcb.status,
             TcbStatus::TDRelaunchAdvised | TcbStatus::TDRelaunchAdvisedConfigurationNeeded
         );
-        let launch = &self.claims.platform.tcb_level;
+        let launch = &self.0.platform.tcb_level;
         let mut outdated = Vec::new();
         if out_of_date(launch.tcb_status) && !relaunch {
             let levels = self.platform_and_module(collateral);
             outdated.extend(levels.unwrap_or_else(|| no_grace.clone()));
         }
-        let enclave = &self.claims.qe.tcb_level;
+        let enclave = &self.0.qe.tcb_level;
         if out_of_date(enclave.tcb_status) {
             let identity: Option<QeIdentity> = serde_json::from_str(&collateral.qe_identity).ok();
             let level = identity.and_then(|identity| {
@@ -103,13 +85,13 @@ impl Attested {
     fn platform_and_module(&self, collateral: &Endorsements) -> Option<Vec<Outdated>> {
         let info: TcbInfo = serde_json::from_str(&collateral.tcb_info).ok()?;
         let mut outdated = Vec::new();
-        let matched = &self.claims.platform.tcb_level.tcb;
+        let matched = &self.0.platform.tcb_level.tcb;
         let platform = info.tcb_levels.iter().find(|level| level.tcb == *matched)?;
         if out_of_date(platform.tcb_status) {
             let dates = info.tcb_levels.iter().map(|level| &level.tcb_date);
             outdated.push(dated(&platform.tcb_date, dates)?);
         }
-        let [svn, version, ..] = self.claims.report.as_td10()?.tee_tcb_svn;
+        let [svn, version, ..] = self.0.report.as_td10()?.tee_tcb_svn;
         let id = format!("TDX_{version:02X}");
         let mut modules = info.tdx_module_identities.iter();
         if let Some(module) = modules.find(|module| module.id.eq_ignore_ascii_case(&id)) {
@@ -123,37 +105,28 @@ impl Attested {
         (!outdated.is_empty()).then_some(outdated)
     }
 
-    /// Intel's appraisal looks at no date of a quoting enclave that needs configuration besides, nor at that of a TDX module
-    /// which an update of the running guest made worse: there is no grace for them.
-    pub(crate) fn may_have_grace(&self) -> bool {
-        let platform = &self.claims.platform;
+    /// Intel's appraisal ignores the date of a quoting enclave that also needs configuration, and of a TDX module that
+    /// became outdated through an update under the running guest. Neither gets a grace period.
+    fn may_have_grace(&self) -> bool {
+        let platform = &self.0.platform;
         let worse_now = platform.current_tcb_level.as_ref().is_some_and(|now| {
             out_of_date(now.tcb_status) && !out_of_date(platform.tcb_level.tcb_status)
         });
-        let enclave = self.claims.qe.tcb_level.tcb_status;
+        let enclave = self.0.qe.tcb_level.tcb_status;
         !worse_now && enclave != TcbStatus::OutOfDateConfigurationNeeded
     }
 
     /// Whether any part is out of date.
-    pub(crate) fn is_out_of_date(&self) -> bool {
-        out_of_date(self.claims.tcb.status) || self.parts().any(|(_, status)| out_of_date(status))
+    fn is_out_of_date(&self) -> bool {
+        out_of_date(self.0.tcb.status) || self.parts().any(|(_, status)| out_of_date(status))
     }
 
-    /// The parts that Intel's convergence passes over unless they are OutOfDate or Revoked, each with its own state.
+    /// The components that Intel's overall status ignores unless they are OutOfDate or Revoked.
     fn parts(&self) -> impl Iterator<Item = (&'static str, TcbStatus)> {
-        let now = self.claims.platform.current_tcb_level.iter();
-        let enclave = ("quoting enclave", self.claims.qe.tcb_level.tcb_status);
+        let now = self.0.platform.current_tcb_level.iter();
+        let enclave = ("quoting enclave", self.0.qe.tcb_level.tcb_status);
         now.map(|level| ("TDX module now", level.tcb_status))
             .chain([enclave])
-    }
-
-    /// Those of them that are in no state of this list; whoever is UpToDate always is.
-    pub(crate) fn not_in(&self, allowed: &[String]) -> Vec<String> {
-        self.parts()
-            .filter(|(_, status)| *status != TcbStatus::UpToDate)
-            .filter(|(_, status)| !allowed.contains(&status.to_string()))
-            .map(|(part, status)| format!("{part} {status}"))
-            .collect()
     }
 }
 
@@ -173,15 +146,15 @@ fn out_of_date(status: TcbStatus) -> bool {
 }
 
 /// Why a quote did not pass.
-pub(crate) enum Refusal {
-    /// Collateral that is none.
+pub(super) enum Refusal {
+    /// Malformed collateral.
     Endorsements(EndorsementsRefused),
-    /// What dcap-qvl refused, classed, and in its words.
+    /// The category and text of dcap-qvl's error.
     Platform(PlatformFault, String),
 }
 
 /// Verifies a quote under this root at `now` (unix seconds).
-pub(crate) fn verify(
+pub(super) fn verify(
     quote: &[u8],
     endorsements: &Endorsements,
     root: &[u8],
@@ -192,17 +165,22 @@ pub(crate) fn verify(
         .verify_with_policy(quote, collateral, now, &QuotePolicy::claims_only(now))
         .map_err(|error| {
             let text = printable(&format!("{error:#}"));
-            Refusal::Platform(class(&text), for_people(without_input(&text)))
+            Refusal::Platform(class(&text), readable(without_input(&text)))
         })?;
     let report = claims.report.as_td10().ok_or_else(|| {
         Refusal::Platform(PlatformFault::Other, "no TDX report in the quote".into())
     })?;
     let ppid_hash: [u8; 32] = Sha256::digest(&claims.platform.pck.ppid).into();
+    let levels = Levels(&claims);
+    let degraded = levels.parts().filter(|(_, it)| *it != TcbStatus::UpToDate);
     Ok(Attested {
         td: report.into(),
         platform: platform(&claims, &ppid_hash),
         ppid_hash,
-        claims,
+        outdated: levels.outdated(endorsements),
+        degraded: degraded.map(|(part, it)| (part, it.to_string())).collect(),
+        is_out_of_date: levels.is_out_of_date(),
+        may_have_grace: levels.may_have_grace(),
     })
 }
 
@@ -240,23 +218,7 @@ fn flag(flag: PckCertFlag) -> Option<bool> {
     }
 }
 
-/// For which processors a PCK certificate (DER) was issued.
-pub(crate) fn platform_id(leaf: &[u8]) -> Result<PlatformId, String> {
-    let refused = |error: &dyn std::fmt::Display| printable(&format!("{error:#}"));
-    let certificate =
-        <RingConfig as Config>::X509::from_der(leaf).map_err(|error| refused(&error))?;
-    let ca = match certificate.pck_ca() {
-        Some(config::PckCa::Platform) => PckCa::Platform,
-        Some(config::PckCa::Processor) => PckCa::Processor,
-        None => return Err("an issuer that is neither Platform nor Processor CA".to_owned()),
-    };
-    let fmspc = dcap_qvl::intel::parse_pck_extension_with::<RingConfig>(leaf)
-        .map_err(|error| refused(&error))?
-        .fmspc;
-    Ok(PlatformId { fmspc, ca })
-}
-
-/// The PCK chain in collateral would replace that of the quote, so there is none.
+/// Omits the PCK chain, because it would replace the quote's.
 fn collateral(from: &Endorsements) -> Result<QuoteCollateralV3, EndorsementsRefused> {
     let bytes = |name: &str, text: &str| {
         hex::decode(text).map_err(|_| EndorsementsRefused::Json(format!("{name} is not hex")))
@@ -282,9 +244,9 @@ fn collateral(from: &Endorsements) -> Result<QuoteCollateralV3, EndorsementsRefu
     })
 }
 
-/// Words of dcap-qvl 0.7.1 (and of its webpki) and what they are about; the first that is found counts. Contexts that may
-/// quote input stand first. A text that is not here is [`PlatformFault::Other`]: still a refusal.
-const WORDS: [(&str, PlatformFault); 45] = [
+/// Error phrases of dcap-qvl 0.7.1 and its webpki. The first match wins, so those that may quote input come first. An
+/// unlisted error is [`PlatformFault::Other`], which still refuses.
+const PHRASES: [(&str, PlatformFault); 45] = [
     ("Failed to decode TcbInfo", PlatformFault::SignedCollateral),
     (
         "Failed to decode QeIdentity",
@@ -354,13 +316,13 @@ const WORDS: [(&str, PlatformFault); 45] = [
 ];
 
 fn class(text: &str) -> PlatformFault {
-    WORDS
+    PHRASES
         .iter()
         .find(|(word, _)| text.contains(word))
         .map_or(PlatformFault::Other, |(_, fault)| *fault)
 }
 
-/// Behind these dcap-qvl quotes what it could not read. Nobody has signed that, and a verdict is for strangers, too.
+/// After these phrases dcap-qvl quotes unsigned input. It is cut off, because verdicts are public.
 const QUOTING: [&str; 3] = [
     "Failed to decode TcbInfo",
     "Failed to decode QeIdentity",
@@ -373,15 +335,14 @@ fn without_input(text: &str) -> &str {
     end.and_then(|end| text.get(..end)).unwrap_or(text)
 }
 
-/// What webpki writes in the form of Rust (`CertExpired { time: UnixTime(…), not_after: UnixTime(…) }`), in words and dates;
-/// every other text as it is.
-fn for_people(text: &str) -> String {
+/// Rewrites webpki's `CertExpired { time: UnixTime(…), … }` and similar with dates. Other text is unchanged.
+fn readable(text: &str) -> String {
     const FORMS: [(&str, &str); 3] = [
         ("CrlExpired", "a revocation list expired on"),
         ("CertExpired", "a certificate expired on"),
         ("CertNotValidYet", "a certificate is not valid before"),
     ];
-    let said = |(name, words): (&str, &str)| {
+    let rewrite = |(name, words): (&str, &str)| {
         let (before, from) = text.split_once(name)?;
         let (fields, after) = from.strip_prefix(" { ")?.split_once(" }")?;
         let mut times = fields.split("UnixTime(").skip(1).map(|rest| {
@@ -395,7 +356,7 @@ fn for_people(text: &str) -> String {
     };
     FORMS
         .into_iter()
-        .find_map(said)
+        .find_map(rewrite)
         .unwrap_or_else(|| text.to_owned())
 }
 
@@ -436,7 +397,7 @@ mod tests {
 
     #[test]
     fn what_nobody_has_signed_is_not_repeated() {
-        for (text, said) in [
+        for (text, rewrite) in [
             (
                 "Failed to decode TcbInfo: unknown variant `call 555-0100`, expected one of",
                 "Failed to decode TcbInfo",
@@ -447,7 +408,7 @@ mod tests {
             ),
             ("Fmspc mismatch", "Fmspc mismatch"),
         ] {
-            assert_eq!(without_input(text), said);
+            assert_eq!(without_input(text), rewrite);
         }
     }
 
@@ -465,11 +426,11 @@ mod tests {
             ),
         ] {
             let text = format!("chain: {name} {{ time: {late}, {field}: {early} }}.");
-            let said = for_people(&text);
+            let rewrite = readable(&text);
             let wanted = format!(
                 "chain: {words} 2000-02-29 00:00:00 UTC, checked at 2026-02-19 11:20:00 UTC."
             );
-            assert_eq!(said, wanted);
+            assert_eq!(rewrite, wanted);
         }
         for text in [
             "CertExpired",
@@ -477,7 +438,7 @@ mod tests {
             "CertExpired { ",
             "other",
         ] {
-            assert_eq!(for_people(text), text);
+            assert_eq!(readable(text), text);
         }
     }
 }

@@ -5,15 +5,15 @@
 //! chain[0]  app root signs  purpose ‖ ":" ‖ lower hex of the derived public key (66)
 //! ```
 //!
-//! Rule: both links are recovered and the upper one must end at the anchor that the caller brings from elsewhere. It
-//! proves that code of the app asked for this key with this purpose; never which instance, which version, or when.
+//! Both signers are recovered, and the upper one must be a trust root that the caller knows independently. The chain
+//! proves that the app asked for this key with this purpose. It does not prove the instance, version or time.
 
 use k256::ecdsa::{Signature, VerifyingKey};
 use secp256k1::ecdsa::{RecoverableSignature, RecoveryId};
 use secp256k1::{Message, PublicKey, Secp256k1};
 use sha3::{Digest, Keccak256};
 
-/// The anchor: a KMS root key that is known from the contract or the configuration, never from the agent.
+/// The chain's trust root: a KMS root key from the contract or the configuration, never from the agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KmsRoot {
     /// Ethereum address of the root key, as a contract stores it.
@@ -22,14 +22,14 @@ pub enum KmsRoot {
     Public([u8; 33]),
 }
 
-/// A chain that holds.
+/// A valid chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Chain {
     /// The app root key, compressed; a contract needs it to rebuild the upper message.
     pub app_public: [u8; 33],
 }
 
-/// The link of which something is said.
+/// The link that an error refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Link {
     /// App root over the derived key.
@@ -38,7 +38,7 @@ pub enum Link {
     App,
 }
 
-/// Why a chain proves nothing.
+/// Why a chain was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChainRefused {
     /// A chain has two links.
@@ -69,7 +69,7 @@ pub enum ChainRefused {
         /// The byte.
         found: u8,
     },
-    /// A second form of a good signature.
+    /// The malleated form of a signature.
     #[error("the signature in link {link:?} has a high s value (EIP-2)")]
     HighS {
         /// The link.
@@ -88,12 +88,12 @@ pub enum ChainRefused {
         expected = hex::encode(expected), found = hex::encode(found)
     )]
     OtherRoot {
-        /// Address of the anchor.
+        /// Address of the trust root.
         expected: [u8; 20],
         /// Address of the signer.
         found: [u8; 20],
     },
-    /// The anchor is no point on the curve.
+    /// The trust root is not a point on the curve.
     #[error("the KMS root {found} is not a compressed secp256k1 key", found = hex::encode(found))]
     BadAnchor {
         /// What was given.
@@ -112,7 +112,7 @@ pub fn verify(
     let (signer, verified) = signer(derived_public, purpose, app_id, chain)?;
     let expected = match kms_root {
         KmsRoot::Address(address) => *address,
-        KmsRoot::Public(public) => address(&anchor(public)?),
+        KmsRoot::Public(public) => address(&root_key(public)?),
     };
     let found = address(&signer);
     if found == expected {
@@ -122,8 +122,7 @@ pub fn verify(
     }
 }
 
-/// Whose signature stands at the upper end, whoever that is. This proves nothing: it is for those who configure a
-/// development contract from an agent.
+/// Recovers the root signer. This proves nothing; it serves to configure a development contract from an agent.
 pub fn signer(
     derived_public: &[u8; 33],
     purpose: &str,
@@ -149,8 +148,8 @@ pub fn signer(
     Ok((root, Chain { app_public }))
 }
 
-/// One text for one key: SEC1 has a second compressed form (tag 5), which stands for the even point as well.
-fn anchor(public: &[u8; 33]) -> Result<VerifyingKey, ChainRefused> {
+/// Accepts one encoding for each key. SEC1's compact form (tag 5) would also denote the even point.
+fn root_key(public: &[u8; 33]) -> Result<VerifyingKey, ChainRefused> {
     let compressed = matches!(public, [2 | 3, ..]);
     VerifyingKey::from_sec1_bytes(public)
         .ok()
@@ -166,7 +165,7 @@ pub fn address(key: &VerifyingKey) -> [u8; 20] {
     address
 }
 
-/// The same of a compressed key; `None` if that is no point.
+/// The address of a compressed key, or `None` if it is not on the curve.
 pub fn address_of(public: &[u8; 33]) -> Option<[u8; 20]> {
     let key = PublicKey::from_slice(public).ok()?.serialize_uncompressed();
     let hash: [u8; 32] = Keccak256::digest(key.split_at(1).1).into();
@@ -206,7 +205,7 @@ fn recover(link: Link, message: &[u8], signature: &[u8]) -> Result<VerifyingKey,
         return Err(ChainRefused::HighS { link });
     }
     let digest = Message::from_digest(Keccak256::digest(message).into());
-    // k256 would verify what it has recovered once more: four times as long, of an appraisal's one millisecond
+    // k256 verifies again after recovery and takes four times as long. A whole appraisal takes about 1 ms.
     let signer = RecoverableSignature::from_compact(rs, recovery)
         .and_then(|signature| Secp256k1::verification_only().recover_ecdsa(digest, &signature))
         .map_err(|_| unrecoverable)?;
@@ -265,7 +264,7 @@ mod tests {
         assert_eq!(check(|_, _, _| ()), Ok(Chain { app_public }));
         let root = compressed(key(1).verifying_key());
         assert_eq!(
-            check(|_, _, anchor| *anchor = KmsRoot::Public(root)),
+            check(|_, _, trusted| *trusted = KmsRoot::Public(root)),
             Ok(Chain { app_public })
         );
     }
@@ -364,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn an_anchor_has_one_form_only() {
+    fn a_trust_root_has_one_form_only() {
         // an even root, which SEC1's compact form would name too
         let even = (1..=99)
             .map(key)
@@ -373,10 +372,10 @@ mod tests {
         let app = compressed(key(2).verifying_key());
         let upper = sign(&root, &[&b"dstack-kms-issued:"[..], &APP_ID, &app].concat());
         let with_tag = |tag| {
-            check(|_, chain, anchor| {
+            check(|_, chain, trusted| {
                 let mut public = compressed(root.verifying_key());
                 public[0] = tag;
-                *anchor = KmsRoot::Public(public);
+                *trusted = KmsRoot::Public(public);
                 chain[1] = upper.clone();
             })
         };

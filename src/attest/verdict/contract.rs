@@ -3,11 +3,17 @@
 //! Only such evidence yields a [`Candidate`], so the contract is asked only about verified values, and its answer can
 //! replace only those two checks. The app, the key provider and the platform stay pinned by the policy.
 
-use super::{HashAge, HashHistory, ListedHash};
-use crate::bench::{Bench, Ground, Line, printable};
-use crate::policy::{Own, Policy};
-use crate::verdict::{Check, Class, Evidence, Expected, Outcome, Verdict};
-use crate::{Anchors, Endorsements, appraise, event_log, image};
+pub use crate::policy::delay::{ContractRule, HashAge, HashHistory, ListedHash};
+
+use crate::checks::{Check, Checklist, Line, Outcome, Trust};
+use crate::parse::endorsements::Endorsements;
+use crate::parse::image::proved_hash;
+use crate::parse::{Evidence, event_log};
+use crate::platform::TrustRoots;
+use crate::policy::{Expected, Own, Policy};
+use crate::text::printable;
+use crate::verdict::appraisal::appraise;
+use crate::verdict::{Class, Verdict};
 
 const PART: &str = "contract";
 const COMPOSE_CHECK: &str = "compose hash";
@@ -52,7 +58,7 @@ impl BootInfo {
         hex::decode_to_slice(&platform.ppid_hash, &mut device_id).ok()?;
         // Without a proof, only the policy's own list can have admitted this image. Its guest is then trusted to
         // measure what the KMS returned.
-        let proved = image::proved_hash(evidence, &Own::of(evidence).ok()?.measured);
+        let proved = proved_hash(evidence, &Own::of(evidence).ok()?.measured);
         Some(Self {
             app_id: identity.app_id,
             instance_id: identity.instance_id.unwrap_or_default(),
@@ -99,16 +105,16 @@ impl Appraisal {
         endorsements: Option<&Endorsements>,
         expected: &Expected,
         policy: &Policy,
-        anchors: &Anchors,
+        roots: &TrustRoots,
         now: u64,
     ) -> Self {
-        let judge =
-            |policy: &Policy| appraise(evidence, endorsements, expected, policy, anchors, now);
-        let mut appraisal = Self::from(judge(policy));
+        let with_policy =
+            |policy: &Policy| appraise(evidence, endorsements, expected, policy, roots, now);
+        let mut appraisal = Self::from(with_policy(policy));
         appraisal.software = BootInfo::of(evidence, &appraisal.verdict).map(|it| it.software);
         let failed = |name| {
-            let mut checks = appraisal.verdict.checks().iter();
-            checks.find(|check| check.name == name && check.outcome == Outcome::Failed)
+            let mut all = appraisal.verdict.checks().iter();
+            all.find(|check| check.name == name && check.outcome == Outcome::Failed)
         };
         let (compose, image) = (failed(COMPOSE_CHECK), failed(IMAGE_CHECK));
         let Some(claimed) = compose.or(image).and_then(|_| Own::of(evidence).ok()) else {
@@ -120,19 +126,19 @@ impl Appraisal {
             assumed.compose_hashes.push(claimed.compose_hash);
             unlisted.push((ListedHash::Compose(claimed.compose_hash), check.clone()));
         }
-        let proof = image.map(|check| (image::proved_hash(evidence, &claimed.measured), check));
+        let proof = image.map(|check| (proved_hash(evidence, &claimed.measured), check));
         if let Some((Ok(hash), check)) = &proof {
             assumed.os_image_hashes.push(*hash);
             unlisted.push((ListedHash::Image(*hash), (*check).clone()));
         }
-        let verdict = judge(&assumed);
+        let verdict = with_policy(&assumed);
         let Some(boot) = BootInfo::of(evidence, &verdict) else {
-            let mut checks = relabelled(&verdict, &unlisted, Outcome::NotReached);
-            let image = checks.iter_mut().find(|check| check.name == IMAGE_CHECK);
+            let mut all = relabelled(&verdict, &unlisted, Outcome::NotReached);
+            let image = all.iter_mut().find(|check| check.name == IMAGE_CHECK);
             if let (Some(check), Some((Err(why), _))) = (image, proof) {
                 check.found += &format!("; the contract cannot allow it without a proof: {why}");
             }
-            appraisal.other_fault = Some(rebuilt(&verdict, verdict.class().clone(), checks));
+            appraisal.other_fault = Some(rebuilt(&verdict, verdict.class().clone(), all));
             return appraisal;
         };
         appraisal.software = Some(boot.software);
@@ -201,7 +207,7 @@ impl Candidate {
 
     /// The verdict, with the contract's checks at its end. A ruling about other software refuses.
     pub fn verdict(&self, ruling: &Ruling) -> Verdict {
-        let mut bench = Bench::default();
+        let mut checks = Checklist::default();
         for (hash, _) in &self.unlisted {
             let (name, age) = match hash {
                 ListedHash::Compose(_) => ("compose hash delay", ruling.compose),
@@ -210,7 +216,7 @@ impl Candidate {
             let (found, holds) = describe(age, ruling);
             let expected = "added to the membership contract at least the delay ago";
             let line = Line::new(PART, name, expected, format!("{hash} {found}"));
-            bench.judge(Ground::Proven, line, holds);
+            checks.record(Trust::Proven, line, holds);
         }
         let software = self.boot.software;
         let refusal = match (&ruling.allowed, software.image_hash) {
@@ -226,15 +232,15 @@ impl Candidate {
         };
         let found = refusal.as_deref().unwrap_or("true");
         let line = Line::new(PART, "isAppAllowed", "true", found);
-        bench.judge(Ground::Proven, line, refusal.is_none());
+        checks.record(Trust::Proven, line, refusal.is_none());
 
-        let (class, outcome) = match bench.reason {
+        let (class, outcome) = match checks.reason {
             None => (self.assumed.class().clone(), Outcome::Passed),
             Some(reason) => (Class::Refused(reason), Outcome::NotReached),
         };
-        let mut checks = relabelled(&self.assumed, &self.unlisted, outcome);
-        checks.extend(bench.checks);
-        rebuilt(&self.assumed, class, checks)
+        let mut all = relabelled(&self.assumed, &self.unlisted, outcome);
+        all.extend(checks.list);
+        rebuilt(&self.assumed, class, all)
     }
 }
 
@@ -265,8 +271,8 @@ fn describe(age: HashAge, ruling: &Ruling) -> (String, bool) {
 
 /// The checks of `assumed`, without the pretence that the policy lists the `unlisted` hashes.
 fn relabelled(assumed: &Verdict, unlisted: &[(ListedHash, Check)], outcome: Outcome) -> Vec<Check> {
-    let mut checks = assumed.checks().to_vec();
-    for check in &mut checks {
+    let mut all = assumed.checks().to_vec();
+    for check in &mut all {
         if let Some((_, listed)) = unlisted.iter().find(|(_, it)| it.name == check.name) {
             check.expected = format!("{}, or one that the contract allows", listed.expected);
             if check.outcome == Outcome::Passed {
@@ -274,14 +280,14 @@ fn relabelled(assumed: &Verdict, unlisted: &[(ListedHash, Check)], outcome: Outc
             }
         }
     }
-    checks
+    all
 }
 
-fn rebuilt(assumed: &Verdict, class: Class, checks: Vec<Check>) -> Verdict {
+fn rebuilt(assumed: &Verdict, class: Class, all: Vec<Check>) -> Verdict {
     let valid_until = match class {
         Class::Refused(_) => 0,
         Class::Verified | Class::Simulated => assumed.valid_until(),
     };
     let platform = assumed.platform().cloned();
-    Verdict::new(class, checks, platform, valid_until, assumed.age())
+    Verdict::new(class, all, platform, valid_until, assumed.age())
 }

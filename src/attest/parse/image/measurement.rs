@@ -2,9 +2,9 @@
 //!
 //! Version 3 holds the digest of the kernel command line. Version 4, used by dstack 0.6, holds its text.
 
-use crate::bench::{one_of, printable};
-use crate::event_log::{self, extend};
-use crate::policy::Measured;
+use crate::parse::event_log::{self, extend};
+use crate::parse::image::Measured;
+use crate::text::{one_of, printable};
 use minicbor::Decoder;
 use sha2::{Digest, Sha384};
 
@@ -18,7 +18,7 @@ const ROOTFS_HASH: &str = "dstack.rootfs_hash=";
 const CMDLINE_SUFFIX: &str = " initrd=initrd";
 
 /// The digests that booting an image measures.
-pub(super) struct Image {
+pub(crate) struct Image {
     cmdline: [u8; 48],
     initrd: [u8; 48],
     kernel: [u8; 48],
@@ -38,7 +38,7 @@ struct Fields<'b> {
 }
 
 impl Image {
-    pub(super) fn decode(cbor: &[u8]) -> Result<Self, String> {
+    pub(crate) fn decode(cbor: &[u8]) -> Result<Self, String> {
         let mut fields = Fields::default();
         let mut decoder = Decoder::new(cbor);
         let read = fields.read(&mut decoder);
@@ -74,7 +74,7 @@ impl Image {
     }
 
     /// The registers of a guest that booted this image, for each MRTD.
-    pub(super) fn measurements(&self) -> Vec<Measured> {
+    pub(crate) fn measurements(&self) -> Vec<Measured> {
         let measured = |mrtd: &[u8; 48]| Measured {
             mrtd: *mrtd,
             rtmr0: None,
@@ -85,7 +85,7 @@ impl Image {
     }
 
     /// Checks that a guest booted this image. The event log only helps to name the field that differs.
-    pub(super) fn check(&self, booted: &Measured, event_log: &str) -> Result<(), String> {
+    pub(crate) fn check(&self, booted: &Measured, event_log: &str) -> Result<(), String> {
         if !self.mrtds.contains(&booted.mrtd) {
             let known = one_of(self.mrtds.iter().map(hex::encode));
             return Err(format!("its tdvf.mrtd gives {known} as MRTD"));

@@ -4,13 +4,6 @@
 //! platforms below that level are `OutOfDate`. Every date here comes from Intel's signed collateral, never from the
 //! moment at which a verifier first saw it. So a restart changes no deadline.
 
-use crate::anchor::Anchors;
-use crate::bench::Bench;
-use crate::endorsements::Endorsements;
-use crate::platform;
-use crate::policy::Policy;
-use crate::verdict::{PlatformFault, Reason};
-
 const DAY_S: u64 = 86_400;
 /// From a TCB level's date until it becomes standard. Level 2025-08-13 became standard on 2026-08-13.
 const ENFORCEMENT_DELAY_S: u64 = 365 * DAY_S;
@@ -31,7 +24,7 @@ pub(crate) struct Outdated {
 
 impl Outdated {
     /// When standard collateral demotes the level.
-    fn demoted_at(self) -> Option<u64> {
+    pub(crate) fn demoted_at(self) -> Option<u64> {
         let next = |date: &u64| date.saturating_sub(self.date) <= RECOVERY_INTERVAL_MAX_S;
         let successor = self.successor.filter(next)?;
         Some(successor.saturating_add(ENFORCEMENT_DELAY_S))
@@ -49,63 +42,6 @@ impl Outdated {
 /// The last second at which every outdated component is within its grace period. `None` if nothing is outdated.
 pub(crate) fn grace_end(outdated: &[Outdated], grace_s: u64) -> Option<u64> {
     outdated.iter().map(|level| level.grace_end(grace_s)).min()
-}
-
-/// What one set of collateral says about a platform.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Assessment {
-    /// Intel's TCB status, or the reason why the platform has none.
-    pub status: String,
-    /// The advisories that apply to the platform.
-    pub advisories: Vec<String>,
-    /// Whether the platform is out of date under this collateral, or the policy rejects its status or an advisory.
-    pub demoted: bool,
-    /// When standard collateral demotes the platform, by Intel's usual schedule. Unix seconds.
-    pub demoted_at: Option<u64>,
-    /// The end of the grace period, if the policy gives this platform one. Unix seconds; it may be in the past.
-    pub grace_until: Option<u64>,
-}
-
-/// Assesses a quote's platform under standard or early collateral. Fails if the quote or the collateral does not verify.
-pub fn assess(
-    quote: &[u8],
-    collateral: &Endorsements,
-    policy: &Policy,
-    anchors: &Anchors,
-    now: u64,
-) -> Result<Assessment, Reason> {
-    let mut bench = Bench::default();
-    let standing = platform::framing(&mut bench, quote).map(|parsed| {
-        let collateral = Some(collateral);
-        platform::judge(&mut bench, quote, &parsed, collateral, policy, anchors, now)
-    });
-    let verified = standing.and_then(|standing| Some((standing.platform?, standing.tcb?)));
-    match (verified, bench.reason) {
-        (Some((platform, tcb)), _) => Ok(Assessment {
-            status: platform.tcb_status,
-            advisories: platform.advisories,
-            demoted: !tcb.allowed || !tcb.outdated.is_empty(),
-            demoted_at: tcb.outdated.iter().filter_map(|it| it.demoted_at()).min(),
-            grace_until: grace_end(&tcb.outdated, policy.out_of_date_grace_s)
-                .filter(|_| tcb.allowed && policy.out_of_date_grace_s > 0),
-        }),
-        // The collateral verified, and revokes the platform or has no level for it.
-        (
-            None,
-            Some(Reason::Platform {
-                what: PlatformFault::Tcb,
-                found,
-            }),
-        ) => Ok(Assessment {
-            status: found,
-            advisories: Vec::new(),
-            demoted: true,
-            demoted_at: None,
-            grace_until: None,
-        }),
-        (None, reason) => Err(reason.unwrap_or(Reason::UnknownRoot)),
-    }
 }
 
 #[cfg(test)]

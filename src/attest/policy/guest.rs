@@ -1,38 +1,36 @@
-//! What runs in the guest: the event log against the registers, and the identity that it proves against our lists.
+//! Checks the event log against the registers, and the identity that it proves against the policy.
 //!
-//! Rule: identity counts as far as the log replays to the quote's RTMR3; a list that is empty allows nothing.
+//! The identity is proven only if the log replays to the quote's RTMR3. An empty allow list allows nothing.
 
-use crate::bench::{Bench, Ground, Line, one_of, printable};
-use crate::config_id::{self, Launch};
-use crate::dcap::Td;
-use crate::event_log::{self, Identity, Register, Rtmr3};
-use crate::image::Pinned;
-use crate::policy::Policy;
-use crate::verdict::{Evidence, Expected};
+use crate::checks::{Checklist, Line, Trust};
+use crate::parse::Evidence;
+use crate::parse::event_log::{self, Identity, Register, Rtmr3};
+use crate::platform::Report;
+use crate::policy::config_id::{self, Launch};
+use crate::policy::image::Pinned;
+use crate::policy::{Expected, Policy};
+use crate::text::{one_of, printable};
 use sha2::{Digest, Sha256};
 
 const PART: &str = "guest";
-/// Longest compose text.
-pub(crate) const COMPOSE_MAX: usize = 1024 * 1024;
-
-/// What the guest is, and on what ground.
+/// The guest's identity, and whether it is proven.
 pub(crate) struct Guest {
-    pub(crate) ground: Ground,
+    pub(crate) trust: Trust,
     pub(crate) identity: Identity,
 }
 
-/// `None` if the log names nobody.
-pub(crate) fn judge(
-    bench: &mut Bench,
-    ground: Ground,
-    td: &Td,
+/// Returns `None` if the event log yields no identity.
+pub(crate) fn verify(
+    checks: &mut Checklist,
+    trust: Trust,
+    td: &Report,
     pinned: Pinned,
     evidence: &Evidence<'_>,
     expected: &Expected,
     policy: &Policy,
 ) -> Option<Guest> {
-    let identity = log(bench, ground, td, pinned, evidence.event_log);
-    let Some((ground, identity, rtmr3)) = identity else {
+    let identity = log(checks, trust, td, pinned, evidence.event_log);
+    let Some((trust, identity, rtmr3)) = identity else {
         for name in [
             "compose text",
             "compose hash",
@@ -41,11 +39,11 @@ pub(crate) fn judge(
             "instance id",
             "key provider",
         ] {
-            bench.unreached(Line::new(PART, name, "as in the event log", "unknown"));
+            checks.unreached(Line::new(PART, name, "as in the event log", "unknown"));
         }
         return None;
     };
-    compose(bench, ground, &identity, evidence, policy);
+    compose(checks, trust, &identity, evidence, policy);
     let stated = evidence.statement.map(|s| s.binding.instance_id);
     let expected_instance = stated.or(expected.instance_id);
     let launch = Launch {
@@ -53,13 +51,13 @@ pub(crate) fn judge(
         events: rtmr3.system_events(),
         expected_instance,
     };
-    config_id::judge(bench, ground, &td.mr_config_id, &launch, policy);
+    config_id::verify(checks, trust, &td.mr_config_id, &launch, policy);
 
     let app = hex::encode(identity.app_id);
     let allowed = policy.app_ids.contains(&identity.app_id);
     let list = one_of(policy.app_ids.iter().map(hex::encode));
-    bench.judge(ground, Line::new(PART, "app id", list, app), allowed);
-    instance(bench, ground, &identity, expected_instance);
+    checks.record(trust, Line::new(PART, "app id", list, app), allowed);
+    instance(checks, trust, &identity, expected_instance);
 
     let list = policy.key_providers.iter().map(|name| printable(name));
     let line = Line::new(
@@ -69,23 +67,23 @@ pub(crate) fn judge(
         printable(&identity.key_provider),
     );
     let allowed = policy.key_providers.contains(&identity.key_provider);
-    bench.judge(ground, line, allowed);
-    Some(Guest { ground, identity })
+    checks.record(trust, line, allowed);
+    Some(Guest { trust, identity })
 }
 
 fn log(
-    bench: &mut Bench,
-    ground: Ground,
-    td: &Td,
+    checks: &mut Checklist,
+    trust: Trust,
+    td: &Report,
     pinned: Pinned,
     json: &str,
-) -> Option<(Ground, Identity, Rtmr3)> {
+) -> Option<(Trust, Identity, Rtmr3)> {
     let expected = "correct digests, and each identity event once before system-ready";
     let replay = match event_log::replay(json) {
         Ok(replay) => replay,
         Err(refused) => {
             let line = Line::new(PART, "event log", expected, refused.to_string());
-            bench.judge_as(Ground::Proven, line, false, refused.into());
+            checks.record_as(Trust::Proven, line, false, refused.into());
             return None;
         }
     };
@@ -96,16 +94,16 @@ fn log(
         hex::encode(rtmr3),
         hex::encode(replay.rtmr3.digest),
     );
-    let replays = bench.equal(ground, line);
+    let replays = checks.equal(trust, line);
     let [boot0, boot1, boot2] = &replay.boot;
     for (name, register, logged, pinned) in [
         ("RTMR0", rtmr0, boot0, pinned.rtmr0),
         ("RTMR1", rtmr1, boot1, pinned.image),
         ("RTMR2", rtmr2, boot2, pinned.image),
     ] {
-        boot(bench, ground, name, register, logged, pinned);
+        boot(checks, trust, name, register, logged, pinned);
     }
-    let ground = ground.and(replays);
+    let trust = trust.and(replays);
     let identity = replay.rtmr3.identity();
     let found = match &identity {
         Ok(_) => format!("{} runtime events", replay.rtmr3.events.len()),
@@ -114,20 +112,20 @@ fn log(
     let line = Line::new(PART, "event log", expected, found);
     match identity {
         Ok(identity) => {
-            bench.judge(ground, line, true);
-            Some((ground, identity, replay.rtmr3))
+            checks.record(trust, line, true);
+            Some((trust, identity, replay.rtmr3))
         }
         Err(refused) => {
-            bench.judge_as(Ground::Proven, line, false, refused.into());
+            checks.record_as(Trust::Proven, line, false, refused.into());
             None
         }
     }
 }
 
-/// A register of firmware and kernel. A log without its events says nothing: then its value has to be known otherwise.
+/// Checks a boot register. If the log has no events for it, the policy must pin its value.
 fn boot(
-    bench: &mut Bench,
-    ground: Ground,
+    checks: &mut Checklist,
+    trust: Trust,
     name: &'static str,
     register: &[u8; 48],
     logged: &Register,
@@ -138,27 +136,27 @@ fn boot(
         let found = "no events for this register in the log";
         if pinned {
             let found = format!("{found}; the policy pins its value");
-            bench.open(Line::new(PART, name, wanted, found));
+            checks.unset(Line::new(PART, name, wanted, found));
         } else {
             let found = format!("{found}, and the policy does not pin its value");
-            bench.judge(ground, Line::new(PART, name, wanted, found), false);
+            checks.record(trust, Line::new(PART, name, wanted, found), false);
         }
         return;
     }
     let line = Line::new(PART, name, wanted, hex::encode(logged.digest));
-    bench.equal(ground, line);
+    checks.equal(trust, line);
 }
 
 fn compose(
-    bench: &mut Bench,
-    ground: Ground,
+    checks: &mut Checklist,
+    trust: Trust,
     identity: &Identity,
     evidence: &Evidence<'_>,
     policy: &Policy,
 ) {
     let measured = hex::encode(identity.compose_hash);
     match evidence.compose {
-        None => bench.open(Line::new(
+        None => checks.unset(Line::new(
             PART,
             "compose text",
             &measured,
@@ -166,25 +164,25 @@ fn compose(
         )),
         Some(text) => {
             let found = hex::encode(Sha256::digest(text));
-            bench.equal(ground, Line::new(PART, "compose text", &measured, found));
+            checks.equal(trust, Line::new(PART, "compose text", &measured, found));
         }
     }
     let allowed = policy.compose_hashes.contains(&identity.compose_hash);
     let list = one_of(policy.compose_hashes.iter().map(hex::encode));
     let line = Line::new(PART, "compose hash", list, measured);
-    bench.judge(ground, line, allowed);
+    checks.record(trust, line, allowed);
 }
 
-/// The instance that runs, against the one of the statement and the one that was enrolled.
-fn instance(bench: &mut Bench, ground: Ground, identity: &Identity, expected: Option<[u8; 20]>) {
+/// Compares the running instance with the stated one, or else with the enrolled one.
+fn instance(checks: &mut Checklist, trust: Trust, identity: &Identity, expected: Option<[u8; 20]>) {
     let found = identity
         .instance_id
         .map_or_else(|| "none".to_owned(), hex::encode);
     match expected {
-        None => bench.open(Line::new(PART, "instance id", "nothing", found)),
+        None => checks.unset(Line::new(PART, "instance id", "nothing", found)),
         Some(wanted) => {
             let line = Line::new(PART, "instance id", hex::encode(wanted), found);
-            bench.equal(ground, line);
+            checks.equal(trust, line);
         }
     }
 }

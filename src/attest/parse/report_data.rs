@@ -2,7 +2,7 @@
 
 use sha2::{Digest, Sha256};
 
-/// Everything that must belong together: who the wallet is, where it registers, and the keys of this boot.
+/// The values that a quote binds together: the wallet, where it registers, and the keys of this boot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Binding {
     /// Chain that holds the contract.
@@ -21,7 +21,7 @@ pub struct Binding {
     pub tls_spki: [u8; 32],
 }
 
-/// What makes a quote fresh. One kind is never the other: a quote made for a registration answers no challenge.
+/// Proves freshness. The kinds are domain-separated, so a registration's quote cannot answer a challenge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Nonce {
     /// A recent block, for registration.

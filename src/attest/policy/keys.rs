@@ -1,21 +1,21 @@
-//! Who vouches for the wallet: the key chain of the evidence against its statement and the KMS root of the policy.
+//! Checks the wallet's key chain against the statement and the policy's KMS root.
 //!
-//! Rule: purpose and app are what statement and event log prove, not what the chain says; a chain without a root to end at
+//! The purpose and the app come from the statement and the event log, not from the chain. Without a KMS root, the check
 //! is shown as not configured.
 
-use crate::bench::{Bench, Ground, Line, printable};
-use crate::guest::Guest;
-use crate::keychain;
+use crate::checks::{Checklist, Line, Trust};
+use crate::parse::report_data::Binding;
+use crate::parse::{Evidence, KeyChain, keychain};
 use crate::policy::Policy;
-use crate::report_data::Binding;
-use crate::verdict::{Evidence, KeyChain};
+use crate::policy::guest::Guest;
+use crate::text::printable;
 
 const PART: &str = "keys";
 
-/// `bound` is the ground that the statement stands on, `guest` what the event log proves.
-pub(crate) fn judge(
-    bench: &mut Bench,
-    bound: Ground,
+/// `bound` says whether the statement is proven. `guest` comes from the event log.
+pub(crate) fn verify(
+    checks: &mut Checklist,
+    bound: Trust,
     guest: Option<&Guest>,
     evidence: &Evidence<'_>,
     policy: &Policy,
@@ -27,37 +27,34 @@ pub(crate) fn judge(
         let line =
             |expected: String| Line::new(PART, "key chain", expected, "none in the evidence");
         match root {
-            None => bench.open(line("nothing".to_owned())),
+            None => checks.unset(line("nothing".to_owned())),
             Some(root) => {
-                bench.judge(
-                    Ground::Proven,
-                    line(format!("a chain to KMS root {root}")),
-                    false,
-                );
+                let line = line(format!("a chain to KMS root {root}"));
+                checks.record(Trust::Proven, line, false);
             }
         }
         return;
     };
     match evidence.statement {
-        Some(statement) => wallet(bench, bound, chain, &statement.binding),
+        Some(statement) => wallet(checks, bound, chain, &statement.binding),
         None => {
             let found = printable(&chain.purpose);
-            bench.open(Line::new(PART, "key purpose", "nothing", found));
+            checks.unset(Line::new(PART, "key purpose", "nothing", found));
             let found = wallet_of(chain);
-            bench.open(Line::new(PART, "wallet's key", "nothing", found));
+            checks.unset(Line::new(PART, "wallet's key", "nothing", found));
         }
     }
     match guest {
         None => {
             let expected = root.map_or("nothing".to_owned(), |root| format!("KMS root {root}"));
-            bench.unreached(Line::new(PART, "key chain", expected, "unknown app"));
+            checks.unreached(Line::new(PART, "key chain", expected, "unknown app"));
         }
-        Some(guest) => ends(bench, guest, chain, policy),
+        Some(guest) => kms_root(checks, guest, chain, policy),
     }
 }
 
-/// The purpose that this member's key has to have been asked with, and whether the key is the wallet's.
-fn wallet(bench: &mut Bench, bound: Ground, chain: &KeyChain, binding: &Binding) {
+/// Checks that the key was derived for this member's purpose, and that it is the wallet's.
+fn wallet(checks: &mut Checklist, bound: Trust, chain: &KeyChain, binding: &Binding) {
     let purpose = format!(
         "synod-v1:{}:0x{}:{}",
         binding.chain_id,
@@ -66,10 +63,10 @@ fn wallet(bench: &mut Bench, bound: Ground, chain: &KeyChain, binding: &Binding)
     );
     let found = printable(&chain.purpose);
     let same = chain.purpose == purpose;
-    bench.judge(bound, Line::new(PART, "key purpose", purpose, found), same);
+    checks.record(bound, Line::new(PART, "key purpose", purpose, found), same);
     let expected = format!("0x{}", hex::encode(binding.wallet));
     let line = Line::new(PART, "wallet's key", expected, wallet_of(chain));
-    bench.equal(bound, line);
+    checks.equal(bound, line);
 }
 
 fn wallet_of(chain: &KeyChain) -> String {
@@ -79,7 +76,7 @@ fn wallet_of(chain: &KeyChain) -> String {
     )
 }
 
-fn ends(bench: &mut Bench, guest: &Guest, chain: &KeyChain, policy: &Policy) {
+fn kms_root(checks: &mut Checklist, guest: &Guest, chain: &KeyChain, policy: &Policy) {
     let KeyChain {
         purpose,
         derived_public,
@@ -93,21 +90,22 @@ fn ends(bench: &mut Bench, guest: &Guest, chain: &KeyChain, policy: &Policy) {
         Err(refused) => refused.to_string(),
     };
     let Some(root) = policy.kms_root else {
-        bench.open(Line::new(PART, "key chain", "nothing", found));
+        checks.unset(Line::new(PART, "key chain", "nothing", found));
         return;
     };
     let holds = end == Ok(root);
     let expected = format!("KMS root 0x{}", hex::encode(root));
     let line = Line::new(PART, "key chain", expected, found);
-    bench.judge(guest.ground, line, holds);
+    checks.record(guest.trust, line, holds);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::event_log::Identity;
-    use crate::report_data::Nonce;
-    use crate::verdict::{Outcome, Reason, Statement};
+    use crate::checks::{Outcome, Reason};
+    use crate::parse::Statement;
+    use crate::parse::event_log::Identity;
+    use crate::parse::report_data::Nonce;
     use k256::ecdsa::SigningKey;
     use sha3::{Digest as _, Keccak256};
 
@@ -134,7 +132,7 @@ mod tests {
         policy: Policy,
     }
 
-    fn check(change: impl FnOnce(&mut Case)) -> Bench {
+    fn check(change: impl FnOnce(&mut Case)) -> Checklist {
         let (kms, app, wallet) = (key(1), key(2), key(3));
         let app_id = [0x22; 20];
         let contract = "11".repeat(20);
@@ -167,7 +165,7 @@ mod tests {
         };
         change(&mut case);
         let guest = Guest {
-            ground: Ground::Proven,
+            trust: Trust::Proven,
             identity: Identity {
                 app_id: case.app_id,
                 compose_hash: [0; 32],
@@ -183,18 +181,18 @@ mod tests {
             statement: Some(&case.statement),
             key_chain: case.chain.as_ref(),
         };
-        let mut bench = Bench::default();
-        let ground = Ground::Proven;
-        judge(&mut bench, ground, Some(&guest), &evidence, &case.policy);
-        bench
+        let mut checks = Checklist::default();
+        let trust = Trust::Proven;
+        verify(&mut checks, trust, Some(&guest), &evidence, &case.policy);
+        checks
     }
 
     #[test]
     fn a_chain_for_this_member_that_ends_at_the_root_passes() {
-        let bench = check(|_| ());
-        assert_eq!(bench.reason, None);
+        let checks = check(|_| ());
+        assert_eq!(checks.reason, None);
         let passed = |check: &crate::Check| check.outcome == Outcome::Passed;
-        assert!(bench.checks.len() == 3 && bench.checks.iter().all(passed));
+        assert!(checks.list.len() == 3 && checks.list.iter().all(passed));
     }
 
     #[test]
@@ -219,9 +217,9 @@ mod tests {
 
     #[test]
     fn without_a_root_it_is_shown_where_the_chain_ends() {
-        let bench = check(|case| case.policy.kms_root = None);
-        let line = bench.checks.iter().find(|check| check.name == "key chain");
+        let checks = check(|case| case.policy.kms_root = None);
+        let line = checks.list.iter().find(|check| check.name == "key chain");
         assert_eq!(line.unwrap().outcome, Outcome::NotConfigured);
-        assert_eq!(bench.reason, None);
+        assert_eq!(checks.reason, None);
     }
 }

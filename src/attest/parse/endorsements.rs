@@ -1,10 +1,9 @@
-//! The hardware maker's word about one family of processors (RFC 9334: endorsements; Intel: collateral).
+//! Intel's signed collateral for one processor family, which RFC 9334 calls endorsements.
 //!
-//! Rule: the two signed JSON texts stay as they were signed, to the byte; nothing in here is believed before a root's
-//! signature over it was checked. The JSON form is that of dcap-qvl's `QuoteCollateralV3`. A PCK chain in it is dropped:
-//! it would replace the chain in the quote.
+//! The two signed JSON texts are kept byte for byte, and are untrusted until verified under a trust root. The format is
+//! dcap-qvl's `QuoteCollateralV3`. A PCK chain in it is dropped, because it would replace the quote's.
 
-use crate::bench::printable;
+use crate::text::printable;
 use serde::{Deserialize, Serialize};
 
 /// Longest JSON form.
@@ -33,7 +32,7 @@ pub struct Endorsements {
     pub qe_identity_signature: String,
 }
 
-/// Which processors a collateral is about; caches are kept by it.
+/// The processors that collateral applies to. Caches use it as their key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PlatformId {
     /// Family of the processor.
@@ -51,7 +50,7 @@ pub enum PckCa {
     Processor,
 }
 
-/// Why a text is no collateral.
+/// Why collateral was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EndorsementsRefused {
     /// Too long.

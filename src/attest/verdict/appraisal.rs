@@ -1,4 +1,4 @@
-//! The one way from evidence to a verdict.
+//! The only path from evidence to an admitting verdict.
 //!
 //! | part | names of its checks |
 //! |---|---|
@@ -9,69 +9,48 @@
 //! | `guest` | RTMR3, RTMR0, RTMR1, RTMR2, event log, compose text, compose hash, MRCONFIGID, app id, instance id, key provider |
 //! | `keys` | key purpose, wallet's key, key chain |
 //!
-//! Rule: sizes first, then the parts in this order; the first failure is the reason, and what can be compared after it is
-//! compared all the same. Evidence whose age nobody knows is refused, unless the policy waives its age, and of its verdict
-//! nobody can say how long it counts. Only the class of the anchor tells `Verified` from `Simulated`, here and nowhere else.
+//! Sizes are checked first, then the parts in this order. The first failure is the reason, and later checks still run
+//! where they can. Evidence of unknown age is refused unless the policy waives its age, and then its verdict has no
+//! lifetime. The trust root's class separates `Verified` from `Simulated`, here and nowhere else.
 
-use crate::anchor::{AnchorClass, Anchors};
-use crate::bench::{Bench, Ground, Line};
-use crate::endorsements::Endorsements;
-use crate::event_log::{self, LOG_MAX};
-use crate::guest::COMPOSE_MAX;
-use crate::image::VM_CONFIG_MAX;
-use crate::platform::Standing;
-use crate::policy::{Measured, Own, Policy};
-use crate::quote::{self, QUOTE_MAX};
-use crate::verdict::{Age, Class, Evidence, Expected, Reason, Verdict};
-use crate::{binding, guest, image, keys, platform, tcb};
-use sha2::{Digest, Sha256};
+use crate::checks::{Checklist, Line, Reason, Trust};
+use crate::parse::endorsements::Endorsements;
+use crate::parse::event_log::LOG_MAX;
+use crate::parse::quote::QUOTE_MAX;
+use crate::parse::{COMPOSE_MAX, Evidence, VM_CONFIG_MAX};
+use crate::platform::{RootClass, TrustRoots, Verifier, grace_end};
+use crate::policy::tcb::{PlatformResult, check_platform};
+use crate::policy::{Expected, Policy, binding, guest, image, keys};
+use crate::verdict::{Age, Class, Verdict};
 
-/// Judges evidence at `now` (unix seconds). `endorsements` = `None` is a refusal that names the FMSPC.
+/// Appraises evidence at `now` (Unix seconds). Without `endorsements`, the refusal names the FMSPC.
 pub fn appraise(
     evidence: &Evidence<'_>,
     endorsements: Option<&Endorsements>,
     expected: &Expected,
     policy: &Policy,
-    anchors: &Anchors,
+    roots: &TrustRoots,
     now: u64,
 ) -> Verdict {
-    let mut bench = Bench::default();
-    let quote = if sizes(&mut bench, evidence) {
-        platform::framing(&mut bench, evidence.quote)
-    } else {
-        None
+    let mut checks = Checklist::default();
+    let fits = sizes(&mut checks, evidence);
+    let verifier = fits.then(|| Verifier::parse(&mut checks, evidence.quote));
+    let Some(verifier) = verifier.flatten() else {
+        return conclude(checks, None, expected, policy, now);
     };
-    let Some(quote) = quote else {
-        return conclude(bench, None, expected, policy, now);
-    };
-    platform::published(&mut bench, &quote);
-    let standing = platform::judge(
-        &mut bench,
-        evidence.quote,
-        &quote,
-        endorsements,
-        policy,
-        anchors,
-        now,
-    );
-    let (ground, td) = (standing.ground, &standing.td);
-    let bound = binding::judge(
-        &mut bench,
-        ground,
-        &td.report_data,
-        evidence.statement,
-        expected,
-        policy,
-        now,
-    );
-    let pinned = image::judge(&mut bench, ground, td, evidence, policy);
-    let guest = guest::judge(&mut bench, ground, td, pinned, evidence, expected, policy);
-    keys::judge(&mut bench, bound, guest.as_ref(), evidence, policy);
-    conclude(bench, Some(standing), expected, policy, now)
+    verifier.reject_published(&mut checks);
+    let result = check_platform(&mut checks, &verifier, endorsements, policy, roots, now);
+    let (trust, td) = (result.trust, &result.td);
+    let (data, statement) = (&td.report_data, evidence.statement);
+    let bound = binding::verify(&mut checks, trust, data, statement, expected, policy, now);
+    let pinned = image::verify(&mut checks, trust, td, evidence, policy);
+    let guest = guest::verify(&mut checks, trust, td, pinned, evidence, expected, policy);
+    keys::verify(&mut checks, bound, guest.as_ref(), evidence, policy);
+    conclude(checks, Some(result), expected, policy, now)
 }
 
-/// Nothing that is larger than anything real is looked into.
-fn sizes(bench: &mut Bench, evidence: &Evidence<'_>) -> bool {
+/// Rejects oversized input before it is parsed.
+fn sizes(checks: &mut Checklist, evidence: &Evidence<'_>) -> bool {
     let length = |text: Option<&str>| text.map_or(0, str::len);
     let parts = [
         ("size of the quote", evidence.quote.len(), QUOTE_MAX),
@@ -92,28 +71,28 @@ fn sizes(bench: &mut Bench, evidence: &Evidence<'_>) -> bool {
         if found > max {
             let (expected, found) = (format!("at most {max} bytes"), format!("{found} bytes"));
             let line = Line::new("quote", name, expected, found);
-            fit = bench.judge(Ground::Proven, line, false);
+            fit = checks.record(Trust::Proven, line, false);
         }
     }
     fit
 }
 
 fn conclude(
-    bench: Bench,
-    standing: Option<Standing>,
+    checks: Checklist,
+    result: Option<PlatformResult>,
     expected: &Expected,
     policy: &Policy,
     now: u64,
 ) -> Verdict {
-    let Bench { checks, reason } = bench;
+    let Checklist { list, reason } = checks;
     let (class, platform, tcb) =
-        standing.map_or((None, None, None), |it| (it.class, it.platform, it.tcb));
-    let grace_end = tcb.and_then(|it| tcb::grace_end(&it.outdated, policy.out_of_date_grace_s));
+        result.map_or((None, None, None), |it| (it.class, it.platform, it.tcb));
+    let grace_end = tcb.and_then(|it| grace_end(&it.outdated, policy.out_of_date_grace_s));
     let class = match (reason, class) {
         (Some(reason), _) => Class::Refused(reason),
         (None, None) => Class::Refused(Reason::UnknownRoot),
-        (None, Some(AnchorClass::Hardware)) => Class::Verified,
-        (None, Some(AnchorClass::Simulator)) => Class::Simulated,
+        (None, Some(RootClass::Hardware)) => Class::Verified,
+        (None, Some(RootClass::Simulator)) => Class::Simulated,
     };
     let valid_until = match (&class, &platform, expected.nonce_time) {
         (Class::Refused(_), _, _) | (_, None, _) | (_, _, None) => 0,
@@ -124,49 +103,16 @@ fn conclude(
             .min(now.saturating_add(policy.verdict_lifetime_s))
             .min(time.saturating_add(policy.max_age_s)),
     };
-    let age = match expected.nonce_time {
-        Some(_) => Age::Known,
-        None => Age::Unknown,
-    };
-    Verdict::new(class, checks, platform, valid_until, age)
-}
-
-impl Own {
-    /// What evidence says of itself, believed as it stands: for a node that reads its own. Its log has to replay to its
-    /// quote and its compose text to be the measured one, or it is no description of anything.
-    pub fn of(evidence: &Evidence<'_>) -> Result<Self, Reason> {
-        let quote = quote::parse(evidence.quote)?;
-        let [_, rtmr1, rtmr2, rtmr3] = quote.rtmr;
-        let replayed = event_log::replay_rtmr3(evidence.event_log)?;
-        if replayed.digest != rtmr3 {
-            return Err(Reason::Check("RTMR3"));
-        }
-        let identity = replayed.identity()?;
-        let is_shown = |text: &str| {
-            text.len() <= COMPOSE_MAX
-                && <[u8; 32]>::from(Sha256::digest(text)) == identity.compose_hash
-        };
-        if !evidence.compose.is_none_or(is_shown) {
-            return Err(Reason::Check("compose text"));
-        }
-        Ok(Self {
-            compose_hash: identity.compose_hash,
-            app_id: identity.app_id,
-            key_provider: identity.key_provider,
-            measured: Measured {
-                mrtd: quote.mr_td,
-                rtmr0: None,
-                rtmr1,
-                rtmr2,
-            },
-        })
-    }
+    Verdict::new(class, list, platform, valid_until, Age::of(expected))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::event_log::LogRefused;
+    use crate::parse::event_log::LogRefused;
+    use crate::parse::quote;
+    use crate::policy::Own;
+    use sha2::{Digest, Sha256};
 
     struct Shown {
         quote: Vec<u8>,
@@ -189,7 +135,7 @@ mod tests {
 
     fn shown() -> Shown {
         let file: serde_json::Value =
-            serde_json::from_str(include_str!("testdata/simulated.json")).unwrap();
+            serde_json::from_str(include_str!("../testdata/simulated.json")).unwrap();
         let text = |name: &str| file[name].as_str().unwrap().to_owned();
         Shown {
             quote: hex::decode(text("quote")).unwrap(),
@@ -240,7 +186,14 @@ mod tests {
             let mut evidence = good.evidence();
             change(&mut evidence, long);
             let (expected, policy) = (Expected::default(), Policy::default());
-            let verdict = appraise(&evidence, None, &expected, &policy, &policy.anchors(), 1);
+            let verdict = appraise(
+                &evidence,
+                None,
+                &expected,
+                &policy,
+                &policy.trust_roots(),
+                1,
+            );
             let refused =
                 matches!(verdict.class(), Class::Refused(Reason::Check(found)) if *found == name);
             assert!(refused, "{name}: {verdict}");
@@ -256,12 +209,12 @@ mod tests {
             insecure_simulator_root: Some(root),
             ..Policy::default()
         };
-        let (expected, anchors) = (Expected::default(), policy.anchors());
-        let verdict = appraise(&good.evidence(), None, &expected, &policy, &anchors, 1);
+        let (expected, roots) = (Expected::default(), policy.trust_roots());
+        let verdict = appraise(&good.evidence(), None, &expected, &policy, &roots, 1);
         let named = matches!(verdict.class(), Class::Refused(Reason::NoEndorsements { fmspc, .. })
             if fmspc.starts_with("ff5349"));
         assert!(named, "{verdict}");
-        let production = Anchors::production();
+        let production = TrustRoots::production();
         let verdict = appraise(&good.evidence(), None, &expected, &policy, &production, 1);
         let refused = &Class::Refused(Reason::SimulatorNotAllowed);
         assert_eq!(verdict.class(), refused);

@@ -1,20 +1,22 @@
 //! Parser of TDX quotes, versions 4 and 5: bytes to fields, with strict framing.
 //!
-//! Rule: a byte that carries no claim has its one allowed value; free are only the number of zeros at the end and the kind
-//! of line ends in the certificates, so no single flipped bit gives the same quote. It checks no signature.
+//! A byte that carries no claim has one allowed value. Only the zero padding and the certificates' line endings may
+//! vary, so flipping one bit never yields the same quote. No signature is checked here.
 //!
 //! ```text
 //! v4   header 48 ‖ body 584 ‖ signature data
 //! v5   header 48 ‖ body type (2) ‖ its length (4) ‖ body 584 (TD 1.0), 648 (TD 1.5) or 885 (TD 1.5 ex) ‖ signature data
 //! ```
 
-use crate::dcap;
-use crate::endorsements::PlatformId;
+use crate::parse::endorsements::{PckCa, PlatformId};
+use crate::text::printable;
+use dcap_qvl::config::{self, Config, ParsedCert, X509Codec};
+use dcap_qvl::configs::RingConfig;
 use pem_rfc7468::LineEnding;
 use sha2::{Digest, Sha256};
 use std::fmt;
 
-/// Largest quote that is looked at; real ones have some 5 KB.
+/// The size limit. Real quotes have about 5 KB.
 pub const QUOTE_MAX: usize = 16 * 1024;
 /// Zero bytes that may follow a quote (the buffer of the quoting service).
 const PADDING_MAX: usize = 4 * 1024;
@@ -84,7 +86,7 @@ pub enum BodyType {
 }
 
 impl Quote {
-    /// Whether the host may look into the guest.
+    /// Whether the host can debug the guest.
     pub fn is_debug(&self) -> bool {
         let [first, ..] = self.td_attributes;
         first & 1 != 0
@@ -97,10 +99,10 @@ impl Quote {
     }
 }
 
-/// Why bytes are no quote that we read.
+/// Why a quote is malformed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QuoteRefused {
-    /// Larger than anything real.
+    /// It exceeds the size limit.
     #[error("the quote has {found} bytes; the limit is {QUOTE_MAX}")]
     TooLarge {
         /// Its length.
@@ -123,7 +125,7 @@ pub enum QuoteRefused {
         field: &'static str,
         /// The value.
         expected: String,
-        /// What is there.
+        /// The value found.
         found: String,
     },
     /// The PCK certificate does not say which platform it is for.
@@ -131,13 +133,13 @@ pub enum QuoteRefused {
         "the quote's PCK certificate needs an FMSPC and a Platform or Processor CA as issuer: {found}"
     )]
     Pck {
-        /// What is there.
+        /// The value found.
         found: String,
     },
     /// The certificates are not written in the one way we accept.
     #[error("the quote must hold 3 PEM certificates in canonical form, but holds {found}")]
     Certificates {
-        /// What is there.
+        /// The value found.
         found: String,
     },
 }
@@ -173,10 +175,10 @@ pub fn parse(bytes: &[u8]) -> Result<Quote, QuoteRefused> {
     Ok(quote)
 }
 
-/// For which processors the quote's PCK certificate was issued: what collateral is asked for by. Nothing is verified.
+/// The platform of the quote's PCK certificate, by which collateral is requested. Nothing is verified.
 pub fn platform_id(bytes: &[u8]) -> Result<PlatformId, QuoteRefused> {
     let [leaf, _, _] = &parse(bytes)?.certificates;
-    dcap::platform_id(leaf).map_err(|found| QuoteRefused::Pck { found })
+    pck_platform(leaf).map_err(|found| QuoteRefused::Pck { found })
 }
 
 /// The same quote with zeros for the report data; `None` if it ends before.
@@ -399,15 +401,30 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// The platform that a PCK certificate (DER) was issued for.
+pub(crate) fn pck_platform(leaf: &[u8]) -> Result<PlatformId, String> {
+    let refused = |error: &dyn std::fmt::Display| printable(&format!("{error:#}"));
+    let certificate =
+        <RingConfig as Config>::X509::from_der(leaf).map_err(|error| refused(&error))?;
+    let ca = match certificate.pck_ca() {
+        Some(config::PckCa::Platform) => PckCa::Platform,
+        Some(config::PckCa::Processor) => PckCa::Processor,
+        None => return Err("an issuer that is neither Platform nor Processor CA".to_owned()),
+    };
+    let fmspc = dcap_qvl::intel::parse_pck_extension_with::<RingConfig>(leaf)
+        .map_err(|error| refused(&error))?
+        .fmspc;
+    Ok(PlatformId { fmspc, ca })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::endorsements::PckCa;
 
     /// A simulator's quote, version 4. Signatures are not looked at here.
     fn v4() -> Vec<u8> {
         let file: serde_json::Value =
-            serde_json::from_str(include_str!("testdata/simulated.json")).unwrap();
+            serde_json::from_str(include_str!("../testdata/simulated.json")).unwrap();
         hex::decode(file["quote"].as_str().unwrap()).unwrap()
     }
 

@@ -1,8 +1,8 @@
 //! The event log of a dstack guest: replay of the registers and the identity that RTMR3 proves.
 //!
-//! Rules: digests of RTMR3 are recomputed from name and payload, never believed (of the other registers a log says digests
-//! only: they prove no more than that the register was made of them); identity is read from the very list that was replayed, only before `system-ready` (what follows was written by the application), each name exactly once.
-//! It does not know the quote: the caller compares the digest with the register.
+//! RTMR3's digests are recomputed from name and payload. Other registers have only digests, which prove no content.
+//! Identity comes from the replayed events before `system-ready`, because the application writes the later ones. Each
+//! identity event must occur exactly once. The caller compares the replayed digest with the quote's register.
 
 use serde::Deserialize;
 use sha2::{Digest, Sha384};
@@ -62,11 +62,11 @@ pub struct Identity {
     pub compose_hash: [u8; 32],
     /// The instance; `None` if the compose text asks for none.
     pub instance_id: Option<[u8; 20]>,
-    /// JSON `{"name","id"}`: who keeps the keys.
+    /// The key provider, as JSON `{"name","id"}`.
     pub key_provider: String,
 }
 
-/// Why a log proves nothing.
+/// Why an event log was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LogRefused {
     /// Too long, or no JSON array of events.
@@ -74,23 +74,23 @@ pub enum LogRefused {
         "the event log must be a JSON array of at most {EVENTS_MAX} events and {LOG_MAX} bytes: {found}"
     )]
     Shape {
-        /// What is there.
+        /// The value found.
         found: String,
     },
     /// One event breaks a rule.
     #[error("event {index} is invalid: expected {expected}, found {found}")]
     Event {
-        /// Its place in the log.
+        /// Its index in the log.
         index: usize,
         /// The rule.
         expected: &'static str,
-        /// What is there.
+        /// The value found.
         found: String,
     },
     /// A given digest is not the one of name and payload.
     #[error("event {index} ({name:?}) has the wrong digest: expected {expected}, found {found}")]
     Digest {
-        /// Its place in the log.
+        /// Its index in the log.
         index: usize,
         /// Its name.
         name: String,
@@ -175,15 +175,17 @@ pub fn replay(json: &str) -> Result<Replay, LogRefused> {
             .and_then(|imr| boot.get_mut(imr));
         match (register, line.imr) {
             (Some(register), _) => {
-                register.digest = extend(&register.digest, &given(index, line)?);
+                register.digest = extend(&register.digest, &boot_digest(index, line)?);
                 register.events += 1;
             }
             (None, 3) => {
-                let (digest, event) = runtime(index, line)?;
+                let (digest, event) = runtime_event(index, line)?;
                 rtmr3.digest = extend(&rtmr3.digest, &digest);
                 rtmr3.events.push(event);
             }
-            (None, other) => return Err(rule(index, "a register from 0 to 3", &other.to_string())),
+            (None, other) => {
+                return Err(invalid(index, "a register from 0 to 3", &other.to_string()));
+            }
         }
     }
     Ok(Replay { boot, rtmr3 })
@@ -192,7 +194,7 @@ pub fn replay(json: &str) -> Result<Replay, LogRefused> {
 /// The first digest that a log claims for a register. It is unverified: use it only to explain a failure.
 pub(crate) fn first_digest(json: &str, register: u32) -> Option<[u8; 48]> {
     let lines: Vec<Line> = serde_json::from_str(json).ok()?;
-    given(0, lines.iter().find(|line| line.imr == register)?).ok()
+    boot_digest(0, lines.iter().find(|line| line.imr == register)?).ok()
 }
 
 /// MR ← SHA-384(MR ‖ digest)
@@ -204,12 +206,12 @@ pub(crate) fn extend(register: &[u8; 48], digest: &[u8; 48]) -> [u8; 48] {
 }
 
 /// The digest of a line of registers 0 to 2. Some tools pad shorter ones with zeros; real logs have 48 bytes.
-fn given(index: usize, line: &Line) -> Result<[u8; 48], LogRefused> {
+fn boot_digest(index: usize, line: &Line) -> Result<[u8; 48], LogRefused> {
     lower_hex(&line.digest)
         .and_then(|digest| digest.try_into().ok())
         .ok_or_else(|| {
             let expected = "48 bytes of lower-case hex as digest";
-            rule(index, expected, &line.digest)
+            invalid(index, expected, &line.digest)
         })
 }
 
@@ -222,23 +224,23 @@ impl Rtmr3 {
 
     /// The image hash that the KMS returned with the keys, if the guest logged exactly one.
     pub(crate) fn os_image_hash(&self) -> Option<[u8; 32]> {
-        let payload = the(self.system_events(), "os-image-hash").ok()?;
+        let payload = only_event(self.system_events(), "os-image-hash").ok()?;
         payload.try_into().ok()
     }
 
     /// The identity of the guest, if the log is complete and unambiguous.
     pub fn identity(&self) -> Result<Identity, LogRefused> {
-        the(&self.events, "system-ready")?;
+        only_event(&self.events, "system-ready")?;
         let system = self.system_events();
-        let instance_id = match the(system, "instance-id")? {
+        let instance_id = match only_event(system, "instance-id")? {
             [] => None,
             id => Some(sized("instance-id", id)?),
         };
         Ok(Identity {
-            app_id: sized("app-id", the(system, "app-id")?)?,
-            compose_hash: sized("compose-hash", the(system, "compose-hash")?)?,
+            app_id: sized("app-id", only_event(system, "app-id")?)?,
+            compose_hash: sized("compose-hash", only_event(system, "compose-hash")?)?,
             instance_id,
-            key_provider: String::from_utf8(the(system, "key-provider")?.to_vec()).map_err(
+            key_provider: String::from_utf8(only_event(system, "key-provider")?.to_vec()).map_err(
                 |_| LogRefused::Text {
                     name: "key-provider",
                 },
@@ -248,7 +250,7 @@ impl Rtmr3 {
 }
 
 /// The payload of the one event of this name.
-fn the<'a>(system: &'a [Event], name: &'static str) -> Result<&'a [u8], LogRefused> {
+fn only_event<'a>(system: &'a [Event], name: &'static str) -> Result<&'a [u8], LogRefused> {
     let mut found = system.iter().filter(|event| event.name == name);
     match (found.next(), found.count()) {
         (Some(event), 0) => Ok(&event.payload),
@@ -268,20 +270,20 @@ fn sized<const N: usize>(name: &'static str, payload: &[u8]) -> Result<[u8; N], 
 }
 
 /// The recomputed digest of a line of register 3, and the event in it.
-fn runtime(index: usize, line: &Line) -> Result<([u8; 48], Event), LogRefused> {
+fn runtime_event(index: usize, line: &Line) -> Result<([u8; 48], Event), LogRefused> {
     if line.event_type != RUNTIME_EVENT {
-        return Err(rule(
+        return Err(invalid(
             index,
             "event type 134217729 in register 3",
             &line.event_type.to_string(),
         ));
     }
-    // version 1 writes name and payload behind each other with a colon between: a colon in a name is ambiguous
+    // Version 1 joins name and payload with a colon, so a colon in a name is ambiguous.
     if line.event.len() > NAME_MAX
         || line.event.contains(':')
         || line.event.chars().any(char::is_control)
     {
-        return Err(rule(
+        return Err(invalid(
             index,
             "a name without colon and control characters, of at most 128 bytes",
             &line.event,
@@ -290,7 +292,7 @@ fn runtime(index: usize, line: &Line) -> Result<([u8; 48], Event), LogRefused> {
     let payload = lower_hex(&line.event_payload)
         .filter(|payload| payload.len() <= PAYLOAD_MAX)
         .ok_or_else(|| {
-            rule(
+            invalid(
                 index,
                 "at most 64 KiB of lower-case hex as payload",
                 &line.event_payload,
@@ -305,7 +307,7 @@ fn runtime(index: usize, line: &Line) -> Result<([u8; 48], Event), LogRefused> {
                 .as_ref()
                 .is_some_and(|given| *given != hex::encode(&canonical))
             {
-                return Err(rule(
+                return Err(invalid(
                     index,
                     "the preimage of name and payload",
                     "another one",
@@ -314,7 +316,7 @@ fn runtime(index: usize, line: &Line) -> Result<([u8; 48], Event), LogRefused> {
             Sha384::digest(&canonical).into()
         }
         other => {
-            return Err(rule(
+            return Err(invalid(
                 index,
                 "event version 1 without or 2 with preimage",
                 &format!("version {other:?}"),
@@ -365,7 +367,7 @@ fn lower_hex(text: &str) -> Option<Vec<u8>> {
     if lower { hex::decode(text).ok() } else { None }
 }
 
-fn rule(index: usize, expected: &'static str, found: &str) -> LogRefused {
+fn invalid(index: usize, expected: &'static str, found: &str) -> LogRefused {
     LogRefused::Event {
         index,
         expected,
