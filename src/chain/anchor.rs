@@ -4,13 +4,11 @@
 //! enough ether for a registration and an election.
 
 use crate::abi::anchor as abi;
-use crate::act::{Sent, sent};
-use crate::convert;
-use crate::error::ChainError;
-use crate::price::{RollupFee, quote};
 use crate::read::Chain;
-use crate::wallet::{Order, Policy, Wallet};
-use alloy::primitives::{B256, Bytes, TxKind};
+use crate::write::price::{RollupFee, quote};
+use crate::write::{Policy, Request, Sent, Wallet, sent};
+use crate::{ChainError, convert};
+use alloy::primitives::{B256, Bytes};
 use alloy::sol_types::{SolCall as _, SolEvent as _};
 use serde_json::json;
 use synod_proof::{Checkpoint, Signature};
@@ -172,17 +170,12 @@ impl AnchorContract {
             signatures: signatures.iter().map(encode_signature).collect(),
         };
         let to = convert::to_address(self.address);
-        let order = Order {
-            function: "anchor",
-            to: TxKind::Call(to),
-            value_wei: 0,
-            input: Bytes::from(call.abi_encode()),
-        };
+        let request = Request::call("anchor", self.address, call.abi_encode());
         // A majority has signed, so an election has fewer than twice as many ballots.
         let ballots = 2 * signatures.len() as u64;
-        self.check_balance(wallet.address(), &order, ballots)
+        self.check_balance(wallet.address(), &request, ballots)
             .await?;
-        let sending = wallet.send_with(self.chain.way(), &order, Policy::Optional, &|_| {});
+        let sending = wallet.send_with(self.chain.network(), &request, Policy::Optional, &|_| {});
         let receipt = sending.await.map_err(|why| match why {
             ChainError::OverBudget { wallet, .. } => AnchorError::BudgetReserved { wallet },
             other => other.into(),
@@ -200,11 +193,11 @@ impl AnchorContract {
     async fn check_balance(
         &self,
         wallet: Address,
-        order: &Order,
+        request: &Request,
         ballots: u64,
     ) -> Result<(), AnchorError> {
         let (anchor, prices, balance_wei) = tokio::try_join!(
-            quote(self.chain.way(), wallet, order, RollupFee::Ask),
+            quote(self.chain.network(), wallet, request, RollupFee::Ask),
             self.chain.prices(ballots),
             self.chain.balance_wei(wallet),
         )?;
@@ -253,13 +246,8 @@ fn encode_signature(signed: &Signature) -> abi::Signature {
 /// Deploys an anchor contract for the membership contract of `chain`. Any account may do so.
 #[cfg(feature = "operator")]
 pub async fn deploy(chain: &Chain, wallet: &Wallet) -> Result<Address, ChainError> {
-    let receipt = wallet.send(chain.way(), &deployment(chain)).await?;
-    let address = receipt.contract_address.map(convert::address);
-    address.ok_or_else(|| {
-        let tx = receipt.transaction_hash;
-        let why = format!("the receipt of {tx} has no contract address");
-        chain.nonsense("eth_getTransactionReceipt", why)
-    })
+    let receipt = wallet.send(chain.network(), &deployment(chain)).await?;
+    receipt.deployed(chain.rpc())
 }
 
 /// The data of the transaction that [`deploy`] sends, in hex, for a cold wallet.
@@ -269,14 +257,14 @@ pub fn unsigned_deployment(chain: &Chain) -> String {
 }
 
 #[cfg(feature = "operator")]
-pub(crate) fn deployment(chain: &Chain) -> Order {
+pub(crate) fn deployment(chain: &Chain) -> Request {
     use alloy::sol_types::SolConstructor as _;
     let arguments = abi::constructorCall {
         membership_: convert::to_address(chain.contract()),
     };
-    Order {
+    Request {
         function: "deploy",
-        to: TxKind::Create,
+        to: alloy::primitives::TxKind::Create,
         value_wei: 0,
         input: Bytes::from([abi::BYTECODE.as_ref(), &arguments.abi_encode()].concat()),
     }

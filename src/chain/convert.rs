@@ -33,11 +33,6 @@ pub fn to_id(token: Token) -> theirs::U256 {
     theirs::U256::from(token.0)
 }
 
-/// Wei; more than 2^128 of it does not exist.
-pub fn wei(amount: theirs::U256) -> u128 {
-    amount.saturating_to()
-}
-
 /// x ‖ y.
 pub fn key(public: &[u8; 64]) -> abi::Key {
     let (x, y) = public.split_at(32);

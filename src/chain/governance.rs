@@ -1,14 +1,10 @@
 //! What the owners of the contract and of tokens decide by transaction: priced first (`price`), then taken (`decide`).
 #![allow(non_snake_case)] // fields are named as in the contract
 
-use crate::abi;
-use crate::act::{Sent, sent};
-use crate::convert;
-use crate::error::ChainError;
-use crate::price::{Cost, cost};
 use crate::read::Chain;
-use crate::receipt::Receipt;
-use crate::wallet::{Order, Wallet};
+use crate::write::price::{Cost, cost};
+use crate::write::{Request, Sent, Wallet, sent};
+use crate::{ChainError, abi, convert};
 use alloy::primitives::TxKind;
 use alloy::sol_types::SolCall;
 use synod_wire::{Address, Hash, Token};
@@ -211,13 +207,13 @@ impl Decision {
         }
     }
 
-    pub(crate) fn order(&self, chain: &Chain) -> Order {
+    pub(crate) fn request(&self, chain: &Chain) -> Request {
         let (function, input) = self.encoded();
         let to = match self {
             Self::Pay { to, .. } => *to,
             _ => chain.contract(),
         };
-        Order {
+        Request {
             function,
             to: TxKind::Call(convert::to_address(to)),
             value_wei: self.value_wei(),
@@ -257,20 +253,20 @@ impl Action {
 
     /// The recipient and the call data as hex, for a wallet that sends by itself.
     pub fn unsigned(&self, chain: &Chain) -> (Address, String) {
-        let order = self.order(chain);
-        let to = order.to.to().copied().unwrap_or_default();
-        (convert::address(to), order.input.to_string())
+        let request = self.request(chain);
+        let to = request.to.to().copied().unwrap_or_default();
+        (convert::address(to), request.input.to_string())
     }
 
     /// Sends it as [`decide`] does.
     pub async fn send(&self, chain: &Chain, wallet: &Wallet) -> Result<Sent, ChainError> {
-        let receipt = wallet.send(chain.way(), &self.order(chain)).await?;
+        let receipt = wallet.send(chain.network(), &self.request(chain)).await?;
         Ok(sent(&receipt))
     }
 
-    pub(crate) fn order(&self, chain: &Chain) -> Order {
+    pub(crate) fn request(&self, chain: &Chain) -> Request {
         let (function, input) = match *self {
-            Self::Decision(ref decision) => return decision.order(chain),
+            Self::Decision(ref decision) => return decision.request(chain),
             Self::RemoveCompose(hash) => {
                 let composeHash = hash.0.into();
                 call(
@@ -287,12 +283,7 @@ impl Action {
             }
             Self::SetDelay(delay) => call("setUpgradeDelay", &abi::setUpgradeDelayCall { delay }),
         };
-        Order {
-            function,
-            to: TxKind::Call(convert::to_address(chain.contract())),
-            value_wei: 0,
-            input: input.into(),
-        }
+        Request::call(function, chain.contract(), input)
     }
 }
 
@@ -303,7 +294,7 @@ pub fn unsigned(chain: &Chain, decision: &Decision) -> (Address, String) {
 
 /// What it would cost this account, besides what goes along. A decision that the contract refuses is refused here already.
 pub async fn price(chain: &Chain, from: Address, decision: &Decision) -> Result<Cost, ChainError> {
-    cost(chain.way(), from, &decision.order(chain)).await
+    cost(chain.network(), from, &decision.request(chain)).await
 }
 
 /// Sends a decision and waits until it is in a block. It raises fees as needed, and assumes that no other program uses
@@ -313,16 +304,5 @@ pub async fn decide(
     wallet: &Wallet,
     decision: &Decision,
 ) -> Result<Sent, ChainError> {
-    done(chain, wallet, decision)
-        .await
-        .map(|receipt| sent(&receipt))
-}
-
-/// The same, with what the contract said.
-pub(crate) async fn done(
-    chain: &Chain,
-    wallet: &Wallet,
-    decision: &Decision,
-) -> Result<Receipt, ChainError> {
-    wallet.send(chain.way(), &decision.order(chain)).await
+    Action::from(decision).send(chain, wallet).await
 }

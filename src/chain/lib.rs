@@ -1,56 +1,34 @@
-//! The membership contract as a node sees it: read at one block, told with the node's own wallet.
+//! The client of the membership contract. Its layers are `rpc` (transport), `read` and `write` (transactions), and each
+//! uses only those before it. [`anchor`], [`transaction`] and the owners' modules combine them.
 //!
-//! Rules: the endpoint is not believed where it can be checked (chain id, code, digests, hashes, addresses
-//! of logs); every call has a time limit and every answer a length limit; a view is read at one block hash.
-//! What it does not do: wait for depth, decide what to spend on (`purse` only knows when a day's gas is spent).
-//! Nobody outside sees alloy's types.
+//! Responses are checked where possible: chain id, code, digests, hashes and log addresses. Every request has a timeout
+//! and every response a size limit. A view is read at one block hash. The caller waits for confirmations and decides
+//! what to spend on; this crate only enforces the daily budget. No alloy type is public.
 
 mod abi;
-mod act;
-pub mod allow_list;
-mod ancestry;
 pub mod anchor;
 mod convert;
-mod elections;
-mod endings;
 mod error;
 mod ether;
-mod events;
-mod facts;
-pub mod follow;
 #[cfg(feature = "operator")]
 pub mod governance;
 #[cfg(feature = "operator")]
-mod keystore;
-mod numbers;
-#[cfg(feature = "operator")]
 pub mod operator;
-mod outage;
-mod price;
-mod priority;
-pub mod probe;
-mod purse;
 mod read;
-mod receipt;
 mod rpc;
 mod tls;
 pub mod transaction;
-mod wallet;
-mod witness;
+mod write;
 
-pub use act::{Prices, Registered, Registration, Sent};
-pub use elections::ElectionRecord;
-pub use endings::{Ending, Fate};
 pub use error::ChainError;
 pub use ether::{ether, in_ether};
+pub use read::endings::{Ending, Fate};
 #[cfg(feature = "operator")]
-pub use events::{Bookmark, Event, News};
-pub use facts::TokenState;
-pub use outage::waiting_out_outages;
-pub use price::Cost;
-pub use priority::urgent;
-pub use purse::{Budget, Spent};
-pub use read::{Chain, ChainSettings};
-pub use rpc::{RequestCount, shown};
+pub use read::events::{Bookmark, Event, News};
+pub use read::{Chain, ChainSettings, allow_list, follow, probe};
+pub use read::{elections::ElectionRecord, getters::TokenState};
+pub use rpc::{Pace, RequestCount, shown, urgent, waiting_out_outages};
 pub use tls::{Roots, SCHEMES, pinned_client};
-pub use wallet::{Pace, Wallet};
+pub use write::budget::{Budget, Spent};
+pub use write::membership::{Prices, Registered, Registration};
+pub use write::{Sent, Wallet, price::Cost};

@@ -1,25 +1,19 @@
 //! What owners do, not nodes: deploy the contract, mint, adopt, look at every token. For the command line, `synod up` and tests;
 //! other decisions are in `governance`.
 
-use crate::abi;
-use crate::act::Sent;
-use crate::convert;
-use crate::error::ChainError;
-use crate::governance::{Decision, decide, done};
-use crate::price::{Cost, cost};
-use crate::read::{Chain, chain_id};
-use crate::rpc::Rpc;
-use crate::tls::Roots;
-use crate::wallet::{Order, Pace, Wallet, Way};
-use crate::witness::Endpoints;
+use crate::governance::{Decision, decide};
+use crate::read::Chain;
+use crate::rpc::{Endpoints, Network, Pace, Rpc};
+use crate::write::price::{Cost, cost};
+use crate::write::{Request, Sent, Wallet};
+use crate::{ChainError, Roots, abi, convert};
 use alloy::primitives::{Bytes, TxKind, U256};
 use alloy::sol_types::SolConstructor as _;
-use serde_json::json;
 use std::time::Duration;
 use synod_wire::ballot::Domain;
 use synod_wire::{Address, Incarnation, Token};
 
-pub use crate::keystore::{Keystore, open_keystore};
+pub use crate::write::keystore::{Keystore, open_keystore};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -52,7 +46,7 @@ impl Ground {
     pub async fn find(rpc: &str, roots: &Roots) -> Result<Self, ChainError> {
         let all = rpc.split(',').map(|one| Rpc::new(one, roots, TIMEOUT));
         let endpoints = Endpoints::new(all.collect::<Result<_, _>>()?, None);
-        let chain_id = endpoints.agreed(endpoints.quorum(), "eth_chainId", chain_id);
+        let chain_id = endpoints.agreed(endpoints.quorum(), "eth_chainId", Rpc::chain_id);
         let chain_id = chain_id.await?;
         Ok(Self {
             endpoints,
@@ -62,7 +56,7 @@ impl Ground {
 
     /// What the deployment would cost this account.
     pub async fn price(&self, from: Address, params: &DeployParams) -> Result<Cost, ChainError> {
-        cost(self.way(), from, &deployment(params)).await
+        cost(self.network(), from, &deployment(params)).await
     }
 
     /// Put the contract on the chain; returns its address.
@@ -71,29 +65,17 @@ impl Ground {
         wallet: &Wallet,
         params: &DeployParams,
     ) -> Result<Address, ChainError> {
-        let receipt = wallet.send(self.way(), &deployment(params)).await?;
-        let rpc = self.endpoints.first();
-        let made = receipt.contract_address;
-        made.map(convert::address).ok_or_else(|| {
-            rpc.nonsense(
-                "eth_getTransactionReceipt",
-                format!(
-                    "the receipt of {} has no contract address",
-                    receipt.transaction_hash
-                ),
-            )
-        })
+        let receipt = wallet.send(self.network(), &deployment(params)).await?;
+        receipt.deployed(self.endpoints.first())
     }
 
     /// What an account holds.
     pub async fn balance_wei(&self, account: Address) -> Result<u128, ChainError> {
-        let account = [json!(account.to_string())];
-        let balance: U256 = self.endpoints.at_newest("eth_getBalance", &account).await?;
-        Ok(convert::wei(balance))
+        self.endpoints.balance_wei(account).await
     }
 
-    pub(crate) fn way(&self) -> Way<'_> {
-        Way {
+    pub(crate) fn network(&self) -> Network<'_> {
+        Network {
             endpoints: &self.endpoints,
             chain_id: self.chain_id,
             pace: Pace::default(),
@@ -108,7 +90,7 @@ impl DeployParams {
     }
 }
 
-pub(crate) fn deployment(params: &DeployParams) -> Order {
+pub(crate) fn deployment(params: &DeployParams) -> Request {
     let apps = params.allowed_apps.iter().copied();
     let arguments = abi::constructorCall {
         initialOwner: convert::to_address(params.owner),
@@ -118,7 +100,7 @@ pub(crate) fn deployment(params: &DeployParams) -> Order {
         maxNodes: U256::from(params.max_nodes),
         lifetime: params.max_lifetime_s,
     };
-    Order {
+    Request {
         function: "deploy",
         to: TxKind::Create,
         value_wei: 0,
@@ -161,7 +143,7 @@ pub async fn buy(
         name,
         price_wei,
     };
-    let receipt = done(chain, wallet, &mint).await?;
+    let receipt = wallet.send(chain.network(), &mint.request(chain)).await?;
     let event = chain.event::<abi::NodeAccessMinted>(FUNCTION, &receipt)?;
     convert::token(event.tokenId).map_err(|why| chain.nonsense(FUNCTION, why))
 }
@@ -238,7 +220,7 @@ pub struct Access {
 /// Every token that was minted and not revoked, at one block.
 pub async fn tokens(chain: &Chain) -> Result<Vec<Access>, ChainError> {
     let at = chain.head().await?.hash;
-    let members = chain.pages(at).await?;
+    let members = chain.all_members(at).await?;
     let access = |member: abi::Member| {
         Ok(Access {
             token: convert::token(member.tokenId)?,
@@ -258,7 +240,7 @@ pub async fn tokens(chain: &Chain) -> Result<Vec<Access>, ChainError> {
 
 /// Owners without confidence in the leader, and members that are seated.
 pub async fn votes(chain: &Chain) -> Result<(u64, u64), ChainError> {
-    let office = chain.settled("office", &abi::officeCall {}).await?;
+    let office = chain.call_latest("office", &abi::officeCall {}).await?;
     Ok((office.against, office.seatedCount))
 }
 
@@ -301,8 +283,8 @@ pub struct Rules {
 
 /// See [`Rules`].
 pub async fn rules(chain: &Chain) -> Result<Rules, ChainError> {
-    let settings = chain.settled("settings", &abi::settingsCall {}).await?;
-    let owner = chain.settled("owner", &abi::ownerCall {}).await?;
+    let settings = chain.call_latest("settings", &abi::settingsCall {}).await?;
+    let owner = chain.call_latest("owner", &abi::ownerCall {}).await?;
     Ok(Rules {
         owner: convert::address(owner),
         founders: settings.founders,

@@ -1,21 +1,28 @@
 //! The request layer for one endpoint. It paces requests, retries transient failures and remembers the endpoint's
-//! limits. `witness` adds failover and agreement across endpoints.
+//! limits. `quorum` adds failover and agreement across endpoints.
 
 mod fault;
 mod health;
 mod http;
+mod network;
+mod outage;
 mod pacer;
+mod priority;
+mod quorum;
 
 pub use fault::{Class, Fault};
 pub use health::LOG_RANGES;
+pub use network::{Network, Pace};
+pub use outage::waiting_out_outages;
+pub use priority::urgent;
+pub use quorum::{Endpoints, both_ok, expect_chain};
 
 use crate::error::ChainError;
-use crate::outage;
-use crate::priority::Priority;
 use crate::tls::{Roots, SCHEMES};
 use alloy::primitives::U64;
 use health::Health;
 use http::{Failure, Outcome};
+use priority::Priority;
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Client, Url};
 use serde::de::DeserializeOwned;
@@ -196,6 +203,12 @@ impl Rpc {
                 None => Err(self.unavailable(method, failure.why)),
             },
         }
+    }
+
+    /// Which chain the endpoint is on.
+    pub async fn chain_id(&self) -> Result<u64, ChainError> {
+        let id: U64 = self.ask("eth_chainId", Value::Array(Vec::new())).await?;
+        Ok(id.to())
     }
 
     /// The logs of the newest part of `blocks` that one request may cover, and the first block of that part.

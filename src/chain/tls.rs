@@ -45,7 +45,7 @@ pub const SCHEMES: &[&str] = &["http"];
 
 #[cfg(feature = "tls")]
 mod with {
-    use super::Roots;
+    use crate::tls::Roots;
     use alloy::signers::k256::sha2::{Digest as _, Sha256};
     use reqwest::ClientBuilder;
     use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -162,7 +162,7 @@ mod with {
 
 #[cfg(not(feature = "tls"))]
 mod without {
-    use super::Roots;
+    use crate::tls::Roots;
     use reqwest::ClientBuilder;
     use synod_wire::Hash;
 

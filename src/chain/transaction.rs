@@ -6,14 +6,10 @@ mod owner;
 #[cfg(feature = "operator")]
 pub use owner::{Mined, Prepared, SendError};
 
-use crate::abi;
-use crate::act::{Sent, sent};
-use crate::convert;
-use crate::error::ChainError;
-use crate::price::{RollupFee, quote};
 use crate::read::Chain;
-use crate::wallet::{OnSigned, Order, Policy, Wallet};
-use alloy::primitives::{Bytes, TxKind};
+use crate::write::price::{RollupFee, quote};
+use crate::write::{OnSigned, Policy, Request, Sent, Wallet, sent};
+use crate::{ChainError, abi, convert};
 use std::time::Duration;
 use synod_wire::{Address, Hash, Token};
 
@@ -23,6 +19,23 @@ const REFUND_MARGIN: u128 = 2;
 const REFUND_ATTEMPTS_MAX: usize = 3;
 /// Time for a lagging backend to learn the current balance.
 const REFUND_PAUSE: Duration = Duration::from_secs(1);
+
+impl Chain {
+    /// Ends a token's registration. The node, the token's owner or the contract's owner may call it.
+    pub async fn deactivate(&self, wallet: &Wallet, token: Token) -> Result<Sent, ChainError> {
+        deactivate(self, wallet, token, &|_| {}).await
+    }
+
+    /// Sends the whole balance less the fee, and returns the amount. `None` if the balance does not cover the fee. The
+    /// recipient may be a contract that does nothing with the payment.
+    pub async fn pay_out(
+        &self,
+        wallet: &Wallet,
+        to: Address,
+    ) -> Result<Option<(Sent, u128)>, ChainError> {
+        refund(self, wallet, to, &|_| {}).await
+    }
+}
 
 /// Like [`Chain::deactivate`]. `on_signed` gets each hash before the broadcast.
 pub async fn deactivate(
@@ -34,8 +47,8 @@ pub async fn deactivate(
     let call = abi::deactivateCall {
         tokenId: convert::to_id(token),
     };
-    let order = chain.order("deactivate", &call);
-    let receipt = wallet.send_with(chain.way(), &order, Policy::Routine, on_signed);
+    let request = chain.request("deactivate", &call);
+    let receipt = wallet.send_with(chain.network(), &request, Policy::Routine, on_signed);
     Ok(sent(&receipt.await?))
 }
 
@@ -67,19 +80,15 @@ async fn refund_once(
     if balance == 0 {
         return Ok(None);
     }
-    let mut order = Order {
-        function: "refund",
-        to: TxKind::Call(convert::to_address(to)),
-        // A transfer of nothing can take less gas than a real one.
-        value_wei: 1,
-        input: Bytes::new(),
-    };
-    let mut quote = quote(chain.way(), wallet.address(), &order, RollupFee::Ask).await?;
+    let mut request = Request::call("refund", to, Vec::new());
+    // A transfer of nothing can take less gas than a real one.
+    request.value_wei = 1;
+    let mut quote = quote(chain.network(), wallet.address(), &request, RollupFee::Ask).await?;
     quote.cost.fee_wei = quote.cost.fee_wei.max(wallet.replacement_fee_wei());
-    order.value_wei = balance.saturating_sub(quote.most_wei().saturating_mul(REFUND_MARGIN));
-    if order.value_wei == 0 {
+    request.value_wei = balance.saturating_sub(quote.most_wei().saturating_mul(REFUND_MARGIN));
+    if request.value_wei == 0 {
         return Ok(None);
     }
-    let receipt = wallet.send_with(chain.way(), &order, Policy::Routine, on_signed);
-    Ok(Some((sent(&receipt.await?), order.value_wei)))
+    let receipt = wallet.send_with(chain.network(), &request, Policy::Routine, on_signed);
+    Ok(Some((sent(&receipt.await?), request.value_wei)))
 }

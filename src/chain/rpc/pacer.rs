@@ -3,7 +3,7 @@
 //! There is no spacing until the first rate limit. Each limit doubles the interval, and the interval then decays until
 //! it vanishes. Urgent requests may run ahead of the schedule, so they are always due before routine ones.
 
-use crate::priority::Priority;
+use super::priority::Priority;
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 use tokio::time::Instant;

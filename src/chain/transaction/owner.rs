@@ -1,19 +1,13 @@
 //! An owner's transaction. Other programs may use the same key, and a person approves the cost. So the nonce and the
 //! fees are fixed before the approval, and exactly one transaction is signed.
 
-use crate::abi;
-use crate::act::{Sent, sent};
-use crate::anchor;
-use crate::convert;
-use crate::error::ChainError;
 use crate::governance::Action;
 use crate::operator::{DeployParams, Ground, deployment};
-use crate::price::{Quote, RollupFee, quote};
 use crate::read::Chain;
-use crate::receipt::{Receipt, mined_nonce};
-use crate::rpc::Rpc;
-use crate::wallet::{Order, Policy, Wallet, Way};
-use crate::witness::both_ok;
+use crate::rpc::{Network, Rpc, both_ok};
+use crate::write::price::{Quote, RollupFee, quote};
+use crate::write::{Policy, Receipt, Request, Sent, Wallet, mined_nonce, sent};
+use crate::{ChainError, abi, anchor, convert};
 use alloy::primitives::U64;
 use alloy::sol_types::SolEvent as _;
 use serde_json::json;
@@ -106,9 +100,9 @@ pub struct Mined {
 
 /// A transaction with a fixed nonce and cost, ready for the owner's approval.
 pub struct Prepared<'a> {
-    way: Way<'a>,
+    network: Network<'a>,
     from: Address,
-    order: Order,
+    request: Request,
     quote: Quote,
     requested_nonce: Option<u64>,
     slot: Slot,
@@ -130,7 +124,7 @@ impl<'a> Prepared<'a> {
         decision: impl Into<Action>,
         nonce: Option<u64>,
     ) -> Result<Self, SendError> {
-        Self::new(chain.way(), from, decision.into().order(chain), nonce).await
+        Self::new(chain.network(), from, decision.into().request(chain), nonce).await
     }
 
     /// Prepares the deployment of the contract. See [`Self::decision`] for `nonce`.
@@ -140,7 +134,7 @@ impl<'a> Prepared<'a> {
         params: &DeployParams,
         nonce: Option<u64>,
     ) -> Result<Self, SendError> {
-        Self::new(ground.way(), from, deployment(params), nonce).await
+        Self::new(ground.network(), from, deployment(params), nonce).await
     }
 
     /// Prepares the deployment of an anchor contract for `chain`. See [`Self::decision`] for `nonce`.
@@ -149,24 +143,24 @@ impl<'a> Prepared<'a> {
         from: Address,
         nonce: Option<u64>,
     ) -> Result<Self, SendError> {
-        Self::new(chain.way(), from, anchor::deployment(chain), nonce).await
+        Self::new(chain.network(), from, anchor::deployment(chain), nonce).await
     }
 
     async fn new(
-        way: Way<'a>,
+        network: Network<'a>,
         from: Address,
-        order: Order,
+        request: Request,
         requested_nonce: Option<u64>,
     ) -> Result<Self, SendError> {
-        let slot = slot(way, from, requested_nonce).await?;
-        let mut quote = quote(way, from, &order, RollupFee::Ask).await?;
+        let slot = slot(network, from, requested_nonce).await?;
+        let mut quote = quote(network, from, &request, RollupFee::Ask).await?;
         if slot.occupied {
             quote = quote.at(quote.fees().raised());
         }
         Ok(Self {
-            way,
+            network,
             from,
-            order,
+            request,
             quote,
             requested_nonce,
             slot,
@@ -190,7 +184,7 @@ impl<'a> Prepared<'a> {
 
     /// The ether that it transfers.
     pub fn value_wei(&self) -> u128 {
-        self.order.value_wei
+        self.request.value_wei
     }
 
     /// The most that it costs, with [`Self::rollup_reserve_wei`] and without the value.
@@ -212,21 +206,21 @@ impl<'a> Prepared<'a> {
         wallet: &Wallet,
         on_signed: &(dyn Fn(Hash) + Sync),
     ) -> Result<Mined, SendError> {
-        let (way, account, order) = (self.way, self.from, &self.order);
+        let (network, account, request) = (self.network, self.from, &self.request);
         assert_eq!(wallet.address(), account, "prepared for another account");
         // The approval may have taken minutes.
-        let current = quote(way, account, order, RollupFee::Ask).await?;
+        let current = quote(network, account, request, RollupFee::Ask).await?;
         if !self.quote.covers(&current) {
             return Err(SendError::CostRose);
         }
-        if slot(way, account, self.requested_nonce).await? != self.slot {
+        if slot(network, account, self.requested_nonce).await? != self.slot {
             return Err(SendError::AccountChanged { account });
         }
         let (quote, nonce) = (self.quote, self.slot.nonce);
         let signed = OnceLock::new();
         let remember = |tx| on_signed(*signed.get_or_init(|| tx));
         let policy = Policy::Approved { quote, nonce };
-        let outcome = wallet.send_with(way, order, policy, &remember).await;
+        let outcome = wallet.send_with(network, request, policy, &remember).await;
         match (outcome, signed.get()) {
             (Ok(receipt), _) => Ok(self.mined(&receipt)),
             (Err(why), None) => Err(why.into()),
@@ -242,7 +236,7 @@ impl<'a> Prepared<'a> {
     fn mined(&self, receipt: &Receipt) -> Mined {
         let logs = receipt.logs.iter();
         let minted = logs
-            .filter(|log| Some(&log.address) == self.order.to.to())
+            .filter(|log| Some(&log.address) == self.request.to.to())
             .find_map(|log| abi::NodeAccessMinted::decode_log_validate(log).ok());
         Mined {
             sent: sent(receipt),
@@ -253,9 +247,13 @@ impl<'a> Prepared<'a> {
 }
 
 /// Chooses the nonce. One endpoint's report of a pending transaction is enough, because mempools differ.
-async fn slot(way: Way<'_>, account: Address, requested: Option<u64>) -> Result<Slot, SendError> {
-    let mined = mined_nonce(way.endpoints, account).await?;
-    let answers = way
+async fn slot(
+    network: Network<'_>,
+    account: Address,
+    requested: Option<u64>,
+) -> Result<Slot, SendError> {
+    let mined = mined_nonce(network.endpoints, account).await?;
+    let answers = network
         .endpoints
         .survey(|rpc| pending_nonce(rpc, account), both_ok)
         .await;

@@ -1,6 +1,6 @@
 //! What it costs to follow the chain, for callers that budget their requests.
 
-use crate::ancestry::WALK_BLOCKS_MAX;
+use crate::read::ancestry::WALK_BLOCKS_MAX;
 
 /// Requests to each endpoint that [`Chain::ancestor`](crate::Chain::ancestor) makes for a block `distance` below the
 /// tip.

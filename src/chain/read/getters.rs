@@ -1,19 +1,18 @@
-//! Single facts: the state of a token, what is allowed, what the contract hashes.
+//! Reads single values from the contract: a token's state, its settings and its digests.
 
-use crate::abi;
-use crate::convert;
-use crate::error::ChainError;
 use crate::read::Chain;
-use alloy::primitives::{Bytes, U256};
+use crate::read::client::digest_call;
+use crate::{ChainError, abi, convert};
+use alloy::primitives::Bytes;
 use alloy::sol_types::SolCall as _;
 use serde_json::json;
 use synod_wire::key::signer;
 use synod_wire::{Address, Ballot, Hash, Incarnation, Token};
 
-/// What must be there before a token can be registered with.
+/// The preconditions for registering a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenState {
-    /// Who holds it; none = not minted.
+    /// Its owner, or `None` if it is not minted.
     pub owner: Option<Address>,
     /// Whether the owner adopted this wallet and instance by transaction.
     pub adopted: bool,
@@ -26,7 +25,7 @@ pub struct TokenState {
 }
 
 impl Chain {
-    /// What is there, and what is missing, for `token` to be registered by `wallet` of this instance.
+    /// Reads the preconditions for `wallet` of this instance to register `token`.
     pub async fn token(
         &self,
         token: Token,
@@ -70,7 +69,7 @@ impl Chain {
         })
     }
 
-    /// Did this account sign the digest: with its key, or as a contract that says so (EIP-1271)?
+    /// Whether the account signed the digest, with its key or as a contract (EIP-1271).
     pub async fn signed_by(
         &self,
         account: Address,
@@ -86,46 +85,45 @@ impl Chain {
         };
         let request =
             [json!({ "to": account.to_string(), "data": Bytes::from(call.abi_encode()) })];
-        let endpoints = self.way().endpoints;
+        let endpoints = self.endpoints();
         match endpoints.at_newest::<Bytes>("eth_call", &request).await {
-            // the magic value, padded; an account without code answers nothing
-            Ok(said) => {
-                Ok(said.len() == 32 && said.starts_with(&abi::isValidSignatureCall::SELECTOR))
+            // The padded magic value. An account without code returns no bytes.
+            Ok(bytes) => {
+                Ok(bytes.len() == 32 && bytes.starts_with(&abi::isValidSignatureCall::SELECTOR))
             }
             Err(ChainError::Refused { .. }) => Ok(false),
             Err(other) => Err(other),
         }
     }
 
-    /// What an account holds.
+    /// The balance of an account.
     pub async fn balance_wei(&self, account: Address) -> Result<u128, ChainError> {
-        let account = [json!(account.to_string())];
-        let balance = self.way().endpoints.at_newest("eth_getBalance", &account);
-        balance.await.map(|found: U256| convert::wei(found))
+        self.endpoints().balance_wei(account).await
     }
 
-    /// May code of this app register?
+    /// Whether this app may register.
     pub async fn allowed(&self, app: Address) -> Result<bool, ChainError> {
         let asked = abi::appAllowedCall {
             appId: convert::to_address(app),
         };
-        self.settled("appAllowed", &asked).await
+        self.call_latest("appAllowed", &asked).await
     }
 
-    /// Whose signature the app key must carry.
+    /// The KMS root that must have signed the app key.
     pub async fn kms_root(&self) -> Result<Address, ChainError> {
-        let root = self.settled("kmsRoot", &abi::kmsRootCall {}).await;
+        let root = self.call_latest("kmsRoot", &abi::kmsRootCall {}).await;
         root.map(convert::address)
     }
 
     /// Longest registration, seconds.
     pub async fn max_lifetime_s(&self) -> Result<u64, ChainError> {
-        self.settled("maxLifetime", &abi::maxLifetimeCall {}).await
+        self.call_latest("maxLifetime", &abi::maxLifetimeCall {})
+            .await
     }
 
     /// What the contract recovers a ballot's signer from.
     pub async fn ballot_digest(&self, ballot: &Ballot) -> Result<Hash, ChainError> {
-        self.settled("ballotDigest", &digest_call(ballot))
+        self.call_latest("ballotDigest", &digest_call(ballot))
             .await
             .map(convert::hash)
     }
@@ -148,32 +146,15 @@ impl Chain {
             instanceId: instance,
             adoptionNumber: number,
         };
-        self.settled("adoptionDigest", &call)
+        self.call_latest("adoptionDigest", &call)
             .await
             .map(convert::hash)
     }
 
     /// The purpose that this instance must ask its wallet key with.
     pub async fn purpose(&self, instance_id: Address) -> Result<String, ChainError> {
-        self.settled(
-            "purposeOf",
-            &abi::purposeOfCall {
-                instanceId: convert::to_address(instance_id),
-            },
-        )
-        .await
-    }
-}
-
-pub fn digest_call(ballot: &Ballot) -> abi::ballotDigestCall {
-    abi::ballotDigestCall {
-        term: ballot.term.0,
-        candidate: convert::to_id(ballot.candidate),
-        incarnation: ballot.incarnation.0,
-        anchor: abi::Anchor {
-            index: ballot.anchor.index,
-            root: ballot.anchor.root.0.into(),
-        },
-        deadline: ballot.deadline,
+        let id = convert::to_address(instance_id);
+        let call = abi::purposeOfCall { instanceId: id };
+        self.call_latest("purposeOf", &call).await
     }
 }

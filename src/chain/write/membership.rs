@@ -1,18 +1,14 @@
-//! What a node tells the contract: register, renew, elect, seat, deactivate. Each returns when it is in a block.
+//! A node's transactions to the membership contract. Each call returns once its transaction is mined.
 
-use crate::abi;
-use crate::convert;
-use crate::error::ChainError;
-use crate::price::{market, rollup_reserve_per_byte};
 use crate::read::Chain;
-use crate::receipt::Receipt;
-use crate::transaction;
-use crate::wallet::{Order, Policy, Wallet};
-use alloy::primitives::{B256, Bytes, TxKind};
+use crate::write::price::{market, rollup_reserve_per_byte};
+use crate::write::{Policy, Receipt, Request, Sent, Wallet, sent};
+use crate::{ChainError, abi, convert};
+use alloy::primitives::B256;
 use alloy::sol_types::{SolCall, SolEvent};
 use synod_wire::{Address, Certificate, Hash, Incarnation, Token};
 
-/// Gas of the dearest registration (a first one, with the longest endpoint), rounded up.
+/// Gas of the most expensive registration (a first one, with the longest endpoint), rounded up.
 const REGISTER_GAS_MAX: u128 = 900_000;
 /// Gas of an election without ballots, and of each ballot, rounded up.
 const ELECT_GAS: u128 = 130_000;
@@ -47,7 +43,7 @@ pub struct Registration {
     pub evidence_hash: Hash,
     /// Unix seconds.
     pub expires_at: u64,
-    /// EIP-712 adoption by the token's owner; empty when he adopted by transaction.
+    /// The token owner's EIP-712 adoption. Empty if the owner adopted by transaction.
     pub owner_signature: Vec<u8>,
 }
 
@@ -58,27 +54,16 @@ pub struct Registered {
     pub tx: Hash,
     /// Its block.
     pub block: u64,
-    /// What this boot is called from now on.
+    /// The incarnation that the contract assigned to this boot.
     pub incarnation: Incarnation,
 }
 
-/// A transaction that is in a block.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sent {
-    /// The transaction.
-    pub tx: Hash,
-    /// Its block.
-    pub block: u64,
-    /// What it took.
-    pub gas_used: u64,
-}
-
-/// At today's price, at most.
+/// Upper bounds at the current gas price.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Prices {
-    /// The dearest registration.
+    /// The most expensive registration.
     pub registration_wei: u128,
-    /// An election with so many ballots.
+    /// An election with the given number of ballots.
     pub election_wei: u128,
 }
 
@@ -93,17 +78,14 @@ impl Chain {
             registration: encode(registration),
             ownerSignature: registration.owner_signature.clone().into(),
         };
-        let receipt = self.act(wallet, "register", &call).await?;
+        let receipt = self.transact(wallet, "register", &call).await?;
         let event = self.event::<abi::Registered>("register", &receipt)?;
         if event.tokenId != convert::to_id(registration.token) {
-            return Err(self.bad_receipt(
-                "register",
-                &receipt,
-                format!(
-                    "expected token {}, found {}",
-                    registration.token, event.tokenId
-                ),
-            ));
+            let why = format!(
+                "expected token {}, found {}",
+                registration.token, event.tokenId
+            );
+            return Err(self.bad_receipt("register", &receipt, why));
         }
         let Sent { tx, block, .. } = sent(&receipt);
         Ok(Registered {
@@ -113,9 +95,8 @@ impl Chain {
         })
     }
 
-    /// Newer evidence and a later end for the registration of this boot; session, incarnation, seat and office stay.
-    /// Refused as `Expired` once it has ended and as `IncarnationWrong` once another boot of this wallet has registered:
-    /// then only `register` helps.
+    /// Updates this boot's evidence and expiry. Its session, incarnation, vote and leadership are kept. It reverts with
+    /// `Expired` after expiry, and `IncarnationWrong` once another boot has registered; then call `register`.
     pub async fn renew(
         &self,
         wallet: &Wallet,
@@ -130,21 +111,18 @@ impl Chain {
             evidenceHash: evidence_hash.0.into(),
             expiresAt: expires_at,
         };
-        let receipt = self.act(wallet, "renew", &call).await?;
+        let receipt = self.transact(wallet, "renew", &call).await?;
         let event = self.event::<abi::Renewed>("renew", &receipt)?;
         let same_boot = (event.tokenId, event.incarnation) == (call.tokenId, call.incarnation);
         let same_terms =
             (event.evidenceHash, event.expiresAt) == (call.evidenceHash, call.expiresAt);
         if !(same_boot && same_terms) {
-            return Err(self.bad_receipt(
-                "renew",
-                &receipt,
-                format!(
-                    "expected token {token}, incarnation {incarnation}, with evidence {evidence_hash} \
-                     until {expires_at}, found token {}, incarnation {}, with {} until {}",
-                    event.tokenId, event.incarnation, event.evidenceHash, event.expiresAt
-                ),
-            ));
+            let why = format!(
+                "expected token {token}, incarnation {incarnation}, with evidence {evidence_hash} \
+                 until {expires_at}, found token {}, incarnation {}, with {} until {}",
+                event.tokenId, event.incarnation, event.evidenceHash, event.expiresAt
+            );
+            return Err(self.bad_receipt("renew", &receipt, why));
         }
         Ok(sent(&receipt))
     }
@@ -152,8 +130,8 @@ impl Chain {
     /// What a wallet must hold at today's price.
     pub async fn prices(&self, ballots: u64) -> Result<Prices, ChainError> {
         let (fees, byte_wei) = tokio::join!(
-            market(self.way(), "register"),
-            rollup_reserve_per_byte(self.way())
+            market(self.network(), "register"),
+            rollup_reserve_per_byte(self.network())
         );
         let (gas_wei, ballots) = (fees?.max, u128::from(ballots));
         let price = |gas: u128, len: u128| {
@@ -169,22 +147,12 @@ impl Chain {
         })
     }
 
-    /// Everything that the wallet holds, but for what sending it costs. Returns how much went; none = it would not even pay its
-    /// own way. The receiver may be a contract that does nothing with it.
-    pub async fn pay_out(
-        &self,
-        wallet: &Wallet,
-        to: Address,
-    ) -> Result<Option<(Sent, u128)>, ChainError> {
-        transaction::refund(self, wallet, to, &|_| {}).await
-    }
-
-    /// Upon a reorganisation: what this wallet had in blocks that are gone is sent again. Returns how many.
+    /// Resends this wallet's transactions that a reorganisation reverted. Returns how many.
     pub async fn send_again(&self, wallet: &Wallet) -> Result<usize, ChainError> {
-        wallet.send_again(self.way()).await
+        wallet.send_again(self.network()).await
     }
 
-    /// Hand in a finished election. Members in `expired` whose time is over lose their seats first; others stay.
+    /// Submits an election's ballots. Members in `expired` first stop being voters, if they really have expired.
     pub async fn elect(
         &self,
         wallet: &Wallet,
@@ -211,55 +179,44 @@ impl Chain {
             ballots: signatures.collect(),
             expired: expired.iter().copied().map(convert::to_id).collect(),
         };
-        let order = self.order("elect", &call);
+        let request = self.request("elect", &call);
         let receipt = wallet
-            .send_with(self.way(), &order, Policy::Election, &|_| {})
+            .send_with(self.network(), &request, Policy::Election, &|_| {})
             .await?;
         let event = self.event::<abi::LeaderElected>("elect", &receipt)?;
         if event.term != ballot.term.0 || event.leader != convert::to_id(ballot.candidate) {
-            return Err(self.bad_receipt(
-                "elect",
-                &receipt,
-                format!(
-                    "expected {} for term {}, found {} for {}",
-                    ballot.candidate, ballot.term, event.leader, event.term
-                ),
-            ));
+            let why = format!(
+                "expected {} for term {}, found {} for {}",
+                ballot.candidate, ballot.term, event.leader, event.term
+            );
+            return Err(self.bad_receipt("elect", &receipt, why));
         }
         Ok(sent(&receipt))
     }
 
-    /// The leader seats members that the log has made voters.
+    /// Records the members that the log has made voters. Only the leader may call it.
     pub async fn seat(&self, wallet: &Wallet, tokens: &[Token]) -> Result<Sent, ChainError> {
         let call = abi::seatCall {
             tokenIds: tokens.iter().copied().map(convert::to_id).collect(),
         };
-        self.act(wallet, "seat", &call)
+        self.transact(wallet, "seat", &call)
             .await
             .map(|receipt| sent(&receipt))
     }
 
-    /// End a token's registration: by the node itself, the token's owner or the contract's.
-    pub async fn deactivate(&self, wallet: &Wallet, token: Token) -> Result<Sent, ChainError> {
-        transaction::deactivate(self, wallet, token, &|_| {}).await
-    }
-
-    async fn act(
+    async fn transact(
         &self,
         wallet: &Wallet,
         function: &'static str,
         call: &impl SolCall,
     ) -> Result<Receipt, ChainError> {
-        wallet.send(self.way(), &self.order(function, call)).await
+        wallet
+            .send(self.network(), &self.request(function, call))
+            .await
     }
 
-    pub(crate) fn order(&self, function: &'static str, call: &impl SolCall) -> Order {
-        Order {
-            function,
-            to: TxKind::Call(convert::to_address(self.contract())),
-            value_wei: 0,
-            input: Bytes::from(call.abi_encode()),
-        }
+    pub(crate) fn request(&self, function: &'static str, call: &impl SolCall) -> Request {
+        Request::call(function, self.contract(), call.abi_encode())
     }
 
     fn bad_receipt(&self, function: &'static str, receipt: &Receipt, why: String) -> ChainError {
@@ -288,14 +245,6 @@ impl Chain {
                 format!("the receipt has no {} event", E::SIGNATURE),
             )
         })
-    }
-}
-
-pub(crate) fn sent(receipt: &Receipt) -> Sent {
-    Sent {
-        tx: convert::hash(receipt.transaction_hash),
-        block: receipt.block_number.to(),
-        gas_used: receipt.gas_used.to(),
     }
 }
 

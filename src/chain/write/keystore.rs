@@ -1,6 +1,6 @@
 //! Opens an encrypted key file in the Web3 Secret Storage format, version 3.
 
-use crate::wallet::Wallet;
+use crate::write::Wallet;
 use alloy::signers::local::PrivateKeySigner;
 use serde_json::{Map, Value};
 use std::fs::File;

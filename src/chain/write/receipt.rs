@@ -1,34 +1,33 @@
-//! What came of a transaction, as enough endpoints show it.
+//! Reads transaction receipts and nonces that a quorum of endpoints confirms.
 
-use crate::error::ChainError;
-use crate::rpc::Rpc;
-use crate::witness::Endpoints;
+use crate::rpc::{Endpoints, Rpc};
+use crate::{ChainError, convert};
 use alloy::primitives::{B256, Log, U64, U256};
 use serde::Deserialize;
 use serde_json::json;
-use synod_wire::Address;
+use synod_wire::{Address, Hash};
 
 const RECEIPT: &str = "eth_getTransactionReceipt";
 
-/// What came of it; `status` is already checked.
+/// A transaction's receipt. The wallet returns one only after checking `status`.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Receipt {
     /// Its hash.
     pub transaction_hash: B256,
-    /// Where it is.
+    /// Its block.
     pub block_number: U64,
-    /// 1 = done.
+    /// 1 means success.
     pub status: U64,
     /// Gas that was paid.
     pub gas_used: U64,
-    /// For so many wei each.
+    /// Wei per gas.
     #[serde(default)]
     pub effective_gas_price: U256,
     /// The contract that it deployed.
     #[cfg(feature = "operator")]
     pub contract_address: Option<alloy::primitives::Address>,
-    /// Said by it.
+    /// The logs that it emitted.
     pub logs: Vec<Log>,
     /// Zero or null in a preconfirmation, such as Base's flashblocks give before the block is sealed.
     block_hash: Option<B256>,
@@ -58,6 +57,15 @@ impl Receipt {
         };
         let operator = operator.saturating_add(number(self.operator_fee_constant));
         operator.saturating_add(number(self.l1_fee))
+    }
+
+    /// The address of the contract that it deployed. An error names `rpc`.
+    #[cfg(feature = "operator")]
+    pub fn deployed(&self, rpc: &Rpc) -> Result<Address, ChainError> {
+        let tx = self.transaction_hash;
+        let why = format!("the receipt of {tx} has no contract address");
+        let address = self.contract_address.map(convert::address);
+        address.ok_or_else(|| rpc.nonsense(RECEIPT, why))
     }
 
     fn is_sealed(&self) -> bool {
@@ -129,4 +137,23 @@ pub async fn receipt(
         return Ok(Some(receipt));
     }
     Ok(None)
+}
+
+/// A transaction that is in a block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sent {
+    /// The transaction.
+    pub tx: Hash,
+    /// Its block.
+    pub block: u64,
+    /// The gas that it used.
+    pub gas_used: u64,
+}
+
+pub fn sent(receipt: &Receipt) -> Sent {
+    Sent {
+        tx: convert::hash(receipt.transaction_hash),
+        block: receipt.block_number.to(),
+        gas_used: receipt.gas_used.to(),
+    }
 }

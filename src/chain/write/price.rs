@@ -1,15 +1,12 @@
-//! What a transaction would cost: gas as the endpoint estimates it, wei as the newest block has them, both within our limits. Whoever
-//! says no, for whatever reason, may be the one that lies: the others are asked too.
+//! Quotes a transaction from the gas estimate and the latest block's fees, within fixed limits. An endpoint that
+//! refuses may be lying, so the others are always asked too.
 
 mod rollup;
 
-use crate::convert;
-use crate::error::ChainError;
-use crate::purse::Fees;
-use crate::read::Head;
-use crate::rpc::{Fault, Rpc, words};
-use crate::wallet::{Order, Way, unix_s};
-use crate::witness::both_ok;
+use crate::read::block::{Head, unix_s};
+use crate::rpc::{Fault, Network, Rpc, both_ok, words};
+use crate::write::{Fees, Request};
+use crate::{ChainError, convert};
 use alloy::primitives::{TxKind, U64, U256};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -26,13 +23,13 @@ const SPREAD_MAX: u128 = 2;
 pub const FEE_MAX: u128 = 2_000_000_000_000;
 
 /// What a transaction would cost.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cost {
-    /// With a margin.
+    /// The gas limit, including a margin.
     pub gas: u64,
     /// Wei per gas at most.
     pub fee_wei: u128,
-    /// Of which so many are for whoever makes the block.
+    /// The part of it that goes to the block's producer.
     pub tip_wei: u128,
 }
 
@@ -44,27 +41,13 @@ impl Cost {
 }
 
 /// The terms of a transaction, with the fees that a rollup charges on top of gas.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Quote {
     pub cost: Cost,
     /// The gas estimate without a margin.
     estimate: u64,
     /// The current L1 data fee and operator fee.
     rollup_fee_wei: u128,
-}
-
-impl Default for Quote {
-    fn default() -> Self {
-        Self {
-            cost: Cost {
-                gas: 0,
-                fee_wei: 0,
-                tip_wei: 0,
-            },
-            estimate: 0,
-            rollup_fee_wei: 0,
-        }
-    }
 }
 
 impl Quote {
@@ -119,53 +102,57 @@ struct LatestBlock {
     gas_limit: Option<U64>,
 }
 
-/// The endpoint's words as ours: what a purse lacks has an error of its own.
+/// Converts an endpoint's error. Insufficient funds become `NoGas`.
 pub fn refused(
     rpc: &Rpc,
     from: Address,
-    order: &Order,
+    request: &Request,
     method: &'static str,
     fault: &Fault,
 ) -> ChainError {
-    let said = fault.message.to_lowercase();
+    let text = fault.message.to_lowercase();
     if ["insufficient funds", "insufficientfunds", "lack of funds"]
         .iter()
-        .any(|phrase| said.contains(phrase))
+        .any(|phrase| text.contains(phrase))
     {
         return ChainError::NoGas {
             wallet: from,
-            function: order.function,
+            function: request.function,
             why: words(&fault.message),
         };
     }
     rpc.refused(method, fault)
 }
 
-/// What an order would cost whoever sends it from there. Of several endpoints the middle one is believed: one that lies can neither make it
-/// dear nor let it run out of gas. As many as say no have to be more than those that do not.
+/// Quotes a request at the median of the endpoints, so one liar can neither inflate the cost nor make it run out of
+/// gas. It fails only if more endpoints refuse than answer.
 pub async fn quote(
-    way: Way<'_>,
+    network: Network<'_>,
     from: Address,
-    order: &Order,
+    request: &Request,
     rollup: RollupFee,
 ) -> Result<Quote, ChainError> {
-    let endpoints = way.endpoints;
-    let said = endpoints.survey(|asked| quote_of(asked, way, from, order, rollup), alike);
-    let (quotes, refusals) = halves(said.await);
+    let endpoints = network.endpoints;
+    let results = endpoints.survey(
+        |asked| quote_of(asked, network, from, request, rollup),
+        alike,
+    );
+    let (quotes, refusals) = partition(results.await);
     if refusals.len() > quotes.len() {
-        // what the contract says tells more than who is away
-        let (mut said, mut other): (Vec<_>, Vec<_>) = refusals.into_iter().partition(is_rejection);
-        return Err(said.pop().or(other.pop()).expect("more than none"));
+        // A rejection is more informative than an outage.
+        let (mut rejections, mut other): (Vec<_>, Vec<_>) =
+            refusals.into_iter().partition(is_rejection);
+        return Err(rejections.pop().or(other.pop()).expect("more than none"));
     }
-    let fees = middle(quotes.iter().map(Quote::fees));
+    let fees = median_fees(quotes.iter().map(Quote::fees));
     Ok(Quote {
         cost: Cost {
-            gas: middle_or_above(quotes.iter().map(|quote| quote.cost.gas).collect()),
+            gas: upper_median(quotes.iter().map(|quote| quote.cost.gas).collect()),
             fee_wei: fees.max,
             tip_wei: fees.tip,
         },
-        estimate: middle_or_above(quotes.iter().map(|quote| quote.estimate).collect()),
-        rollup_fee_wei: middle_or_above(quotes.iter().map(|quote| quote.rollup_fee_wei).collect()),
+        estimate: upper_median(quotes.iter().map(|quote| quote.estimate).collect()),
+        rollup_fee_wei: upper_median(quotes.iter().map(|quote| quote.rollup_fee_wei).collect()),
     })
 }
 
@@ -188,28 +175,34 @@ fn alike(one: &Result<Quote, ChainError>, other: &Result<Quote, ChainError>) -> 
     }
 }
 
-/// The gas and the fees of an order, without rollup fees.
+/// The gas and the fees of a request, without rollup fees.
 #[cfg(feature = "operator")]
-pub async fn cost(way: Way<'_>, from: Address, order: &Order) -> Result<Cost, ChainError> {
-    Ok(quote(way, from, order, RollupFee::Assume(0)).await?.cost)
+pub async fn cost(
+    network: Network<'_>,
+    from: Address,
+    request: &Request,
+) -> Result<Cost, ChainError> {
+    Ok(quote(network, from, request, RollupFee::Assume(0))
+        .await?
+        .cost)
 }
 
 /// One endpoint's quote.
 async fn quote_of(
     rpc: &Rpc,
-    way: Way<'_>,
+    network: Network<'_>,
     from: Address,
-    order: &Order,
+    request: &Request,
     rollup: RollupFee,
 ) -> Result<Quote, ChainError> {
-    let (market, estimate) = tokio::join!(block_and_fees(rpc), estimate(rpc, from, order));
+    let (market, estimate) = tokio::join!(block_and_fees(rpc), estimate(rpc, from, request));
     let (block, fees) = market?;
-    block.head.fresh(rpc, way.pace.stale, unix_s())?;
+    block.head.fresh(rpc, network.pace.stale, unix_s())?;
     let estimate = estimate?;
     let gas = with_margin(estimate, block.gas_limit.map_or(u64::MAX, |gas| gas.to()));
     within_limits(
         rpc,
-        order.function,
+        request.function,
         fees,
         fees.max.saturating_mul(gas.into()),
     )?;
@@ -217,7 +210,7 @@ async fn quote_of(
         RollupFee::Assume(wei) => wei,
         RollupFee::Ask => {
             // The nonce is not known yet, and only its length matters.
-            let tx = order.transaction(way.chain_id, u32::MAX.into(), gas, fees);
+            let tx = request.transaction(network.chain_id, u32::MAX.into(), gas, fees);
             rollup::fee_wei(rpc, &tx).await?
         }
     };
@@ -239,32 +232,29 @@ fn with_margin(estimate: u64, block_gas_limit: u64) -> u64 {
 }
 
 /// What to reserve for each byte of a transaction on a rollup; 0 on other chains, or if no endpoint answers.
-pub async fn rollup_reserve_per_byte(way: Way<'_>) -> u128 {
-    let (fees, _) = halves(
-        way.endpoints
-            .survey(rollup::fee_per_byte_wei, both_ok)
-            .await,
-    );
-    middle_or_above(fees).saturating_mul(ROLLUP_MARGIN)
+pub async fn rollup_reserve_per_byte(network: Network<'_>) -> u128 {
+    let results = network.endpoints.survey(rollup::fee_per_byte_wei, both_ok);
+    let (fees, _) = partition(results.await);
+    upper_median(fees).saturating_mul(ROLLUP_MARGIN)
 }
 
-/// Today's price, as the middle one of the endpoints has it.
-pub async fn market(way: Way<'_>, function: &'static str) -> Result<Fees, ChainError> {
-    let said = way
+/// The median of the endpoints' current fees.
+pub async fn market(network: Network<'_>, function: &'static str) -> Result<Fees, ChainError> {
+    let results = network
         .endpoints
         .survey(|asked| fees(asked, function), both_ok)
         .await;
-    let (prices, mut refusals) = halves(said);
+    let (prices, mut refusals) = partition(results);
     match refusals.pop().filter(|_| prices.is_empty()) {
         Some(why) => Err(why),
-        None => Ok(middle(prices.into_iter())),
+        None => Ok(median_fees(prices.into_iter())),
     }
 }
 
 /// Answers and refusals.
-fn halves<T>(said: Vec<Result<T, ChainError>>) -> (Vec<T>, Vec<ChainError>) {
+fn partition<T>(results: Vec<Result<T, ChainError>>) -> (Vec<T>, Vec<ChainError>) {
     let (mut answers, mut refusals) = (Vec::new(), Vec::new());
-    for one in said {
+    for one in results {
         match one {
             Ok(answer) => answers.push(answer),
             Err(why) => refusals.push(why),
@@ -273,8 +263,8 @@ fn halves<T>(said: Vec<Result<T, ChainError>>) -> (Vec<T>, Vec<ChainError>) {
     (answers, refusals)
 }
 
-/// Part by part; of two the cheaper one, since a price that is too low is raised later.
-fn middle(fees: impl Iterator<Item = Fees>) -> Fees {
+/// The median of each field. A tie takes the lower, because a fee that is too low is raised later.
+fn median_fees(fees: impl Iterator<Item = Fees>) -> Fees {
     let (mut max, mut tip): (Vec<_>, Vec<_>) = fees.map(|fees| (fees.max, fees.tip)).unzip();
     max.sort_unstable();
     tip.sort_unstable();
@@ -285,32 +275,32 @@ fn middle(fees: impl Iterator<Item = Fees>) -> Fees {
     }
 }
 
-/// Of two the higher one: what is not used is not paid, and too little is lost.
-fn middle_or_above<T: Copy + Default + Ord>(mut values: Vec<T>) -> T {
+/// A tie takes the higher, because unused gas is free and running out of gas wastes the fee.
+fn upper_median<T: Copy + Default + Ord>(mut values: Vec<T>) -> T {
     values.sort_unstable();
     values.get(values.len() / 2).copied().unwrap_or_default()
 }
 
-async fn estimate(rpc: &Rpc, from: Address, order: &Order) -> Result<u64, ChainError> {
+async fn estimate(rpc: &Rpc, from: Address, request: &Request) -> Result<u64, ChainError> {
     const METHOD: &str = "eth_estimateGas";
-    let params = json!([request(from, order)]);
+    let params = json!([call_object(from, request)]);
     match rpc.try_ask::<U256>(METHOD, params).await? {
         Ok(estimate) => Ok(estimate.saturating_to()),
         Err(fault) if fault.is_revert() => Err(ChainError::Reverted {
-            function: order.function,
+            function: request.function,
             reason: convert::reason(&fault.returned().unwrap_or_default()),
         }),
-        Err(fault) => Err(refused(rpc, from, order, METHOD, &fault)),
+        Err(fault) => Err(refused(rpc, from, request, METHOD, &fault)),
     }
 }
 
-/// As `eth_call` and `eth_estimateGas` want it.
-pub fn request(from: Address, order: &Order) -> Value {
-    let mut request = json!({ "from": from.to_string(), "value": U256::from(order.value_wei), "data": order.input });
-    if let (TxKind::Call(to), Some(request)) = (order.to, request.as_object_mut()) {
-        request.insert("to".to_owned(), json!(to));
+/// The call object of `eth_call` and `eth_estimateGas`.
+pub fn call_object(from: Address, request: &Request) -> Value {
+    let mut object = json!({ "from": from.to_string(), "value": U256::from(request.value_wei), "data": request.input });
+    if let (TxKind::Call(to), Some(object)) = (request.to, object.as_object_mut()) {
+        object.insert("to".to_owned(), json!(to));
     }
-    request
+    object
 }
 
 /// One endpoint's fees.
@@ -365,13 +355,13 @@ mod tests {
     #[test]
     fn one_endpoint_of_three_makes_nothing_dear_and_lets_nothing_run_out_of_gas() {
         let price = |max| Fees { max, tip: max / 10 };
-        let said = |all: &[u128]| middle(all.iter().map(|max| price(*max))).max;
-        assert_eq!(said(&[20, 900_000, 21]), 21);
-        assert_eq!(said(&[20, 0, 21]), 20);
-        assert_eq!(said(&[900_000, 20]), 20);
-        assert_eq!(said(&[7]), 7);
-        assert_eq!(middle_or_above(vec![100, 70, 101]), 100);
-        assert_eq!(middle_or_above(vec![70, 100]), 100);
-        assert_eq!(middle_or_above(vec![5_000_000, 100, 101]), 101);
+        let results = |all: &[u128]| median_fees(all.iter().map(|max| price(*max))).max;
+        assert_eq!(results(&[20, 900_000, 21]), 21);
+        assert_eq!(results(&[20, 0, 21]), 20);
+        assert_eq!(results(&[900_000, 20]), 20);
+        assert_eq!(results(&[7]), 7);
+        assert_eq!(upper_median(vec![100, 70, 101]), 100);
+        assert_eq!(upper_median(vec![70, 100]), 100);
+        assert_eq!(upper_median(vec![5_000_000, 100, 101]), 101);
     }
 }

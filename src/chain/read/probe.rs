@@ -1,11 +1,9 @@
 //! Tries every method that a node needs on each endpoint, for `synod doctor`. No transaction is sent.
 
-use crate::abi;
-use crate::error::ChainError;
-use crate::read::{BLOCK, ChainSettings, head};
-use crate::rpc::{Class, LOG_RANGES, Rpc, SEND};
-use crate::wallet::unix_s;
-use crate::witness::expect_chain;
+use crate::read::ChainSettings;
+use crate::read::block::{BLOCK, head, unix_s};
+use crate::rpc::{Class, LOG_RANGES, Rpc, SEND, expect_chain};
+use crate::{ChainError, abi};
 use alloy::primitives::{Address, B256, Bytes, U64};
 use alloy::sol_types::SolCall as _;
 use futures_util::future::join_all;

@@ -1,9 +1,9 @@
 //! Which block another one descends from. Two answers of one endpoint may come from different forks, so the blocks
 //! are linked by their parent hashes.
 
-use crate::convert;
-use crate::error::ChainError;
-use crate::read::{BLOCK, Chain};
+use crate::read::Chain;
+use crate::read::block::BLOCK;
+use crate::{ChainError, convert};
 use alloy::primitives::{B256, U64};
 use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;

@@ -1,7 +1,7 @@
 //! The fees that the OP Stack charges on top of gas, from its `GasPriceOracle` predeploy. Other chains have no code at
 //! that address. Arbitrum needs nothing here, because its gas estimates include the L1 cost.
 
-use crate::error::ChainError;
+use crate::ChainError;
 use crate::rpc::Rpc;
 use alloy::consensus::{SignableTransaction as _, TxEip1559};
 use alloy::primitives::{Bytes, U256};

@@ -4,10 +4,10 @@
 //! Only queries with one permanent answer are compared, such as a block by number or a call at a block hash. Endpoints
 //! are asked concurrently, so one that is slow, rate limited or down delays nothing that the others can serve.
 
-use crate::error::ChainError;
-use crate::priority::Priority;
+use crate::ChainError;
+use crate::rpc::priority::Priority;
 use crate::rpc::{Fault, RequestCount, Rpc, SEND, words};
-use alloy::primitives::{B256, Bytes, U64};
+use alloy::primitives::{B256, Bytes, U64, U256};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use serde::de::DeserializeOwned;
@@ -248,7 +248,7 @@ impl Endpoints {
         Ok((number(&block), agreed.then_some(block)))
     }
 
-    /// Enough of them give the very answer that the first one gave.
+    /// Checks that a quorum returns the same answer as `asked` did.
     pub async fn confirm<T: DeserializeOwned + PartialEq>(
         &self,
         asked: &Rpc,
@@ -278,7 +278,7 @@ impl Endpoints {
                 Ok(()) => agree += 1,
                 Err(why) => others.push(why),
             }
-            // nobody waits for a slow one while enough others agree
+            // A slow endpoint is not awaited once a quorum agrees.
             if agree >= self.quorum {
                 return Ok(());
             }
@@ -294,25 +294,25 @@ impl Endpoints {
         alike: fn(&T, &T) -> bool,
     ) -> Vec<T> {
         let mut asked: FuturesUnordered<F> = self.all.iter().map(ask).collect();
-        let mut said = Vec::new();
-        let has_quorum = |said: &[T]| {
-            let votes = |one| said.iter().filter(|other| alike(one, other)).count();
-            said.iter().any(|one| votes(one) >= self.quorum)
+        let mut answers = Vec::new();
+        let has_quorum = |answers: &[T]| {
+            let votes = |one| answers.iter().filter(|other| alike(one, other)).count();
+            answers.iter().any(|one| votes(one) >= self.quorum)
         };
-        while !has_quorum(&said) {
+        while !has_quorum(&answers) {
             match asked.next().await {
-                Some(answer) => said.push(answer),
-                None => return said,
+                Some(answer) => answers.push(answer),
+                None => return answers,
             }
         }
         let late = sleep(LATE_MAX);
         tokio::pin!(late);
         loop {
             tokio::select! {
-                () = &mut late => return said,
+                () = &mut late => return answers,
                 answer = asked.next() => match answer {
-                    Some(answer) => said.push(answer),
-                    None => return said,
+                    Some(answer) => answers.push(answer),
+                    None => return answers,
                 },
             }
         }
@@ -344,6 +344,13 @@ impl Endpoints {
         let account = [json!(account.to_string())];
         let count: U64 = self.at_newest("eth_getTransactionCount", &account).await?;
         Ok(count.to())
+    }
+
+    /// The balance of an account. More than 2^128 wei does not exist.
+    pub async fn balance_wei(&self, account: Address) -> Result<u128, ChainError> {
+        let account = [json!(account.to_string())];
+        let balance: U256 = self.at_newest("eth_getBalance", &account).await?;
+        Ok(balance.saturating_to())
     }
 
     /// The agreed result at the newest block that a quorum has reached. The block is appended to `params`.
@@ -410,7 +417,7 @@ fn too_few(quorum: usize, agree: usize, reasons: &[String]) -> String {
 
 /// Fails unless the endpoint serves this chain.
 pub async fn expect_chain(rpc: &Rpc, expected: u64) -> Result<(), ChainError> {
-    let found = crate::read::chain_id(rpc).await?;
+    let found = rpc.chain_id().await?;
     if found != expected {
         return Err(ChainError::WrongChain {
             expected,

@@ -1,15 +1,13 @@
-//! Finding the transaction that ended a registration: whoever trades with that member wants to read what became of it.
+//! Finds the transaction that ended a registration, so that trading partners can learn what happened to the member.
 
-use crate::abi;
-use crate::convert;
-use crate::error::ChainError;
-use crate::events::{Placed, logs};
 use crate::read::Chain;
+use crate::read::logs::{MinedLog, logs};
+use crate::{ChainError, abi, convert};
 use alloy::sol_types::SolEvent as _;
 use serde_json::json;
 use synod_wire::{Address, Hash, Token};
 
-/// Blocks that are looked through: what public endpoints allow in one question.
+/// How many blocks are searched. Public endpoints allow this many in one request.
 const BLOCKS_MAX: u64 = 1_000;
 
 /// The end of a registration.
@@ -35,8 +33,8 @@ pub enum Fate {
 }
 
 impl Chain {
-    /// The first end of this token's registration after one block and up to another one, in the last 1,000 of them; none = no transaction there
-    /// names the token: a new KMS root, for one, ends all registrations at once.
+    /// The first end of this token's registration in the last 1,000 blocks of `after + 1..=upto`. `None` if no
+    /// transaction there names the token; a new KMS root, for example, ends all registrations at once.
     pub async fn ending(
         &self,
         token: Token,
@@ -54,8 +52,8 @@ impl Chain {
         ]]);
         let logs = logs(self, &topics, first..=upto).await?;
         let id = convert::to_id(token);
-        let ends = |log: &&Placed| {
-            let event = abi::Deactivated::decode_log_validate(&log.said());
+        let ends = |log: &&MinedLog| {
+            let event = abi::Deactivated::decode_log_validate(&log.to_log());
             event.is_ok_and(|event| event.tokenId == id)
         };
         let Some(end) = logs.iter().find(ends) else {
@@ -65,13 +63,13 @@ impl Chain {
             .iter()
             .filter(|log| log.transaction_hash == end.transaction_hash);
         let mut owners = with_it
-            .filter_map(|log| abi::Transfer::decode_log_validate(&log.said()).ok())
+            .filter_map(|log| abi::Transfer::decode_log_validate(&log.to_log()).ok())
             .filter(|event| event.tokenId == id)
             .map(|event| convert::address(event.to));
         Ok(Some(Ending {
             tx: convert::hash(end.transaction_hash),
             block: end.block_number.to(),
-            // the last one, if it went through several hands
+            // After several transfers, the last one counts.
             fate: match owners.next_back() {
                 None => Fate::Kept,
                 Some(to) if to == Address::ZERO => Fate::Revoked,

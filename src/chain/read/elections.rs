@@ -3,13 +3,12 @@
 //! The contract records `block.number`. On Arbitrum that is the parent chain's number, not the one that RPC uses, so it
 //! is only a hint. Nothing is cached, and the result always comes from the chain as it is now.
 
-use crate::abi;
-use crate::convert;
-use crate::error::ChainError;
-use crate::events::{Placed, logs, newest_page};
-use crate::numbers::first_block;
-use crate::read::{BLOCK, Chain};
+use crate::read::Chain;
+use crate::read::block::BLOCK;
+use crate::read::logs::{MinedLog, logs, newest_page};
+use crate::read::search::first_block;
 use crate::rpc::{GET_LOGS, Rpc};
+use crate::{ChainError, abi, convert};
 use alloy::primitives::{Address, B256, Bytes, U64, U256};
 use alloy::sol_types::{SolCall as _, SolEvent as _};
 use serde::Deserialize;
@@ -36,7 +35,7 @@ struct Transaction {
 
 #[derive(Deserialize, PartialEq)]
 struct Emitted {
-    logs: Vec<Placed>,
+    logs: Vec<MinedLog>,
 }
 
 type Found = Result<Option<ElectionRecord>, ChainError>;
@@ -162,7 +161,7 @@ fn topics(term: Term) -> Value {
 }
 
 /// The election of `term` among these logs. A term has at most one.
-fn only(term: Term, logs: &[Placed]) -> Result<Option<ElectionRecord>, String> {
+fn only(term: Term, logs: &[MinedLog]) -> Result<Option<ElectionRecord>, String> {
     let records = logs.iter().filter_map(|log| record(log).transpose());
     let mut records = records.collect::<Result<Vec<_>, _>>()?;
     records.retain(|record| record.term == term);
@@ -173,8 +172,8 @@ fn only(term: Term, logs: &[Placed]) -> Result<Option<ElectionRecord>, String> {
 }
 
 // None: a log that is no election.
-fn record(log: &Placed) -> Result<Option<ElectionRecord>, String> {
-    let Ok(event) = abi::LeaderElected::decode_log_validate(&log.said()) else {
+fn record(log: &MinedLog) -> Result<Option<ElectionRecord>, String> {
+    let Ok(event) = abi::LeaderElected::decode_log_validate(&log.to_log()) else {
         return Ok(None);
     };
     Ok(Some(ElectionRecord {

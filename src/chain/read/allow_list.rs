@@ -4,13 +4,12 @@
 //! nothing is stored, so a restart reads the events again. A range of logs can be cut short by a backend that lags, so
 //! the newest blocks are read by hash and linked to the head.
 
-use crate::abi;
-use crate::ancestry::WALK_BLOCKS_MAX;
-use crate::convert;
-use crate::error::ChainError;
-use crate::events::{Placed, logs};
-use crate::read::{BLOCK, Chain};
+use crate::read::Chain;
+use crate::read::ancestry::WALK_BLOCKS_MAX;
+use crate::read::block::BLOCK;
+use crate::read::logs::{MinedLog, logs};
 use crate::rpc::GET_LOGS;
+use crate::{ChainError, abi, convert};
 use alloy::primitives::B256;
 use alloy::sol_types::{SolEvent as _, SolEventInterface as _};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -348,7 +347,7 @@ impl Chain {
         let address = self.contract().to_string();
         let filter =
             json!([{ "address": address, "topics": topics(), "blockHash": hash.to_string() }]);
-        let mut found: Vec<Placed> = self.endpoints().ask(GET_LOGS, filter).await?;
+        let mut found: Vec<MinedLog> = self.endpoints().ask(GET_LOGS, filter).await?;
         found.retain(|log| log.is_from(self));
         let mut events = Vec::new();
         if !found.is_empty() {
@@ -360,12 +359,12 @@ impl Chain {
         Ok((convert::hash(link.parent_hash), hash, events))
     }
 
-    fn list_event(&self, log: &Placed, block: BlockRef) -> Result<ListEvent, ChainError> {
+    fn list_event(&self, log: &MinedLog, block: BlockRef) -> Result<ListEvent, ChainError> {
         use abi::ContractEvents as Event;
         if convert::hash(log.block_hash) != block.hash {
             return Err(self.reorganised());
         }
-        let event = Event::decode_log(&log.said());
+        let event = Event::decode_log(&log.to_log());
         let event = event.map_err(|why| self.nonsense(GET_LOGS, why.to_string()))?;
         let hash = convert::hash;
         let change = match event.data {

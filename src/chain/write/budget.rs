@@ -1,0 +1,243 @@
+//! The daily gas budget, which bounds spending whatever an endpoint or a peer causes. It does no I/O.
+//!
+//! A signed transaction reserves its highest cost under its nonce until a receipt shows the real cost. The reservation
+//! survives a restart, and remains after the sender stops waiting.
+
+use alloy::primitives::B256;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Several times the number of transactions that a wallet has in flight. Beyond it, the oldest stay counted as spent.
+const RESERVATIONS_MAX: usize = 16;
+/// How many versions of one transaction are remembered. The most expensive are kept.
+const VERSIONS_MAX: usize = 16;
+
+/// What was spent on a day.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Spent {
+    /// Days since 1970, UTC.
+    pub day: u64,
+    /// The day's gas cost, including reservations.
+    pub wei: u128,
+    /// Unconfirmed transactions by nonce. They can be mined on any day, so they count against every day until then.
+    #[serde(default, rename = "feared")]
+    reserved: BTreeMap<u64, Reservation>,
+}
+
+/// Only one version under a nonce can be mined, so they share a reservation.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Reservation {
+    /// The highest cost of any version.
+    wei: u128,
+    /// The most expensive is last.
+    versions: Vec<B256>,
+}
+
+impl Spent {
+    fn reserved_wei(&self) -> u128 {
+        let all = self.reserved.values();
+        all.fold(0, |sum, reserved| sum.saturating_add(reserved.wei))
+    }
+}
+
+/// The daily limit for gas. Transferred ether, such as a refund, does not count.
+pub struct Budget {
+    /// Most that a day may cost.
+    pub wei_a_day: u128,
+    /// The state that must survive a restart.
+    pub spent: Spent,
+    /// Persists the state. It is called before each broadcast.
+    pub keep: Box<dyn Fn(Spent) + Send + Sync>,
+}
+
+impl Default for Budget {
+    /// No limit.
+    fn default() -> Self {
+        Self {
+            wei_a_day: u128::MAX,
+            spent: Spent::default(),
+            keep: Box::new(|_| {}),
+        }
+    }
+}
+
+impl Budget {
+    /// What may still be spent on the day of `now` (unix seconds).
+    pub(crate) fn left(&self, now: u64) -> u128 {
+        let spent = match now / 86_400 <= self.spent.day {
+            true => self.spent.wei,
+            false => self.spent.reserved_wei(),
+        };
+        self.wei_a_day.saturating_sub(spent)
+    }
+
+    /// The wei reserved under this nonce.
+    pub(crate) fn reserved(&self, nonce: u64) -> u128 {
+        let reserved = self.spent.reserved.get(&nonce);
+        reserved.map_or(0, |reserved| reserved.wei)
+    }
+
+    /// Reserves `wei` under this nonce at `now` (Unix seconds). The error holds the extra wei needed and the wei left.
+    pub(crate) fn reserve(&mut self, now: u64, nonce: u64, wei: u128) -> Result<(), (u128, u128)> {
+        self.roll_over(now);
+        let before = self.reserved(nonce);
+        let more = wei.saturating_sub(before);
+        let left = self.wei_a_day.saturating_sub(self.spent.wei);
+        if more > left {
+            return Err((more, left));
+        }
+        self.set_reserved(nonce, before.max(wei));
+        while self.spent.reserved.len() > RESERVATIONS_MAX {
+            self.spent.reserved.pop_first();
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::reserve`], but half of the day's budget must remain afterwards.
+    pub(crate) fn reserve_optional(
+        &mut self,
+        now: u64,
+        nonce: u64,
+        wei: u128,
+    ) -> Result<(), (u128, u128)> {
+        let more = wei.saturating_sub(self.reserved(nonce));
+        let available = self.left(now).saturating_sub(self.wei_a_day.div_ceil(2));
+        if more > available {
+            return Err((more, available));
+        }
+        self.reserve(now, nonce, wei)
+    }
+
+    /// Records a signed version before its broadcast.
+    pub(crate) fn send(&mut self, nonce: u64, version: B256) {
+        if let Some(reserved) = self.spent.reserved.get_mut(&nonce) {
+            reserved.versions.retain(|known| *known != version);
+            reserved.versions.push(version);
+            let more = reserved.versions.len().saturating_sub(VERSIONS_MAX);
+            reserved.versions.drain(..more);
+        }
+        (self.keep)(self.spent.clone());
+    }
+
+    /// Lowers the reservation to `wei` after the latest version was rejected.
+    pub(crate) fn release_to(&mut self, nonce: u64, wei: u128) {
+        if self.spent.reserved.contains_key(&nonce) {
+            self.set_reserved(nonce, wei);
+            (self.keep)(self.spent.clone());
+        }
+    }
+
+    /// Replaces the reservation with the real cost. Only the first report counts.
+    pub(crate) fn pay(&mut self, now: u64, nonce: u64, wei: u128) {
+        self.roll_over(now);
+        if self.spent.reserved.contains_key(&nonce) {
+            self.set_reserved(nonce, wei);
+            self.spent.reserved.remove(&nonce);
+            (self.keep)(self.spent.clone());
+        }
+    }
+
+    /// Leaves the reservation counted as spent, because the real cost is unknown.
+    pub(crate) fn forget(&mut self, nonce: u64) {
+        self.spent.reserved.remove(&nonce);
+        (self.keep)(self.spent.clone());
+    }
+
+    /// The nonces below `mined` that are still reserved, each with its versions, the most expensive first.
+    pub(crate) fn unsettled(&self, mined: u64) -> impl Iterator<Item = (u64, Vec<B256>)> {
+        let below = self.spent.reserved.range(..mined);
+        below.map(|(nonce, reserved)| (*nonce, reserved.versions.iter().rev().copied().collect()))
+    }
+
+    fn set_reserved(&mut self, nonce: u64, wei: u128) {
+        let reserved = self.spent.reserved.entry(nonce).or_default();
+        let others = self.spent.wei.saturating_sub(reserved.wei);
+        self.spent.wei = others.saturating_add(wei);
+        reserved.wei = wei;
+    }
+
+    fn roll_over(&mut self, now: u64) {
+        let day = now / 86_400;
+        if day > self.spent.day {
+            (self.spent.day, self.spent.wei) = (day, self.spent.reserved_wei());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_day_has_an_end_and_the_next_one_begins_with_what_may_still_be_mined() {
+        let kept = std::sync::Arc::new(std::sync::Mutex::new(Spent::default()));
+        let shelf = std::sync::Arc::clone(&kept);
+        let mut budget = Budget {
+            wei_a_day: 100,
+            spent: Spent {
+                day: 1,
+                wei: 30,
+                ..Spent::default()
+            },
+            keep: Box::new(move |spent| *shelf.lock().unwrap() = spent),
+        };
+        let noon = 86_400 + 43_200;
+        assert_eq!(budget.reserve(noon, 7, 60), Ok(()));
+        assert_eq!(budget.reserve(noon, 8, 11), Err((11, 10)));
+        assert_eq!(budget.reserve(noon, 7, 70), Ok(()), "one of both is mined");
+        budget.pay(noon, 7, 40);
+        budget.pay(noon, 7, 40);
+        assert_eq!((kept.lock().unwrap().wei, budget.left(noon)), (70, 30));
+        assert_eq!(budget.reserve(noon, 8, 11), Ok(()));
+        // a clock that goes back begins no new day
+        assert_eq!(budget.reserve(noon - 86_400, 9, 20), Err((20, 19)));
+        let tomorrow = noon + 86_400;
+        assert_eq!(budget.left(tomorrow), 89);
+        assert_eq!(budget.reserve(tomorrow, 9, 90), Err((90, 89)));
+        budget.pay(tomorrow, 8, 1);
+        assert_eq!(budget.reserve(tomorrow, 9, 99), Ok(()));
+        assert_eq!((budget.spent.day, budget.spent.wei), (2, 100));
+    }
+
+    #[test]
+    fn optional_transactions_leave_half_of_the_budget() {
+        let mut budget = Budget {
+            wei_a_day: 100,
+            ..Budget::default()
+        };
+        assert_eq!(budget.reserve_optional(0, 1, 51), Err((51, 50)));
+        assert_eq!(budget.reserve_optional(0, 1, 40), Ok(()));
+        assert_eq!(budget.reserve_optional(0, 1, 50), Ok(()), "a higher fee");
+        assert_eq!(budget.reserve_optional(0, 1, 51), Err((1, 0)));
+        assert_eq!(budget.reserve_optional(0, 2, 1), Err((1, 0)));
+        assert_eq!(budget.reserve(0, 2, 50), Ok(()));
+        budget.pay(0, 1, 50);
+        budget.pay(0, 2, 50);
+        assert_eq!(budget.reserve_optional(86_400, 3, 50), Ok(()));
+    }
+
+    #[test]
+    fn what_is_remembered_of_a_day_has_an_end_and_comes_back_from_its_text() {
+        let mut budget = Budget {
+            wei_a_day: u128::MAX,
+            spent: Spent::default(),
+            keep: Box::new(|_| {}),
+        };
+        for nonce in 0..100 {
+            assert_eq!(budget.reserve(0, nonce, 10), Ok(()));
+            (0..100).for_each(|version| budget.send(nonce, B256::repeat_byte(version)));
+        }
+        let text = serde_json::to_string(&budget.spent).unwrap();
+        assert!(text.len() < 32_768, "{} bytes", text.len());
+        assert_eq!(serde_json::from_str::<Spent>(&text).unwrap(), budget.spent);
+        assert_eq!(
+            (budget.spent.wei, budget.spent.reserved_wei()),
+            (1_000, 160)
+        );
+        let (nonce, versions) = budget.unsettled(100).next().unwrap();
+        assert_eq!((nonce, versions[0]), (84, B256::repeat_byte(99)));
+        // as the version before this one wrote it
+        let old: Spent = serde_json::from_str(r#"{"day":2,"wei":5}"#).unwrap();
+        assert_eq!((old.day, old.wei, old.reserved_wei()), (2, 5, 0));
+    }
+}
