@@ -1,5 +1,6 @@
 //! Builders and parsers for command-line options that several commands share.
 
+use anyhow::{Context, ensure};
 use clap::{Arg, ArgAction};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -48,4 +49,26 @@ pub(crate) fn read_file(path: &Path, len_max: u64) -> io::Result<Vec<u8>> {
     let file = std::fs::File::open(path)?;
     file.take(len_max + 1).read_to_end(&mut bytes)?;
     Ok(bytes)
+}
+
+pub(crate) fn secret(text: &str) -> anyhow::Result<String> {
+    const TOKEN_LEN_MAX: u64 = 1_024;
+    let expand = |path| synod_input::path(path, crate::variable("HOME").as_deref());
+    let Some(path) = text.strip_prefix("file:") else {
+        ensure!(
+            !expand(text).is_ok_and(|path| path.is_file()),
+            "the value of --http-token is the path of a file. Write file:PATH to read the token from it"
+        );
+        return Ok(text.to_owned());
+    };
+    let read = || {
+        let bytes = read_file(&expand(path)?, TOKEN_LEN_MAX)?;
+        ensure!(
+            bytes.len() as u64 <= TOKEN_LEN_MAX,
+            "the file is larger than {TOKEN_LEN_MAX} bytes"
+        );
+        // a token contains no spaces
+        Ok(synod_input::secret(&bytes)?.trim_end().to_owned())
+    };
+    read().with_context(|| format!("cannot read --http-token file:{path}"))
 }

@@ -4,6 +4,5 @@ pub(crate) mod bench;
 pub(crate) mod class;
 pub(crate) mod devnet;
 pub(crate) mod join;
-pub(crate) mod lab;
 pub(crate) mod simulation;
 pub(crate) mod up;

@@ -165,7 +165,7 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let number = |name: &str| args.get_one::<u64>(name).copied();
     let text = |name: &str| args.get_one::<String>(name).cloned();
     let url = text("url").unwrap_or_default();
-    let token = text("http-token").map(|text| crate::operate::check::secret(&text));
+    let token = text("http-token").map(|text| crate::args::secret(&text));
     let token = token.transpose()?;
     let what = text("what").map(|what| synod_input::word(&what));
     ensure!(

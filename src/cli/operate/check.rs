@@ -4,11 +4,11 @@
 //! It contacts only the given addresses and increments the counter once, or not at all with `--read-only`. A check that
 //! depends on a failed one is reported as skipped, never as passed.
 
-use crate::args::{read_file, switch, value};
+use crate::args::{secret, switch, value};
 use crate::operate::findings::{self, Finding};
 use crate::progress::Progress;
 use crate::{api, output};
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use clap::{Arg, ArgMatches, Command};
 use serde::Deserialize;
 use std::time::Instant;
@@ -17,7 +17,6 @@ use synod_api::types::{FullStatus, Status};
 
 /// More nodes than a cluster has that trades.
 const NODES_MAX: usize = 100;
-const TOKEN_LEN_MAX: u64 = 1_024;
 
 const NODES: &str = "nodes";
 const LEADER: &str = "leader";
@@ -86,27 +85,6 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let writes = !args.get_flag("read-only");
     let found = crate::runtime::block_on(look(&nodes, writes, Progress::start(args)))?;
     findings::tell(&found, args.get_flag("json"))
-}
-
-pub(crate) fn secret(text: &str) -> anyhow::Result<String> {
-    let expand = |path| synod_input::path(path, crate::variable("HOME").as_deref());
-    let Some(path) = text.strip_prefix("file:") else {
-        ensure!(
-            !expand(text).is_ok_and(|path| path.is_file()),
-            "the value of --http-token is the path of a file. Write file:PATH to read the token from it"
-        );
-        return Ok(text.to_owned());
-    };
-    let read = || {
-        let bytes = read_file(&expand(path)?, TOKEN_LEN_MAX)?;
-        ensure!(
-            bytes.len() as u64 <= TOKEN_LEN_MAX,
-            "the file is larger than {TOKEN_LEN_MAX} bytes"
-        );
-        // a token contains no spaces
-        Ok(synod_input::secret(&bytes)?.trim_end().to_owned())
-    };
-    read().with_context(|| format!("cannot read --http-token file:{path}"))
 }
 
 struct Seen<'a> {

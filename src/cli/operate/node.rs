@@ -96,7 +96,7 @@ pub(crate) fn run(args: &ArgMatches, extension: Extension) -> anyhow::Result<()>
     allow_more_files();
     #[cfg(feature = "demo")]
     if args.get_flag("experiments") {
-        crate::demo::lab::prepare_node(config.chain_id)?;
+        crate::demo::up::lab::prepare_node(config.chain_id)?;
     }
     let level = if args.get_flag("debug") {
         "debug"

@@ -2,9 +2,9 @@
 
 use super::options::{self, text, yes_flag};
 use super::{node, signer, waiting};
+use crate::args::secret;
 use crate::args::value;
 use crate::draft::Draft;
-use crate::operate::check::secret;
 use crate::output::plain;
 use anyhow::{Context, bail};
 use clap::{Arg, ArgMatches, Command};

@@ -3,17 +3,17 @@
 //! pure, `keys` and `screen` are the terminal.
 
 mod client;
-mod experiment;
 mod keys;
+mod processes;
 mod run;
 mod screen;
 mod show;
 mod words;
 
-pub(crate) use experiment::Experiment;
+pub(crate) use processes::{Process, Processes};
 pub(crate) use run::{Ended, Seat, run};
 pub(crate) use screen::say;
-pub(crate) use words::parse_experiment;
+pub(crate) use words::{Experiment, parse_experiment};
 
 use client::{Node, describe};
 use std::path::PathBuf;

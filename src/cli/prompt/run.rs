@@ -6,8 +6,7 @@ use super::keys::{Keys, Typed};
 use super::screen::{answer, say};
 use super::show::{self, StatusBlock};
 use super::words::{Command, Place, parse};
-use crate::demo::lab::Lab;
-use crate::demo::up::supervisor::Process;
+use super::{Process, Processes};
 use crate::output::plain;
 use anyhow::Context;
 use std::path::PathBuf;
@@ -49,7 +48,7 @@ pub(crate) enum Ended {
 }
 
 /// Talk until somebody leaves. Dropped, the terminal is as it was.
-pub(crate) async fn run(seats: Vec<Seat>, lab: Option<Lab>) -> Ended {
+pub(crate) async fn run(seats: Vec<Seat>, lab: Option<&dyn Processes>) -> Ended {
     let Some(mut keys) = Keys::open() else {
         return Ended::NobodyTypes;
     };
@@ -103,10 +102,10 @@ async fn aside(write: impl FnOnce() + Send + 'static) {
     let _ = spawn_blocking(write).await;
 }
 
-struct Prompt {
+struct Prompt<'a> {
     here: Node,
     seats: Vec<Node>,
-    lab: Option<Lab>,
+    lab: Option<&'a dyn Processes>,
     /// Lines come from a pipe: nobody looks at an answer before the next one.
     piped: bool,
     /// Up to here the log has what earlier lines of a pipe did, and the next node that is asked may have applied less.
@@ -117,9 +116,9 @@ struct Prompt {
     _followers: JoinSet<()>,
 }
 
-impl Prompt {
+impl<'a> Prompt<'a> {
     /// At the first seat; none when there is no seat at all.
-    fn new(seats: &[Seat], lab: Option<Lab>, piped: bool) -> Option<Self> {
+    fn new(seats: &[Seat], lab: Option<&'a dyn Processes>, piped: bool) -> Option<Self> {
         let nodes = seats
             .iter()
             .map(|seat| Node::new(seat.node, &seat.socket).ok());
@@ -217,7 +216,7 @@ impl Prompt {
             Command::Increment(count) => self.increment(count).await,
             Command::Counter => self.counter().await,
             Command::Experiment(experiment) => {
-                let lab = self.lab.as_ref();
+                let lab = self.lab;
                 let lab = lab
                     .context("Error: this prompt does not manage node processes. Use synod up.")?;
                 lab.run(experiment).await
@@ -320,8 +319,7 @@ impl Prompt {
     }
 
     fn nodes(&self, process: Process) -> Vec<u64> {
-        let lab = self.lab.as_ref();
-        lab.map(|lab| lab.nodes(process)).unwrap_or_default()
+        self.lab.map_or(Vec::new(), |lab| lab.nodes(process))
     }
 }
 

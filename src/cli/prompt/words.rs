@@ -1,6 +1,9 @@
 //! Parses a line typed at the prompt into a command. Messages that the prototype had keep its wording.
 
-use super::experiment::{self, Experiment, one_node};
+mod experiment;
+
+pub(crate) use experiment::Experiment;
+use experiment::one_node;
 use synod_api::client::Decision;
 use synod_input::value;
 use synod_wire::terms::{BadLine, Note, Price};
@@ -320,7 +323,7 @@ fn say(usage: &'static str, word: Decision, words: &[&str]) -> Result<Command, M
 }
 
 /// Drops the first word of `node 2`.
-pub(super) fn without_node<'a>(words: &'a [&'a str]) -> &'a [&'a str] {
+fn without_node<'a>(words: &'a [&'a str]) -> &'a [&'a str] {
     match words {
         [first, rest @ ..] if is(first, "node") => rest,
         _ => words,
@@ -328,7 +331,7 @@ pub(super) fn without_node<'a>(words: &'a [&'a str]) -> &'a [&'a str] {
 }
 
 /// Reads `2` or `node2`. The digits are checked first, because `u64` also accepts a plus sign.
-pub(super) fn node(word: &str) -> Result<u64, Misunderstood> {
+fn node(word: &str) -> Result<u64, Misunderstood> {
     let text = synod_input::word(word);
     let text = text.strip_prefix("node").unwrap_or(&text);
     let digits = text.bytes().all(|byte| byte.is_ascii_digit());
@@ -340,7 +343,7 @@ fn is(word: &str, keyword: &str) -> bool {
     word.eq_ignore_ascii_case(keyword)
 }
 
-pub(super) fn shown(word: &str) -> String {
+fn shown(word: &str) -> String {
     let plain = |c: char| if c.is_control() { '?' } else { c };
     word.chars().take(WORD_SHOWN_MAX).map(plain).collect()
 }

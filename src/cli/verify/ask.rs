@@ -3,20 +3,17 @@
 //! A request is repeated only when a busy node sends Retry-After (429 or 503), and never after the deadline. Redirects
 //! and proxies are not used. A connection failure, an HTTP error or a response that is not JSON gives no verdict.
 
-use super::{options::Options, tls};
-use crate::args::{read_file, typed_path};
+use super::{options::Options, options::Target, tls};
+use crate::args::read_file;
 use anyhow::{Context, anyhow, bail, ensure};
 use rand_core::{OsRng, RngCore};
 use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
-use std::path::{Path, PathBuf};
-use std::str::FromStr;
 use std::time::{Duration, Instant};
 use synod_agent::printable;
 use synod_api::client::{Client, Error, ErrorKind, Method, Response, StatusCode, Url};
 use synod_api::types::ProblemDetails;
 use synod_attest::document::DOCUMENT_MAX;
 use synod_attest::{Endorsements, quote};
-use synod_chain::SCHEMES;
 
 /// A quote may take a while: the guest agent makes one after the other.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -24,50 +21,6 @@ const DEADLINE: Duration = Duration::from_secs(30);
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// The error of rustls for a certificate that no public CA signed. This crate cannot name its type.
 const UNKNOWN_ISSUER: &str = "invalid peer certificate: UnknownIssuer";
-
-/// What is looked at.
-#[derive(Debug)]
-pub(super) enum Target {
-    Node(Url),
-    File(PathBuf),
-}
-
-impl FromStr for Target {
-    type Err = anyhow::Error;
-
-    fn from_str(text: &str) -> anyhow::Result<Self> {
-        let value = synod_input::value(text);
-        let url = if value.contains("://") {
-            value.to_owned()
-        } else if is_address(value) && !Path::new(text).exists() {
-            let scheme = if value.ends_with(":443") {
-                "https"
-            } else {
-                "http"
-            };
-            format!("{scheme}://{value}")
-        } else {
-            return Ok(Self::File(typed_path(text)?));
-        };
-        let url = Url::parse(&url).with_context(|| format!("{text:?} is not a valid URL"))?;
-        let bare = url.path() == "/" && url.query().is_none() && url.fragment().is_none();
-        let anonymous = url.username().is_empty() && url.password().is_none();
-        ensure!(
-            ["http", "https"].contains(&url.scheme()) && bare && anonymous,
-            "this is not the URL of a node. Pass http(s)://HOST:PORT without a path, query or user name"
-        );
-        ensure!(SCHEMES.contains(&url.scheme()), tls::UNSUPPORTED);
-        Ok(Self::Node(url))
-    }
-}
-
-/// `HOST:PORT`, as people type it.
-fn is_address(text: &str) -> bool {
-    let plain = |c: char| c.is_ascii_alphanumeric() || ".-_:[]".contains(c);
-    text.rsplit_once(':')
-        .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
-        && text.chars().all(plain)
-}
 
 /// Evidence that has not been parsed yet.
 pub(super) struct Seen {

@@ -17,9 +17,9 @@ mod view;
 use crate::progress::Progress;
 use advice::Advice;
 use anyhow::Context;
-use ask::{Seen, Target};
+use ask::Seen;
 use clap::{ArgMatches, Command};
-use options::Options;
+use options::{Options, Target};
 use std::io::{self, ErrorKind, Write};
 use std::process::ExitCode;
 use std::time::SystemTime;
@@ -90,18 +90,13 @@ impl Case<'_> {
             policy,
             now,
         } = *self;
-        let anchors = policy.anchors();
+        let roots = policy.trust_roots();
         match format {
-            Format::BareQuote => bare_quote::appraise(
-                evidence.quote,
-                endorsements,
-                expected,
-                policy,
-                &anchors,
-                now,
-            ),
+            Format::BareQuote => {
+                bare_quote::appraise(evidence.quote, endorsements, expected, policy, &roots, now)
+            }
             Format::Document | Format::GetQuote | Format::Attest => {
-                appraise(&evidence, endorsements, expected, policy, &anchors, now)
+                appraise(&evidence, endorsements, expected, policy, &roots, now)
             }
         }
     }

@@ -1,13 +1,16 @@
 //! The options of `synod verify`. They are validated, and their files are read, before anything is contacted.
 
-use super::ask::Target;
+use super::tls;
 use crate::args::{fixed, read_file, switch, typed_path, value};
 use crate::operate::agent::report_data;
 use anyhow::{Context, anyhow, ensure};
 use clap::{Arg, ArgMatches, Command, builder::ValueParser};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+use synod_api::client::Url;
 use synod_attest::report_data::Nonce;
 use synod_attest::{Expected, Policy, date};
+use synod_chain::SCHEMES;
 use synod_collateral::Place;
 use synod_input::integer;
 
@@ -205,4 +208,48 @@ fn time(text: &str) -> Result<u64, String> {
     let time = integer(text).ok();
     time.filter(|time| *time <= date::LAST)
         .ok_or_else(|| "not a Unix time; write seconds since 1970, as `date +%s` prints".to_owned())
+}
+
+/// The source of the evidence.
+#[derive(Debug)]
+pub(super) enum Target {
+    Node(Url),
+    File(PathBuf),
+}
+
+impl FromStr for Target {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> anyhow::Result<Self> {
+        let value = synod_input::value(text);
+        let url = if value.contains("://") {
+            value.to_owned()
+        } else if is_address(value) && !Path::new(text).exists() {
+            let scheme = if value.ends_with(":443") {
+                "https"
+            } else {
+                "http"
+            };
+            format!("{scheme}://{value}")
+        } else {
+            return Ok(Self::File(typed_path(text)?));
+        };
+        let url = Url::parse(&url).with_context(|| format!("{text:?} is not a valid URL"))?;
+        let bare = url.path() == "/" && url.query().is_none() && url.fragment().is_none();
+        let anonymous = url.username().is_empty() && url.password().is_none();
+        ensure!(
+            ["http", "https"].contains(&url.scheme()) && bare && anonymous,
+            "this is not the URL of a node. Pass http(s)://HOST:PORT without a path, query or user name"
+        );
+        ensure!(SCHEMES.contains(&url.scheme()), tls::UNSUPPORTED);
+        Ok(Self::Node(url))
+    }
+}
+
+/// `HOST:PORT`, as people type it.
+fn is_address(text: &str) -> bool {
+    let plain = |c: char| c.is_ascii_alphanumeric() || ".-_:[]".contains(c);
+    text.rsplit_once(':')
+        .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
+        && text.chars().all(plain)
 }

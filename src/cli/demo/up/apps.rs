@@ -10,8 +10,6 @@ use std::sync::Arc;
 use synod_attest::{Evidence, Own};
 use synod_wire::Address;
 
-pub(super) const APPS_MAX: u64 = 9;
-
 pub(crate) struct Apps {
     /// The value of the nodes' `--app-kms-roots`.
     pub kms_root: String,

@@ -3,21 +3,21 @@
 
 mod agents;
 mod apps;
+pub(crate) mod lab;
 mod monitor;
-pub(crate) mod plan;
+mod plan;
 mod recovery;
 mod services;
-pub(crate) mod supervisor;
+mod supervisor;
 
-pub(crate) use crate::prompt::say;
 pub(crate) use plan::arguments;
 
-use crate::demo::lab::{Lab, Runner, server};
 use crate::demo::simulation::flags::{self, NEXT_FAULT};
 use crate::demo::simulation::{chain_shown, stop_asked};
 use crate::progress::Progress;
-use crate::prompt::{self, Ended, Seat};
+use crate::prompt::{self, Ended, Seat, say};
 use clap::ArgMatches;
+use lab::{Lab, Runner, server};
 use monitor::monitor;
 use plan::Plan;
 use services::Services;
@@ -108,7 +108,7 @@ async fn converse(plan: &Plan, dir: &Path, lab: &Lab, ready: &Notify) {
             socket: supervisor::home(dir, node).join("control.sock"),
         };
         let seats = (1..=plan.nodes).map(seat).collect();
-        match prompt::run(seats, Some(lab.clone())).await {
+        match prompt::run(seats, Some(lab)).await {
             Ended::Leave => return,
             Ended::NobodyTypes => {}
         }

@@ -1,10 +1,8 @@
 //! The command line of `synod up`, checked together with the node variables before anything starts.
 
-use super::apps::APPS_MAX;
 use crate::args::switch;
 use crate::demo::simulation::OWNERS;
-use crate::demo::simulation::flags;
-use crate::demo::simulation::flags::{NEXT_FAULT, flag};
+use crate::demo::simulation::flags::{self, NEXT_FAULT, flag};
 use crate::demo::simulation::variables::{Environment, NO_GOSSIP, Variables};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
@@ -23,6 +21,7 @@ const NODE_FLAGS: [&str; 6] = [
     "http-rate",
     "initial-credits",
 ];
+const APPS_MAX: u64 = 9;
 const HTTP_RATE_MAX: u64 = 1_000_000;
 /// Time until the first leader, on top of what the configured timeouts need.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);

@@ -3,8 +3,7 @@
 
 use super::Plan;
 use super::agents::Agents;
-use crate::demo::simulation;
-use crate::demo::simulation::Deployment;
+use crate::demo::simulation::{self, Deployment};
 use crate::progress::Progress;
 use anyhow::Context;
 use std::path::{Path, PathBuf};

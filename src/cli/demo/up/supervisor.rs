@@ -1,13 +1,12 @@
 //! The child processes of `synod up`. Each node logs to a file in its data directory, and can be killed or paused.
 
 use super::{Plan, Services};
-use crate::demo::simulation::child;
-use crate::demo::simulation::child::spawn;
+use crate::demo::simulation::child::{self, spawn};
 use crate::demo::simulation::log::Log;
 use crate::demo::simulation::variables::Variables;
+use crate::prompt::Process;
 use anyhow::Context;
 use rustix::process::Signal;
-use serde::Serialize;
 use std::path::{Path, PathBuf};
 use synod_node::Said;
 use tokio::process::Child;
@@ -39,32 +38,6 @@ enum State {
     Killed,
     /// By itself, or by somebody else.
     Ended,
-}
-
-/// The state of a node's process, as users see it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Process {
-    Running,
-    Paused,
-    /// By the `kill` command.
-    #[serde(rename = "stopped")]
-    Killed,
-    #[serde(rename = "stopped")]
-    Exited,
-}
-
-impl Process {
-    /// Explains why a command does not apply to a node in this state.
-    pub(crate) fn describe(self, node: u64) -> String {
-        match self {
-            Self::Running => format!("Node {node} is already running."),
-            Self::Paused => format!("Node {node} is paused. Let it continue with: resume {node}"),
-            Self::Killed | Self::Exited => {
-                format!("Node {node} is not running. Restart it with: start {node}")
-            }
-        }
-    }
 }
 
 /// What a look at a node finds.

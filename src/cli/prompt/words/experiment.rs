@@ -1,6 +1,6 @@
 //! Parses the commands that act on the processes and the network of `synod up`.
 
-use super::words::{Misunderstood, node, shown, without_node};
+use super::{Misunderstood, node, shown, without_node};
 use std::time::Duration;
 
 const DELAY_MAX: Duration = Duration::from_secs(60);
@@ -124,7 +124,7 @@ fn delay(words: &[&str]) -> Result<Experiment, Misunderstood> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::words::parse_experiment;
+    use super::super::parse_experiment;
     use super::*;
 
     #[test]

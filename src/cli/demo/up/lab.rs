@@ -7,11 +7,10 @@ mod network;
 mod proxy;
 pub(crate) mod server;
 
-use super::up::plan::Plan;
-use super::up::supervisor::{Process, Supervisor, home};
-use crate::prompt::Experiment;
+use super::{Plan, Supervisor, supervisor::home};
+use crate::prompt::{Experiment, Process, Processes};
 use anyhow::Context;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use network::Network;
 use rustix::process::{Signal, set_parent_process_death_signal};
 use serde::Serialize;
@@ -77,17 +76,17 @@ pub(crate) struct Lab {
     view: watch::Receiver<View>,
 }
 
-impl Lab {
-    /// Runs an experiment, and says what it did.
-    pub(crate) async fn run(&self, experiment: Experiment) -> anyhow::Result<String> {
-        let (reply, outcome) = oneshot::channel();
-        // If the runner has ended, this drops `reply`, which is reported below.
-        self.requests.send((experiment, reply)).await.ok();
-        outcome.await.context("The cluster is stopping.")?
+impl Processes for Lab {
+    fn run(&self, experiment: Experiment) -> BoxFuture<'_, anyhow::Result<String>> {
+        Box::pin(async move {
+            let (reply, outcome) = oneshot::channel();
+            // If the runner has ended, this drops `reply`, which is reported below.
+            self.requests.send((experiment, reply)).await.ok();
+            outcome.await.context("The cluster is stopping.")?
+        })
     }
 
-    /// The nodes whose process is in this state.
-    pub(crate) fn nodes(&self, state: Process) -> Vec<u64> {
+    fn nodes(&self, state: Process) -> Vec<u64> {
         let view = self.view.borrow();
         let nodes = view.nodes.iter().filter(|node| node.state == state);
         nodes.map(|node| node.id).collect()

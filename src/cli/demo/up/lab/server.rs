@@ -2,7 +2,7 @@
 //! It runs in the supervisor, so it stays up when nodes die.
 
 use super::{Lab, Plan, View, proxy};
-use crate::prompt::{parse_experiment, say};
+use crate::prompt::{Processes as _, parse_experiment, say};
 use anyhow::Context;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
