@@ -1,20 +1,19 @@
 //! One call of a method: its metadata, and its reads and writes, which wait for a leader.
 
+use crate::admission::{Class, Ticket};
 use crate::error::{
     Error, INTERNAL, NEEDS_UPGRADE, NO_LEADER, NOT_READY, Result, STOPPED, TIMED_OUT,
-    TOO_MANY_REQUESTS,
 };
 use crate::node::Access;
 use crate::pb::ResponseHeader;
-use crate::pool::Permit;
 use crate::scope::Scope;
 use crate::shared::{Health, Shared};
 use crate::store::Store;
 use crate::transport::Protocol;
 use axum::http::HeaderMap;
 use axum::http::request::Parts;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use synod_kv::{Command, Kv, Response};
 use synod_log::runtime;
@@ -39,8 +38,7 @@ pub struct Call {
     pub deadline: Option<Instant>,
     /// The client prefers an error to waiting for a leader (`hasleader`).
     pub requires_leader: bool,
-    /// The turn of the last scan, which accounts for its result until the response has reserved memory.
-    scan_turn: Mutex<Option<Permit>>,
+    pub ticket: Arc<Ticket>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -80,6 +78,11 @@ impl Call {
             Protocol::Json => "grpc-metadata-hasleader",
         });
         Self {
+            ticket: Ticket::new(
+                Arc::clone(&shared.admission),
+                access.app(),
+                request.extensions.get().cloned(),
+            ),
             namespace: access.app().map(|app| shared.apps.open(app)),
             shared,
             access,
@@ -87,7 +90,6 @@ impl Call {
             is_stream: false,
             deadline: grpc_timeout(&request.headers).and_then(|it| Instant::now().checked_add(it)),
             requires_leader: has_leader.is_some_and(|value| value == "true"),
-            scan_turn: Mutex::default(),
         }
     }
 
@@ -101,7 +103,7 @@ impl Call {
             is_stream: false,
             deadline: None,
             requires_leader: false,
-            scan_turn: Mutex::default(),
+            ticket: Arc::clone(&self.ticket),
         }
     }
 
@@ -185,6 +187,7 @@ impl Call {
     }
 
     fn acknowledge(&self, response: Response) -> Response {
+        self.ticket.mark_written();
         let revision = match &response {
             Response::Put(put) => put.revision,
             Response::Delete(delete) => delete.revision,
@@ -243,39 +246,22 @@ impl Call {
         }
     }
 
-    /// Runs a long read on a copy of the store, so that it holds up neither apply nor other tasks. The call keeps its
-    /// turn until it ends, or until [`Self::end_scan`].
+    /// Runs a long read on a copy of the store, so that it holds up neither apply nor other tasks.
     pub async fn scan<R: Send + 'static>(
         &self,
         log: Store<'_>,
         read: impl FnOnce(&Kv) -> R + Send + 'static,
     ) -> Result<R> {
-        self.end_scan();
-        let turn = self.scope().pools.scans.take(1).await;
-        let turn = turn.ok_or(TOO_MANY_REQUESTS)?;
-        let kv = log.read_local(Kv::clone);
-        let scanning = runtime::spawn_blocking(move || (read(&kv), turn));
-        let (result, turn) = scanning.await.map_err(|_| INTERNAL)?;
-        self.set_scan_turn(Some(turn));
-        Ok(result)
-    }
-
-    /// Gives up the turn of the last scan. A call must do so before it waits for anything but its response.
-    pub fn end_scan(&self) {
-        self.set_scan_turn(None);
-    }
-
-    fn set_scan_turn(&self, turn: Option<Permit>) {
-        *self
-            .scan_turn
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = turn;
-    }
-
-    /// One of the node's places for streams and waiting calls.
-    pub fn stream_place(&self) -> Result<Permit> {
-        let place = self.scope().pools.streams.try_take(1);
-        place.ok_or(TOO_MANY_REQUESTS)
+        let turn = self
+            .shared
+            .admission
+            .scans
+            .take(self.ticket.caller, Class::Small, 1)
+            .await;
+        // The thread keeps the turn and the call's memory, even if the client leaves.
+        let (kv, held) = (log.read_local(Kv::clone), (turn, Arc::clone(&self.ticket)));
+        let scanning = runtime::spawn_blocking(move || (read(&kv), held));
+        Ok(scanning.await.map_err(|_| INTERNAL)?.0)
     }
 
     /// Runs work that has no end of its own, until the deadline or until the node can no longer serve it.

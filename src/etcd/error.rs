@@ -80,6 +80,10 @@ impl From<Denied> for Error {
                 "etcdserver: authentication is not enabled",
             ),
             Denied::TooManyRequests => TOO_MANY_REQUESTS,
+            Denied::TooManyConnections => Self::new(
+                Code::ResourceExhausted,
+                "synod: too many connections for this client's share of the node; reuse or close some",
+            ),
             Denied::Forbidden(message) => Self {
                 code: Code::PermissionDenied,
                 message: message.into(),

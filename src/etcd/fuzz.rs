@@ -1,6 +1,6 @@
 //! Gives the targets in `fuzz/` access to the private request reader. Only `--cfg fuzzing` compiles it.
 
-use crate::pool::Pools;
+use crate::admission::{Admission, Ticket};
 use crate::settings::Settings;
 use crate::transport::{Protocol, Reader};
 use axum::body::Body;
@@ -22,8 +22,8 @@ pub async fn read<T: prost::Message + Json + 'static>(
     let protocol = Protocol::of(&headers.into_iter().collect());
     let chunks = Vec::from_iter(body.chunks(chunk_len).map(Bytes::copy_from_slice));
     let body = Body::from_stream(stream::iter(chunks.into_iter().map(Ok::<_, Infallible>)));
-    let pools = Pools::for_shared_keyspace(&Settings::new(ClusterId(Hash::ZERO), Token(1)));
-    let mut reader = Reader::new(body, protocol, &pools.request_bytes).expect("the pool is unused");
+    let admission = Admission::new(&Settings::new(ClusterId(Hash::ZERO), Token(1)));
+    let mut reader = Reader::new(body, protocol, Ticket::new(admission.into(), None, None));
     let mut messages = Vec::new();
     loop {
         match reader.next().await {

@@ -3,6 +3,7 @@
 //! [`Etcd`] answers HTTP requests. The program that mounts it owns the connections, describes the cluster through
 //! [`Node`], and checks credentials through [`Access`]. [`pb`] has the messages, which clients can use too.
 
+mod admission;
 mod call;
 mod duties;
 mod error;
@@ -14,7 +15,6 @@ mod methods;
 mod metrics;
 mod node;
 pub mod pb;
-mod pool;
 mod scope;
 mod server;
 mod services;
@@ -26,6 +26,7 @@ mod tests;
 mod transport;
 mod watchers;
 
+pub use admission::{Connection, STREAM_WINDOW_BYTES};
 pub use metrics::{MethodCount, Metrics};
 pub use node::{Access, Attested, Denied, Encrypted, Member, Node, Open};
 pub use server::Etcd;

@@ -4,7 +4,7 @@ use crate::call::Call;
 use crate::error::{Error, Result};
 use crate::pb::MemberListRequest;
 use crate::services::{admin, concurrency, health, kv, lease, watch};
-use crate::transport::{self, Protocol, Reader, SLOW_CLIENT};
+use crate::transport::{self, Protocol, Reader};
 use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{Response, header};
@@ -37,9 +37,11 @@ macro_rules! unary {
     ($method:path) => {
         |call, mut input, _| {
             Box::pin(async move {
+                call.ticket.admit_call()?;
                 let request = input.only().await?;
+                call.ticket.pace().await;
                 let response = $method(&call, request).await?;
-                transport::unary(&call.scope().writer, call.protocol, response).await
+                transport::unary(&call.ticket, call.protocol, response).await
             })
         }
     };
@@ -48,19 +50,21 @@ macro_rules! unary {
 /// Serves a method that returns a stream.
 macro_rules! streaming {
     ($method:path) => {
+        streaming!($method, |ticket| {
+            ticket.admit_stream()?;
+            ticket.pace().await;
+        })
+    };
+    ($method:path, |$ticket:ident| $admit:expr) => {
         |call, input, _| {
             Box::pin(async move {
-                let place = call.stream_place()?;
+                let $ticket = std::sync::Arc::clone(&call.ticket);
+                $admit;
                 let (protocol, timeout) = (call.protocol, call.shared.settings.stall_timeout);
                 let produce = move |output| async move {
-                    let result = call.until_interrupted($method(&call, input, output)).await;
-                    call.shared
-                        .slow_watchers
-                        .add(u64::from(result == Err(SLOW_CLIENT)));
-                    drop(place);
-                    result
+                    call.until_interrupted($method(&call, input, output)).await
                 };
-                Ok(transport::stream(protocol, timeout, produce).await)
+                Ok(transport::stream($ticket, protocol, timeout, produce).await)
             })
         }
     };
@@ -101,7 +105,8 @@ pub static METHODS: &[Method] = methods! {
     etcdserverpb.Watch/Watch ["watch"] TOKEN streaming!(watch::watch);
     etcdserverpb.Lease/LeaseGrant ["lease/grant"] TOKEN unary!(lease::grant);
     etcdserverpb.Lease/LeaseRevoke ["lease/revoke", "kv/lease/revoke"] TOKEN unary!(lease::revoke);
-    etcdserverpb.Lease/LeaseKeepAlive ["lease/keepalive"] TOKEN streaming!(lease::keep_alive);
+    etcdserverpb.Lease/LeaseKeepAlive ["lease/keepalive"] TOKEN
+        streaming!(lease::keep_alive, |ticket| ticket.admit_keep_alive()?);
     etcdserverpb.Lease/LeaseTimeToLive ["lease/timetolive", "kv/lease/timetolive"] TOKEN unary!(lease::time_to_live);
     etcdserverpb.Lease/LeaseLeases ["lease/leases", "kv/lease/leases"] TOKEN unary!(lease::leases);
     v3lockpb.Lock/Lock ["lock/lock"] TOKEN unary!(concurrency::lock);
@@ -188,7 +193,9 @@ fn member_list(call: Call, mut input: Reader, request: &Parts) -> Responding {
         Err(why) => return Box::pin(std::future::ready(Err(why))),
     };
     Box::pin(async move {
+        call.ticket.admit_call()?;
         input.only::<MemberListRequest>().await?;
-        transport::unary(&call.scope().writer, call.protocol, response).await
+        call.ticket.pace().await;
+        transport::unary(&call.ticket, call.protocol, response).await
     })
 }

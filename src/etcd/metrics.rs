@@ -11,6 +11,10 @@ pub struct Metrics {
     pub requests: Vec<MethodCount>,
     /// Open streams, and waiting `Lock` and `Campaign` calls.
     pub streams: u64,
+    /// Calls and streams that wait for memory or for a scan.
+    pub waiting: u64,
+    /// Refusals since the start, by the name of their limit.
+    pub refused: Vec<(&'static str, u64)>,
     /// Watchers.
     pub watchers: u64,
     /// Bytes of large responses that clients have not read yet.

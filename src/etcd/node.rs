@@ -125,6 +125,8 @@ pub enum Denied {
     AuthNotEnabled,
     /// The client exceeds a rate limit.
     TooManyRequests,
+    /// The client has used up its share of the connections.
+    TooManyConnections,
     /// Any other reason, with the text for the client.
     Forbidden(String),
 }

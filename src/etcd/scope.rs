@@ -1,8 +1,6 @@
-//! What a node keeps for each keyspace, outside the replicated state: its parked watchers and its resources.
+//! What a node keeps for each keyspace, outside the replicated state: its parked watchers.
 
-use crate::pool::Pools;
 use crate::store::Stores;
-use crate::transport::Writer;
 use crate::watchers::{Hub, wait_for_entry};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -14,20 +12,16 @@ use tokio::sync::Notify;
 pub struct Scope {
     pub app: Option<Address>,
     pub hub: Hub,
-    pub pools: Pools,
-    pub writer: Writer,
     /// The highest revision that a write through this node has returned. A follower may not have applied it yet.
     pub acknowledged: AtomicI64,
 }
 
 impl Scope {
     /// `watchers` counts the watchers of all scopes.
-    pub fn new(app: Option<Address>, pools: Pools, watchers: Arc<AtomicU64>) -> Self {
+    pub fn new(app: Option<Address>, watchers: Arc<AtomicU64>) -> Self {
         Self {
             app,
             hub: Hub::new(watchers),
-            writer: Writer::new(pools.response_bytes.clone()),
-            pools,
             acknowledged: AtomicI64::new(0),
         }
     }
@@ -35,8 +29,6 @@ impl Scope {
 
 /// The scopes of the applications that have a call in progress on this node, or have just had one.
 pub struct AppScopes {
-    /// The resources of all applications together.
-    pub pools: Pools,
     watchers: Arc<AtomicU64>,
     scopes: Mutex<BTreeMap<Address, Arc<Scope>>>,
     /// Notified when a scope is added.
@@ -44,9 +36,8 @@ pub struct AppScopes {
 }
 
 impl AppScopes {
-    pub fn new(pools: Pools, watchers: Arc<AtomicU64>) -> Self {
+    pub fn new(watchers: Arc<AtomicU64>) -> Self {
         Self {
-            pools,
             watchers,
             scopes: Mutex::default(),
             added: Notify::new(),
@@ -62,7 +53,7 @@ impl AppScopes {
         Arc::clone(scopes.entry(app).or_insert_with(|| {
             self.added.notify_one();
             let watchers = Arc::clone(&self.watchers);
-            Arc::new(Scope::new(Some(app), self.pools.share(), watchers))
+            Arc::new(Scope::new(Some(app), watchers))
         }))
     }
 
@@ -75,9 +66,6 @@ impl AppScopes {
         self.lock().retain(|app, scope| {
             let revision = |stores: &Stores| stores.of(Some(*app)).read_local(|kv| kv.revision());
             Arc::strong_count(scope) > 1
-                // An unread response outlives its call, and has to count against the same share.
-                || scope.pools.response_bytes.used() > 0
-                || scope.pools.scans.used() > 0
                 || scope.acknowledged.load(Ordering::Relaxed) > stores.map_or(0, revision)
         });
     }

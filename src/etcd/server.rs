@@ -1,5 +1,6 @@
 //! The entry point: it routes a request, checks its token, and counts it.
 
+use crate::admission::Limit;
 use crate::call::{Call, within};
 use crate::duties;
 use crate::error::{Error, Result};
@@ -7,7 +8,6 @@ use crate::leases::Lessor;
 use crate::methods::{self, METHODS, Responding};
 use crate::metrics::{Counter, MethodCount, Metrics};
 use crate::node::{Access, Denied, Node};
-use crate::pool::Pools;
 use crate::services::admin::{CLUSTER_VERSION, SERVER_VERSION};
 use crate::settings::Settings;
 use crate::shared::Shared;
@@ -69,6 +69,7 @@ impl Etcd {
             () = duties::namespaces::run(shared, &stores.namespaces) => {}
             () = shared.scope.hub.run(stores.of(None)) => {}
             () = shared.apps.wake_watchers(stores) => {}
+            () = shared.admission.reclaim(stores, shared.settings.stall_timeout) => {}
         }
     }
 
@@ -120,14 +121,15 @@ impl Etcd {
                 total: total.get(),
                 failed: failed.get(),
             };
-        let total = |used: fn(&Pools) -> u64| used(&shared.scope.pools) + used(&shared.apps.pools);
         let mut metrics = Metrics {
             requests: METHODS.iter().zip(&self.0.calls).map(count).collect(),
-            streams: total(|pools| pools.streams.used()),
+            streams: shared.admission.streams.used(),
+            waiting: shared.admission.waiting(),
+            refused: shared.admission.refusals(),
             watchers: shared.watchers.load(Ordering::Relaxed),
-            buffered_bytes: total(|pools| pools.response_bytes.used()),
+            buffered_bytes: shared.admission.response_bytes.used(),
             events_sent: shared.events_sent.get(),
-            slow_watchers: shared.slow_watchers.get(),
+            slow_watchers: shared.admission.refused(Limit::SlowReader),
             leases_expired: shared.leases_expired.get(),
             compactions: shared.compactions.get(),
             ..Metrics::default()
@@ -202,9 +204,11 @@ fn start(
     call.is_stream = method.is_stream();
     if method.needs_token {
         call.access.authorize(token(&request.headers))?;
+    } else if call.access.authorize(token(&request.headers)).is_err() {
+        call.ticket.mark_anonymous();
     }
     call.check_leader()?;
-    let input = Reader::new(body, call.protocol, &call.scope().pools.request_bytes)?;
+    let input = Reader::new(body, call.protocol, Arc::clone(&call.ticket));
     Ok((method.serve)(call, input, request))
 }
 

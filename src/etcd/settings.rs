@@ -26,8 +26,7 @@ pub enum Retention {
 
 /// The settings of one node. The leader's quotas and retention apply to the cluster.
 ///
-/// The node's limits on streams, watchers and memory are those of the shared keyspace. All namespaces together get half
-/// as much again, and one application can use a quarter of that.
+/// The limits on streams, watchers and bytes follow from [`Self::memory_bytes`]. The fields that end in `_max` lower them.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Settings {
@@ -43,13 +42,15 @@ pub struct Settings {
     pub all_apps_quota_bytes: u64,
     /// The history to keep.
     pub retention: Retention,
+    /// The memory for calls, streams and responses, which all callers share.
+    pub memory_bytes: u64,
     /// Open streams, and waiting `Lock` and `Campaign` calls.
     pub streams_max: u32,
     /// Watchers on this node. A watcher counts once more for each KiB of its key range.
     pub watchers_max: u32,
     /// Watchers on one stream.
     pub stream_watchers_max: u32,
-    /// Bytes of the requests in progress. Each counts as at least 4 KiB.
+    /// Bytes of the requests of more than 4 KiB that are in progress.
     pub request_bytes_max: u32,
     /// Bytes of large responses that clients have not read yet.
     pub response_bytes_max: u32,
@@ -57,7 +58,7 @@ pub struct Settings {
     pub event_bytes_max: u32,
     /// A request waits this long for a leader.
     pub request_timeout: Duration,
-    /// A stream ends if its client accepts no message for this long.
+    /// A client that has read nothing for this long loses its response, if others wait for that memory.
     pub stall_timeout: Duration,
     /// A stream that requires a leader ends when the node has not seen the cluster commit for this long.
     pub leader_timeout: Duration,
@@ -75,12 +76,14 @@ impl Settings {
             app_quota_bytes: APP_QUOTA_BYTES_DEFAULT,
             all_apps_quota_bytes: ALL_APPS_QUOTA_BYTES_DEFAULT,
             retention: Retention::Space,
-            streams_max: 8_192,
-            watchers_max: 65_536,
-            stream_watchers_max: 16_384,
-            request_bytes_max: 128 << 20,
-            response_bytes_max: 256 << 20,
-            event_bytes_max: 256 << 20,
+            memory_bytes: 1 << 30,
+            streams_max: u32::MAX,
+            watchers_max: u32::MAX,
+            stream_watchers_max: u32::MAX,
+            // More would only wait in the queue of the log, where writes time out.
+            request_bytes_max: 32 << 20,
+            response_bytes_max: u32::MAX,
+            event_bytes_max: u32::MAX,
             request_timeout: Duration::from_secs(7),
             stall_timeout: Duration::from_secs(10),
             leader_timeout: Duration::from_secs(5),

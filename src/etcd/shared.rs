@@ -1,10 +1,10 @@
 //! The state that all calls and background tasks of a node share.
 
+use crate::admission::Admission;
 use crate::leases::Lessor;
 use crate::metrics::Counter;
 use crate::node::Node;
 use crate::pb::ResponseHeader;
-use crate::pool::Pools;
 use crate::scope::{AppScopes, Scope};
 use crate::settings::Settings;
 use crate::store::Stores;
@@ -31,7 +31,7 @@ pub struct Shared {
     pub apps: AppScopes,
     pub watchers: Arc<AtomicU64>,
     pub events_sent: Counter,
-    pub slow_watchers: Counter,
+    pub admission: Arc<Admission>,
     pub leases_expired: Counter,
     pub compactions: Counter,
 }
@@ -48,20 +48,17 @@ pub struct Health {
 
 impl Shared {
     pub fn new(settings: Settings, node: Arc<dyn Node>) -> Self {
-        let (pools, watchers) = (
-            Pools::for_shared_keyspace(&settings),
-            Arc::<AtomicU64>::default(),
-        );
+        let watchers = Arc::<AtomicU64>::default();
         Self {
             node,
             log: OnceLock::new(),
             lessor: OnceLock::new(),
             health: watch::Sender::default(),
-            scope: Scope::new(None, pools, Arc::clone(&watchers)),
-            apps: AppScopes::new(Pools::for_all_apps(&settings), Arc::clone(&watchers)),
+            scope: Scope::new(None, Arc::clone(&watchers)),
+            apps: AppScopes::new(Arc::clone(&watchers)),
             watchers,
             events_sent: Counter::default(),
-            slow_watchers: Counter::default(),
+            admission: Arc::new(Admission::new(&settings)),
             leases_expired: Counter::default(),
             compactions: Counter::default(),
             settings,

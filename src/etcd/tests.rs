@@ -1,5 +1,6 @@
 //! Runs the services on three real logs, and calls them through [`Etcd::handle`] as JSON and with tonic's client.
 
+mod admission;
 mod clients;
 mod concurrency;
 mod erasure;

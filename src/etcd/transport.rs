@@ -1,5 +1,6 @@
 //! Moves messages in and out of HTTP bodies, as gRPC or as JSON. The services above it do not know which.
 
+mod pieces;
 mod reader;
 mod response;
 mod shape;
@@ -8,8 +9,8 @@ mod writer;
 
 pub use reader::Reader;
 pub use response::{failure, json, unary};
-pub use stream::{SLOW_CLIENT, Sender, stream};
-pub use writer::Writer;
+pub use stream::{Sender, stream};
+pub use writer::streaming_bytes;
 
 use axum::http::{HeaderMap, header};
 

@@ -6,7 +6,8 @@ use crate::version::VERSION_OVERHEAD_BYTES;
 
 /// The response to a write returns to the forwarding follower in one message.
 pub(crate) const WRITE_RESPONSE_BYTES_MAX: u64 = 3 << 20;
-const READ_RESPONSE_BYTES_MAX: u64 = 256 << 20;
+/// The largest message that etcd sends.
+const READ_RESPONSE_BYTES_MAX: u64 = i32::MAX as u64;
 /// An upper bound on the encoded numbers and lengths of one key or one operation's response.
 const RESPONSE_ITEM_BYTES: u64 = 48;
 

@@ -1,5 +1,6 @@
 //! The keys, their history and their revisions. A keyspace knows nothing of requests, quotas or time.
 
+mod changed;
 mod compaction;
 mod hash;
 mod stored;
@@ -52,6 +53,8 @@ pub(crate) struct Keyspace {
     bytes: u64,
     live_bytes: u64,
     live_keys: u64,
+    /// The cost of the versions that this copy has freed. It differs between replicas.
+    freed_bytes: u64,
 }
 
 impl Default for Keyspace {
@@ -68,6 +71,7 @@ impl Default for Keyspace {
             bytes: 0,
             live_bytes: 0,
             live_keys: 0,
+            freed_bytes: 0,
         }
     }
 }
@@ -87,6 +91,10 @@ impl Keyspace {
 
     pub(crate) fn live_bytes(&self) -> u64 {
         self.live_bytes
+    }
+
+    pub(crate) fn freed_bytes(&self) -> u64 {
+        self.freed_bytes
     }
 
     pub(crate) fn live_keys(&self) -> u64 {

@@ -441,6 +441,11 @@ impl Kv {
         self.0.keyspace.bytes() - self.0.keyspace.live_bytes()
     }
 
+    /// The bytes that compaction has freed on this node since the store was loaded. Responses may still refer to them.
+    pub fn freed_bytes(&self) -> u64 {
+        self.0.keyspace.freed_bytes()
+    }
+
     /// The number of keys at the current revision.
     pub fn key_count(&self) -> u64 {
         self.0.keyspace.live_keys()

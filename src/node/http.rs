@@ -13,6 +13,7 @@
 
 mod backend;
 mod etcd_node;
+mod memory;
 mod node;
 mod replicated;
 mod request;

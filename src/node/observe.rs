@@ -6,6 +6,7 @@ pub mod events;
 pub(crate) mod kv_space;
 pub mod messages;
 pub mod metrics;
+pub(crate) mod refusals;
 pub mod status;
 pub(crate) mod trace;
 pub mod webhook;

@@ -18,8 +18,6 @@ use tokio::task::JoinSet;
 const SOON: Duration = Duration::from_secs(20);
 /// On one connection, before any of them is answered.
 const PIPELINED: u64 = 200;
-/// A node lets so many answers be under way for one who asks, at the usual `--http-rate`.
-const AT_ONCE: usize = 64;
 const WISHES: u64 = 80;
 const OPERATOR: &str = "the-operators-word-has-32-letters-or-more";
 /// From the answer to whoever did something until all others have heard of it.
@@ -267,8 +265,7 @@ async fn wish(port: u16, name: u64) -> Result<(u64, Answer)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_finds_the_queue_full_is_told_when_to_ask_again_and_has_changed_nothing()
--> Result<()> {
+async fn concurrent_writes_wait_during_an_outage_and_each_counts_once() -> Result<()> {
     let _turn = turn().await;
     let world = World::led_with(&["--http-token", OPERATOR, "--http-tls", "self"]).await?;
     let leader = world.leader(SOON).await?;
@@ -285,18 +282,10 @@ async fn whoever_finds_the_queue_full_is_told_when_to_ask_again_and_has_changed_
     while let Some(answer) = asked.join_next().await {
         let (name, answer) = answer??;
         told.insert(name, answer);
-        if told.len() == WISHES as usize - AT_ONCE {
+        if told.len() == 1 {
             followers().try_for_each(|id| world.thaw(id))?;
         }
     }
-    let refused = told.values().filter(|answer| answer.status == 429).count();
-    // whoever was given up meanwhile, because a slow machine took its time, left his place to another
-    let given_up = told.values().filter(|a| matches!(a.status, 503 | 504));
-    let fewest = (WISHES as usize - AT_ONCE).saturating_sub(given_up.count());
-    ensure!(
-        (fewest..=WISHES as usize - AT_ONCE).contains(&refused),
-        "{refused} refused"
-    );
     for (name, before) in told {
         let again = eventually(SOON, "a wish is fulfilled", async || {
             let (_, answer) = wish(port, name).await?;
@@ -310,7 +299,7 @@ async fn whoever_finds_the_queue_full_is_told_when_to_ask_again_and_has_changed_
             200 => had_counted,
             // nobody knew, and now we do
             504 => true,
-            429 | 503 => !had_counted && head.contains("retry-after: "),
+            503 => !had_counted && head.contains("retry-after: "),
             _ => false,
         };
         ensure!(fits, "wish {name}: {status} {body}, {had_counted}");

@@ -100,7 +100,9 @@ fn leader_response(call: &Call, leader: KeyValue, revision: i64) -> pb::LeaderRe
 /// Sends each leader, and each value that it proclaims.
 pub async fn observe(call: &Call, mut input: Reader, mut output: Sender) -> Result<()> {
     let request: pb::LeaderRequest = input.only().await?;
-    let (prefix, writer) = (prefix_of(&request.name), &call.scope().writer);
+    // The stream keeps its request.
+    call.ticket.admit_stream()?;
+    let prefix = prefix_of(&request.name);
     let mut sent_revision = 0;
     loop {
         let (leader, revision) = queue::persist(|| current_leader(call, &prefix)).await?;
@@ -111,18 +113,11 @@ pub async fn observe(call: &Call, mut input: Reader, mut output: Sender) -> Resu
         let key = KeyRange::single(leader.key.clone());
         let mut subscription = subscribe(call, [key], revision).await?;
         if std::mem::replace(&mut sent_revision, leader.mod_revision) != leader.mod_revision {
-            output
-                .send(writer, leader_response(call, leader, revision))
-                .await?;
+            output.send(leader_response(call, leader, revision)).await?;
         }
         'term: loop {
             subscription.next_active().await;
-            let Batch::Events {
-                events,
-                memory: _memory,
-                ..
-            } = subscription.read(0, i64::MAX).await?
-            else {
+            let Batch::Events { events, memory, .. } = subscription.read(0, i64::MAX).await else {
                 break;
             };
             for event in events {
@@ -130,8 +125,9 @@ pub async fn observe(call: &Call, mut input: Reader, mut output: Sender) -> Resu
                     break 'term;
                 }
                 sent_revision = event.kv.mod_revision;
+                output.ready(memory.as_ref()).await?;
                 output
-                    .send(writer, leader_response(call, event.kv, sent_revision))
+                    .send(leader_response(call, event.kv, sent_revision))
                     .await?;
             }
         }

@@ -12,7 +12,6 @@ use futures_util::{StreamExt as _, stream};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Code, Status};
 
@@ -42,20 +41,22 @@ pub async fn check(call: &Call, request: HealthRequest) -> Result<HealthResponse
     }
 }
 
-/// Sends the status and each change of it. Clients call this before they log in, so it has no task and takes nothing
-/// from the budgets of other streams. Unlike those, it stays open while the node cannot serve.
+/// Sends the status and each change of it. Clients call this before they log in, so it has no task, and it counts as a
+/// stream only with a credential. Unlike other streams, it stays open while the node cannot serve.
 pub async fn watch(call: Call, mut input: Reader) -> Result<Response<Body>> {
+    call.ticket.admit_call()?;
     let HealthRequest { service } = input.only().await?;
-    let first = (Arc::clone(&call.shared), service, None);
-    let changes = stream::unfold(first, |(shared, service, sent)| async move {
+    call.ticket.admit_stream()?;
+    let first = (call, service, None);
+    let changes = stream::unfold(first, |(call, service, sent)| async move {
         loop {
-            let status = status(&shared, &service);
+            let status = status(&call.shared, &service);
             if sent != Some(status) {
                 // gRPC's prefix for two bytes, and field 1 as a varint.
                 let message = Bytes::from(vec![0, 0, 0, 0, 2, 8, status]);
-                return Some((Frame::data(message), (shared, service, Some(status))));
+                return Some((Frame::data(message), (call, service, Some(status))));
             }
-            if shared.health.borrow().is_stopping {
+            if call.shared.health.borrow().is_stopping {
                 return None;
             }
             tokio::time::sleep(POLL_EVERY).await;

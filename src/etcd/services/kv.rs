@@ -1,21 +1,33 @@
 //! The KV service: ranges, puts, deletes, transactions and compaction.
 
+mod large;
+
 use super::convert;
 use crate::call::{Call, Consistency, wait_until};
 use crate::error::{INTERNAL, Result};
 use crate::pb;
-use synod_kv::{Command, Response, Txn, TxnResponse};
+use synod_kv::Error::ResponseTooLarge;
+use synod_kv::{Command, Op, OpResponse, Response, Txn, TxnResponse};
 
 pub async fn range(call: &Call, request: pb::RangeRequest) -> Result<pb::RangeResponse> {
     let consistency = match request.serializable {
         true => Consistency::Serializable,
         false => Consistency::Linearizable,
     };
-    let request = convert::range_request(request)?;
+    let mut request = convert::range_request(request)?;
+    // A large range runs as a transaction, which would refuse a negative revision.
+    request.revision = request.revision.max(0);
     let log = call.read(consistency).await?;
     let range = match log.read_local(|kv| kv.range_if_small(&request)) {
         Some(range) => range?,
-        None => call.scan(log, move |kv| kv.range(&request)).await??,
+        None => match Box::pin(large::read(call, log, only(Op::Range(request))))
+            .await?
+            .responses
+            .pop()
+        {
+            Some(OpResponse::Range(range)) => range,
+            _ => return Err(INTERNAL),
+        },
     };
     Ok(convert::range_response(call.header(range.revision), range))
 }
@@ -32,9 +44,20 @@ pub async fn delete(
     call: &Call,
     request: pb::DeleteRangeRequest,
 ) -> Result<pb::DeleteRangeResponse> {
-    let command = Command::Delete(convert::delete_request(request));
-    let Response::Delete(delete) = call.write(command).await? else {
-        return Err(INTERNAL);
+    let request = convert::delete_request(request);
+    let delete = match call.write(Command::Delete(request.clone())).await {
+        Ok(Response::Delete(delete)) => delete,
+        Err(why) if why == ResponseTooLarge.into() => {
+            match Box::pin(large::write(call, only(Op::Delete(request))))
+                .await?
+                .responses
+                .pop()
+            {
+                Some(OpResponse::Delete(delete)) => delete,
+                _ => return Err(INTERNAL),
+            }
+        }
+        other => return other.and(Err(INTERNAL)),
     };
     Ok(convert::delete_response(
         call.header(delete.revision),
@@ -47,12 +70,19 @@ pub async fn txn(call: &Call, request: pb::TxnRequest) -> Result<pb::TxnResponse
     let txn = convert::txn_request(request)?;
     let response = match txn.is_read_only() {
         true => evaluate(call, consistency, txn).await?,
-        false => write_txn(call, txn).await?,
+        false => match write_txn(call, txn.clone()).await {
+            Err(why) if why == ResponseTooLarge.into() => Box::pin(large::write(call, txn)).await?,
+            result => result?,
+        },
     };
     Ok(convert::txn_response(
         call.header(response.revision),
         response,
     ))
+}
+
+fn only(op: Op) -> Txn {
+    Txn::new(Vec::new(), vec![op], Vec::new())
 }
 
 /// A transaction is serializable if it has operations, and all are serializable ranges.
@@ -73,7 +103,7 @@ pub(super) async fn read_txn(
     txn: Txn,
 ) -> Result<TxnResponse> {
     let response = evaluate(call, consistency, txn).await;
-    call.end_scan();
+    drop(call.ticket.take_reserved());
     response
 }
 
@@ -81,7 +111,7 @@ async fn evaluate(call: &Call, consistency: Consistency, txn: Txn) -> Result<Txn
     let log = call.read(consistency).await?;
     Ok(match log.read_local(|kv| kv.read_txn_if_small(&txn)) {
         Some(response) => response?,
-        None => call.scan(log, move |kv| kv.read_txn(&txn)).await??,
+        None => Box::pin(large::read(call, log, txn)).await?,
     })
 }
 

@@ -47,7 +47,7 @@ pub async fn keep_alive(call: &Call, mut input: Reader, mut output: Sender) -> R
                 Some(request) => renewals.push_back(renew(call, request)),
                 None => has_input = false,
             },
-            Some(response) = renewals.next() => output.send(&call.scope().writer, response?).await?,
+            Some(response) = renewals.next() => output.send(response?).await?,
             else => return Ok(()),
         }
     }

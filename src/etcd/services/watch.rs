@@ -1,6 +1,7 @@
 //! The Watch service. One task serves a stream and all its watchers, so its responses have one order.
 
 use super::convert;
+use crate::admission::Limit;
 use crate::call::{Call, Consistency};
 use crate::error::Result;
 use crate::pb::{self, FilterType};
@@ -18,8 +19,6 @@ const NO_WATCHER: i64 = -1;
 /// The size at which events are split into several responses. A revision is split only into fragments.
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
-const TOO_MANY_WATCHERS: &str = "synod: too many watchers; cancel some, or watch a prefix";
-
 struct Stream<'a> {
     call: &'a Call,
     log: Store<'a>,
@@ -27,10 +26,14 @@ struct Stream<'a> {
     subscription: Subscription<'a>,
     watchers: BTreeMap<i64, Watcher>,
     next_id: i64,
+    /// The compacted revision that the stream has dealt with.
+    compacted: i64,
 }
 
 struct Watcher {
     start_revision: i64,
+    /// The earliest revision that the client might ask for after a reconnect.
+    resumes_at: i64,
     wants_fragments: bool,
     wants_progress: bool,
     /// Whether it has had an event since the last round of progress notifications.
@@ -39,13 +42,15 @@ struct Watcher {
 
 pub async fn watch(call: &Call, mut input: Reader, output: Sender) -> Result<()> {
     let log = call.log().await?;
+    let mut compactions = call.scope().hub.compacted.subscribe();
     let mut stream = Stream {
         call,
         log,
         output,
-        subscription: Subscription::new(&call.scope().hub, &call.scope().pools, log),
+        subscription: Subscription::new(&call.scope().hub, &call.ticket, log),
         watchers: BTreeMap::new(),
         next_id: 0,
+        compacted: log.read_local(|kv| kv.compacted_revision()),
     };
     let interval = call.shared.settings.progress_interval;
     let mut progress = tokio::time::interval_at(Instant::now() + interval, interval);
@@ -55,6 +60,7 @@ pub async fn watch(call: &Call, mut input: Reader, output: Sender) -> Result<()>
         tokio::select! {
             biased;
             _ = progress.tick() => stream.notify_progress().await?,
+            Ok(()) = compactions.changed() => stream.keep_resumable().await?,
             request = input.next(), if has_input => match request? {
                 Some(request) => stream.serve(request).await?,
                 // A client of the gateway sends its requests, and then only reads.
@@ -96,7 +102,7 @@ impl Stream<'_> {
     }
 
     async fn send(&mut self, response: pb::WatchResponse) -> Result<()> {
-        self.output.send(&self.call.scope().writer, response).await
+        self.output.send(response).await
     }
 
     async fn create(&mut self, request: pb::WatchCreateRequest) -> Result<()> {
@@ -125,7 +131,7 @@ impl Stream<'_> {
             return Err("mvcc: watcher range is empty");
         }
         if self.watchers.len() >= self.call.shared.settings.stream_watchers_max as usize {
-            return Err(TOO_MANY_WATCHERS);
+            return Err(self.too_many_watchers());
         }
         let id = match request.watch_id {
             0 => self.unused_id(),
@@ -143,16 +149,23 @@ impl Stream<'_> {
         cursor.no_put = request.filters.contains(&(FilterType::NoPut as i32));
         cursor.no_delete = request.filters.contains(&(FilterType::NoDelete as i32));
         if !self.subscription.add(id, cursor) {
-            return Err(TOO_MANY_WATCHERS);
+            return Err(self.too_many_watchers());
         }
         let watcher = Watcher {
             start_revision,
+            // Go's client resumes such a watcher at the revision of its creation.
+            resumes_at: start_revision - i64::from(request.start_revision == 0),
             wants_fragments: request.fragment,
             wants_progress: request.progress_notify,
             had_events: false,
         };
         self.watchers.insert(id, watcher);
         Ok(id)
+    }
+
+    fn too_many_watchers(&self) -> &'static str {
+        self.call.shared.admission.refuse(Limit::Watchers);
+        Limit::Watchers.message()
     }
 
     fn unused_id(&mut self) -> i64 {
@@ -176,7 +189,9 @@ impl Stream<'_> {
 
     /// Sends the next batch of an active watcher's events, up to revision `limit`.
     async fn deliver(&mut self, id: i64, limit: i64) -> Result<()> {
-        let (events, revision, _memory) = match self.subscription.read(id, limit).await? {
+        // A slow watcher leaves its events in the store until its client wants them.
+        self.output.ready(None).await?;
+        let (events, revision, memory) = match self.subscription.read(id, limit).await {
             Batch::Events { events, .. } if events.is_empty() => return Ok(()),
             Batch::Events {
                 events,
@@ -192,6 +207,7 @@ impl Stream<'_> {
         };
         let watcher = self.watchers.get_mut(&id).expect("it was just read");
         watcher.had_events = true;
+        watcher.resumes_at = events.last().map_or(revision, |it| it.kv.mod_revision) + 1;
         let events = events.into_iter().map(convert::event).collect();
         let mut parts = split(events, watcher.wants_fragments)
             .into_iter()
@@ -202,6 +218,7 @@ impl Stream<'_> {
             // A header is never ahead of an event that is still to come.
             let mut response = self.response(id, next.map_or(revision, |_| last));
             (response.events, response.fragment) = (events, next == Some(last));
+            self.output.ready(memory.as_ref()).await?;
             self.send(response).await?;
             self.call.shared.events_sent.add(count as u64);
         }
@@ -236,6 +253,28 @@ impl Stream<'_> {
         self.send(self.response(NO_WATCHER, revision)).await
     }
 
+    /// Reports progress to the watchers whose clients would resume in compacted history, or in the older half of the
+    /// rest, which goes next. They have not asked for it, so it happens only after a compaction.
+    async fn keep_resumable(&mut self) -> Result<()> {
+        let compacted = self.log.read_local(|kv| kv.compacted_revision());
+        if std::mem::replace(&mut self.compacted, compacted) == compacted {
+            return Ok(());
+        }
+        // This cancels every watcher that may have missed an event.
+        let revision = self.synchronize().await?;
+        let mut quiet = Vec::new();
+        for (id, watcher) in &mut self.watchers {
+            if watcher.resumes_at < compacted.midpoint(revision) {
+                watcher.resumes_at = revision;
+                quiet.push(*id);
+            }
+        }
+        for id in quiet {
+            self.send(self.response(id, revision)).await?;
+        }
+        Ok(())
+    }
+
     async fn notify_progress(&mut self) -> Result<()> {
         if !self.watchers.values().any(|watcher| watcher.wants_progress) {
             return Ok(());
@@ -245,6 +284,7 @@ impl Stream<'_> {
         for (id, watcher) in &mut self.watchers {
             let had_events = std::mem::take(&mut watcher.had_events);
             if watcher.wants_progress && !had_events && watcher.start_revision <= revision + 1 {
+                watcher.resumes_at = watcher.resumes_at.max(revision);
                 idle.push(*id);
             }
         }

@@ -114,60 +114,6 @@ async fn watchers_and_streams_are_bounded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watcher_that_never_reads_is_cancelled_and_freed() {
-    let cluster = Cluster::with(|it| it.stall_timeout = Duration::from_secs(1)).await;
-    let node = cluster.node(1);
-    let request = json!({"create_request": {"key": "YQ=="}}).to_string();
-    let mut body = node.open("watch", request).await.into_body();
-    assert_eq!(node.etcd.metrics().watchers, 1);
-    for _ in 0..20 {
-        node.put("a", &"x".repeat(30_000)).await;
-    }
-    let is_freed = |it: Metrics| {
-        (it.slow_watchers, it.watchers, it.streams, it.buffered_bytes) == (1, 0, 0, 0)
-    };
-    node.until("the watcher is cancelled", is_freed).await;
-    assert_eq!(line(&mut body).await["result"]["created"], true);
-    let reason = line(&mut body).await;
-    assert_eq!(
-        reason["error"]["message"],
-        *crate::transport::SLOW_CLIENT.message
-    );
-    assert!(body.frame().await.is_none());
-    cluster.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn unread_responses_and_unfinished_requests_use_bounded_memory() {
-    let limit =
-        |it: &mut Settings| (it.request_bytes_max, it.response_bytes_max) = (100_000, 100_000);
-    let cluster = Cluster::with(limit).await;
-    let (node, value) = (cluster.node(1), "x".repeat(40_000));
-    node.put("a", &value).await;
-    let get = r#"{"key":"YQ==","serializable":true}"#;
-    let unread = node.open("kv/range", get).await;
-    assert!(node.etcd.metrics().buffered_bytes > 40_000);
-    let mut second = Box::pin(node.open("kv/range", get));
-    assert!((&mut second).now_or_never().is_none());
-    node.put("small", "").await;
-    drop(unread);
-    assert_eq!(second.await.status(), 200);
-    assert_eq!(node.etcd.metrics().buffered_bytes, 0);
-
-    let start = stream::iter([Ok::<_, Infallible>(format!("{{\"value\":\"{value}{value}"))]);
-    let body = Body::from_stream(stream::StreamExt::chain(start, stream::pending()));
-    let mut unfinished = Box::pin(node.open("kv/put", body));
-    assert!((&mut unfinished).now_or_never().is_none());
-    assert_eq!(
-        node.try_put("a", &value, 0).await.unwrap_err().code(),
-        Code::ResourceExhausted
-    );
-    drop(unfinished);
-    node.put("a", &value).await;
-    cluster.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_range_of_many_keys_is_complete() {
     let cluster = Cluster::start().await;
     let node = cluster.node(1);
@@ -187,38 +133,4 @@ impl Client {
             self.ok("kv/txn", txn).await;
         }
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_scan_keeps_its_turn_until_its_response_has_memory() {
-    let cluster = Cluster::with(|it| it.response_bytes_max = 100_000).await;
-    let node = cluster.node(1);
-    node.fill("k/").await;
-    let get = json!({"key": b64("k/"), "range_end": b64("k0")});
-    let unread = node.open("kv/range", get.to_string()).await;
-    let scans = &node.etcd.shared().scope.pools.scans;
-    assert_eq!(scans.used(), 0);
-    let client = node.clone();
-    let waiting = tokio::spawn(async move { client.ok("kv/range", get).await });
-    eventually("the scan begins", || scans.used() == 1).await;
-    // Two more scans begin and end meanwhile, which is usually longer than the first one takes.
-    for _ in 0..2 {
-        node.ok("maintenance/hashkv", "").await;
-    }
-    assert_eq!(scans.used(), 1);
-    drop(unread);
-    assert_eq!(waiting.await.unwrap()["count"], "2560");
-    assert_eq!(scans.used(), 0);
-
-    // An observer scans for the head of its queue, and then waits without a turn.
-    let mut observed = node
-        .open("election/observe", r#"{"name":"aw=="}"#)
-        .await
-        .into_body();
-    assert_eq!(
-        line(&mut observed).await["result"]["kv"]["key"],
-        b64("k/00000")
-    );
-    assert_eq!(scans.used(), 0);
-    cluster.end().await;
 }

@@ -17,7 +17,7 @@ impl Client {
     }
 
     /// The operator and two applications.
-    fn callers(&self) -> [Self; 3] {
+    pub(super) fn callers(&self) -> [Self; 3] {
         [self.clone(), self.of(A), self.of(B)]
     }
 
@@ -259,59 +259,18 @@ async fn the_leader_compacts_before_either_quota_is_reached() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn applications_get_a_share_of_the_streams_and_watchers() {
-    let cluster = Cluster::with(|it| (it.streams_max, it.watchers_max) = (8, 16)).await;
-    let node = cluster.node(1);
-    let is_refused = async |caller: Client| {
-        let stream: Result<Watch, _> = caller.stream(WATCH, &[]).await;
-        stream.err().map(|it| it.code()) == Some(Code::ResourceExhausted)
-    };
-    let mut streams = Vec::new();
-    for id in 0..4 {
-        let app = node.of(Address([id; 20]));
-        let mut watch = app.watch().await;
-        for is_cancelled in [false, false, true] {
-            assert_eq!(watch.create(json!({})).await.canceled, is_cancelled);
-        }
-        assert!(is_refused(app).await);
-        streams.push(watch);
+async fn an_application_that_uses_up_its_share_leaves_room_for_others() {
+    let cluster = Cluster::with(|it| (it.streams_max, it.watchers_max) = (4, 7)).await;
+    let [operator, a, b] = cluster.node(1).callers();
+    let mut watch = a.watch().await;
+    for is_cancelled in [false, false, true] {
+        assert_eq!(watch.create(json!({})).await.canceled, is_cancelled);
     }
-    assert!(is_refused(node.of(A)).await);
-    assert!(!node.watch().await.create(json!({})).await.canceled);
-    drop(streams);
-    node.until("all is freed", |it| (it.streams, it.watchers) == (0, 0))
-        .await;
-    assert!(!is_refused(node.of(A)).await);
-    cluster.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn applications_get_a_share_of_the_memory() {
-    let limit =
-        |it: &mut Settings| (it.request_bytes_max, it.response_bytes_max) = (800_000, 800_000);
-    let cluster = Cluster::with(limit).await;
-    let ([operator, a, b], value) = (cluster.node(1).callers(), "x".repeat(40_000));
-    for caller in [&operator, &a, &b] {
-        caller.put("a", &value).await;
+    let second: Result<Watch, _> = a.stream(WATCH, &[]).await;
+    assert_eq!(second.err().unwrap().code(), Code::ResourceExhausted);
+    for other in [operator, b] {
+        assert!(!other.watch().await.create(json!({})).await.canceled);
     }
-    let get = json!({"key": "YQ==", "serializable": true});
-    let unread = a.open("kv/range", get.to_string()).await;
-    let mut second = Box::pin(a.open("kv/range", get.to_string()));
-    assert!((&mut second).now_or_never().is_none());
-    operator.ok("kv/range", &get).await;
-    b.ok("kv/range", &get).await;
-    drop(unread);
-    assert_eq!(second.await.status(), 200);
-    let txn = json!({"success": vec![json!({"request_range": get}); 3]});
-    assert_eq!(a.post("kv/txn", &txn).await.0, 429);
-
-    let start = stream::iter([Ok::<_, Infallible>(format!("{{\"value\":\"{value}{value}"))]);
-    let body = Body::from_stream(stream::StreamExt::chain(start, stream::pending()));
-    let mut unfinished = Box::pin(a.open("kv/put", body));
-    assert!((&mut unfinished).now_or_never().is_none());
-    let refused = a.try_put("a", &value, 0).await.unwrap_err();
-    assert_eq!(refused.code(), Code::ResourceExhausted);
-    b.put("a", &value).await;
     cluster.end().await;
 }
 

@@ -154,6 +154,7 @@ async fn compaction_cancels_a_watcher_that_needs_history_but_not_an_idle_one() {
     assert_eq!(header_revision(&watch.next().await), 5);
     node.ok("kv/compaction", json!({"revision": 5, "physical": true}))
         .await;
+    assert_eq!(watch.next().await.watch_id, idle);
     let late = watch
         .create(json!({"key": "YQ==", "start_revision": 4}))
         .await
@@ -217,11 +218,11 @@ async fn large_batches_are_split_between_revisions_and_within_one_only_as_fragme
         request["fragment"] = json!(fragment);
         let mut watch = node.watch().await;
         watch.create(request).await;
-        for expected in [vec![2, 3, 4, 5], vec![6, 7, 8, 9]] {
+        for expected in [[2, 3], [4, 5], [6, 7], [8, 9]] {
             let response = watch.next().await;
             assert_eq!(
                 (header_revision(&response), response.fragment),
-                (expected[3], false)
+                (expected[1], false)
             );
             assert_eq!(revisions(&response), expected);
         }
@@ -242,28 +243,47 @@ async fn a_large_revision_waits_for_memory_and_then_arrives_whole() {
     let node = cluster.node(1);
     node.fill("k/").await;
     let range = json!({"key": b64("k/"), "range_end": b64("k0")});
-    let request = json!({ "create_request": range }).to_string();
-    let mut unread = node.open("watch", request).await.into_body();
-    node.ok("kv/deleterange", &range).await;
-    let memory = &node.etcd.shared().scope.pools.event_bytes;
-    eventually("the events are counted", || memory.used() > 1 << 20).await;
-
     let mut watch = node.watch().await;
-    let mut request = range.clone();
-    request["start_revision"] = json!(22);
-    watch.create(request).await;
-    let mut waiting = tokio::spawn(async move { (watch.next().await, watch) });
-    // A waiter takes what is free, and waits for the rest.
-    eventually("the second watcher waits", || memory.used() == 2 << 20).await;
-    assert!((&mut waiting).now_or_never().is_none());
+    watch.create(range.clone()).await;
+    let memory = &node.etcd.shared().admission.event_bytes;
+    let taken = memory
+        .take(None, crate::admission::Class::Bulk, usize::MAX)
+        .await;
+    node.ok("kv/deleterange", &range).await;
+    let waiting = tokio::spawn(async move { watch.next().await });
+    node.until("the watcher waits", |it| it.waiting == 1).await;
+    drop(taken);
+    assert_eq!(revisions(&waiting.await.unwrap()), [22; 2_560]);
+    cluster.end().await;
+}
 
-    assert_eq!(line(&mut unread).await["result"]["created"], true);
-    let events = line(&mut unread).await["result"]["events"].take();
-    assert_eq!(events.as_array().unwrap().len(), 2_560);
-    let (response, mut watch) = waiting.await.unwrap();
-    assert_eq!(revisions(&response), [22; 2_560]);
-    node.put("k/next", "").await;
-    assert_eq!(revisions(&watch.next().await), [23]);
-    assert_eq!(memory.used(), 0);
+#[tokio::test(flavor = "multi_thread")]
+async fn a_quiet_watcher_can_resume_after_a_compaction() {
+    let cluster = Cluster::start().await;
+    for node in cluster.node(1).callers() {
+        let mut watch = node.watch().await;
+        watch.create(json!({"key": b64("quiet")})).await;
+        for _ in 0..4 {
+            node.put("a", "").await;
+        }
+        watch.request(json!({"progress_request": {}}));
+        watch.next().await;
+        node.ok("kv/compaction", json!({"revision": 4})).await;
+        let progress = watch.next().await;
+        assert_eq!(
+            (
+                progress.watch_id,
+                header_revision(&progress),
+                progress.canceled
+            ),
+            (0, 5, false)
+        );
+        node.put("quiet", "").await;
+        let mut resumed = node.watch().await;
+        resumed
+            .create(json!({"key": b64("quiet"), "start_revision": 5}))
+            .await;
+        assert_eq!(revisions(&resumed.next().await), [6]);
+    }
     cluster.end().await;
 }

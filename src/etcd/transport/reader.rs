@@ -2,15 +2,16 @@
 
 use super::shape::{JsonScanner, check_txn};
 use super::{GRPC_PREFIX_LEN, Protocol};
-use crate::error::{Error, Result, TOO_MANY_REQUESTS};
+use crate::admission::{CALL_BYTES, Ticket};
+use crate::error::{Error, Result};
 use crate::pb::TxnRequest;
 use crate::pb::json::Json;
-use crate::pool::{Permit, Pool};
 use axum::body::{Body, HttpBody as _};
 use bytes::{Buf as _, Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use prost::Message;
 use std::any::TypeId;
+use std::sync::Arc;
 use std::time::Duration;
 use synod_kv::Error::RequestTooLarge;
 use synod_kv::REQUEST_BYTES_MAX;
@@ -19,8 +20,6 @@ use tonic::Code;
 
 /// The largest request in base64, and room for the names of its fields.
 const JSON_BYTES_MAX: usize = REQUEST_BYTES_MAX / 2 * 3;
-/// What a request costs in memory besides its body.
-const REQUEST_OVERHEAD_BYTES: usize = 4 << 10;
 /// A message that has begun must be complete within this time.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// An oversized body is discarded for this long. An HTTP/1.1 client that is still sending would miss the error.
@@ -39,21 +38,19 @@ pub struct Reader {
     scanner: JsonScanner,
     /// When the message in progress must be complete.
     due: Option<Instant>,
-    /// This request's share of the node's memory for requests, in bytes.
-    memory: Permit,
+    ticket: Arc<Ticket>,
 }
 
 impl Reader {
-    pub fn new(body: Body, protocol: Protocol, memory: &Pool) -> Result<Self> {
-        let memory = memory.try_take(REQUEST_OVERHEAD_BYTES);
-        Ok(Self {
+    pub fn new(body: Body, protocol: Protocol, ticket: Arc<Ticket>) -> Self {
+        Self {
             body,
             protocol,
             buffer: BytesMut::new(),
             scanner: JsonScanner::default(),
             due: None,
-            memory: memory.ok_or(TOO_MANY_REQUESTS)?,
-        })
+            ticket,
+        }
     }
 
     /// The single message of a call. An empty JSON body is an empty message.
@@ -68,6 +65,7 @@ impl Reader {
                 Protocol::Json => Ok(T::default()),
             };
         };
+        self.reserve(message.len()).await?;
         match self.frame().await? {
             Some(_) => Err(Error::invalid("this method takes a single request")),
             None => decode(self.protocol, message),
@@ -76,9 +74,8 @@ impl Reader {
 
     /// The next message of a stream, or `None` at its end. It is cancel-safe.
     pub async fn next<T: Message + Json + 'static>(&mut self) -> Result<Option<T>> {
-        let needed = self.buffer.len().max(REQUEST_OVERHEAD_BYTES);
-        self.memory.shrink_to(needed);
         let message = self.frame().await?;
+        self.ticket.release_request();
         self.due = None;
         message.map(|it| decode(self.protocol, it)).transpose()
     }
@@ -99,8 +96,11 @@ impl Reader {
             if self.buffer.len() > JSON_BYTES_MAX {
                 return Err(self.discard().await);
             }
+            if self.buffer.len() > CALL_BYTES {
+                self.reserve(self.expected_len()).await?;
+            }
             match self.chunk().await? {
-                Some(chunk) => self.append(&chunk)?,
+                Some(chunk) => self.buffer.extend_from_slice(&chunk),
                 None if self.buffer.is_empty() => return Ok(None),
                 None => return Err(INCOMPLETE),
             }
@@ -151,11 +151,27 @@ impl Reader {
         }
     }
 
-    fn append(&mut self, chunk: &[u8]) -> Result<()> {
-        if !self.memory.try_grow_to(self.buffer.len() + chunk.len()) {
-            return Err(TOO_MANY_REQUESTS);
+    /// An upper bound on the length of the message that has begun.
+    fn expected_len(&self) -> usize {
+        match (self.protocol, self.buffer.first_chunk::<GRPC_PREFIX_LEN>()) {
+            (Protocol::Grpc, Some([_, len @ ..])) => u32::from_be_bytes(*len) as usize,
+            _ => {
+                let rest = self
+                    .body
+                    .size_hint()
+                    .upper()
+                    .and_then(|it| usize::try_from(it).ok());
+                JSON_BYTES_MAX.min(self.buffer.len().saturating_add(rest.unwrap_or(usize::MAX)))
+            }
         }
-        self.buffer.extend_from_slice(chunk);
+    }
+
+    async fn reserve(&mut self, len: usize) -> Result<()> {
+        if len > CALL_BYTES && !self.ticket.has_request() {
+            Box::pin(self.ticket.reserve_request(len)).await?;
+            // The wait does not count against the client.
+            self.due = Some(Instant::now() + MESSAGE_TIMEOUT);
+        }
         Ok(())
     }
 

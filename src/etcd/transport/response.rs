@@ -1,15 +1,19 @@
 //! HTTP responses for results and errors, in the form of gRPC or of etcd's gateway.
 
-use super::{Protocol, Writer};
+use super::Protocol;
+use super::writer::{Encoded, Kind, encode};
+use crate::admission::Ticket;
 use crate::error::{Error, Result};
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, HeaderValue, Response, StatusCode};
 use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use serde_json::json;
 use std::convert::Infallible;
+use std::sync::Arc;
 use tonic::{Code, Status};
 
 pub fn json(status: StatusCode, body: impl Into<Body>) -> Response<Body> {
@@ -31,15 +35,44 @@ fn with_type(content_type: &'static str, body: Body) -> Response<Body> {
 
 /// The response of a call that returns one message.
 pub async fn unary<T: prost::Message + serde::Serialize + 'static>(
-    writer: &Writer,
+    ticket: &Arc<Ticket>,
     protocol: Protocol,
     message: T,
 ) -> Result<Response<Body>> {
-    let bytes = writer.encode(protocol, ["", ""], message).await?;
-    Ok(match protocol {
-        Protocol::Grpc => grpc_unary(bytes),
-        Protocol::Json => json(StatusCode::OK, bytes),
+    ticket.release_request();
+    Ok(
+        match (
+            encode(ticket, protocol, Kind::Single, message).await?,
+            protocol,
+        ) {
+            (Encoded::Whole(bytes), Protocol::Grpc) => grpc_unary(bytes),
+            (Encoded::Whole(bytes), Protocol::Json) => json(StatusCode::OK, bytes),
+            (large @ Encoded::Streamed(_), Protocol::Grpc) => {
+                let end = Ok(Frame::trailers(trailers(Ok(()))));
+                grpc(body(frames(large).chain(futures_util::stream::iter([end]))))
+            }
+            (large @ Encoded::Streamed(_), Protocol::Json) => {
+                json(StatusCode::OK, body(frames(large)))
+            }
+        },
+    )
+}
+
+pub(super) fn frames(message: Encoded) -> impl Stream<Item = Result<Frame<Bytes>>> {
+    futures_util::stream::iter(message.into_chunks().enumerate()).then(|(at, chunk)| async move {
+        if at > 0 {
+            // A fast reader must not keep other tasks waiting.
+            tokio::task::yield_now().await;
+        }
+        chunk.map(Frame::data)
     })
+}
+
+/// An error breaks the response off, because no status can follow a part of a message.
+pub(super) fn body(frames: impl Stream<Item = Result<Frame<Bytes>>> + Send + 'static) -> Body {
+    Body::new(StreamBody::new(
+        frames.fuse().map(|frame| frame.map_err(|why| why.message)),
+    ))
 }
 
 fn grpc_unary(message: Bytes) -> Response<Body> {

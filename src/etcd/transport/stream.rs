@@ -1,57 +1,70 @@
 //! Streams of responses. A task produces each message only when the connection asks for one, so there is no queue.
 //! The task runs even if the connection never asks again, and so it can give up and free what it holds.
 
-use super::response::{grpc, http_status, json, stream_failure, trailers};
-use super::{Protocol, Writer};
-use crate::error::{Error, INTERNAL, Result, STOPPED};
+use super::Protocol;
+use super::response::{body, frames, grpc, http_status, json, stream_failure, trailers};
+use super::writer::{Encoded, Kind, encode};
+use crate::admission::{Limit, Permit, Ticket};
+use crate::error::{INTERNAL, Result, STOPPED};
 use axum::body::Body;
 use axum::http::{Response, StatusCode};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use http_body_util::StreamBody;
 use hyper::body::Frame;
-use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 use synod_log::runtime;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
-use tonic::Code;
-
-/// The code makes clients resume after the last revision that they have received.
-pub const SLOW_CLIENT: Error = Error::new(
-    Code::Unavailable,
-    "synod: the stream was cancelled because the client did not read it; resume from the last revision received",
-);
 
 /// The task's end of a stream.
 pub struct Sender {
-    demand: mpsc::Receiver<oneshot::Sender<Bytes>>,
+    demand: mpsc::Receiver<oneshot::Sender<Encoded>>,
+    /// Present once the connection has asked for the next message.
+    reply: Option<oneshot::Sender<Encoded>>,
+    ticket: Arc<Ticket>,
     protocol: Protocol,
     stall_timeout: Duration,
 }
 
 impl Sender {
+    /// Waits until the connection asks for a message. It gives up only if somebody else needs the memory in `held`.
+    pub async fn ready(&mut self, held: Option<&Permit>) -> Result<()> {
+        while self.reply.is_none() {
+            match tokio::time::timeout(self.stall_timeout, self.demand.recv()).await {
+                Ok(reply) => self.reply = Some(reply.ok_or(STOPPED)?),
+                Err(_) if held.is_some_and(Permit::is_wanted) => {
+                    return Err(self.ticket.admission.refuse(Limit::SlowReader));
+                }
+                Err(_) => {}
+            }
+        }
+        Ok(())
+    }
+
     pub async fn send<T: prost::Message + serde::Serialize + 'static>(
         &mut self,
-        writer: &Writer,
         message: T,
     ) -> Result<()> {
-        let demand = tokio::time::timeout(self.stall_timeout, self.demand.recv()).await;
-        let reply = demand.map_err(|_| SLOW_CLIENT)?.ok_or(STOPPED)?;
-        let encoding = writer.encode(self.protocol, ["{\"result\":", "}\n"], message);
-        reply.send(encoding.await?).map_err(|_| STOPPED)
+        self.ready(None).await?;
+        let encoded = encode(&self.ticket, self.protocol, Kind::InStream, message).await?;
+        self.reply
+            .take()
+            .ok_or(INTERNAL)?
+            .send(encoded)
+            .map_err(|_| STOPPED)
     }
 }
 
 /// The connection's end of a stream.
 struct Receiver {
-    demand: mpsc::Sender<oneshot::Sender<Bytes>>,
+    demand: mpsc::Sender<oneshot::Sender<Encoded>>,
     task: JoinHandle<Result<()>>,
 }
 
 impl Receiver {
     /// The next message, or the result of the task. It must not be called again after that.
-    async fn next(&mut self) -> Result<Option<Bytes>> {
+    async fn next(&mut self) -> Result<Option<Encoded>> {
         let (reply, mut message) = oneshot::channel();
         self.demand.send(reply).await.ok();
         let message = tokio::select! {
@@ -66,17 +79,20 @@ impl Receiver {
         Ok(message)
     }
 
-    fn into_frames(self, protocol: Protocol) -> impl stream::Stream<Item = Frame<Bytes>> {
+    fn into_frames(self, protocol: Protocol) -> impl stream::Stream<Item = Result<Frame<Bytes>>> {
         stream::unfold(Some(self), move |receiver| async move {
             let mut receiver = receiver?;
             let last = match (receiver.next().await, protocol) {
-                (Ok(Some(message)), _) => return Some((Frame::data(message), Some(receiver))),
+                (Ok(Some(message)), _) => {
+                    return Some((frames(message).left_stream(), Some(receiver)));
+                }
                 (end, Protocol::Grpc) => Frame::trailers(trailers(end.map(drop))),
                 (Ok(None), Protocol::Json) => return None,
                 (Err(why), Protocol::Json) => Frame::data(stream_failure(&why)),
             };
-            Some((last, None))
+            Some((stream::iter([Ok(last)]).right_stream(), None))
         })
+        .flatten()
     }
 }
 
@@ -88,6 +104,7 @@ impl Drop for Receiver {
 
 /// Runs `produce` in a task until it ends or the client leaves, and responds with its messages.
 pub async fn stream<F: Future<Output = Result<()>> + Send + 'static>(
+    ticket: Arc<Ticket>,
     protocol: Protocol,
     stall_timeout: Duration,
     produce: impl FnOnce(Sender) -> F,
@@ -95,6 +112,8 @@ pub async fn stream<F: Future<Output = Result<()>> + Send + 'static>(
     let (ask, demand) = mpsc::channel(1);
     let task = runtime::spawn(produce(Sender {
         demand,
+        reply: None,
+        ticket,
         protocol,
         stall_timeout,
     }));
@@ -108,14 +127,10 @@ async fn respond(mut receiver: Receiver, protocol: Protocol) -> Response<Body> {
     // The status waits for the first message. Patroni takes a 200 without a TTL for the loss of its lease.
     match receiver.next().await {
         Ok(Some(first)) => {
-            let frames = stream::iter([Frame::data(first)]).chain(receiver.into_frames(protocol));
+            let frames = frames(first).chain(receiver.into_frames(protocol));
             json(StatusCode::OK, body(frames))
         }
         Ok(None) => json(StatusCode::OK, Body::empty()),
         Err(why) => json(http_status(why.code), stream_failure(&why)),
     }
-}
-
-fn body(frames: impl stream::Stream<Item = Frame<Bytes>> + Send + 'static) -> Body {
-    Body::new(StreamBody::new(frames.fuse().map(Ok::<_, Infallible>)))
 }

@@ -1,96 +1,151 @@
-//! Encodes responses. A large one counts against the node's memory for responses until the connection has sent it.
+//! Encodes responses. A large one shares its values with the store, and is encoded as its client reads it.
 
+use super::pieces::count_items;
 use super::{GRPC_PREFIX_LEN, Protocol};
-use crate::error::{Error, INTERNAL, Result, TIMED_OUT};
-use crate::pool::{Permit, Pool};
-use bytes::{BufMut as _, Bytes};
+use crate::admission::{CALL_BYTES, Limit, Pieces, Ticket, Unread};
+use crate::error::Result;
+use bytes::Bytes;
 use prost::Message;
 use serde::Serialize;
-use synod_log::runtime;
-use tonic::Code;
+use std::iter::{empty, from_fn, once};
+use std::sync::Arc;
 
-/// A message of up to this size is not counted, so clients that do not read cannot hold up ordinary calls. An
-/// application is not trusted that far, and all its messages count.
-const SMALL_BYTES_MAX: usize = 16 << 10;
-/// A larger message is encoded on a blocking thread.
-const INLINE_BYTES_MAX: usize = 256 << 10;
+/// A streamed response is sent in chunks of about this size.
+const CHUNK_BYTES: usize = 32 << 10;
+/// The chunks of one response that a connection holds. A smaller response is encoded at once.
+const BUFFER_BYTES: usize = 4 * CHUNK_BYTES;
+/// etcd3gw parses each HTTP chunk of a JSON stream as one message, so these are encoded at once up to this size.
+const JSON_LINE_BYTES_MAX: usize = 4 << 20;
+/// The memory of a key in a result, without the key and value that it shares with the store.
+const ITEM_BYTES: usize = 160;
 
-const TOO_LARGE: Error = Error::new(
-    Code::ResourceExhausted,
-    "synod: the response is too large for an application's share of the node's memory; use a limit or a smaller range, \
-     or let a watch use fragments",
-);
-
-/// The memory for the responses of one keyspace.
-pub struct Writer {
-    memory: Pool,
+/// The memory for streaming a response with this many keys.
+pub fn streaming_bytes(keys: usize) -> usize {
+    BUFFER_BYTES + keys * ITEM_BYTES
 }
 
-/// An encoded message that returns its memory when the connection drops it.
-struct Counted {
-    bytes: Vec<u8>,
-    _memory: Permit,
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// The only message of a call.
+    Single,
+    /// One message of a stream.
+    InStream,
 }
 
-impl AsRef<[u8]> for Counted {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
+pub(super) enum Encoded {
+    Whole(Bytes),
+    Streamed(Arc<Unread>),
 }
 
-impl Writer {
-    pub fn new(memory: Pool) -> Self {
-        Self { memory }
-    }
-
-    /// Encodes a message. `envelope` is the text before and after it in JSON.
-    pub(super) async fn encode<T: Message + Serialize + 'static>(
-        &self,
-        protocol: Protocol,
-        envelope: [&'static str; 2],
-        message: T,
-    ) -> Result<Bytes> {
-        let len = message.encoded_len();
-        let encode = move || match protocol {
-            Protocol::Grpc => grpc(&message, len),
-            Protocol::Json => json(&message, envelope),
-        };
-        if len <= SMALL_BYTES_MAX && !self.memory.is_share() {
-            return encode().map(Bytes::from);
+impl Encoded {
+    /// Nothing may be taken after an error.
+    pub fn into_chunks(self) -> Box<dyn Iterator<Item = Result<Bytes>> + Send> {
+        match self {
+            Self::Whole(bytes) => Box::new(once(Ok(bytes))),
+            Self::Streamed(unread) => Box::new(from_fn(move || {
+                let chunk = unread.next().transpose()?;
+                Some(chunk.map(|chunk| holding(chunk, Arc::clone(&unread))))
+            })),
         }
-        let estimate = match protocol {
-            Protocol::Grpc => len,
-            Protocol::Json => 2 * len,
-        };
-        let _memory = Box::pin(self.reserve(estimate)).await?;
-        let counted = move || encode().map(|bytes| Bytes::from_owner(Counted { bytes, _memory }));
-        if len <= INLINE_BYTES_MAX {
-            return counted();
-        }
-        let encoding = runtime::spawn_blocking(counted);
-        encoding.await.map_err(|_| INTERNAL)?
-    }
-
-    async fn reserve(&self, bytes: usize) -> Result<Permit> {
-        if self.memory.is_excessive(bytes) {
-            return Err(TOO_LARGE);
-        }
-        // The response may belong to a write, so the error must not say that the request was refused.
-        self.memory.take(bytes).await.ok_or(TIMED_OUT)
     }
 }
 
-fn grpc(message: &impl Message, len: usize) -> Result<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(GRPC_PREFIX_LEN + len);
-    bytes.put_u8(0);
-    bytes.put_u32(u32::try_from(len).map_err(|_| INTERNAL)?);
-    message.encode(&mut bytes).map_err(|_| INTERNAL)?;
-    Ok(bytes)
+/// Keeps `held` until the connection has sent the bytes.
+fn holding(bytes: impl Into<Bytes>, held: impl Send + 'static) -> Bytes {
+    struct Owner<T> {
+        bytes: Bytes,
+        _held: T,
+    }
+
+    impl<T> AsRef<[u8]> for Owner<T> {
+        fn as_ref(&self) -> &[u8] {
+            &self.bytes
+        }
+    }
+
+    Bytes::from_owner(Owner {
+        bytes: bytes.into(),
+        _held: held,
+    })
 }
 
-fn json(message: &impl Serialize, [before, after]: [&str; 2]) -> Result<Vec<u8>> {
-    let mut bytes = Vec::from(before);
-    serde_json::to_writer(&mut bytes, message).map_err(|_| INTERNAL)?;
-    bytes.extend_from_slice(after.as_bytes());
-    Ok(bytes)
+pub(super) async fn encode<T: Message + Serialize + 'static>(
+    ticket: &Arc<Ticket>,
+    protocol: Protocol,
+    kind: Kind,
+    message: T,
+) -> Result<Encoded> {
+    let (len, items) = (message.encoded_len(), count_items(&message));
+    let length = u32::try_from(len).map_err(|_| ticket.admission.refuse(Limit::ResponseSize))?;
+    let mut prefix = [0; GRPC_PREFIX_LEN];
+    prefix[1..].copy_from_slice(&length.to_be_bytes());
+    let (before, after, whole_bytes_max): (&[u8], _, _) = match (protocol, kind) {
+        (Protocol::Grpc, _) => (&prefix, "", BUFFER_BYTES),
+        (Protocol::Json, Kind::Single) => (b"", "", BUFFER_BYTES),
+        (Protocol::Json, Kind::InStream) => (b"{\"result\":", "}\n", JSON_LINE_BYTES_MAX),
+    };
+    let whole = |message: T| {
+        let mut bytes = Vec::with_capacity(before.len() + len);
+        bytes.extend_from_slice(before);
+        protocol.append(&message, &mut bytes);
+        bytes.extend_from_slice(after.as_bytes());
+        bytes.into_boxed_slice()
+    };
+    let reserved = ticket.take_reserved();
+    if len <= CALL_BYTES {
+        return Ok(Encoded::Whole(holding(whole(message), Arc::clone(ticket))));
+    }
+    let is_whole = len <= whole_bytes_max || items == 0;
+    // A write's response may have come from the leader, and a lease's keys are not items. Neither is shared.
+    let is_shared = items > 0 && (reserved.is_some() || !ticket.has_written());
+    let own_bytes = if is_shared { 0 } else { len };
+    let mut memory = match reserved {
+        Some(memory) => memory,
+        None => {
+            let needed = if is_whole {
+                len + len / 3
+            } else {
+                streaming_bytes(items) + own_bytes
+            };
+            // A stream has accounted for its events.
+            let result_bytes = if kind == Kind::Single {
+                items * ITEM_BYTES + own_bytes
+            } else {
+                0
+            };
+            // The box keeps the future of an ordinary call small.
+            Box::pin(ticket.reserve_response(needed, result_bytes)).await?
+        }
+    };
+    if is_whole {
+        let bytes = whole(message);
+        memory.resize(bytes.len());
+        return Ok(Encoded::Whole(holding(
+            bytes,
+            Unread::new(ticket, Box::new(empty()), memory, 0),
+        )));
+    }
+    let pieces = once(Bytes::copy_from_slice(before))
+        .chain(protocol.pieces(message))
+        .chain(once(after.into()));
+    Ok(Encoded::Streamed(Unread::new(
+        ticket,
+        chunks(pieces),
+        memory,
+        len - own_bytes,
+    )))
+}
+
+/// Joins small pieces, so that each does not cost a frame and a system call.
+fn chunks(mut pieces: impl Iterator<Item = Bytes> + Send + 'static) -> Pieces {
+    Box::new(from_fn(move || {
+        let (mut parts, mut len) = (Vec::new(), 0);
+        while len < CHUNK_BYTES
+            && let Some(piece) = pieces.next()
+        {
+            len += piece.len();
+            parts.push(piece);
+        }
+        (len > 0).then(|| parts.concat().into())
+    }))
 }

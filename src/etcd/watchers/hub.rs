@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use synod_kv::{KeyRange, Kv, WatchCursor};
 use synod_log::Log;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 /// How long the hub waits for an entry in one go.
 const IDLE_WAIT: Duration = Duration::from_secs(3600);
@@ -18,6 +18,8 @@ pub struct Hub {
     parking: Mutex<Parking>,
     /// Notified when the first watcher parks.
     occupied: Notify,
+    /// The compacted revision at the last scan.
+    pub compacted: watch::Sender<i64>,
     /// The number of watchers in all hubs of the node.
     pub(super) watchers: Arc<AtomicU64>,
     pub(super) subscriptions: AtomicU64,
@@ -69,6 +71,7 @@ impl Hub {
         Self {
             parking: Mutex::default(),
             occupied: Notify::new(),
+            compacted: watch::Sender::new(-1),
             watchers,
             subscriptions: AtomicU64::new(0),
         }
@@ -123,6 +126,9 @@ impl Hub {
         while !self.scan_batch(log, revision) {
             tokio::task::yield_now().await;
         }
+        let compacted = log.read_local(Kv::compacted_revision);
+        self.compacted
+            .send_if_modified(|known| std::mem::replace(known, compacted) != compacted);
     }
 
     /// Returns whether `revision` has been reached.

@@ -1,30 +1,22 @@
 //! The watchers of one stream or one waiting call. Each is either parked in the hub, or active and due to read.
 
 use super::hub::{Hub, Inbox};
-use crate::error::{Error, Result};
-use crate::pool::{Permit, Pools};
+use crate::admission::{CALL_BYTES, Class, Permit, Ticket};
 use crate::store::Store;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use synod_kv::{KeyRange, Kv, Pulled, WatchCursor, WatchEvent};
-use tonic::Code;
 
 /// A watcher takes one more of the node's places for each this many bytes of its range.
 const RANGE_BYTES_PER_PLACE: usize = 1 << 10;
-/// A batch of events that takes more memory than this counts against the node's memory for events.
-const UNCOUNTED_BYTES_MAX: usize = 1 << 20;
-
-/// The code makes clients resume after the last revision that they have received.
-const NO_MEMORY: Error = Error::new(
-    Code::Unavailable,
-    "synod: the stream was cancelled because the node has no memory for its events; resume from the last revision received",
-);
+/// A pull is first tried within this much memory. Only a large revision or value needs more.
+const BATCH_BYTES: usize = 128 << 10;
 
 pub struct Subscription<'a> {
     hub: &'a Hub,
-    pools: &'a Pools,
+    ticket: &'a Ticket,
     log: Store<'a>,
     number: u64,
     inbox: Arc<Inbox>,
@@ -53,10 +45,10 @@ pub enum Batch {
 }
 
 impl<'a> Subscription<'a> {
-    pub fn new(hub: &'a Hub, pools: &'a Pools, log: Store<'a>) -> Self {
+    pub fn new(hub: &'a Hub, ticket: &'a Ticket, log: Store<'a>) -> Self {
         Self {
             hub,
-            pools,
+            ticket,
             log,
             number: hub.subscriptions.fetch_add(1, Ordering::Relaxed),
             inbox: Arc::default(),
@@ -71,7 +63,12 @@ impl<'a> Subscription<'a> {
     pub fn add(&mut self, id: i64, mut cursor: WatchCursor) -> bool {
         let KeyRange { key, end, .. } = &cursor.range;
         let places = 1 + (key.len() + end.len()) / RANGE_BYTES_PER_PLACE;
-        let Some(_places) = self.pools.watchers.try_take(places) else {
+        let Some(_places) =
+            self.ticket
+                .admission
+                .watchers
+                .try_take(self.ticket.caller, Class::Small, places)
+        else {
             return false;
         };
         // A slice would keep the whole request in memory.
@@ -136,27 +133,34 @@ impl<'a> Subscription<'a> {
         self.active.extract_if(.., is_behind).collect()
     }
 
-    /// Reads a batch of an active watcher's events, up to revision `limit`. An error ends the subscription.
-    pub async fn read(&mut self, id: i64, limit: i64) -> Result<Batch> {
+    /// Reads a batch of an active watcher's events, up to revision `limit`.
+    pub async fn read(&mut self, id: i64, limit: i64) -> Batch {
         // A long history must not keep other tasks waiting.
         tokio::task::yield_now().await;
         let watcher = self.watchers.get_mut(&id).expect("the watcher is active");
         let cursor = &mut watcher.cursor;
-        // One revision can delete every key, so it is read from a copy and not under the state lock.
-        let kv = self.log.read_local(Kv::clone);
-        let (current, oldest_revision) = (kv.revision(), kv.compacted_revision());
-        let (mut memory, mut memory_bytes_max) = (None, UNCOUNTED_BYTES_MAX);
-        // The copy does not change, so the second attempt fits.
-        let mut events = loop {
+        let (pool, caller) = (&self.ticket.admission.event_bytes, self.ticket.caller);
+        let mut memory = pool.try_take(caller, Class::Small, BATCH_BYTES);
+        // Small events need no memory of their own, so they never wait.
+        let mut memory_bytes_max = memory.as_ref().map_or(CALL_BYTES, Permit::amount);
+        let (mut events, current) = loop {
+            // One revision can delete every key, so it is read from a copy and not under the state lock.
+            let kv = self.log.read_local(Kv::clone);
             match kv.events_within(cursor, memory_bytes_max) {
-                Ok(Pulled::Events(events)) => break events,
+                Ok(Pulled::Events(events)) => break (events, kv.revision()),
                 Ok(Pulled::TooLarge { memory_bytes }) => {
-                    let reserved = self.pools.event_bytes.take(memory_bytes).await;
-                    (memory, memory_bytes_max) = (Some(reserved.ok_or(NO_MEMORY)?), memory_bytes);
+                    drop((kv, memory));
+                    memory_bytes_max = memory_bytes.max(BATCH_BYTES);
+                    memory = Some(
+                        pool.take(caller, Class::of(memory_bytes_max), memory_bytes_max)
+                            .await,
+                    );
                 }
                 Err(_) => {
                     self.remove(id);
-                    return Ok(Batch::Compacted { oldest_revision });
+                    return Batch::Compacted {
+                        oldest_revision: kv.compacted_revision(),
+                    };
                 }
             }
         };
@@ -175,11 +179,11 @@ impl<'a> Subscription<'a> {
             let latest = self.log.read_local(Kv::revision);
             self.hub.scan_to(self.log, latest).await;
         }
-        Ok(Batch::Events {
+        Batch::Events {
             events,
             revision,
             memory,
-        })
+        }
     }
 }
 

@@ -116,5 +116,6 @@ impl Keyspace {
             self.latest.remove(&ByKey(version.clone()));
         }
         self.bytes -= version.cost_bytes();
+        self.freed_bytes += version.cost_bytes();
     }
 }

@@ -89,15 +89,19 @@ fn a_pull_is_bounded_but_never_splits_a_revision() {
     kv.ok(Command::Put(put("a", "1")));
     let mut idle = WatchCursor::new(one("x"), 2);
     assert_eq!(kv.events(&mut idle), Ok(vec![]));
-    assert_eq!(idle.next_revision, 2 + 4_096);
+    assert_eq!(idle.next_revision, kv.revision() + 1);
 
     let mut cursor = WatchCursor::new(everything(), 2);
-    let pulls = [(); 4].map(|()| kv.events(&mut cursor).unwrap().len());
-    assert_eq!(pulls, [4_096, 904 + 5_000, 1, 0]);
+    let pulls = [(); 42].map(|()| kv.events(&mut cursor).unwrap().len());
+    assert!(pulls[..39].iter().all(|len| (100..=128).contains(len)));
+    assert_eq!(
+        (pulls[..40].iter().sum(), pulls[40], pulls[41]),
+        (10_000, 1, 0)
+    );
 
     let large = Kv::numbered(3, &"v".repeat(600_000));
     let events = large.events(&mut WatchCursor::new(everything(), 2));
-    assert_eq!(events.unwrap().len(), 2);
+    assert_eq!(events.unwrap().len(), 1);
 }
 
 #[test]

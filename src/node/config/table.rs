@@ -53,7 +53,7 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
         option("http-keys", "SYNOD_HTTP_KEYS", Words, "ADDRESSES",
             "Accounts that may sign writes, besides the NFT's owner"),
         option("http-rate", "SYNOD_HTTP_RATE", Integer, "COUNT",
-            "Requests per second per IP or key; also scales the connection limit").default("500"),
+            "Requests per second per IP or key; requests with a credential wait").default("500"),
         option("http-names", "SYNOD_HTTP_NAMES", Words, "HOSTS",
             "More names for the Host header and for the certificate of --http-tls cluster"),
         option("http-tls", "SYNOD_HTTP_TLS", Word, "MODE",

@@ -2,6 +2,7 @@
 
 use crate::config::{Config, KvOptions, advertised};
 use crate::http::backend::Backend;
+use crate::http::memory;
 use crate::http::node::{NodeBackend, leader};
 use crate::observe::status::{SharedStatus, StatusSnapshot};
 use reqwest::Url;
@@ -25,6 +26,8 @@ impl NodeBackend {
         // Streams have to outlast an ordinary election, which takes longer with slower heartbeats.
         let election = Duration::from_millis(2 * self.config.timing.fail_ms);
         settings.leader_timeout = settings.leader_timeout.max(election);
+        let quota_bytes = options.quota_bytes + options.all_apps_quota_bytes;
+        settings.memory_bytes = memory::client_bytes(memory::total_bytes(), quota_bytes);
         let node = Arc::new(EtcdNode(Arc::downgrade(self)));
         self.etcd.get_or_init(|| Etcd::new(settings, node)).clone()
     }

@@ -15,6 +15,7 @@ mod rate_limit;
 mod router;
 pub(super) mod signatures;
 mod slots;
+mod ticket;
 
 use crate::http::backend::Backend;
 use crate::http::routes;
@@ -23,16 +24,17 @@ use access::{Access, Authorizer, Callers};
 use connection::Served;
 use etcd::EtcdGuard;
 use fast_path::FastPath;
+use slots::Slots;
 use std::io;
 use std::sync::Arc;
 use synod_etcd::Etcd;
 use synod_net::certificate::Certificates;
 use tokio::net::TcpListener;
 
-/// Connections at one time, at the usual rate of requests; more go to the overflow queue.
-const CONNECTIONS_MAX: u32 = 128;
+/// Requests without a credential that may be in progress, at the usual rate limit.
+const REQUESTS_MAX: u32 = 192;
 /// The same at the highest rate.
-const CONNECTIONS_MOST: u32 = 8_192;
+const REQUESTS_MOST: u32 = 8_192;
 
 /// Serves the API until `shutdown` completes, then finishes the responses in progress.
 pub async fn serve(
@@ -87,7 +89,7 @@ pub(crate) async fn serve_node(
         address.ip().is_loopback() || !access.open && matches!(access.from, Callers::Anywhere),
         "without a token the API listens on loopback only, not on {address}"
     );
-    let connections_max = (access.rate / 4).clamp(CONNECTIONS_MAX, CONNECTIONS_MOST);
+    let requests_max = (access.rate / 4).clamp(REQUESTS_MAX, REQUESTS_MOST);
     let mut routes = [routes::all(), extra].concat();
     routes.retain(|route| route.permission != Permission::ControlSocket);
     let apps = certificate.as_ref().and_then(Certificates::apps);
@@ -100,13 +102,14 @@ pub(crate) async fn serve_node(
     let router = router::build(&backend, &routes, Some(&authorizer));
     let served = Served {
         health_paths: health_checks.map(|route| route.path).collect(),
-        http2_router: Some(router.clone()),
+        speaks_http2: true,
+        authorizer: Some(Arc::clone(&authorizer)),
         router,
         etcd: etcd.map(|etcd| EtcdGuard::new(etcd, Some(Arc::clone(&authorizer)))),
         fast_path: FastPath::new(backend, &routes, authorizer),
         certificate,
     };
-    connection::run(listener, served, connections_max, shutdown).await;
+    connection::run(listener, served, Slots::for_machine(requests_max), shutdown).await;
     Ok(())
 }
 

@@ -7,6 +7,9 @@ use synod_net::paths::Transport;
 use synod_net::udp::{Udp, UdpSettings};
 use tokio::net::TcpListener;
 
+/// Clients that reconnect together wait in the kernel, which lowers this to its own maximum.
+const BACKLOG: i32 = 65_535;
+
 pub(super) struct Listeners {
     pub http: TcpListener,
     pub peers: PeerSockets,
@@ -27,7 +30,10 @@ impl Listeners {
             let remedy = format!("stop the process that uses it, or set another --{option}");
             faults.push(Fault::other(&format!("--{option}"), problem, &remedy));
         };
-        let http = TcpListener::bind(config.http).await;
+        let http = TcpListener::bind(config.http).await.and_then(|listener| {
+            rustix::net::listen(&listener, BACKLOG)?;
+            Ok(listener)
+        });
         if let Ok(Ok(bound)) = http.as_ref().map(TcpListener::local_addr) {
             config.http = bound;
         }

@@ -1,9 +1,9 @@
 //! Waits in the queue of a lock or an election. A waiter that fails or whose client leaves removes its key.
 
+use crate::admission::Limit;
 use crate::call::{Call, Consistency};
-use crate::error::{Error, INTERNAL, Result, TOO_MANY_REQUESTS};
+use crate::error::{Error, INTERNAL, Result};
 use crate::pb::LeaseGrantRequest;
-use crate::pool::Permit;
 use crate::services::kv::{read_txn, write_txn};
 use crate::services::lease;
 use crate::watchers::{Batch, Subscription};
@@ -75,10 +75,10 @@ pub async fn subscribe<const N: usize>(
     revision: i64,
 ) -> Result<Subscription<'_>> {
     let scope = call.scope();
-    let mut subscription = Subscription::new(&scope.hub, &scope.pools, call.log().await?);
+    let mut subscription = Subscription::new(&scope.hub, &call.ticket, call.log().await?);
     for (id, range) in (0..).zip(ranges) {
         if !subscription.add(id, WatchCursor::new(range, revision + 1)) {
-            return Err(TOO_MANY_REQUESTS);
+            return Err(call.shared.admission.refuse(Limit::Watchers));
         }
     }
     Ok(subscription)
@@ -93,7 +93,7 @@ pub async fn changed<const N: usize>(
     let mut subscription = subscribe(call, ranges, revision).await?;
     loop {
         for id in subscription.next_active().await {
-            match subscription.read(id, i64::MAX).await? {
+            match subscription.read(id, i64::MAX).await {
                 Batch::Events { events, .. } if events.is_empty() => {}
                 Batch::Events { .. } | Batch::Compacted { .. } => return Ok(()),
             }
@@ -108,12 +108,13 @@ pub async fn acquire(
     lease: i64,
     value: Bytes,
 ) -> Result<(KeyValue, i64)> {
-    let (place, prefix) = (call.stream_place()?, prefix_of(name));
+    call.ticket.admit_stream()?;
+    let prefix = prefix_of(name);
     // Refusals that do not depend on the leader come at once.
     call.log().await?;
     call.until_interrupted(async {
         // A task finishes the write even if the client leaves meanwhile. Its result then removes the key again.
-        let joining = join(call.detached(), place, prefix.clone(), lease, value);
+        let joining = join(call.detached(), prefix.clone(), lease, value);
         let (mut waiter, head_at) = runtime::spawn(joining).await.map_err(|_| INTERNAL)??;
         let revision = match head_at {
             Some(revision) => revision,
@@ -129,13 +130,12 @@ pub async fn acquire(
 struct Waiter {
     own: KeyValue,
     /// Present while dropping the waiter has to remove the key.
-    cleanup: Option<(Call, Permit)>,
+    cleanup: Option<Call>,
 }
 
 /// Also returns the revision of the write, if the key is the head already.
 async fn join(
     call: Call,
-    place: Permit,
     prefix: KeyRange,
     mut lease: i64,
     value: Bytes,
@@ -160,7 +160,7 @@ async fn join(
     let own = found(&response, 1).ok_or(INTERNAL)?;
     let is_head = found(&response, 2).is_some_and(|head| head.key == own.key);
     // An earlier call with this lease may have returned the lock, or may yet. Its client then relies on the key.
-    let cleanup = (own.version == 1).then_some((call, place));
+    let cleanup = (own.version == 1).then_some(call);
     Ok((
         Waiter { own, cleanup },
         is_head.then_some(response.revision),
@@ -188,8 +188,7 @@ async fn wait_for_turn(call: &Call, prefix: &KeyRange, own: &KeyValue) -> Result
 
 impl Drop for Waiter {
     fn drop(&mut self) {
-        let (Some((call, place)), Ok(_)) =
-            (self.cleanup.take(), tokio::runtime::Handle::try_current())
+        let (Some(call), Ok(_)) = (self.cleanup.take(), tokio::runtime::Handle::try_current())
         else {
             return;
         };
@@ -202,7 +201,6 @@ impl Drop for Waiter {
             if let Err(Error { message, .. }) = persist(|| write_txn(&call, txn.clone())).await {
                 tracing::warn!(why = %message, "cannot remove an abandoned lock key; it ends with its lease");
             }
-            drop(place);
         });
     }
 }

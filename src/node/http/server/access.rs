@@ -3,7 +3,7 @@
 //! operator's on a development chain.
 
 use super::origin;
-use super::rate_limit::{Permit, RateLimiter, Subject};
+use super::rate_limit::{Permit, RateLimiter, Subject, Turn};
 use super::signatures::{SCHEME, Signature, Verifier};
 use crate::config::TokenHash;
 use crate::http::backend::Shared;
@@ -58,7 +58,9 @@ pub(super) struct Authorizer {
 
 /// An admitted request. It counts as in progress until this is dropped.
 pub(super) struct Admitted {
-    _permit: Option<Permit>,
+    pub permit: Option<Permit>,
+    /// The request must wait for it before the handler runs.
+    pub turn: Option<Turn>,
     /// Must pass [`Authorizer::verify`] before the handler runs.
     pub signature: Option<Signature>,
     pub reader: Reader,
@@ -66,7 +68,8 @@ pub(super) struct Admitted {
 
 impl Admitted {
     pub(super) const TRUSTED: Self = Self {
-        _permit: None,
+        permit: None,
+        turn: None,
         signature: None,
         reader: Reader::Own,
     };
@@ -103,9 +106,24 @@ impl Authorizer {
         self.limiter.take(Subject::of(address)).is_ok()
     }
 
-    /// Counts a request against its app's rate limit.
-    pub(super) fn admit_app(&self, app: Address) -> Result<Permit, Problem> {
-        self.app_limiter.take(Subject::App(app))
+    pub(super) fn queue_app(&self, app: Address) -> Turn {
+        self.app_limiter.queue(Subject::App(app))
+    }
+
+    /// The caller, if the request's head proves who that is. It decides whose share is used, and grants no access.
+    pub(super) fn caller<B>(&self, request: &Request<B>, client: &Client) -> Option<Subject> {
+        let is_operator = || self.access.open || self.has_token(request.headers());
+        client
+            .app
+            .map(Subject::App)
+            .or_else(|| is_operator().then_some(Subject::Operator))
+    }
+
+    fn has_token(&self, headers: &HeaderMap) -> bool {
+        self.access
+            .token
+            .as_ref()
+            .is_some_and(|token| token.shown(authorization(headers)))
     }
 
     /// Checks everything that does not need the body. `permission` is `None` if no route has the path.
@@ -119,7 +137,8 @@ impl Authorizer {
         self.check_origin(request, client)?;
         if let Some(app) = client.app {
             let admitted = Admitted {
-                _permit: Some(self.admit_app(app)?),
+                permit: None,
+                turn: Some(self.queue_app(app).if_soon()?),
                 signature: None,
                 reader: Reader::Stranger,
             };
@@ -146,10 +165,12 @@ impl Authorizer {
         if access.open {
             return Ok(Admitted::TRUSTED);
         }
-        let token = access.token.as_ref();
-        let is_operator = token.is_some_and(|token| token.shown(authorization(headers)));
-        if is_operator && permission != Some(Permission::Owner) {
-            return self.limit(Subject::Operator, None);
+        if self.has_token(headers) && permission != Some(Permission::Owner) {
+            let turn = Some(self.limiter.queue(Subject::Operator).if_soon()?);
+            return Ok(Admitted {
+                turn,
+                ..Admitted::TRUSTED
+            });
         }
         let reads = is_read(request.method());
         if reads && client.is_local() && permission == Some(Permission::HealthCheck) {
@@ -180,14 +201,14 @@ impl Authorizer {
         request: &Parts,
         body: &[u8],
         permission: Option<Permission>,
-    ) -> Result<(Address, Permit), Problem> {
+    ) -> Result<(Address, Turn), Problem> {
         let method = request.method.as_str();
         let path = request.uri.path_and_query().map_or("", |it| it.as_str());
         let signer = self.verifier.check(signature, method, path, body)?;
         if permission == Some(Permission::Owner) {
             self.verifier.is_owner(signer)?;
         }
-        Ok((signer, self.limiter.take(Subject::Key(signer))?))
+        Ok((signer, self.limiter.queue(Subject::Key(signer)).if_soon()?))
     }
 
     /// A mistyped path below a public route, such as `/members/1`, gets 404 instead of 401.
@@ -197,12 +218,13 @@ impl Authorizer {
     }
 
     fn limit(&self, subject: Subject, signature: Option<Signature>) -> Result<Admitted, Problem> {
-        let reader = match signature.is_some() || subject == Subject::Operator {
+        let reader = match signature.is_some() {
             true => Reader::Own,
             false => Reader::Stranger,
         };
         Ok(Admitted {
-            _permit: Some(self.limiter.take(subject)?),
+            turn: None,
+            permit: Some(self.limiter.take(subject)?),
             signature,
             reader,
         })

@@ -2,8 +2,8 @@
 //! version, and lets responses finish at shutdown.
 
 mod authority;
-mod overflow;
 mod protocols;
+mod socket;
 mod streams;
 
 use super::slots::{Slot, Slots};
@@ -12,7 +12,6 @@ use axum::Router;
 use axum::extract::Request;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
-use overflow::Overflow;
 pub(super) use protocols::Served;
 use protocols::{HEADERS_MAX, STOP_MAX};
 use std::io;
@@ -44,8 +43,6 @@ pub(super) enum Opening {
 
 /// A source of connections.
 pub(super) trait Listener: Send + Sync + 'static {
-    /// Whether excess connections go to [`Overflow`]. Otherwise they wait in the kernel.
-    const OVERFLOWS: bool;
     type Stream: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static;
     /// Accepts a connection, and returns the address of its client.
     fn next(&self) -> impl Future<Output = io::Result<(Self::Stream, Option<IpAddr>)>> + Send;
@@ -54,7 +51,6 @@ pub(super) trait Listener: Send + Sync + 'static {
 }
 
 impl Listener for TcpListener {
-    const OVERFLOWS: bool = true;
     type Stream = TcpStream;
     async fn next(&self) -> io::Result<(TcpStream, Option<IpAddr>)> {
         let (stream, from) = self.accept().await?;
@@ -79,7 +75,6 @@ impl Listener for TcpListener {
 }
 
 impl Listener for UnixListener {
-    const OVERFLOWS: bool = false;
     type Stream = UnixStream;
     async fn next(&self) -> io::Result<(UnixStream, Option<IpAddr>)> {
         let (stream, _) = self.accept().await?;
@@ -95,13 +90,13 @@ impl Listener for UnixListener {
 pub(super) async fn run(
     listener: impl Listener,
     served: Served,
-    connections_max: u32,
+    slots: Slots,
     shutdown: impl Future<Output = ()>,
 ) {
     let stop = watch::Sender::new(false);
     tokio::select! {
         () = shutdown => {}
-        () = accept_loop(&listener, &served, connections_max as usize, &stop) => {}
+        () = accept_loop(&listener, &served, Arc::new(slots), &stop) => {}
     }
     drop(listener);
     stop.send_replace(true);
@@ -112,16 +107,10 @@ pub(super) async fn run(
 async fn accept_loop<D: Listener>(
     listener: &D,
     served: &Served,
-    connections_max: usize,
+    slots: Arc<Slots>,
     stop: &watch::Sender<bool>,
 ) {
-    let slots = Slots::new(connections_max);
-    let mut overflow = Overflow::new(served, connections_max);
     loop {
-        if !D::OVERFLOWS {
-            // Only this loop takes places here, so the place is still free after the next `accept`.
-            slots.vacancy().await;
-        }
         let (stream, address) = match listener.next().await {
             Ok(accepted) => accepted,
             Err(why) => {
@@ -137,12 +126,14 @@ async fn accept_loop<D: Listener>(
             is_certified: false,
             stop: stop.subscribe(),
         };
-        let slot = slots.enter(address);
-        if slot.is_overflow() {
-            overflow.serve::<D>(stream, client, slot).await;
-        } else {
-            tokio::spawn(handshake::<D>(stream, client, slot, served.clone()));
-        }
+        let (slot, served) = (slots.enter(address).await, served.clone());
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = slot.closed() => {}
+                () = handshake::<D>(stream, client, Arc::clone(&slot), served) => {}
+            }
+        });
     }
 }
 
@@ -213,7 +204,7 @@ fn refusing(problem: impl Fn() -> Problem + Clone + Send + Sync + 'static) -> Se
         Etcd::refuse(&request, Denied::Forbidden(detail))
     });
     Served {
-        http2_router: Some(router.clone()),
+        speaks_http2: true,
         router,
         ..Served::default()
     }

@@ -4,6 +4,7 @@
 use super::connection::{self, Served};
 use super::etcd::EtcdGuard;
 use super::router;
+use super::slots::Slots;
 use crate::http::backend::Backend;
 use crate::http::routes;
 use crate::http::routes::events::READERS_MAX;
@@ -97,7 +98,12 @@ pub(crate) async fn serve_node(
         let _file = file;
         until.await;
     };
-    let serving = connection::run(listener, served, CONNECTIONS_MAX, shutdown);
+    let serving = connection::run(
+        listener,
+        served,
+        Slots::for_control_socket(CONNECTIONS_MAX),
+        shutdown,
+    );
     Ok(tokio::spawn(serving))
 }
 

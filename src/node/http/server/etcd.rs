@@ -15,8 +15,9 @@ use super::guard::with_common_headers;
 use super::slots::{Slot, hold_until_sent};
 use crate::clock::unix_seconds;
 use crate::http::request::Client;
+use crate::observe::refusals::Refusal;
 use axum::body::Body;
-use axum::http::{HeaderMap, HeaderValue, Request, Version, header};
+use axum::http::{HeaderMap, Request, Version, header};
 use axum::response::Response;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -84,10 +85,9 @@ impl EtcdGuard {
             return refuse(&request, why, slot);
         }
         if let Some(app) = client.app {
-            // The permit is dropped at once, because streams and locks last long and have limits of their own.
-            return match authorizer.admit_app(app).is_ok() && slot.trust_app(app) {
+            return match slot.trust_app(app) {
                 true => self.handle(request, Arc::new(Attested(app))),
-                false => refuse(&request, Denied::TooManyRequests, slot),
+                false => refuse(&request, Denied::TooManyConnections, slot),
             };
         }
         if authorizer.policy().open {
@@ -134,6 +134,7 @@ impl EtcdGuard {
             return refuse(&request, Denied::TooManyRequests, slot);
         }
         let Some(permit) = slot.anonymous_request() else {
+            Refusal::AnonymousRequests.count();
             let why = if is_login {
                 Denied::TooManyRequests
             } else {
@@ -141,13 +142,13 @@ impl EtcdGuard {
             };
             return refuse(&request, why, slot);
         };
-        let (version, is_overflow) = (request.version(), slot.is_overflow());
+        let version = request.version();
         let request = request.map(|body| Body::new(Limited::new(body, ANONYMOUS_BODY_LEN_MAX)));
         let response = self.etcd.handle(request, Arc::new(caller));
         Box::pin(response.map(move |response| {
             Ok(match version {
                 Version::HTTP_2 => hold_until_sent(finish(response, version), permit),
-                _ => close_if(is_overflow, finish(response, version)),
+                _ => finish(response, version),
             })
         }))
     }
@@ -174,7 +175,7 @@ fn refuse(request: &Request<Incoming>, why: Denied, slot: &Slot) -> Responding {
             response.headers_mut().remove(header::CONTENT_LENGTH);
             response.map(|_| Body::empty())
         }
-        _ => close_if(slot.is_overflow(), response),
+        _ => response,
     };
     Box::pin(std::future::ready(Ok(response)))
 }
@@ -185,14 +186,6 @@ fn finish(response: Response, version: Version) -> Response {
         Version::HTTP_2 => response,
         _ => with_common_headers(response),
     }
-}
-
-fn close_if(is_overflow: bool, mut response: Response) -> Response {
-    if is_overflow {
-        let close = HeaderValue::from_static("close");
-        response.headers_mut().insert(header::CONNECTION, close);
-    }
-    response
 }
 
 /// Go's client sends `token`, Patroni sends a bare `Authorization`, and curl sends `Authorization: Bearer`.

@@ -59,6 +59,9 @@ impl FastPath {
                 Err(problem) => problem.into_response(),
                 Ok(admitted) => {
                     assert!(admitted.signature.is_none(), "only the guard verifies");
+                    if let Some(turn) = admitted.turn {
+                        turn.wait().await;
+                    }
                     with_timeout(ANSWER_MAX, increment_by_one(&backend, sequenced)).await
                 }
             }))

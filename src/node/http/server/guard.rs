@@ -2,6 +2,8 @@
 //! checks the query parameters, and limits the time for the response.
 
 use super::access::{Admitted, Authorizer};
+use super::rate_limit::{Permit, Subject};
+use super::ticket::Ticket;
 use crate::http::request::requester::Requester;
 use crate::http::request::{Client, etag, query};
 use crate::http::table::{Permission, Route};
@@ -48,7 +50,7 @@ impl Guard {
         let route = self.route(request.method());
         // An unsupported method gets the rule of the path's first route, and then 405.
         let permission = route.or(self.routes.first()).map(|route| route.permission);
-        let admitted = match &self.authorizer {
+        let mut admitted = match &self.authorizer {
             Some(authorizer) => authorizer.admit(&request, client, permission)?,
             None => Admitted::TRUSTED,
         };
@@ -59,17 +61,27 @@ impl Guard {
         };
         let signed = match self.authorizer.as_ref().zip(admitted.signature.as_ref()) {
             Some((authorizer, signature)) => {
-                Some(authorizer.verify(signature, &parts, &body, permission)?)
+                let (signer, turn) = authorizer.verify(signature, &parts, &body, permission)?;
+                // From here on the request counts against its key, and not against an address that others may share.
+                admitted.turn = Some(turn);
+                admitted.permit.take().into_iter().for_each(Permit::refund);
+                if let Some(ticket) = parts.extensions.get::<Arc<Ticket>>() {
+                    ticket.authenticate(Subject::Key(signer));
+                }
+                Some(signer)
             }
             None => None,
         };
         if let Some(route) = route {
             query::check(&parts.method, &parts.uri, route.query)?;
         }
+        if let Some(turn) = admitted.turn {
+            turn.wait().await;
+        }
         parts.extensions.insert(admitted.reader);
         parts.extensions.insert(match (client.app, &signed) {
             (Some(app), _) => Requester::App(app),
-            (None, Some((signer, _permit))) => Requester::Signer(*signer),
+            (None, Some(signer)) => Requester::Signer(*signer),
             (None, None) => Requester::Address(client.address),
         });
         if let Some(upload) = upload {

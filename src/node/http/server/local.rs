@@ -2,7 +2,8 @@
 
 use super::connection::{self, Served};
 use super::guard::{ANSWER_MAX, read_body, with_common_headers, with_timeout};
-use super::{CONNECTIONS_MAX, origin};
+use super::slots::Slots;
+use super::{REQUESTS_MAX, origin};
 use crate::http::request::Client;
 use axum::body::Body;
 use axum::extract::Request;
@@ -18,7 +19,13 @@ pub async fn serve_local(listener: TcpListener, router: Router) {
         router: router.layer(from_fn(guard)),
         ..Served::default()
     };
-    connection::run(listener, served, CONNECTIONS_MAX, std::future::pending()).await;
+    connection::run(
+        listener,
+        served,
+        Slots::for_machine(REQUESTS_MAX),
+        std::future::pending(),
+    )
+    .await;
 }
 
 async fn guard(Extension(client): Extension<Client>, request: Request, next: Next) -> Response {

@@ -1,20 +1,24 @@
-//! Token-bucket rate limits for each key, app or address. A bucket holds two seconds of requests, and the number of
-//! concurrent requests is limited too. `Buckets` has no clock, and [`RateLimiter`] supplies the time.
+//! Token-bucket rate limits for each key, app or address. A bucket holds two seconds of requests. Beyond that, a caller
+//! with a credential waits for its [`Turn`], and an address is refused. An address's concurrent requests are limited too.
 
 use crate::lock;
+use crate::observe::refusals::Refusal;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::Duration;
 use synod_api::errors::TOO_MANY_REQUESTS;
 use synod_api::problem::Problem;
 use synod_net::quota::client_key;
 use synod_wire::Address;
+use tokio::time::Instant;
 
 /// At least so many answers may be under way for one subject; a high rate allows more ([`AT_ONCE_SHARE`]).
 const AT_ONCE: u32 = 64;
 /// The share of a second's requests that may be under way at one time.
 const AT_ONCE_SHARE: u64 = 8;
+/// An HTTP request that would wait longer for its turn is refused at once.
+const WAIT_MAX_S: u64 = 10;
 /// Clients with a bucket of their own. Further ones share one.
 const SUBJECTS_MAX: usize = 4_096;
 
@@ -38,12 +42,13 @@ impl Subject {
     }
 }
 
-#[derive(Clone, Copy)]
 struct Bucket {
     /// Thousandths of a request that are left.
     left: u64,
     at_ms: u64,
     busy: u32,
+    /// Each waiting request has a reference, and the first holds the lock.
+    queue: Arc<tokio::sync::Mutex<()>>,
 }
 
 struct Buckets {
@@ -68,8 +73,8 @@ impl Buckets {
         self.per_s * 2_000
     }
 
-    /// Err: when to ask again, in seconds.
-    fn take(&mut self, now_ms: u64, subject: Subject) -> Result<Subject, u64> {
+    /// The refilled bucket that a subject uses, and its owner.
+    fn bucket(&mut self, now_ms: u64, subject: Subject) -> (Subject, &mut Bucket) {
         if self.subjects.len() >= SUBJECTS_MAX && !self.subjects.contains_key(&subject) {
             let (per_s, full) = (self.per_s, self.full());
             let rests = |bucket: &Bucket| {
@@ -80,8 +85,9 @@ impl Buckets {
         }
         let known = self.subjects.contains_key(&subject) || self.subjects.len() < SUBJECTS_MAX;
         let subject = if known { subject } else { Subject::Others };
-        let (per_s, full, at_once) = (self.per_s, self.full(), self.at_once());
-        let bucket = self.subjects.entry(subject).or_insert(Bucket {
+        let (per_s, full) = (self.per_s, self.full());
+        let bucket = self.subjects.entry(subject).or_insert_with(|| Bucket {
+            queue: Arc::default(),
             left: full,
             at_ms: now_ms,
             busy: 0,
@@ -91,7 +97,23 @@ impl Buckets {
             .left
             .saturating_add(since.saturating_mul(per_s))
             .min(full);
-        bucket.at_ms = now_ms;
+        bucket.at_ms = bucket.at_ms.max(now_ms);
+        (subject, bucket)
+    }
+
+    /// Takes a token, or returns the time until there is one.
+    fn take_or_wait(&mut self, now_ms: u64, subject: Subject) -> Option<Duration> {
+        let (per_s, (_, bucket)) = (self.per_s.max(1), self.bucket(now_ms, subject));
+        let Some(left) = bucket.left.checked_sub(1_000) else {
+            return Some(Duration::from_millis((1_000 - bucket.left).div_ceil(per_s)));
+        };
+        bucket.left = left;
+        None
+    }
+
+    /// Err: when to ask again, in seconds.
+    fn take(&mut self, now_ms: u64, subject: Subject) -> Result<Subject, u64> {
+        let (at_once, (subject, bucket)) = (self.at_once(), self.bucket(now_ms, subject));
         if bucket.busy >= at_once {
             return Err(1);
         }
@@ -117,6 +139,38 @@ pub(super) struct RateLimiter {
 /// A request in progress. Dropping it frees its slot.
 pub(super) struct Permit(Arc<RateLimiter>, Subject);
 
+impl Permit {
+    /// Returns the token of a request that has turned out to have a credential.
+    pub(super) fn refund(self) {
+        lock(&self.0.buckets).bucket(self.0.now_ms(), self.1).1.left += 1_000;
+    }
+}
+
+/// A request's place in its caller's queue. A request that is dropped while it waits costs the caller nothing.
+pub(super) struct Turn {
+    limiter: Arc<RateLimiter>,
+    subject: Subject,
+    queue: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Turn {
+    pub(super) fn if_soon(self) -> Result<Self, Problem> {
+        let waiting_max = WAIT_MAX_S * lock(&self.limiter.buckets).per_s;
+        match Arc::strong_count(&self.queue) as u64 - 1 <= waiting_max {
+            true => Ok(self),
+            false => Err(self.limiter.refusal(self.subject, 1)),
+        }
+    }
+
+    pub(super) async fn wait(self) {
+        let take = || lock(&self.limiter.buckets).take_or_wait(self.limiter.now_ms(), self.subject);
+        let _first = self.queue.lock().await;
+        while let Some(pause) = take() {
+            tokio::time::sleep(pause).await;
+        }
+    }
+}
+
 impl Drop for Permit {
     fn drop(&mut self) {
         lock(&self.0.buckets).done(self.1);
@@ -131,26 +185,42 @@ impl RateLimiter {
         }
     }
 
-    pub(super) fn take(self: &Arc<Self>, subject: Subject) -> Result<Permit, Problem> {
-        let now_ms = u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let (per_s, at_once, taken) = {
-            let mut buckets = lock(&self.buckets);
-            let taken = buckets.take(now_ms, subject);
-            (buckets.per_s, buckets.at_once(), taken)
-        };
-        let (each, option) = match subject {
-            Subject::App(_) => ("app", "app-rate"),
-            _ => ("key or address", "http-rate"),
-        };
-        match taken {
-            Ok(subject) => Ok(Permit(Arc::clone(self), subject)),
-            Err(seconds) => Err(Problem::of(&TOO_MANY_REQUESTS)
-                .detail(format!(
-                    "Rate limit exceeded. Each {each} may send {per_s} requests per second and {at_once} \
-                     at once (--{option})."
-                ))
-                .retry_after(seconds)),
+    fn now_ms(&self) -> u64 {
+        u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    pub(super) fn queue(self: &Arc<Self>, subject: Subject) -> Turn {
+        let queue = Arc::clone(&lock(&self.buckets).bucket(self.now_ms(), subject).1.queue);
+        Turn {
+            limiter: Arc::clone(self),
+            subject,
+            queue,
         }
+    }
+
+    pub(super) fn take(self: &Arc<Self>, subject: Subject) -> Result<Permit, Problem> {
+        let taken = lock(&self.buckets).take(self.now_ms(), subject);
+        let owner = taken.map_err(|seconds| self.refusal(subject, seconds))?;
+        Ok(Permit(Arc::clone(self), owner))
+    }
+
+    fn refusal(&self, subject: Subject, retry_after_s: u64) -> Problem {
+        Refusal::Rate.count();
+        let buckets = lock(&self.buckets);
+        let (each, at_once, option) = match subject {
+            Subject::App(_) => ("app", WAIT_MAX_S * buckets.per_s, "app-rate"),
+            Subject::Operator | Subject::Key(_) => ("key", WAIT_MAX_S * buckets.per_s, "http-rate"),
+            Subject::Network(_) | Subject::HealthCheck | Subject::Others => {
+                ("address", buckets.at_once().into(), "http-rate")
+            }
+        };
+        let detail = format!(
+            "Rate limit exceeded. Each {each} may send {} requests per second and {at_once} at once (--{option}).",
+            buckets.per_s
+        );
+        Problem::of(&TOO_MANY_REQUESTS)
+            .detail(detail)
+            .retry_after(retry_after_s)
     }
 }
 
@@ -203,6 +273,25 @@ mod tests {
         // who has rested makes room
         assert!(buckets.take(60_000, many(u32::MAX)).is_ok());
         assert!(buckets.subjects.len() < 4, "{}", buckets.subjects.len());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_caller_is_slowed_to_its_rate_and_delays_no_other() {
+        use futures_util::future::{FutureExt, join_all};
+        let (limiter, began) = (Arc::new(RateLimiter::new(10)), Instant::now());
+        let turn = || limiter.queue(Subject::Operator).if_soon().ok();
+        let turns = Vec::from_iter(std::iter::from_fn(turn));
+        assert_eq!(turns.len(), 100);
+        join_all(turns.into_iter().map(Turn::wait)).await;
+        assert_eq!(began.elapsed().as_secs(), 8);
+        assert!(turn().unwrap().wait().now_or_never().is_none());
+        assert!(
+            limiter
+                .queue(Subject::Key(Address([1; 20])))
+                .wait()
+                .now_or_never()
+                .is_some()
+        );
     }
 
     #[test]

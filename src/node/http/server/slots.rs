@@ -1,200 +1,326 @@
-//! Limits the number of connections. A new connection takes a general place, or waits in the overflow queue.
+//! Shares a listener's connections between callers, within the machine's memory and its limit on open files.
 //!
-//! etcd clients keep many connections open, and behind a gateway they share one address. So two more pools exist. An
-//! HTTP/2 connection moves to the anonymous pool, where a new connection replaces the oldest. A connection that
-//! presents an etcd credential moves to the trusted pool, and clients without a credential cannot displace it.
+//! A connection is anonymous until it shows a credential. It then counts against its caller's share, whatever its
+//! address. While there are too many anonymous connections, new ones wait in the kernel, and old ones are closed.
 
 use super::rate_limit::Subject;
+use crate::http::memory;
 use crate::lock;
-use axum::body::{Body, Bytes};
+use crate::observe::refusals::Refusal;
+use axum::body::{Body, Bytes, HttpBody as _};
+use axum::http::header::CONTENT_LENGTH;
 use axum::response::Response;
 use http_body_util::BodyExt;
 use rustix::process::{Resource, getrlimit};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::Duration;
 use synod_wire::Address;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 
-const TRUSTED_MAX: usize = 4_096;
-/// One attested app can take one in this many trusted places, and all apps together one in `ALL_APPS_SHARE`.
-const APP_SHARE: usize = 8;
-const ALL_APPS_SHARE: usize = 2;
-const ANONYMOUS_MAX: usize = 512;
-/// File descriptors that the two pools leave to the general places, the overflow queue, the log and the peer links.
-const FILES_RESERVED: usize = 640;
-/// Each pool has this many connections however low the limit on open files is.
-const POOL_MIN: usize = 32;
+/// The machine's memory for each trusted connection, each anonymous one, and each stream that a connection may open.
+/// A connection can open more streams than the etcd API admits, so an excess one gets an error and blocks no call.
+const BYTES_PER_TRUSTED: u64 = 256 << 10;
+const BYTES_PER_ANONYMOUS: u64 = 2 << 20;
+const BYTES_PER_STREAM: u64 = 32 << 10;
+const ANONYMOUS_MAX: u64 = 1_024;
+/// File descriptors for the log and the peer links.
+const FILES_RESERVED: u64 = 256;
+/// There are this many connections of each kind, however low the limits are.
+const CONNECTIONS_MIN: u64 = 32;
+/// A connection has this long, times the number of anonymous places, to show a credential before it may be closed.
+const GRACE_PER_PLACE: Duration = Duration::from_millis(2);
 /// etcd requests without a credential that one connection may have in progress.
 const ANONYMOUS_REQUESTS_MAX: usize = 16;
-/// Concurrent streams of one HTTP/2 connection.
-pub(super) const STREAMS_MAX: u32 = 1_024;
+/// When its session expires, a client may log in on many of its streams at once.
+const TRUSTED_LOGINS_MAX: usize = 1_024;
 
-/// The pools of one listener.
 pub(super) struct Slots {
-    general: Arc<Semaphore>,
-    counts: Arc<ConnectionCounts>,
-    trusted: Arc<Semaphore>,
-    trusted_max: usize,
-    /// The app of each trusted connection that has one. An entry is stale once its connection has dropped the `Arc`.
-    apps: Mutex<Vec<Weak<Address>>>,
-    /// Oldest first.
-    anonymous: Mutex<VecDeque<Weak<Slot>>>,
-    anonymous_max: usize,
-}
-
-/// A general place, which is held until it is dropped.
-pub(super) struct Place {
-    _permit: OwnedSemaphorePermit,
-    _count: Option<ConnectionSlot>,
+    trusted: Arc<Shares>,
+    /// Requests without a credential, outside the etcd API.
+    requests: Arc<Shares>,
+    /// By source, oldest first.
+    anonymous: Mutex<BTreeMap<Subject, BTreeMap<u64, Weak<Slot>>>>,
+    vacancies: Arc<Semaphore>,
+    /// `None` if connections are never closed to make room.
+    grace: Option<Duration>,
+    next_number: AtomicU64,
+    streams_max: u32,
 }
 
 /// What one connection holds.
 pub(super) struct Slot {
     slots: Arc<Slots>,
-    held: Mutex<Held>,
-    /// Mirrors `held`, so that a request takes no lock.
-    trusted: AtomicBool,
-    app: OnceLock<Arc<Address>>,
-    evicted: Notify,
+    source: Subject,
+    number: u64,
+    accepted: Instant,
+    vacancy: Mutex<Option<OwnedSemaphorePermit>>,
+    trusted: OnceLock<Place>,
+    /// The place of its last request.
+    request: Mutex<Weak<Place>>,
+    closed: Notify,
     anonymous_requests: Arc<Semaphore>,
 }
 
-enum Held {
-    General { _place: Place },
-    Overflow,
-    Anonymous,
-    Trusted { _permit: OwnedSemaphorePermit },
+/// The numbers of anonymous and of trusted connections.
+fn sizes(memory_bytes: u64, files_max: u64) -> [usize; 2] {
+    let files = files_max.saturating_sub(FILES_RESERVED);
+    let anonymous = (memory_bytes / BYTES_PER_ANONYMOUS)
+        .min(files / 3)
+        .min(ANONYMOUS_MAX);
+    let trusted = (memory_bytes / BYTES_PER_TRUSTED).min(files - anonymous);
+    [anonymous, trusted].map(|it| usize::try_from(it.max(CONNECTIONS_MIN)).unwrap_or(usize::MAX))
 }
 
-/// The sizes of the anonymous and the trusted pool under a limit on open files.
-fn pool_sizes(files_max: usize) -> (usize, usize) {
-    let spare = files_max.saturating_sub(FILES_RESERVED);
-    let anonymous = (spare / 4).clamp(POOL_MIN, ANONYMOUS_MAX);
-    let trusted = spare.saturating_sub(anonymous);
-    (anonymous, trusted.clamp(POOL_MIN, TRUSTED_MAX))
+fn machine_sizes() -> [usize; 2] {
+    sizes(
+        memory::total_bytes(),
+        getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
+    )
 }
 
 impl Slots {
-    pub(super) fn new(general_max: usize) -> Arc<Self> {
-        let files_max = getrlimit(Resource::Nofile).current;
-        let files_max = files_max.and_then(|files| usize::try_from(files).ok());
-        Self::with_pools(general_max, pool_sizes(files_max.unwrap_or(usize::MAX)))
+    pub(super) fn for_machine(requests_max: u32) -> Self {
+        Self::new(machine_sizes(), requests_max as usize)
     }
 
-    fn with_pools(general_max: usize, (anonymous_max, trusted_max): (usize, usize)) -> Arc<Self> {
-        Arc::new(Self {
-            general: Arc::new(Semaphore::new(general_max)),
-            counts: Arc::new(ConnectionCounts(Mutex::default(), general_max / 2)),
-            trusted: Arc::new(Semaphore::new(trusted_max)),
-            trusted_max,
-            apps: Mutex::default(),
+    pub(super) fn for_control_socket(connections_max: u32) -> Self {
+        let [_, trusted_max] = machine_sizes();
+        Self {
+            grace: None,
+            ..Self::new([connections_max as usize, trusted_max], 0)
+        }
+    }
+
+    fn new([anonymous_max, trusted_max]: [usize; 2], requests_max: usize) -> Self {
+        Self {
+            trusted: Shares::new(trusted_max),
+            // A connection is not closed during such a request, so they must leave room for new connections.
+            requests: Shares::new(requests_max.min(anonymous_max / 2)),
             anonymous: Mutex::default(),
-            anonymous_max,
-        })
+            vacancies: Arc::new(Semaphore::new(anonymous_max)),
+            grace: u32::try_from(anonymous_max)
+                .ok()
+                .map(|places| places * GRACE_PER_PLACE),
+            next_number: AtomicU64::new(0),
+            streams_max: u32::try_from(memory::total_bytes() / BYTES_PER_STREAM)
+                .unwrap_or(u32::MAX),
+        }
     }
 
-    /// Waits until a general place is free.
-    pub(super) async fn vacancy(&self) {
-        drop(self.general.acquire().await);
-    }
-
-    /// The slot of a new connection.
-    pub(super) fn enter(self: &Arc<Self>, address: Option<IpAddr>) -> Arc<Slot> {
-        let general = self.place(address).map(|_place| Held::General { _place });
-        Arc::new(Slot {
+    /// Waits until there is room for a new connection.
+    pub(super) async fn enter(self: &Arc<Self>, address: Option<IpAddr>) -> Arc<Slot> {
+        let vacancy = loop {
+            tokio::select! {
+                biased;
+                vacancy = Arc::clone(&self.vacancies).acquire_owned() => break vacancy.ok(),
+                () = self.make_room() => {}
+            }
+        };
+        let slot = Arc::new(Slot {
             slots: Arc::clone(self),
-            held: Mutex::new(general.unwrap_or(Held::Overflow)),
-            trusted: AtomicBool::new(false),
-            app: OnceLock::new(),
-            evicted: Notify::new(),
+            source: Subject::of(address),
+            number: self.next_number.fetch_add(1, Ordering::Relaxed),
+            accepted: Instant::now(),
+            vacancy: Mutex::new(vacancy),
+            trusted: OnceLock::new(),
+            request: Mutex::default(),
+            closed: Notify::new(),
             anonymous_requests: Arc::new(Semaphore::new(ANONYMOUS_REQUESTS_MAX)),
-        })
+        });
+        lock(&self.anonymous)
+            .entry(slot.source)
+            .or_default()
+            .insert(slot.number, Arc::downgrade(&slot));
+        slot
     }
 
-    fn place(&self, address: Option<IpAddr>) -> Option<Place> {
-        let _permit = Arc::clone(&self.general).try_acquire_owned().ok()?;
-        self.counts.has_room_for(address).then(|| Place {
-            _permit,
-            _count: self.counts.enter(address),
-        })
+    /// Closes the oldest idle connection of the source that has the most, or waits until that may be possible.
+    async fn make_room(&self) {
+        // Tokio may suspend a busy task although the semaphore has a permit.
+        let Some(grace) = self
+            .grace
+            .filter(|_| self.vacancies.available_permits() == 0)
+        else {
+            return std::future::pending().await;
+        };
+        let mut sources = Vec::from_iter(lock(&self.anonymous).values().cloned());
+        sources.sort_by_key(|slots| (std::cmp::Reverse(slots.len()), slots.keys().next().copied()));
+        let mut slots = sources
+            .iter()
+            .flat_map(BTreeMap::values)
+            .filter_map(Weak::upgrade);
+        let until = match slots.find(|slot| lock(&slot.request).strong_count() == 0) {
+            Some(slot) if slot.accepted.elapsed() >= grace => {
+                if slot.leave_anonymous() {
+                    Refusal::AnonymousConnections.count();
+                    slot.close();
+                }
+                return;
+            }
+            other => other.map_or_else(Instant::now, |slot| slot.accepted) + grace,
+        };
+        tokio::time::sleep_until(until).await;
     }
 }
 
 impl Slot {
-    pub(super) fn is_overflow(&self) -> bool {
-        matches!(*lock(&self.held), Held::Overflow)
+    pub(super) fn streams_max(&self) -> u32 {
+        self.slots.streams_max
     }
 
     pub(super) fn is_trusted(&self) -> bool {
-        self.trusted.load(Ordering::Relaxed)
+        self.trusted.get().is_some()
     }
 
-    /// Moves the connection to the trusted pool. If that is full, the connection stays where it is.
+    /// Counts the connection as an operator's. If their share is used up, it stays anonymous.
     pub(super) fn trust(&self) {
-        if !self.is_trusted()
-            && let Ok(_permit) = Arc::clone(&self.slots.trusted).try_acquire_owned()
-        {
-            *lock(&self.held) = Held::Trusted { _permit };
-            self.trusted.store(true, Ordering::Relaxed);
-            // When its session expires, a client may log in on all of its streams at once.
-            self.anonymous_requests.add_permits(STREAMS_MAX as usize);
-        }
+        self.trust_as(Subject::Operator);
     }
 
-    /// Like [`Self::trust`], within the app's share of the pool. Returns whether the connection is trusted.
     pub(super) fn trust_app(&self, app: Address) -> bool {
-        if self.is_trusted() {
-            return true;
-        }
-        let (mut apps, trusted_max) = (lock(&self.slots.apps), self.slots.trusted_max);
-        apps.retain(|it| it.strong_count() > 0);
-        let own = apps
-            .iter()
-            .filter_map(Weak::upgrade)
-            .filter(|it| **it == app);
-        if own.count() < trusted_max / APP_SHARE && apps.len() < trusted_max / ALL_APPS_SHARE {
-            self.trust();
-        }
-        if self.is_trusted() {
-            apps.push(Arc::downgrade(self.app.get_or_init(|| Arc::new(app))));
+        self.trust_as(Subject::App(app))
+    }
+
+    /// Returns whether the connection is trusted.
+    pub(super) fn trust_as(&self, caller: Subject) -> bool {
+        if !self.is_trusted()
+            && let Some(place) = self.trusted_place(caller)
+            && self.trusted.set(place).is_ok()
+        {
+            self.leave_anonymous();
+            self.anonymous_requests.add_permits(TRUSTED_LOGINS_MAX);
         }
         self.is_trusted()
     }
 
-    /// Moves a new HTTP/2 connection to the anonymous pool.
-    pub(super) fn enter_anonymous_pool(self: &Arc<Self>) {
-        *lock(&self.held) = Held::Anonymous;
-        let mut pool = lock(&self.slots.anonymous);
-        pool.retain(|slot| slot.upgrade().is_some_and(|slot| !slot.is_trusted()));
-        if pool.len() >= self.slots.anonymous_max
-            && let Some(oldest) = pool.pop_front().and_then(|slot| slot.upgrade())
-        {
-            oldest.evicted.notify_one();
+    /// One of a caller's connections. An HTTP/2 request outside the etcd API counts as one too.
+    pub(super) fn trusted_place(&self, caller: Subject) -> Option<Place> {
+        let place = self
+            .slots
+            .trusted
+            .take(caller, !matches!(caller, Subject::App(_)));
+        place.ok_or_else(|| Refusal::Connections.count()).ok()
+    }
+
+    /// Returns whether the connection was anonymous.
+    fn leave_anonymous(&self) -> bool {
+        let mut anonymous = lock(&self.slots.anonymous);
+        if let Some(slots) = anonymous.get_mut(&self.source) {
+            slots.remove(&self.number);
+            if slots.is_empty() {
+                anonymous.remove(&self.source);
+            }
         }
-        pool.push_back(Arc::downgrade(self));
+        lock(&self.vacancy).take().is_some()
     }
 
-    /// Completes when a newer connection replaces this one in the anonymous pool.
-    pub(super) async fn evicted(&self) {
-        self.evicted.notified().await;
+    pub(super) fn close(&self) {
+        self.closed.notify_one();
     }
 
-    /// A general place for one HTTP/2 request, which would need a connection of its own over HTTP/1.1.
-    pub(super) fn place(&self, address: Option<IpAddr>) -> Option<Place> {
-        self.slots.place(address)
+    pub(super) async fn closed(&self) {
+        self.closed.notified().await;
+    }
+
+    /// A place for a request without a credential, outside the etcd API.
+    pub(super) fn anonymous_place(&self, is_local: bool) -> Option<Arc<Place>> {
+        let place = self.slots.requests.take(self.source, is_local);
+        let place = Arc::new(
+            place
+                .ok_or_else(|| Refusal::AnonymousRequests.count())
+                .ok()?,
+        );
+        *lock(&self.request) = Arc::downgrade(&place);
+        Some(place)
     }
 
     pub(super) fn anonymous_request(&self) -> Option<OwnedSemaphorePermit> {
-        let requests = Arc::clone(&self.anonymous_requests);
-        requests.try_acquire_owned().ok()
+        Arc::clone(&self.anonymous_requests)
+            .try_acquire_owned()
+            .ok()
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        self.leave_anonymous();
+    }
+}
+
+/// Places that callers share. A privileged caller leaves an eighth. Each other caller gets half of what the rest leave,
+/// and together they leave a quarter.
+struct Shares {
+    size: usize,
+    held: Mutex<Held>,
+}
+
+#[derive(Default)]
+struct Held {
+    by_caller: BTreeMap<Subject, usize>,
+    all: usize,
+    unprivileged: usize,
+}
+
+/// It is held until it is dropped.
+pub(super) struct Place {
+    shares: Arc<Shares>,
+    caller: Subject,
+    is_privileged: bool,
+}
+
+impl Shares {
+    fn new(size: usize) -> Arc<Self> {
+        Arc::new(Self {
+            size,
+            held: Mutex::default(),
+        })
+    }
+
+    fn take(self: &Arc<Self>, caller: Subject, is_privileged: bool) -> Option<Place> {
+        let mut held = lock(&self.held);
+        let (own, free) = (
+            held.by_caller.get(&caller).copied().unwrap_or(0),
+            self.size - held.all,
+        );
+        let fits = match is_privileged {
+            true => free > 0 && own < self.size - self.size / 8,
+            false => own < free.min(self.size - self.size / 4 - held.unprivileged),
+        };
+        fits.then(|| {
+            held.by_caller.insert(caller, own + 1);
+            held.all += 1;
+            held.unprivileged += usize::from(!is_privileged);
+            Place {
+                shares: Arc::clone(self),
+                caller,
+                is_privileged,
+            }
+        })
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let mut held = lock(&self.shares.held);
+        held.all -= 1;
+        held.unprivileged -= usize::from(!self.is_privileged);
+        match held.by_caller.get_mut(&self.caller) {
+            Some(own) if *own > 1 => *own -= 1,
+            _ => drop(held.by_caller.remove(&self.caller)),
+        }
     }
 }
 
 /// Keeps `permit` until the response's last byte has left the process. An HTTP/2 client that grants no flow-control
 /// window could otherwise make the server buffer a response on each of its streams.
-pub(super) fn hold_until_sent(response: Response, permit: impl Send + Sync + 'static) -> Response {
+pub(super) fn hold_until_sent(
+    mut response: Response,
+    permit: impl Send + Sync + 'static,
+) -> Response {
     struct Chunk<T> {
         data: Bytes,
         _permit: Arc<T>,
@@ -206,6 +332,13 @@ pub(super) fn hold_until_sent(response: Response, permit: impl Send + Sync + 'st
         }
     }
 
+    // The mapped body has no known length.
+    if let Some(len @ 1..) = response.body().size_hint().exact() {
+        response
+            .headers_mut()
+            .entry(CONTENT_LENGTH)
+            .or_insert(len.into());
+    }
     let permit = Arc::new(permit);
     response.map(|body| {
         Body::new(body.map_frame(move |frame| {
@@ -215,130 +348,74 @@ pub(super) fn hold_until_sent(response: Response, permit: impl Send + Sync + 'st
     })
 }
 
-/// Open connections by address, and the limit for one address, which is half of all connections.
-struct ConnectionCounts(Mutex<BTreeMap<IpAddr, u32>>, usize);
-
-/// One in this many of an address's connections is reserved for local clients, such as `synod health`.
-const HERE_SHARE: usize = 4;
-
-/// Like the rate limiter, this counts an IPv6 /64 as one address.
-fn network(address: IpAddr) -> IpAddr {
-    match Subject::of(Some(address)) {
-        Subject::Network(whole) if !address.is_loopback() => whole,
-        _ => address,
-    }
-}
-
-/// Counts one connection until it is dropped.
-struct ConnectionSlot(Arc<ConnectionCounts>, IpAddr);
-
-impl Drop for ConnectionSlot {
-    fn drop(&mut self) {
-        let mut counts = lock(&self.0.0);
-        match counts.get_mut(&self.1) {
-            Some(open) if *open > 1 => *open -= 1,
-            _ => drop(counts.remove(&self.1)),
-        }
-    }
-}
-
-impl ConnectionCounts {
-    fn has_room_for(&self, address: Option<IpAddr>) -> bool {
-        let Some(address) = address.map(network) else {
-            return true;
-        };
-        let (counts, half) = (lock(&self.0), self.1);
-        let own = counts.get(&address).copied().unwrap_or(0) as usize;
-        let strangers = counts.iter().filter(|(at, _)| !at.is_loopback());
-        let strangers: usize = strangers.map(|(_, count)| *count as usize).sum();
-        own < half && (address.is_loopback() || strangers < 2 * half - half / HERE_SHARE)
-    }
-
-    fn enter(self: &Arc<Self>, address: Option<IpAddr>) -> Option<ConnectionSlot> {
-        let address = network(address?);
-        *lock(&self.0).entry(address).or_default() += 1;
-        Some(ConnectionSlot(Arc::clone(self), address))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::FutureExt;
 
-    /// Whoever of these gets a place, one after the other, and keeps it.
-    fn entered(
-        counts: &Arc<ConnectionCounts>,
-        addresses: impl IntoIterator<Item = impl Into<IpAddr>>,
-    ) -> Vec<ConnectionSlot> {
-        let callers = addresses.into_iter().map(|at| Some(at.into()));
-        let mut inside = Vec::new();
-        for caller in callers {
-            if counts.has_room_for(caller) {
-                inside.extend(counts.enter(caller));
-            }
+    fn from(last: u8) -> Option<IpAddr> {
+        Some([10, 0, 0, last].into())
+    }
+
+    fn is_closed(slot: &Arc<Slot>) -> bool {
+        slot.closed().now_or_never().is_some()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_burst_from_one_address_waits_until_earlier_connections_have_logged_in() {
+        let (slots, mut clients) = (Arc::new(Slots::new([100, 1_000], 4)), Vec::new());
+        for _ in 0..500 {
+            let slot = slots.enter(from(1)).await;
+            clients.push(tokio::spawn(async move {
+                tokio::time::sleep(Duration::from_millis(150)).await;
+                slot.trust();
+                slot
+            }));
         }
-        inside
+        let served = futures_util::future::try_join_all(clients).await.unwrap();
+        assert!(
+            served
+                .iter()
+                .all(|slot| slot.is_trusted() && !is_closed(slot))
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_oldest_idle_connection_of_the_busiest_address_makes_room() {
+        let (slots, mut open) = (Arc::new(Slots::new([4, 4], 2)), Vec::new());
+        for last in [1, 2, 2, 2] {
+            open.push(slots.enter(from(last)).await);
+        }
+        open[1].trust();
+        let _request = open[2].anonymous_place(false).unwrap();
+        for last in [2, 3] {
+            open.push(slots.enter(from(last)).await);
+        }
+        assert_eq!(
+            Vec::from_iter(open.iter().map(is_closed)),
+            [false, false, false, true, false, false]
+        );
     }
 
     #[test]
-    fn one_customers_network_gets_half_of_all_places_and_strangers_leave_some_to_this_machine() {
-        let counts = Arc::new(ConnectionCounts(Mutex::default(), 64));
-        let network = (1..=128_u16).map(|last| [0x2001, 0xdb8, 0, 1, 0, 0, 0, last]);
-        assert_eq!(entered(&counts, network).len(), 64);
-        assert!(lock(&counts.0).is_empty(), "all have gone");
-        let strangers = entered(&counts, (0..=255_u8).map(|last| [198, 51, 100, last]));
-        assert_eq!(strangers.len(), 112);
-        // `synod health`, by which somebody may decide whether this node is started again
-        assert_eq!(entered(&counts, [[127, 0, 0, 1_u8]; 20]).len(), 20);
-        let here = [[0, 0, 0, 0, 0, 0, 0, 1_u16]; 20];
-        assert_eq!(entered(&counts, here).len(), 20);
-        drop(strangers);
-        assert_eq!(entered(&counts, [[198, 51, 100, 1_u8]; 128]).len(), 64);
-    }
-
-    #[test]
-    fn anonymous_connections_replace_each_other_but_never_a_trusted_one() {
-        use futures_util::FutureExt;
-        let slots = Slots::with_pools(2, (2, 1));
-        let connect = || {
-            let slot = slots.enter(Some([10, 0, 0, 1].into()));
-            assert!(!slot.is_overflow(), "HTTP/2 frees the general place");
-            slot.enter_anonymous_pool();
-            slot
+    fn applications_leave_room_for_each_other_and_for_operators() {
+        let shares = Shares::new(64);
+        let exhaust = |caller| {
+            Vec::from_iter(std::iter::from_fn(|| {
+                shares.take(caller, caller == Subject::Operator)
+            }))
         };
-        let (trusted, late) = (connect(), connect());
-        trusted.trust();
-        late.trust();
-        assert!(trusted.is_trusted() && !late.is_trusted());
-        let newer = [connect(), connect()];
-        let is_evicted = |slot: &Slot| slot.evicted().now_or_never().is_some();
-        assert!(is_evicted(&late) && !is_evicted(&trusted));
-        assert!(!newer.iter().any(|slot| is_evicted(slot)));
-        drop(trusted);
-        newer[0].trust();
-        assert!(newer[0].is_trusted());
+        let apps = [1, 2, 3].map(|id| exhaust(Subject::App(Address([id; 20]))));
+        assert_eq!(apps.each_ref().map(Vec::len), [24, 12, 6]);
+        assert_eq!(exhaust(Subject::Operator).len(), 22);
+        drop(apps);
+        assert_eq!(exhaust(Subject::Operator).len(), 56);
     }
 
     #[test]
-    fn apps_get_a_share_of_the_trusted_connections() {
-        let slots = Slots::with_pools(64, (2, 16));
-        let connect =
-            |app: u8| Some(slots.enter(None)).filter(|slot| slot.trust_app(Address([app; 20])));
-        let mut open = Vec::from_iter([1, 1, 1].into_iter().filter_map(connect));
-        assert_eq!(open.len(), 2);
-        open.extend((2..20).filter_map(connect));
-        assert_eq!(open.len(), 8);
-        let operator = slots.enter(None);
-        operator.trust();
-        assert!(operator.is_trusted());
-        open.swap_remove(0);
-        assert!(connect(1).is_some());
-    }
-
-    #[test]
-    fn the_pools_fit_the_limit_on_open_files() {
-        assert_eq!(pool_sizes(usize::MAX), (ANONYMOUS_MAX, TRUSTED_MAX));
-        assert_eq!(pool_sizes(1_024), (96, 288));
-        assert_eq!(pool_sizes(256), (POOL_MIN, POOL_MIN));
+    fn connections_fit_the_memory_and_the_limit_on_open_files() {
+        assert_eq!(sizes(1 << 30, u64::MAX), [512, 4_096]);
+        assert_eq!(sizes(8 << 30, 1_024), [256, 512]);
+        assert_eq!(sizes(8 << 30, 256), [32, 32]);
     }
 }

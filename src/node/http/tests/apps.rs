@@ -330,7 +330,16 @@ async fn each_app_has_its_own_rate_limit() {
     policy.rate = 1;
     let address = serve_apps(Some(policy), open_here(&[])).await;
     let busy = kms.app(1);
-    let exhaust = async { while whoami(address, Some(&busy)).await.status != 429 {} };
+    let calls = (0..30).map(|_| whoami(address, Some(&busy)));
+    let mut calls = futures_util::stream::FuturesUnordered::from_iter(calls);
+    let exhaust = async {
+        while futures_util::StreamExt::next(&mut calls)
+            .await
+            .unwrap()
+            .status
+            != 429
+        {}
+    };
     tokio::time::timeout(SOON, exhaust).await.expect("a limit");
     assert_eq!(whoami(address, Some(&kms.app(2))).await.body, app(2));
     assert_eq!(whoami(address, None).await.body, NOBODY);

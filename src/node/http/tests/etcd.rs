@@ -202,3 +202,32 @@ async fn an_idle_connection_stays_open_once_it_has_shown_a_credential() {
     let second = format!("{request}Connection: close\r\n\r\n");
     assert_eq!(speak(stream, second.as_bytes()).await.status, 200);
 }
+
+#[tokio::test]
+async fn open_streams_and_waiting_writes_do_not_block_their_connection() {
+    use futures_util::{StreamExt as _, stream};
+    let mut sender = connect(start(open_here(&[])).await).await;
+    let (mut open, (sent, mut all_sent)) = (Vec::new(), tokio::sync::mpsc::channel::<()>(1));
+    // Each announces 1 MiB and never completes it, so most of them wait for memory with their bytes unread.
+    for _ in 0..1_100 {
+        let (parts, sent) = (
+            [[0, 0, 16, 0, 0].repeat(1_000), vec![0; 5_000]],
+            sent.clone(),
+        );
+        let end = stream::once(async move {
+            drop(sent);
+            std::future::pending().await
+        });
+        let body =
+            axum::body::Body::from_stream(stream::iter(parts).chain(end).map(std::io::Result::Ok));
+        let request = axum::http::Request::post("http://localhost/etcdserverpb.KV/Put")
+            .header("content-type", "application/grpc");
+        open.push(sender.send_request(request.body(body).unwrap()));
+    }
+    drop(sent);
+    tokio::time::timeout(SOON, all_sent.recv()).await.unwrap();
+    assert_eq!(
+        grpc_range(&mut sender, "localhost", ("x", "y")).await,
+        ADMITTED
+    );
+}

@@ -1,7 +1,7 @@
 //! HTTP/2 on the API port: the same access rules as HTTP/1.1, and its own limits.
 
 use super::*;
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::http::{Request, Response};
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -10,7 +10,7 @@ use synod_net::tls::TlsIdentity;
 
 pub(super) type Sender = SendRequest<Body>;
 
-async fn handshake(
+pub(super) async fn handshake(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     window_bytes: u32,
 ) -> Sender {
@@ -87,23 +87,6 @@ async fn credentials_and_the_limits_on_rate_and_size_apply() {
     let exhaust =
         async { while status(&mut sender, "GET http://node/errors", &[]).await != 429 {} };
     tokio::time::timeout(SOON, exhaust).await.expect("a limit");
-}
-
-#[tokio::test]
-async fn a_client_that_reads_no_responses_gets_no_more_than_its_share_of_connections() {
-    let api = api().await;
-    let mut sender = handshake(TcpStream::connect(api.address).await.unwrap(), 1).await;
-    let line = "GET http://localhost/counter";
-    let mut unread = Vec::new();
-    for _ in 0..200 {
-        unread.push(send(&mut sender, line, &[], ()).await);
-    }
-    let served = unread.iter().filter(|it| it.status() == 200).count();
-    assert_eq!(served, 125, "half of the places at this rate");
-    for response in unread {
-        to_bytes(response.into_body(), usize::MAX).await.unwrap();
-    }
-    assert_eq!(status(&mut sender, line, &[]).await, 200);
 }
 
 #[tokio::test]

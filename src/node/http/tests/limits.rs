@@ -44,22 +44,44 @@ async fn a_stop_ends_the_server_although_a_connection_is_open() {
 }
 
 #[tokio::test]
-async fn health_checks_get_through_any_number_of_open_connections() {
-    let api = api().await;
-    let get = |path: &str| format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n").into_bytes();
-    let mut open = Vec::new();
-    for keeps_alive in (0..300).map(|number| number < 70) {
-        let mut stream = TcpStream::connect(api.address).await.unwrap();
-        if keeps_alive {
-            stream.write_all(&get("/counter")).await.unwrap();
-            assert!(stream.read_u8().await.is_ok());
+async fn anonymous_requests_keep_out_neither_health_checks_nor_callers_at_the_same_address() {
+    let token = "s3cret".repeat(6);
+    let api = api_for(Access {
+        rate: 100_000,
+        ..with_token(&token)
+    })
+    .await;
+    let mut sender =
+        super::http2::handshake(TcpStream::connect(api.address).await.unwrap(), 1).await;
+    let mut unread = Vec::new();
+    loop {
+        let response = super::http2::send(&mut sender, "GET http://node/livez", &[], ()).await;
+        if response.status() == 503 {
+            break;
         }
+        unread.push(response);
+        assert!(unread.len() <= 512);
+    }
+    ask(&api, "GET /errors", &[]).await.problem(503);
+    for line in ["GET /health", "GET /livez", "GET /readyz", "GET /status"] {
+        assert_eq!(ask(&api, line, &[]).await.status, 200, "{line}");
+    }
+    let get =
+        format!("GET /counter HTTP/1.1\r\nHost: node\r\nAuthorization: Bearer {token}\r\n\r\n");
+    let mut open = Vec::new();
+    for _ in 0..200 {
+        let (mut stream, mut status) = (TcpStream::connect(api.address).await.unwrap(), [0; 12]);
+        stream.write_all(get.as_bytes()).await.unwrap();
+        stream.read_exact(&mut status).await.unwrap();
+        assert_eq!(&status, b"HTTP/1.1 200");
         open.push(stream);
     }
-    raw(api.address, &get("/counter")).await.problem(503);
-    for path in ["/health", "/livez", "/readyz", "/status"] {
-        assert_eq!(raw(api.address, &get(path)).await.status, 200, "{path}");
+    for response in unread {
+        axum::body::to_bytes(response.into_body(), usize::MAX)
+            .await
+            .unwrap();
     }
+    assert_eq!(ask(&api, "GET /errors", &[]).await.status, 200);
 }
 
 #[tokio::test]

@@ -96,12 +96,15 @@ async fn past_the_router_nobody_writes_who_may_not() {
         assert_eq!(same(&api, &[]).await, 401);
     }
     let seldom = Access {
-        rate: 5,
+        rate: 1,
         ..with_token(&token)
     };
     let api = api_for(seldom).await;
-    let crowd = async || loop {
-        let answer = ask(&api, LINE, &[&right]).await;
+    let headers = [right.as_str()];
+    let calls = (0..30).map(|_| ask(&api, LINE, &headers));
+    let mut calls = futures_util::stream::FuturesUnordered::from_iter(calls);
+    let mut crowd = async || loop {
+        let answer = futures_util::StreamExt::next(&mut calls).await.unwrap();
         if answer.status != 200 {
             return answer;
         }

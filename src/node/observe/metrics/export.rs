@@ -6,6 +6,7 @@
 use super::Values;
 use super::counters::Labels;
 use crate::lock;
+use crate::observe::refusals;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::{ConstCounter, Counter};
@@ -110,6 +111,9 @@ impl Values {
         put("kv_requests", &by_method(|count| count.total), "etcd API calls and streams")?;
         put("kv_requests_failed", &by_method(|count| count.failed),
             "etcd API calls and streams that got an error instead of a response")?;
+        put("clients_refused", &family("limit", &refusals::totals().chain(kv.refused.iter().copied()).collect()),
+            "Requests, streams and connections that a limit refused or ended")?;
+        put("kv_waiting", &gauge(kv.waiting), "etcd API calls and streams that wait for memory or for a scan")?;
         put("kv_events_sent", &counter(kv.events_sent), "Watch events sent")?;
         put("kv_slow_watchers", &counter(kv.slow_watchers), "Streams cancelled because their client did not read")?;
         put("kv_leases_expired", &counter(kv.leases_expired), "Leases that this node expired as the leader")?;

@@ -2,16 +2,21 @@
 //! others to the same router, so the access rules do not depend on the version.
 
 use super::authority::SingleAuthority;
+use super::socket::{Socket, Writes};
 use super::streams::Streams;
-use crate::http::request::{Client, trace};
+use crate::http::request::{Client, is_read, trace};
+use crate::http::server::access::Authorizer;
 use crate::http::server::etcd::EtcdGuard;
 use crate::http::server::fast_path::FastPath;
-use crate::http::server::slots::{STREAMS_MAX, Slot, hold_until_sent};
+use crate::http::server::guard::with_common_headers;
+use crate::http::server::slots::{Slot, hold_until_sent};
+use crate::http::server::ticket::{Ticket, busy};
+use crate::observe::refusals::Refusal;
 use axum::Router;
-use axum::http::{StatusCode, header};
-use axum::response::IntoResponse;
+use axum::http::Version;
+use axum::response::Response;
 use futures_util::FutureExt;
-use futures_util::future::Either;
+use futures_util::future::BoxFuture;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::rt::{Sleep, Timer};
@@ -21,12 +26,13 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use std::convert::Infallible;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
-use synod_etcd::Etcd;
+use synod_etcd::{Connection, Etcd, STREAM_WINDOW_BYTES};
 use synod_net::certificate::Certificates;
+use synod_wire::Address;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_io_timeout::TimeoutStream;
 
 /// A request line with its headers, and an idle HTTP/1.1 connection, take no longer.
 pub(super) const HEADERS_MAX: Duration = Duration::from_secs(5);
@@ -34,31 +40,30 @@ pub(super) const HEADERS_MAX: Duration = Duration::from_secs(5);
 const TRUSTED_IDLE_MAX: Duration = Duration::from_secs(300);
 /// Headers and buffers of one HTTP/1.1 connection, and headers of one HTTP/2 request.
 const HEADER_BYTES_MAX: u32 = 16 << 10;
-/// The client must accept a write within this time.
-const WRITE_MAX: Duration = Duration::from_secs(10);
 /// At shutdown, responses in progress have this long.
 pub(super) const STOP_MAX: Duration = Duration::from_secs(5);
 
 /// Streams that a client has reset before the server saw them. More close the connection (CVE-2023-44487).
 const EARLY_RESETS_MAX: usize = 256;
-/// Flow-control windows: request bytes that may arrive before a handler reads them.
-const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 2 << 20;
+/// Only the windows of streams hold a client back. Requests that wait for memory would fill a small window of the
+/// connection, and so block its keep-alives and the requests that they wait for.
+const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
+/// Requests that may arrive while the connection cannot send, by whether it is trusted. Even a refusal takes memory.
+const ANONYMOUS_BACKLOG_MAX: usize = 256;
+const TRUSTED_BACKLOG_MAX: usize = 16_384;
 /// No more of a response is produced while this much of it waits to be sent.
-const SEND_BUFFER_BYTES: usize = 64 << 10;
+const SEND_BUFFER_BYTES: usize = 16 << 10;
 /// A silent client gets a ping after this time, and has the same time to answer. Clients may ping at any rate.
 const PING_AFTER: Duration = Duration::from_secs(20);
-/// Closes a connection whose preface never completes, and which therefore gets no ping.
-const READ_MAX: Duration = Duration::from_secs(60);
-/// After this time, an HTTP/2 connection that is not trusted may only finish its streams.
+/// After this time, an HTTP/2 connection that is not trusted may only finish its streams. It has the same time for that.
 const ANONYMOUS_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// What a listener serves.
 #[derive(Clone, Default)]
 pub(in crate::http::server) struct Served {
     pub router: Router,
-    /// `None` if the listener speaks only HTTP/1.1.
-    pub http2_router: Option<Router>,
+    pub speaks_http2: bool,
+    pub authorizer: Option<Arc<Authorizer>>,
     pub fast_path: Option<FastPath>,
     pub etcd: Option<Arc<EtcdGuard>>,
     pub certificate: Option<Certificates>,
@@ -70,50 +75,137 @@ pub(super) async fn serve(
     is_http2: bool,
     client: Client,
     slot: Arc<Slot>,
-    mut served: Served,
+    served: Served,
 ) {
-    // Otherwise a client that never reads would keep its connection for ever.
-    let mut stream = TimeoutStream::new(stream);
-    stream.set_write_timeout(Some(WRITE_MAX));
+    let (stream, is_http2) = (Socket::new(stream), is_http2 && served.speaks_http2);
+    let dispatcher = Dispatcher {
+        router: TowerToHyperService::new(served.router.clone()),
+        connection: Arc::new(EtcdConnection {
+            slot: Arc::downgrade(&slot),
+            app: served.authorizer.clone().zip(client.app),
+        }),
+        writes: Arc::clone(&stream.writes),
+        backlog: AtomicUsize::new(0),
+        client,
+        slot,
+        served,
+    };
     // The futures are boxed, so that a connection takes only the memory of its own protocol.
-    let serving = match served.http2_router.take().filter(|_| is_http2) {
-        Some(router) => {
-            stream.set_read_timeout(Some(READ_MAX));
-            serve_http2(
-                SingleAuthority::new(Box::pin(stream)),
-                client,
-                slot,
-                router,
-                served.etcd,
-            )
-            .boxed()
-        }
-        None => serve_http1(Box::pin(stream), client, slot, served).boxed(),
+    let serving = match is_http2 {
+        true => serve_http2(SingleAuthority::new(Box::pin(stream)), dispatcher).boxed(),
+        false => serve_http1(Box::pin(stream), dispatcher).boxed(),
     };
     if let Err(why) = serving.await {
         tracing::debug!(%why, "API connection ended");
     }
 }
 
-async fn serve_http1(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+/// What the etcd API may do with a connection.
+struct EtcdConnection {
+    slot: Weak<Slot>,
+    app: Option<(Arc<Authorizer>, Address)>,
+}
+
+impl Connection for EtcdConnection {
+    fn pace(&self) -> BoxFuture<'_, ()> {
+        match &self.app {
+            Some((authorizer, app)) => authorizer.queue_app(*app).wait().boxed(),
+            None => std::future::ready(()).boxed(),
+        }
+    }
+
+    fn close(&self) {
+        if let Some(slot) = self.slot.upgrade() {
+            slot.close();
+        }
+    }
+}
+
+/// Admits the requests of one connection, and hands each to its service.
+struct Dispatcher {
+    served: Served,
+    router: TowerToHyperService<Router>,
     client: Client,
     slot: Arc<Slot>,
-    served: Served,
-) -> hyper::Result<()> {
-    let (mut watcher, timer) = (client.clone(), IdleTimer(Arc::clone(&slot)));
-    let router = TowerToHyperService::new(served.router);
-    let service = service_fn(move |mut request: Request<Incoming>| {
+    connection: Arc<dyn Connection>,
+    writes: Arc<Writes>,
+    backlog: AtomicUsize,
+}
+
+impl Dispatcher {
+    fn respond(
+        &self,
+        mut request: Request<Incoming>,
+    ) -> BoxFuture<'static, Result<Response, Infallible>> {
+        let Self {
+            served,
+            client,
+            slot,
+            ..
+        } = self;
         if let Some(etcd) = served.etcd.as_ref().filter(|_| Etcd::accepts(&request)) {
-            return Either::Right(Either::Left(etcd.respond(request, &client, &slot)));
+            request
+                .extensions_mut()
+                .insert(Arc::clone(&self.connection));
+            let response = etcd.respond(request, client, slot);
+            // The etcd API closes the connection when it needs the memory of its unread responses.
+            self.writes
+                .may_stall
+                .store(slot.is_trusted(), Ordering::Relaxed);
+            return response;
         }
-        let fast_path = served.fast_path.as_ref();
-        if let Some(answering) = fast_path.and_then(|path| path.respond(&request, &client)) {
-            return Either::Left(answering);
+        self.writes.may_stall.store(false, Ordering::Relaxed);
+        let caller = served
+            .authorizer
+            .as_ref()
+            .and_then(|it| it.caller(&request, client));
+        let version = request.version();
+        // HTTP/1.1 has one request at a time, so the connection can account for it.
+        let needs_no_ticket = version != Version::HTTP_2
+            && (client.address.is_none()
+                || caller.is_some_and(|caller| slot.trust_as(caller))
+                || is_read(request.method())
+                    && served.health_paths.contains(&request.uri().path()));
+        let fast_path = served.fast_path.as_ref().filter(|_| needs_no_ticket);
+        if let Some(response) = fast_path.and_then(|path| path.respond(&request, client)) {
+            return response.boxed();
         }
         request.extensions_mut().insert(client.clone());
-        Either::Right(Either::Right(trace::follow(request, &router)))
-    });
+        if needs_no_ticket {
+            return trace::follow(request, &self.router).boxed();
+        }
+        let Some(ticket) = Ticket::issue(slot, client, caller, version) else {
+            return std::future::ready(Ok(with_common_headers(busy(version)))).boxed();
+        };
+        request.extensions_mut().insert(Arc::clone(&ticket));
+        let response = trace::follow(request, &self.router);
+        async move { Ok(hold_until_sent(response.await?, ticket)) }.boxed()
+    }
+
+    /// Closes an HTTP/2 connection whose client keeps sending requests, but does not read.
+    fn check_backlog(&self) {
+        let backlog_max = match self.slot.is_trusted() {
+            true => TRUSTED_BACKLOG_MAX,
+            false => ANONYMOUS_BACKLOG_MAX,
+        };
+        if !self.writes.is_blocked.load(Ordering::Relaxed) {
+            self.backlog.store(0, Ordering::Relaxed);
+        } else if self.backlog.fetch_add(1, Ordering::Relaxed) == backlog_max {
+            Refusal::Connections.count();
+            self.slot.close();
+        }
+    }
+}
+
+async fn serve_http1(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    dispatcher: Dispatcher,
+) -> hyper::Result<()> {
+    let (mut watcher, timer) = (
+        dispatcher.client.clone(),
+        IdleTimer(Arc::clone(&dispatcher.slot)),
+    );
+    let service = service_fn(move |request| dispatcher.respond(request));
     let connection = http1::Builder::new()
         .timer(timer)
         .header_read_timeout(HEADERS_MAX)
@@ -131,33 +223,16 @@ async fn serve_http1(
 
 async fn serve_http2(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    client: Client,
-    slot: Arc<Slot>,
-    router: Router,
-    etcd: Option<Arc<EtcdGuard>>,
+    dispatcher: Dispatcher,
 ) -> hyper::Result<()> {
-    slot.enter_anonymous_pool();
-    let (mut watcher, watched) = (client.clone(), Arc::clone(&slot));
-    let router = TowerToHyperService::new(router);
-    let service = service_fn(move |mut request: Request<Incoming>| {
-        if let Some(etcd) = etcd.as_ref().filter(|_| Etcd::accepts(&request)) {
-            return etcd.respond(request, &client, &slot);
-        }
-        let Some(place) = slot.place(client.address) else {
-            // A body would have to be buffered, and no place accounts for it.
-            let busy = (
-                StatusCode::SERVICE_UNAVAILABLE,
-                [(header::RETRY_AFTER, "1")],
-            );
-            return std::future::ready(Ok::<_, Infallible>(busy.into_response())).boxed();
-        };
-        request.extensions_mut().insert(client.clone());
-        let response = trace::follow(request, &router);
-        async move { Ok(hold_until_sent(response.await?, place)) }.boxed()
+    let (mut watcher, watched) = (dispatcher.client.clone(), Arc::clone(&dispatcher.slot));
+    let service = service_fn(move |request| {
+        dispatcher.check_backlog();
+        dispatcher.respond(request)
     });
     let connection = http2::Builder::new(Streams::spawn())
         .timer(TokioTimer::new())
-        .max_concurrent_streams(STREAMS_MAX)
+        .max_concurrent_streams(watched.streams_max())
         .max_pending_accept_reset_streams(EARLY_RESETS_MAX)
         .max_header_list_size(HEADER_BYTES_MAX)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -168,11 +243,14 @@ async fn serve_http2(
         .auto_date_header(false)
         .serve_connection(TokioIo::new(stream), service);
     let mut connection = pin!(connection);
+    let mut expired = pin!(tokio::time::sleep(2 * ANONYMOUS_AGE_MAX).fuse());
     let mut aged = pin!(tokio::time::sleep(ANONYMOUS_AGE_MAX).fuse());
     loop {
         tokio::select! {
             ended = connection.as_mut() => return ended,
-            () = watched.evicted() => return Ok(()),
+            () = &mut expired => if !watched.is_trusted() {
+                return Ok(());
+            },
             () = &mut aged => if !watched.is_trusted() {
                 connection.as_mut().graceful_shutdown();
             },
