@@ -1,5 +1,5 @@
 //! The frame: what one member says, signed. `seal` makes one, `open` is the only way to an [`Authentic`] message. Over the
-//! network a frame goes sealed (`group.rs`), and `unseal` comes first. The order of checks is the order of their cost, so a
+//! network a frame goes sealed (`seal/group.rs`), and `unseal` comes first. The order of checks is the order of their cost, so a
 //! stranger is cheap to refuse: length, magic, version, seal, cluster, known sender, addressee, replay window *consulted*;
 //! the seal opened; signature, content, window *moved*.
 //!
@@ -10,16 +10,17 @@
 //! Byte 5 says how the body is sealed: 0, readable, inside a link, which is TLS; 1 in a datagram. Neither is taken for the other.
 
 pub(crate) mod batch;
-mod frame;
+pub(crate) mod frame;
+pub mod group;
 mod heading;
 
 use crate::bytes::{BadBytes, Writer};
-use crate::group::{Claim, GroupKey, READABLE, SEALED};
 use crate::ids::{ClusterId, Hash, Incarnation, Token};
 use crate::key::{SessionKey, SessionPublic};
 use crate::message::{Kind, Message};
 use crate::window::{Channel, channel};
 use frame::Frame;
+use group::{Claim, GroupKey, READABLE, SEALED};
 use sha2::{Digest, Sha256};
 
 pub use crate::window::{WINDOW_LEN, Windows};
@@ -37,6 +38,8 @@ pub(crate) const SEAL_AT: usize = 5;
 const SIGNATURE_LEN: usize = 64;
 /// The format, in byte 7, of every frame that carries no batch.
 const SINGLE: u8 = 0;
+/// The format of a frame that carries one.
+const BATCH: u8 = 1;
 
 /// Something whose author is known. Only this crate makes one.
 #[derive(Clone, Debug, PartialEq, Eq)]

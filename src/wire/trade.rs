@@ -1,6 +1,8 @@
 //! A trade as two members sign it: the proposer signs the offer, the other side countersigns its answer.
 //! Its amount is in `amount.rs`, what both may add to it in `terms.rs`.
 
+pub(crate) mod batch;
+
 use crate::bytes::{BadBytes, Reader, Writer};
 use crate::ids::{ClusterId, Incarnation, Token};
 use crate::key::{SessionKey, SessionPublic};

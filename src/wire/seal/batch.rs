@@ -6,26 +6,17 @@
 //! TRADE_CONFIRM   header, clock, offers, the proposer's frame hash and signature, answers, signature
 //! ```
 
-use super::{FRAME_LEN_MAX, Frame, Opener, Refused, Sealer, Sessions, Windows};
-use crate::batch::{Answers, Batch, Offers, RootSignature};
+use super::group::{READABLE, SEAL_LEN};
+use super::{BATCH, FRAME_LEN_MAX, Frame, Opener, Refused, Sealer, Sessions, Windows};
 use crate::bytes::{BadBytes, Reader, Writer};
 use crate::clock::{Clock, Tick};
-use crate::group::{READABLE, SEAL_LEN};
 use crate::ids::{ClusterId, Hash, Token};
 use crate::key::{SessionKey, SessionPublic};
 use crate::message::{Kind, Message, TradeConfirm, TradeRequest};
+use crate::trade::batch::{Answers, Batch, Offers, RootSignature};
 use crate::trade::{Answer, Offer, Reply, Signature};
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
-
-/// The value of byte 7.
-pub(super) const BATCH: u8 = 1;
-
-/// Whether the header says that the frame or datagram carries a batch.
-pub fn is_batch(frame: &[u8]) -> bool {
-    let kinds = [Kind::TradeRequest as u8, Kind::TradeConfirm as u8];
-    matches!(frame.get(6..8), Some([kind, BATCH]) if kinds.contains(kind))
-}
 
 /// Whether a frame can be sealed as a datagram. A longer one has to take the link.
 pub fn fits_datagram(frame: &[u8]) -> bool {

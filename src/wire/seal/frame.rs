@@ -1,12 +1,11 @@
 //! Splits a frame or a datagram into its fields, and checks its header.
 
-use super::batch::is_batch;
-use super::{FRAME_LEN_MAX, HEADER_LEN, MAGIC, Refused, SIGNATURE_LEN, SINGLE, VERSION};
-use crate::batch::BATCH_FRAME_LEN_MAX;
+use super::group::{READABLE, SEAL_LEN, SEALED};
+use super::{BATCH, FRAME_LEN_MAX, HEADER_LEN, MAGIC, Refused, SIGNATURE_LEN, SINGLE, VERSION};
 use crate::bytes::BadBytes;
-use crate::group::{READABLE, SEAL_LEN, SEALED};
 use crate::ids::{ClusterId, Hash, Incarnation, Token};
 use crate::message::{Kind, Message};
+use crate::trade::batch::BATCH_FRAME_LEN_MAX;
 
 /// A frame or datagram taken apart, nothing believed yet.
 pub(super) struct Frame<'a> {
@@ -22,6 +21,12 @@ pub(super) struct Frame<'a> {
     pub signed: &'a [u8],
     /// The signature, and in a datagram what the seal adds.
     pub trailer: &'a [u8],
+}
+
+/// Whether the header says that the frame or datagram carries a batch.
+pub fn is_batch(frame: &[u8]) -> bool {
+    let kinds = [Kind::TradeRequest as u8, Kind::TradeConfirm as u8];
+    matches!(frame.get(6..8), Some([kind, BATCH]) if kinds.contains(kind))
 }
 
 fn unknown_format(expected: u8, found: u8) -> Refused {

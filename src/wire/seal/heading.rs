@@ -1,8 +1,8 @@
 //! What the header of a frame says of itself: enough to count it, and to know whose word it claims to be, before anything is verified.
 
-use super::Frame;
-use super::batch::{is_batch, summarize};
-use crate::group::READABLE;
+use super::batch::summarize;
+use super::frame::{Frame, is_batch};
+use super::group::READABLE;
 use crate::ids::{Incarnation, Token};
 use crate::message::{Kind, Message};
 use crate::window::{Channel, channel};

@@ -1,5 +1,5 @@
-//! The seal over datagrams: a frame leaves its node readable by the members of one app alone. Membership is the signature
-//! inside; the seal keeps eavesdroppers blind and strangers cheap to refuse.
+//! UDP encryption: only the members of one app can read a datagram. The signature inside proves membership. Encryption
+//! keeps out eavesdroppers and makes unauthenticated packets cheap to refuse.
 //!
 //! ```text
 //! frame      header (byte 5 = 0)           body  signature(64)
@@ -8,27 +8,27 @@
 //! XChaCha20-Poly1305, with the header as associated data. The key belongs to one session: HKDF-SHA256(group secret,
 //! "synod/frame/v1" ‖ cluster ‖ token ‖ session public key).
 //!
-//! Rule: no (key, nonce) ever serves two texts. The nonce is a keyed hash of the whole frame (HMAC-SHA256, as in SIV, RFC 5297), not a
-//! counter: so there is no number to keep, to share between heartbeats, control and causal frames, or to lose. Another frame has
-//! another nonce; the same frame said again is the same datagram and tells no more than its header does.
+//! No key and nonce are used for two plaintexts. The nonce is a keyed hash of the frame (HMAC-SHA256, as in SIV, RFC
+//! 5297), so there is no counter to store, to share between channels or to lose. A repeated frame yields the same
+//! datagram, which reveals no more than its header does.
 
+use super::{FRAME_LEN_MAX, HEADER_LEN, Refused, SEAL_AT};
 use crate::ids::{ClusterId, Token};
 use crate::key::SessionPublic;
 use crate::message::Kind;
-use crate::seal::{FRAME_LEN_MAX, HEADER_LEN, Refused, SEAL_AT};
 use crate::window::{Channel, channel};
 use chacha20poly1305::{AeadInOut, KeyInit, Tag, XChaCha20Poly1305, XNonce};
 use hkdf::Hkdf;
 use sha2::Sha256;
 use zeroize::Zeroizing;
 
-/// What byte 5 says of a frame inside a link: signed, and readable.
+/// Byte 5 of a frame on a link, which is signed but not encrypted.
 pub const READABLE: u8 = 0;
-/// What byte 5 says of a datagram.
+/// Byte 5 of an encrypted datagram.
 pub const SEALED: u8 = 1;
 const NONCE_LEN: usize = 24;
 const TAG_LEN: usize = 16;
-/// So much longer is a datagram than its frame.
+/// The bytes that encryption adds to a frame.
 pub const SEAL_LEN: usize = NONCE_LEN + TAG_LEN;
 
 /// What the members of one app share. No `Debug`; wiped on drop.
@@ -37,13 +37,13 @@ pub struct GroupKey {
     root: Zeroizing<[u8; 32]>,
 }
 
-/// Seals the frames of one session, and opens their seals.
+/// Encrypts and decrypts the frames of one session.
 pub struct FrameKey {
     cipher: XChaCha20Poly1305,
     nonces: Zeroizing<Vec<u8>>,
 }
 
-/// A datagram whose header may be of a member that we read. Anybody can have written it: the seal comes next.
+/// A datagram whose header names a known member. It is not authenticated yet.
 pub struct Claim<'a> {
     pub(crate) datagram: &'a [u8],
     pub(crate) kind: Kind,
@@ -52,18 +52,17 @@ pub struct Claim<'a> {
 }
 
 impl Claim<'_> {
-    /// Whose it says that it is.
+    /// The author that the header names.
     pub fn author(&self) -> Token {
         self.author
     }
 
-    /// A part of a trade: those may be said again by anybody, at any time, and have no replay window.
+    /// Whether it is a trade message. Any member may repeat those at any time, so they have no replay window.
     pub fn is_causal(&self) -> bool {
         channel(self.kind) == Channel::Causal
     }
 
-    /// The frame in it, if the seal opens. Nothing is proven by that but that its writer knows the group's secret:
-    /// [`crate::seal::Opener::open`] comes next.
+    /// Decrypts the frame, which proves only that the sender has the group key. [`super::Opener::open`] comes next.
     pub fn unseal(&self, group: &GroupKey) -> Result<Vec<u8>, Refused> {
         let token = self.author;
         let opened = group.of(token, &self.session).unseal(self.datagram);
