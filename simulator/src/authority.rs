@@ -7,9 +7,8 @@
 use crate::{
     keys,
     pki::{CertKey, der},
-    spec::AppCa,
 };
-use p256::{ecdsa::SigningKey, pkcs8::DecodePrivateKey as _};
+use p256::{ecdsa::SigningKey, elliptic_curve::zeroize::Zeroizing, pkcs8::DecodePrivateKey as _};
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, CustomExtension, DistinguishedName, DnType,
     IsCa, Issuer, KeyUsagePurpose, PublicKeyData,
@@ -31,6 +30,15 @@ const SPKI_HEAD: [u8; 26] = [
     0x86, 0x48, 0xCE, 0x3D, 0x03, 0x01, 0x07, 0x03, 0x42, 0x00,
 ];
 const SPKI_LEN: usize = SPKI_HEAD.len() + 65;
+
+/// A certificate authority that was made elsewhere: it signs what `GetTlsKey` gives.
+#[derive(Clone)]
+pub struct AppCa {
+    /// PEM; the CA's own certificate first, then whatever leads up to the root.
+    pub certificates: String,
+    /// Its P-256 key, PEM of PKCS#8.
+    pub key: Zeroizing<String>,
+}
 
 /// Why there is no certificate authority.
 #[derive(Debug, thiserror::Error)]
@@ -216,7 +224,6 @@ fn public_key(pem: &str) -> Result<Vec<u8>, AuthorityError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use k256::elliptic_curve::zeroize::Zeroizing;
     use p256::pkcs8::EncodePrivateKey as _;
 
     fn names(chain: &[String]) -> Vec<String> {

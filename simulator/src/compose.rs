@@ -3,7 +3,7 @@
 //! Rule: fields that the simulator does not know are left alone, as in a guest; what it reads and cannot honour is
 //! refused.
 
-use crate::{spec::KeyProvider, world::WorldError};
+use crate::{error::WorldError, keys::KeyProvider};
 use serde::Deserialize;
 use serde_json::Value;
 use sha2::{Digest, Sha256};

@@ -4,7 +4,7 @@
 //! real agent. Version 0.5.11 has neither `/v0/` nor `/v1/`; they are served as dstack 0.6 serves them.
 
 use crate::{
-    api::{self, Arguments, CallError, messages::Failure},
+    api::{self, Arguments, CallError, messages::Failure, query::percent_decode},
     instance::Instance,
     pcs,
 };
@@ -237,28 +237,6 @@ fn text(header: Option<&HeaderValue>) -> &str {
     header
         .and_then(|value| value.to_str().ok())
         .unwrap_or_default()
-}
-
-/// Percent-decoding; what is no escape stays.
-pub fn percent_decode(mut rest: &[u8]) -> Vec<u8> {
-    let digit = |byte: u8| {
-        char::from(byte)
-            .to_digit(16)
-            .and_then(|digit| u8::try_from(digit).ok())
-    };
-    let mut decoded = Vec::with_capacity(rest.len());
-    while let [first, tail @ ..] = rest {
-        let escaped = match rest {
-            [b'%', high, low, after @ ..] => digit(*high)
-                .zip(digit(*low))
-                .map(|(high, low)| (high << 4 | low, after)),
-            _ => None,
-        };
-        let (byte, after) = escaped.unwrap_or((*first, tail));
-        decoded.push(byte);
-        rest = after;
-    }
-    decoded
 }
 
 /// A whole body, with its place among the large ones if it is one.

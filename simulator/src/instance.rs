@@ -5,8 +5,9 @@ use crate::{
     events::{self, Boot, Event},
     hardware::{self, Fault, QuoteForm, TdReport},
     host::{HostVersion, Mrtd},
-    image, keys,
-    spec::{AppKeys, EventLog, KeyProvider, Traits},
+    image,
+    keys::{self, KeyProvider},
+    spec::{AppKeys, EventLog, Traits},
     world::World,
 };
 use k256::{ecdsa::SigningKey, elliptic_curve::zeroize::Zeroizing};

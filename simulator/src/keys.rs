@@ -176,6 +176,32 @@ pub(crate) fn keccak(parts: &[&[u8]]) -> [u8; 32] {
         .into()
 }
 
+/// Who keeps the keys of the app.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum KeyProvider {
+    /// A KMS: one app root key for all instances, vouched for by the KMS root.
+    #[default]
+    Kms,
+    /// An enclave beside the guest: a root key per instance, no KMS link.
+    Local,
+    /// The machine's TPM: a root key per instance, no KMS link.
+    Tpm,
+    /// Nobody: a fresh root key at each boot, no KMS link.
+    None,
+}
+
+impl std::fmt::Display for KeyProvider {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Kms => "kms",
+            Self::Local => "local",
+            Self::Tpm => "tpm",
+            Self::None => "none",
+        })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -11,6 +11,7 @@
 mod api;
 mod authority;
 mod compose;
+mod error;
 mod events;
 mod guest;
 pub mod hardware;
@@ -31,16 +32,18 @@ mod tcb_updates;
 mod vectors;
 mod world;
 
-pub use authority::AuthorityError;
+pub use authority::{AppCa, AuthorityError};
 pub use compose::DEVELOPMENT_COMPOSE;
+pub use error::WorldError;
 pub use events::{Event, replay};
 pub use guest::{Guest, GuestEvidence};
 pub use host::{HostVersion, Mrtd, UnknownHostSetting};
 pub use http::Surface;
+pub use keys::KeyProvider;
 pub use server::{InstanceConfig, Running, ServeError, Served, serve, serve_with_mrtds};
 pub use shared::SharedSecret;
-pub use spec::{AppCa, AppKeys, EventLog, KeyProvider, MrConfigId, Traits, WorldSpec};
-pub use world::{World, WorldError};
+pub use spec::{AppKeys, EventLog, MrConfigId, Traits, WorldSpec};
+pub use world::World;
 
 /// What `Version` returns by default. See [`HostVersion::agent_version`] for other hosts.
 pub const AGENT_VERSION: &str = "0.5.11";

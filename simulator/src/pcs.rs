@@ -5,7 +5,7 @@
 //! Intel serves elsewhere. What it gives is what files and library give, byte for byte; nobody has to be asked for it in
 //! secret, because whoever believes it checks its signatures.
 
-use crate::{hardware::Collateral, http::percent_decode, tcb_updates::Channel, world::World};
+use crate::{api::query::percent_decode, hardware::Collateral, tcb_updates::Channel, world::World};
 use http_body_util::Full;
 use hyper::{
     Response, StatusCode,

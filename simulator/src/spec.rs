@@ -4,39 +4,15 @@
 //! without a key provider, which are fresh at each boot, as on hardware.
 
 use crate::{
+    authority::AppCa,
     compose::{Compose, DEVELOPMENT_COMPOSE},
+    error::WorldError,
     hardware::Fault,
-    world::WorldError,
+    keys::KeyProvider,
 };
 use k256::elliptic_curve::zeroize::Zeroizing;
 use serde::Deserialize;
-use std::{fmt, time::Duration};
-
-/// Who keeps the keys of the app.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum KeyProvider {
-    /// A KMS: one app root key for all instances, vouched for by the KMS root.
-    #[default]
-    Kms,
-    /// An enclave beside the guest: a root key per instance, no KMS link.
-    Local,
-    /// The machine's TPM: a root key per instance, no KMS link.
-    Tpm,
-    /// Nobody: a fresh root key at each boot, no KMS link.
-    None,
-}
-
-impl fmt::Display for KeyProvider {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Kms => "kms",
-            Self::Local => "local",
-            Self::Tpm => "tpm",
-            Self::None => "none",
-        })
-    }
-}
+use std::time::Duration;
 
 /// App keys that were made elsewhere, instead of those that follow from the seed.
 #[derive(Clone)]
@@ -46,15 +22,6 @@ pub struct AppKeys {
     /// A KMS root's signature over it. Whoever signed it is then the KMS root of this world; if it is empty and the
     /// key provider is a KMS, the KMS root that follows from the seed signs. Must be empty without a KMS.
     pub link: Vec<u8>,
-}
-
-/// A certificate authority that was made elsewhere: it signs what `GetTlsKey` gives.
-#[derive(Clone)]
-pub struct AppCa {
-    /// PEM; the CA's own certificate first, then whatever leads up to the root.
-    pub certificates: String,
-    /// Its P-256 key, PEM of PKCS#8.
-    pub key: Zeroizing<String>,
 }
 
 /// What `mr_config_id` of the quotes binds the guest to.

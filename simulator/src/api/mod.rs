@@ -7,7 +7,7 @@ pub mod attestation;
 mod info;
 mod keys;
 pub mod messages;
-mod query;
+pub mod query;
 mod quotes;
 pub mod tappd;
 pub mod tls;

@@ -127,7 +127,7 @@ fn bracket(text: &str) -> Result<(Key, &str), String> {
 
 /// Percent-decoding; `+` is a space, and what is no escape stays.
 fn decode(text: &str) -> Result<String, String> {
-    let bytes = crate::http::percent_decode(text.replace('+', " ").as_bytes());
+    let bytes = percent_decode(text.replace('+', " ").as_bytes());
     std::str::from_utf8(&bytes)
         .map(str::to_owned)
         .map_err(|error| error.to_string())
@@ -192,6 +192,28 @@ impl<'de> Deserializer<'de> for Level {
 
 fn custom(text: impl std::fmt::Display) -> Error {
     serde::de::Error::custom(text)
+}
+
+/// Decodes percent escapes, and leaves invalid ones as they are.
+pub fn percent_decode(mut rest: &[u8]) -> Vec<u8> {
+    let digit = |byte: u8| {
+        char::from(byte)
+            .to_digit(16)
+            .and_then(|digit| u8::try_from(digit).ok())
+    };
+    let mut decoded = Vec::with_capacity(rest.len());
+    while let [first, tail @ ..] = rest {
+        let escaped = match rest {
+            [b'%', high, low, after @ ..] => digit(*high)
+                .zip(digit(*low))
+                .map(|(high, low)| (high << 4 | low, after)),
+            _ => None,
+        };
+        let (byte, after) = escaped.unwrap_or((*first, tail));
+        decoded.push(byte);
+        rest = after;
+    }
+    decoded
 }
 
 #[cfg(test)]

@@ -9,8 +9,8 @@ use super::{
 };
 use crate::{
     instance::Instance,
+    keys::KeyProvider,
     pki::{self, CertKey, der},
-    spec::KeyProvider,
 };
 use k256::elliptic_curve::zeroize::Zeroizing;
 use p256::{

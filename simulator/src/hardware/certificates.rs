@@ -2,12 +2,14 @@
 //!
 //! Rule: the same seed and platform give the same bytes, and no name in them could be taken for Intel's.
 
-use super::sgx_extension::sgx_extension;
+mod sgx_extension;
+
 use crate::{keys, pki::CertKey};
 use p256::ecdsa::SigningKey;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyUsagePurpose, SerialNumber,
 };
+use sgx_extension::sgx_extension;
 use sha2::{Digest, Sha256};
 
 const ORGANISATION: &str = "dstack-simulator NOT INTEL";

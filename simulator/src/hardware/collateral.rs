@@ -3,8 +3,10 @@
 //! Rule: all of one seed issue the same at the same moments, every seven days, for thirty days; so the copies that two
 //! simulators give are equal. Each value can be set in a [`CollateralSpec`]; what comes out is signed by whom it says.
 
+mod signed_text;
+
 use super::quote::{qe_signer, sign};
-use super::{Certificate, Hardware, PlatformSpec, signed_text};
+use super::{Certificate, Hardware, PlatformSpec};
 use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber};
 use std::time::Duration;
 

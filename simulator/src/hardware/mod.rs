@@ -20,8 +20,6 @@ mod certificates;
 mod collateral;
 mod fault;
 mod quote;
-mod sgx_extension;
-mod signed_text;
 
 pub use certificates::{Certificate, FMSPC, Hardware, PckCa, PlatformSpec};
 pub use collateral::{

@@ -4,7 +4,7 @@
 //! hardware is behind it: the family in the PCK certificate and the user data of the header.
 
 use super::{Certificate, Hardware};
-use crate::{keys, spec::KeyProvider};
+use crate::keys::{self, KeyProvider};
 use p256::ecdsa::{Signature, SigningKey, signature::Signer};
 use sha2::{Digest, Sha256, Sha384};
 

@@ -2,9 +2,7 @@
 //!
 //! Rule: a text is made once and signed as it stands; nobody writes it a second time.
 
-use super::collateral::{
-    Collateral, ModuleIdentity, ModuleLevel, QeIdentity, QeLevel, TcbInfo, TcbLevel,
-};
+use super::{Collateral, ModuleIdentity, ModuleLevel, QeIdentity, QeLevel, TcbInfo, TcbLevel};
 use serde::Serialize;
 use std::time::Duration;
 
