@@ -1,38 +1,28 @@
-//! Energy credits between members: accounts (what the log says), causal order (who had heard what), trades (how
-//! two members agree). See docs/design/ledger.md.
+//! Energy credits between members, in three parts: `broadcast` delivers messages in causal order, `negotiation` uses it
+//! to agree on trades, and `settlement` applies them from the log. See docs/design/ledger.md.
 //!
 //! Pure: told what happened and what time it is, answers what to do. Datagrams may be lost, doubled and turned
 //! around; the log decides each trade once, and nothing here moves a credit.
 
-pub mod accounts;
-mod answer;
-mod base;
-mod causal;
-mod checked;
-mod gaps;
-mod hearsay;
-mod history;
+mod broadcast;
+mod compat;
 mod machine;
-mod outbox;
-mod plausible;
+mod negotiation;
 mod proof;
-mod proposals;
 mod refusal;
-mod search;
-mod signed;
-mod speak;
-mod trades;
-mod word;
+mod settlement;
 
-pub use accounts::{Accounts, Decision, Judgement, Session, Settlement, TradeRecord, WrongTrade};
-pub use hearsay::{Heard, Hearsay};
-pub use history::{Archived, Window};
+pub use broadcast::{Heard, Hearsay};
+#[doc(hidden)]
+pub use compat::accounts;
 pub use machine::Ledger;
-pub use outbox::{Intent, Wish};
+pub use negotiation::{Intent, NoWord, Wish, Word};
 pub use proof::{Contradiction, Twice};
 pub use refusal::{CausalStats, Refusal};
-pub use search::{Query, Search};
-pub use word::{NoWord, Word};
+pub use settlement::{
+    Accounts, Archived, Decision, Judgement, Query, Search, Session, Settlement, TradeRecord,
+    Window, WrongTrade,
+};
 
 use std::sync::Arc;
 use synod_wire::batch::Batch;
@@ -165,7 +155,7 @@ pub enum Effect {
     /// Make the outbox say exactly this, durably, before anything behind it is done.
     Keep(Vec<Intent>),
     /// Make the outbox say exactly this, so that it outlives this process, before anything behind it is done. That it outlives the machine's power too is waited
-    /// for by people alone: before that nobody is told [`News::Offered`] or [`News::AskedBefore`], unless the log has decided the trade. `Ledger::wishes` says why.
+    /// for by people alone: before that nobody is told [`News::Offered`] or [`News::AskedBefore`], unless the log has decided the trade. `Negotiation::offer` says why.
     Note(Vec<Intent>),
     /// A causal frame of ours, new or again: to all.
     Spread {

@@ -1,100 +1,47 @@
-//! The machine: events in, effects out. Its own messages are made in `speak.rs` and `answer.rs`.
+//! The ledger's interface: it passes events to the broadcast and the negotiation, and queues their outputs.
 
-mod deliver;
-mod report;
-
-use crate::causal::Causal;
-use crate::gaps::{Dice, Gaps};
-use crate::signed::Signed;
-use crate::trades::{Bounds, Fault, TRADES_PER_REQUEST, Trades};
+use crate::broadcast::Broadcast;
+use crate::negotiation::{Context, Found, Local, Negotiation, NoWord, TradeMessage, Wish, Word};
+use crate::settlement::{Accounts, Query, Search};
 use crate::{
-    Accounts, CausalStats, Contradiction, Effect, Event, Facts, Identity, Intent, News,
-    OFFER_TTL_MAX_MS, OpenTrade, Output, Query, Search, Settings,
+    CausalStats, Contradiction, Effect, Event, Facts, Identity, OpenTrade, Output, Settings,
 };
-use std::collections::{BTreeSet, VecDeque};
-use synod_wire::seal::Sealer;
-use synod_wire::{Clock, Message, Token, TradeId, Wh};
+use std::collections::VecDeque;
+use synod_wire::{Clock, Message, Token, TradeId, Wh, batch::BatchFrame};
 
 /// The capacity that the empty queue of outputs keeps.
 const OUTPUTS_KEPT: usize = 1_024;
-/// Between two tries to hand on what too many others wait before. Each try judges a round of settlements.
-const NO_PLACE_MS: u64 = 20;
 /// Far enough away to be never.
 const FAR: u64 = u64::MAX;
 
-/// See the head of this crate.
+/// One node's side of the trading protocol.
 pub struct Ledger {
-    pub(crate) settings: Settings,
-    pub(crate) me: Identity,
-    pub(crate) sealer: Sealer,
-    pub(crate) causal: Causal,
-    pub(crate) trades: Trades,
-    /// Wishes of earlier incarnations that are neither decided nor offered anew.
-    pub(crate) restored: Vec<Intent>,
-    /// Those of them that the archive has no record of.
-    pub(crate) undecided: BTreeSet<Query>,
-    pub(crate) facts: Facts,
-    /// The caller takes every [`Output`], not only effects.
-    pub(crate) batching: bool,
-    /// The lowest sequence that no trade id of this session has had.
-    pub(crate) next_id: u64,
-    /// The caller has been given the whole outbox, so changes to it are enough.
-    pub(crate) has_outbox: bool,
-    gaps: Gaps,
-    dice: Dice,
-    /// When the facts were told; none = not yet.
-    told_at: Option<u64>,
-    /// What members had delivered when we joined, until the log has gone far enough to judge it.
-    baseline: Option<Clock>,
-    /// The log has listed this session.
-    listed: bool,
-    /// Decided trades that people have been told of, or that are history.
-    pub(crate) scanned: usize,
-    /// Records have left the memory unread since the last tick.
-    skipped: bool,
-    /// An open trade may have been decided without this ledger reading its record.
-    lagged: bool,
-    /// Up to which entry an earlier boot told them.
-    told: Option<u64>,
-    /// The log knows numbers of this very incarnation that another session used: a reorganisation took back the registration in between.
-    reused: bool,
+    local: Local,
+    broadcast: Broadcast<TradeMessage>,
+    negotiation: Negotiation,
     /// Something of ours waits for the log, or for its listing.
     waiting: bool,
     /// The facts may be old: a tick is wanted at once.
     stale: bool,
-    /// Too many settlements wait for the log: until then nothing is settled.
-    full_until: Option<u64>,
-    pub(crate) outputs: VecDeque<Output>,
+    outputs: VecDeque<Output>,
 }
 
 impl Ledger {
     /// The first tick is wanted at once.
     pub fn new(settings: Settings, me: Identity) -> Self {
         Self {
-            sealer: Sealer::new(me.cluster, me.token, me.incarnation),
-            causal: Causal::new(&settings, me.token, me.incarnation),
-            settings,
-            me,
-            trades: Trades::default(),
-            restored: Vec::new(),
-            undecided: BTreeSet::new(),
-            facts: Facts::default(),
-            batching: false,
-            next_id: 0,
-            has_outbox: false,
-            gaps: Gaps::default(),
-            dice: Dice(1),
-            told_at: None,
-            baseline: None,
-            listed: false,
-            scanned: 0,
-            skipped: false,
-            lagged: false,
-            told: None,
-            reused: false,
+            broadcast: Broadcast::new(&settings, me.token, me.incarnation),
+            negotiation: Negotiation::default(),
+            local: Local {
+                settings,
+                me,
+                facts: Facts::default(),
+                ticked_at: None,
+                batching: false,
+                reused: false,
+            },
             waiting: true,
             stale: true,
-            full_until: None,
             outputs: VecDeque::new(),
         }
     }
@@ -102,65 +49,149 @@ impl Ledger {
     /// A ledger that trades in batches once the accounts are at feature level 2. Its caller has to use
     /// [`Self::poll_output`] and [`Self::receive`].
     pub fn with_batches(settings: Settings, me: Identity) -> Self {
-        Self {
-            batching: true,
-            ..Self::new(settings, me)
-        }
+        let mut ledger = Self::new(settings, me);
+        ledger.local.batching = true;
+        ledger
     }
 
-    /// Something happened. `accounts` is what the log says now; poll until there is nothing left to do.
+    /// Handles an event against the applied `accounts`. Afterwards, poll until there is no output left.
     pub fn handle(&mut self, now: u64, accounts: &Accounts, event: Event) {
-        self.step(now, accounts, |ledger| {
-            ledger.dispatch(now, accounts, event)
+        let is_tick = matches!(event, Event::Tick(_));
+        self.step(now, accounts, |negotiation, cx| match event {
+            Event::Tick(facts) => {
+                (cx.local.facts, cx.local.ticked_at) = (facts, Some(now));
+                cx.broadcast.repair.reseed(facts.dice);
+                negotiation.tick(cx);
+            }
+            Event::Frame { message, bytes } => negotiation.on_frame(cx, message, bytes),
+            Event::Wish { ticket, wish } => {
+                negotiation.offer(cx, [(ticket, wish, Search::default())]);
+            }
+            Event::Say { id, word } => negotiation.decide(cx, id, word),
+            Event::Restore(intents) => negotiation.outbox.restore(intents),
+            Event::Told(index) => negotiation.cursor.reported = Some(index),
+            Event::Baseline(clock) => {
+                cx.broadcast.baseline = Some(clock);
+                negotiation.adopt_baseline(cx);
+            }
         });
+        self.stale = !is_tick;
     }
 
-    fn dispatch(&mut self, now: u64, accounts: &Accounts, event: Event) {
-        match event {
-            Event::Tick(facts) => self.tick(now, accounts, facts),
-            Event::Frame { message, bytes } => self.frame(now, accounts, message, bytes),
-            Event::Wish { ticket, wish } => {
-                self.wishes(now, accounts, [(ticket, wish, Search::default())]);
+    /// Makes a change, then repairs gaps and submits the settlements that are due.
+    pub(crate) fn step(
+        &mut self,
+        now: u64,
+        accounts: &Accounts,
+        change: impl FnOnce(&mut Negotiation, &mut Context),
+    ) {
+        self.stale = true;
+        let negotiation = &mut self.negotiation;
+        let cx = &mut Context {
+            now,
+            me: self.local.me.token,
+            local: &mut self.local,
+            accounts,
+            broadcast: &mut self.broadcast,
+            outputs: &mut self.outputs,
+        };
+        change(negotiation, cx);
+        if cx.local.ticked_at.is_some() {
+            let (Broadcast { queue, repair, .. }, local) = (&mut *cx.broadcast, &cx.local);
+            let emit = |effect| cx.outputs.push_back(Output::Effect(effect));
+            let skipped = repair.poll(now, &local.settings, accounts, &local.facts, queue, emit);
+            if !skipped.is_empty() {
+                negotiation.on_skipped(cx, skipped);
             }
-            Event::Say { id, word } => self.say(now, accounts, id, word),
-            Event::Restore(intents) => {
-                self.restored.extend(intents);
-                self.has_outbox = false;
-            }
-            Event::Told(index) => self.told = Some(index),
-            Event::Baseline(clock) => {
-                self.baseline = Some(clock);
-                self.take_over(now, accounts);
-            }
+        }
+        negotiation.submitter.submit(cx, &mut negotiation.trades);
+        self.waiting = !self.local.facts.may_speak
+            || !self.local.is_listed(accounts)
+            || !negotiation.outbox.restored.is_empty()
+            || !negotiation.trades.groups.is_empty()
+            || self.buffered() > 0;
+    }
+
+    /// [`crate::Event::Frame`] for a batch. It waits until the accounts are at feature level 2. A ledger that was not
+    /// made by [`Self::with_batches`] ignores it.
+    pub fn receive(&mut self, now: u64, accounts: &Accounts, frame: BatchFrame) {
+        if self.local.batching {
+            self.step(now, accounts, |it, cx| it.on_batch(cx, &frame));
         }
     }
 
-    /// Makes a change, and does what is due after any change.
-    pub(crate) fn step(&mut self, now: u64, accounts: &Accounts, change: impl FnOnce(&mut Self)) {
-        self.stale = true;
-        change(self);
-        self.look_for_gaps(now, accounts);
-        self.settle(now, accounts);
-        self.waiting = !self.facts.may_speak
-            || !self.is_listed(accounts)
-            || !self.restored.is_empty()
-            || !self.trades.groups.is_empty()
-            || self.causal.buffered() > 0;
+    /// [`crate::Event::Wish`] with the result of [`Query::by_key`]. A request with a key is declined unless the search
+    /// and the accounts together prove that the key is new.
+    pub fn request(
+        &mut self,
+        now: u64,
+        accounts: &Accounts,
+        ticket: u64,
+        wish: Wish,
+        search: &Search,
+    ) {
+        self.request_all(now, accounts, [(ticket, wish, *search)]);
+    }
+
+    /// [`Self::request`] for many tickets, in order. At feature level 2 the offers to one member share a signature.
+    pub fn request_all(
+        &mut self,
+        now: u64,
+        accounts: &Accounts,
+        orders: impl IntoIterator<Item = (u64, Wish, Search)>,
+    ) {
+        self.step(now, accounts, |it, cx| it.offer(cx, orders));
+    }
+
+    /// Whether [`crate::Event::Say`] would do something.
+    pub fn may_say(&self, accounts: &Accounts, id: TradeId, word: Word) -> Result<(), NoWord> {
+        self.negotiation.may_decide(&self.local, accounts, id, word)
+    }
+
+    /// This node's requests whose outcome only the archive can tell: those in the outbox of an earlier incarnation, and
+    /// those that were decided while this node lagged. Pass each result to [`Self::resolve`].
+    pub fn queries(&self, accounts: &Accounts) -> Vec<Query> {
+        if !self.is_listed(accounts) {
+            return Vec::new();
+        }
+        self.negotiation.queries(accounts, self.local.me.token)
+    }
+
+    /// Takes the result of one of [`Self::queries`]. A search that did not go far enough changes nothing.
+    pub fn resolve(&mut self, now: u64, accounts: &Accounts, query: &Query, search: &Search) {
+        self.resolve_all(now, accounts, [(*query, *search)]);
+    }
+
+    /// [`Self::resolve`] for many results, with one pass over the open requests.
+    pub fn resolve_all(
+        &mut self,
+        now: u64,
+        accounts: &Accounts,
+        results: impl IntoIterator<Item = (Query, Search)>,
+    ) {
+        let outcome =
+            |(query, search): (Query, Search)| Some((query, accounts.outcome(&query, &search)?));
+        let outcomes: Found = results.into_iter().filter_map(outcome).collect();
+        if outcomes.is_empty() || !self.is_listed(accounts) {
+            return;
+        }
+        self.step(now, accounts, |it, cx| it.resolve(cx, &outcomes));
     }
 
     /// Reports the wall clock, in Unix milliseconds, before an event. An idle ledger gets no ticks and extrapolates
     /// from the last one, which misses a step of the clock.
     pub fn set_wall_clock(&mut self, now: u64, wall_ms: u64) {
-        let since = now.saturating_sub(self.told_at.unwrap_or(now));
-        self.facts.wall_ms = wall_ms.saturating_sub(since);
+        let since = now.saturating_sub(self.local.ticked_at.unwrap_or(now));
+        self.local.facts.wall_ms = wall_ms.saturating_sub(since);
     }
 
-    /// Upon settlements that nobody took, because too many wait for the log. They come again, in their order and before all later ones: so whoever takes no
-    /// [`Effect::Settle`] takes none that he polls after it either, and names them all here before he tells us anything else.
+    /// Reports settlements that were dropped because too many wait for the log. They are repeated in order, before all
+    /// later ones. A caller that drops one [`Effect::Settle`] must also drop those after it, and report them all here
+    /// before the next event.
     pub fn not_taken(&mut self, now: u64, ids: &[TradeId]) {
         if !ids.is_empty() {
-            self.trades.not_taken(ids);
-            self.full_until = Some(now.saturating_add(NO_PLACE_MS));
+            self.negotiation.trades.not_taken(ids);
+            self.negotiation.submitter.back_off(now);
         }
     }
 
@@ -182,205 +213,179 @@ impl Ledger {
 
     /// When the next tick is wanted. Far away while nothing waits, so an idle cluster is silent.
     pub fn deadline(&self) -> u64 {
-        let Some(told_at) = self.told_at else {
+        let Some(ticked_at) = self.local.ticked_at else {
             return 0;
         };
-        let questions = self.gaps.deadline();
-        if !self.waiting && questions.is_none() {
+        let repair = self.broadcast.repair.deadline();
+        if !self.waiting && repair.is_none() {
             return FAR;
         }
         if self.stale {
-            return told_at;
+            return ticked_at;
         }
-        let groups = self.trades.groups.values();
-        let sent = groups.flat_map(|group| group.proposal.iter().chain(group.said.values()));
+        let groups = self.negotiation.trades.groups.values();
+        let sent =
+            groups.flat_map(|group| group.proposal.iter().chain(group.replies_sent.values()));
         let copies = sent.map(|sent| sent.due);
-        let regular = told_at.saturating_add(self.settings.resend_ms.max(1));
-        let others = questions.into_iter().chain(self.full_until);
-        copies.chain(others).fold(regular, u64::min)
+        let regular = ticked_at.saturating_add(self.local.settings.resend_ms.max(1));
+        let retry = self.negotiation.submitter.full_until;
+        copies.chain(repair).chain(retry).fold(regular, u64::min)
     }
 
     /// What has been delivered so far, own messages included.
     pub fn clock(&self) -> &Clock {
-        self.causal.clock()
+        self.broadcast.queue.clock()
     }
 
     /// Messages that are held back.
     pub fn buffered(&self) -> usize {
-        self.causal.buffered()
+        self.broadcast.queue.buffered()
     }
 
-    /// The message that [`News::HeldBack`] names, if it still waits, and the messages that it waits for.
+    /// The message that [`crate::News::HeldBack`] names, if it still waits, and the messages that it waits for.
     pub fn held_back(
         &self,
         accounts: &Accounts,
         from: Token,
         sequence: u64,
     ) -> Option<(&Message, Vec<(Token, synod_wire::Tick)>)> {
-        self.causal.held_back(accounts, from, sequence)
+        let (held, missing) = self.broadcast.queue.held_back(accounts, from, sequence)?;
+        Some((&held.message, missing))
     }
 
     /// What has been done so far.
     pub fn stats(&self) -> CausalStats {
-        self.causal.stats.clone()
+        self.broadcast.queue.stats.clone()
     }
 
     /// Members that have signed two different messages under one number, with the proof; since the start.
     pub fn contradictions(&self) -> impl Iterator<Item = (Token, &Contradiction)> {
-        let all = self.causal.contradictions.iter();
+        let all = self.broadcast.queue.contradictions.iter();
         all.map(|(token, proof)| (*token, proof))
     }
 
     /// Every undecided trade that this node has heard of, ascending by id.
     pub fn open(&self) -> impl Iterator<Item = OpenTrade> {
-        self.trades.iter()
+        self.negotiation.trades.iter()
     }
 
     /// The number of [`Self::open`] trades, without visiting each.
     pub fn open_count(&self) -> usize {
-        let groups = self.trades.groups.values();
+        let groups = self.negotiation.trades.groups.values();
         groups.map(|group| group.totals.open).sum()
     }
 
     /// One of the [`Self::open`] trades.
     pub fn open_trade(&self, id: TradeId) -> Option<OpenTrade> {
-        let (_, offer, trade) = self.trades.get(&id)?;
+        let (_, offer, trade) = self.negotiation.trades.get(&id)?;
         Some(trade.view(offer))
     }
 
     /// Whether an offer of this session is open.
     pub fn has_open_offers(&self) -> bool {
-        self.trades.ours().next().is_some()
+        self.negotiation.trades.ours().next().is_some()
     }
 
-    /// What our own undecided payments keep back; only the decision, the end of an incarnation, or for
-    /// what we answered its expiry, gives it free.
+    /// The credits reserved for this node's undecided payments. A reservation ends with the decision, with the end of
+    /// an incarnation or, for an offer that this node answered, with its expiry.
     pub fn reserved(&self, accounts: &Accounts) -> Wh {
-        let restored = self.restored_payments(accounts);
-        let promised = u64::try_from(self.promised_wh(accounts)).unwrap_or(u64::MAX);
-        Wh(restored.0.saturating_add(promised))
+        self.negotiation.reserved(accounts)
     }
 
-    /// The part of [`Self::reserved`] that this boot has promised, trade by trade: each is free again as soon as the log has decided its trade.
+    /// The part of [`Self::reserved`] that this boot has promised, trade by trade: each is free again as soon as the
+    /// log has decided its trade.
     pub fn promised(&self, accounts: &Accounts) -> impl Iterator<Item = (TradeId, Wh)> {
-        self.trades.promised(accounts)
-    }
-
-    /// The time that decides about expiry, as far as we know: no node's clock alone.
-    pub(crate) fn log_now(&self, now: u64) -> u64 {
-        let since = now.saturating_sub(self.told_at.unwrap_or(now));
-        let wall = self.facts.wall_ms.saturating_add(since);
-        wall.max(self.facts.log_time_ms)
-    }
-
-    /// What an offer has to keep that is heard now.
-    pub(crate) fn bounds(&self, now: u64) -> Bounds {
-        Bounds {
-            open_max: self.settings.open_per_author_max,
-            expires_max_ms: self.log_now(now).saturating_add(OFFER_TTL_MAX_MS),
-        }
-    }
-
-    pub(crate) fn effect(&mut self, effect: Effect) {
-        self.outputs.push_back(Output::Effect(effect));
-    }
-
-    pub(crate) fn news(&mut self, news: News) {
-        self.effect(Effect::News(news));
-    }
-
-    pub(crate) fn refuse(&mut self, (from, why): Fault) {
-        let count = self.causal.stats.refused.entry(why.label()).or_default();
-        *count += 1;
-        self.news(News::Refused { from, why });
-    }
-
-    fn tick(&mut self, now: u64, accounts: &Accounts, facts: Facts) {
-        self.facts = facts;
-        self.told_at = Some(now);
-        self.dice.stir(facts.dice);
-        self.read_log(accounts);
-        let grace = self.settings.offer_ttl_ms;
-        let log_now = self.log_now(now);
-        let me = self.token();
-        self.lagged = self.lags(accounts) || self.trades.has_decided(accounts);
-        let times = (facts.log_time_ms, log_now);
-        let void = self.trades.prune(accounts, me, grace, times, self.lagged);
-        self.lagged = self.lagged && self.missed(accounts).next().is_some();
-        // One of the unread records may have settled such an offer.
-        if !std::mem::take(&mut self.skipped) {
-            void.into_iter()
-                .for_each(|offer| self.news(News::Void(offer)));
-        }
-        self.causal.drop_void(accounts);
-        self.take_over(now, accounts);
-        self.drain(now, accounts);
-        self.offer_anew(now, accounts);
-        self.answer_all(now, accounts);
-        self.say_again(now);
-        self.stale = false;
-    }
-
-    /// Once the log lists this session: before, we know too little to doubt what the leader says.
-    fn take_over(&mut self, now: u64, accounts: &Accounts) {
-        if !self.is_listed(accounts) {
-            return;
-        }
-        if let Some(clock) = self.baseline.take() {
-            let mut open_max = self.settings.open_per_author_max;
-            if self.sends_batches(accounts) {
-                // Each trade of a batch may have an answer of its own.
-                open_max = open_max.saturating_mul(TRADES_PER_REQUEST);
-            }
-            let history = self.causal.take_over(accounts, open_max, &clock);
-            self.history(now, accounts, history);
-            self.drain(now, accounts);
-        }
-    }
-
-    fn look_for_gaps(&mut self, now: u64, accounts: &Accounts) {
-        if self.told_at.is_none() {
-            return;
-        }
-        let looked = self.gaps.look(
-            now,
-            &self.settings,
-            accounts,
-            &self.facts,
-            &mut self.causal,
-            &mut self.dice,
-        );
-        (self.outputs).extend(looked.effects.into_iter().map(Output::Effect));
-        if !looked.history.is_empty() {
-            self.history(now, accounts, looked.history);
-            self.drain(now, accounts);
-        }
-    }
-
-    fn settle(&mut self, now: u64, accounts: &Accounts) {
-        self.full_until = self.full_until.filter(|until| now < *until);
-        if !self.facts.in_office || self.full_until.is_some() {
-            return;
-        }
-        let log_now = self.log_now(now);
-        let due = self.trades.settle(now, log_now, accounts);
-        (self.outputs).extend(due.into_iter().map(Signed::into_output));
+        self.negotiation.trades.promised(accounts)
     }
 
     /// Whether the log lists this very session.
     pub fn is_listed(&self, accounts: &Accounts) -> bool {
-        let (session, key) = (accounts.session(self.me.token), self.me.session.public());
-        session.is_some_and(|s| s.incarnation == self.me.incarnation && s.key == key)
+        self.local.is_listed(accounts)
     }
 
-    /// Nothing that this session says counts any more: the log has closed its messages, or knows its numbers from another one. Only a new registration
-    /// may trade.
+    /// Whether this node must register again to trade: the log has closed its session, or another has used its ids.
     pub fn is_closed(&self, accounts: &Accounts) -> bool {
-        let closed = accounts.closed(self.me.token, self.me.incarnation);
-        self.reused || closed.is_some()
+        self.local.is_closed(accounts)
     }
 
-    pub(crate) fn token(&self) -> Token {
-        self.me.token
+    /// If this node needs a new session to trade: the members whose sessions are closed, in ascending order.
+    pub fn closed_sessions(&self, accounts: &Accounts) -> Option<Vec<Token>> {
+        let sessions = accounts.sessions();
+        let closed = sessions.filter(|(t, s)| accounts.closed(*t, s.incarnation).is_some());
+        let ours = self.is_closed(accounts) && self.is_listed(accounts);
+        ours.then(|| closed.map(|(token, _)| token).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Session, Settlement};
+    use std::sync::Arc;
+    use synod_wire::trade::Side;
+    use synod_wire::{ClusterId, Hash, Incarnation, Offer, SessionKey, Terms, TradeId, Wh};
+
+    const CLUSTER: ClusterId = ClusterId(Hash::ZERO);
+    const BOOT: Incarnation = Incarnation(1);
+
+    fn key() -> SessionKey {
+        SessionKey::from_bytes(&[7; 32]).expect("a key")
+    }
+
+    fn accounts() -> Accounts {
+        let session = Session {
+            incarnation: BOOT,
+            key: key().public(),
+        };
+        let mut accounts = Accounts::default();
+        accounts.genesis(CLUSTER, Wh(10));
+        accounts.members((1..=3).map(|token| (Token(token), session)));
+        accounts
+    }
+
+    #[test]
+    fn an_expiry_is_written_once_and_not_early() {
+        let offer = Offer {
+            id: TradeId {
+                proposer: Token(1),
+                incarnation: BOOT,
+                sequence: 1,
+            },
+            side: Side::Sell,
+            with: Token(2),
+            amount: Wh(1),
+            expires_ms: 1_000,
+            first: None,
+            terms: Terms::default(),
+        };
+        let expiry = Settlement {
+            offer,
+            offered: offer.sign(CLUSTER, &key()),
+            answer: None,
+        };
+        let mut accounts = accounts();
+        assert!(!accounts.awaits(&expiry, 1_000));
+        assert!(accounts.awaits(&expiry, 1_001));
+        accounts.settle(5, 1_001, &expiry);
+        assert!(!accounts.awaits(&expiry, 1_002));
+    }
+
+    #[test]
+    fn only_listed_sessions_are_closed_and_only_their_owners_restart() {
+        let me = Identity {
+            token: Token(2),
+            incarnation: BOOT,
+            cluster: CLUSTER,
+            session: Arc::new(key()),
+        };
+        let (ledger, mut accounts) = (Ledger::new(Settings::default(), me), accounts());
+        assert!(accounts.may_close(Token(3), BOOT));
+        assert!(!accounts.may_close(Token(3), Incarnation(2)));
+        assert!(!accounts.may_close(Token(4), BOOT));
+        accounts.close(Token(3), BOOT, 0);
+        assert_eq!(ledger.closed_sessions(&accounts), None);
+        accounts.close(Token(2), BOOT, 0);
+        let closed = ledger.closed_sessions(&accounts);
+        assert_eq!(closed, Some(vec![Token(2), Token(3)]));
     }
 }

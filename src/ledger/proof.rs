@@ -1,8 +1,7 @@
 //! Two things that one member signed and that no honest member signs both: whoever holds that session is broken, and these bytes prove it to anybody who has
 //! the roster of its time.
 
-use crate::signed::Signed;
-use synod_wire::{Incarnation, TradeId};
+use synod_wire::Incarnation;
 
 /// What was signed twice. An offer or an answer from a batch is shown as a [`synod_wire::batch::TradeProof`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,30 +36,4 @@ pub struct Contradiction {
     pub what: Twice,
     /// Both.
     pub said: [Vec<u8>; 2],
-}
-
-impl Contradiction {
-    /// Proves the first id that two requests give to different offers, if there is one.
-    pub(crate) fn of_offers(one: &Signed, other: &Signed) -> Option<Self> {
-        let differing = one.offers().iter().find(|offer| {
-            let twin = other.place(&offer.id).map(|place| &other.offers()[place]);
-            twin.is_some_and(|twin| twin != *offer)
-        });
-        let id = differing?.id;
-        Some(Self {
-            incarnation: id.incarnation,
-            sequence: id.sequence,
-            what: Twice::Offers,
-            said: [one, other].map(|signed| signed.evidence(id)),
-        })
-    }
-
-    pub(crate) fn of_answers(id: TradeId, incarnation: Incarnation, both: [&Signed; 2]) -> Self {
-        Self {
-            incarnation,
-            sequence: id.sequence,
-            what: Twice::Answers,
-            said: both.map(|signed| signed.evidence(id)),
-        }
-    }
 }
