@@ -1,13 +1,23 @@
-//! Methods of release 0.1.0 that the node no longer calls.
+//! Methods of earlier releases that the node no longer calls.
 
-use crate::{Cluster, Detector};
+use crate::{Cluster, Detector, Lifecycle};
 use synod_wire::{ChainView, Hash, Incarnation, Token};
 
 #[doc(hidden)]
 impl Cluster {
+    /// Whether this peer is alive, and its heartbeats say that a majority follows it.
+    pub fn claims_its_quorum(&self, leader: Token) -> bool {
+        self.view.claims_quorum(leader)
+    }
+
+    /// Whether this node is about to lead, and may need entries that only removed members have.
+    pub fn needs_the_ended(&self) -> bool {
+        Lifecycle::default().inherits(self)
+    }
+
     /// A short id of the roster for tests and logs.
     pub fn roster_hash(&self) -> Option<Hash> {
-        self.chain.as_ref().map(ChainView::roster_hash)
+        self.view.chain.as_ref().map(ChainView::roster_hash)
     }
 }
 

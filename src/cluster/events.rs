@@ -1,9 +1,8 @@
 //! The words of the machine: what it is told, what it answers, what people see.
 
-use crate::Loss;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
-use synod_wire::ballot::Domain;
+use synod_wire::ballot::{Ballot, Domain};
 use synod_wire::{
     Anchor, Authentic, Certificate, ChainView, Clock, Incarnation, LogPosition, Message,
     SessionKey, Term, Token,
@@ -35,6 +34,19 @@ pub struct Identity {
     pub held: LogPosition,
 }
 
+impl Identity {
+    /// A ballot that names this node as the candidate.
+    pub(crate) fn ballot(&self, term: Term, term_mark: Anchor, deadline: u64) -> Ballot {
+        Ballot {
+            term,
+            candidate: self.token,
+            incarnation: self.incarnation,
+            anchor: term_mark,
+            deadline,
+        }
+    }
+}
+
 /// What the engine of the log says about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EngineFacts {
@@ -60,9 +72,9 @@ pub struct EngineFacts {
     pub voters: Vec<BTreeSet<Token>>,
     /// The last TermStart that was applied: term and its leader.
     pub log_term: Option<(Term, Token)>,
-    /// Where it stands, and as what the contract would keep that place.
+    /// Its index and its term mark.
     pub begun: Option<(u64, Anchor)>,
-    /// The contract's log anchor, if it is in our log.
+    /// The contract's term mark, if it is in our log.
     pub held_anchor: Option<Anchor>,
 }
 
@@ -137,6 +149,36 @@ pub enum Effect {
     LookAtChain,
     /// For people.
     Notice(Notice),
+}
+
+/// What the parts ask of the driver.
+pub(crate) struct Outbox {
+    pub effects: VecDeque<Effect>,
+    /// When transfers and elections take their next step. A part sets it to the present to skip the wait.
+    pub act_due: u64,
+}
+
+impl Outbox {
+    pub fn push(&mut self, effect: Effect) {
+        self.effects.push_back(effect);
+    }
+
+    pub fn send(&mut self, to: Token, message: Message) {
+        let to = Some(to);
+        self.push(Effect::Send { to, message });
+    }
+
+    pub fn broadcast(&mut self, message: Message) {
+        self.push(Effect::Send { to: None, message });
+    }
+
+    pub fn notify(&mut self, notice: Notice) {
+        self.push(Effect::Notice(notice));
+    }
+
+    pub fn read_chain_if(&mut self, is_due: bool) {
+        self.effects.extend(is_due.then_some(Effect::LookAtChain));
+    }
 }
 
 /// Lines that people watch for.
@@ -216,6 +258,22 @@ pub enum CallRefusal {
     ChainSilent,
     /// The leader did not hand over within the time: it lost the call, or has its reasons to refuse.
     NoAnswer,
+}
+
+pub(crate) fn require<Refusal>(holds: bool, refusal: Refusal) -> Result<(), Refusal> {
+    if holds { Ok(()) } else { Err(refusal) }
+}
+
+/// Why a cold start needs an owner's consent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// This disk lost its log, and has not got all of it back.
+    NoLog,
+    /// No node that is present has a log with the term mark.
+    Short {
+        /// The length of the longest log present.
+        found: u64,
+    },
 }
 
 /// A ballot's promise: no append of a leader of an earlier term passes.

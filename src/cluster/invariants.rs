@@ -10,42 +10,31 @@ impl Cluster {
             return;
         }
         if mute.may_speak() {
-            assert!(self.mute.may_speak(), "only a restart begins a recovery");
-        } else if self.mute.may_speak() {
-            assert!(
-                self.engine.log_term.is_some(),
-                "a recovery ends only in a leader's term"
-            );
+            assert!(self.mute().may_speak(), "only a restart begins a recovery");
+        } else if self.mute().may_speak() {
+            let started = self.view.raft.log_term.is_some();
+            assert!(started, "a recovery ends only in a leader's term");
         }
-        if let Mute::ColdStart { term } = self.mute {
-            assert!(
-                term <= self.disk_votes.0,
-                "a recovering node votes only after it has signed"
-            );
+        if let Mute::ColdStart { term } = self.mute() {
+            let signed = term <= self.recovery.voting.signed_term();
+            assert!(signed, "a recovering node votes only after it has signed");
         }
-        self.effects
-            .range(effects..)
-            .for_each(|effect| self.check_effect(effect));
+        let added = self.out.effects.range(effects..);
+        added.for_each(|effect| self.check_effect(effect));
     }
 
     fn check_effect(&self, effect: &Effect) {
         match effect {
             Effect::Birth(_) | Effect::Seek | Effect::StartTerm { .. } => {
-                assert!(
-                    self.won().is_some(),
-                    "only the contract's leader acts in Raft"
-                );
-                assert!(
-                    self.mute.may_vote(),
-                    "a recovering node does not vote for itself"
-                );
-                assert!(
-                    !self.anchor_is_unread(),
-                    "no term starts before the anchor is read"
-                );
+                let has_won = self.won().is_some();
+                assert!(has_won, "only the contract's leader acts in Raft");
+                let may_vote = self.mute().may_vote();
+                assert!(may_vote, "a recovering node does not vote for itself");
+                let is_read = !self.recovery.anchor.is_unread();
+                assert!(is_read, "no term starts before the anchor is read");
                 assert_eq!(
                     matches!(effect, Effect::Birth(_)),
-                    !self.engine.born,
+                    !self.view.raft.born,
                     "a log is created once, before its first term"
                 );
             }

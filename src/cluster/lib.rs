@@ -1,457 +1,291 @@
-//! Who is here, and who leads: detector, Bully, ballots, muting, the winner's steps.
+//! Failure detection, elections, leadership, recovery and membership, as a state machine without I/O.
 //!
-//! Pure: told what happened and what time it is, answers what to do. Bully *proposes*, signed ballots
-//! *decide*, the contract *records*, the log *confirms*: nothing in this crate can make two leaders, whatever
-//! it gets wrong; it can only elect too often or too late. See docs/design/elections.md.
+//! The Bully algorithm proposes a candidate, signed ballots elect it, the contract records the term, and the log
+//! confirms it. So a mistake here can cause needless or late elections, but not two leaders in one term. A *term* is
+//! the contract's, not Raft's. See docs/design/elections.md. Raft itself and fencing are in `synod-log`.
 //!
-//! The leader in office hands over to the highest id that keeps up: when people force an election, and by itself to a higher id that has been well
-//! for a while (`handover.rs`).
+//! [`Cluster`] routes events to parts that own their state. Each part reads only those above it.
+//!
+//! | part | answers |
+//! |---|---|
+//! | `failure_detection` | Which peers are alive? |
+//! | `view` | What do the peers, the contract and Raft report? |
+//! | `leadership` | Does this node lead? Is the leader gone? When does it step down or transfer? |
+//! | `recovery` | When may a restarted node vote (`recovery/voting_after_restart.rs`)? What does a cold start need? |
+//! | `election` | Who stands, who signs, and how does the winner start its term? |
+//! | `membership` | Who becomes a voter, and when does a removed node exit? The driver calls this part directly. |
 
-mod anchor;
-mod ballots;
-mod candidate;
-mod certificate;
 mod compat;
-mod detector;
-mod disks;
+mod election;
 mod events;
+mod failure_detection;
 mod freshness;
-mod gather;
-mod handover;
 mod invariants;
-mod join;
-mod lifecycle;
-mod log_quorum;
-mod loss;
+mod leadership;
 mod membership;
-mod mute;
-mod office;
-mod progress;
-mod rollback;
+mod queries;
+mod recovery;
 mod settings;
 mod stall;
-mod unseated;
+mod view;
 
-pub use anchor::AnchorCheck;
-pub use detector::{Detector, Health};
-pub use events::{CallRefusal, Effect, EngineFacts, Event, Identity, Notice, Promise};
-pub use lifecycle::{Ended, Lifecycle, affords_restart, removal_timeout};
-pub use log_quorum::Link;
-pub use loss::Loss;
+pub use events::{CallRefusal, Effect, EngineFacts, Event, Identity, Loss, Notice, Promise};
+pub use failure_detection::Link;
+pub use failure_detection::detector::{Detector, Health};
+pub use membership::lifecycle::{Ended, Lifecycle, affords_restart, removal_timeout};
 pub use membership::{RosterChange, leader_confirmations, roster_change, seats_due};
-pub use mute::Mute;
-pub use rollback::RollbackTolerance;
+pub use recovery::anchor::AnchorCheck;
+pub use recovery::rollback_tolerance::RollbackTolerance;
+pub use recovery::voting_after_restart::Mute;
 pub use settings::{Settings, SettingsFault};
 pub use stall::Stall;
 
-use disks::DiskSeen;
-use handover::{Call, HandOver};
-use join::Joined;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use synod_wire::message::{Heartbeat, Role};
-use synod_wire::{
-    Anchor, Authentic, Certificate, ChainView, Incarnation, Member, Message, Term, Token,
-};
+use election::{Election, unseated_voters, voter};
+use events::Outbox;
+use leadership::transfer::{HandOver, Node, Transfer};
+use leadership::{Leadership, TermRole};
+use recovery::{Context, Recovery, join, owner_consent, voting_after_restart};
+use synod_wire::message::{Cold, Heartbeat, Role};
+use synod_wire::{Ballot, Certificate, ChainView, LogPosition, Message, SignedBallot, Token};
+use view::View;
 
-/// A node that wins on the contract and not in the log rests at most 2^5 submissions before it pays again.
-const REST_DOUBLINGS_MAX: u32 = 5;
-
-/// The machine.
+/// One node's protocol state. It takes [`Event`]s and returns [`Effect`]s.
 pub struct Cluster {
-    settings: Settings,
-    me: Identity,
-    now: u64,
-    chain: Option<ChainView>,
-    chain_silent: bool,
-    view_outdated: bool,
-    anchor_check: AnchorCheck,
-    /// Between two blocks, as seen last.
-    block_ms: Option<u64>,
-    /// When this term was first seen here.
-    term_since: u64,
-    engine: EngineFacts,
-    /// How long our links were stalled in this office.
-    stalled_ms: u64,
-    /// Since when a majority has acknowledged us without a break.
-    acknowledged_since: Option<u64>,
-    detector: Detector,
-    peers: BTreeMap<Token, Heartbeat>,
-    mute: Mute,
-    promise: Option<Promise>,
-    step: candidate::Step,
-    /// Who said OK in which term, and so had its turn.
-    yielded: (Term, BTreeSet<Token>),
+    view: View,
+    leadership: Leadership,
+    recovery: Recovery,
+    election: Election,
+    out: Outbox,
     heartbeat_due: u64,
-    join_due: u64,
-    joins_left: u32,
-    act_due: u64,
-    voted_muted: Vec<Token>,
-    /// Those of them that voted by their owners' word.
-    recovered: Vec<Token>,
-    /// Our own owner's word.
-    accepts_loss: bool,
-    loss_said: Option<Loss>,
-    announced: Option<Term>,
-    gone_said: Option<Term>,
-    no_log_said: Option<Term>,
-    /// The candidacy that people were told of.
-    candidacy_said: Option<(Term, BTreeSet<Token>)>,
-    cold_since: Option<u64>,
-    /// Since when a majority is present without a leader.
-    unled_since: Option<u64>,
-    tolerance: RollbackTolerance,
-    candidacies: rollback::Candidacies,
-    /// The candidates that this node signed for while muted, with the lengths of their logs, and their term.
-    disk_votes: (Term, BTreeMap<(Token, Incarnation), u64>),
-    /// The last tick did not rule out that this node is Raft's leader.
-    may_lead_raft: bool,
-    /// See [`Cluster::has_outdated_raft_leadership`].
-    outdated_in: Option<Term>,
-    links: BTreeMap<Token, Link>,
-    probing_since: Option<u64>,
-    /// When an unmuted candidate last requested this node's ballot for a cold start.
-    cold_requested_at: Option<u64>,
-    progress: progress::Progress,
-    joined: Joined,
-    call: Option<Call>,
-    hand_over: Option<HandOver>,
-    /// What we handed in last.
-    certificate: Option<Certificate>,
-    /// How far each disk was when it was heard last.
-    disks: BTreeMap<Token, DiskSeen>,
-    unpaid: Option<certificate::Unpaid>,
-    handed: BTreeMap<Token, certificate::Handed>,
-    /// Offices in a row that nobody took, as far as we saw.
-    empty_offices: u32,
-    /// Offices in a row that we were elected to and never took; then we rest before we pay for another one.
-    untaken: u32,
-    rest_until: u64,
-    /// When an election was last forced, as far as we heard.
-    called_at: Option<u64>,
-    /// Members whose call forced an election of ours, and when.
-    callers: BTreeMap<Token, u64>,
-    /// Committed at our newest heartbeat, and at the one before it.
-    committed_at_beat: u64,
-    committed_before: u64,
-    ticked: u64,
-    effects: VecDeque<Effect>,
 }
 
 impl Cluster {
     /// A node that has just registered.
     pub fn new(settings: Settings, me: Identity, now: u64) -> Self {
-        let mute = if me.restarted {
-            Mute::Muted { target: None }
-        } else {
-            Mute::Unmuted
-        };
+        let view = View::new(settings, me, now);
         Self {
-            detector: Detector::new(&settings),
-            joins_left: settings.join_copies,
-            settings,
-            me,
-            now,
-            chain: None,
-            chain_silent: false,
-            view_outdated: false,
-            anchor_check: AnchorCheck::Passed,
-            block_ms: None,
-            term_since: now,
-            engine: EngineFacts::default(),
-            stalled_ms: 0,
-            acknowledged_since: None,
-            peers: BTreeMap::new(),
-            mute,
-            promise: None,
-            step: candidate::Step::Idle { until: 0 },
-            yielded: (Term(0), BTreeSet::new()),
+            leadership: Leadership::default(),
+            recovery: Recovery::new(&view),
+            election: Election::default(),
+            out: Outbox {
+                effects: Default::default(),
+                act_due: now,
+            },
             heartbeat_due: now,
-            join_due: now,
-            act_due: now,
-            voted_muted: Vec::new(),
-            recovered: Vec::new(),
-            accepts_loss: false,
-            loss_said: None,
-            announced: None,
-            gone_said: None,
-            no_log_said: None,
-            candidacy_said: None,
-            cold_since: None,
-            unled_since: None,
-            tolerance: RollbackTolerance::Default,
-            candidacies: rollback::Candidacies::default(),
-            disk_votes: (Term(0), BTreeMap::new()),
-            may_lead_raft: false,
-            outdated_in: None,
-            links: BTreeMap::new(),
-            probing_since: None,
-            cold_requested_at: None,
-            progress: progress::Progress::default(),
-            joined: Joined::Asking,
-            call: None,
-            hand_over: None,
-            certificate: None,
-            disks: BTreeMap::new(),
-            unpaid: None,
-            handed: BTreeMap::new(),
-            empty_offices: 0,
-            untaken: 0,
-            rest_until: 0,
-            called_at: None,
-            callers: BTreeMap::new(),
-            committed_at_beat: 0,
-            committed_before: 0,
-            ticked: now,
-            effects: VecDeque::new(),
+            view,
         }
     }
 
-    /// Tell what happened at `now` (monotonic milliseconds).
+    /// Handles an event that happened at `now`, in monotonic milliseconds.
     pub fn handle(&mut self, now: u64, event: Event) {
-        self.now = self.now.max(now);
-        let before = (self.mute, self.effects.len());
+        let before = (self.mute(), self.out.effects.len());
+        let (view, out) = (&mut self.view, &mut self.out);
+        let (candidate, relay) = (&mut self.election.candidate, &mut self.election.relay);
+        view.now = view.now.max(now);
         match event {
-            Event::Tick(facts) => {
-                self.watch_progress(facts);
-                self.tick();
-            }
+            Event::Tick(raft) => self.on_tick(raft),
             Event::Frame(frame) => {
-                self.see_alive(&frame);
-                self.hear(frame);
-            }
-            Event::Undated(frame) => self.hear(frame),
-            Event::Chain(view) => {
-                self.chain_silent = false;
-                self.look(view);
-            }
-            Event::ChainSilent => self.chain_silent = true,
-            Event::ChainTurned => {
-                if let Some(view) = &mut self.chain {
-                    view.block.number = 0;
+                // A repeated LEAVE does not bring its sender back.
+                let is_alive = *frame.value() != Message::Leave;
+                if is_alive && view.peers.on_frame(view.now, frame.from(), out) {
+                    candidate.backoff.reset();
                 }
+                self.on_message(frame.from(), frame.into_value());
             }
-            Event::Refused(token, incarnation) => {
-                self.detector.refused(self.now, token, incarnation);
-            }
-            Event::CallElection => self.call_election(),
-            Event::Elected { term, mined } => self.submitted(term, mined),
-            Event::CannotPay(term) => self.cannot_pay(term),
+            Event::Undated(frame) => self.on_message(frame.from(), frame.into_value()),
+            Event::Chain(chain) => self.on_chain(chain),
+            Event::ChainSilent => view.chain_silent = true,
+            Event::ChainTurned => view.chain.iter_mut().for_each(|it| it.block.number = 0),
+            Event::Refused(token, boot) => view.peers.detector.refused(view.now, token, boot),
+            Event::CallElection => match self.with_transfer(Transfer::call) {
+                Ok(decision) => self.hand_over(decision),
+                Err(reason) => self.out.notify(Notice::CallRefused(reason)),
+            },
+            // The new term arrives with the next view of the contract.
+            Event::Elected { mined: true, .. } => {}
+            Event::Elected { term, .. } => candidate.on_transaction_failed(view, term, out),
+            Event::CannotPay(term) => relay.on_unpaid(view, term, candidate, out),
         }
         self.check_invariants(before);
     }
 
-    /// What to do next; none = nothing more for now.
+    /// The next effect to carry out.
     pub fn poll(&mut self) -> Option<Effect> {
-        self.effects.pop_front()
+        self.out.effects.pop_front()
     }
 
-    /// When the next tick is wanted at the latest.
-    pub fn deadline(&self) -> u64 {
-        self.heartbeat_due.min(self.act_due)
+    /// Call this before the first event.
+    pub fn set_rollback_tolerance(&mut self, tolerance: RollbackTolerance) {
+        self.recovery.tolerance = tolerance;
     }
 
-    /// May we vote, sign and answer reads?
-    pub fn mute(&self) -> Mute {
-        self.mute
+    /// Call this with each view and before each tick.
+    pub fn set_anchor_check(&mut self, check: AnchorCheck) {
+        self.recovery.anchor = check;
     }
 
-    /// The newest promise that a ballot of ours made.
-    pub fn promise(&self) -> Option<Promise> {
-        self.promise
-    }
-
-    /// Health of every peer, and what it last said.
-    pub fn peers(&self) -> impl Iterator<Item = (Token, Health, u64, Option<&Heartbeat>)> {
-        self.detector
-            .iter(self.now)
-            .map(|(token, health, age)| (token, health, age, self.peers.get(&token)))
-    }
-
-    /// What we are at this moment.
-    pub fn role(&self) -> Role {
-        if self.in_office() {
-            Role::Leader
-        } else if self.step.is_candidate() {
-            Role::Candidate
-        } else {
-            Role::Follower
+    /// While the view is outdated, this node neither stands nor signs.
+    pub fn set_view_outdated(&mut self, outdated: bool) {
+        if std::mem::replace(&mut self.view.chain_outdated, outdated) {
+            self.leadership.transfer.extend_window(&self.view);
         }
     }
 
-    fn tick(&mut self) {
-        self.ticked = self.now;
-        self.detect();
-        let beats = self.now >= self.heartbeat_due;
-        if beats {
-            self.heartbeat_due = self.now + self.settings.heartbeat_ms;
-            self.beat();
-        }
-        self.join();
+    /// Records the result of a probe.
+    pub fn link_probed(&mut self, token: Token, link: Link) {
+        self.view.peers.links.insert(token, link);
         self.forget_old_probes();
-        self.watch_cold_start();
+    }
+
+    /// Records the owner's consent. Until it has recovered, the node votes in a cold start whatever is lost, and
+    /// accepts a snapshot that only up-to-date members confirm. Outside a cold start this only returns false.
+    pub fn accept_loss(&mut self) -> bool {
+        let is_allowed = owner_consent::may_be_given(self.context());
+        self.recovery.consent.is_given |= is_allowed;
+        is_allowed
+    }
+
+    fn on_tick(&mut self, raft: EngineFacts) {
+        self.view.raft = raft;
+        let (now, writes_paused) = (self.view.now, self.pen_down());
+        self.leadership.on_tick(&mut self.view, writes_paused);
+        self.view.last_tick = now;
+        if self.view.peers.on_tick(now, &mut self.out) {
+            self.election.candidate.backoff.reset();
+        }
+        let beats = now >= self.heartbeat_due;
         if beats {
-            self.ask_the_unseated();
+            self.send_heartbeat();
         }
-        self.watch_loss();
-        self.unmute_when_caught_up();
-        self.follow_disk_vote();
-        if self.now >= self.act_due {
-            self.act_due = self.now + self.settings.act_ms;
-            self.repeat_call();
-            self.give_way();
-            self.say_certificate();
-            self.pay_if_it_is_our_turn();
-            self.lead_or_elect();
+        self.forget_old_probes();
+        let (role, mute, leader_gone) = (self.term_role(), self.mute(), self.leader_gone());
+        let (view, recovery, out) = (&self.view, &mut self.recovery, &mut self.out);
+        recovery.join.on_tick(view, role, mute, out);
+        let forecast = recovery.forecast(view);
+        recovery.cold_start.on_tick(forecast, leader_gone);
+        if beats {
+            let cx = Context::new(view, &self.leadership, recovery);
+            unseated_voters::request_votes(cx, &mut self.election.winner, out);
         }
-    }
-
-    fn detect(&mut self) {
-        for (token, health) in self.detector.advance(self.now) {
-            self.notice(match health {
-                Health::Suspected => Notice::Suspected(token),
-                Health::Failed => Notice::Failed(token),
-                Health::Alive => Notice::Alive(token),
-            });
-            self.take_heart();
+        recovery.on_tick(view, &self.leadership, out);
+        if now >= out.act_due {
+            out.act_due = now + view.settings.act_ms;
+            self.with_transfer(Transfer::repeat_call);
+            let decision = self.with_transfer(|transfer, node, _| transfer.preemption(node));
+            self.hand_over(decision);
+            let cx = Context::new(&self.view, &self.leadership, &self.recovery);
+            let certificate = self.election.act(cx, &mut self.out);
+            self.submit(certificate);
         }
     }
 
-    /// Somebody came or went: the next election may go otherwise.
-    fn take_heart(&mut self) {
-        (self.untaken, self.rest_until) = (0, 0);
-    }
-
-    fn beat(&mut self) {
-        self.committed_before = self.committed_at_beat;
-        self.committed_at_beat = self.engine.committed;
-        // whoever has signed for a later term follows nobody in this one
-        let promised = |p: Promise| self.now < p.until_ms && p.term > self.highest_term();
-        let has_stepped_down = || self.won().is_some() && self.leader_gone();
+    fn send_heartbeat(&mut self) {
+        let (view, term) = (&self.view, self.highest_term());
+        self.heartbeat_due = view.now + view.settings.heartbeat_ms;
+        self.leadership.transfer.on_own_heartbeat(view);
         let role = match self.role() {
-            Role::Follower if has_stepped_down() => Role::Candidate,
-            Role::Follower if self.promise.is_some_and(promised) => Role::Candidate,
+            Role::Follower if self.term_role() == TermRole::SteppedDown => Role::Candidate,
+            // A node that has signed for a later term follows nobody in this one.
+            Role::Follower if self.election.voter.has_promised(view) => Role::Candidate,
             role => role,
         };
-        let beat = Heartbeat {
+        self.out.broadcast(Message::Heartbeat(Heartbeat {
             role,
-            muted: !self.speaks(self.me.token),
-            term: self.highest_term(),
-            position: self.engine.position,
-            committed: self.engine.committed,
-            // the shell's, as what is unheard below: it knows the log and which datagrams arrive
-            applied: Anchor::default(),
-            http: self.me.http.clone(),
+            muted: !self.recovery.forecast(view).is_up_to_date(view.me.token),
+            term,
+            position: view.raft.position,
+            committed: view.raft.committed,
+            http: view.me.http.clone(),
+            // The driver fills in these two, because it knows the log and which datagrams arrive.
+            applied: Default::default(),
             unheard: Vec::new(),
-        };
-        self.send(None, Message::Heartbeat(beat));
+        }));
     }
 
-    /// Whoever wins on the contract and not in the log pays each time, so it rests longer and longer.
-    fn office_ended(&mut self, term: Term, leader: Token) {
-        let taken = self.engine.log_term.is_some_and(|(log, _)| log >= term);
-        self.empty_offices = if taken { 0 } else { self.empty_offices + 1 };
-        if leader == self.me.token && !taken {
-            self.untaken += 1;
-            let rest = self.settings.submit_ms << self.untaken.min(REST_DOUBLINGS_MAX);
-            // Backing off would only delay the cold start that further failures lead to.
-            let left = self.empty_offices_until_cold_start().unwrap_or(0);
-            let backs_off = self.untaken > 1 && left == 0;
-            self.rest_until = if backs_off { self.now + rest } else { 0 };
-        }
-    }
-
-    /// The contract was read: a later term ends whatever we were doing for an earlier one.
-    fn look(&mut self, view: ChainView) {
-        let known = self.chain.as_ref();
-        if known.is_some_and(|old| old.block.number > view.block.number) {
+    /// A new term ends whatever this node was doing for the previous one.
+    fn on_chain(&mut self, chain: ChainView) {
+        let (view, election) = (&mut self.view, &mut self.election);
+        view.chain_silent = false;
+        let (old, won_before) = (view.chain.as_ref(), view.won());
+        if old.is_some_and(|old| old.block.number > chain.block.number) {
             return;
         }
-        // after a reorganisation the number before is none
-        let before = known.filter(|old| (1..view.block.number).contains(&old.block.number));
-        if let Some(old) = before {
-            let blocks = view.block.number - old.block.number;
-            let apart = view.block.time.saturating_sub(old.block.time) * 1_000 / blocks;
-            // a chain that mines on demand rests for hours, and then needs no time at all
-            self.block_ms = Some(self.block_ms.map_or(apart, |least| least.min(apart)));
-        }
-        let before = known.map(|old| (old.term, old.leader));
-        if let Some((term, Some(leader))) = before
-            && term < view.term
-        {
-            self.office_ended(term, leader);
-        }
-        if before.is_none_or(|(term, _)| term != view.term) {
-            self.term_since = self.now;
-            self.stalled_ms = 0;
-            self.step = candidate::Step::Idle { until: self.now };
-            self.hand_over = None;
-        }
-        if self.promise.is_some_and(|p| view.term >= p.term) {
-            self.promise = None;
-        }
-        let others: Vec<(Token, Incarnation)> = view
-            .members
-            .iter()
-            .filter(|m| m.active && m.token != self.me.token)
-            .map(|m| (m.token, m.incarnation))
-            .collect();
-        self.detector.follow(self.now, &others);
-        self.peers
-            .retain(|token, _| self.detector.health(*token) != Health::Failed);
-        let won_before = self.won();
-        self.chain = Some(view);
-        if let Some(term) = self.won().filter(|term| won_before != Some(*term)) {
-            self.check_raft_leadership(term);
-        }
-        self.follow_disk_vote();
-    }
-
-    fn see_alive(&mut self, frame: &Authentic<Message>) {
-        let from = frame.from();
-        // whoever says that it goes is not back by saying it again
-        if *frame.value() != Message::Leave
-            && let Some(health) = self.detector.heard(self.now, from)
-            && health != Health::Alive
-        {
-            // a suspect that refutes has gone nowhere
-            if health == Health::Failed {
-                self.take_heart();
+        if let Some(ended) = old.filter(|old| old.leader.is_some() && old.term < chain.term) {
+            self.recovery.cold_start.on_term_end(view, ended.term);
+            if ended.leader == Some(view.me.token) && !view.has_started(ended.term) {
+                let cx = Context::new(view, &self.leadership, &self.recovery);
+                election.candidate.backoff.on_failed_term(cx);
             }
-            self.notice(Notice::Alive(from));
         }
+        if old.is_none_or(|old| old.term != chain.term) {
+            view.term_since = view.now;
+            self.leadership.on_new_term();
+            election.candidate.reset(view);
+        }
+        election.voter.on_contract_term(chain.term);
+        view.on_chain(chain);
+        if let Some(term) = view.won().filter(|term| won_before != Some(*term)) {
+            self.leadership.on_won(view, term);
+        }
+        self.recovery.voting.follow_winner(view, &mut self.out);
     }
 
-    fn hear(&mut self, frame: Authentic<Message>) {
-        let from = frame.from();
-        match frame.into_value() {
-            Message::Heartbeat(beat) => self.heard_heartbeat(from, beat),
-            Message::Join(join) => self.heard_join(from, &join),
-            Message::JoinResponse(answer) => self.heard_join_response(from, answer),
-            Message::Leave => self.heard_leave(from),
-            Message::Election { term, position } => self.heard_election(from, term, position),
-            Message::Ok { term, position } => self.heard_ok(from, term, position),
-            Message::Coordinator { term, .. } => self.heard_coordinator(term),
+    fn on_message(&mut self, from: Token, message: Message) {
+        let cx = Context::new(&self.view, &self.leadership, &self.recovery);
+        let (view, candidate, out) = (&self.view, &mut self.election.candidate, &mut self.out);
+        match message {
+            Message::Heartbeat(beat) => {
+                out.read_chain_if(beat.term > view.highest_term());
+                self.recovery.disks.on_heartbeat(view, from, &beat);
+                self.view.peers.heartbeats.insert(from, beat);
+            }
+            Message::Join(join) => {
+                self.recovery.disks.on_join(view, from, join.held, out);
+                if self.in_office() {
+                    self.out.send(from, join::answer(view, &join));
+                }
+            }
+            Message::JoinResponse(answer) => self.recovery.on_answer(view, from, answer, out),
+            Message::Leave => self.view.peers.on_leave(self.view.now, from, out),
+            Message::Election { term, position } => {
+                candidate.on_election(cx, term, (position, from), out);
+            }
+            Message::Ok { term, position } => candidate.on_ok(view, term, (position, from)),
+            Message::Coordinator { term, .. } => out.read_chain_if(term > view.highest_term()),
             Message::BallotRequest {
                 ballot,
                 position,
                 cold_start,
-            } => {
-                self.heard_ballot_request(from, ballot, position, cold_start);
-            }
+            } => self.on_ballot_request(from, ballot, position, cold_start),
             Message::Ballot {
                 ballot,
                 signature,
                 voice,
-            } => self.heard_ballot(from, ballot, signature, voice),
+            } => {
+                let token = from;
+                let vote = (ballot, SignedBallot { token, signature }, voice);
+                let certificate = self.election.on_ballot(cx, vote);
+                self.submit(certificate);
+            }
             Message::BallotRefused { term, reason, .. } => {
-                self.heard_ballot_refused(from, term, reason)
+                if let Some(tally) = candidate.tally() {
+                    tally.on_refusal(view, term, reason, out);
+                }
             }
-            Message::CallElection { term } => self.heard_call_election(from, term),
-            Message::HandOver { term, to } => self.heard_hand_over(from, term, to),
+            Message::CallElection { term } => {
+                let decision = self.with_transfer(|it, node, _| it.on_call(node, from, term));
+                self.hand_over(decision);
+            }
+            Message::HandOver { term, to } => {
+                out.read_chain_if(view.next_term().is_some_and(|next| term > next));
+                if self.with_transfer(|it, node, _| it.accepts(node, from, (term, to))) {
+                    self.begin_transfer((term, to));
+                }
+            }
             Message::Certificate { ballot, signatures } => {
-                self.heard_certificate(from, ballot, &signatures);
+                self.election.relay.on_part(view, from, ballot, &signatures);
             }
-            // the ledger's
+            // The ledger handles these.
             Message::TradeRequest(_)
             | Message::TradeConfirm(_)
             | Message::CausalAsk(_)
@@ -459,42 +293,82 @@ impl Cluster {
         }
     }
 
-    fn heard_heartbeat(&mut self, from: Token, beat: Heartbeat) {
-        if beat.term > self.highest_term() {
-            self.effects.push_back(Effect::LookAtChain);
+    fn on_ballot_request(&mut self, from: Token, ballot: Ballot, log: LogPosition, cold: Cold) {
+        let view = &self.view;
+        if cold == Cold::Yes && view.next_term() == Some(ballot.term) {
+            let forecast = self.recovery.forecast(view);
+            self.recovery.cold_start.on_request(forecast, from, log);
+        } else if cold == Cold::Yes && !view.is_seated() {
+            // The election is over, and its winner asks for this node's Raft vote. Nothing is signed.
+            if ballot.term > view.highest_term() {
+                self.out.push(Effect::LookAtChain);
+            } else if voting_after_restart::may_support_winner(self.context(), from, &ballot) {
+                let voting = &mut self.recovery.voting;
+                voting.support(view, &ballot, log, &mut self.out);
+            }
+            return;
         }
-        self.see_disk(from, &beat);
-        self.peers.insert(from, beat);
-    }
-
-    fn heard_leave(&mut self, from: Token) {
-        // LEAVE comes in several copies, because datagrams get lost
-        if !self.detector.has_left(from) {
-            self.notice(Notice::Left(from));
+        let vote = voter::decide(self.context(), from, &ballot, log, cold);
+        match vote {
+            Ok(_) => self.on_signed(&ballot, log),
+            Err(reason) => self.out.read_chain_if(voter::views_differ(reason)),
         }
-        self.detector.left(from);
-        self.peers.remove(&from);
-        self.act_due = self.now;
+        self.out.send(from, voter::reply(&self.view, ballot, vote));
     }
 
-    fn heard_coordinator(&mut self, term: Term) {
-        if term > self.highest_term() {
-            self.effects.push_back(Effect::LookAtChain);
+    fn on_signed(&mut self, ballot: &Ballot, log: LogPosition) {
+        let (view, out) = (&self.view, &mut self.out);
+        self.recovery.voting.support(view, ballot, log, out);
+        let cx = Context::new(view, &self.leadership, &self.recovery);
+        self.election.voter.on_signed(cx, ballot);
+    }
+
+    fn submit(&mut self, certificate: Option<Certificate>) {
+        if let Some(certificate @ Certificate { ballot, .. }) = certificate {
+            let (view, candidate) = (&self.view, &mut self.election.candidate);
+            candidate.await_contract(view, ballot.term, view.settings.submit_ms);
+            // The candidate's own ballot binds it only from here, because nobody else could count it before.
+            self.on_signed(&ballot, self.view.raft.position);
+            self.election.relay.submit(certificate, &mut self.out);
         }
     }
 
-    fn send(&mut self, to: Option<Token>, message: Message) {
-        self.effects.push_back(Effect::Send { to, message });
+    fn hand_over(&mut self, decision: Option<HandOver>) {
+        let Some((term, to)) = decision else { return };
+        self.begin_transfer((term, to));
+        for _ in 0..self.view.settings.join_copies {
+            self.out.broadcast(Message::HandOver { term, to });
+        }
     }
 
-    fn notice(&mut self, notice: Notice) {
-        self.effects.push_back(Effect::Notice(notice));
+    fn begin_transfer(&mut self, (term, to): HandOver) {
+        let (view, out) = (&self.view, &mut self.out);
+        self.leadership.transfer.open_window(view, (term, to), out);
+        if to == view.me.token {
+            self.election.candidate.reset(view);
+        }
     }
 
-    /// Seated members: the electorate of the contract.
-    fn seated(&self) -> impl Iterator<Item = &Member> {
-        self.chain
-            .iter()
-            .flat_map(|view| view.members.iter().filter(|m| m.active && m.seated))
+    fn with_transfer<T>(&mut self, rule: impl FnOnce(&mut Transfer, Node, &mut Outbox) -> T) -> T {
+        let node = Node {
+            view: &self.view,
+            role: self.term_role(),
+            leader_gone: self.leader_gone(),
+            is_recovering: self.recovery.voting.is_recovering(),
+        };
+        rule(&mut self.leadership.transfer, node, &mut self.out)
+    }
+
+    fn forget_old_probes(&mut self) {
+        let wanted = self.links_to_probe();
+        self.view.peers.probe_only(self.view.now, &wanted);
+    }
+
+    fn context(&self) -> Context<'_> {
+        Context::new(&self.view, &self.leadership, &self.recovery)
+    }
+
+    fn term_role(&self) -> TermRole {
+        self.leadership.role(&self.view)
     }
 }

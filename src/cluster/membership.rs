@@ -1,6 +1,8 @@
 //! The leader's rules for keeping the contract and the log in step. The log adopts the contract's roster, and a member
 //! that votes in the log then gets its seat in the contract.
 
+pub(crate) mod lifecycle;
+
 use std::collections::BTreeSet;
 use synod_wire::{ChainView, Hash, Token};
 

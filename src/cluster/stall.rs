@@ -1,9 +1,8 @@
 //! The one measure of whether writes can commit, and the cause if they cannot. Status reports derive from it.
 
-use crate::Cluster;
-use crate::mute::most;
-use synod_wire::message::Voice;
-use synod_wire::{LogPosition, Token};
+use crate::leadership::step_down::{lagging_voters, stuck_after_ms};
+use crate::{Cluster, view::majority};
+use synod_wire::{LogPosition, Token, message::Voice};
 
 /// Why this node does not see the cluster commit writes. All lists are ascending.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,14 +47,15 @@ pub enum Stall {
 impl Cluster {
     /// `None` while this node sees the cluster commit.
     pub fn stall(&self) -> Option<Stall> {
-        if self.disk_is_stuck() {
+        let (view, progress) = (&self.view, &self.leadership.progress);
+        if progress.disk.is_stuck(view) {
             return Some(Stall::Disk);
         }
-        if self.apply_is_stuck() {
+        if progress.apply.is_stuck(view) {
             return Some(Stall::Apply);
         }
-        if self.commit_is_stuck() {
-            let (behind, absent) = (self.lagging_voters(), self.absent_voters());
+        if progress.commit.is_stuck(view) {
+            let (behind, absent) = (lagging_voters(view), self.absent_voters());
             return Some(Stall::NoCommit { behind, absent });
         }
         if self.in_office() {
@@ -64,54 +64,54 @@ impl Cluster {
         if self.leader_gone() {
             return Some(self.why_no_leader());
         }
-        if self.leader() == Some(self.me.token) || self.elected_in_vain().is_some() {
+        if self.leader() == Some(view.me.token) || view.unstarted_term().is_some() {
             return Some(Stall::NoLeader);
         }
-        let silence_ms = self.engine.append_age_ms.unwrap_or(u64::MAX);
-        let is_silent = silence_ms.min(self.now - self.term_since) >= self.stuck_after_ms();
-        (is_silent && !self.detector.was_starved(self.now)).then_some(Stall::LeaderUnreachable)
+        let silence_ms = view.raft.append_age_ms.unwrap_or(u64::MAX);
+        let is_silent = silence_ms.min(view.now - view.term_since) >= stuck_after_ms(view);
+        (is_silent && !view.was_starved()).then_some(Stall::LeaderUnreachable)
     }
 
     fn why_no_leader(&self) -> Stall {
-        if !self.anyone_could_win() {
+        if !self.context().forecast.anyone_could_win() {
             let absent = self.absent_voters();
             return Stall::NoLogQuorum { absent };
         }
         match self.blocked_cold_start() {
             Some(stall) => stall,
-            None if self.now < self.rest_until => Stall::Backoff,
+            None if self.election.candidate.backoff.is_waiting(&self.view) => Stall::Backoff,
             None => Stall::NoLeader,
         }
     }
 
     /// `None` for a cold start that can finish by itself, because the report invites owners to accept a loss.
     fn blocked_cold_start(&self) -> Option<Stall> {
-        let leader_is_unmuted = |leader| self.is_present(leader) && self.speaks(leader);
-        let is_stale = |token| self.is_present(token) && self.has_stale_disk(token);
+        let (view, cx) = (&self.view, self.context());
+        let is_stale = |token| view.is_present(token) && cx.has_stale_disk(token);
         // A leader resumes with any majority, but not with the ballot of a disk that is known to be stale.
-        let could_resume = self.leader().is_some_and(leader_is_unmuted)
-            && !self.all_voters().into_iter().any(is_stale);
-        if !self.starts_cold() || could_resume {
+        let could_resume = self.leader().is_some_and(|it| cx.forecast.is_ready(it))
+            && !view.all_voters().into_iter().any(is_stale);
+        if !cx.is_cold_start() || could_resume {
             return None;
         }
-        let mut votes = self.possible_votes();
+        let mut votes = cx.forecast.possible_votes(|_| true);
         let restarted = votes.iter().filter(|(_, voice)| **voice == Voice::Disk);
         let restarted: Vec<Token> = restarted.map(|(token, _)| *token).collect();
-        let is_empty = |token| self.position_of(token) == LogPosition::default();
+        let is_empty = |token| view.position_of(token) == LogPosition::default();
         let has_log = !votes.keys().copied().all(is_empty);
-        let is_stale = |token: &Token| match *token == self.me.token {
-            true => self.me.lost,
-            false => self.has_stale_disk(*token) || has_log && is_empty(*token),
+        let is_stale = |token: &Token| match *token == view.me.token {
+            true => view.me.lost,
+            false => cx.has_stale_disk(*token) || has_log && is_empty(*token),
         };
         let stale: Vec<Token> = restarted.iter().copied().filter(is_stale).collect();
         votes.retain(|token, _| !stale.contains(token));
         let counts = |token| votes.contains_key(&token);
-        let has_majority = most(&self.voters(), counts)
-            && (stale.is_empty() || self.engine.voters.iter().all(|set| most(set, counts)));
+        let has_majority =
+            majority(&view.seats(), counts) && (stale.is_empty() || view.raft_majority(counts));
         // The node with the longest log knows which voter sets count.
-        let knows_voters = self.mute.may_speak() && self.is_longest(self.engine.position);
-        let suffice = self.could_suffice(&votes)
-            && (!knows_voters || self.cold_start_could_finish_with(counts));
+        let knows_voters = !cx.is_recovering() && view.is_longest(view.raft.position);
+        let suffice = cx.forecast.could_suffice(&votes)
+            && (!knows_voters || cx.forecast.cold_start_could_finish_with(counts));
         (!has_majority || !suffice).then(|| Stall::ColdStart {
             absent: self.absent_voters(),
             stale,
@@ -120,7 +120,7 @@ impl Cluster {
     }
 
     fn absent_voters(&self) -> Vec<Token> {
-        let voters = self.all_voters().into_iter();
-        voters.filter(|token| !self.is_reachable(*token)).collect()
+        let voters = self.view.all_voters().into_iter();
+        voters.filter(|it| !self.view.is_reachable(*it)).collect()
     }
 }

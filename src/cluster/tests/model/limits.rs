@@ -63,7 +63,7 @@ fn at_tolerance_0_a_cold_start_of_two_loses_what_one_stale_disk_had_acknowledged
 
 /// A fourth voter counts in the log before it has a seat. If only that one holds the leader's last entry when the leader dies, the contract takes no
 /// candidate that the log accepts: the fourth has no seat, and the others are behind it. So it stays until the leader is back. Muted as it is, it leads by its
-/// disk then, after some offices in vain (`mute.rs`, `offices_stay_empty`; the transcript `voter_without_seat.txt`).
+/// disk then, after some offices in vain (`cold_start.rs`, `has_begun`; the transcript `voter_without_seat.txt`).
 #[test]
 fn a_leader_that_dies_while_a_voter_is_added_may_be_missed_until_it_is_back() {
     let synod = three_and_a_joiner(Budget {

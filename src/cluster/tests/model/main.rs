@@ -4,14 +4,14 @@
 //!
 //! | step | rule in the code |
 //! |---|---|
-//! | `Sign`, `Expire` | `ballots.rs`, `candidate.rs`: who may sign for whom; the promise and its end |
+//! | `Sign`, `Expire` | `voter.rs`, `candidate.rs`: who may sign for whom; the promise and its end |
 //! | `Sign`, `Mine`, `Seek` in a cold start | the rollback tolerance, modelled in `tolerance.rs` and checked in `stale.rs` |
 //! | `Mine`, `Seat`, `Reorganise` | `elect`, `seat` in `contracts/src/DstackMembershipNFT.sol`; a chain that takes an election back |
-//! | `Look`, `Lie` | `lib.rs` (`look`): what a node believes of the contract |
-//! | `Seek`, `Start` | `office.rs` (`take_office`): the engine elects the winner, which writes its TermStart |
+//! | `Look`, `Lie` | `lib.rs` (`on_chain`): what a node believes of the contract |
+//! | `Seek`, `Start` | `winner.rs` (`start_term`): the engine elects the winner, which writes its TermStart |
 //! | `Append` | `src/log/fencing.rs` (`check_request`), then Raft |
-//! | `Restart`, `Join` | `register` in the contract, `mute.rs`, `join.rs`: muted until caught up with the leader in office |
-//! | `Propose` | `handover.rs` (`pen_down`): a leader that its ballot binds writes nothing |
+//! | `Restart`, `Join` | `register` in the contract, `voting_after_restart.rs`, `join.rs`: muted until caught up with the leader in office |
+//! | `Propose` | `queries.rs` (`pen_down`): a leader that its ballot binds writes nothing |
 //!
 //! | fault | budget, and what `reached.rs` has to see |
 //! |---|---|
@@ -23,7 +23,7 @@
 //!
 //! Left out: time (anybody may think at any time that the leader is gone, so Bully's waits and ranks only make fewer
 //! elections), hand-over, lost answers (a leader may commit late or never instead), engine votes that elect nobody,
-//! leases, snapshots, the log's birth, leaving members, two changes of the voters, votes of muted nodes without a seat at tolerance 0, `synod recover`, the detection of stale disks, anchors, gas, and whoever
+//! leases, snapshots, the log's birth, leaving members, two changes of the voters, votes of muted nodes without a seat at tolerance 0, `synod recover`, the detection of stale disks, the anchor, the term mark, gas, and whoever
 //! forges messages.
 //! Assumed: a signer hears of an election before its promise for it ends. `limits.rs` says what does not hold.
 //!

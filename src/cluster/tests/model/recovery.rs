@@ -8,7 +8,7 @@ use super::{Broken, Synod};
 
 /// After a reorganisation the contract may need two elections to get past the log's term.
 const ELECTIONS_MAX: usize = 4;
-/// After so many that led to nobody disks vote. The code waits for more of them (`EMPTY_OFFICES` in `mute.rs`), which changes nothing but the time.
+/// After so many that led to nobody disks vote. The code waits for more of them (`FAILED_TERMS` in `cold_start.rs`), which changes nothing but the time.
 const EMPTY_OFFICES: usize = 2;
 
 impl State {
@@ -112,7 +112,7 @@ impl Synod {
     fn elects(&self, s: &mut State, present: Set, disks_vote: bool) -> bool {
         let mut ranked: Vec<Id> = ids(present).collect();
         ranked.sort_by_key(|id| std::cmp::Reverse((s.nodes[*id].log.position(), *id)));
-        // else muted nodes stand and sign only when the others are too few (`mute.rs`, `watch_cold_start`)
+        // else muted nodes stand and sign only when the others are too few (`cold_start.rs`, `on_tick`)
         [disks_vote, true].into_iter().any(|cold| {
             let speaks = |id: &Id| cold || !s.nodes[*id].is_muted();
             let voters: Vec<Id> = ranked.iter().copied().filter(speaks).collect();

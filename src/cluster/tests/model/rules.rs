@@ -11,7 +11,7 @@ pub fn need(holds: bool) -> Option<()> {
 }
 
 impl State {
-    /// `office.rs`, `won`: the contract names us for a term that the log has not given to somebody else.
+    /// `view.rs`, `won`: the contract names us for a term that the log has not given to somebody else.
     pub fn won(&self, id: Id) -> Option<u8> {
         let (node, (term, leader)) = (&self.nodes[id], self.nodes[id].log_term());
         let view = &node.view;
@@ -21,7 +21,7 @@ impl State {
         (mine && log_agrees).then_some(view.term)
     }
 
-    /// `office.rs`, `in_office`. The lease is left out: a leader may believe in itself for ever.
+    /// `leadership.rs`, `role`. The lease is left out: a leader may believe in itself for ever.
     pub fn in_office(&self, id: Id) -> bool {
         let node = &self.nodes[id];
         self.won(id)
@@ -35,7 +35,7 @@ impl State {
         a != b && knows(a, b) && knows(b, a)
     }
 
-    /// `lib.rs`, `look`: a node learns what the contract says, or what somebody pretends.
+    /// `lib.rs`, `on_chain`: a node learns what the contract says, or what somebody pretends.
     fn see(&mut self, synod: &Synod, id: Id, view: View) {
         let node = &mut self.nodes[id];
         let is_news = (node.view.term, node.view.leader) != (view.term, view.leader);
@@ -55,7 +55,7 @@ impl State {
             let applied = self.nodes[id].log_term().0;
             let highest = self.nodes[id].highest_term();
             let node = &mut self.nodes[id];
-            // mute.rs, unmute_when_caught_up
+            // voting_after_restart.rs, restore_if_caught_up
             node.mute = match node.mute {
                 Mute::Target {
                     term, registered, ..
@@ -83,7 +83,7 @@ impl State {
     }
 
     /// A promise outlives its ballots, by their deadline and some slack; whoever signed for an election that happened
-    /// hears of it before that ends (`PROMISE_SLACK_MS` in `ballots.rs`). This is the earliest end: who rests longer does
+    /// hears of it before that ends (`PROMISE_SLACK_MS` in `voter.rs`). This is the earliest end: who rests longer does
     /// less.
     pub fn release_promises(&mut self, members: Set) {
         for id in ids(members) {
@@ -141,7 +141,7 @@ impl Synod {
         Some(())
     }
 
-    /// `ballots.rs`, `may_sign`, and `candidate.rs`, `stand`. That the leader is gone may be believed at any time.
+    /// `voter.rs`, `decide`, and `candidate.rs`, `stand`. That the leader is gone may be believed at any time.
     pub fn sign(&self, s: &mut State, signer: Id, candidate: Id) -> Option<()> {
         let (voter, stands) = (&s.nodes[signer], &s.nodes[candidate]);
         let term = stands.view.term + 1;
@@ -238,7 +238,7 @@ impl Synod {
         Some(())
     }
 
-    /// `register` in the contract ends the office of its sender and its ballots; `mute.rs` mutes who comes back. The disk
+    /// `register` in the contract ends the office of its sender and its ballots; `voting_after_restart.rs` mutes who comes back. The disk
     /// may be as old as the host likes.
     pub fn restart(&self, s: &mut State, id: Id, disk: Disk) -> Option<()> {
         let (kept, rolled_back) = match disk {
@@ -337,7 +337,7 @@ impl Synod {
         self.start(s, id)
     }
 
-    /// `office.rs`, `take_office`: an engine that leads already, from an earlier office, writes the TermStart only.
+    /// `winner.rs`, `start_term`: an engine that leads already, from an earlier office, writes the TermStart only.
     pub fn start(&self, s: &mut State, id: Id) -> Option<()> {
         let term = s.won(id)?;
         need(s.nodes[id].leads && self.may_vote(&s.nodes[id]) && !s.has_started(id, term))?;

@@ -52,7 +52,7 @@ impl World {
     }
 
     /// The gate's `clock_ahead` (`src/log/fencing/inspect.rs`, `news_ms`). In production the leader's heartbeats pass all the same, and it rests when a
-    /// majority refuses what it writes (`src/cluster/lifecycle.rs`); here nothing of it passes.
+    /// majority refuses what it writes (`src/cluster/membership/lifecycle.rs`); here nothing of it passes.
     pub fn is_ahead(&self, to: Token, log: &[Entry], committed: usize) -> bool {
         let held = &self.nodes[&to].engine.disk.log;
         let is_new = |at: usize| at >= committed && held.get(at) != Some(&log[at]);

@@ -18,7 +18,7 @@ pub enum Body {
     Voters(Vec<Token>),
     /// A new engine leader's empty entry.
     Blank(Token),
-    /// With who voted while muted, and the log anchor that owners gave up.
+    /// With who voted while muted, and the term mark that owners gave up.
     TermStart(Term, Token, Vec<Token>, Option<Anchor>),
     Write(u64),
 }
@@ -106,25 +106,25 @@ impl Disk {
 
 impl Disk {
     /// Where each term began, and something that only this log has there. After a recovery numbers go on from what was given up.
-    fn anchors(&self, applied: usize) -> Vec<(u64, Anchor)> {
-        let (mut newest, mut base, mut anchors) = (Term(0), 0, Vec::new());
+    fn term_marks(&self, applied: usize) -> Vec<(u64, Anchor)> {
+        let (mut newest, mut base, mut term_marks) = (Term(0), 0, Vec::new());
         for (at, entry) in self.log[..applied].iter().enumerate() {
             if let Body::TermStart(term, _, _, let_go) = &entry.body
                 && *term > newest
             {
                 newest = *term;
-                base = let_go.map_or(base, |anchor| anchor.index);
+                base = let_go.map_or(base, |mark| mark.index);
                 let mut root = Hash([7; 32]);
                 root.0[..8].copy_from_slice(&entry.raft_term.to_be_bytes());
                 let index = at as u64 + 1;
-                let anchor = Anchor {
+                let mark = Anchor {
                     index: base + index,
                     root,
                 };
-                anchors.push((index, anchor));
+                term_marks.push((index, mark));
             }
         }
-        anchors
+        term_marks
     }
 
     fn log_time_ms(&self) -> u64 {
@@ -132,18 +132,17 @@ impl Disk {
         committed.map(|entry| entry.time_ms).max().unwrap_or(0)
     }
 
-    fn held_anchor(&self, anchor: Anchor, applied: usize) -> Option<Anchor> {
+    fn held_mark(&self, mark: Anchor, applied: usize) -> Option<Anchor> {
         let committed = self.log[..applied].iter();
-        let gone =
-            |e: &Entry| matches!(&e.body, Body::TermStart(.., Some(gone)) if *gone == anchor);
+        let gone = |e: &Entry| matches!(&e.body, Body::TermStart(.., Some(gone)) if *gone == mark);
         let has =
-            self.anchors(applied).iter().any(|(_, a)| *a == anchor) || { committed }.any(gone);
-        has.then_some(anchor)
+            self.term_marks(applied).iter().any(|(_, a)| *a == mark) || { committed }.any(gone);
+        has.then_some(mark)
     }
 }
 
 impl Engine {
-    pub fn facts(&self, now: u64, me: Token, fail_ms: u64, anchor: Anchor) -> EngineFacts {
+    pub fn facts(&self, now: u64, me: Token, fail_ms: u64, mark: Anchor) -> EngineFacts {
         let applied = self.applied();
         EngineFacts {
             position: self.disk.position_at(self.durable()),
@@ -160,8 +159,8 @@ impl Engine {
                 voters => vec![voters.iter().copied().collect()],
             },
             log_term: self.disk.log_term(applied),
-            begun: self.disk.anchors(applied).last().copied(),
-            held_anchor: self.disk.held_anchor(anchor, applied),
+            begun: self.disk.term_marks(applied).last().copied(),
+            held_anchor: self.disk.held_mark(mark, applied),
         }
     }
 

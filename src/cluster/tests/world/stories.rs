@@ -73,7 +73,7 @@ stories! {
     crash_looping_node_causes_no_election => "crash_loop.txt",
     election_continues_when_the_sender_of_ok_crashes => "only_ok.txt",
     most_disks_are_lost_and_an_owner_says_go_on => "most_disks_lost.txt",
-    old_copies_of_every_disk_end_before_the_log_anchor_and_elect_nobody => "older_disks.txt",
+    old_copies_of_every_disk_end_before_the_term_mark_and_elect_nobody => "older_disks.txt",
     owners_of_shorter_logs_cannot_give_up_a_longer_one_that_is_there => "longest_log.txt",
     another_log_begins_only_where_nobody_can_have_the_old_one => "all_disks_lost.txt",
     leader_continues_when_registrations_expire_during_a_chain_outage => "expired_without_chain.txt",

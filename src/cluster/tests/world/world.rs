@@ -340,8 +340,8 @@ impl World {
         }
         let was = cluster.mute();
         if clock >= cluster.deadline() {
-            let anchor = node.view.as_ref().map(|v| v.anchor).unwrap_or_default();
-            let mut facts = node.engine.facts(now, token, fail_ms, anchor);
+            let mark = node.view.as_ref().map(|v| v.anchor).unwrap_or_default();
+            let mut facts = node.engine.facts(now, token, fail_ms, mark);
             facts.stalled |= facts.leading && node.hung;
             facts.leading &= !node.hung;
             if bugs.disk_faults_are_hidden {
@@ -442,7 +442,7 @@ impl World {
         voted_muted: Vec<Token>,
         recovered: &[Token],
     ) {
-        let (anchor, clock) = (self.contract.view.anchor, self.wall_ms(token));
+        let (mark, clock) = (self.contract.view.anchor, self.wall_ms(token));
         let engine = &mut self.node(token).engine;
         let written = engine
             .disk
@@ -458,7 +458,7 @@ impl World {
                 [] => String::new(),
                 some => format!(", by the owners of {}", list(some)),
             };
-            let let_go = (!recovered.is_empty()).then_some(anchor);
+            let let_go = (!recovered.is_empty()).then_some(mark);
             engine.append_at(clock, Body::TermStart(term, token, voted_muted, let_go));
             self.note(format!(
                 "{token}: writes TermStart {term}{listed}{by_owners}"

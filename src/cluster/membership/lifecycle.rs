@@ -77,7 +77,7 @@ impl Lifecycle {
 
     /// Checks this node's registration in a new view of the contract.
     pub fn observe(&mut self, now: u64, cluster: &Cluster, view: &ChainView) -> Result<(), Ended> {
-        let (token, ours) = (cluster.me.token, cluster.me.incarnation);
+        let (token, ours) = (cluster.view.me.token, cluster.view.me.incarnation);
         let may_return = now < self.reorg_until;
         match view.member(token) {
             None if may_return && self.outgoing.is_none() => {}
@@ -131,15 +131,15 @@ impl Lifecycle {
         asked_age_ms: Option<u64>,
         confirmations: u64,
     ) -> Option<Ended> {
-        let (outgoing, view) = (self.outgoing.as_ref()?, cluster.chain.as_ref()?);
-        let token = cluster.me.token;
+        let (outgoing, view) = (self.outgoing.as_ref()?, cluster.view.chain.as_ref()?);
+        let token = cluster.view.me.token;
         let mut members = view.members.iter().filter(|m| m.active);
         let votes = needed.contains(&token) && members.any(|m| needed.contains(&m.token));
         let term_ms = now.saturating_sub(outgoing.term_since);
         let silent_ms = asked_age_ms.unwrap_or(u64::MAX).min(term_ms);
         // A leader that died before or during the removal needs this node when it is back.
-        let forgotten = silent_ms >= FORGOTTEN_FAILS * cluster.settings.fail_ms
-            && view.leader.is_some_and(|l| cluster.claims_its_quorum(l));
+        let forgotten = silent_ms >= FORGOTTEN_FAILS * cluster.view.settings.fail_ms
+            && view.leader.is_some_and(|l| cluster.view.claims_quorum(l));
         let waited = Duration::from_millis(now.saturating_sub(outgoing.since));
         (!votes || forgotten || waited >= removal_timeout(confirmations)).then(|| {
             Ended::Fenced(format!(
@@ -151,7 +151,7 @@ impl Lifecycle {
     /// Whether this node should restart to replace its closed trading session. `closed` lists all such members in
     /// ascending order. They restart one at a time and only beside a quorum, because a restarted node cannot vote.
     pub fn should_restart(&self, now: u64, cluster: &Cluster, closed: &[Token]) -> bool {
-        let Some(view) = &cluster.chain else {
+        let Some(view) = &cluster.view.chain else {
             return false;
         };
         let healthy = cluster.peers().filter(|(_, health, _, beat)| {
@@ -159,7 +159,7 @@ impl Lifecycle {
         });
         let healthy: Vec<Token> = healthy.map(|(token, ..)| token).collect();
         let first = closed.iter().find(|token| healthy.contains(token));
-        let is_next = first.is_none_or(|first| cluster.me.token < *first);
+        let is_next = first.is_none_or(|first| cluster.view.me.token < *first);
         // Of two voters, the other one must be the leader, which waits for this node.
         let other_leads = cluster.leader().is_some_and(|l| healthy.contains(&l));
         let is_safe =
@@ -174,8 +174,8 @@ impl Lifecycle {
         cluster: &Cluster,
         is_disputed: impl FnOnce(Duration) -> bool,
     ) -> bool {
-        let timeout = Duration::from_millis(cluster.settings.fail_ms) * DISPUTED_FAILS;
-        let starts = cluster.mute.may_vote() && !self.is_resting(now) && is_disputed(timeout);
+        let timeout = Duration::from_millis(cluster.view.settings.fail_ms) * DISPUTED_FAILS;
+        let starts = cluster.mute().may_vote() && !self.is_resting(now) && is_disputed(timeout);
         if starts {
             self.resting_until = now + REST_MS;
         }
@@ -203,17 +203,22 @@ impl Lifecycle {
     /// An outgoing node may be the only one with the last entries. It sends them in a term that is over, so it can write
     /// nothing new. If the log still names it as leader after a reorganisation, it sends nothing.
     pub fn claimed_term(&self, now: u64, cluster: &Cluster) -> Option<Term> {
-        let may_send = cluster.mute.may_vote()
+        let may_send = cluster.mute().may_vote()
             && !self.is_resting(now)
             && !cluster.has_outdated_raft_leadership();
-        let hands_on = self.is_outgoing() && cluster.leader() != Some(cluster.me.token);
+        let hands_on = self.is_outgoing() && cluster.leader() != Some(cluster.view.me.token);
         let over = Term(cluster.highest_term().0.saturating_sub(1));
         let term = cluster.won().or(hands_on.then_some(over));
         term.filter(|_| may_send)
     }
 
-    /// Whether this node is about to lead, and may need entries that only outgoing nodes have.
+    /// Whether this node is about to lead, and may need entries that only outgoing nodes have, because too few Raft
+    /// voters are present and up to date.
     pub fn inherits(&self, cluster: &Cluster) -> bool {
-        !self.is_outgoing() && cluster.needs_the_ended()
+        let (view, forecast) = (&cluster.view, cluster.context().forecast);
+        !self.is_outgoing()
+            && view.contract_leader().is_none_or(|it| it == view.me.token)
+            && matches!(&view.chain, Some(chain) if !view.has_started(chain.term))
+            && !view.raft_majority(|it| forecast.is_ready(it))
     }
 }

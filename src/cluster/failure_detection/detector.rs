@@ -1,19 +1,19 @@
-//! Two-phase failure detector: ALIVE → SUSPECTED → FAILED by silence alone. A suspect refutes by being
-//! heard. A starved node doubts itself first (local health, as in Lifeguard): when *our own* ticks come late,
-//! the lateness is credited to everybody, since we may have been too busy to listen.
+//! A two-phase failure detector. Silence turns a peer from ALIVE to SUSPECTED to FAILED, and any frame revives it.
+//! If this node's own ticks come late, it may have been too busy to receive, so every peer is credited with the delay
+//! (local health, as in Lifeguard).
 
 use crate::settings::Settings;
 use std::collections::BTreeMap;
 use synod_wire::{Incarnation, Token};
 
-/// What silence says about a member.
+/// A peer's state in the failure detector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Health {
     /// Heard within the suspicion time.
     Alive,
     /// Silent for longer.
     Suspected,
-    /// Silent for the fail time, or gone on purpose.
+    /// Silent for the fail time, or it has sent LEAVE.
     Failed,
 }
 
@@ -22,10 +22,10 @@ pub(crate) struct Peer {
     known_since: u64,
     heard: Option<u64>,
     /// Since when it is ALIVE without a break; counts only while it is.
-    well_since: u64,
+    alive_since: u64,
     health: Health,
     left: bool,
-    /// When its machine said that nobody listens at its port.
+    /// When its host refused a connection.
     refused: Option<u64>,
 }
 
@@ -52,9 +52,9 @@ impl Detector {
         }
     }
 
-    /// Watch exactly these. A new incarnation starts anew: not heard yet, so not alive.
+    /// Watches exactly these members. A new incarnation is FAILED until its first frame.
     pub fn follow(&mut self, now: u64, members: &[(Token, Incarnation)]) {
-        // whoever registers again and again without a word is waited for once
+        // A member that keeps registering without sending anything is waited for only once.
         let silent = self.peers.iter().filter(|(_, peer)| peer.heard.is_none());
         let silent: BTreeMap<Token, u64> = silent.map(|(t, peer)| (*t, peer.known_since)).collect();
         self.peers
@@ -64,7 +64,7 @@ impl Detector {
                 incarnation,
                 known_since: silent.get(&token).copied().unwrap_or(now),
                 heard: None,
-                well_since: now,
+                alive_since: now,
                 health: Health::Failed,
                 left: false,
                 refused: None,
@@ -72,21 +72,20 @@ impl Detector {
         }
     }
 
-    /// A frame of this member verified. Answers what it was until now.
+    /// Records a verified frame. Returns the sender's previous health.
     pub fn heard(&mut self, now: u64, token: Token) -> Option<Health> {
         let peer = self.peers.get_mut(&token)?;
         peer.heard = Some(now);
         peer.left = false;
-        // what it said with its last breath may be on the way still
+        // The last frames of a dead process may still be in flight.
         peer.refused.take_if(|at| now > *at + self.heartbeat_ms);
         if peer.health != Health::Alive {
-            peer.well_since = now;
+            peer.alive_since = now;
         }
         Some(std::mem::replace(&mut peer.health, Health::Alive))
     }
 
-    /// Its machine answers, and says that nobody listens at the port of this incarnation: the process is gone. It counts as FAILED
-    /// as soon as its silence would make it a suspect.
+    /// Records a refused connection. The process is gone, so it is FAILED as soon as it would be SUSPECTED.
     pub fn refused(&mut self, now: u64, token: Token, incarnation: Incarnation) {
         let peer = self.peers.get_mut(&token);
         if let Some(peer) = peer.filter(|peer| peer.incarnation == incarnation) {
@@ -94,14 +93,12 @@ impl Detector {
         }
     }
 
-    /// Its machine said so, and it has not been heard since.
+    /// Whether its host has refused a connection, and it has sent nothing since.
     pub fn is_refused(&self, token: Token) -> bool {
-        self.peers
-            .get(&token)
-            .is_some_and(|peer| peer.refused.is_some())
+        matches!(self.peers.get(&token), Some(peer) if peer.refused.is_some())
     }
 
-    /// It said LEAVE.
+    /// Records a LEAVE.
     pub fn left(&mut self, token: Token) {
         if let Some(peer) = self.peers.get_mut(&token) {
             peer.heard = None;
@@ -110,18 +107,15 @@ impl Detector {
         }
     }
 
-    /// It said LEAVE and nothing since.
+    /// Whether its last message was LEAVE.
     pub fn has_left(&self, token: Token) -> bool {
         self.peers.get(&token).is_some_and(|peer| peer.left)
     }
 
-    /// Time passed: whose health got worse?
+    /// Returns the peers whose health has become worse.
     pub fn advance(&mut self, now: u64) -> Vec<(Token, Health)> {
-        let late = self
-            .advanced
-            .map_or(0, |then| now.saturating_sub(then))
-            .saturating_sub(2 * self.heartbeat_ms);
-        self.advanced = Some(now);
+        let elapsed = now.saturating_sub(self.advanced.replace(now).unwrap_or(now));
+        let late = elapsed.saturating_sub(2 * self.heartbeat_ms);
         if late > 0 {
             self.starved = Some(now);
         }
@@ -139,7 +133,7 @@ impl Detector {
             };
             if health > peer.health {
                 if (peer.health, health) == (Health::Alive, Health::Failed) {
-                    // both are said, whatever time lies between them
+                    // Both transitions are reported, even within one tick.
                     worse.push((*token, Health::Suspected));
                 }
                 peer.health = health;
@@ -149,41 +143,35 @@ impl Detector {
         worse
     }
 
-    /// Registered less than `patience_ms` ago and not heard yet: it is still opening its log.
-    pub fn is_newcomer(&self, now: u64, token: Token, patience_ms: u64) -> bool {
-        self.peers.get(&token).is_some_and(|peer| {
-            peer.heard.is_none() && now.saturating_sub(peer.known_since) < patience_ms
-        })
+    /// Registered less than `wait_ms` ago and not heard yet: it is still opening its log.
+    pub fn is_newcomer(&self, now: u64, token: Token, wait_ms: u64) -> bool {
+        let silent = self.peers.get(&token).filter(|peer| peer.heard.is_none());
+        silent.is_some_and(|peer| now.saturating_sub(peer.known_since) < wait_ms)
     }
 
-    /// Our own ticks came late within the fail time: what we did not hear in it proves nothing.
+    /// Whether this node's own ticks came late within the fail time. A peer's silence then proves nothing.
     pub fn was_starved(&self, now: u64) -> bool {
         self.starved.is_some_and(|at| now - at < self.fail_ms)
     }
 
     /// Health now; members that were never heard are FAILED.
     pub fn health(&self, token: Token) -> Health {
-        self.peers
-            .get(&token)
-            .map_or(Health::Failed, |peer| peer.health)
+        let peer = self.peers.get(&token);
+        peer.map_or(Health::Failed, |peer| peer.health)
     }
 
     /// Milliseconds that it has been ALIVE without a break.
     pub fn well_for(&self, now: u64, token: Token) -> u64 {
         let peer = self.peers.get(&token);
         let well = peer.filter(|peer| peer.health == Health::Alive);
-        well.map_or(0, |peer| now.saturating_sub(peer.well_since))
+        well.map_or(0, |peer| now.saturating_sub(peer.alive_since))
     }
 
-    /// Everybody: health and milliseconds since last heard (`u64::MAX` = never).
+    /// Each peer's health and the milliseconds since last heard (`u64::MAX` = never).
     pub fn iter(&self, now: u64) -> impl Iterator<Item = (Token, Health, u64)> {
-        self.peers.iter().map(move |(token, peer)| {
-            (
-                *token,
-                peer.health,
-                peer.heard.map_or(u64::MAX, |heard| now - heard),
-            )
-        })
+        let age = move |peer: &Peer| peer.heard.map_or(u64::MAX, |heard| now - heard);
+        let peers = self.peers.iter();
+        peers.map(move |(token, peer)| (*token, peer.health, age(peer)))
     }
 }
 

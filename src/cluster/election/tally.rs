@@ -1,0 +1,142 @@
+//! A candidate collects ballots, and makes a certificate of them once they are safe and useful.
+
+use super::voter::{self, DEADLINE_MAX_S};
+use super::{pre_vote, winner::Winner};
+use crate::events::Outbox;
+use crate::recovery::rollback_tolerance::{RollbackTolerance, Votes};
+use crate::recovery::{Context, term_mark, voting_after_restart::may_stand};
+use crate::view::{BALLOT_BLOCKS, View};
+use synod_wire::message::{BallotRefusal, Cold, Voice};
+use synod_wire::{Ballot, Certificate, Term, ballot::SignedBallot};
+
+/// Missing ballots are requested this often, because frames get lost.
+const RETRY_MS: u64 = 150;
+/// They are requested again this soon if the leader's port is closed and a voter has not noticed yet.
+const FAST_RETRY_MS: u64 = 40;
+
+pub(crate) type Vote = (Ballot, SignedBallot, Voice);
+
+/// The ballots for one candidacy.
+pub(crate) struct Tally {
+    ballot: Ballot,
+    /// The signatures that the contract counts.
+    signatures: Vec<SignedBallot>,
+    /// Also has the Raft voters that are not seated.
+    votes: Votes,
+    cold: Cold,
+    request_due: u64,
+}
+
+impl Tally {
+    /// Starts with the candidate's own ballot. `None` if this node may not stand now.
+    pub fn open(cx: Context, term: Term) -> Option<Self> {
+        let (view, me) = (cx.view, &cx.view.me);
+        let cold = may_stand(cx).filter(|_| !view.chain_outdated)?;
+        let blocks_s = BALLOT_BLOCKS * view.block_ms().div_ceil(1_000);
+        let ttl_s = view.settings.ballot_ttl_s.max(blocks_s).min(DEADLINE_MAX_S);
+        let ballot = me.ballot(term, term_mark::to_propose(cx), view.block_time()? + ttl_s);
+        let voice = match cold {
+            _ if !cx.is_recovering() => Voice::Full,
+            Cold::ByOwner => Voice::Owner,
+            Cold::Yes if cx.recovery.consent.covers(view, view.raft.position) => Voice::Owner,
+            Cold::Yes | Cold::No => Voice::Disk,
+        };
+        Some(Self {
+            ballot,
+            signatures: vec![me.domain.sign(&me.session, me.token, &ballot)],
+            votes: [(me.token, voice)].into(),
+            cold,
+            request_due: view.now,
+        })
+    }
+
+    pub fn is_due(&self, view: &View) -> bool {
+        view.now >= self.request_due
+    }
+
+    /// Requests the missing ballots. Returns false if too few voters are reachable to try.
+    pub fn request_ballots(&mut self, cx: Context, winner: &mut Winner, out: &mut Outbox) -> bool {
+        let (view, cold) = (cx.view, self.cold);
+        self.request_due = view.now + RETRY_MS;
+        if cold != Cold::No {
+            winner.candidacy(self.ballot.term).is_cold = true;
+        }
+        if !pre_vote::reaches_majority(view) {
+            return false;
+        }
+        let mut missing = match winner.asked_cold(self.ballot.term) {
+            true => view.all_voters(),
+            false => view.seats(),
+        };
+        missing.retain(|token| !self.votes.contains_key(token) && view.is_member(*token));
+        // A voter that knows this disk to be stale signs only on the owner's decision. A recovering voter whose own
+        // owner has decided nothing signs only in an ordinary cold start. So both are asked for.
+        let by_owner = cold == Cold::Yes && self.votes.get(&view.me.token) == Some(&Voice::Owner);
+        for cold in [cold].into_iter().chain(by_owner.then_some(Cold::ByOwner)) {
+            for token in &missing {
+                out.send(*token, voter::request(view, self.ballot, cold));
+            }
+        }
+        true
+    }
+
+    /// Returns whether the vote counts.
+    pub fn add(&mut self, cx: Context, winner: &Winner, (ballot, signed, voice): Vote) -> bool {
+        let (view, from) = (cx.view, signed.token);
+        let trusts_disks = cx.recovery.tolerance != RollbackTolerance::All || resumes(cx);
+        let known = self.votes.get(&from).copied();
+        let counts = view.all_voters().contains(&from)
+            && (voice != Voice::Disk || trusts_disks && !cx.has_stale_disk(from))
+            // The winner of a cold start needs the Raft vote of every signer that it counts.
+            && (!winner.must_rule_out_loss(cx, ballot.term) || pre_vote::link_counts(cx, from))
+            && ballot == self.ballot
+            // A node of release 0.1.0 answers an ordinary request by its disk, even after its owner has decided.
+            && (known.is_none() || (known, voice) == (Some(Voice::Disk), Voice::Owner))
+            && view.member(from).is_some_and(|m| view.me.domain.verify(&m.session, &ballot, &signed));
+        if counts {
+            self.votes.insert(from, voice);
+            // The contract rejects a whole certificate for one ballot of an unseated or expired member.
+            let is_new_elector = view.may_elect(from) && known.is_none();
+            self.signatures.extend(is_new_elector.then_some(signed));
+        }
+        counts
+    }
+
+    pub fn on_refusal(&mut self, view: &View, term: Term, reason: BallotRefusal, out: &mut Outbox) {
+        if self.ballot.term == term {
+            let is_down = |leader| view.peers.detector.is_refused(leader);
+            if reason == BallotRefusal::LeaderLives && view.contract_leader().is_some_and(is_down) {
+                self.request_due = self.request_due.min(view.now + FAST_RETRY_MS);
+            }
+            out.read_chain_if(voter::views_differ(reason));
+        }
+    }
+
+    /// Returns the certificate if the votes suffice, and records what its winner will need.
+    pub fn certify(&self, cx: Context, winner: &mut Winner) -> Option<Certificate> {
+        let (ballot, votes) = (self.ballot, &self.votes);
+        let meets_tolerance = cx.recovery.tolerance.is_met(cx.view, votes);
+        // To give up the anchor, every recovering signer needs its owner's consent.
+        let has = |voice| votes.values().any(|it| *it == voice);
+        let is_waived = !winner.asked_cold(ballot.term) || has(Voice::Owner) && !has(Voice::Disk);
+        let suffice = cx.view.is_contract_quorum(self.signatures.len())
+            && (!winner.must_rule_out_loss(cx, ballot.term) || resumes(cx) || meets_tolerance)
+            && cx.recovery.anchor.allows(is_waived)
+            && pre_vote::could_win_raft_vote(cx, votes);
+        if !suffice {
+            return None;
+        }
+        // An ordinary certificate needs these too: it can be mined after its candidate has asked again as a cold start.
+        let mut required = cx.view.raft_voters();
+        required.retain(|token| !resumes(cx) && (!meets_tolerance || votes.contains_key(token)));
+        winner.on_certificate(ballot.term, votes, required);
+        let mut signatures = self.signatures.clone();
+        signatures.sort_by_key(|signed| signed.token);
+        Some(Certificate { ballot, signatures })
+    }
+}
+
+/// This process has led the contract's newest term, so its log has every acknowledged write.
+fn resumes(cx: Context) -> bool {
+    !cx.is_recovering() && cx.view.has_started_own_term()
+}

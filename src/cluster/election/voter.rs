@@ -1,0 +1,108 @@
+//! When a member signs a ballot, as in Raft's RequestVote. It must consider the leader gone, the candidate's log must
+//! be at least as new as its own, and the ballot must match its view of the contract. It promises to reject appends
+//! from earlier leaders until the ballot's deadline, so a candidate elected by live signers also wins the Raft vote.
+
+use crate::events::{Promise, require};
+use crate::recovery::{Context, term_mark, voting_after_restart};
+use crate::view::View;
+use synod_wire::message::{BallotRefusal, Cold, Voice};
+use synod_wire::{Ballot, LogPosition, Message, Term, Token};
+
+/// The contract rejects deadlines that are further ahead than this, and so does a voter.
+pub(super) const DEADLINE_MAX_S: u64 = 60;
+/// A promise outlives its deadline by this much, because blocks arrive late.
+const PROMISE_SLACK_MS: u64 = 1_000;
+
+pub(super) fn request(view: &View, ballot: Ballot, cold_start: Cold) -> Message {
+    Message::BallotRequest {
+        ballot,
+        position: view.raft.position,
+        cold_start,
+    }
+}
+
+/// The capacity in which this node signs for a candidate whose log ends at `log`.
+pub(crate) fn decide(
+    cx: Context,
+    from: Token,
+    ballot: &Ballot,
+    log: LogPosition,
+    cold: Cold,
+) -> Result<Voice, BallotRefusal> {
+    use BallotRefusal::{Behind, Deadline, LeaderLives, Muted, NotACandidate};
+    let (view, me) = (cx.view, cx.view.me.token);
+    require(view.next_term() == Some(ballot.term), BallotRefusal::Term)?;
+    // The newest block is unknown while the chain is silent.
+    require(!view.chain_silent, Deadline)?;
+    let time = view.block_time().ok_or(Deadline)?;
+    let ttl_s = ballot.deadline.saturating_sub(time);
+    require((1..=DEADLINE_MAX_S).contains(&ttl_s), Deadline)?;
+    require(view.is_valid_candidate(from, ballot), NotACandidate)?;
+    require(term_mark::is_known(view, ballot.anchor), NotACandidate)?;
+    // The ballot of an expired member would spoil the certificate. That of an unseated one is left out of it.
+    let may_be_needed = cold != Cold::No || view.all_voters().contains(&me);
+    let is_unseated = may_be_needed && !view.is_seated() && view.is_member(me);
+    require(view.is_elector() || is_unseated, NotACandidate)?;
+    let is_successor = cx.successor() == Some(from);
+    require(is_successor || cx.leader_gone(), LeaderLives)?;
+    // The winner needs this node's Raft vote too.
+    require(!view.raft.stopped, Muted)?;
+    let voice = voting_after_restart::may_sign(cx, from, log, cold).ok_or(Muted)?;
+    let may_be_ahead = is_successor && !cx.leadership.transfer.knows_end_of_log(view);
+    require(!may_be_ahead && log >= view.raft.position, Behind)?;
+    require(!view.chain_outdated, Deadline)?;
+    require(!cx.recovery.anchor.is_unread(), Deadline)?;
+    Ok(voice)
+}
+
+pub(crate) fn reply(view: &View, ballot: Ballot, vote: Result<Voice, BallotRefusal>) -> Message {
+    let me = &view.me;
+    match vote {
+        Ok(voice) => Message::Ballot {
+            ballot,
+            signature: me.domain.sign(&me.session, me.token, &ballot).signature,
+            voice,
+        },
+        Err(reason) => Message::BallotRefused {
+            term: ballot.term,
+            reason,
+            position: view.raft.position,
+        },
+    }
+}
+
+/// Whether the refusal suggests that the voter and the candidate see different blocks.
+pub(crate) fn views_differ(reason: BallotRefusal) -> bool {
+    matches!(reason, BallotRefusal::Term | BallotRefusal::Deadline)
+}
+
+#[derive(Default)]
+pub(crate) struct Voter {
+    pub promise: Option<Promise>,
+}
+
+impl Voter {
+    /// Whether a ballot for a later term still binds this node.
+    pub fn has_promised(&self, view: &View) -> bool {
+        matches!(self.promise, Some(it) if view.now < it.until_ms && it.term > view.highest_term())
+    }
+
+    /// A ballot that confirms the leader promises nothing. The signer accepts only that candidate's entries, so it
+    /// cannot get ahead of it, and writes need not wait for the contract.
+    pub fn on_signed(&mut self, cx: Context, ballot: &Ballot) {
+        let (view, term, deadline) = (cx.view, ballot.term, ballot.deadline);
+        if cx.successor() == Some(ballot.candidate) && view.is_elected(ballot.candidate) {
+            return;
+        }
+        // The deadline is in block time, and the promise is in this node's monotonic time.
+        let left_s = deadline.saturating_sub(view.block_time().unwrap_or(deadline));
+        let until_ms = view.now + left_s.min(DEADLINE_MAX_S) * 1_000 + PROMISE_SLACK_MS;
+        let earlier = self.promise.filter(|it| it.term == term);
+        let until_ms = earlier.map_or(until_ms, |it| it.until_ms.max(until_ms));
+        self.promise = Some(Promise { term, until_ms });
+    }
+
+    pub fn on_contract_term(&mut self, term: Term) {
+        self.promise.take_if(|promise| term >= promise.term);
+    }
+}

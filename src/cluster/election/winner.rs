@@ -1,0 +1,108 @@
+//! The winner's steps: create the log if there is none, win the Raft vote, append `TermStart`, and announce itself.
+
+use super::bootstrap;
+use crate::events::{Effect, Notice, Outbox};
+use crate::recovery::{Context, rollback_tolerance::Votes};
+use crate::view::View;
+use std::collections::{BTreeMap, BTreeSet};
+use synod_wire::{Message, Term, Token, message::Voice};
+
+/// A winner stands for the next term while it still tries to start its own, and a reorganisation can bring back an
+/// earlier one.
+const CANDIDACIES_MAX: usize = 16;
+
+#[derive(Default)]
+pub(super) struct Candidacy {
+    /// Ballots were requested as a cold start at least once.
+    pub is_cold: bool,
+    /// The Raft votes that the last certificate needs in that case.
+    required_votes: BTreeSet<Token>,
+}
+
+#[derive(Default)]
+pub(crate) struct Winner {
+    candidacies: BTreeMap<Term, Candidacy>,
+    /// For `TermStart`: the nodes that may have voted while recovering.
+    pub(super) recovering_voters: BTreeSet<Token>,
+    /// Those of them whose owners have accepted a loss.
+    consenting_voters: Vec<Token>,
+    announced: Option<Term>,
+    reported_no_log: Option<Term>,
+}
+
+impl Winner {
+    /// Each step is repeated until Raft reports that it is done.
+    pub fn start_term(&mut self, cx: Context, term: Term, out: &mut Outbox) {
+        let is_waived = !self.starts_term_cold(cx, term) || self.has_consent();
+        if !cx.recovery.anchor.allows(is_waived) {
+            return;
+        }
+        if !cx.view.raft.born {
+            if bootstrap::may_create_log(cx.view, self.has_consent()) {
+                out.push(Effect::Birth(cx.view.seats().into_iter().collect()));
+            } else if self.reported_no_log.replace(term) != Some(term) {
+                out.notify(Notice::NoLog(term));
+            }
+        } else if !cx.leadership.leads_raft(cx.view) {
+            out.push(Effect::Seek);
+        } else {
+            out.push(Effect::StartTerm {
+                term,
+                voted_muted: self.recovering_voters.iter().copied().collect(),
+                recovered: self.consenting_voters.clone(),
+            });
+        }
+    }
+
+    pub fn announce(&mut self, view: &View, term: Term, out: &mut Outbox) {
+        if self.announced.replace(term) != Some(term) {
+            out.notify(Notice::Leading(term));
+            (0..view.settings.join_copies).for_each(|_| out.broadcast(coordinator(view, term)));
+        }
+    }
+
+    pub fn required_votes(&self, cx: Context) -> Option<&BTreeSet<Token>> {
+        // The log alone does not show that the term has begun, because its TermStart may predate a reorganisation.
+        let term = cx.view.won().filter(|term| self.announced != Some(*term))?;
+        let required = &self.candidacies.get(&term)?.required_votes;
+        self.must_rule_out_loss(cx, term).then_some(required)
+    }
+
+    /// The rollback tolerance binds every candidate that has asked as a cold start in this term, even if all ballots
+    /// that arrived are from up-to-date voters. A recovering voter whose ballot got lost still grants its Raft vote.
+    pub fn must_rule_out_loss(&self, cx: Context, term: Term) -> bool {
+        self.asked_cold(term) && !cx.forecast.trusts_every_disk()
+    }
+
+    pub fn starts_term_cold(&self, cx: Context, term: Term) -> bool {
+        let is_cold = self.asked_cold(term) || cx.is_recovering() || !cx.view.raft.born;
+        is_cold && self.announced != Some(term)
+    }
+
+    pub fn asked_cold(&self, term: Term) -> bool {
+        self.candidacies.get(&term).is_some_and(|it| it.is_cold)
+    }
+
+    pub fn has_consent(&self) -> bool {
+        !self.consenting_voters.is_empty()
+    }
+
+    pub fn on_certificate(&mut self, term: Term, votes: &Votes, required: BTreeSet<Token>) {
+        self.candidacy(term).required_votes = required;
+        let signers = |voice| votes.keys().copied().filter(move |it| votes[it] == voice);
+        self.consenting_voters = signers(Voice::Owner).collect();
+        self.recovering_voters = signers(Voice::Disk).chain(signers(Voice::Owner)).collect();
+    }
+
+    pub(super) fn candidacy(&mut self, term: Term) -> &mut Candidacy {
+        if self.candidacies.len() >= CANDIDACIES_MAX && !self.candidacies.contains_key(&term) {
+            self.candidacies.pop_first();
+        }
+        self.candidacies.entry(term).or_default()
+    }
+}
+
+pub(super) fn coordinator(view: &View, term: Term) -> Message {
+    let block = view.chain.as_ref().map_or(0, |chain| chain.elected_block);
+    Message::Coordinator { term, block }
+}

@@ -1,0 +1,100 @@
+//! Failure detection: which peers are alive, what they last reported, and whether their links work.
+
+pub(crate) mod detector;
+
+use crate::events::{Notice, Outbox};
+use crate::settings::Settings;
+use detector::{Detector, Health};
+use std::collections::BTreeMap;
+use synod_wire::{ChainView, Token, message::Heartbeat};
+
+/// The result of a link probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Link {
+    /// The peer answered.
+    Up,
+    /// It did not answer.
+    Down,
+}
+
+pub(crate) struct Peers {
+    pub detector: Detector,
+    /// Links are probed because they can fail while heartbeats pass, and a removed voter sends no heartbeats.
+    pub links: BTreeMap<Token, Link>,
+    pub probing_since: Option<u64>,
+    pub heartbeats: BTreeMap<Token, Heartbeat>,
+}
+
+impl Peers {
+    pub fn new(settings: &Settings) -> Self {
+        Self {
+            detector: Detector::new(settings),
+            links: BTreeMap::new(),
+            probing_since: None,
+            heartbeats: BTreeMap::new(),
+        }
+    }
+
+    pub fn heartbeat(&self, token: Token) -> Option<&Heartbeat> {
+        self.heartbeats.get(&token)
+    }
+
+    pub fn is_alive(&self, token: Token) -> bool {
+        self.detector.health(token) == Health::Alive
+    }
+
+    pub fn has_failed(&self, token: Token) -> bool {
+        self.detector.health(token) == Health::Failed
+    }
+
+    /// Whether the peer's last heartbeat says that it is neither recovering nor stopped.
+    pub fn is_up_to_date(&self, token: Token) -> bool {
+        self.heartbeat(token).is_some_and(|beat| !beat.muted)
+    }
+
+    pub fn probe_only(&mut self, now: u64, wanted: &[Token]) {
+        self.links.retain(|token, _| wanted.contains(token));
+        self.probing_since = (!wanted.is_empty()).then_some(self.probing_since.unwrap_or(now));
+    }
+
+    pub fn on_chain(&mut self, now: u64, me: Token, chain: &ChainView) {
+        let others = chain.members.iter().filter(|m| m.active && m.token != me);
+        let others: Vec<_> = others.map(|m| (m.token, m.incarnation)).collect();
+        self.detector.follow(now, &others);
+        let is_present = |token| self.detector.health(token) != Health::Failed;
+        self.heartbeats.retain(|token, _| is_present(*token));
+    }
+
+    /// Returns whether the health of any peer has changed.
+    pub fn on_tick(&mut self, now: u64, out: &mut Outbox) -> bool {
+        let changes = self.detector.advance(now);
+        for &(token, health) in &changes {
+            out.notify(match health {
+                Health::Suspected => Notice::Suspected(token),
+                Health::Failed => Notice::Failed(token),
+                Health::Alive => Notice::Alive(token),
+            });
+        }
+        !changes.is_empty()
+    }
+
+    /// Returns whether the sender is back from a failure. A peer that was only suspected has not been away.
+    pub fn on_frame(&mut self, now: u64, from: Token, out: &mut Outbox) -> bool {
+        let before = self.detector.heard(now, from);
+        if before.is_some_and(|health| health != Health::Alive) {
+            out.notify(Notice::Alive(from));
+        }
+        before == Some(Health::Failed)
+    }
+
+    pub fn on_leave(&mut self, now: u64, from: Token, out: &mut Outbox) {
+        // LEAVE comes in several copies, because datagrams get lost.
+        if !self.detector.has_left(from) {
+            out.notify(Notice::Left(from));
+        }
+        self.detector.left(from);
+        self.heartbeats.remove(&from);
+        out.act_due = now;
+    }
+}

@@ -1,0 +1,93 @@
+//! Predicts from heartbeats which elections could succeed, with and without the votes of recovering nodes.
+
+use super::rollback_tolerance::{RollbackTolerance, Votes};
+use crate::view::{View, majority};
+use synod_wire::{LogPosition, Token, message::Voice};
+
+#[derive(Clone, Copy)]
+pub(crate) struct Forecast<'a> {
+    pub(super) view: &'a View,
+    pub(super) is_recovering: bool,
+    pub(super) tolerance: RollbackTolerance,
+}
+
+impl Forecast<'_> {
+    /// Whether a node, which may be this one, is neither recovering nor stopped.
+    pub fn is_up_to_date(self, token: Token) -> bool {
+        match token == self.view.me.token {
+            true => !self.is_recovering && !self.view.raft.stopped,
+            false => self.view.peers.is_up_to_date(token),
+        }
+    }
+
+    pub fn is_ready(self, token: Token) -> bool {
+        self.view.is_present(token) && self.is_up_to_date(token)
+    }
+
+    /// A voter that the contract no longer lists cannot restart, so it is assumed to be up to date.
+    pub fn has_raft_vote(self, token: Token) -> bool {
+        self.is_up_to_date(token) || !self.view.is_member(token)
+    }
+
+    pub fn could_vote_for(self, token: Token, log: LogPosition) -> bool {
+        self.view.is_reachable(token) && self.view.position_of(token) <= log
+    }
+
+    /// Whether a quorum needs a recovering node: that of the seats, or Raft's, which may count unseated voters.
+    pub fn needs_recovering_voters(self) -> bool {
+        let best = self.best_log(|token| self.is_ready(token));
+        let votes = |token| self.has_raft_vote(token) && self.could_vote_for(token, best);
+        !majority(&self.view.seats(), |token| self.is_ready(token))
+            || self.anyone_could_win() && !self.view.raft_majority(votes)
+    }
+
+    /// Whether some seated node could win the Raft vote if recovering nodes vote too.
+    pub fn anyone_could_win(self) -> bool {
+        let best = self.best_log(|token| self.view.is_present(token));
+        self.view.raft_majority(|it| self.could_vote_for(it, best))
+    }
+
+    fn best_log(self, is_eligible: impl Fn(Token) -> bool) -> LogPosition {
+        let candidates = self.view.seats().into_iter().filter(|it| is_eligible(*it));
+        let logs = candidates.map(|token| self.view.position_of(token));
+        logs.max().unwrap_or_default()
+    }
+
+    pub fn trusts_every_disk(self) -> bool {
+        self.tolerance.in_force(self.view) == RollbackTolerance::NONE
+    }
+
+    /// The votes of the voters that are present and sign, if no owner steps in.
+    pub fn possible_votes(self, signs: impl Fn(Token) -> bool) -> Votes {
+        let voters = self.view.all_voters().into_iter();
+        let signers = voters.filter(|token| self.view.is_present(*token) && signs(*token));
+        let vote = |token| match self.is_up_to_date(token) {
+            true => (token, Voice::Full),
+            false => (token, Voice::Disk),
+        };
+        signers.map(vote).collect()
+    }
+
+    /// A ballot for a hopeless candidate would only make its signer reject a leader that returns.
+    pub fn cold_start_could_elect(self, log: LogPosition) -> bool {
+        self.could_suffice(&self.possible_votes(|token| self.view.position_of(token) <= log))
+    }
+
+    /// The voter sets in this node's log may be stale, so the seats are an alternative.
+    pub fn could_suffice(self, votes: &Votes) -> bool {
+        match self.tolerance.in_force(self.view) {
+            RollbackTolerance::NONE => true,
+            RollbackTolerance::All => false,
+            it @ (RollbackTolerance::Default | RollbackTolerance::Disks(_)) => {
+                it.covers(&self.view.seats(), votes) || it.covers_raft_voters(self.view, votes)
+            }
+        }
+    }
+
+    /// Whether a cold start could finish with the ballots of these voters alone.
+    pub fn cold_start_could_finish_with(self, signs: impl Fn(Token) -> bool) -> bool {
+        let (view, votes) = (self.view, self.possible_votes(&signs));
+        view.raft_majority(|token| signs(token) || self.is_up_to_date(token))
+            && (self.trusts_every_disk() || self.tolerance.covers_raft_voters(view, &votes))
+    }
+}

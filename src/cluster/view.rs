@@ -1,0 +1,248 @@
+//! What this node has observed: the time, the contract, its own Raft log and its peers. The view decides nothing.
+
+use crate::events::{EngineFacts, Identity};
+use crate::failure_detection::{Link, Peers};
+use crate::settings::Settings;
+use std::collections::BTreeSet;
+use synod_wire::message::{Heartbeat, Role};
+use synod_wire::{Ballot, ChainView, LogPosition, Member, Term, Token};
+
+/// Caps the block interval. Ballots expire within a minute, so a longer wait for a block would be useless.
+const BLOCK_MAX_MS: u64 = 30_000;
+/// Ballots last for at least this many blocks, because a proposer may miss its slot.
+pub(crate) const BALLOT_BLOCKS: u64 = 3;
+
+pub(crate) struct View {
+    pub settings: Settings,
+    pub me: Identity,
+    pub now: u64,
+    pub last_tick: u64,
+    pub raft: EngineFacts,
+    pub peers: Peers,
+    pub chain: Option<ChainView>,
+    pub chain_silent: bool,
+    pub chain_outdated: bool,
+    /// When this node first saw the contract's term.
+    pub term_since: u64,
+    block_ms: Option<u64>,
+}
+
+pub(crate) fn majority(set: &BTreeSet<Token>, counts: impl Fn(Token) -> bool) -> bool {
+    2 * set.iter().filter(|token| counts(**token)).count() > set.len()
+}
+
+impl View {
+    pub fn new(settings: Settings, me: Identity, now: u64) -> Self {
+        Self {
+            peers: Peers::new(&settings),
+            settings,
+            me,
+            now,
+            last_tick: now,
+            raft: EngineFacts::default(),
+            chain: None,
+            chain_silent: false,
+            chain_outdated: false,
+            term_since: now,
+            block_ms: None,
+        }
+    }
+
+    pub fn on_chain(&mut self, chain: ChainView) {
+        // A reorganisation resets the previous block number to 0.
+        let is_earlier = |old: &&ChainView| (1..chain.block.number).contains(&old.block.number);
+        if let Some(old) = self.chain.as_ref().filter(is_earlier) {
+            let blocks = chain.block.number - old.block.number;
+            let apart = chain.block.time.saturating_sub(old.block.time) * 1_000 / blocks;
+            // The minimum counts, because a chain that mines on demand idles for hours and then mines at once.
+            self.block_ms = Some(self.block_ms.map_or(apart, |least| least.min(apart)));
+        }
+        self.peers.on_chain(self.now, self.me.token, &chain);
+        self.chain = Some(chain);
+    }
+
+    /// How long a transaction waits for its block.
+    pub fn block_ms(&self) -> u64 {
+        self.block_ms.unwrap_or_default().min(BLOCK_MAX_MS)
+    }
+
+    pub fn block_time(&self) -> Option<u64> {
+        self.chain.as_ref().map(|chain| chain.block.time)
+    }
+
+    pub fn was_starved(&self) -> bool {
+        self.peers.detector.was_starved(self.now)
+    }
+
+    /// The term of the last applied `TermStart`.
+    pub fn started_term(&self) -> Option<Term> {
+        self.raft.log_term.map(|(term, _)| term)
+    }
+
+    pub fn has_started(&self, term: Term) -> bool {
+        self.started_term() >= Some(term)
+    }
+
+    pub fn highest_term(&self) -> Term {
+        let contract = self.chain.as_ref().map(|chain| chain.term);
+        contract.max(self.started_term()).unwrap_or_default()
+    }
+
+    pub fn next_term(&self) -> Option<Term> {
+        self.chain.as_ref()?.term.0.checked_add(1).map(Term)
+    }
+
+    /// The contract's term, if it has a winner that neither the log nor a heartbeat shows as leader yet.
+    pub fn unstarted_term(&self) -> Option<Term> {
+        let (term, leader) = (self.chain.as_ref()?.term, self.contract_leader()?);
+        (!self.has_started(term) && !self.claims_quorum(leader)).then_some(term)
+    }
+
+    pub fn contract_leader(&self) -> Option<Token> {
+        self.chain.as_ref()?.leader
+    }
+
+    /// The leader of the highest term. If the contract and the log disagree, the term's first `TermStart` is final.
+    pub fn leader(&self) -> Option<Token> {
+        let contract = self.chain.as_ref().map_or(Term(0), |chain| chain.term);
+        match self.raft.log_term {
+            Some((term, leader)) if term >= contract => Some(leader),
+            _ => self.contract_leader(),
+        }
+    }
+
+    /// The contract's term, if it elected this incarnation and the log does not contradict it.
+    pub fn won(&self) -> Option<Term> {
+        let (chain, me) = (self.chain.as_ref()?, self.me.token);
+        let is_mine = chain.leader == Some(me) && chain.leader_incarnation == self.me.incarnation;
+        let agrees = |(term, leader)| term < chain.term || term == chain.term && leader == me;
+        (is_mine && self.raft.log_term.is_none_or(agrees)).then_some(chain.term)
+    }
+
+    /// Whether this node has applied its own `TermStart` for the term that it won.
+    pub fn has_started_own_term(&self) -> bool {
+        let is_started = |term| self.raft.log_term == Some((term, self.me.token));
+        self.won().is_some_and(is_started)
+    }
+
+    /// Whether the contract elected this member's current incarnation, and the log does not contradict it.
+    pub fn is_elected(&self, token: Token) -> bool {
+        self.chain.as_ref().is_some_and(|chain| {
+            chain.member(token).map(|m| m.incarnation) == Some(chain.leader_incarnation)
+                && chain.leader == Some(token)
+                && self.leader() == Some(token)
+                && chain.term == self.highest_term()
+        })
+    }
+
+    /// The role in a peer's last heartbeat, if that is from the highest term.
+    pub fn role_of(&self, token: Token) -> Option<Role> {
+        let beat = self.peers.heartbeat(token)?;
+        (beat.term == self.highest_term()).then_some(beat.role)
+    }
+
+    /// A node reports itself as leader only while a majority follows it or its links are stalled.
+    pub fn claims_quorum(&self, leader: Token) -> bool {
+        self.role_of(leader) == Some(Role::Leader) && self.peers.is_alive(leader)
+    }
+
+    pub fn member(&self, token: Token) -> Option<&Member> {
+        self.chain.as_ref()?.member(token)
+    }
+
+    pub fn is_member(&self, token: Token) -> bool {
+        self.member(token).is_some()
+    }
+
+    pub fn seated(&self) -> impl Iterator<Item = &Member> {
+        let members = self.chain.iter().flat_map(|chain| &chain.members);
+        members.filter(|m| m.active && m.seated)
+    }
+
+    /// The contract's voters. They differ from Raft's while the membership changes.
+    pub fn seats(&self) -> BTreeSet<Token> {
+        self.seated().map(|m| m.token).collect()
+    }
+
+    pub fn raft_voters(&self) -> BTreeSet<Token> {
+        self.raft.voters.iter().flatten().copied().collect()
+    }
+
+    pub fn all_voters(&self) -> BTreeSet<Token> {
+        &self.raft_voters() | &self.seats()
+    }
+
+    /// A joint configuration needs a majority of each voter set.
+    pub fn raft_majority(&self, counts: impl Fn(Token) -> bool) -> bool {
+        self.raft.voters.iter().all(|set| majority(set, &counts))
+    }
+
+    pub fn is_contract_quorum(&self, ballots: usize) -> bool {
+        ballots as u64 >= self.chain.as_ref().map_or(u64::MAX, ChainView::quorum)
+    }
+
+    /// Whether the contract counts this member's ballot: it is seated and has not expired.
+    pub fn may_elect(&self, token: Token) -> bool {
+        let (mut seated, time) = (self.seated(), self.block_time().unwrap_or(u64::MAX));
+        seated.any(|m| m.token == token && m.expires_at > time)
+    }
+
+    /// Whether the contract accepts it as a candidate. A leader that the owners voted out is barred for one term.
+    pub fn may_lead(&self, token: Token) -> bool {
+        let chain = self.chain.as_ref();
+        self.may_elect(token) && chain.is_some_and(|chain| chain.voted_out != Some(token))
+    }
+
+    /// Whether the ballot names its sender's current incarnation, and the contract would accept that candidate.
+    pub fn is_valid_candidate(&self, from: Token, ballot: &Ballot) -> bool {
+        let incarnation = self.member(from).map(|m| m.incarnation);
+        ballot.candidate == from && incarnation == Some(ballot.incarnation) && self.may_lead(from)
+    }
+
+    pub fn is_seated(&self) -> bool {
+        self.seated().any(|m| m.token == self.me.token)
+    }
+
+    /// Whether the contract counts the ballot of this incarnation.
+    pub fn is_elector(&self) -> bool {
+        let is_me = |m: &Member| m.token == self.me.token && m.incarnation == self.me.incarnation;
+        self.may_elect(self.me.token) && self.seated().any(is_me)
+    }
+
+    pub fn is_present(&self, token: Token) -> bool {
+        token == self.me.token || !self.peers.has_failed(token)
+    }
+
+    pub fn is_reachable(&self, token: Token) -> bool {
+        match self.peers.links.get(&token) {
+            Some(Link::Down) => false,
+            Some(Link::Up) => self.is_present(token) || !self.is_member(token),
+            None => self.is_present(token),
+        }
+    }
+
+    /// The other seated members that are present, with their last heartbeats.
+    pub fn seated_peers(&self) -> impl Iterator<Item = (Token, &Heartbeat)> {
+        let seats = self.seats().into_iter();
+        let present = seats.filter(|token| *token != self.me.token && self.is_present(*token));
+        present.filter_map(|token| Some((token, self.peers.heartbeat(token)?)))
+    }
+
+    /// The end of a node's log, as far as it is known.
+    pub fn position_of(&self, token: Token) -> LogPosition {
+        match self.peers.heartbeat(token) {
+            _ if token == self.me.token => self.raft.position,
+            Some(beat) => beat.position,
+            None => LogPosition::default(),
+        }
+    }
+
+    pub fn is_longest(&self, log: LogPosition) -> bool {
+        self.seated_peers().all(|(_, beat)| beat.position <= log)
+    }
+
+    /// This node's rank in the Bully algorithm. The id alone would pick nodes that Raft must refuse forever.
+    pub fn rank(&self) -> (LogPosition, Token) {
+        (self.raft.position, self.me.token)
+    }
+}
