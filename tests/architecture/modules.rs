@@ -2,10 +2,8 @@
 //!
 //! The sources are read as rustfmt lays them out. Test code and `compat` itself are left out.
 
-use super::tree::{none, rust_files};
+use super::tree::{none, packages, root, rust_files};
 use std::collections::{BTreeMap, BTreeSet};
-
-const CRATES: [&str; 7] = ["log", "counter", "kv", "etcd", "net", "api", "node"];
 
 /// A path from the crate's root.
 type Path = Vec<String>;
@@ -14,10 +12,10 @@ type Path = Vec<String>;
 struct Imports(BTreeMap<Path, Vec<Path>>);
 
 impl Imports {
-    /// Follows the `mod` declarations from `lib.rs`. File names are relative to the crate.
-    fn of(files: &BTreeMap<String, String>) -> Self {
+    /// Follows the `mod` declarations from the crate's root file. File names are relative to the crate.
+    fn of(files: &BTreeMap<String, String>, root: &str) -> Self {
         let mut imports = BTreeMap::new();
-        let mut pending = vec![(Path::new(), &files["lib.rs"])];
+        let mut pending = vec![(Path::new(), &files[root])];
         while let Some((module, text)) = pending.pop() {
             let code = production_code(text);
             let children: Vec<_> = items(&code, "mod ").collect();
@@ -39,14 +37,21 @@ impl Imports {
     }
 
     /// The module that defines the item, through any re-exports.
-    fn owner(&self, path: &[String]) -> Path {
-        let is_module = |len: &usize| self.0.contains_key(&path[..*len]);
-        let len = (0..=path.len()).rfind(is_module).unwrap();
-        let mut imported = self.0[&path[..len]].iter();
-        let source = imported.find(|source| {
-            source.last() == path.get(len) && !source.starts_with(&path[..path.len().min(len + 1)])
-        });
-        source.map_or_else(|| path[..len].to_vec(), |source| self.owner(source))
+    fn owner<'a>(&'a self, mut path: &'a [String]) -> Path {
+        // `use super::X` in an inline module looks like a re-export that leads back to itself.
+        let mut seen = BTreeSet::from([path]);
+        loop {
+            let is_module = |len: &usize| self.0.contains_key(&path[..*len]);
+            let len = (0..=path.len()).rfind(is_module).unwrap();
+            let source = self.0[&path[..len]].iter().find(|source| {
+                source.last() == path.get(len)
+                    && !source.starts_with(&path[..path.len().min(len + 1)])
+            });
+            match source.filter(|source| seen.insert(source)) {
+                Some(source) => path = source,
+                None => return path[..len].to_vec(),
+            }
+        }
     }
 
     /// Each import between two sibling modules that is part of a cycle. A module includes its submodules.
@@ -143,8 +148,8 @@ fn absolute(module: &[String], children: &[&str], path: &str) -> Option<Path> {
     Some(absolute)
 }
 
-fn sources(name: &str) -> BTreeMap<String, String> {
-    let folder = format!("src/{name}/");
+fn sources(folder: &str) -> BTreeMap<String, String> {
+    let folder = format!("{folder}/");
     let within =
         |(file, text): (String, String)| Some((file.strip_prefix(&folder)?.to_owned(), text));
     rust_files().into_iter().filter_map(within).collect()
@@ -152,14 +157,23 @@ fn sources(name: &str) -> BTreeMap<String, String> {
 
 #[test]
 fn modules_have_no_import_cycles() {
-    for name in CRATES {
-        let imports = Imports::of(&sources(name));
-        assert!(imports.0.len() > 3, "src/{name}: no modules were read");
+    let (packages, mut modules) = (packages(), 0);
+    let targets = packages
+        .iter()
+        .flat_map(|it| it["targets"].as_array().unwrap());
+    for target in targets.filter(|it| it["kind"][0] == "lib" || it["kind"][0] == "bin") {
+        let file = std::path::Path::new(target["src_path"].as_str().unwrap())
+            .strip_prefix(root())
+            .unwrap();
+        let (folder, name) = file.to_str().unwrap().rsplit_once('/').unwrap();
+        let imports = Imports::of(&sources(folder), name);
+        modules += imports.0.len();
         none(
-            &format!("src/{name} has no import cycle"),
+            &format!("{folder}/{name} has no import cycle"),
             &imports.cycles(),
         );
     }
+    assert!(modules > 500, "only {modules} modules were read");
 }
 
 #[test]
@@ -172,7 +186,7 @@ fn a_cycle_is_found_through_groups_re_exports_and_inline_paths() {
             ("b.rs", b),
         ];
         let files = files.map(|(name, text)| (name.to_owned(), text.to_owned()));
-        Imports::of(&files.into()).cycles().len()
+        Imports::of(&files.into(), "lib.rs").cycles().len()
     };
     assert_eq!(cycles("use std::a::A;\n// crate::a::A\n"), 0);
     assert_eq!(
@@ -186,7 +200,7 @@ fn a_cycle_is_found_through_groups_re_exports_and_inline_paths() {
 
 #[test]
 fn the_parts_of_the_driver_do_not_share_its_fields() {
-    let parts = sources("node")
+    let parts = sources("src/node")
         .into_iter()
         .filter(|(file, _)| file.starts_with("driver/"));
     let sharing =
@@ -197,7 +211,7 @@ fn the_parts_of_the_driver_do_not_share_its_fields() {
 
 #[test]
 fn our_code_does_not_use_the_released_paths_of_the_node() {
-    let compat = &sources("node")["compat.rs"];
+    let compat = &sources("src/node")["compat.rs"];
     let declared = compat
         .lines()
         .filter_map(|line| line.strip_prefix("pub mod "));
