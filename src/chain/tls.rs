@@ -48,14 +48,10 @@ mod with {
     use crate::tls::Roots;
     use alloy::signers::k256::sha2::{Digest as _, Sha256};
     use reqwest::ClientBuilder;
-    use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-    use rustls::crypto::{self, WebPkiSupportedAlgorithms, ring};
-    use rustls::pki_types::{CertificateDer, ServerName, UnixTime, pem, pem::PemObject};
+    use rustls::crypto::ring;
+    use rustls::pki_types::{CertificateDer, pem, pem::PemObject};
     use rustls::server::ParsedCertificate;
-    use rustls::{
-        CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore,
-        SignatureScheme,
-    };
+    use rustls::{CertificateError, ClientConfig, RootCertStore};
     use std::sync::Arc;
     use synod_wire::Hash;
 
@@ -99,10 +95,14 @@ mod with {
 
     pub(super) fn pin(client: ClientBuilder, pins: &[Hash]) -> Result<ClientBuilder, String> {
         let provider = Arc::new(ring::default_provider());
-        let verifier = Pinned {
-            pins: pins.to_vec(),
-            algorithms: provider.signature_verification_algorithms,
-        };
+        let pins = pins.to_vec();
+        let verifier = synod_tls::KeyVerifier::new(move |certificate| {
+            let key = ParsedCertificate::try_from(certificate)?.subject_public_key_info();
+            match pins.contains(&Hash(Sha256::digest(key.as_ref()).into())) {
+                true => Ok(()),
+                false => Err(CertificateError::ApplicationVerificationFailure.into()),
+            }
+        });
         let tls = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|why| why.to_string())?
@@ -110,53 +110,6 @@ mod with {
             .with_custom_certificate_verifier(Arc::new(verifier))
             .with_no_client_auth();
         Ok(client.tls_backend_preconfigured(tls))
-    }
-
-    /// Accepts a certificate for a pinned key. The handshake signature then proves that the server holds that key.
-    #[derive(Debug)]
-    struct Pinned {
-        pins: Vec<Hash>,
-        algorithms: WebPkiSupportedAlgorithms,
-    }
-
-    impl ServerCertVerifier for Pinned {
-        fn verify_server_cert(
-            &self,
-            certificate: &CertificateDer<'_>,
-            _: &[CertificateDer<'_>],
-            _: &ServerName<'_>,
-            _: &[u8],
-            _: UnixTime,
-        ) -> Result<ServerCertVerified, Error> {
-            let key = ParsedCertificate::try_from(certificate)?.subject_public_key_info();
-            let found = Hash(Sha256::digest(key.as_ref()).into());
-            match self.pins.contains(&found) {
-                true => Ok(ServerCertVerified::assertion()),
-                false => Err(CertificateError::ApplicationVerificationFailure.into()),
-            }
-        }
-
-        fn verify_tls12_signature(
-            &self,
-            message: &[u8],
-            certificate: &CertificateDer<'_>,
-            signature: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            crypto::verify_tls12_signature(message, certificate, signature, &self.algorithms)
-        }
-
-        fn verify_tls13_signature(
-            &self,
-            message: &[u8],
-            certificate: &CertificateDer<'_>,
-            signature: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            crypto::verify_tls13_signature(message, certificate, signature, &self.algorithms)
-        }
-
-        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.algorithms.supported_schemes()
-        }
     }
 }
 

@@ -5,18 +5,15 @@
 //! has a fresh exporter value. The API may use the same certificate; ALPN keeps the two protocols apart.
 
 use rustls::client::Resumption;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoClientAuth, NoServerSessionStorage, ParsedCertificate};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, OtherError,
-    PeerIncompatible, ServerConfig, SignatureScheme,
-};
+use rustls::{CertificateError, ClientConfig, Error, OtherError, ServerConfig};
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
+use synod_tls::KeyVerifier;
 use synod_wire::Hash;
 
 /// Both sides must speak this, so that a link never talks to some other TLS service.
@@ -99,7 +96,7 @@ impl TlsIdentity {
 
     /// The listening side of a link. It requires a client certificate.
     pub fn accepting(&self) -> Result<Arc<ServerConfig>, TlsFault> {
-        let mut config = self.server(Arc::new(self.verifier(None)), ALPN)?;
+        let mut config = self.server(Arc::new(verifier(None)), ALPN)?;
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(Arc::new(config))
@@ -135,32 +132,31 @@ impl TlsIdentity {
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(|e| TlsFault(e.to_string()))?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(self.verifier(pin)))
+            .with_custom_certificate_verifier(Arc::new(verifier(pin)))
             .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&self.key))));
         config.alpn_protocols = vec![ALPN.to_vec()];
         config.resumption = Resumption::disabled();
         config.enable_sni = server_name;
         Ok(Arc::new(config))
     }
+}
 
-    fn verifier(&self, pin: Option<Hash>) -> KeyVerifier {
-        KeyVerifier {
-            algorithms: self.provider.signature_verification_algorithms,
-            pin,
-            optional: false,
+/// Accepts any certificate whose key the peer holds, unless another key is pinned.
+fn verifier(pin: Option<Hash>) -> KeyVerifier {
+    KeyVerifier::new(move |certificate| match (pin, spki_hash(certificate)?) {
+        (Some(expected), found) if expected != found => {
+            let why = OtherError(Arc::new(PinDiffers { expected, found }));
+            Err(CertificateError::Other(why).into())
         }
-    }
+        (Some(_) | None, _) => Ok(()),
+    })
 }
 
 /// The same server, but it asks for a client certificate and accepts any or none. It resumes no sessions, so a client
 /// proves its key on every connection.
 pub(crate) fn asking_for_certificate(server: &ServerConfig) -> ServerConfig {
     let provider = server.crypto_provider();
-    let verifier = KeyVerifier {
-        algorithms: provider.signature_verification_algorithms,
-        pin: None,
-        optional: true,
-    };
+    let verifier = verifier(None).optional();
     let mut config = ServerConfig::builder_with_provider(Arc::clone(provider))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("the server has the same provider and version")
@@ -176,111 +172,6 @@ pub(crate) fn asking_for_certificate(server: &ServerConfig) -> ServerConfig {
 pub fn spki_hash(certificate: &CertificateDer<'_>) -> Result<Hash, Error> {
     let spki = ParsedCertificate::try_from(certificate)?.subject_public_key_info();
     Ok(Hash(Sha256::digest(spki.as_ref()).into()))
-}
-
-/// Accepts any certificate whose key the peer holds, unless another key is pinned.
-#[derive(Debug)]
-struct KeyVerifier {
-    algorithms: WebPkiSupportedAlgorithms,
-    pin: Option<Hash>,
-    /// Whether a client may show no certificate.
-    optional: bool,
-}
-
-impl KeyVerifier {
-    fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
-        let found = spki_hash(certificate)?;
-        match self.pin {
-            Some(expected) if expected != found => {
-                let why = OtherError(Arc::new(PinDiffers { expected, found }));
-                Err(Error::InvalidCertificate(CertificateError::Other(why)))
-            }
-            Some(_) | None => Ok(()),
-        }
-    }
-}
-
-/// TLS 1.2 is not configured; should it ever get here, it is refused.
-fn refuse_tls12() -> Result<HandshakeSignatureValid, Error> {
-    Err(Error::PeerIncompatible(PeerIncompatible::Tls12NotOffered))
-}
-
-impl ServerCertVerifier for KeyVerifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
-        _ocsp: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        self.check(end_entity)
-            .map(|()| ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        refuse_tls12()
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signed, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
-}
-
-impl ClientCertVerifier for KeyVerifier {
-    fn client_auth_mandatory(&self) -> bool {
-        !self.optional
-    }
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
-    }
-
-    fn verify_client_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        self.check(end_entity)
-            .map(|()| ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        refuse_tls12()
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signed, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
 }
 
 #[cfg(test)]
