@@ -153,7 +153,7 @@ impl World {
         self.key_provider
     }
 
-    /// Ethereum address of the KMS root key: the anchor that the contract is configured with. Without a KMS, that of
+    /// Ethereum address of the KMS root key: the trust root that the contract is configured with. Without a KMS, that of
     /// one which vouches for nobody here.
     pub fn kms_root_address(&self) -> [u8; 20] {
         keys::address_of(&self.kms_root)
@@ -175,7 +175,7 @@ impl World {
         self.app_ca.as_ref().map(Authority::root_public)
     }
 
-    /// DER certificate that anchors the quotes. Not Intel's.
+    /// DER root certificate of the quotes. Not Intel's.
     pub fn quote_root(&self) -> &[u8] {
         &self.quote_root
     }

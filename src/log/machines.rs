@@ -206,7 +206,7 @@ impl State {
             self.check_supported(raise.level)?;
         }
         if entry.control().is_some() {
-            // A term's anchor is the root that includes its TermStart.
+            // A term mark is the root that includes its TermStart.
             self.recorder.seal(&mut self.log.tree);
         }
         let level_before = self.log.level;

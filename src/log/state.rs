@@ -46,7 +46,7 @@ pub struct LogState {
     pub cold_starts: u64,
     /// The number of terms that began after owners accepted a loss.
     pub recoveries: u64,
-    /// The anchor that the last recovery gave up. Later anchors count from it, because the contract accepts only higher ones.
+    /// The term mark that the last recovery gave up. Later marks count from it, because the contract accepts only higher ones.
     pub let_go: Option<Anchor>,
     /// The Merkle tree over every applied entry.
     pub tree: Tree,

@@ -51,7 +51,7 @@ pub mod attester {
     #[doc(hidden)]
     impl Attester {
         pub fn anchors(&self) -> &Anchors {
-            &self.anchors
+            &self.trust_roots
         }
 
         pub async fn judge(&self, document: &Document, now: u64) -> Verdict {

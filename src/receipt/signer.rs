@@ -1,7 +1,7 @@
 //! Decides whether a session key belongs to an attested node of a cluster.
 
 use std::collections::BTreeSet;
-use synod_attest::{Anchors, Document, Endorsements, Expected, Policy, Verdict, appraise};
+use synod_attest::{Document, Endorsements, Expected, Policy, TrustRoots, Verdict, appraise};
 use synod_proof::Voter;
 use synod_wire::{Address, SessionPublic, Token};
 
@@ -53,7 +53,7 @@ pub(crate) struct Rules {
     chain_id: u64,
     contract: Address,
     policy: Policy,
-    pub(crate) anchors: Anchors,
+    pub(crate) trust_roots: TrustRoots,
 }
 
 impl Rules {
@@ -66,7 +66,7 @@ impl Rules {
         Self {
             chain_id,
             contract,
-            anchors: policy.anchors(),
+            trust_roots: policy.trust_roots(),
             policy,
         }
     }
@@ -92,7 +92,14 @@ impl Rules {
             session,
             instance_id: document.statement.binding.instance_id,
             verified_at: now,
-            verdict: appraise(&evidence, collateral, &expected, policy, &self.anchors, now),
+            verdict: appraise(
+                &evidence,
+                collateral,
+                &expected,
+                policy,
+                &self.trust_roots,
+                now,
+            ),
         }
     }
 }

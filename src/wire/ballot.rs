@@ -7,8 +7,8 @@ use crate::key::{SessionKey, SessionPublic};
 use serde::{Deserialize, Serialize};
 use sha3::{Digest, Keccak256};
 
-/// An applied index and the log root there: in a ballot the place that the contract keeps from then on (where the office in force began; (0, zero)
-/// before there was one), in a heartbeat what its sender has applied.
+/// A log index and its Merkle root: in a ballot the term mark (zero before the first term), and in a heartbeat what its
+/// sender has applied. Despite its released name, it is not the anchor contract's checkpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Anchor {
     /// Applied index.
@@ -26,7 +26,7 @@ pub struct Ballot {
     pub candidate: Token,
     /// Which boot of it: one that restarts meanwhile is not elected with this.
     pub incarnation: Incarnation,
-    /// The log anchor: the place of the log that this election records, if it is a later one.
+    /// The term mark: the place of the log that this election records, if it is a later one.
     pub anchor: Anchor,
     /// Unix seconds of block time; at most 60 s after the newest block the signer knew.
     pub deadline: u64,

@@ -72,7 +72,7 @@ pub struct ChainView {
     /// The last leader, if a majority of the owners has no confidence and somebody else has a seat: no candidate in the next
     /// term. Counted without those that an election unseats.
     pub voted_out: Option<Token>,
-    /// The log anchor: the highest place of the log that an election recorded.
+    /// The term mark: the highest place of the log that an election recorded.
     pub anchor: Anchor,
     /// All tokens that ever registered and are active, ascending.
     pub members: Vec<Member>,

@@ -81,7 +81,7 @@ impl Default for PlatformSpec {
 /// One of the four certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Certificate {
-    /// The anchor.
+    /// The trust root.
     Root,
     /// Issues PCK certificates.
     PckCa,
@@ -168,12 +168,12 @@ impl Hardware {
         &self.platform
     }
 
-    /// DER of the anchor: what a verifier must be given on purpose.
+    /// DER of the trust root: what a verifier must be given on purpose.
     pub fn root_der(&self) -> &[u8] {
         self.der(Certificate::Root)
     }
 
-    /// SHA-256 of the anchor's certificate.
+    /// SHA-256 of the trust root's certificate.
     pub fn root_sha256(&self) -> [u8; 32] {
         Sha256::digest(self.root_der()).into()
     }

@@ -56,8 +56,15 @@ fn verdict(world: &World, evidence: &GuestEvidence, collateral: &str) -> Verdict
         ..Expected::default()
     };
     let collateral = Endorsements::parse(collateral).unwrap();
-    let anchors = policy.anchors();
-    appraise(&shown, Some(&collateral), &expected, &policy, &anchors, NOW)
+    let trust_roots = policy.trust_roots();
+    appraise(
+        &shown,
+        Some(&collateral),
+        &expected,
+        &policy,
+        &trust_roots,
+        NOW,
+    )
 }
 
 fn runtime_events(event_log: &str) -> Vec<(String, String)> {

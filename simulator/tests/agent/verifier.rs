@@ -47,7 +47,7 @@ fn verdict(evidence: &GuestEvidence, world: &World, root: bool) -> Verdict {
         Some(&endorsements),
         &expected,
         &policy,
-        &policy.anchors(),
+        &policy.trust_roots(),
         NOW,
     )
 }

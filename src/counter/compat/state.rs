@@ -49,7 +49,7 @@ pub struct State {
     pub cold_starts: u64,
     /// Terms that owners let begin although something was lost.
     pub recoveries: u64,
-    /// The log anchor that the newest of them gave up; anchors count on from there, since the contract keeps only higher ones.
+    /// The term mark that the newest of them gave up; anchors count on from there, since the contract keeps only higher ones.
     pub let_go: Option<Anchor>,
     /// Credits, and the trades that moved them.
     pub accounts: Accounts,
@@ -176,7 +176,7 @@ pub struct TermRecord {
     pub voted_muted: Vec<Token>,
     /// Those of them whose owners accepted that something is lost.
     pub recovered: Vec<Token>,
-    /// The log anchor that its entry names as given up, if it names one.
+    /// The term mark that its entry names as given up, if it names one.
     pub let_go: Option<Anchor>,
     /// When its leader wrote it, unix milliseconds.
     pub time_ms: u64,

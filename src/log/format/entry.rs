@@ -59,7 +59,7 @@ impl MemberKey {
 pub struct Recovery {
     /// Whose owners; ascending.
     pub by: Vec<Token>,
-    /// The log anchor that the contract had: this log may end before it, or be another one.
+    /// The term mark that the contract had: this log may end before it, or be another one.
     pub let_go: Anchor,
 }
 

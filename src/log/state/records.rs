@@ -25,7 +25,7 @@ pub struct TermRecord {
     pub voted_muted: Vec<Token>,
     /// Those of them whose owners accepted that something is lost.
     pub recovered: Vec<Token>,
-    /// The log anchor that its entry names as given up, if it names one.
+    /// The term mark that its entry names as given up, if it names one.
     pub let_go: Option<Anchor>,
     /// When its leader wrote it, unix milliseconds.
     pub time_ms: u64,

@@ -1,4 +1,4 @@
-//! Applies `TermStart` entries and bounds the list of terms. The newest terms are kept, because the contract's anchor
+//! Applies `TermStart` entries and bounds the list of terms. The newest terms are kept, because the contract's term mark
 //! names one of the last two. Older terms are kept only if they began with a recovery.
 //!
 //! The leader of a dropped term is still in the contract's `LeaderElected` events, and its leaf is still in the Merkle

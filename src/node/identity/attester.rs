@@ -34,7 +34,8 @@ use synod_attest::contract::{Appraisal, BootInfo};
 use synod_attest::document::DOCUMENT_MAX;
 use synod_attest::report_data::{self, Binding, Nonce};
 use synod_attest::{
-    Anchors, Class, Document, Expected, KeyChain, Own, Policy, Reason, Statement, Verdict, appraise,
+    Class, Document, Expected, KeyChain, Own, Policy, Reason, Statement, TrustRoots, Verdict,
+    appraise,
 };
 use synod_collateral::CollateralError;
 use synod_receipt::Evidence;
@@ -71,7 +72,7 @@ pub struct Attester {
     collateral: CollateralProvider,
     /// Set by [`Self::fitness`].
     policy: OnceLock<Policy>,
-    pub(crate) anchors: Anchors,
+    pub(crate) trust_roots: TrustRoots,
     store: Mutex<EvidenceStore>,
     verified: Mutex<VerifiedEvidence>,
 }
@@ -80,7 +81,7 @@ impl Attester {
     /// Takes no quote. Call [`Self::fitness`] next.
     pub fn new(agent: Agent, subject: Subject, config: Arc<Config>) -> Result<Self, AttestError> {
         Ok(Self {
-            anchors: config.policy.anchors(),
+            trust_roots: config.policy.trust_roots(),
             collateral: CollateralProvider::new(&config, agent.socket())?,
             agent,
             subject,
@@ -164,7 +165,7 @@ impl Attester {
             Err(trouble) => {
                 // This verdict says that collateral is missing.
                 let evidence = document.evidence();
-                let verdict = appraise(&evidence, None, &expected, policy, &self.anchors, now);
+                let verdict = appraise(&evidence, None, &expected, policy, &self.trust_roots, now);
                 (verdict, Some(trouble))
             }
         }
@@ -195,14 +196,14 @@ impl Attester {
         now: u64,
     ) -> Result<Appraisal, CollateralError> {
         let bytes = &document.quote;
-        let own = self.collateral.fetch(bytes, &self.anchors, now).await?;
+        let own = self.collateral.fetch(bytes, &self.trust_roots, now).await?;
         let with = own.or_else(|| self.collateral.attached(document));
         let appraisal = Appraisal::new(
             &document.evidence(),
             with.as_ref().map(|with| with.endorsements.as_ref()),
             expected,
             &self.collateral.with_floor(policy, bytes),
-            &self.anchors,
+            &self.trust_roots,
             now,
         );
         if let Some(with) = &with {
@@ -330,7 +331,7 @@ impl Attester {
         let quote = taking.await.map_err(|_| AttestError::Stopping)??;
         let found = self
             .collateral
-            .fetch(&quote.bytes, &self.anchors, unix_seconds());
+            .fetch(&quote.bytes, &self.trust_roots, unix_seconds());
         let own = found.await.ok().flatten();
         let endorsements = own.map(|own| own.endorsements.as_ref().clone());
         Ok(Document {

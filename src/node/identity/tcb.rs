@@ -49,13 +49,13 @@ pub async fn check(
     // The configuration has already rejected a malformed place.
     let place = collateral_place(config, agent).ok().flatten();
     let place = place.ok_or(CheckError::NoServer)?;
-    let (policy, anchors) = (&config.policy, config.policy.anchors());
+    let (policy, trust_roots) = (&config.policy, config.policy.trust_roots());
     let root = quote::parse(quote).map_err(Reason::from)?.root_hash();
-    anchors.find(&root).ok_or(Reason::UnknownRoot)?;
+    trust_roots.find(&root).ok_or(Reason::UnknownRoot)?;
     let platform = quote::platform_id(quote).map_err(Reason::from)?;
     let under = async |source: Box<dyn Source>| -> Result<Assessment, CheckError> {
         let collateral = source.fetch(platform).await?;
-        Ok(assess(quote, &collateral, policy, &anchors, now)?)
+        Ok(assess(quote, &collateral, policy, &trust_roots, now)?)
     };
     let mut assessed = under(source(&place)).await?;
     let mut tcb = if assessed.demoted {

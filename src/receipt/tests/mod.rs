@@ -7,7 +7,7 @@ use crate::*;
 use cluster::*;
 use dstack_simulator::World;
 use serde_json::{Value, json};
-use synod_attest::{Anchor, AnchorClass, Anchors, Endorsements, quote};
+use synod_attest::{Endorsements, RootClass, TrustRoot, TrustRoots, quote};
 use synod_proof::Voter;
 use synod_wire::{Address, Token};
 
@@ -47,18 +47,18 @@ fn a_receipt_survives_its_file_and_is_simulated() {
 #[test]
 fn the_class_is_the_weakest_signers() {
     let (mut cluster, other) = (Cluster::new(), world(2));
-    let anchor = |world: &World, class| Anchor {
+    let trust_root = |world: &World, class| TrustRoot {
         certificate_sha256: world.root_certificate_sha256(),
         class,
     };
-    let anchors = vec![
-        anchor(&cluster.world, AnchorClass::Hardware),
-        anchor(&other, AnchorClass::Simulator),
+    let trust_roots = vec![
+        trust_root(&cluster.world, RootClass::Hardware),
+        trust_root(&other, RootClass::Simulator),
     ];
     let class = |cluster: &Cluster| {
         let verifier = cluster.verifier();
         let mut rules = Rules::new(cluster.chain_id, CONTRACT, &verifier.policy);
-        rules.anchors = Anchors::for_tests(anchors.clone());
+        rules.trust_roots = TrustRoots::for_tests(trust_roots.clone());
         verifier.verify_by(&rules, &cluster.receipt()).class()
     };
     assert_eq!(class(&cluster), Class::Verified);

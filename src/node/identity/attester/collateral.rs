@@ -10,7 +10,7 @@ use super::error::AttestError;
 use crate::config::Config;
 use std::path::Path;
 use std::sync::Arc;
-use synod_attest::{Anchors, Document, Endorsements, PlatformId, Policy, Verdict, quote};
+use synod_attest::{Document, Endorsements, PlatformId, Policy, TrustRoots, Verdict, quote};
 use synod_collateral::{Cache, CollateralError, Floors, Place, PlaceRefused, source};
 
 pub struct CollateralProvider {
@@ -38,10 +38,10 @@ impl CollateralProvider {
     pub async fn fetch(
         &self,
         bytes: &[u8],
-        anchors: &Anchors,
+        trust_roots: &TrustRoots,
         now: u64,
     ) -> Result<Option<Collateral>, CollateralError> {
-        let counts = |root| anchors.find(&root).is_some();
+        let counts = |root| trust_roots.find(&root).is_some();
         let (Some(cache), true, Ok(platform)) = (
             &self.cache,
             quote::parse(bytes).is_ok_and(|quote| counts(quote.root_hash())),

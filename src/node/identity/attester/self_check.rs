@@ -126,7 +126,7 @@ mod tests {
             report_data: Some([9; 64]),
             ..Default::default()
         };
-        synod_attest::appraise(&evidence, None, &expected, policy, &policy.anchors(), 1)
+        synod_attest::appraise(&evidence, None, &expected, policy, &policy.trust_roots(), 1)
     }
 
     /// MRTD and RTMR 0 to 2, whole.

@@ -35,7 +35,7 @@ pub struct Appraiser {
     pub chain: Chain,
     /// Fetches evidence.
     pub links: Links,
-    /// Has the policy, the anchors and the collateral.
+    /// Has the policy, the trust roots and the collateral.
     pub attester: Arc<Attester>,
 }
 

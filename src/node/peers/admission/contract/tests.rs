@@ -41,7 +41,7 @@ fn unlisted() -> Appraisal {
         Some(&collateral),
         &expected,
         &policy,
-        &policy.anchors(),
+        &policy.trust_roots(),
         NOW,
     )
 }
