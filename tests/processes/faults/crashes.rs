@@ -169,7 +169,7 @@ async fn acknowledged_writes_survive_random_crashes() -> Result<()> {
         "deaths": deaths.len(), "led": led, "writes": seen.writes.len(), "reads": seen.reads.len(), "counted": counted,
         "on_the_way": on_the_way,
     });
-    figures("deaths", &format!("deaths figures {told}"))?;
+    figures("faults-crashes", &format!("deaths figures {told}"))?;
     let all_met = on_the_way.values().all(|times| *times > 0);
     ensure!(times < MANY || all_met, "something was never met: {told}");
     Ok(())

@@ -94,12 +94,12 @@ async fn increments_continue_after_leader_crash() -> Result<()> {
             "noticed": death.noticed.map(|after| after.as_secs_f64()),
             "served": death.served.as_secs_f64(),
         });
-        figures("failover", &format!("failover death {told}"))?;
+        figures("faults-failover", &format!("failover death {told}"))?;
         world.start(leader)?;
         world.all_speak(SOON).await?;
     }
     let seen = load.end().await?;
     let counted = one_story(&world, &seen).await?;
     let told = json!({ "acknowledged": seen.writes.len(), "counted": counted });
-    figures("failover", &format!("failover figures {told}"))
+    figures("faults-failover", &format!("failover figures {told}"))
 }

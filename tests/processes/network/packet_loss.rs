@@ -56,7 +56,7 @@ async fn a_leader_stays_while_a_fifth_of_all_frames_is_lost() -> Result<()> {
         started.elapsed(),
         class.lan.tally()?
     );
-    figures("patience", &told)?;
+    figures("network-packet_loss", &told)?;
     class.lan.weather(20, &Weather::default())?;
     ensure!(one_story(&class, value).await? == leader);
     class.all_have(&[99_000, 101_000, 100_000]).await

@@ -181,6 +181,6 @@ async fn a_node_that_lost_its_disk_catches_up_from_compacted_logs() -> Result<()
         "disk_bytes": kept, "leaves_bytes": leaves,
         "offered_s": offered, "served_s": served,
     });
-    figures("long", &format!("long figures {told}"))?;
+    figures("recovery-long_log", &format!("long figures {told}"))?;
     trades_as_before(&world, lost).await
 }

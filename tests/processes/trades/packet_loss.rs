@@ -74,7 +74,7 @@ async fn every_trade_is_decided_and_queues_drain_under_network_faults() -> Resul
     );
     both_sides_were_told(&class).await?;
     let told = json!({"trades": offered, "rest_s": rests});
-    figures("loss", &format!("weather figures {told}"))
+    figures("trades-packet_loss", &format!("weather figures {told}"))
 }
 
 /// One after the other sells one credit to the next. In the middle node 3 stops hearing node 2. How many were declined.

@@ -21,9 +21,8 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
 
-from ports import free_ports
+from clusters import ROOT, free_ports
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
 NODES = (1, 2, 3)
 # The defaults on every chain but the development chain.
 REAL_CHAIN = ["--stale-after", "300", "--confirmations", "12"]
