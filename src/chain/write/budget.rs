@@ -228,6 +228,7 @@ mod tests {
             (0..100).for_each(|version| budget.send(nonce, B256::repeat_byte(version)));
         }
         let text = serde_json::to_string(&budget.spent).unwrap();
+        assert!(text.contains("\"feared\""), "the released key stays");
         assert!(text.len() < 32_768, "{} bytes", text.len());
         assert_eq!(serde_json::from_str::<Spent>(&text).unwrap(), budget.spent);
         assert_eq!(

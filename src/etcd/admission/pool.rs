@@ -42,6 +42,8 @@ struct State {
     /// The waiters by their number. No queue is empty.
     queues: BTreeMap<Account, BTreeMap<u64, (usize, oneshot::Sender<()>)>>,
     next_waiter: u64,
+    /// One item for each permit of at least [`State::amount_max`].
+    huge: Vec<Account>,
 }
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -74,6 +76,15 @@ impl State {
         caller.map_or(self.size - self.size / 8, |_| (self.size / 2).div_ceil(2))
     }
 
+    /// Two of these do not fit in a caller's share for bulk work.
+    fn amount_max(&self, caller: Caller) -> usize {
+        (self.share_max(caller) * 2 / 5).max(1)
+    }
+
+    fn is_huge(&self, (caller, class): Account, amount: usize) -> bool {
+        class == Class::Bulk && amount >= self.amount_max(caller)
+    }
+
     fn fits_in(&self, share: usize, account @ (caller, class): Account, amount: usize) -> bool {
         self.held_by(caller) + amount <= share
             && (class == Class::Small || self.held(account) + amount <= share - share / 4)
@@ -84,6 +95,14 @@ impl State {
     }
 
     fn change(&mut self, account: Account, from: usize, to: usize) {
+        if self.is_huge(account, from)
+            && let Some(at) = self.huge.iter().position(|it| *it == account)
+        {
+            self.huge.swap_remove(at);
+        }
+        if self.is_huge(account, to) {
+            self.huge.push(account);
+        }
         self.used = self.used + to - from;
         match self.held(account) + to - from {
             0 => self.held.remove(&account),
@@ -95,6 +114,16 @@ impl State {
     fn heads(&self) -> impl Iterator<Item = (Account, u64, usize)> {
         self.queues.iter().filter_map(|(account, queue)| {
             let (number, (amount, _)) = queue.first_key_value()?;
+            Some((*account, *number, *amount))
+        })
+    }
+
+    /// As [`Self::heads`], but a huge waiter holds up nobody while it waits for another huge one, which may be slow.
+    fn next_in_turn(&self) -> impl Iterator<Item = (Account, u64, usize)> {
+        self.queues.iter().filter_map(|(account, queue)| {
+            let is_blocked = |amount| self.huge.contains(account) && self.is_huge(*account, amount);
+            let (number, (amount, _)) =
+                queue.iter().find(|(_, (amount, _))| !is_blocked(*amount))?;
             Some((*account, *number, *amount))
         })
     }
@@ -115,7 +144,7 @@ impl State {
     fn serve(&mut self) {
         loop {
             let fitting = self
-                .heads()
+                .next_in_turn()
                 .filter(|(account, _, amount)| self.fits(*account, *amount));
             let next =
                 fitting.min_by_key(|(account, number, _)| (self.held_by(account.0), *number));
@@ -175,9 +204,9 @@ impl Pool {
         let mut permit = self.empty(caller, class);
         {
             let mut state = lock(&self.0);
-            let (number, most) = (state.next_waiter, state.share_max(caller) * 2 / 5);
+            let (number, most) = (state.next_waiter, state.amount_max(caller));
             state.next_waiter += 1;
-            (permit.amount, permit.waiter) = (amount.min(most.max(1)), Some(number));
+            (permit.amount, permit.waiter) = (amount.min(most), Some(number));
             state
                 .queues
                 .entry(permit.account)
@@ -219,7 +248,7 @@ impl Permit {
         let (mut state, more) = (lock(&self.pool.0), amount.saturating_sub(self.amount));
         let fits = state.fits(self.account, more);
         if fits {
-            state.change(self.account, 0, more);
+            state.change(self.account, self.amount, self.amount + more);
             self.amount += more;
         }
         fits
@@ -280,7 +309,7 @@ mod tests {
     fn small_requests_pass_bulk_work_and_a_cancelled_waiter_holds_nothing() {
         let pool = Pool::new(64);
         let first = pool.take(None, Bulk, 1_000).now_or_never().unwrap();
-        let mut waiters = [1_000, 1_000, 1].map(|amount| pool.take(None, Bulk, amount).boxed());
+        let mut waiters = [1_000, 1_000, 21].map(|amount| pool.take(None, Bulk, amount).boxed());
         assert!(waiters.iter_mut().all(|it| it.now_or_never().is_none()));
         let small = pool.try_take(None, Small, 8).unwrap();
         assert!(first.is_wanted() && !small.is_wanted());
@@ -288,6 +317,19 @@ mod tests {
         assert_eq!((pool.used(), pool.waiting()), (22, 2));
         drop(waiters);
         assert_eq!((pool.used(), pool.waiting()), (0, 0));
+    }
+
+    #[test]
+    fn bulk_work_passes_a_huge_waiter_only_while_another_huge_one_runs() {
+        let pool = Pool::new(64);
+        let slow = pool.try_take(None, Bulk, 30).unwrap();
+        let mut huge = pool.take(None, Bulk, 1_000).boxed();
+        assert!((&mut huge).now_or_never().is_none());
+        let _passed = pool.take(None, Bulk, 10).now_or_never().unwrap();
+        let mut later = pool.take(None, Bulk, 15).boxed();
+        assert!((&mut later).now_or_never().is_none());
+        drop(slow);
+        assert!((&mut later).now_or_never().is_none() && huge.now_or_never().is_some());
     }
 
     #[test]

@@ -30,6 +30,7 @@ struct Held {
     /// Reserved before a large read, and passed on to its response.
     response: Option<Permit>,
     has_written: bool,
+    is_historical: bool,
     is_anonymous: bool,
 }
 
@@ -151,6 +152,13 @@ impl Ticket {
         lock(&self.held).request.is_some()
     }
 
+    pub fn is_request_wanted(&self) -> bool {
+        lock(&self.held)
+            .request
+            .as_ref()
+            .is_some_and(Permit::is_wanted)
+    }
+
     pub fn release_request(&self) {
         lock(&self.held).request = None;
     }
@@ -162,6 +170,15 @@ impl Ticket {
 
     pub fn has_written(&self) -> bool {
         lock(&self.held).has_written
+    }
+
+    /// Records that the call's result may hold old versions, which any compaction can free.
+    pub fn mark_historical(&self) {
+        lock(&self.held).is_historical = true;
+    }
+
+    pub(super) fn is_historical(&self) -> bool {
+        lock(&self.held).is_historical
     }
 
     /// Reserves memory for a result before it is read.

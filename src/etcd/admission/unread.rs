@@ -92,7 +92,9 @@ impl Unread {
         let (revision, freed_before) =
             *state.start.get_or_insert((kv.revision(), kv.freed_bytes()));
         let freed = match kv.freed_bytes().checked_sub(freed_before) {
-            Some(freed) if kv.compacted_revision() >= revision => freed,
+            Some(freed) if kv.compacted_revision() >= revision || self.ticket.is_historical() => {
+                freed
+            }
             Some(_) => 0,
             // A snapshot from the leader has replaced the whole store.
             None => u64::MAX,

@@ -28,12 +28,15 @@ pub struct Sender {
 }
 
 impl Sender {
-    /// Waits until the connection asks for a message. It gives up only if somebody else needs the memory in `held`.
+    /// Waits until the connection asks for a message. It gives up only if somebody else needs the memory in `held`,
+    /// or that of a request which the stream has begun to read.
     pub async fn ready(&mut self, held: Option<&Permit>) -> Result<()> {
         while self.reply.is_none() {
             match tokio::time::timeout(self.stall_timeout, self.demand.recv()).await {
                 Ok(reply) => self.reply = Some(reply.ok_or(STOPPED)?),
-                Err(_) if held.is_some_and(Permit::is_wanted) => {
+                Err(_)
+                    if held.is_some_and(Permit::is_wanted) || self.ticket.is_request_wanted() =>
+                {
                     return Err(self.ticket.admission.refuse(Limit::SlowReader));
                 }
                 Err(_) => {}

@@ -2,7 +2,7 @@
 
 use super::pieces::count_items;
 use super::{GRPC_PREFIX_LEN, Protocol};
-use crate::admission::{CALL_BYTES, Limit, Pieces, Ticket, Unread};
+use crate::admission::{CALL_BYTES, Limit, Permit, Pieces, Ticket, Unread};
 use crate::error::Result;
 use bytes::Bytes;
 use prost::Message;
@@ -120,10 +120,7 @@ pub(super) async fn encode<T: Message + Serialize + 'static>(
     if is_whole {
         let bytes = whole(message);
         memory.resize(bytes.len());
-        return Ok(Encoded::Whole(holding(
-            bytes,
-            Unread::new(ticket, Box::new(empty()), memory, 0),
-        )));
+        return Ok(unread_whole(ticket, protocol, bytes.into(), memory));
     }
     let pieces = once(Bytes::copy_from_slice(before))
         .chain(protocol.pieces(message))
@@ -148,4 +145,23 @@ fn chunks(mut pieces: impl Iterator<Item = Bytes> + Send + 'static) -> Pieces {
         }
         (len > 0).then(|| parts.concat().into())
     }))
+}
+
+fn unread_whole(
+    ticket: &Arc<Ticket>,
+    protocol: Protocol,
+    mut bytes: Bytes,
+    memory: Permit,
+) -> Encoded {
+    if protocol == Protocol::Json || bytes.len() <= CHUNK_BYTES {
+        return Encoded::Whole(holding(
+            bytes,
+            Unread::new(ticket, Box::new(empty()), memory, 0),
+        ));
+    }
+    // The responses of a connection take turns, so each may need long. Its slices show that the client still reads.
+    let slices = from_fn(move || {
+        (!bytes.is_empty()).then(|| bytes.split_to(bytes.len().min(CHUNK_BYTES / 2)))
+    });
+    Encoded::Streamed(Unread::new(ticket, Box::new(slices), memory, 0))
 }

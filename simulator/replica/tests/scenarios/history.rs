@@ -138,3 +138,41 @@ fn an_erasure_keeps_the_entries_until_a_majority_has_signed_its_snapshot() {
         world.verify().await;
     });
 }
+
+#[test]
+fn a_large_delete_returns_its_values_although_they_are_compacted_at_once() {
+    passes(
+        Config {
+            quota_bytes: 5 << 20,
+            ..Config::deployed()
+        },
+        async |world| {
+            let [leader, follower, _] = world.by_role().try_into().unwrap();
+            let client = Client::at(follower);
+            for key in ["k1", "k2", "k3"] {
+                client.put(key, 1_100_000, 0).await.unwrap();
+            }
+            let revision = client.read_all(0).await.unwrap() + 1;
+            let request = pb::DeleteRangeRequest {
+                key: "k".into(),
+                range_end: "l".into(),
+                prev_kv: true,
+            };
+            let delay = async {
+                let log = &world.replica(leader).unwrap().store;
+                while log.read_local(|kv| kv.revision() < revision) {
+                    log.wait_applied(log.root().0 + 1, std::time::Duration::from_secs(1))
+                        .await
+                        .unwrap();
+                }
+                world.process(follower).pause(1_000).await;
+                assert_eq!(world.history.compacted.get(), revision);
+            };
+            let (deleted, ()) = tokio::join!(
+                client.call::<pb::DeleteRangeResponse>("KV/DeleteRange", request),
+                delay
+            );
+            assert_eq!(deleted.unwrap().prev_kvs.len(), 3);
+        },
+    );
+}

@@ -4,7 +4,8 @@ use crate::call::{Call, wait_until};
 use crate::error::{Error, INTERNAL, Result};
 use crate::store::Store;
 use crate::transport::streaming_bytes;
-use synod_kv::{Command, KeyRange, Op, OpResponse, RangeRequest, Response, Txn, TxnResponse};
+use crate::watchers::wait_for_entry;
+use synod_kv::{Command, KeyRange, Kv, Op, OpResponse, RangeRequest, Response, Txn, TxnResponse};
 use tonic::Code;
 
 /// A read whose limits allow no more keys than this is not counted first.
@@ -12,6 +13,19 @@ const UNCOUNTED_KEYS_MAX: usize = 10_000;
 
 /// Evaluates a read-only transaction, once there is memory for its result.
 pub async fn read(call: &Call, log: Store<'_>, txn: Txn) -> Result<TxnResponse> {
+    read_in(call, log, None, txn).await
+}
+
+/// Reads `copy` instead of the current store, if there is one.
+async fn read_in(call: &Call, log: Store<'_>, copy: Option<Kv>, txn: Txn) -> Result<TxnResponse> {
+    if txn
+        .success
+        .iter()
+        .chain(&txn.failure)
+        .any(|op| !matches!(op, Op::Range(range) if range.revision == 0))
+    {
+        call.ticket.mark_historical();
+    }
     let mut reserved = keys_max(&txn, None);
     let needs_count = reserved > UNCOUNTED_KEYS_MAX;
     if needs_count {
@@ -21,8 +35,9 @@ pub async fn read(call: &Call, log: Store<'_>, txn: Txn) -> Result<TxnResponse> 
         call.ticket
             .reserve_result(streaming_bytes(reserved))
             .await?;
-        let txn = txn.clone();
+        let (txn, copy) = (txn.clone(), copy.clone());
         let scanning = call.scan(log, move |kv| {
+            let kv = copy.as_ref().unwrap_or(kv);
             let counts = needs_count
                 .then(|| kv.read_txn(&counting(txn.clone())))
                 .transpose()?;
@@ -87,12 +102,26 @@ fn keys_max(txn: &Txn, counts: Option<&TxnResponse>) -> usize {
 /// is written without asking for keys, and this node then reads them from its own history.
 pub async fn write(call: &Call, mut txn: Txn) -> Result<TxnResponse> {
     let (success, failure) = (defer_reads(&mut txn.success), defer_reads(&mut txn.failure));
-    let Response::Txn(mut response) = call.write(Command::Txn(txn)).await? else {
-        return Err(INTERNAL);
+    let (log, mut copies) = (call.log().await?, Vec::new());
+    let writing = async {
+        let Response::Txn(response) = call.write(Command::Txn(txn)).await? else {
+            return Err(INTERNAL);
+        };
+        wait_until(log, call.shared.settings.request_timeout, |kv| {
+            kv.revision() >= response.revision
+        })
+        .await?;
+        Ok(response)
     };
+    let mut response = tokio::select! {
+        biased;
+        never = copy_before_compactions(log, &mut copies) => match never {},
+        response = writing => response?,
+    };
+    copies.push(log.read_local(Kv::clone));
     let reads = if response.succeeded { success } else { failure };
     call.ticket.release_request();
-    complete(call, &mut response, reads)
+    complete(call, copies, &mut response, reads)
         .await
         .map_err(|why| Error {
             code: Code::Unavailable,
@@ -103,6 +132,16 @@ pub async fn write(call: &Call, mut txn: Txn) -> Result<TxnResponse> {
             .into(),
         })?;
     Ok(response)
+}
+
+/// Keeps the last state before each compaction. A large delete makes the leader drop its previous values at once.
+async fn copy_before_compactions(log: Store<'_>, copies: &mut Vec<Kv>) -> std::convert::Infallible {
+    loop {
+        let (kv, applied) = log.read_with_log(|kv, log| (kv.clone(), log.applied_index));
+        copies.pop_if(|last| last.compacted_revision() == kv.compacted_revision());
+        copies.push(kv);
+        wait_for_entry(&log, applied + 1).await;
+    }
 }
 
 /// Makes operations return no keys, and lists the reads that give those keys instead. An operation stays as it is if
@@ -143,14 +182,11 @@ fn may_change(ops: &[Op], range: &KeyRange) -> bool {
 
 async fn complete(
     call: &Call,
+    copies: Vec<Kv>,
     response: &mut TxnResponse,
     mut reads: Vec<(usize, RangeRequest)>,
 ) -> Result<()> {
     let (log, revision) = (call.log().await?, response.revision);
-    wait_until(log, call.shared.settings.request_timeout, |kv| {
-        kv.revision() >= revision
-    })
-    .await?;
     reads.retain_mut(|(at, read)| {
         read.revision = match response.responses.get(*at) {
             Some(OpResponse::Range(_)) if read.revision > 0 => read.revision,
@@ -160,11 +196,17 @@ async fn complete(
         };
         true
     });
+    let has_all = |kv: &Kv| {
+        reads
+            .iter()
+            .all(|(_, read)| (kv.compacted_revision()..=kv.revision()).contains(&read.revision))
+    };
+    let copy = copies.into_iter().rfind(has_all);
     let (places, ops): (Vec<_>, _) = reads
         .into_iter()
         .map(|(at, read)| (at, Op::Range(read)))
         .unzip();
-    let found = read(call, log, Txn::new(Vec::new(), ops, Vec::new())).await?;
+    let found = read_in(call, log, copy, Txn::new(Vec::new(), ops, Vec::new())).await?;
     for (at, found) in places.into_iter().zip(found.responses) {
         let OpResponse::Range(mut found) = found else {
             return Err(INTERNAL);
