@@ -38,6 +38,8 @@ pub struct Call {
     pub deadline: Option<Instant>,
     /// The client prefers an error to waiting for a leader (`hasleader`).
     pub requires_leader: bool,
+    /// python-etcd3's `watch_once` fails on a response without events, and that client never resumes a watch by itself.
+    pub rejects_progress: bool,
     pub ticket: Arc<Ticket>,
 }
 
@@ -90,6 +92,10 @@ impl Call {
             is_stream: false,
             deadline: grpc_timeout(&request.headers).and_then(|it| Instant::now().checked_add(it)),
             requires_leader: has_leader.is_some_and(|value| value == "true"),
+            rejects_progress: request
+                .headers
+                .get("user-agent")
+                .is_some_and(|it| it.as_bytes().starts_with(b"grpc-python/")),
         }
     }
 
@@ -103,6 +109,7 @@ impl Call {
             is_stream: false,
             deadline: None,
             requires_leader: false,
+            rejects_progress: self.rejects_progress,
             ticket: Arc::clone(&self.ticket),
         }
     }

@@ -264,7 +264,8 @@ impl Stream<'_> {
         let revision = self.synchronize().await?;
         let mut quiet = Vec::new();
         for (id, watcher) in &mut self.watchers {
-            if watcher.resumes_at < compacted.midpoint(revision) {
+            let is_welcome = watcher.wants_progress || !self.call.rejects_progress;
+            if is_welcome && watcher.resumes_at < compacted.midpoint(revision) {
                 watcher.resumes_at = revision;
                 quiet.push(*id);
             }

@@ -287,3 +287,32 @@ async fn a_quiet_watcher_can_resume_after_a_compaction() {
     }
     cluster.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn python_etcd3_gets_no_progress_that_it_did_not_ask_for() {
+    let cluster = Cluster::start().await;
+    let node = cluster.node(1);
+    let create = |id, progress| {
+        json!({"create_request": {"key": b64("quiet"), "watch_id": id, "progress_notify": progress}}).to_string()
+    };
+    let request = Request::post("/v3/watch").header("user-agent", "grpc-python/1.60.0");
+    let requests = create(1, false) + &create(2, true) + r#"{"progress_request":{}}"#;
+    let response = node.http(request.body(requests.into()).unwrap()).await;
+    let mut lines = response.into_body().into_data_stream();
+    let mut next_id = async || {
+        let line = within(futures_util::StreamExt::next(&mut lines))
+            .await
+            .unwrap()
+            .unwrap();
+        serde_json::from_slice::<Value>(&line).unwrap()["result"]["watch_id"].take()
+    };
+    for id in ["1", "2", "-1"] {
+        assert_eq!(next_id().await, id);
+    }
+    for _ in 0..4 {
+        node.put("a", "").await;
+    }
+    node.ok("kv/compaction", json!({"revision": 2})).await;
+    assert_eq!(next_id().await, "2");
+    cluster.end().await;
+}
