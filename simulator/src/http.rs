@@ -68,7 +68,11 @@ where
     if let Some(given) = collateral(instance, surface, &request) {
         return given;
     }
-    let (service, method) = match route(surface, request.method(), request.uri().path()) {
+    let routed = match route(surface, request.method(), request.uri().path()) {
+        Ok((Service::V1, _)) if !instance.world.has_api_v1 => Err(StatusCode::NOT_FOUND),
+        routed => routed,
+    };
+    let (service, method) = match routed {
         Ok(routed) => routed,
         Err(status) => {
             let prefers_json = prefers_json(request.headers());

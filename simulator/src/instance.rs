@@ -3,7 +3,7 @@
 use crate::{
     authority::Authority,
     events::{self, Boot, Event},
-    hardware::{self, Fault, QuoteForm, TdReport},
+    hardware::{self, Fault, Hardware, QuoteForm, TdReport},
     host::{HostVersion, Mrtd},
     image,
     keys::{self, KeyProvider},
@@ -35,6 +35,8 @@ pub(crate) struct Instance {
     app_link: Vec<u8>,
     /// `None` if the world has one for all.
     own_ca: Option<Authority>,
+    /// `None` if the world has one for all.
+    own_processor: Option<Hardware>,
     /// How many quotes were begun. Whoever holds the lock has the driver for himself.
     quoting: Arc<Mutex<u64>>,
     requests: AtomicU64,
@@ -81,6 +83,7 @@ impl Instance {
                 .expect("this CA differs from one instance to the next in its key alone, which any P-256 key may be")
         });
         Self {
+            own_processor: world.own_processor(disk_seed),
             world,
             traits,
             id,
@@ -110,7 +113,8 @@ impl Instance {
         if let Some(fault) = self.world.fault {
             fault.in_quote(&mut form, &mut report);
         }
-        self.world.hardware.quote(form, &report)
+        let processor = self.own_processor.as_ref().unwrap_or(&self.world.hardware);
+        processor.quote(form, &report)
     }
 
     /// The event log as JSON, in the form that the traits ask for. A fault that lies in a digest shows it.

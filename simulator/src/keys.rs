@@ -26,6 +26,12 @@ pub fn from_seed(seed: &[u8; 32], label: &str, counter: u32) -> [u8; 32] {
         .into()
 }
 
+/// The id of this seed's processor.
+pub fn ppid(seed: &[u8; 32]) -> [u8; 16] {
+    let bytes = from_seed(seed, "ppid", 0);
+    std::array::from_fn(|index| bytes[index])
+}
+
 /// The first valid secp256k1 key of this seed and label.
 pub fn secp256k1_from_seed(seed: &[u8; 32], label: &str) -> SigningKey {
     (0..)
@@ -155,7 +161,7 @@ pub fn address_of(key: &VerifyingKey) -> [u8; 20] {
 }
 
 /// r ‖ s ‖ v over the Keccak-256 of the parts, v 0 or 1.
-fn sign(key: &SigningKey, parts: &[&[u8]]) -> [u8; 65] {
+pub fn sign(key: &SigningKey, parts: &[&[u8]]) -> [u8; 65] {
     let digest = keccak(parts);
     let (signature, recovery) = key
         .sign_prehash_recoverable(&digest)

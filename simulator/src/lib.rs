@@ -11,6 +11,7 @@
 mod api;
 mod authority;
 mod compose;
+mod epoch;
 mod error;
 mod events;
 mod guest;
@@ -34,6 +35,7 @@ mod world;
 
 pub use authority::{AppCa, AuthorityError};
 pub use compose::DEVELOPMENT_COMPOSE;
+pub use epoch::Epoch;
 pub use error::WorldError;
 pub use events::{Event, replay};
 pub use guest::{Guest, GuestEvidence};

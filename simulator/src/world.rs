@@ -7,6 +7,7 @@
 use crate::{
     authority::Authority,
     compose::{self, Compose, DEVELOPMENT_COMPOSE, Measured},
+    epoch::Epoch,
     error::WorldError,
     hardware::{self, Collateral, CollateralSpec, Fault, Hardware, Part, PlatformSpec},
     host::HostVersion,
@@ -53,6 +54,10 @@ pub struct World {
     /// `None` on a 0.5 host.
     pub(crate) measured_0_6: Option<Measured>,
     tcb_updates: Mutex<TcbUpdates>,
+    seed: [u8; 32],
+    pub(crate) epoch: Epoch,
+    pub(crate) has_api_v1: bool,
+    has_separate_processors: bool,
 }
 
 impl World {
@@ -79,14 +84,27 @@ impl World {
     /// A 0.6 host always uses MRCONFIGID version 3, whatever `spec.mr_config_id` says. If `spec.os_image_hash` is set,
     /// the host claims that image, and its image proof does not support the claim.
     pub fn build_on(host: HostVersion, spec: WorldSpec) -> Result<Self, WorldError> {
+        Self::build_in(host, spec, Epoch::default())
+    }
+
+    /// Like [`Self::build_on`], for guests that boot after a rotation. Only keys that a KMS derives from the seed rotate.
+    pub fn build_in(host: HostVersion, spec: WorldSpec, epoch: Epoch) -> Result<Self, WorldError> {
         let provider = spec.key_provider;
+        let can_rotate = provider == KeyProvider::Kms && spec.app_keys.is_none();
+        let epoch = if can_rotate { epoch } else { Epoch::default() };
+        let kms_seed = epoch.kms_seed(&spec.seed);
         let (compose, settings) = read_compose(spec.compose, provider)?;
         let compose_hash: [u8; 32] = Sha256::digest(compose.as_bytes()).into();
         let app_id = spec.app_id.unwrap_or_else(|| first_20(&compose_hash));
-        let (kms_root, app_keys) = app_keys(&spec.seed, provider, &app_id, spec.app_keys)?;
+        let (kms_root, mut app_keys) = app_keys(&kms_seed, provider, &app_id, spec.app_keys)?;
+        if epoch.app > 0 {
+            let rotated = epoch.app_keys(&spec.seed, &app_id);
+            let (root, link) = rotated.ok_or(WorldError::AppRoot)?;
+            app_keys = Some(Shared { root, link });
+        }
         let app_ca = match (&spec.app_ca, provider) {
             (Some(given), _) => Some(Authority::given(given)?),
-            (None, KeyProvider::Kms) => Some(Authority::of_kms(&spec.seed, &app_id)?),
+            (None, KeyProvider::Kms) => Some(Authority::of_kms(&kms_seed, &app_id)?),
             (None, KeyProvider::Local | KeyProvider::Tpm | KeyProvider::None) => None,
         };
         let (hardware, quote_root) = hardware(&spec.seed, spec.fault)?;
@@ -127,7 +145,48 @@ impl World {
             provider_id,
             measured_0_6,
             tcb_updates: Mutex::default(),
+            seed: spec.seed,
+            epoch,
+            has_api_v1: true,
+            has_separate_processors: false,
         })
+    }
+
+    /// Its agents answer `/v1/` with 404, as those of dstack 0.5 do.
+    pub fn without_api_v1(mut self) -> Self {
+        self.has_api_v1 = false;
+        self
+    }
+
+    /// Each instance gets its own processor. Otherwise all share one.
+    pub fn with_separate_processors(mut self) -> Self {
+        self.has_separate_processors = true;
+        self
+    }
+
+    /// The processor of the instance with this seed, as a policy's `ppid_hashes` lists it.
+    pub fn ppid_hash(&self, instance_seed: &[u8; 32]) -> [u8; 32] {
+        let own = self.own_ppid(instance_seed);
+        let ppid = own.or(self.hardware.platform().ppid);
+        Sha256::digest(ppid.unwrap_or_else(|| keys::ppid(&self.seed))).into()
+    }
+
+    fn own_ppid(&self, instance_seed: &[u8; 32]) -> Option<[u8; 16]> {
+        let is_own = self.has_separate_processors;
+        is_own.then(|| keys::ppid(instance_seed))
+    }
+
+    /// `None` if the instance runs on the shared processor.
+    pub(crate) fn own_processor(&self, instance_seed: &[u8; 32]) -> Option<Hardware> {
+        let ppid = self.own_ppid(instance_seed)?;
+        let processor = self.hardware.with_ppid(ppid);
+        Some(processor.expect("only the PPID differs from certificates that were built before"))
+    }
+
+    /// The app root key and the KMS's link of an epoch before the current one.
+    pub(crate) fn earlier_app_keys(&self, epoch: Epoch) -> Option<(SigningKey, Vec<u8>)> {
+        let is_earlier = epoch.root <= self.epoch.root && epoch.app <= self.epoch.app;
+        is_earlier.then(|| epoch.app_keys(&self.seed, &self.app_id))?
     }
 
     /// The dstack release that its hosts run.

@@ -209,7 +209,10 @@ fn same_report_data(place: &'static str, asked: &[u8; 64], found: &[u8]) -> Resu
 }
 
 /// JSON with all fields; says what serde says, except where that could quote a key.
-fn parse<'a, T: Deserialize<'a>>(method: &'static str, body: &'a [u8]) -> Result<T, AgentError> {
+pub fn parse<'a, T: Deserialize<'a>>(
+    method: &'static str,
+    body: &'a [u8],
+) -> Result<T, AgentError> {
     serde_json::from_slice(body).map_err(|error| AgentError::Malformed {
         method,
         expected: "a JSON object of the dstack API".to_owned(),

@@ -6,6 +6,7 @@
 
 mod answer;
 mod certificate;
+mod epoch;
 mod error;
 mod find;
 #[doc(hidden)]
@@ -18,6 +19,7 @@ mod wait;
 
 pub use answer::{Info, Quote, Version};
 pub use certificate::ClientCertificate;
+pub use epoch::{InvalidKeyEpoch, KeyEpoch};
 pub use error::{AgentError, Family, printable};
 pub use find::socket_path;
 pub use key::{DerivedKey, SecretKey};
@@ -94,6 +96,23 @@ impl Agent {
             serde_json::json!({"path": path, "purpose": purpose, "algorithm": "secp256k1"});
         let answer = self.transport.call("GetKey", &arguments).await?;
         answer::key(&answer.body)
+    }
+
+    /// The epoch in which this guest booted. It is [`KeyEpoch::V0`] if the agent cannot serve earlier epochs.
+    pub async fn key_epoch(&self) -> Result<KeyEpoch, AgentError> {
+        epoch::current(&self.transport).await
+    }
+
+    /// The application's secret for a domain, in the current epoch or an earlier one.
+    pub async fn key_of_epoch(
+        &self,
+        domain: &str,
+        epoch: KeyEpoch,
+    ) -> Result<SecretKey, AgentError> {
+        match epoch {
+            KeyEpoch::V0 => Ok(self.key(domain, "synod").await?.secret),
+            KeyEpoch::V1 { root, app } => epoch::key(&self.transport, domain, root, app).await,
+        }
     }
 
     /// A new random key, with a certificate for TLS client authentication. Under a KMS the chain names the app id. The

@@ -20,7 +20,7 @@ const HEX_RUN_MAX: usize = 40;
 
 pub fn refusal(method: &'static str, status: u16, body: &[u8]) -> AgentError {
     let text = words(body);
-    let shown = || printable(&without_secrets(&text, method == "GetKey"));
+    let shown = || printable(&without_secrets(&text, method.ends_with("GetKey")));
     if UNKNOWN_METHOD_STATUS.contains(&status) && text.starts_with(UNKNOWN_METHOD) {
         return AgentError::TooOld { method };
     }

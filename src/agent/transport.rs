@@ -168,7 +168,7 @@ fn client(idle_max: usize) -> Unix {
 fn limit(method: &str, status: StatusCode) -> usize {
     match method {
         _ if status != StatusCode::OK => SMALL_MAX,
-        "Version" | "GetKey" | "GetTlsKey" => SMALL_MAX,
+        "Version" | "GetKey" | "v1/GetKey" | "GetTlsKey" => SMALL_MAX,
         "Info" => INFO_MAX,
         _ => ANSWER_MAX,
     }

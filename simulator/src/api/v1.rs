@@ -7,7 +7,7 @@ use super::{
     messages::{GetTlsKeyArgs, GetTlsKeyResponse, RawQuoteArgs, hex_bytes, hex_list},
     quotes,
 };
-use crate::{instance::Instance, keys};
+use crate::{epoch::Epoch, instance::Instance, keys};
 use hyper::StatusCode;
 use prost::Message;
 use serde::{Deserialize, Serialize};
@@ -57,8 +57,20 @@ fn identity(instance: &Instance) -> InfoResponse {
 }
 
 fn get_key(instance: &Instance, request: &GetKeyRequest) -> Result<GetKeyResponse, String> {
-    let GetKeyRequest { domain, algorithm } = request;
-    let (root, kms_link) = instance.app_root();
+    let (domain, algorithm) = (&request.domain, &request.algorithm);
+    let current = instance.world.epoch;
+    let epoch = Epoch::new(
+        request.root_epoch.unwrap_or(current.root),
+        request.app_epoch.unwrap_or(current.app),
+    );
+    let earlier;
+    let (root, kms_link) = if epoch == current {
+        instance.app_root()
+    } else {
+        let found = instance.world.earlier_app_keys(epoch);
+        earlier = found.ok_or("the epoch is later than this guest's")?;
+        (&earlier.0, &earlier.1[..])
+    };
     let secret = keys::derive_v1(root, algorithm, domain);
     let public_key = match algorithm.as_str() {
         "secp256k1" => k256::ecdsa::SigningKey::from_slice(&*secret)
@@ -75,6 +87,8 @@ fn get_key(instance: &Instance, request: &GetKeyRequest) -> Result<GetKeyRespons
         key: secret.to_vec(),
         public_key,
         signature_chain: vec![claim.to_vec(), kms_link.to_vec()],
+        root_epoch: epoch.root,
+        app_epoch: epoch.app,
     })
 }
 
@@ -122,6 +136,10 @@ struct GetKeyRequest {
     domain: String,
     #[prost(string, tag = "2")]
     algorithm: String,
+    #[prost(uint32, optional, tag = "3")]
+    root_epoch: Option<u32>,
+    #[prost(uint32, optional, tag = "4")]
+    app_epoch: Option<u32>,
 }
 
 #[derive(Clone, PartialEq, Serialize, Message)]
@@ -136,6 +154,10 @@ struct GetKeyResponse {
     #[prost(bytes = "vec", repeated, tag = "3")]
     #[serde(with = "hex_list")]
     signature_chain: Vec<Vec<u8>>,
+    #[prost(uint32, tag = "4")]
+    root_epoch: u32,
+    #[prost(uint32, tag = "5")]
+    app_epoch: u32,
 }
 
 #[derive(Clone, PartialEq, Deserialize, Message)]

@@ -112,6 +112,7 @@ struct Issued {
 
 /// Keys and certificates of one maker and one of its processors.
 pub struct Hardware {
+    seed: [u8; 32],
     platform: PlatformSpec,
     root: Issued,
     pck_ca: Issued,
@@ -153,6 +154,7 @@ impl Hardware {
         let params = leaf(Certificate::TcbSigner, "Simulator TCB Signing");
         let tcb_signer = root.issue(params, keys::p256_from_seed(seed, "tcb-signer"))?;
         Ok(Self {
+            seed: *seed,
             platform,
             root,
             pck_ca,
@@ -161,6 +163,13 @@ impl Hardware {
             attestation: keys::p256_from_seed(seed, "attestation"),
             foreign: keys::p256_from_seed(seed, "foreign-pck-ca"),
         })
+    }
+
+    /// Another processor of the same maker and model.
+    pub(crate) fn with_ppid(&self, ppid: [u8; 16]) -> Result<Self, rcgen::Error> {
+        let mut platform = self.platform.clone();
+        platform.ppid = Some(ppid);
+        Self::build(&self.seed, platform)
     }
 
     /// The processor.

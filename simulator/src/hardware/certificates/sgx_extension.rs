@@ -12,8 +12,8 @@ const SEQUENCE: u8 = 0x30;
 /// All seven parts, as Intel's Platform CA writes them.
 pub fn sgx_extension(seed: &[u8; 32], platform: &PlatformSpec) -> CustomExtension {
     let identity = keys::from_seed(seed, "ppid", 0);
-    let (ppid, platform_instance) = identity.split_at(16);
-    let ppid = platform.ppid.as_ref().map_or(ppid, |given| &given[..]);
+    let (_, platform_instance) = identity.split_at(16);
+    let ppid = platform.ppid.unwrap_or_else(|| keys::ppid(seed));
     let mut tcb: Vec<Vec<u8>> = (1u8..)
         .zip(platform.cpu_svn)
         .map(|(n, svn)| entry(&[2, n], &integer(u16::from(svn))))
@@ -25,7 +25,7 @@ pub fn sgx_extension(seed: &[u8; 32], platform: &PlatformSpec) -> CustomExtensio
         .flat_map(|(n, on)| entry(&[7, n], &der(0x01, &[if on { 0xFF } else { 0 }])))
         .collect();
     let all = [
-        entry(&[1], &der(OCTETS, ppid)),
+        entry(&[1], &der(OCTETS, &ppid)),
         entry(&[2], &der(SEQUENCE, &tcb.concat())),
         entry(&[3], &der(OCTETS, &platform.pce_id)),
         entry(&[4], &der(OCTETS, &platform.fmspc)),
