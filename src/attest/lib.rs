@@ -16,11 +16,12 @@ pub mod verdict;
 pub use checks::{Check, Outcome, PlatformFault, Reason};
 #[doc(hidden)]
 pub use compat::*;
+pub use parse::compose::measured_switch;
 pub use parse::document::{self, Document, DocumentRefused};
 pub use parse::endorsements::{self, Endorsements, EndorsementsRefused, PckCa, PlatformId};
 pub use parse::{Evidence, KeyChain, Statement, event_log, keychain, quote, report_data};
 pub use platform::{INTEL_ROOT, Platform, RootClass, TrustRoot, TrustRoots};
-pub use policy::{Expected, Measured, NodePolicy, Own, Policy, PolicyRefused};
+pub use policy::{ClientPolicy, Expected, Measured, NodePolicy, Own, Policy, PolicyRefused};
 pub use verdict::appraisal::{self, appraise};
 pub use verdict::tcb::{self, PlatformJudged, judge_platform};
 pub use verdict::{Age, Class, Verdict, bare_quote, contract};

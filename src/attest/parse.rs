@@ -1,5 +1,6 @@
 //! Parsers for evidence and collateral. Every input has a size limit, and nothing here decides what to trust.
 
+pub(crate) mod compose;
 pub mod document;
 pub mod endorsements;
 pub mod event_log;

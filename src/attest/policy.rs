@@ -89,7 +89,7 @@ impl NodePolicy {
 
     /// Reads the `[policy]` table of another file.
     pub fn read(part: &toml::Table) -> Result<Self, PolicyRefused> {
-        read::policy(part.iter())
+        read::policy(part.iter())?.for_node()
     }
 
     /// Fails rather than dropping a rule.
@@ -102,6 +102,32 @@ impl NodePolicy {
                     .to_owned(),
             )),
         }
+    }
+}
+
+/// A [`Policy`], and the rule for the signers of an answer or a receipt.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClientPolicy {
+    /// The rules for each signer's evidence.
+    pub policy: Policy,
+    /// The fewest different processors that must sign.
+    pub signer_quorum: Option<usize>,
+}
+
+impl From<Policy> for ClientPolicy {
+    fn from(policy: Policy) -> Self {
+        Self {
+            policy,
+            signer_quorum: None,
+        }
+    }
+}
+
+impl ClientPolicy {
+    /// Reads a policy file, which may have `signer_quorum`.
+    pub fn from_toml(text: &str) -> Result<Self, PolicyRefused> {
+        read::any_file(text)?.for_client()
     }
 }
 
@@ -163,7 +189,7 @@ impl Policy {
     }
 
     /// Reads a policy file. Its keys may be at the top level or under a `[policy]` header. A file with
-    /// `contract_delay_s` needs [`NodePolicy`].
+    /// `contract_delay_s` needs [`NodePolicy`], and one with `signer_quorum` needs [`ClientPolicy`].
     pub fn from_toml(text: &str) -> Result<Self, PolicyRefused> {
         read::file(text)
     }

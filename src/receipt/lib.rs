@@ -5,10 +5,12 @@
 
 mod file;
 mod signer;
+mod signer_count;
 mod verifier;
 
 pub use file::{Evidence, IssueError, Issuer, ParseError, RECEIPT_MAX, Receipt};
 pub use signer::{DEVELOPMENT_CHAIN, Signer, distinct_instances, verify_signer};
+pub use signer_count::{SignerCount, count_signers};
 pub use verifier::{Class, Verdict, Verifier};
 
 #[cfg(test)]

@@ -1,7 +1,9 @@
 //! Decides whether a session key belongs to an attested node of a cluster.
 
 use std::collections::BTreeSet;
-use synod_attest::{Document, Endorsements, Expected, Policy, TrustRoots, Verdict, appraise};
+use synod_attest::{
+    Document, Endorsements, Expected, Policy, TrustRoots, Verdict, appraise, measured_switch,
+};
 use synod_proof::Voter;
 use synod_wire::{Address, SessionPublic, Token};
 
@@ -22,6 +24,8 @@ pub struct Signer {
     pub verified_at: u64,
     /// The quote's age is not checked, so `valid_until` is 0. The platform's `collateral_until` is the expiry.
     pub verdict: Verdict,
+    /// Whether its measured configuration turns `strict-signing` on. It is proved only if the verdict is admissible.
+    pub signs_strictly: bool,
 }
 
 /// Appraises a voter's evidence with the document's own collateral, at `now` in Unix seconds.
@@ -92,6 +96,7 @@ impl Rules {
             session,
             instance_id: document.statement.binding.instance_id,
             verified_at: now,
+            signs_strictly: measured_switch(&document.compose, "strict-signing"),
             verdict: appraise(
                 &evidence,
                 collateral,

@@ -3,7 +3,7 @@
 //! A tolerated form never loosens the policy: an unknown key, a key given twice and an empty string are errors.
 
 use super::delay::ContractRule;
-use super::{Measured, NodePolicy, Policy, PolicyRefused, STATUSES};
+use super::{ClientPolicy, Measured, NodePolicy, Policy, PolicyRefused, STATUSES};
 use crate::text::printable;
 use std::collections::BTreeSet;
 use toml::{Table, Value};
@@ -33,16 +33,54 @@ const FIELDS: [(&str, Setter); 16] = [
     ("verdict_lifetime_s", |p, v| seconds(v).map(|v| p.verdict_lifetime_s = v)),
 ];
 
-/// The one key that is not a field of [`Policy`].
+// These keys are not fields of `Policy`.
 const CONTRACT_DELAY: &str = "contract_delay_s";
+const SIGNER_QUORUM: &str = "signer_quorum";
 
 const REGISTERS: [&str; 4] = ["mrtd", "rtmr0", "rtmr1", "rtmr2"];
+
+/// Every key of a file. A reader that cannot apply one fails, rather than dropping the rule.
+pub(super) struct Parsed {
+    node: NodePolicy,
+    signer_quorum: Option<usize>,
+}
+
+impl Parsed {
+    pub(super) fn for_node(self) -> Result<NodePolicy, PolicyRefused> {
+        match self.signer_quorum {
+            None => Ok(self.node),
+            Some(_) => Err(PolicyRefused::Toml(
+                "signer_quorum works only in a client. Remove it from a node's policy; in Rust, read the file with \
+                 ClientPolicy"
+                    .to_owned(),
+            )),
+        }
+    }
+
+    pub(super) fn for_client(self) -> Result<ClientPolicy, PolicyRefused> {
+        let (policy, signer_quorum) = (self.node.without_chain()?, self.signer_quorum);
+        let listed = BTreeSet::from_iter(&policy.ppid_hashes).len();
+        if let Some(quorum) = signer_quorum.filter(|quorum| (1..*quorum).contains(&listed)) {
+            return Err(PolicyRefused::Toml(format!(
+                "signer_quorum needs {quorum} different processors, but ppid_hashes lists {listed}. List each voter's"
+            )));
+        }
+        Ok(ClientPolicy {
+            policy,
+            signer_quorum,
+        })
+    }
+}
 
 pub(super) fn file(text: &str) -> Result<Policy, PolicyRefused> {
     node_file(text)?.without_chain()
 }
 
 pub(super) fn node_file(text: &str) -> Result<NodePolicy, PolicyRefused> {
+    any_file(text)?.for_node()
+}
+
+pub(super) fn any_file(text: &str) -> Result<Parsed, PolicyRefused> {
     let text = synod_input::text(text.as_bytes());
     let text = text.map_err(|why| PolicyRefused::Toml(why.to_string()))?;
     let top: Table = text.parse().map_err(|why| syntax(&text, &why))?;
@@ -55,14 +93,17 @@ pub(super) fn node_file(text: &str) -> Result<NodePolicy, PolicyRefused> {
 
 pub(super) fn policy<'a>(
     entries: impl Iterator<Item = (&'a String, &'a Value)>,
-) -> Result<NodePolicy, PolicyRefused> {
+) -> Result<Parsed, PolicyRefused> {
     let names = names();
-    let (mut policy, mut contract) = (Policy::default(), None);
+    let (mut policy, mut contract, mut signer_quorum) = (Policy::default(), None, None);
     let mut seen = BTreeSet::new();
     for (key, value) in entries {
         let index = find(key, &names, &mut seen).map_err(PolicyRefused::Toml)?;
         let set = match FIELDS.get(index) {
             Some((_, set)) => set(&mut policy, value),
+            None if names[index] == SIGNER_QUORUM => {
+                quorum(value).map(|it| signer_quorum = Some(it))
+            }
             None => contract_rule(value).map(|rule| contract = Some(rule)),
         };
         set.map_err(|why| PolicyRefused::Toml(format!("{}: {why}", names[index])))?;
@@ -70,12 +111,23 @@ pub(super) fn policy<'a>(
     for status in &mut policy.tcb_statuses {
         *status = tcb_status(status)?.to_owned();
     }
-    Ok(NodePolicy { policy, contract })
+    let node = NodePolicy { policy, contract };
+    Ok(Parsed {
+        node,
+        signer_quorum,
+    })
 }
 
 fn names() -> Vec<&'static str> {
     let fields = FIELDS.iter().map(|(name, _)| *name);
-    fields.chain([CONTRACT_DELAY]).collect()
+    fields.chain([CONTRACT_DELAY, SIGNER_QUORUM]).collect()
+}
+
+fn quorum(value: &Value) -> Result<usize, String> {
+    match number(value)? {
+        0 => Err("the smallest value is 1".to_owned()),
+        quorum => Ok(quorum as usize),
+    }
 }
 
 fn contract_rule(value: &Value) -> Result<ContractRule, String> {
@@ -384,6 +436,19 @@ mod tests {
             );
         }
         assert!(error("contract_delay_s = 5").contains("only inside a node"));
+    }
+
+    #[test]
+    fn the_signer_quorum_is_reachable_and_never_dropped() {
+        let quorum = |text: &str| ClientPolicy::from_toml(text).map(|it| it.signer_quorum);
+        assert_eq!(quorum(""), Ok(None));
+        assert_eq!(quorum("[policy]\nSigner-Quorum = '3'"), Ok(Some(3)));
+        let repeated = format!("2\nppid_hashes = '{0}, {0}'", "ab".repeat(32));
+        for value in ["0", "''", "-1", "2\ncontract_delay_s = 1", &repeated] {
+            let text = format!("signer_quorum = {value}");
+            assert!(quorum(&text).is_err(), "{text}");
+        }
+        assert!(error("signer_quorum = 3").contains("only in a client"));
     }
 
     #[test]

@@ -87,6 +87,11 @@ fn the_examples_in_the_documented_policy_can_be_taken_over() {
         .filter(|line| example(line))
         .map(|line| &line[2..])
         .collect();
+    let (client, examples): (Vec<_>, Vec<_>) = examples
+        .into_iter()
+        .partition(|line| line.starts_with("signer_quorum"));
+    let client = synod_attest::ClientPolicy::from_toml(&client.concat());
+    assert_eq!(client.unwrap().signer_quorum, Some(3));
     let NodePolicy {
         policy, contract, ..
     } = NodePolicy::from_toml(&examples.join("\n")).unwrap();

@@ -1,6 +1,7 @@
 //! Issuing, parsing and verifying receipts.
 
 mod cluster;
+mod processors;
 
 use crate::signer::Rules;
 use crate::*;
