@@ -234,6 +234,10 @@ pub enum Action {
     RemoveImage(Hash),
     /// Sets the delay of `isAppAllowed`, in seconds. A contract of release 0.1.0 reverts.
     SetDelay(u32),
+    /// Lists a processor, by the SHA-256 of its PPID.
+    AllowDevice(Hash),
+    /// Takes a processor off the list.
+    RemoveDevice(Hash),
 }
 
 impl From<&Decision> for Action {
@@ -247,7 +251,11 @@ impl Action {
     pub fn value_wei(&self) -> u128 {
         match self {
             Self::Decision(decision) => decision.value_wei(),
-            Self::RemoveCompose(_) | Self::RemoveImage(_) | Self::SetDelay(_) => 0,
+            Self::RemoveCompose(_)
+            | Self::RemoveImage(_)
+            | Self::SetDelay(_)
+            | Self::AllowDevice(_)
+            | Self::RemoveDevice(_) => 0,
         }
     }
 
@@ -280,6 +288,14 @@ impl Action {
                     "removeOsImageHash",
                     &abi::removeOsImageHashCall { osImageHash },
                 )
+            }
+            Self::AllowDevice(hash) => {
+                let deviceId = hash.0.into();
+                call("addDevice", &abi::addDeviceCall { deviceId })
+            }
+            Self::RemoveDevice(hash) => {
+                let deviceId = hash.0.into();
+                call("removeDevice", &abi::removeDeviceCall { deviceId })
             }
             Self::SetDelay(delay) => call("setUpgradeDelay", &abi::setUpgradeDelayCall { delay }),
         };

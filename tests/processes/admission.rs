@@ -84,6 +84,11 @@ async fn a_new_compose_hash_is_admitted_after_its_delay_and_dropped_on_removal()
 
     // From here on `isAppAllowed` accepts both nodes, so only the nodes' own delay refuses.
     world.allow_development_guests().await?;
+    let hosts =
+        dstack_simulator::World::build(dstack_simulator::WorldSpec::new(crate::support::SEED))?;
+    let device = hex::encode(hosts.ppid_hash(&[0; 32]));
+    contract(&world, &["allow-device", &device]).await?;
+    contract(&world, &["platform"]).await?;
     world.start(2)?;
     world.adopt(2).await?;
     shows(&world, "pending", "refused").await?;
@@ -101,9 +106,16 @@ async fn a_new_compose_hash_is_admitted_after_its_delay_and_dropped_on_removal()
     world.admitted(&[2], 1, SOON).await?;
     world.all_count(1, SOON).await?;
 
+    let findings = crate::doctor::examined(&world, 1, &[]).await?.to_string();
+    ensure!(findings.contains("voters 1, 2 share one"), "{findings}");
+
     contract(&world, &["delay", "10m"]).await?;
     ensure!(contract(&world, &["delay"]).await?.contains("600 s"));
 
     contract(&world, &["remove-compose", &hash]).await?;
-    shows(&world, "removed", "refused").await
+    shows(&world, "removed", "refused").await?;
+    contract(&world, &["remove-device", &device]).await?;
+    let history = contract(&world, &["history"]).await?;
+    ensure!(history.contains("DeviceRemoved"), "{history}");
+    Ok(())
 }

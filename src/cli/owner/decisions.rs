@@ -19,7 +19,7 @@ enum Word {
 }
 
 /// Each command's name, its summary, the account that may send it, and its argument.
-const ALL: [(&str, &str, &str, Word); 7] = [
+const ALL: [(&str, &str, &str, Word); 9] = [
     (
         "allow-app",
         "Let the nodes of another dstack app register",
@@ -57,6 +57,18 @@ const ALL: [(&str, &str, &str, Word); 7] = [
         Word::Hash(Action::RemoveImage, "Hash from the image's digest.txt"),
     ),
     (
+        "allow-device",
+        "Allow a processor to get keys and join",
+        "contract owner",
+        Word::Hash(Action::AllowDevice, DEVICE),
+    ),
+    (
+        "remove-device",
+        "Stop allowing a processor; it keeps the keys that it has",
+        "contract owner",
+        Word::Hash(Action::RemoveDevice, DEVICE),
+    ),
+    (
         "deactivate",
         "End a node's registration and adoption",
         "token owner or contract owner",
@@ -70,6 +82,7 @@ const ALL: [(&str, &str, &str, Word); 7] = [
     ),
 ];
 
+const DEVICE: &str = "SHA-256 of the processor's PPID, as `synod verify` prints it";
 const WORD: &str = "word";
 const REPEAT_WARNING: &str = "Warning: on this contract, allowing a hash again restarts its delay. Nodes of other \
                               versions then drop the members that run it. See `synod contract history`.";

@@ -131,14 +131,14 @@ fn platform_command() -> Command {
         .about("Set which machines may get keys from the KMS (contract owner)")
         .arg(switch(
             "any-device",
-            "Allow any device [default: listed devices only]",
+            "Allow any device, even one whose attestation key was extracted [default: listed devices only]",
         ))
         .arg(switch(
             "any-tcb",
             "Allow an outdated TCB (firmware) [default: up to date only]",
         ))
         .after_help(signer::help(
-            "synod contract platform --any-device --keystore owner.json",
+            "synod contract platform --keystore owner.json",
         ))
 }
 

@@ -9,6 +9,7 @@ mod chain;
 mod limits;
 mod machine;
 mod peers;
+mod processors;
 mod tcb;
 
 use crate::operate::findings::{self, Finding};
@@ -28,6 +29,7 @@ const PLACES: u64 = 7;
 
 const HELP: &str = "\
 Checks the configuration, guest agent, RPC limits, clock, contract, gas, ports, multicast, peers, disk and TCB level.
+It warns if voters share a processor.
 Give it the options and variables of `synod node`. It changes nothing and can run beside the node.
 Exits with code 1 if a check fails; a warning does not change the exit code.
 
@@ -80,6 +82,9 @@ async fn examine(config: &Config, progress: Progress) -> Vec<Finding> {
         .as_ref()
         .and_then(|_| Client::unix(&config.data_dir.join(CONTROL)).ok());
     found.extend(super::admission::look(&own).await);
+    if let (Some(node), Some(running)) = (&own, &running) {
+        found.extend(processors::look(node, &running.members).await);
+    }
     look(5, "the disk");
     found.push(machine::disk(config));
     look(6, "Intel's TCB levels");
