@@ -8,7 +8,7 @@
 
 use anyhow::{Result, bail};
 use std::path::Path;
-use synod_client::{Client, Config, Credentials, Policy, Store};
+use synod_client::{Client, ClientPolicy, Config, Credentials, Store};
 
 #[tokio::main]
 async fn main() -> Result<()> {
@@ -17,8 +17,8 @@ async fn main() -> Result<()> {
     let [dir, socket, policy, chain_id, contract, nodes @ ..] = &args[..] else {
         bail!("usage: tickets DIR AGENT_SOCKET POLICY CHAIN_ID CONTRACT NODE_URL...");
     };
-    let policy = Policy::from_toml(&std::fs::read_to_string(policy)?)?;
-    let config = Config::new(nodes.to_vec(), chain_id.parse()?, contract.parse()?, policy);
+    let policy = ClientPolicy::from_toml(&std::fs::read_to_string(policy)?)?;
+    let config = Config::with_policy(nodes.to_vec(), chain_id.parse()?, contract.parse()?, policy);
     let client = Client::connect(config, Credentials::Agent(socket.into())).await?;
 
     let mut store = Store::open(&client, "tickets", Path::new(dir)).await?;

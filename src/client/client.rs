@@ -1,14 +1,21 @@
 //! The requests to named counters.
 
+mod authentication;
+
 use crate::answer::{self, Trust};
 use crate::config::{Config, Credentials};
 use crate::counter::{Counter, History};
 use crate::error::Error;
+use crate::keys::Keys;
+use crate::mac;
 use crate::signers::Signers;
 use crate::transport::Transport;
 use rand_core::{OsRng, RngCore};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use synod_proof::{CounterAction, CounterRequest};
+use synod_agent::{KeyEpoch, SecretKey};
+use synod_proof::{CounterAction, CounterOperation, CounterRequest, ProvenOperation};
+use synod_receipt::count_signers;
 use synod_wire::{Address, Hash};
 
 const RECEIPT_MAX: usize = 16 * 1024 * 1024;
@@ -22,9 +29,22 @@ struct Shared {
     transport: Transport,
     signers: Signers,
     trust: Mutex<Trust>,
+    keys: Option<Keys>,
+    /// The counters whose markers exist, as of this history. The cluster's quota bounds them.
+    marked: Mutex<BTreeMap<String, History>>,
+}
+
+/// An answer whose signatures and signers are verified.
+struct Answer {
+    proof: ProvenOperation,
+    operation: CounterOperation,
+    tolerated: usize,
 }
 
 impl Client {
+    /// The longest note of an application, in bytes. Its MAC takes the rest of the cluster's limit.
+    pub const NOTE_LEN_MAX: usize = CounterRequest::NOTE_LEN_MAX - mac::TRAILER_LEN;
+
     /// Checks the configuration and gets the client certificate. The first request contacts the cluster.
     pub async fn connect(config: Config, credentials: Credentials) -> Result<Self, Error> {
         if config.policy.same_as_own {
@@ -32,7 +52,9 @@ impl Client {
             return Err(Error::Invalid(why.to_owned()));
         }
         Ok(Self(Arc::new(Shared {
-            transport: Transport::new(&config, credentials).await?,
+            transport: Transport::new(&config, credentials.clone()).await?,
+            keys: Keys::new(&config, &credentials).await?,
+            marked: Mutex::default(),
             signers: Signers::default(),
             trust: Mutex::new(Trust::new(&config)),
             config,
@@ -42,6 +64,19 @@ impl Client {
     /// The app id whose namespace this client uses. `None` is the shared namespace.
     pub fn app(&self) -> Option<Address> {
         self.0.transport.app
+    }
+
+    /// The epoch of the keys with which this application writes. `None` without [`Credentials::Agent`].
+    pub fn key_epoch(&self) -> Option<KeyEpoch> {
+        self.0.keys.as_ref().map(|keys| keys.current)
+    }
+
+    /// The application's secret for a domain. It refuses an epoch below [`Config::min_key_epoch`].
+    pub async fn key(&self, domain: &str, epoch: KeyEpoch) -> Result<SecretKey, Error> {
+        match &self.0.keys {
+            Some(keys) => keys.derive(domain, epoch).await,
+            None => Err(Error::Invalid("keys need Credentials::Agent".to_owned())),
+        }
     }
 
     /// Reads a counter. `None` is a signed statement that it does not exist.
@@ -57,7 +92,7 @@ impl Client {
     }
 
     /// Adds 1 to a counter and stores the digest and the note. It fails with [`Error::Forked`] unless the counter still
-    /// has the value and the digest of `last`.
+    /// has the value and the digest of `last`. Never edit those: a node could apply a write whose condition is false.
     ///
     /// After any error the write may have taken effect, or may still do so. A refusal can be unsigned, and the answer to
     /// a committed write can fail verification. Keep both states until a later write has succeeded.
@@ -101,11 +136,34 @@ impl Client {
         request.expected_digest = last.map(|last| last.digest);
         (request.digest, request.note) = (digest, note.to_vec());
         self.trust().add_conditions(&mut request, last);
-        self.call(&request).await?.ok_or(Error::Forked(None))
+        self.add_mac(&mut request, last).await?;
+        let written = self.call(&request).await?.ok_or(Error::Forked(None))?;
+        self.create_marker(&written).await?;
+        Ok(written)
+    }
+
+    async fn call(&self, request: &CounterRequest) -> Result<Option<Counter>, Error> {
+        let before = *self.trust();
+        let answer = self.ask(request).await?;
+        let mut judged = before.judge(&answer.proof, &answer.operation);
+        // Callers also act on the counters in errors.
+        let counter = match &mut judged {
+            Ok(counter) => {
+                self.trust().record(&answer.proof);
+                counter.as_mut()
+            }
+            Err(Error::Forked(counter)) => counter.as_deref_mut(),
+            Err(Error::Interrupted(found)) => found.counter.as_mut(),
+            Err(_) => None,
+        };
+        if let Some(counter) = counter {
+            self.authenticate(counter, &answer).await?;
+        }
+        judged
     }
 
     /// Every attempt carries the same nonce, so a write takes effect once.
-    async fn call(&self, request: &CounterRequest) -> Result<Option<Counter>, Error> {
+    async fn ask(&self, request: &CounterRequest) -> Result<Answer, Error> {
         request
             .check()
             .map_err(|why| Error::Invalid(why.to_owned()))?;
@@ -115,18 +173,20 @@ impl Client {
             signers,
             ..
         } = &*self.0;
-        let before = *self.trust();
         let attempt = |node| async move {
-            let answer = transport.ask(node, request).await?;
-            let (operation, voters) = answer::verify(&answer, request, config)?;
-            signers.verify(&voters, transport, node, config).await?;
-            let judged = before.judge(&answer, operation);
-            if judged.is_ok() {
-                self.trust().record(&answer);
-            }
-            Ok(judged)
+            let proof = transport.ask(node, request).await?;
+            let (operation, signed) = answer::verify(&proof, request, config)?;
+            let signed = signers.verify(&signed, transport, node, config).await?;
+            let voters = proof.signed.voters.len();
+            let count = count_signers(&signed, voters, &config.policy, config.signer_quorum);
+            Ok(Answer {
+                operation: operation.clone(),
+                tolerated: count.tolerated,
+                proof,
+            })
         };
-        transport.retry(attempt).await?
+        // Boxed, because one call awaits this in several places and the future is large.
+        Box::pin(transport.retry(attempt)).await
     }
 
     fn trust(&self) -> MutexGuard<'_, Trust> {

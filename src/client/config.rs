@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 use std::time::Duration;
-use synod_attest::Policy;
+use synod_agent::KeyEpoch;
+use synod_attest::{ClientPolicy, Policy};
 use synod_wire::{Address, Hash, Term};
 
 /// The cluster to trust. Only `nodes` and `timeout` may come from the host. Compile the other fields into the program,
@@ -23,6 +24,13 @@ pub struct Config {
     /// The fewest signers of an answer. The default is 2, because signers state the size of the cluster themselves, so
     /// one broken TEE could claim to be the majority of a cluster of one.
     pub min_signers: usize,
+    /// The fewest different processors that must sign an answer. Without it, one broken processor can be a majority.
+    pub signer_quorum: Option<usize>,
+    /// Refuses counters that were last written in an earlier epoch, or without a MAC. Never lower or remove it.
+    pub min_key_epoch: Option<KeyEpoch>,
+    /// Whether an application adds a MAC to its writes, and checks it. The default is `true`. Turn it off only for
+    /// counters that other clients write without one: a single compromised node can then roll the application back.
+    pub authenticate_writes: bool,
     /// A recovery whose loss is accepted, by its term. The default of 0 accepts none.
     pub accepted_recovery: Term,
     /// If set, a cold start beyond this many is treated like a recovery.
@@ -35,6 +43,19 @@ pub struct Config {
 }
 
 impl Config {
+    /// Like [`Self::new`], with a policy that may count signers by processor.
+    pub fn with_policy(
+        nodes: Vec<String>,
+        chain_id: u64,
+        contract: Address,
+        policy: ClientPolicy,
+    ) -> Self {
+        Self {
+            signer_quorum: policy.signer_quorum,
+            ..Self::new(nodes, chain_id, contract, policy.policy)
+        }
+    }
+
     /// The required settings, with defaults for the others.
     pub fn new(nodes: Vec<String>, chain_id: u64, contract: Address, policy: Policy) -> Self {
         Self {
@@ -44,6 +65,9 @@ impl Config {
             policy,
             log_id: None,
             min_signers: 2,
+            signer_quorum: None,
+            min_key_epoch: None,
+            authenticate_writes: true,
             accepted_recovery: Term(0),
             max_cold_starts: None,
             tls_ca: None,

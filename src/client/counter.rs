@@ -1,6 +1,7 @@
 //! What a verified answer says about a counter and about the cluster.
 
 use std::fmt;
+use synod_agent::KeyEpoch;
 use synod_proof::{Checkpoint, ProvenOperation};
 use synod_wire::{Hash, Term};
 
@@ -20,6 +21,10 @@ pub struct Counter {
     pub history: History,
     /// The entry's index and the position in it, which name the answer's receipt.
     pub operation: (u64, u64),
+    /// The epoch of the key that authenticates the last write. `None` if it has no MAC.
+    pub key_epoch: Option<KeyEpoch>,
+    /// How many compromised nodes this answer tolerates between cold starts. It is 0 without a MAC.
+    pub tolerated: usize,
 }
 
 impl Counter {
@@ -31,7 +36,29 @@ impl Counter {
             note: found.state.note.clone(),
             history: History::of(&answer.signed.checkpoint),
             operation: (answer.inclusion.index, answer.inclusion.position),
+            key_epoch: None,
+            tolerated: 0,
         }
+    }
+}
+
+/// A counter whose last write may not be the application's own.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Unauthenticated {
+    /// Its digest and note prove nothing. Once a person has identified the latest state, an advance from it repairs it.
+    pub counter: Counter,
+    /// What is wrong with the MAC.
+    pub reason: String,
+}
+
+impl fmt::Display for Unauthenticated {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (name, reason) = (&self.counter.name, &self.reason);
+        write!(
+            f,
+            "the last write to counter {name} may not be this application's: {reason}"
+        )
     }
 }
 

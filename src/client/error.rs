@@ -1,6 +1,6 @@
 //! Why a request failed, sorted by what the caller should do.
 
-use crate::counter::{Counter, Interruption};
+use crate::counter::{Counter, Interruption, Unauthenticated};
 use synod_agent::{AgentError, Family};
 
 /// Why a request failed.
@@ -28,6 +28,9 @@ pub enum Error {
     /// The cluster may have lost writes. Only a person can decide whether to go on.
     #[error("{0}. Check the application's state, then accept the loss explicitly")]
     Interrupted(Box<Interruption>),
+    /// A compromised node has written the counter, or the key of its last write is lost or no longer accepted.
+    #[error("{0}. Check the nodes and the application's state before you overwrite the counter")]
+    Unauthenticated(Box<Unauthenticated>),
     /// The cluster rejects the request, for example for its credentials or its quota.
     #[error("the cluster refused the request: {0}")]
     Refused(String),
@@ -37,7 +40,7 @@ pub enum Error {
     /// The configuration or the request is invalid. Nothing was sent.
     #[error("{0}")]
     Invalid(String),
-    /// The guest agent gave no certificate.
+    /// The guest agent gave no certificate or key.
     #[error(transparent)]
     Agent(#[from] AgentError),
     /// A [`crate::Store`] cannot use its directory.

@@ -5,12 +5,15 @@
 //!
 //! The client trusts neither the network nor any single node. It accepts an answer only if it repeats the request with
 //! its random nonce, and a majority of the cluster has signed it with keys whose evidence meets the caller's policy.
+//! An application's writes also carry a MAC under its own key, so that no node can write in its name.
 
 mod answer;
 mod client;
 mod config;
 mod counter;
 mod error;
+mod keys;
+mod mac;
 mod signers;
 mod store;
 mod tls;
@@ -18,8 +21,9 @@ mod transport;
 
 pub use client::Client;
 pub use config::{Config, Credentials};
-pub use counter::{Counter, History, Interruption};
+pub use counter::{Counter, History, Interruption, Unauthenticated};
 pub use error::Error;
 pub use store::Store;
-pub use synod_attest::Policy;
+pub use synod_agent::{KeyEpoch, SecretKey};
+pub use synod_attest::{ClientPolicy, Policy};
 pub use synod_wire::{Address, Hash, Term};

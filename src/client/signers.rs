@@ -13,7 +13,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use synod_attest::Document;
 use synod_attest::document::DOCUMENT_MAX;
 use synod_proof::{VOTERS_MAX, Voter};
-use synod_receipt::{Signer, distinct_instances, verify_signer};
+use synod_receipt::{Signer, count_signers, distinct_instances, verify_signer};
 
 /// Admitted signers with the expiry of their verdicts, oldest first. It holds at most [`VOTERS_MAX`].
 #[derive(Default)]
@@ -27,7 +27,7 @@ impl Signers {
         transport: &Transport,
         node: usize,
         config: &Config,
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<Signer>, Error> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let now = now.unwrap_or_default().as_secs();
         let mut signers = Vec::new();
@@ -46,8 +46,16 @@ impl Signers {
             })?;
             signers.push(self.admit(&body, voter, config, now)?);
         }
+        let count = count_signers(&signers, voters.len(), &config.policy, config.signer_quorum);
+        if count.has_quorum == Some(false) {
+            return Err(Error::Untrusted(format!(
+                "the number of processors among its signers is {}, which is below the policy's signer_quorum. Run \
+                 synod doctor on a node",
+                count.processors
+            )));
+        }
         match distinct_instances(&signers) {
-            true => Ok(()),
+            true => Ok(signers),
             false => Err(Error::Untrusted(
                 "two of its signers run in one virtual machine".to_owned(),
             )),

@@ -5,7 +5,7 @@
 
 use immutable_chunkmap::map::Map;
 use serde::{Deserialize, Serialize};
-use synod_log::{Context, OperationId, StateMachine};
+use synod_log::{Context, FeatureLevel, OperationId, StateMachine};
 use synod_proof::{
     CounterAction, CounterOperation, CounterOutcome, CounterRequest, CounterState, Operation,
 };
@@ -14,6 +14,9 @@ use synod_wire::{Address, Hash, Term};
 // These limits decide answers, so changing one needs a new feature level.
 /// Counters of one app.
 pub const APP_COUNTERS_MAX: usize = 256;
+/// The client creates a marker for each counter that it authenticates. From feature level 3 on, an app may have as many
+/// markers as other counters.
+const MARKER_PREFIX: &str = "~mac.";
 /// Counters of the namespace that operators share.
 pub const SHARED_COUNTERS_MAX: usize = 65_536;
 /// Apps that have counters.
@@ -97,8 +100,15 @@ impl NamedCounters {
         self.namespaces.len() - usize::from(self.namespaces.get(&None).is_some())
     }
 
-    fn has_room(&self, app: Option<Address>) -> bool {
+    fn has_room(&self, level: FeatureLevel, request: &CounterRequest) -> bool {
+        let (app, is_marker) = (request.app, request.name.starts_with(MARKER_PREFIX));
         match self.namespaces.get(&app) {
+            Some(namespace) if app.is_some() && level >= FeatureLevel::V3 => {
+                let kinds = namespace
+                    .into_iter()
+                    .map(|(name, _)| name.starts_with(MARKER_PREFIX));
+                kinds.filter(|kind| *kind == is_marker).count() < APP_COUNTERS_MAX
+            }
             Some(namespace) => namespace.len() < counters_max(app),
             None => app.is_none() || self.apps() < APPS_MAX,
         }
@@ -107,6 +117,7 @@ impl NamedCounters {
     /// The value to store, or else the outcome of a request that changes nothing.
     fn decide(
         &self,
+        level: FeatureLevel,
         epoch: Epoch,
         request: &CounterRequest,
         hash: Hash,
@@ -125,7 +136,7 @@ impl NamedCounters {
             (CounterAction::Advance, Some(_)) if is_after_cold_start => {
                 Err(CounterOutcome::Recovered)
             }
-            (CounterAction::Create, None) if self.has_room(request.app) => Ok(0),
+            (CounterAction::Create, None) if self.has_room(level, request) => Ok(0),
             (CounterAction::Create, None) => Err(CounterOutcome::QuotaExceeded),
             (CounterAction::Advance, Some(counter)) => counter.next(epoch, request),
             (_, Some(_)) => Err(CounterOutcome::Ok),
@@ -144,9 +155,14 @@ impl NamedCounters {
         }
     }
 
-    fn execute(&mut self, epoch: Epoch, request: CounterRequest) -> CounterOperation {
+    fn execute(
+        &mut self,
+        level: FeatureLevel,
+        epoch: Epoch,
+        request: CounterRequest,
+    ) -> CounterOperation {
         let request_hash = request.hash();
-        let (outcome, state) = match self.decide(epoch, &request, request_hash) {
+        let (outcome, state) = match self.decide(level, epoch, &request, request_hash) {
             Ok(value) => {
                 let counter = Counter::new(value, epoch, &request, request_hash);
                 let state = counter.state();
@@ -183,7 +199,8 @@ impl StateMachine for NamedCounters {
             cold_starts: context.log().cold_starts,
             recovery_term: context.log().recovery_term(),
         };
-        context.record(&Operation::Counter(self.execute(epoch, request)))
+        let operation = self.execute(context.log().level, epoch, request);
+        context.record(&Operation::Counter(operation))
     }
 
     fn snapshot(&self) -> Self {
@@ -194,7 +211,8 @@ impl StateMachine for NamedCounters {
         let (mut len, mut fits) = (0, snapshot.apps() <= APPS_MAX);
         for (app, namespace) in &snapshot.namespaces {
             len += namespace.len() as u64;
-            fits &= (1..=counters_max(*app)).contains(&namespace.len());
+            let markers_max = app.map_or(0, |_| APP_COUNTERS_MAX);
+            fits &= (1..=counters_max(*app) + markers_max).contains(&namespace.len());
         }
         match fits && len == snapshot.len {
             true => Ok(snapshot),

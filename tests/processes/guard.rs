@@ -1,5 +1,6 @@
 //! `synod guard` and the Rust client, against one cluster of `synod up --apps 2`. Each scenario has its own counter.
 
+mod authentication;
 mod client;
 mod tickets;
 
@@ -182,6 +183,10 @@ async fn restarts_and_refuses_a_restored_or_emptied_disk(up: &Up) -> Result<()> 
     std::fs::copy(app.dir.join("visits"), other.dir.join("visits"))?;
     other.run(APPEND).await?.with(MISMATCH);
     other.with(&["--adopt"]).run("exit 3").await?.with(3);
+
+    std::fs::write(app.dir.join("db-wal"), "")?;
+    app.run(APPEND).await?.with(MISMATCH).saying("db-wal");
+    std::fs::remove_file(app.dir.join("db-wal"))?;
 
     let unsaved = app.with(&["--receipts", "../none"]).run(APPEND).await?;
     unsaved.with(125).saying("is not a writable directory");
@@ -429,6 +434,7 @@ async fn applications_run_only_on_their_latest_state() -> Result<()> {
         tickets::tickets_never_repeat(&up),
         crate::pages::run_rollback_guide(&up),
     )?;
+    Box::pin(authentication::scenarios(&up)).await?;
     the_commit_outlasts_an_outage_and_cold_starts_can_be_refused(&up).await?;
     a_recovery_of_the_cluster_needs_an_approval(&up).await
 }

@@ -19,33 +19,94 @@ use synod_client::Hash;
 const DEPTH_MAX: usize = 128;
 /// The names of one directory are sorted in memory.
 const ENTRIES_MAX: usize = 4_000_000;
+/// Memory for the entries that explain a mismatch.
+const KEPT_BYTES_MAX: usize = 16 << 20;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A directory as it was read.
 pub struct Tree {
-    pub digest: Hash,
-    pub is_empty: bool,
+    listing: [u8; 32],
+    /// Each directory follows its contents. `None` if they take more than [`KEPT_BYTES_MAX`].
+    entries: Option<Vec<Entry>>,
 }
 
-/// It also makes every file and directory durable.
-pub fn of(dir: &Path, key: &[u8; 32]) -> anyhow::Result<Tree> {
-    let mut walk = Walk {
-        path: dir.to_owned(),
-    };
-    let root = File::open(dir).map_err(anyhow::Error::from);
-    let listing = root.and_then(|root| walk.listing(&root, 0));
-    let listing = listing.with_context(|| format!("cannot hash {:?}", walk.path))?;
-    let digest = Sha256::new()
-        .chain_update("synod/guard/v1")
-        .chain_update(key);
-    Ok(Tree {
-        digest: Hash(digest.chain_update(listing).finalize().into()),
-        is_empty: listing == hash(&[]),
-    })
+pub struct Entry {
+    pub path: PathBuf,
+    /// When its inode and its contents last changed, in nanoseconds. The digest covers neither.
+    pub times_ns: [i128; 2],
+    depth: usize,
+    mode: u32,
+    contents: [u8; 32],
+}
+
+impl Entry {
+    pub fn is_dir(&self) -> bool {
+        FileType::from_raw_mode(self.mode) == FileType::Directory
+    }
+}
+
+impl Tree {
+    /// It also makes every file and directory durable.
+    pub fn read(dir: &Path) -> anyhow::Result<Self> {
+        let mut walk = Walk {
+            path: dir.to_owned(),
+            entries: Vec::new(),
+            entries_bytes: 0,
+        };
+        let root = File::open(dir).map_err(anyhow::Error::from);
+        let listing = root.and_then(|root| walk.listing(&root, 0));
+        Ok(Self {
+            listing: listing.with_context(|| format!("cannot hash {:?}", walk.path))?,
+            entries: (walk.entries_bytes <= KEPT_BYTES_MAX).then_some(walk.entries),
+        })
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.listing == hash(&[])
+    }
+
+    pub fn digest(&self, key: &[u8; 32]) -> Hash {
+        keyed(key, self.listing)
+    }
+
+    /// Empty for a very large tree.
+    pub fn entries(&self) -> &[Entry] {
+        self.entries.as_deref().unwrap_or_default()
+    }
+
+    /// The digest that the tree would have without the entries at these indices.
+    pub fn digest_without(&self, key: &[u8; 32], omitted: &[usize]) -> Hash {
+        let mut listings = vec![Sha256::new(); DEPTH_MAX + 1];
+        for (index, entry) in self.entries().iter().enumerate() {
+            let contents = match entry.is_dir() {
+                true => listings[entry.depth + 1].finalize_reset().into(),
+                false => entry.contents,
+            };
+            if !omitted.contains(&index) {
+                let name = entry.path.file_name().unwrap_or_default().as_bytes();
+                record(&mut listings[entry.depth], name, entry.mode, contents);
+            }
+        }
+        keyed(key, listings[0].finalize_reset().into())
+    }
+}
+
+fn keyed(key: &[u8; 32], listing: [u8; 32]) -> Hash {
+    let digest = Sha256::new_with_prefix("synod/guard/v1").chain_update(key);
+    Hash(digest.chain_update(listing).finalize().into())
+}
+
+fn record(listing: &mut Sha256, name: &[u8], mode: u32, contents: [u8; 32]) {
+    listing.update((name.len() as u64).to_be_bytes());
+    listing.update(name);
+    listing.update(mode.to_be_bytes());
+    listing.update(contents);
 }
 
 struct Walk {
-    /// The current entry, for errors. Entries are opened relative to their directory, so paths may have any length.
+    /// The current entry. Entries are opened relative to their directory, so paths may have any length.
     path: PathBuf,
+    entries: Vec<Entry>,
+    entries_bytes: usize,
 }
 
 impl Walk {
@@ -60,14 +121,29 @@ impl Walk {
             self.path.push(OsStr::from_bytes(bytes));
             let stat = statat(dir, &name, AtFlags::SYMLINK_NOFOLLOW)?;
             if let Some(contents) = self.contents(dir, &name, &stat, depth)? {
-                listing.update((bytes.len() as u64).to_be_bytes());
-                listing.update(bytes);
-                listing.update(stat.st_mode.to_be_bytes());
-                listing.update(contents);
+                record(&mut listing, bytes, stat.st_mode, contents);
+                self.keep(&stat, depth, contents);
             }
             self.path.pop();
         }
         finish(dir, listing)
+    }
+
+    fn keep(&mut self, stat: &Stat, depth: usize, contents: [u8; 32]) {
+        self.entries_bytes += size_of::<Entry>() + self.path.as_os_str().len();
+        if self.entries_bytes <= KEPT_BYTES_MAX {
+            let times = [
+                (stat.st_ctime, stat.st_ctime_nsec),
+                (stat.st_mtime, stat.st_mtime_nsec),
+            ];
+            self.entries.push(Entry {
+                path: self.path.clone(),
+                times_ns: times.map(|(s, ns)| i128::from(s) * 1_000_000_000 + i128::from(ns)),
+                depth,
+                mode: stat.st_mode,
+                contents,
+            });
+        }
     }
 
     /// `None` for an entry that is left out.
@@ -130,6 +206,8 @@ mod tests {
     use super::*;
     use std::collections::BTreeMap;
 
+    const KEY: &[u8; 32] = &[1; 32];
+
     /// The tree that a shell script makes in an empty directory.
     fn tree(script: &str) -> anyhow::Result<Tree> {
         let dir = tempfile::tempdir()?;
@@ -138,7 +216,7 @@ mod tests {
             .args(["-ec", &format!("umask 022; {script}")])
             .current_dir(&dir);
         assert!(shell.status()?.success(), "{script}");
-        of(dir.path(), &[1; 32])
+        Tree::read(dir.path())
     }
 
     #[test]
@@ -170,19 +248,22 @@ mod tests {
             "mkdir -p a/lost+found",
         ] {
             let tree = tree(script).unwrap();
-            assert_eq!(tree.is_empty, script.is_empty());
-            assert_eq!(seen.insert(tree.digest, script), None, "{script}");
+            assert_eq!(tree.is_empty(), script.is_empty());
+            assert_eq!(tree.digest_without(KEY, &[]), tree.digest(KEY));
+            assert_eq!(seen.insert(tree.digest(KEY), script), None, "{script}");
         }
     }
 
     #[test]
     fn order_times_sockets_and_lost_and_found_do_not_count() {
         let same = "touch -d 2001-01-01 c b a; mkdir lost+found; touch lost+found/1";
-        assert_eq!(tree("touch a b c").unwrap(), tree(same).unwrap());
+        let digest = |script| tree(script).unwrap().digest(KEY);
+        assert_eq!(digest("touch a b c"), digest(same));
         let dir = tempfile::tempdir().unwrap();
         let _socket = std::os::unix::net::UnixListener::bind(dir.path().join("s")).unwrap();
-        assert_eq!(of(dir.path(), &[1; 32]).unwrap(), tree("").unwrap());
-        assert_ne!(of(dir.path(), &[2; 32]).unwrap(), tree("").unwrap());
+        let with_socket = Tree::read(dir.path()).unwrap();
+        assert_eq!(with_socket.digest(KEY), digest(""));
+        assert_ne!(with_socket.digest(&[2; 32]), digest(""));
     }
 
     /// Counters hold these digests, so a change would refuse every guarded directory. Python's hashlib gave the value.
@@ -190,7 +271,7 @@ mod tests {
     fn the_encoding_is_stable() {
         let tree = tree("mkdir d; printf text >d/f; ln -s d/f l").unwrap();
         assert_eq!(
-            tree.digest.to_string(),
+            tree.digest(KEY).to_string(),
             "0x03b5b9b6d50f798b188204587b553877724bef359d8564b6e1862d68809ee00c"
         );
     }

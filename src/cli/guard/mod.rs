@@ -3,6 +3,7 @@
 //! The counter says "running" from before the program starts until its directory's digest is committed. So a kill at
 //! any instant leaves either the latest digest or "running", and only the owner can approve a start from "running".
 
+mod added;
 mod approval;
 mod digest;
 mod failure;
@@ -18,15 +19,15 @@ use note::Note;
 use options::Options;
 pub(crate) use options::command;
 use program::Signals;
-use start::Start;
+use start::{Disk, Found, Start};
 use std::fs::File;
 use std::io::{ErrorKind, Write};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use synod_agent::Agent;
-use synod_client::{Client, Counter, Credentials, Error, Hash};
-use zeroize::Zeroizing;
+use synod_client::{Client, Counter, Credentials, Error, Hash, KeyEpoch, SecretKey};
 
+const KEY_DOMAIN: &str = "synod/guard/v1";
 const COMMIT_PAUSE: Duration = Duration::from_secs(2);
 
 pub(crate) fn run(args: &ArgMatches) -> ExitCode {
@@ -74,39 +75,40 @@ async fn guard(options: &Options) -> Result<u8, Failure> {
     let ended = program::wait(pid, &mut signals).await?;
     let tree = guard.hash().await;
     let tree = tree.map_err(|why| failure::not_committed(&why.message, None))?;
+    let digest = tree.digest(guard.key.expose());
     let unclean = |code: u8| !options.clean_exits.contains(&code);
     if unclean(ended.code) {
         let why = format!(
             "the program ended with code {}, which --clean-exit does not list",
             ended.code
         );
-        say(&failure::not_committed(&why, Some(tree.digest)).message);
+        say(&failure::not_committed(&why, Some(digest)).message);
         return Ok(ended.code);
     }
     if let Some(code) = ended.leftovers.into_iter().find(|code| unclean(*code)) {
         let why = format!(
             "a process that the program left behind ended with code {code}, which --clean-exit does not list"
         );
-        return Err(failure::not_committed(&why, Some(tree.digest)));
+        return Err(failure::not_committed(&why, Some(digest)));
     }
-    commit(tree.digest).await.map(|()| ended.code)
+    commit(digest).await.map(|()| ended.code)
 }
 
 struct Guard<'a> {
     options: &'a Options,
     client: Client,
     /// A secret of the application, so that nobody else can guess the directory's contents from its digest.
-    key: Zeroizing<[u8; 32]>,
+    key: SecretKey,
 }
 
 impl<'a> Guard<'a> {
     async fn connect(options: &'a Options) -> Result<Self, Failure> {
         let agent = Agent::wait(&options.socket, options.config.timeout, say).await;
-        let agent = agent.map_err(Error::from)?;
-        let key = agent.key("synod/guard/v1", "synod-guard").await;
-        let key = Zeroizing::new(*key.map_err(Error::from)?.secret.expose());
+        agent.map_err(Error::from)?;
         let credentials = Credentials::Agent(options.socket.clone());
         let client = Client::connect(options.config.clone(), credentials).await?;
+        let epoch = client.key_epoch().unwrap_or(KeyEpoch::V0);
+        let key = client.key(KEY_DOMAIN, epoch).await?;
         if options.config.policy.insecure_simulator_root.is_some() {
             say("warning: the policy accepts a SIMULATED cluster, which protects nothing");
         }
@@ -119,24 +121,40 @@ impl<'a> Guard<'a> {
 
     /// It syncs the directory too, because any digest may be committed as "stopped".
     async fn hash(&self) -> Result<Tree, Failure> {
-        let (dir, key) = (self.options.dir.clone(), self.key.clone());
-        let hashing = tokio::task::spawn_blocking(move || digest::of(&dir, &key));
+        let dir = self.options.dir.clone();
+        let hashing = tokio::task::spawn_blocking(move || Tree::read(&dir));
         Ok(hashing.await.map_err(anyhow::Error::from)??)
     }
 
     /// Reads the counter before the directory. If another run changes the directory in between, it has advanced the
     /// counter too, and [`Self::mark_running`] fails.
     async fn check(&self) -> Result<Start, Failure> {
-        let (counter, interruption) = match self.client.read(&self.options.counter).await {
-            Ok(counter) => (counter, None),
-            Err(Error::Interrupted(found)) => (found.counter.clone(), Some(*found)),
+        let found = match self.client.read(&self.options.counter).await {
+            Ok(counter) => Found::Intact(counter),
+            Err(Error::Interrupted(found)) => Found::Interrupted(*found),
+            Err(Error::Unauthenticated(found)) => Found::Unauthenticated(*found),
             Err(why) => return Err(why.into()),
         };
+        // Release 0.2.0 wrote no MAC, and keyed its digests with guest API v0.
+        let last_key = match found
+            .trusted()
+            .map(|last| last.key_epoch.unwrap_or(KeyEpoch::V0))
+        {
+            Some(epoch) => self.client.key(KEY_DOMAIN, epoch).await?,
+            None => self.key.clone(),
+        };
         let tree = self.hash().await?;
+        let disk = Disk {
+            digest: tree.digest(self.key.expose()),
+            tree,
+            last_key,
+        };
         let app = self.client.app().unwrap_or_default();
-        let start = start::decide(self.options, app, counter, interruption.as_ref(), tree)?;
-        if let Some(interruption) = interruption {
-            self.client.accept(interruption.history);
+        let start = start::decide(self.options, app, &found, &disk)?;
+        match found {
+            Found::Intact(_) => {}
+            Found::Interrupted(found) => self.client.accept(found.history),
+            Found::Unauthenticated(found) => self.client.accept(found.counter.history),
         }
         Ok(start)
     }
@@ -156,6 +174,11 @@ impl<'a> Guard<'a> {
             }
         };
         let running = written.map_err(failure::not_started)?;
+        let (value, tolerated) = (running.value, running.tolerated);
+        let epoch = running.key_epoch.unwrap_or(KeyEpoch::V0);
+        say(&format!(
+            "counter {name} is at value {value}, in key epoch {epoch}. Compromised nodes tolerated: {tolerated}"
+        ));
         if let Some(message) = &start.approved {
             say(&format!(
                 "counter {name} records the owner's approval at value {}:\n  {message}",
@@ -200,7 +223,7 @@ impl<'a> Guard<'a> {
                 .options
                 .commit_timeout
                 .saturating_sub(started.elapsed());
-            if left.is_zero() || matches!(why, Error::Interrupted(_)) {
+            if left.is_zero() || matches!(why, Error::Interrupted(_) | Error::Unauthenticated(_)) {
                 return Err(failure::not_committed(&why.to_string(), Some(digest)));
             }
             let left = left.as_secs();

@@ -12,7 +12,7 @@ use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use synod_client::{Address, Config, Hash, Policy, Term};
+use synod_client::{Address, ClientPolicy, Config, Hash, KeyEpoch, Term};
 use synod_input::{duration, integer};
 
 /// Bytes of the policy, the CA and the approval file.
@@ -111,7 +111,7 @@ pub(crate) fn command() -> Command {
         ])
 }
 
-fn cluster_options() -> [Arg; 11] {
+fn cluster_options() -> [Arg; 12] {
     let number = |name, help| flag(name, "NUMBER", help).value_parser(integer);
     let time = |name, help| flag(name, "DURATION", help).value_parser(duration);
     [
@@ -143,6 +143,12 @@ fn cluster_options() -> [Arg; 11] {
             "max-cold-starts",
             "Need an approval after each cold start of the cluster beyond this many",
         ),
+        flag(
+            "min-key-epoch",
+            "ROOT.APP",
+            "Refuse a counter that was last written with older keys, or without a MAC",
+        )
+        .value_parser(|text: &str| synod_input::word(text).parse::<KeyEpoch>()),
         path(
             "tls-ca",
             "FILE",
@@ -211,14 +217,15 @@ fn config(args: &ArgMatches) -> anyhow::Result<Config> {
         .map(|node| crate::api::with_scheme(node, "https"))
         .collect();
     let policy = text(&required::<PathBuf>(args, "policy")?).context("--policy")?;
-    let policy = Policy::from_toml(&policy)
+    let policy = ClientPolicy::from_toml(&policy)
         .map_err(|why| anyhow!("--policy: {why}. See docs/policy.toml"))?;
     let contract = Address(required(args, "contract")?);
-    let mut config = Config::new(nodes, required(args, "chain-id")?, contract, policy);
+    let mut config = Config::with_policy(nodes, required(args, "chain-id")?, contract, policy);
     config.log_id = args.get_one("log-id").copied().map(Hash);
     config.min_signers = required::<u64>(args, "min-signers")?.try_into()?;
     config.accepted_recovery = Term(args.get_one("accept-recovery").copied().unwrap_or(0));
     config.max_cold_starts = args.get_one("max-cold-starts").copied();
+    config.min_key_epoch = args.get_one("min-key-epoch").copied();
     let ca = args.get_one::<PathBuf>("tls-ca").map(|file| text(file));
     config.tls_ca = ca.transpose().context("--tls-ca")?;
     config.timeout = required(args, "timeout")?;

@@ -1,11 +1,15 @@
 //! Decides whether the program may start from a directory, and words the refusal if not.
 
+use super::added;
 use super::approval::{self, Request};
 use super::digest::Tree;
 use super::failure::{Exit, Failure};
 use super::note::Note;
 use super::options::Options;
-use synod_client::{Address, Counter, Hash, History, Interruption};
+use synod_client::{Address, Counter, Hash, History, Interruption, SecretKey, Unauthenticated};
+
+const REPLICATE: &str =
+    "With --replicate, a program restarts without an approval (docs/directory.md).";
 
 /// A start that is allowed, if the counter is still `last`.
 pub struct Start {
@@ -16,47 +20,88 @@ pub struct Start {
     pub approved: Option<String>,
 }
 
+/// The result of reading the counter.
+pub enum Found {
+    Intact(Option<Counter>),
+    Interrupted(Interruption),
+    Unauthenticated(Unauthenticated),
+}
+
+impl Found {
+    /// The counter, if its digest and note are the application's own.
+    pub fn trusted(&self) -> Option<&Counter> {
+        match self {
+            Self::Intact(counter) => counter.as_ref(),
+            Self::Interrupted(found) => found.counter.as_ref(),
+            Self::Unauthenticated(_) => None,
+        }
+    }
+}
+
+/// The directory. A start after a rotation compares it under the old key, and commits it under the new one.
+pub struct Disk {
+    pub tree: Tree,
+    /// Under the current key.
+    pub digest: Hash,
+    /// The key of the counter's digest.
+    pub last_key: SecretKey,
+}
+
+impl Disk {
+    fn digest_as_last(&self) -> Hash {
+        self.tree.digest(self.last_key.expose())
+    }
+}
+
 pub fn decide(
     options: &Options,
     app: Address,
-    last: Option<Counter>,
-    interruption: Option<&Interruption>,
-    tree: Tree,
+    found: &Found,
+    disk: &Disk,
 ) -> Result<Start, Failure> {
     let (dir, name) = (options.dir.display(), &options.counter);
-    let note = last
-        .as_ref()
-        .map_or(Some(Note::default()), |last| Note::parse(&last.note));
-    let note = note.ok_or_else(|| {
+    let mut last = found.trusted();
+    let note = last.map_or(Some(Note::default()), |last| Note::parse(&last.note));
+    let mut note = note.ok_or_else(|| {
         Exit::Failed.with(format!(
             "counter {name} was not written by this version of guard. Pass another --counter."
         ))
     })?;
-    let is_same = last.as_ref().is_some_and(|last| last.digest == tree.digest);
-    let doubt: Option<(String, History)> = match (interruption, &last) {
-        (Some(found), _) => Some((found.to_string(), found.history)),
-        (None, Some(last)) if note.is_running => Some((
-            "the last run did not stop cleanly, or another copy is still running".to_owned(),
-            last.history,
-        )),
-        (None, Some(last)) if !is_same => {
-            let fault = match tree.is_empty {
-                true => "is empty, but the application has data",
-                false => "is an older copy, belongs to a fork, or was changed without guard",
+    let state = compare(disk, last, &note);
+    let doubt: Option<(String, History)> = match found {
+        Found::Unauthenticated(found) => {
+            // The number of approvals is lost. It must never be understated, so every write counts as one.
+            note.approvals = found.counter.value.saturating_add(1);
+            last = Some(&found.counter);
+            let state = if disk.tree.is_empty() {
+                state
+            } else {
+                "The directory may be ANY older copy."
             };
-            return Err(Exit::Mismatch.with(format!(
-                "{dir} {fault}: its digest is {}, and counter {name} has {} at value {}. Mount the latest disk. If that \
-                 is lost, start over with a new --counter and --adopt.",
-                tree.digest, last.digest, last.value
-            )));
+            Some((format!("{found}. {state}"), found.counter.history))
         }
-        (None, None) if !tree.is_empty && !options.adopt => {
+        Found::Interrupted(found) if found.is_recovery && last.is_none() => {
+            let reason = format!(
+                "{found}. {state} If the application has never used this counter, pass --accept-recovery {} instead.",
+                found.history.recovery_term
+            );
+            Some((reason, found.history))
+        }
+        Found::Interrupted(found) => Some((format!("{found}. {state}"), found.history)),
+        Found::Intact(Some(last)) if note.is_running => {
+            let reason = "the last run did not stop cleanly, or another copy is still running";
+            Some((format!("{reason}. {state} {REPLICATE}"), last.history))
+        }
+        Found::Intact(Some(last)) if last.digest != disk.digest_as_last() => {
+            return Err(Exit::Mismatch.with(mismatch(options, disk, last)));
+        }
+        Found::Intact(None) if !disk.tree.is_empty() && !options.adopt => {
             return Err(Exit::Mismatch.with(format!(
                 "{dir} has data, but application {app} has no counter {name}. Check --counter and the cluster, or pass \
                  --adopt to protect this data from now on."
             )));
         }
-        (None, _) => None,
+        Found::Intact(_) => None,
     };
     let (mut signature, mut approved) = (None, None);
     if let Some((reason, history)) = doubt {
@@ -65,35 +110,50 @@ pub fn decide(
             contract: options.config.contract,
             app,
             counter: name,
-            value: last.as_ref().map(|last| last.value),
+            value: last.map(|last| last.value),
             history,
-            digest: tree.digest,
+            // The failed run printed its digest under its own key, and the owner compares the two.
+            digest: disk.digest_as_last(),
         };
         let message = request.message();
-        let reason = format!("{reason}. {}", compare(tree, last.as_ref(), &note));
-        let reason = match interruption {
-            Some(found) if found.is_recovery && last.is_none() => format!(
-                "{reason} If the application has never used this counter, pass --accept-recovery {} instead.",
-                history.recovery_term
-            ),
-            _ => reason,
-        };
         signature = Some(find_approval(options, &reason, &message)?);
         approved = Some(message);
     }
     Ok(Start {
-        last,
-        digest: tree.digest,
+        last: last.cloned(),
+        digest: disk.digest,
         note: note.running(signature),
         approved,
     })
 }
 
+fn mismatch(options: &Options, disk: &Disk, last: &Counter) -> String {
+    let (dir, name) = (options.dir.display(), &options.counter);
+    if let Some(added) = added::find(&disk.tree, disk.last_key.expose(), last.digest) {
+        let names: String = added.iter().map(|path| format!("\n  {path:?}")).collect();
+        return format!(
+            "{dir} is the copy that counter {name} names, but with these additions:{names}\nMove them out of the \
+             directory or delete them, then start again."
+        );
+    }
+    let fault = match disk.tree.is_empty() {
+        true => "is empty, but the application has data",
+        false => "is an older copy, belongs to a fork, or was changed without guard",
+    };
+    format!(
+        "{dir} {fault}: its digest is {}, and counter {name} has {} at value {}. Mount the latest disk. If that is \
+         lost, start over with a new --counter and --adopt.",
+        disk.digest_as_last(),
+        last.digest,
+        last.value
+    )
+}
+
 /// What the owner should know about the directory before approving it.
-fn compare(tree: Tree, last: Option<&Counter>, note: &Note) -> &'static str {
-    let is_same = last.map(|last| last.digest == tree.digest);
+fn compare(disk: &Disk, last: Option<&Counter>, note: &Note) -> &'static str {
+    let is_same = last.map(|last| last.digest == disk.digest_as_last());
     match (is_same, note.is_running) {
-        _ if tree.is_empty => "The directory is EMPTY.",
+        _ if disk.tree.is_empty() => "The directory is EMPTY.",
         (Some(true), true) => "The directory is exactly as it was BEFORE that run.",
         (Some(true), false) => {
             "The directory is the one that the counter names, but a later run may be lost."
@@ -105,7 +165,11 @@ fn compare(tree: Tree, last: Option<&Counter>, note: &Note) -> &'static str {
     }
 }
 
-fn find_approval(options: &Options, reason: &str, message: &str) -> Result<Vec<u8>, Failure> {
+pub(super) fn find_approval(
+    options: &Options,
+    reason: &str,
+    message: &str,
+) -> Result<Vec<u8>, Failure> {
     let Some(owner) = options.owner else {
         return Err(Exit::NeedsApproval.with(format!(
             "{reason} Only the application's owner can approve this start. Add --owner ADDRESS to guard's command line."

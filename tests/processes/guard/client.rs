@@ -8,7 +8,9 @@ use axum::body::Bytes;
 use axum::http::{Method, StatusCode, Uri};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use synod_client::{Address, Client, Config, Credentials, Error, Hash, History, Policy, Store};
+use synod_client::{
+    Address, Client, ClientPolicy, Config, Credentials, Error, Hash, History, Store,
+};
 
 pub fn config(up: &Up) -> Result<Config> {
     let read = |name| std::fs::read_to_string(up.dir.path().join(name));
@@ -18,11 +20,16 @@ pub fn config(up: &Up) -> Result<Config> {
         .context("an address")?
         .parse()?;
     let nodes = (0..3).map(|offset| format!("https://127.0.0.1:{}", up.http + offset));
-    let policy = Policy::from_toml(&read("policy.toml")?)?;
-    Ok(Config::new(nodes.collect(), 31_337, contract, policy))
+    let policy = ClientPolicy::from_toml(&read("pinned-policy.toml")?)?;
+    Ok(Config::with_policy(
+        nodes.collect(),
+        31_337,
+        contract,
+        policy,
+    ))
 }
 
-async fn connect(up: &Up, app: u8) -> Result<Client> {
+pub async fn connect(up: &Up, app: u8) -> Result<Client> {
     Ok(Client::connect(config(up)?, Credentials::Agent(socket(up, app))).await?)
 }
 
@@ -75,13 +82,14 @@ pub async fn a_store_keeps_state_that_its_counter_has_lost(up: &Up) -> Result<()
 }
 
 pub async fn signers_must_meet_the_policy(up: &Up) -> Result<()> {
-    let changes: [fn(&mut Policy); 2] = [
-        |policy| policy.insecure_simulator_root = None,
-        |policy| policy.compose_hashes = vec![[9; 32]],
+    let changes: [fn(&mut Config); 3] = [
+        |config| config.policy.insecure_simulator_root = None,
+        |config| config.policy.compose_hashes = vec![[9; 32]],
+        |config| config.signer_quorum = Some(4),
     ];
     for change in changes {
         let mut config = config(up)?;
-        change(&mut config.policy);
+        change(&mut config);
         let client = Client::connect(config, Credentials::Agent(socket(up, 1))).await?;
         let read = client.read("any").await;
         assert!(matches!(read, Err(Error::Untrusted(_))), "{read:?}");

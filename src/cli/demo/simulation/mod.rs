@@ -53,7 +53,7 @@ impl Simulated {
         };
         Ok(Self {
             authority,
-            world: Arc::new(world),
+            world: Arc::new(world.with_separate_processors()),
         })
     }
 

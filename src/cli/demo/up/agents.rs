@@ -52,7 +52,7 @@ impl Agents {
         let running = simulated.serve(instances).await?;
         let apps = match plan.apps {
             0 => None,
-            count => Some(Apps::start(count, &seed, &simulated.world, dir).await?),
+            _ => Some(Apps::start(plan, &seed, &simulated.world, dir).await?),
         };
         Ok(Self::Simulated {
             apps,

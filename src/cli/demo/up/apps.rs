@@ -3,10 +3,11 @@
 
 use super::Plan;
 use anyhow::Context;
-use dstack_simulator::{Guest, InstanceConfig, Running, Traits, World, WorldSpec};
+use dstack_simulator::{Epoch, Guest, InstanceConfig, Running, Traits, World, WorldSpec};
 use sha2::{Digest, Sha256};
 use std::path::Path;
 use std::sync::Arc;
+use synod_agent::KeyEpoch;
 use synod_attest::{Evidence, Own};
 use synod_wire::Address;
 
@@ -19,29 +20,37 @@ pub(crate) struct Apps {
 impl Apps {
     /// Application N has the socket `agents/appN.sock`, and an app id that repeats the byte N.
     pub(super) async fn start(
-        count: u64,
+        plan: &Plan,
         seed: &[u8; 32],
         nodes: &Arc<World>,
         dir: &Path,
     ) -> anyhow::Result<Self> {
-        let mut agents = Vec::new();
-        for number in 1..=u8::try_from(count)? {
+        let epoch = match plan.app_key_epoch {
+            Some(KeyEpoch::V1 { root, app }) => Epoch::new(root, app),
+            _ => Epoch::default(),
+        };
+        let (mut agents, mut kms_root) = (Vec::new(), None);
+        for number in 1..=u8::try_from(plan.apps)? {
             let spec = WorldSpec {
                 app_id: Some([number; 20]),
                 ..WorldSpec::new(*seed)
             };
-            let world = Arc::new(World::build_on(nodes.host_version(), spec)?);
+            let mut world = World::build_in(nodes.host_version(), spec, epoch)?;
+            if plan.app_key_epoch == Some(KeyEpoch::V0) {
+                world = world.without_api_v1();
+            }
+            kms_root = world.kms_root_public_key_info().map(Sha256::digest);
             let socket = dir.join(format!("agents/app{number}.sock"));
             let instance = InstanceConfig::new(socket, [number; 32]);
-            agents.push(dstack_simulator::serve(world, vec![instance]).await?);
+            agents.push(dstack_simulator::serve(Arc::new(world), vec![instance]).await?);
         }
-        std::fs::write(dir.join("policy.toml"), policy(nodes)?)
-            .context("cannot write policy.toml")?;
-        let key = nodes
-            .kms_root_public_key_info()
-            .context("the simulator has no KMS")?;
+        let policy = policy(nodes)?;
+        let pinned = pins(plan.nodes.try_into()?, seed, nodes) + &policy;
+        for (name, text) in [("policy.toml", policy), ("pinned-policy.toml", pinned)] {
+            std::fs::write(dir.join(name), text).with_context(|| format!("cannot write {name}"))?;
+        }
         Ok(Self {
-            kms_root: hex::encode(Sha256::digest(key)),
+            kms_root: hex::encode(kms_root.context("the simulator has no KMS")?),
             _agents: agents,
         })
     }
@@ -67,6 +76,14 @@ pub(super) fn announce(plan: &Plan, dir: &Path, contract: Address) -> anyhow::Re
         dir.join("agents/appN.sock").display(),
         file.display()
     ))
+}
+
+/// The lines of a policy that count signers by processor.
+fn pins(count: u32, seed: &[u8; 32], nodes: &World) -> String {
+    let processor =
+        |node| hex::encode(nodes.ppid_hash(&dstack_simulator::instance_seed(seed, node)));
+    let (processors, quorum) = (Vec::from_iter((1..=count).map(processor)), count / 2 + 1);
+    format!("ppid_hashes = {processors:?}\nsigner_quorum = {quorum}\n")
 }
 
 fn policy(nodes: &Arc<World>) -> anyhow::Result<String> {

@@ -65,6 +65,11 @@ pub(crate) fn arguments(command: Command) -> Command {
                 .value_parser(|text: &str| flags::up_to(APPS_MAX, text))
                 .conflicts_with_all(["dstack-socket", "no-nodes"]),
         )
+        .arg(
+            flag("app-key-epoch", "ROOT.APP", "Boot the applications after key rotations. v0 simulates guests without epochs [default: 0.0]")
+                .value_parser(str::parse::<synod_agent::KeyEpoch>)
+                .requires("apps"),
+        )
 }
 
 fn port_options(command: Command) -> Command {
@@ -134,6 +139,7 @@ pub(crate) struct Plan {
     pub nodes: u64,
     /// Applications that get a simulated guest agent.
     pub apps: u64,
+    pub app_key_epoch: Option<synod_agent::KeyEpoch>,
     pub rpc_port: u16,
     pub other_chain: Option<u16>,
     http_base: u16,
@@ -206,6 +212,7 @@ impl Plan {
         Ok(Self {
             nodes,
             apps,
+            app_key_epoch: args.get_one("app-key-epoch").copied(),
             rpc_port,
             other_chain: args.get_one("dev-chain").copied(),
             http_base,
