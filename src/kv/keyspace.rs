@@ -181,6 +181,18 @@ impl Keyspace {
             .try_for_each(&mut step)
     }
 
+    /// One item for each stored key of the range, in order: its version at a readable revision, if it had one.
+    pub(crate) fn walk(
+        &self,
+        range: &KeyRange,
+        revision: i64,
+    ) -> impl Iterator<Item = Option<&Version>> {
+        self.latest
+            .seek(|latest| latest.order() < &range.key[..])
+            .take_while(|(latest, _)| range.contains(latest.order()))
+            .map(move |(latest, deleted_at)| self.resolve(&latest.0, *deleted_at, revision))
+    }
+
     /// The live versions with this lease, in key order.
     pub(crate) fn leased_to(&self, lease: i64) -> impl Iterator<Item = &Version> {
         self.leased

@@ -17,6 +17,7 @@ mod operations;
 mod range;
 mod request;
 mod response;
+mod signed_read;
 mod snapshot;
 mod timeline;
 mod txn;
@@ -36,7 +37,7 @@ pub use namespaces::{
 pub use nesting::TXN_DEPTH_MAX;
 pub use request::{
     Command, Compare, CompareResult, CompareTarget, DeleteRequest, KeyRange, Op, PutRequest,
-    RangeRequest, SortOrder, SortTarget, Txn,
+    RangeRequest, SignedRange, SortOrder, SortTarget, Txn,
 };
 pub use response::{
     DeleteResponse, KeyValue, LeaseStatus, OpResponse, PutResponse, RangeResponse, Response,

@@ -9,6 +9,7 @@ use crate::moment::{Moment, Transition};
 use crate::operations;
 use crate::request::{Command, PutRequest, RangeRequest, Txn};
 use crate::response::{LeaseStatus, PutResponse, RangeResponse, Response, TxnResponse};
+use crate::signed_read;
 use crate::snapshot::{Contents, Snapshot};
 use crate::timeline::Timeline;
 use crate::txn::{self, Plan};
@@ -17,7 +18,7 @@ use crate::watch::{self, Pulled, WatchCursor, WatchEvent};
 use bytes::Bytes;
 use std::ops::Range;
 use synod_log::{Context, Event, FeatureLevel, StateMachine};
-use synod_proof::{KvOperation, Operation, Series};
+use synod_proof::{KvOperation, Operation, ReadEntry, ReadOperation, Series};
 use synod_wire::Address;
 
 /// The quota until a leader sets another one.
@@ -82,9 +83,10 @@ impl StateMachine for Kv {
 
     fn level(command: &Command) -> FeatureLevel {
         match command {
-            Command::ExpireLeases { .. } | Command::KeepHistory(_) | Command::Defragment => {
-                FeatureLevel::V3
-            }
+            Command::ExpireLeases { .. }
+            | Command::KeepHistory(_)
+            | Command::Defragment
+            | Command::SignedRead(_) => FeatureLevel::V3,
             _ => Self::LEVEL,
         }
     }
@@ -103,6 +105,9 @@ impl Kv {
         app: Option<Address>,
         command: Command,
     ) -> Result<Response, Error> {
+        if let Command::SignedRead(read) = &command {
+            return signed_read::apply(&self.0.keyspace, context, app, read);
+        }
         let before = self.revision();
         let response = self.execute(Moment::of(context), &command)?;
         if matches!(command, Command::Defragment) {
@@ -197,7 +202,7 @@ impl Kv {
             } => return self.expire(if term == at.term { ids } else { &[] }, as_of),
             Command::Compact { revision } => self.compact(revision)?,
             Command::KeepHistory(keeps) => self.0.keeps_history = keeps,
-            Command::Defragment => {}
+            Command::Defragment | Command::SignedRead(_) => {}
             Command::Revoke { id } => _ = self.revoke(id)?,
             Command::Sweep => self.0.keyspace.sweep(),
             Command::RenewLeases => self.0.leases.renew_all(at),
@@ -323,6 +328,11 @@ impl Kv {
     ) -> Result<RangeResponse, Error> {
         check_key(&request.range.key)?;
         crate::range::range(&self.0.keyspace, request, budget)
+    }
+
+    /// The keys and values of a signed read that this store has applied. It may scan the whole store, so call it on a clone.
+    pub fn signed_result(&self, read: &ReadOperation) -> Result<Vec<ReadEntry>, Error> {
+        signed_read::result(&self.0.keyspace, read)
     }
 
     /// Evaluates a read-only transaction. It may scan the whole store, so call it on a clone.

@@ -9,6 +9,7 @@ use crate::machine::Kv;
 use crate::moment::{Moment, Transition};
 use crate::request::Command;
 use crate::response::Response;
+use crate::signed_read;
 use crate::snapshot::Snapshot;
 use crate::txn;
 use serde::{Deserialize, Serialize};
@@ -110,6 +111,9 @@ impl StateMachine for Namespaces {
     type Snapshot = NamespacesSnapshot;
 
     fn apply(&mut self, context: &mut Context, command: NamespaceCommand) -> Self::Response {
+        if let NamespaceCommand::App(app, Command::SignedRead(read)) = &command {
+            return signed_read::apply(&self.get(*app).0.keyspace, context, Some(*app), read);
+        }
         self.execute(Moment::of(context), command, |kv, app, command| {
             kv.apply_as(context, Some(app), command)
         })

@@ -5,6 +5,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::Bound;
+use synod_proof::ReadRequest;
+use synod_wire::Hash;
 
 /// One key or an interval of keys, written as etcd's `key` and `range_end`.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,6 +139,37 @@ impl RangeRequest {
             range,
             ..Self::default()
         }
+    }
+}
+
+/// A [`ReadRequest`] in the form that the log stores.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SignedRange {
+    nonce: Hash,
+    pub(crate) range: KeyRange,
+    pub(crate) limit: u64,
+    pub(crate) revision: u64,
+    pub(crate) keys_only: bool,
+}
+
+impl SignedRange {
+    /// Copies the request.
+    pub fn new(request: &ReadRequest) -> Self {
+        Self {
+            nonce: request.nonce,
+            range: KeyRange::new(request.key.clone(), request.range_end.clone()),
+            limit: request.limit,
+            revision: request.revision,
+            keys_only: request.keys_only,
+        }
+    }
+
+    pub(crate) fn to_request(&self) -> ReadRequest {
+        let mut request = ReadRequest::new(&self.range.key[..], &self.range.end[..], self.nonce);
+        request.limit = self.limit;
+        request.revision = self.revision;
+        request.keys_only = self.keys_only;
+        request
     }
 }
 
@@ -374,4 +407,6 @@ pub enum Command {
     KeepHistory(bool),
     /// At feature level 3. Makes every node erase what has been compacted and swept from its files: `Done`.
     Defragment,
+    /// At feature level 3. Changes nothing, and records the hash of a read's result: `SignedRead` or `ReadDeferred`.
+    SignedRead(Box<SignedRange>),
 }

@@ -4,6 +4,7 @@ use crate::nesting;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use synod_log::OperationId;
 
 /// A version of a key. The bytes are shared with the store.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -134,6 +135,15 @@ pub enum Response {
         /// The store's revision afterwards.
         revision: i64,
     },
+    /// Of a signed read.
+    SignedRead {
+        /// The recorded operation.
+        id: OperationId,
+        /// The size of its keys and values, with an overhead for each key.
+        result_bytes: u64,
+    },
+    /// Of a large signed read for which its entry had no time left. Submit it again.
+    ReadDeferred,
 }
 
 /// The state of a lease.

@@ -10,6 +10,7 @@ mod model;
 mod namespaces;
 mod operations;
 mod random;
+mod signed_reads;
 mod snapshots;
 mod transactions;
 

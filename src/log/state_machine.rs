@@ -98,6 +98,7 @@ pub struct Context<'a> {
     recorder: &'a mut Recorder,
     pub(crate) entry: &'a Entry,
     pub(crate) notify: bool,
+    spent: u64,
 }
 
 impl<'a> Context<'a> {
@@ -108,6 +109,7 @@ impl<'a> Context<'a> {
             recorder,
             entry,
             notify,
+            spent: 0,
         }
     }
 
@@ -137,6 +139,13 @@ impl<'a> Context<'a> {
     /// the result is then 0.
     pub fn record(&mut self, operation: &Operation) -> OperationId {
         OperationId::new(self.index(), self.recorder.record(operation))
+    }
+
+    /// Adds to the work that this entry's commands have done, in a unit of the caller's choice, and returns the total.
+    /// A state machine can use it to bound the time that one entry takes.
+    pub fn spend(&mut self, work: u64) -> u64 {
+        self.spent = self.spent.saturating_add(work);
+        self.spent
     }
 
     /// Ends the entry's operations, and returns the Merkle root that includes the entry. Only a command that has an

@@ -141,6 +141,12 @@ pub enum ProofError {
     /// The Merkle paths do not lead from the operation to the root.
     #[error("the checkpoint does not contain the operation")]
     NotIncluded,
+    /// A signed read has another namespace, nonce, range or option.
+    #[error("it answers another request or namespace, so it may be a replay")]
+    OtherRequest,
+    /// A signed read's keys and values do not match its hash.
+    #[error("the keys and values are not those that were signed")]
+    OtherResult,
 }
 
 impl SignedCheckpoint {

@@ -121,3 +121,30 @@ pub mod list {
         Ok(parsed.into_iter().map(|parsed| parsed.0).collect())
     }
 }
+
+/// For `#[serde(with)]` on a `u64` that can exceed 2^53, where JavaScript rounds. It writes a string, and reads both forms.
+pub(crate) mod decimal {
+    use serde::de::Error as _;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "expected a whole number, or one in a string")]
+    enum Written {
+        Number(u64),
+        Text(String),
+    }
+
+    pub fn serialize<T: std::fmt::Display, S: Serializer>(
+        it: &T,
+        out: S,
+    ) -> Result<S::Ok, S::Error> {
+        out.collect_str(it)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
+        match Written::deserialize(input)? {
+            Written::Number(number) => Ok(number),
+            Written::Text(text) => text.parse().map_err(D::Error::custom),
+        }
+    }
+}

@@ -8,6 +8,7 @@ mod inclusion;
 pub mod json;
 mod note;
 mod operation;
+mod signed_read;
 #[cfg(test)]
 mod tests;
 
@@ -18,5 +19,6 @@ pub use operation::{
     CounterAction, CounterOperation, CounterOutcome, CounterState, IncrementOperation,
     IncrementRequest, KvChange, KvOperation, Operation, Series, TradeOperation, TradeOutcome,
 };
-pub use operation::{CounterBody, CounterRequest};
+pub use operation::{CounterBody, CounterRequest, ReadEntry, ReadOperation, ReadRequest};
+pub use signed_read::SignedRead;
 pub use synod_wire::merkle;

@@ -8,6 +8,7 @@ mod counter_request;
 mod fields;
 mod increment;
 mod kv;
+mod read;
 #[cfg(test)]
 mod tests;
 mod trade;
@@ -16,6 +17,7 @@ pub use counter::{CounterAction, CounterOperation, CounterOutcome, CounterState}
 pub use counter_request::{CounterBody, CounterRequest};
 pub use increment::{IncrementOperation, IncrementRequest};
 pub use kv::{KvChange, KvOperation};
+pub use read::{ReadEntry, ReadOperation, ReadRequest};
 pub use trade::{TradeOperation, TradeOutcome};
 
 use serde::{Deserialize, Serialize};
@@ -27,6 +29,7 @@ const INCREMENT: u8 = 1;
 const TRADE: u8 = 2;
 const KV: u8 = 3;
 const COUNTER: u8 = 4;
+const READ: u8 = 5;
 
 /// A request with its result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +44,8 @@ pub enum Operation {
     Kv(KvOperation),
     /// A request to a named counter.
     Counter(CounterOperation),
+    /// A signed read of a key-value store.
+    Read(ReadOperation),
 }
 
 /// Operations that share a rising serial number.
@@ -62,6 +67,7 @@ impl Operation {
             Self::Increment(_) | Self::Trade(_) => None,
             Self::Kv(operation) => operation.app,
             Self::Counter(operation) => operation.app,
+            Self::Read(operation) => operation.app,
         }
     }
 
@@ -77,7 +83,7 @@ impl Operation {
             }
             Self::Trade(it) => Some((Series::Trades, it.position..=it.position)),
             Self::Kv(it) => Some((Series::Revisions(it.app), it.revision..=it.revision)),
-            Self::Counter(_) => None,
+            Self::Counter(_) | Self::Read(_) => None,
         }
     }
 
@@ -94,6 +100,7 @@ impl Operation {
             Self::Trade(operation) => operation.write(out.u8(TRADE)),
             Self::Kv(operation) => operation.write(out.u8(KV)),
             Self::Counter(operation) => operation.write(out.u8(COUNTER)),
+            Self::Read(operation) => operation.write(out.u8(READ)),
         };
         out.done()
     }
@@ -106,6 +113,7 @@ impl Operation {
             TRADE => Self::Trade(TradeOperation::read(&mut input)?),
             KV => Self::Kv(KvOperation::read(&mut input)?),
             COUNTER => Self::Counter(CounterOperation::read(&mut input)?),
+            READ => Self::Read(ReadOperation::read(&mut input)?),
             kind => return Err(fields::unknown("kind", kind)),
         };
         input.end().map(|()| operation)
