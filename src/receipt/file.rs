@@ -3,19 +3,45 @@
 //! Evidence has parts that no hardware signature covers, such as `vm_config` and unused certificates. The issuing node
 //! signs all of it, so that nobody can edit a receipt. That signature adds no trust: each signer is still verified.
 
+use crate::numbers;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 use sha2::{Digest, Sha256};
 use synod_attest::Document;
-use synod_proof::{ProvenOperation, Signature, VOTERS_MAX, Voter, json};
+use synod_proof::{
+    Inclusion, Operation, ProvenOperation, ReadEntry, Signature, SignedCheckpoint, VOTERS_MAX,
+    Voter, json,
+};
 use synod_wire::{Address, SessionKey, SessionPublic, Token};
 
 /// The largest receipt file, in bytes.
 pub const RECEIPT_MAX: usize = 32 * 1024 * 1024;
-const VERSION: u64 = 1;
 /// Characters of a parser's message that an error repeats.
 const MESSAGE_MAX: usize = 300;
+
+/// The JSON form of a receipt. The signatures are the same in each, so anybody can convert a receipt.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Format {
+    /// A lease id or a revision is a JSON number, which JavaScript and jq may round.
+    #[default]
+    V1 = 1,
+    /// Every number of the operation is a string.
+    V2 = 2,
+}
+
+impl TryFrom<u64> for Format {
+    type Error = &'static str;
+
+    fn try_from(version: u64) -> Result<Self, Self::Error> {
+        match version {
+            1 => Ok(Self::V1),
+            2 => Ok(Self::V2),
+            _ => Err("the format is 1 or 2"),
+        }
+    }
+}
 
 /// Everything that is needed to verify one operation offline. Nothing in it is trusted before a
 /// [`Verifier`](crate::Verifier) has checked it.
@@ -32,6 +58,10 @@ pub struct Receipt {
     pub evidence: Vec<Evidence>,
     /// The node that assembled the receipt.
     pub issuer: Issuer,
+    /// The result of a signed read. Other operations have none.
+    pub kvs: Option<Vec<ReadEntry>>,
+    /// The form in which it was read, and in which it is written.
+    pub format: Format,
 }
 
 /// One node's evidence.
@@ -88,7 +118,7 @@ pub enum ParseError {
     TooLong,
     /// A later release may have written it.
     #[error(
-        "the receipt has version {0}, but this release reads version {VERSION}. Use a newer release"
+        "the receipt has version {0}, but this release reads versions 1 and 2. Use a newer release"
     )]
     Version(u64),
     /// A field is missing, unknown or invalid.
@@ -102,14 +132,24 @@ fn malformed(why: impl ToString) -> ParseError {
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct ReceiptJson {
+struct ReceiptJson<O> {
     receipt_version: u64,
     chain_id: u64,
     #[serde(with = "json::one")]
     contract: Address,
-    proof: ProvenOperation,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kvs: Option<Vec<ReadEntry>>,
+    proof: ProofJson<O>,
     evidence: Vec<EvidenceJson>,
     issuer: Issuer,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ProofJson<O> {
+    operation: O,
+    inclusion: Inclusion,
+    signed: SignedCheckpoint,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -159,6 +199,8 @@ impl Receipt {
             proof,
             evidence,
             issuer: Issuer { session, signature },
+            kvs: None,
+            format: Format::V1,
         };
         receipt.issuer.signature = key.sign_compact(&receipt.digest());
         Ok(receipt)
@@ -195,10 +237,10 @@ impl Receipt {
             return Err(ParseError::TooLong);
         }
         let version: VersionJson = serde_json::from_str(text).map_err(malformed)?;
-        if version.receipt_version != VERSION {
-            return Err(ParseError::Version(version.receipt_version));
-        }
-        let json: ReceiptJson = serde_json::from_str(text).map_err(malformed)?;
+        let version = version.receipt_version;
+        let format = Format::try_from(version).map_err(|_| ParseError::Version(version))?;
+        let json: ReceiptJson<numbers::Unambiguous> =
+            serde_json::from_str(text).map_err(malformed)?;
         if json.evidence.len().max(json.proof.signed.signatures.len()) > VOTERS_MAX {
             return Err(malformed(format!("more than {VOTERS_MAX} signers")));
         }
@@ -206,11 +248,20 @@ impl Receipt {
             let document = Document::parse(it.document.get().as_bytes()).map_err(malformed)?;
             Ok(Evidence::new(it.verified_at, document))
         });
+        let mut operation = json.proof.operation.0;
+        numbers::unquote(&mut operation);
+        let proof = ProvenOperation {
+            operation: Operation::deserialize(operation).map_err(malformed)?,
+            inclusion: json.proof.inclusion,
+            signed: json.proof.signed,
+        };
         let receipt = Self {
             chain_id: json.chain_id,
             contract: json.contract,
             evidence: evidence.collect::<Result<_, ParseError>>()?,
-            proof: json.proof,
+            proof,
+            kvs: json.kvs,
+            format,
             issuer: json.issuer,
         };
         // The parsers of the parts accept upper-case hex, and ignore some unknown or missing fields.
@@ -221,17 +272,38 @@ impl Receipt {
         }
     }
 
+    /// The operation as the receipt file has it.
+    pub fn operation_json(&self) -> Value {
+        let mut operation = serde_json::json!(self.proof.operation);
+        if self.format == Format::V2 {
+            numbers::quote(&mut operation);
+        }
+        operation
+    }
+
     /// The receipt file.
     pub fn to_json(&self) -> String {
+        match self.format {
+            Format::V1 => self.json_with(&self.proof.operation),
+            Format::V2 => self.json_with(self.operation_json()),
+        }
+    }
+
+    fn json_with(&self, operation: impl Serialize) -> String {
         let evidence = self.evidence.iter().map(|it| EvidenceJson {
             verified_at: it.verified_at,
             document: serde_json::from_slice(&it.document.to_json()).expect("a document is JSON"),
         });
         let json = ReceiptJson {
-            receipt_version: VERSION,
+            receipt_version: self.format as u64,
             chain_id: self.chain_id,
             contract: self.contract,
-            proof: self.proof.clone(),
+            kvs: self.kvs.clone(),
+            proof: ProofJson {
+                operation,
+                inclusion: self.proof.inclusion.clone(),
+                signed: self.proof.signed.clone(),
+            },
             evidence: evidence.collect(),
             issuer: self.issuer,
         };

@@ -4,11 +4,14 @@
 //! checks many answers calls [`verify_signer`] once for each signer instead.
 
 mod file;
+mod history;
+mod numbers;
 mod signer;
 mod signer_count;
 mod verifier;
 
-pub use file::{Evidence, IssueError, Issuer, ParseError, RECEIPT_MAX, Receipt};
+pub use file::{Evidence, Format, IssueError, Issuer, ParseError, RECEIPT_MAX, Receipt};
+pub use history::{CLOCK_SKEW_S, VoterPeriod};
 pub use signer::{DEVELOPMENT_CHAIN, Signer, distinct_instances, verify_signer};
 pub use signer_count::{SignerCount, count_signers};
 pub use verifier::{Class, Verdict, Verifier};

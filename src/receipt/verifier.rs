@@ -5,12 +5,14 @@
 //! and an old platform cannot sign for a date after its collateral has expired.
 
 use crate::file::{Evidence, Receipt, voter_of};
+use crate::history::{VoterPeriod, voters_around};
 use crate::signer::{DEVELOPMENT_CHAIN, Rules, Signer, distinct_instances};
+use crate::signer_count::{SignerCount, count_signers};
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use synod_attest::date::utc;
 use synod_attest::{Check, Endorsements, Outcome, PlatformId, Policy, quote};
-use synod_proof::Voter;
+use synod_proof::{Operation, Voter};
 use synod_wire::{Address, ClusterId, Token};
 
 const MEMBERSHIP: &str = "membership";
@@ -23,6 +25,8 @@ const UNLISTED_SIGNERS_MIN: usize = 2;
 pub struct Verifier {
     /// The rules for each signer's evidence. Its limits on a quote's age do not apply.
     pub policy: Policy,
+    /// How many different processors must have signed.
+    pub signer_quorum: Option<usize>,
     /// The chain that the cluster must use.
     pub chain_id: Option<u64>,
     /// The cluster's membership contract.
@@ -31,6 +35,9 @@ pub struct Verifier {
     /// Without them, attested nodes on a private fork of the chain pass too. Such a fork can have the same log id.
     /// At least two nodes must then have signed, so a cluster with one voter needs this list.
     pub members: Option<Vec<Voter>>,
+    /// Every period in which a node was a voter, from the same source as `members`. A majority of the voters at the
+    /// checkpoint's time then passes too.
+    pub voter_history: Vec<VoterPeriod>,
     /// Replaces the time at which the issuer verified the evidence. In Unix seconds.
     pub at: Option<u64>,
     /// Replaces the receipt's collateral for these platforms, so that Intel's later revocations apply. Set `at` too.
@@ -67,6 +74,8 @@ pub struct Verdict {
     pub checks: Vec<Check>,
     /// The signers, and then the issuer if it is not one of them. Each has its own checks.
     pub signers: Vec<Signer>,
+    /// The signers by processor, and the compromised nodes that the receipt tolerates. `None` after a refusal.
+    pub signer_count: Option<SignerCount>,
 }
 
 impl Verdict {
@@ -122,9 +131,11 @@ impl Verifier {
     pub fn new(policy: Policy) -> Self {
         Self {
             policy,
+            signer_quorum: None,
             chain_id: None,
             contract: None,
             members: None,
+            voter_history: Vec::new(),
             at: None,
             collateral: BTreeMap::new(),
         }
@@ -140,6 +151,7 @@ impl Verifier {
         let mut verdict = Verdict {
             checks: Vec::new(),
             signers: Vec::new(),
+            signer_count: None,
         };
         self.check_cluster(receipt, &mut verdict);
         check_proof(receipt, &mut verdict);
@@ -148,7 +160,25 @@ impl Verifier {
         let voters = voters.filter_map(|signature| voter_of(&signed.voters, signature));
         let voters: Vec<&Voter> = voters.collect();
         self.check_evidence(rules, receipt, &voters, &mut verdict);
-        self.check_membership(&voters, &mut verdict);
+        self.check_membership(&voters, signed.checkpoint.time_ms / 1_000, &mut verdict);
+        let signers = &verdict.signers[..voters.len().min(verdict.signers.len())];
+        let count = count_signers(
+            signers,
+            signed.voters.len(),
+            &self.policy,
+            self.signer_quorum,
+        );
+        // A refused signer has no processor, and its own verdict says more.
+        let is_admissible = signers.iter().all(|it| it.verdict.is_admissible());
+        if let Some(quorum) = self.signer_quorum.filter(|_| is_admissible) {
+            verdict.check(
+                "signers' processors",
+                format!("at least {quorum}"),
+                count.processors,
+                count.has_quorum,
+            );
+        }
+        verdict.signer_count = (verdict.class() != Class::Refused).then_some(count);
         verdict
     }
 
@@ -211,7 +241,7 @@ impl Verifier {
         }
     }
 
-    fn check_membership(&self, voters: &[&Voter], verdict: &mut Verdict) {
+    fn check_membership(&self, voters: &[&Voter], time_s: u64, verdict: &mut Verdict) {
         let Some(members) = &self.members else {
             let expected = format!(
                 "at least {UNLISTED_SIGNERS_MIN} (for a cluster with one voter, pass --members FILE)"
@@ -221,10 +251,21 @@ impl Verifier {
             let found = "attested nodes that name this contract";
             return verdict.check(MEMBERSHIP, "nothing", found, None);
         };
-        let signed = voters.iter().filter(|voter| members.contains(voter));
-        let (signed, all) = (signed.count(), members.len());
-        let expected = format!("signatures of a majority of the {all} given voters");
-        verdict.check(MEMBERSHIP, expected, signed, 2 * signed > all);
+        let signed = |all: &[Voter]| voters.iter().filter(|voter| all.contains(voter)).count();
+        let is_majority = |all: &[Voter]| 2 * signed(all) > all.len();
+        // Signers choose the time. A node that was once the only voter must not sign alone after the cluster has changed.
+        let may_sign = |all: &[Voter]| match (all, &members[..]) {
+            ([then], [now]) => then.token == now.token,
+            _ => all.len() >= UNLISTED_SIGNERS_MIN,
+        };
+        let former = voters_around(&self.voter_history, time_s)
+            .find(|all| is_majority(all) && may_sign(all));
+        let (all, which) = match &former {
+            Some(former) if !is_majority(members) => (former, format!("voters on {}", utc(time_s))),
+            _ => (members, "given voters".to_owned()),
+        };
+        let expected = format!("signatures of a majority of the {} {which}", all.len());
+        verdict.check(MEMBERSHIP, expected, signed(all), is_majority(all));
     }
 }
 
@@ -234,6 +275,19 @@ fn check_proof(receipt: &Receipt, verdict: &mut Verdict) {
     match proof.inclusion.verify(&proof.operation, &signed.checkpoint) {
         Ok(()) => verdict.check("inclusion", expected, "a valid path", true),
         Err(why) => verdict.check("inclusion", expected, why, false),
+    }
+    let has_result = match (&proof.operation, &receipt.kvs) {
+        (Operation::Read(read), Some(kvs)) => Some(read.has_result(kvs)),
+        (Operation::Read(_), None) | (_, Some(_)) => Some(false),
+        (_, None) => None,
+    };
+    if let Some(has_result) = has_result {
+        let expected = "the signed keys and values";
+        verdict.pinned(
+            "result",
+            Some(expected),
+            if has_result { expected } else { "others" },
+        );
     }
     let expected = format!("a majority of {} voters", signed.voters.len());
     match signed.verify() {

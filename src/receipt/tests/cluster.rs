@@ -69,6 +69,7 @@ pub struct Cluster {
     pub documents: Vec<Document>,
     pub voters: Vec<u8>,
     pub time_s: u64,
+    pub operation: Operation,
 }
 
 impl Cluster {
@@ -85,15 +86,16 @@ impl Cluster {
             chain_id,
             voters: vec![1, 2, 3],
             time_s: NOW,
+            operation: Operation::Increment(IncrementOperation {
+                value: 7,
+                count: 2,
+                request: IncrementRequest::Key { hash: [0xef; 16] },
+            }),
         }
     }
 
     pub fn proof(&self) -> ProvenOperation {
-        let operation = Operation::Increment(IncrementOperation {
-            value: 7,
-            count: 2,
-            request: IncrementRequest::Key { hash: [0xef; 16] },
-        });
+        let operation = self.operation.clone();
         let (hash, time_ms) = (Hash([0xaa; 32]), self.time_s * 1_000);
         let leaf = operation_leaf(&hash, &operation.encode());
         let entry = EntryLeaf {

@@ -1,6 +1,8 @@
 //! Issuing, parsing and verifying receipts.
 
 mod cluster;
+mod formats;
+mod history;
 mod processors;
 
 use crate::signer::Rules;
@@ -115,7 +117,9 @@ fn one_instance_cannot_sign_twice() {
 fn the_verifiers_pins_and_policy_apply() {
     let cluster = Cluster::new();
     type Change = fn(&mut Verifier);
-    let cases: [(Change, Option<&str>); 9] = [
+    let cases: [(Change, Option<&str>); 11] = [
+        (|it| it.signer_quorum = Some(1), None),
+        (|it| it.signer_quorum = Some(2), Some("signers' processors")),
         (|it| it.chain_id = Some(DEVELOPMENT_CHAIN), None),
         (|it| it.chain_id = Some(1), Some("chain id")),
         (|it| it.contract = Some(CONTRACT), None),
@@ -255,7 +259,8 @@ fn edits(value: &Value) -> Vec<(String, Value)> {
             add(" upper", text.to_uppercase().replacen("0X", "0x", 1).into());
         }
         Value::Number(number) => add(" + 1", (number.as_u64().unwrap() + 1).into()),
-        Value::Bool(_) | Value::Null => add(" other", json!(1)),
+        Value::Bool(flag) => add(" negated", json!(!flag)),
+        Value::Null => add(" other", json!(1)),
     }
     all.retain(|(_, edited)| edited != value);
     all
@@ -302,8 +307,8 @@ fn repeated_keys_other_versions_and_oversized_files_do_not_parse() {
         let parsed = Receipt::parse(&repeated);
         assert!(matches!(parsed, Err(ParseError::Malformed(_))), "{name}");
     }
-    let later = r#"{"receipt_version": 2, "other": true}"#;
-    assert_eq!(Receipt::parse(later), Err(ParseError::Version(2)));
+    let later = r#"{"receipt_version": 3, "other": true}"#;
+    assert_eq!(Receipt::parse(later), Err(ParseError::Version(3)));
     let long = text.clone() + &" ".repeat(RECEIPT_MAX);
     assert_eq!(Receipt::parse(&long), Err(ParseError::TooLong));
     assert!(Receipt::is_receipt(&text[..100]));
