@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures signed updates of named counters beside puts, and what checkpoints cost plain writes.
+"""Measures signed updates of named counters and signed reads beside puts, and what checkpoints cost plain writes.
 
 SYNOD_BINARY, KV_LOAD and COUNTER_LOAD (benches/src/counter_load.rs) name the programs. BASELINE_BINARY may name a
 synod binary without salted leaves, whose plain writes are then measured too.
@@ -35,9 +35,9 @@ def run(*command: object) -> Result:
     return result
 
 
-def advance(cluster: Cluster, seconds: float) -> Result:
+def signed(cluster: Cluster, mode: str, seconds: float) -> Result:
     address, cpu_s = f"127.0.0.1:{cluster.leader()}", sum(map(clusters.cpu_s, cluster.pids))
-    result = run(LOAD, address, "advance", kv.CLIENTS, seconds)
+    result = run(LOAD, address, mode, kv.CLIENTS, seconds)
     result["nodes_us"] = (sum(map(clusters.cpu_s, cluster.pids)) - cpu_s) * 1e6 / result["requests"]
     return result
 
@@ -53,25 +53,29 @@ def listed(rates: list[float]) -> str:
 
 def speed(scale: float) -> None:
     seconds = max(0.2, SPEED_SECONDS * scale)
-    advances, puts, etcd_puts = [], [], []
+    advances, reads, puts, etcd_puts = [], [], [], []
     for _ in range(max(1, round(SPEED_RUNS * scale))):
         with clusters.synod(*OPTIONS) as cluster:
-            advances.append(advance(cluster, seconds))
+            reads.append(signed(cluster, "read", seconds))
+        with clusters.synod(*OPTIONS) as cluster:
+            advances.append(signed(cluster, "advance", seconds))
             puts.append(put(cluster, seconds))
         with clusters.etcd() as cluster:
             etcd_puts.append(put(cluster, seconds))
     say("| request | per second | runs | p50 | p99 | CPU of all nodes |")
     say("|---|---|---|---|---|---|")
     rates = []
-    for request, runs in {"Synod, signed advance": advances, "Synod, put": puts, "etcd, put": etcd_puts}.items():
+    rows = {"Synod, signed advance": advances, "Synod, put": puts, "etcd, put": etcd_puts, "Synod, signed read": reads}
+    for request, runs in rows.items():
         median = {name: statistics.median(result[name] for result in runs) for name in runs[0]}
         rates.append(median["per_s"])
         say(
             f"| {request} | {median['per_s']:,.0f} | {listed([result['per_s'] for result in runs])} "
             f"| {median['p50_ms']:.1f} ms | {median['p99_ms']:.1f} ms | {median['nodes_us']:.0f} µs |"
         )
-    verified, answers = (sum(result[name] for result in advances) for name in ("verified", "requests"))
+    verified, answers = (sum(result[name] for result in advances + reads) for name in ("verified", "requests"))
     say(f"\nAdvances ran at {rates[0] / rates[1]:.2f} of Synod's put rate and {rates[0] / rates[2]:.2f} of etcd's.")
+    say(f"Signed reads ran at {rates[3] / rates[0]:.2f} of the rate of advances.")
     say(f"The client verified the Merkle paths and signatures of {verified:,.0f} of {answers:,.0f} answers.")
 
 

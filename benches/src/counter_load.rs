@@ -2,16 +2,21 @@
 //!
 //! - `counter_load ADDRESS advance CLIENTS SECONDS`: each client creates a counter, and advances it with one request in
 //!   flight. A sample of the answers is verified after the run.
+//! - `counter_load ADDRESS read CLIENTS SECONDS`: the same with signed reads of one key, whose value has 256 bytes.
 //! - `counter_load ADDRESS receipts put|increment SECONDS`: one client writes, and asks for the receipt of each write.
 
 use anyhow::{Context, Result, bail, ensure};
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
-use synod_proof::{CounterAction, CounterOutcome, CounterRequest, Operation, ProvenOperation};
+use synod_proof::{
+    CounterAction, CounterOutcome, CounterRequest, Operation, ProvenOperation, ReadRequest,
+    SignedRead,
+};
 use synod_wire::Hash;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
+use tokio::task::JoinHandle;
 
 const LATENCY_MAX_US: u64 = 60_000_000;
 /// One in this many answers is verified.
@@ -60,14 +65,16 @@ impl Connection {
 }
 
 /// A request with its answer.
-type Sample = (CounterRequest, Vec<u8>);
+type Sample<R> = (R, Vec<u8>);
+/// One client's latencies and samples.
+type Measured<R> = (Histogram<u64>, Vec<Sample<R>>);
 
 async fn advance(
     mut connection: Connection,
     mut request: CounterRequest,
     client: u64,
     until: Instant,
-) -> Result<(Histogram<u64>, Vec<Sample>)> {
+) -> Result<Measured<CounterRequest>> {
     let mut latencies = Histogram::new_with_max(LATENCY_MAX_US, 3)?;
     let mut samples = Vec::new();
     request.action = CounterAction::Advance;
@@ -86,7 +93,7 @@ async fn advance(
 }
 
 /// Checks the Merkle paths and the majority's signatures, but not the signers' evidence.
-fn verify((request, answer): &Sample) -> Result<()> {
+fn verify((request, answer): &Sample<CounterRequest>) -> Result<()> {
     let proven: ProvenOperation = serde_json::from_slice(answer)?;
     proven.verify()?;
     let Operation::Counter(operation) = proven.operation else {
@@ -124,9 +131,68 @@ async fn advances(address: &str, clients: u64, duration: Duration) -> Result<Val
     let spawn = |(connection, request, client)| {
         tokio::spawn(advance(connection, request, client, started + duration))
     };
+    summarize(started, ready.into_iter().map(spawn).collect(), verify).await
+}
+
+async fn read(
+    mut connection: Connection,
+    client: u64,
+    until: Instant,
+) -> Result<Measured<ReadRequest>> {
+    let mut latencies = Histogram::new_with_max(LATENCY_MAX_US, 3)?;
+    let mut samples = Vec::new();
+    let mut request = ReadRequest::new("r", "", Hash::ZERO);
+    request.nonce.0[8..16].copy_from_slice(&client.to_be_bytes());
+    while Instant::now() < until {
+        let (started, number) = (Instant::now(), latencies.len());
+        request.nonce.0[..8].copy_from_slice(&number.to_be_bytes());
+        let answer = connection
+            .call("POST", "/reads", &serde_json::to_string(&request)?)
+            .await?;
+        latencies.saturating_record(u64::try_from(started.elapsed().as_micros())?);
+        if (number + client).is_multiple_of(SAMPLE_EVERY) {
+            samples.push((request.clone(), answer.to_vec()));
+        }
+    }
+    Ok((latencies, samples))
+}
+
+fn verify_read((request, answer): &Sample<ReadRequest>) -> Result<()> {
+    let answer: SignedRead = serde_json::from_slice(answer)?;
+    answer.verify(None, request)?;
+    ensure!(
+        matches!(&answer.kvs[..], [only] if only.value == [0; 256]),
+        "the read has another value"
+    );
+    Ok(())
+}
+
+async fn reads(address: &str, clients: u64, duration: Duration) -> Result<Value> {
+    // The key "r" and 256 zero bytes, in base64.
+    let put = json!({ "key": "cg==", "value": "A".repeat(342) + "==" }).to_string();
+    Connection::open(address)
+        .await?
+        .call("POST", "/v3/kv/put", &put)
+        .await?;
+    let mut ready = Vec::new();
+    for client in 0..clients {
+        let mut connection = Connection::open(address).await?;
+        connection.call("GET", "/counter", "").await?;
+        ready.push((connection, client));
+    }
+    let started = Instant::now();
+    let spawn = |(connection, client)| tokio::spawn(read(connection, client, started + duration));
+    summarize(started, ready.into_iter().map(spawn).collect(), verify_read).await
+}
+
+async fn summarize<R>(
+    started: Instant,
+    clients: Vec<JoinHandle<Result<Measured<R>>>>,
+    verify: fn(&Sample<R>) -> Result<()>,
+) -> Result<Value> {
     let mut all = Histogram::<u64>::new_with_max(LATENCY_MAX_US, 3)?;
     let mut samples = Vec::new();
-    for client in ready.into_iter().map(spawn).collect::<Vec<_>>() {
+    for client in clients {
         let (latencies, own) = client.await??;
         all.add(latencies)?;
         samples.extend(own);
@@ -169,13 +235,16 @@ async fn receipts(address: &str, write: &str, duration: Duration) -> Result<Valu
 async fn main() -> Result<()> {
     let words: Vec<String> = std::env::args().skip(1).collect();
     let [address, mode, argument, seconds] = &words[..] else {
-        bail!("usage: counter_load ADDRESS (advance CLIENTS | receipts put|increment) SECONDS");
+        bail!(
+            "usage: counter_load ADDRESS (advance|read CLIENTS | receipts put|increment) SECONDS"
+        );
     };
     let duration = Duration::try_from_secs_f64(seconds.parse()?)?;
     let report = match mode.as_str() {
         "advance" => advances(address, argument.parse()?, duration).await?,
+        "read" => reads(address, argument.parse()?, duration).await?,
         "receipts" => receipts(address, argument, duration).await?,
-        other => bail!("unknown mode {other}; use advance or receipts"),
+        other => bail!("unknown mode {other}; use advance, read or receipts"),
     };
     println!("{report}");
     Ok(())

@@ -61,6 +61,9 @@ faults! {
     BAD_COUNTER "bad-counter-request" 400 "Bad counter request":
         "The name or the body of a request to a named counter is invalid. Nothing was changed.",
         "Correct what `detail` names. An advance needs {\"expected\": n}. The nonce, the digests and the note are hex.";
+    BAD_READ "bad-read" 400 "Bad signed read":
+        "The body of a signed read is invalid, or its revision has been compacted or does not exist yet.",
+        "Correct what `detail` names. Send {\"key\":\"0x…\"} with the key's bytes in hex.";
     BAD_ADOPTION "bad-adoption" 400 "Bad adoption":
         "The body of POST /adoption does not contain a signature in hex.",
         "Send {\"signature\":\"0x…\"}. To see what the owner must sign, run synod contract adopt --print.";

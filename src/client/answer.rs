@@ -4,10 +4,10 @@ use crate::config::Config;
 use crate::counter::{Counter, History, Interruption};
 use crate::error::Error;
 use synod_proof::{
-    CounterAction, CounterOperation, CounterOutcome, CounterRequest, Operation, ProvenOperation,
-    Voter,
+    CounterAction, CounterOperation, CounterOutcome, CounterRequest, CounterState, Operation,
+    ProvenOperation, ReadRequest, SignedRead, Voter,
 };
-use synod_wire::{ClusterId, Term};
+use synod_wire::{Address, ClusterId, Term};
 
 /// Checks everything but the signers' evidence. Returns the operation and the signers.
 pub fn verify<'a>(
@@ -15,18 +15,10 @@ pub fn verify<'a>(
     request: &CounterRequest,
     config: &Config,
 ) -> Result<(&'a CounterOperation, Vec<Voter>), Error> {
-    let untrusted = |why: &str| Err(Error::Untrusted(why.to_owned()));
-    let checkpoint = &answer.signed.checkpoint;
     let Operation::Counter(operation) = &answer.operation else {
         return untrusted("it is not about a counter");
     };
-    if checkpoint.cluster != ClusterId::of(config.chain_id, config.contract) {
-        return untrusted("it is from another cluster. Check the chain id and the contract");
-    }
-    if config.log_id.is_some_and(|id| id != checkpoint.log_id) {
-        let found = checkpoint.log_id;
-        return untrusted(&format!("it is from log {found}, not from the pinned one"));
-    }
+    check_cluster(answer, config)?;
     if operation.nonce == request.nonce && request.app.is_some() && operation.app.is_none() {
         return untrusted(
             "it is about the shared namespace. The nodes need --app-kms-roots with this application's KMS",
@@ -37,11 +29,45 @@ pub fn verify<'a>(
     }
     let signers = answer.verify();
     let signers = signers.map_err(|why| Error::Untrusted(why.to_string()))?;
+    check_signers(&signers, config)?;
+    Ok((operation, signers))
+}
+
+/// Like [`verify`], for a signed read in the namespace of `app`.
+pub fn verify_read(
+    answer: &SignedRead,
+    app: Option<Address>,
+    request: &ReadRequest,
+    config: &Config,
+) -> Result<Vec<Voter>, Error> {
+    check_cluster(&answer.proof, config)?;
+    let verified = answer.verify(app, request);
+    let (_, signers) = verified.map_err(|why| Error::Untrusted(why.to_string()))?;
+    check_signers(&signers, config).map(|()| signers)
+}
+
+fn untrusted<T>(why: &str) -> Result<T, Error> {
+    Err(Error::Untrusted(why.to_owned()))
+}
+
+fn check_cluster(answer: &ProvenOperation, config: &Config) -> Result<(), Error> {
+    let checkpoint = &answer.signed.checkpoint;
+    if checkpoint.cluster != ClusterId::of(config.chain_id, config.contract) {
+        return untrusted("it is from another cluster. Check the chain id and the contract");
+    }
+    if config.log_id.is_some_and(|id| id != checkpoint.log_id) {
+        let found = checkpoint.log_id;
+        return untrusted(&format!("it is from log {found}, not from the pinned one"));
+    }
+    Ok(())
+}
+
+fn check_signers(signers: &[Voter], config: &Config) -> Result<(), Error> {
     if signers.len() < config.min_signers {
         let (found, min) = (signers.len(), config.min_signers);
         return untrusted(&format!("it has {found} signers, and the minimum is {min}"));
     }
-    Ok((operation, signers))
+    Ok(())
 }
 
 /// The losses that the caller accepts, and what earlier answers have shown.
@@ -51,6 +77,12 @@ pub struct Trust {
     max_cold_starts: Option<u64>,
     /// The history in the accepted answers, and the largest log size among them.
     seen: Option<(History, u64)>,
+}
+
+/// The events that the caller has not accepted.
+struct Losses {
+    is_recovery: bool,
+    is_cold_start: bool,
 }
 
 impl Trust {
@@ -91,6 +123,53 @@ impl Trust {
         };
         let counter = exists.then(|| Counter::of(answer, operation));
         let stored = exists.then_some(&operation.state);
+        let Losses {
+            is_recovery,
+            is_cold_start,
+        } = self.losses(now, stored)?;
+        if is_recovery || is_cold_start || operation.outcome == CounterOutcome::Recovered {
+            return Err(Error::Interrupted(Box::new(Interruption {
+                is_recovery,
+                history: now,
+                counter,
+            })));
+        }
+        match (operation.outcome, operation.action) {
+            _ if self.went_back(answer) => Err(Error::Forked(counter.map(Box::new))),
+            (CounterOutcome::Ok, _) | (CounterOutcome::NotFound, CounterAction::Read) => {
+                Ok(counter)
+            }
+            (CounterOutcome::Conflict | CounterOutcome::NotFound, _) => {
+                Err(Error::Forked(counter.map(Box::new)))
+            }
+            (CounterOutcome::QuotaExceeded, _) => Err(Error::Refused(
+                "its quota of counters is used up. Use an existing counter".to_owned(),
+            )),
+            (other, _) => Err(Error::Refused(format!("{other:?}"))),
+        }
+    }
+
+    /// Like [`Self::judge`], for a signed read. A key stores no history, so every loss counts until it is accepted.
+    pub fn judge_read(&self, answer: &ProvenOperation) -> Result<(), Error> {
+        let history = History::of(&answer.signed.checkpoint);
+        let Losses {
+            is_recovery,
+            is_cold_start,
+        } = self.losses(history, None)?;
+        if is_recovery || is_cold_start {
+            return Err(Error::Interrupted(Box::new(Interruption {
+                is_recovery,
+                history,
+                counter: None,
+            })));
+        }
+        match self.went_back(answer) {
+            true => untrusted("it does not follow the answers that this client has seen"),
+            false => Ok(()),
+        }
+    }
+
+    fn losses(&self, now: History, stored: Option<&CounterState>) -> Result<Losses, Error> {
         let seen = self.seen.map_or(now, |(history, _)| history);
         if now.recovery_term < seen.recovery_term.max(self.accepted_recovery) {
             let why = "it is from before a recovery that this client has seen or accepted";
@@ -105,31 +184,19 @@ impl Trust {
             .is_some_and(|max| now.cold_starts > max)
             && (now.cold_starts != seen.cold_starts
                 || stored.is_none_or(|it| it.cold_starts != now.cold_starts));
-        if is_recovery || is_cold_start || operation.outcome == CounterOutcome::Recovered {
-            return Err(Error::Interrupted(Box::new(Interruption {
-                is_recovery,
-                history: now,
-                counter,
-            })));
-        }
-        // The nonce is new, so its entry must follow every entry that was signed before.
-        let went_back = self.seen.is_some_and(|(seen, size)| {
+        Ok(Losses {
+            is_recovery,
+            is_cold_start,
+        })
+    }
+
+    /// The nonce is new, so its entry must follow every entry that was signed before.
+    fn went_back(&self, answer: &ProvenOperation) -> bool {
+        let now = &answer.signed.checkpoint;
+        self.seen.is_some_and(|(seen, size)| {
             seen.recovery_term == now.recovery_term
                 && (seen.log_id != now.log_id || answer.inclusion.index <= size)
-        });
-        match (operation.outcome, operation.action) {
-            _ if went_back => Err(Error::Forked(counter.map(Box::new))),
-            (CounterOutcome::Ok, _) | (CounterOutcome::NotFound, CounterAction::Read) => {
-                Ok(counter)
-            }
-            (CounterOutcome::Conflict | CounterOutcome::NotFound, _) => {
-                Err(Error::Forked(counter.map(Box::new)))
-            }
-            (CounterOutcome::QuotaExceeded, _) => Err(Error::Refused(
-                "its quota of counters is used up. Use an existing counter".to_owned(),
-            )),
-            (other, _) => Err(Error::Refused(format!("{other:?}"))),
-        }
+        })
     }
 
     /// Remembers an answer that [`Self::judge`] has accepted. Concurrent answers may arrive in any order.

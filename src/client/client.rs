@@ -1,6 +1,7 @@
 //! The requests to named counters.
 
 mod authentication;
+mod reads;
 
 use crate::answer::{self, Trust};
 use crate::config::{Config, Credentials};

@@ -26,4 +26,5 @@ pub use error::Error;
 pub use store::Store;
 pub use synod_agent::{KeyEpoch, SecretKey};
 pub use synod_attest::{ClientPolicy, Policy};
+pub use synod_proof::{ReadEntry, ReadRequest, SignedRead};
 pub use synod_wire::{Address, Hash, Term};

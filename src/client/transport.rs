@@ -7,13 +7,15 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use synod_agent::{Agent, ClientCertificate};
-use synod_proof::{CounterAction, CounterRequest, ProvenOperation};
+use synod_proof::{CounterAction, CounterRequest, ProvenOperation, ReadRequest, SignedRead};
 use synod_wire::Address;
 use tokio::time::{Instant, sleep, timeout};
 
 const NODES_MAX: usize = 64;
 /// An answer with the most voters has about 80 kB.
 const ANSWER_MAX: usize = 256 * 1024;
+/// A signed read has up to 4 MiB of keys and values, in hex.
+const READ_MAX: usize = 10 << 20;
 /// Characters of a node's text that an error repeats.
 const TEXT_LEN_MAX: usize = 1_000;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -101,6 +103,12 @@ impl Transport {
             sleep(pause.min(left())).await;
             pause = PAUSE_MAX.min(2 * pause);
         }
+    }
+
+    pub async fn read(&self, node: usize, request: &ReadRequest) -> Result<SignedRead, Error> {
+        let http = self.request(node, Method::POST, "reads").json(request);
+        let (status, body) = self.send(node, http, READ_MAX).await?;
+        serde_json::from_slice(&body).map_err(|_| self.problem(node, status, &body))
     }
 
     pub async fn ask(

@@ -64,7 +64,7 @@ pub struct NodeBackend {
     pub(super) etcd: OnceLock<Etcd>,
     /// The cluster's CA in PEM format.
     pub(super) ca: OnceLock<String>,
-    /// The checkpoint in the last answer of a named counter, and its JSON.
+    /// The checkpoint in the last signed answer, and its JSON.
     pub(super) checkpoint_json: Mutex<Option<(Arc<SignedCheckpoint>, Arc<RawValue>)>>,
 }
 

@@ -20,8 +20,10 @@ mod named_counters;
 mod node_backend;
 mod prelude;
 mod probes;
+mod reads;
 pub(super) mod receipts;
 pub(super) mod reference;
+mod signed;
 mod status;
 mod trades;
 pub(super) mod upgrade;
@@ -54,6 +56,7 @@ macro_rules! routes {
 
 const PROBE: &[&str] = &["verbose", "exclude"];
 const READ: &[&str] = &["consistency", "min_index"];
+const RECEIPT: &[&str] = &["size", "format"];
 const PAGED_READ: &[&str] = &["from", "limit", "consistency", "min_index"];
 
 #[expect(clippy::too_many_lines, reason = "a table")]
@@ -94,14 +97,16 @@ pub(super) fn all() -> Vec<Route> {
             json::<Session>().errors(&[BAD_SESSION, UPGRADE_NEEDED, TOO_MANY_SESSIONS, NOT_NOW, OUTCOME_UNKNOWN]);
         DELETE "/sessions/{session}" Protected counter::sessions::close => "Close a client session, if it is open",
             message().errors(&[BAD_SESSION, UPGRADE_NEEDED, NOT_NOW, OUTCOME_UNKNOWN]);
-        GET "/receipts/increments/{value}" ProtectedOrApp receipts::increment, &["size"]
+        GET "/receipts/increments/{value}" ProtectedOrApp receipts::increment, RECEIPT
             => "Get the receipt for an increment", receipt();
-        GET "/receipts/trades/{id}" ProtectedOrApp receipts::trade, &["size"]
+        GET "/receipts/trades/{id}" ProtectedOrApp receipts::trade, RECEIPT
             => "Get the receipt for a finished trade", receipt();
-        GET "/receipts/revisions/{revision}" Namespaced receipts::revision, &["size"]
+        GET "/receipts/revisions/{revision}" Namespaced receipts::revision, RECEIPT
             => "Get the receipt for a key-value write", receipt();
-        GET "/receipts/operations/{index}/{position}" Namespaced receipts::operation, &["size"]
+        GET "/receipts/operations/{index}/{position}" Namespaced receipts::operation, RECEIPT
             => "Get the receipt for any operation, such as a named counter's update", receipt();
+        POST "/receipts/reads" Namespaced reads::receipt => "Read keys, and get a receipt for the result", signed_read();
+        POST "/reads" Namespaced reads::read => "Read keys, with a proof that a majority has signed", signed_read();
         GET "/counters/{name}" Namespaced named_counters::read, &["nonce"]
             => "Read a named counter", signed_answer(&[404]);
         PUT "/counters/{name}" Namespaced named_counters::create

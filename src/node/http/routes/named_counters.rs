@@ -3,25 +3,17 @@
 
 use super::counter::sessions::failure;
 use super::prelude::*;
-use crate::http::node::read_failure;
-use crate::http::request::requester::Requester;
-use crate::lock;
-use axum::http::HeaderValue;
-use rand_core::{OsRng, RngCore};
-use serde::Serialize;
-use serde_json::value::{RawValue, to_raw_value};
-use synod_api::errors::{BAD_COUNTER, OUTCOME_UNKNOWN, UPGRADE_NEEDED};
-use synod_log::{FeatureLevel, Handle, Log, OperationId};
-use synod_monotonic::NamedCounters;
-use synod_proof::{
-    CounterAction, CounterOutcome, CounterRequest, Inclusion, Operation, SignedCheckpoint,
+use super::signed::{
+    Answer, bytes, checkpoint_json, hash, hex_field, json_response, prove, to_json, writable,
 };
+use crate::http::request::requester::Requester;
+use rand_core::{OsRng, RngCore};
+use synod_api::errors::{BAD_COUNTER, OUTCOME_UNKNOWN};
+use synod_log::FeatureLevel;
+use synod_monotonic::NamedCounters;
+use synod_proof::{CounterAction, CounterOutcome, CounterRequest, Operation};
 use synod_wire::{Hash, Term};
 
-/// For the signatures, after the request has committed.
-const SIGN_DEADLINE: Duration = Duration::from_secs(5);
-/// Holds the usual answer of a small cluster.
-const ANSWER_CAPACITY: usize = 4 << 10;
 const CREATE_FIELDS: &[&str] = &[
     "nonce",
     "digest",
@@ -76,26 +68,6 @@ fn bad(why: String) -> Problem {
     Problem::of(&BAD_COUNTER).detail(format!("{why}. Nothing was changed."))
 }
 
-fn bytes(text: &str) -> Result<Vec<u8>, &'static str> {
-    let text = synod_input::word(text);
-    hex::decode(text.strip_prefix("0x").unwrap_or(&text)).map_err(|_| "not bytes in hex")
-}
-
-fn hash(text: &str) -> Result<Hash, &'static str> {
-    let bytes = bytes(text).ok().and_then(|bytes| bytes.try_into().ok());
-    bytes.map(Hash).ok_or("not 32 bytes in hex")
-}
-
-/// An optional field. It must be a string, because a JSON number can look like hex.
-fn hex_field<T>(
-    body: &Object,
-    name: &str,
-    parse: fn(&str) -> Result<T, &'static str>,
-) -> Result<Option<T>, String> {
-    let parse = |field: Field| parse(&field.string()?).map_err(|why| field.invalid(why));
-    body.non_null(name).map(parse).transpose()
-}
-
 /// A nonce that the node makes up proves no freshness to the caller.
 fn read_request(
     requester: Requester,
@@ -147,7 +119,8 @@ fn checked(request: CounterRequest) -> Result<CounterRequest, String> {
 }
 
 async fn answer(node: &NodeBackend, request: CounterRequest) -> Result<Response, Problem> {
-    let log = writable(node).await?;
+    let log = writable(node, FeatureLevel::V2, "Named counters").await?;
+    let log = log.handle::<NamedCounters>();
     let asked = (request.app, request.nonce);
     let id = log.submit(request).await.map_err(failure)?;
     let unsigned = |why: String| {
@@ -168,64 +141,9 @@ async fn answer(node: &NodeBackend, request: CounterRequest) -> Result<Response,
         inclusion,
         signed: &checkpoint_json(node, signed),
     };
-    let mut body = Vec::with_capacity(ANSWER_CAPACITY);
-    serde_json::to_writer(&mut body, &answer).expect("an answer is text, numbers and lists");
-    let mut response = Response::new(body.into());
+    let mut response = json_response(to_json(&answer, 0).into());
     *response.status_mut() = status(outcome);
-    let json = HeaderValue::from_static("application/json");
-    response.headers_mut().insert(header::CONTENT_TYPE, json);
     Ok(response)
-}
-
-/// The log, if this node can take or forward a write and the cluster has named counters.
-async fn writable(node: &NodeBackend) -> Result<Handle<NamedCounters>, Problem> {
-    // The refusal itself may quote the chain's endpoints, which only operators may see.
-    let log = node.replica_for(true).map_err(|_| {
-        not_now(
-            "This node cannot take writes now. Retry, or use another node. GET /status shows why.",
-            RETRY_AFTER_S,
-        )
-    })?;
-    if log.feature_level() < FeatureLevel::V2 {
-        // This node may only be behind.
-        let current = log.read_barrier(None, SIGN_DEADLINE).await;
-        current.map_err(|why| not_now(read_failure(why), RETRY_AFTER_S))?;
-    }
-    if log.feature_level() < FeatureLevel::V2 {
-        return Err(Problem::of(&UPGRADE_NEEDED).detail(
-            "Named counters need feature level 2, and this cluster is at level 1. Run synod upgrade to see the next step.",
-        ));
-    }
-    Ok(log.handle())
-}
-
-async fn prove(
-    log: &Log,
-    id: OperationId,
-) -> Result<(Operation, Inclusion, Arc<SignedCheckpoint>), String> {
-    let signed = log.checkpoint(id.index, SIGN_DEADLINE).await;
-    let signed = signed.map_err(|why| why.to_string())?;
-    let proof = log.prove_operation(id, signed.checkpoint.size).await;
-    let (operation, inclusion) = proof.map_err(|why| why.to_string())?;
-    Ok((operation, inclusion, signed))
-}
-
-/// A `ProvenOperation` whose checkpoint is already serialized.
-#[derive(Serialize)]
-struct Answer<'a> {
-    operation: Operation,
-    inclusion: Inclusion,
-    signed: &'a RawValue,
-}
-
-/// The answers of a batch share one checkpoint.
-fn checkpoint_json(node: &NodeBackend, signed: Arc<SignedCheckpoint>) -> Arc<RawValue> {
-    let mut cache = lock(&node.checkpoint_json);
-    if let Some((_, json)) = cache.as_ref().filter(|(it, _)| Arc::ptr_eq(it, &signed)) {
-        return Arc::clone(json);
-    }
-    let json = to_raw_value(&*signed).expect("a checkpoint is text, numbers and lists");
-    Arc::clone(&cache.insert((signed, json.into())).1)
 }
 
 fn status(outcome: CounterOutcome) -> StatusCode {

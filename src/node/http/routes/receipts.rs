@@ -12,14 +12,16 @@ use std::str::FromStr;
 use synod_api::errors::{BAD_QUERY, NO_OPERATION, NOT_APPLIED, NOT_KEPT, UPGRADE_NEEDED};
 use synod_counter::Replica;
 use synod_log::{CheckpointError, FeatureLevel, OperationError, OperationId};
-use synod_proof::{Operation, Series};
-use synod_receipt::Receipt;
+use synod_proof::{Operation, ProvenOperation, Series};
+use synod_receipt::{Format, Receipt};
 use synod_wire::{Address, TradeId};
 
 /// For the read barrier, and again for the voters' signatures.
 const DEADLINE: Duration = Duration::from_secs(5);
 /// How many trades are searched for an id, besides those in memory.
 const ARCHIVED_TRADES_MAX: u64 = 32 * 1_024;
+pub(super) const KEYS_NEED: &str =
+    "what the etcd API needs: the API token or an app's certificate, and TLS from another machine";
 
 type Segment<T = String> = Result<Path<T>, PathRejection>;
 
@@ -28,9 +30,14 @@ pub(super) struct Request {
     node: Arc<NodeBackend>,
     log: Replica,
     app: Option<Address>,
-    /// The etcd API's rule: keys need an encrypted connection, and a wallet's signature gives no access to them.
     may_see_keys: bool,
     size: Option<u64>,
+    format: Format,
+}
+
+/// The etcd API's rule: keys need an encrypted connection, and a wallet's signature gives no access to them.
+pub(super) fn may_see_keys(requester: Requester, client: &Client) -> bool {
+    (client.encrypted || client.is_local()) && !matches!(requester, Requester::Signer(_))
 }
 
 impl FromRequestParts<Shared> for Request {
@@ -38,10 +45,13 @@ impl FromRequestParts<Shared> for Request {
 
     async fn from_request_parts(parts: &mut Parts, backend: &Shared) -> Result<Self, Problem> {
         let Node(node) = Node::of(backend)?;
-        let size = Parameters::of(&parts.uri)?.single("size", synod_input::integer)?;
+        let parameters = Parameters::of(&parts.uri)?;
+        let size = parameters.single("size", synod_input::integer)?;
+        let format = |text: &str| Format::try_from(synod_input::integer(text).unwrap_or(0));
+        let format = parameters.single("format", format)?.unwrap_or_default();
         let Ok(requester) = Requester::from_request_parts(parts, backend).await;
         let client = parts.extensions.get::<Client>();
-        let is_private = client.is_some_and(|client| client.encrypted || client.is_local());
+        let may_see_keys = client.is_some_and(|client| may_see_keys(requester, client));
         let retry = |why| not_now(why, RETRY_AFTER_S);
         backend.readable().map_err(retry)?;
         let log = node.replica().cloned();
@@ -57,7 +67,8 @@ impl FromRequestParts<Shared> for Request {
             node,
             log,
             app: requester.app(),
-            may_see_keys: is_private && !matches!(requester, Requester::Signer(_)),
+            may_see_keys,
+            format,
             size,
         })
     }
@@ -81,10 +92,9 @@ pub(super) async fn trade(request: Request, id: Segment) -> Result<Response, Pro
 pub(super) async fn revision(request: Request, revision: Segment) -> Result<Response, Problem> {
     let revision = parse(&segment(revision), "a revision")?;
     if !request.may_see_keys {
-        return Err(Problem::of(&NO_OPERATION).detail(
-            "Receipts for keys need what the etcd API needs: the API token or an app's certificate, and TLS from \
-             another machine.",
-        ));
+        return Err(
+            Problem::of(&NO_OPERATION).detail(format!("Receipts for keys need {KEYS_NEED}."))
+        );
     }
     let series = Series::Revisions(request.app);
     let id = request.log.find_operation(series, revision).await;
@@ -114,12 +124,16 @@ impl Request {
         // This comes first, so that no later error tells a hidden operation from a missing one.
         let found = self.log.prove_operation(id, id.index).await;
         let (operation, _) = found.map_err(failure)?;
-        let is_hidden = matches!(operation, Operation::Kv(_)) && !self.may_see_keys;
+        let is_hidden =
+            matches!(operation, Operation::Kv(_) | Operation::Read(_)) && !self.may_see_keys;
         if is_hidden || operation.app() != self.app {
             return Err(failure(OperationError::NoSuchOperation));
         }
         match self.size {
             Some(size) => self.inclusion(id, size).await,
+None if matches!(operation, Operation::Read(_)) => Err(Problem::of(&NOT_KEPT).detail(
+                "Nodes do not keep the result of a signed read. For a receipt, read again with POST /receipts/reads.",
+            )),
             None => self.receipt(id).await,
         }
     }
@@ -140,25 +154,34 @@ impl Request {
     }
 
     async fn receipt(&self, id: OperationId) -> Result<Response, Problem> {
-        let node = &self.node;
         let proof = self.log.proven(id, DEADLINE).await;
         let proof = proof.map_err(|why| match why {
             CheckpointError::Operation(why) => failure(why),
             why => unavailable(why),
         })?;
-        let identity = node.attester.get().zip(node.session.get());
-        let (attester, key) = identity.ok_or_else(|| unavailable("this node is starting"))?;
-        let (chain_id, contract) = (node.config.chain_id, node.config.contract);
-        let receipt = Receipt::issue(chain_id, contract, proof, key, |session| {
-            attester.evidence_of(session).map(Arc::unwrap_or_clone)
-        });
-        let receipt = receipt.map_err(|why| {
-            let remedy = "An UNATTESTED node cannot take part in a receipt. Check GET /members";
-            not_now(format!("{why}. {remedy}, and retry."), RETRY_AFTER_S)
-        })?;
+        let receipt = issue(&self.node, proof, self.format)?;
         let kind = [(header::CONTENT_TYPE, "application/json")];
         Ok((kind, receipt.to_json()).into_response())
     }
+}
+
+pub(super) fn issue(
+    node: &NodeBackend,
+    proof: ProvenOperation,
+    format: Format,
+) -> Result<Receipt, Problem> {
+    let identity = node.attester.get().zip(node.session.get());
+    let (attester, key) = identity.ok_or_else(|| unavailable("this node is starting"))?;
+    let (chain_id, contract) = (node.config.chain_id, node.config.contract);
+    let receipt = Receipt::issue(chain_id, contract, proof, key, |session| {
+        attester.evidence_of(session).map(Arc::unwrap_or_clone)
+    });
+    let mut receipt = receipt.map_err(|why| {
+        let remedy = "An UNATTESTED node cannot take part in a receipt. Check GET /members";
+        not_now(format!("{why}. {remedy}, and retry."), RETRY_AFTER_S)
+    })?;
+    receipt.format = format;
+    Ok(receipt)
 }
 
 /// The position of a trade among all decided ones.
@@ -199,7 +222,7 @@ fn parse<T: FromStr>(text: &str, what: &str) -> Result<T, Problem> {
     })
 }
 
-fn unavailable(why: impl std::fmt::Display) -> Problem {
+pub(super) fn unavailable(why: impl std::fmt::Display) -> Problem {
     not_now(format!("{why}. Retry, or ask another node."), RETRY_AFTER_S)
 }
 

@@ -13,7 +13,8 @@ const PATHS: &str = "/ /status /counter /increment /members /members/1/verdict /
     /register /register-instance /register-peer /control/lines /control/lines/all /control/quit /nothing /status/ \
     /members/ /members/1 /errors/ /errors/a/b /trades/1 /recovery/ /recovery?x=1 /adoption/ /%72ecovery //status \
     /backup /restore /restore/file /upgrade /checkpoint /ca.pem /sessions /sessions/1 /counters/a \
-    /members/1/evidence /receipts/increments/1 /receipts/trades/1-1-3 /receipts/revisions/2 /receipts/operations/9/1";
+    /members/1/evidence /receipts/increments/1 /receipts/trades/1-1-3 /receipts/revisions/2 /receipts/operations/9/1 \
+    /reads /receipts/reads";
 const LEGEND: &str = "# Groups: development chain | loopback | any address | control socket.\n\
     # Columns of a group: anonymous, wrong token, operator's token, listed key, owner.\n";
 const OWNER: u8 = 0x11;

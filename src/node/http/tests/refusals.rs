@@ -79,6 +79,7 @@ async fn of_requests(api: &Api, codes: &mut Codes) {
     for (path, body) in [
         ("/increment", "7"),
         ("/counters/a", "7"),
+        ("/reads", "7"),
         ("/upgrade", "7"),
         ("/restore", "7"),
         ("/trades", "7"),

@@ -220,6 +220,12 @@ pub(crate) fn receipt() -> Operation {
     object().errors(&[NO_OPERATION, NOT_APPLIED, UPGRADE_NEEDED, NOT_KEPT, NOT_NOW])
 }
 
+pub(crate) fn signed_read() -> Operation {
+    object()
+        .body(parts::signed_read())
+        .errors(&[BAD_READ, UPGRADE_NEEDED, NOT_NOW])
+}
+
 pub(crate) fn readiness() -> Operation {
     text(TEXT)
         .or_json::<Vec<Part>>(200)

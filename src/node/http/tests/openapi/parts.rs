@@ -269,6 +269,13 @@ pub(super) fn parameters() -> Value {
         ),
         (
             "query",
+            "format",
+            "The receipt's format. Format 2 writes the operation's numbers as strings",
+            json!({ "type": "integer", "minimum": 1, "maximum": 2, "default": 1 }),
+            json!(2),
+        ),
+        (
+            "query",
             "size",
             "Return only `operation` and `inclusion`, for the checkpoint of this size",
             json!({ "type": "integer", "minimum": 1 }),
@@ -452,6 +459,22 @@ pub(crate) fn counter_advance() -> Value {
     fields["expected"] = unsigned(json!(["integer", "string"]), "The counter's current value.");
     fields["expected_digest"] = hash("The counter's current digest.");
     body
+}
+
+pub(super) fn signed_read() -> Value {
+    let number = |description| unsigned(json!(["integer", "string", "null"]), description);
+    let schema = json!({
+        "type": "object", "additionalProperties": false, "required": ["key"],
+        "properties": {
+            "key": { "type": "string", "pattern": "^0x([0-9a-fA-F]{2})+$" },
+            "range_end": { "type": ["string", "null"], "pattern": "^0x([0-9a-fA-F]{2})*$" },
+            "nonce": hash("32 random bytes, which prove that the read is fresh."),
+            "limit": number("The most keys to return."),
+            "revision": number("An earlier revision to read."),
+            "keys_only": { "enum": [true, false, 1, 0, "true", "false", "1", "0", null] },
+        },
+    });
+    json!({ "schema": schema, "example": { "key": "0x2f61", "nonce": "5d".repeat(32) } })
 }
 
 pub(super) fn proven_operation() -> Value {
