@@ -4,9 +4,10 @@ pragma solidity ^0.8.37;
 import {ISynodMembership} from "./ISynodMembership.sol";
 import {SynodAnchor} from "./SynodAnchor.sol";
 import {SynodCheckpoints} from "./SynodCheckpoints.sol";
+import {SynodReads} from "./SynodReads.sol";
 import {SynodReceipts} from "./SynodReceipts.sol";
 
-/// @title An example that offers the library `SynodReceipts` as views, for one cluster
+/// @title An example that offers the libraries `SynodReceipts` and `SynodReads` as views, for one cluster
 /// @notice Each function reverts if its input is invalid.
 contract ReceiptVerifier {
     SynodAnchor public immutable anchor;
@@ -28,6 +29,16 @@ contract ReceiptVerifier {
 
     function checkAnchored(bytes calldata operation, SynodReceipts.Inclusion calldata inclusion) external view {
         SynodReceipts.requireAnchored(anchor, operation, inclusion);
+    }
+
+    function checkAnchoredRead(
+        bytes calldata operation,
+        SynodReceipts.Inclusion calldata inclusion,
+        SynodReads.Query memory query,
+        SynodReads.Entry[] memory entries
+    ) external view returns (uint64 revision) {
+        SynodReceipts.requireAnchored(anchor, operation, inclusion);
+        return SynodReads.requireResult(operation, query, entries);
     }
 
     function decodeCounter(bytes calldata operation) external pure returns (SynodReceipts.Counter memory) {

@@ -4,6 +4,7 @@ pragma solidity ^0.8.37;
 import {ReceiptVerifier} from "../src/ReceiptVerifier.sol";
 import {SynodAnchor} from "../src/SynodAnchor.sol";
 import {SynodCheckpoints as Checkpoints} from "../src/SynodCheckpoints.sol";
+import {SynodReads as Reads} from "../src/SynodReads.sol";
 import {SynodReceipts as Receipts} from "../src/SynodReceipts.sol";
 import {Cluster} from "./Cluster.sol";
 
@@ -143,6 +144,69 @@ contract ReceiptsTest is Cluster {
         register(first);
         assertFalse(accepts(abi.encodeCall(verifier.checkSigned, (counter, place, checkpoint(), signatures()))));
         verifier.checkAnchored(counter, place);
+    }
+
+    function query(bytes memory key, bytes memory rangeEnd) private view returns (Reads.Query memory it) {
+        (it.hasApp, it.app) = (true, vm.parseJsonAddress(vectors, ".range.operation.read.app"));
+        (it.nonce, it.key, it.rangeEnd) = (word(".range.operation.read.request", "nonce"), key, rangeEnd);
+    }
+
+    function orders(uint256 count) private pure returns (Reads.Entry[] memory list) {
+        list = new Reads.Entry[](count);
+        if (count > 0) list[0] = Reads.Entry("/orders/17", sha256("paid"), 5);
+        if (count > 1) list[1] = Reads.Entry("/orders/18", sha256("open"), 8);
+    }
+
+    function read(string memory kind, Reads.Query memory asked, Reads.Entry[] memory entries)
+        private
+        view
+        returns (bytes memory)
+    {
+        return abi.encodeCall(verifier.checkAnchoredRead, (operation(kind), inclusion(kind), asked, entries));
+    }
+
+    function assertReverts(bytes memory call, bytes4 selector) private view {
+        (, bytes memory why) = address(verifier).staticcall(call);
+        assertEq(bytes4(why), selector);
+    }
+
+    function test_a_read_proves_a_complete_range_or_an_absence() public {
+        Reads.Query memory all = query("/orders/", "/orders0");
+        assertReverts(read("range", all, orders(2)), Receipts.NothingAnchored.selector);
+        anchors.anchor(checkpoint(), signatures());
+        assertEq(verifier.checkAnchoredRead(operation("range"), inclusion("range"), all, orders(2)), 9);
+        verifier.checkSigned(operation("range"), inclusion("range"), checkpoint(), signatures());
+        measure("Signed read of two keys by anchor", read("range", all, orders(2)));
+        assertTrue(accepts(read("absence", query("/orders/19", ""), orders(0))));
+        assertReverts(read("cut", all, orders(1)), Reads.Incomplete.selector);
+        assertReverts(read("counter", all, orders(0)), Reads.OtherQuery.selector);
+        assertReverts(read("increment", all, orders(0)), Reads.OtherQuery.selector);
+    }
+
+    function test_a_read_of_another_query_is_rejected() public {
+        anchors.anchor(checkpoint(), signatures());
+        for (uint256 field = 0; field < 7; ++field) {
+            Reads.Query memory other = query("/orders/19", "");
+            if (field == 0) other.hasApp = false;
+            if (field == 1) other.app = address(1);
+            if (field == 2) other.nonce = 0;
+            if (field == 3) other.revision = 9;
+            if (field == 4) other.keysOnly = true;
+            if (field == 5) other.key = "/orders/17";
+            if (field == 6) other.rangeEnd = hex"00";
+            assertReverts(read("absence", other, orders(0)), Reads.OtherQuery.selector);
+        }
+    }
+
+    function test_another_result_is_rejected() public {
+        anchors.anchor(checkpoint(), signatures());
+        Reads.Entry[][6] memory others = [orders(0), orders(1), orders(3), orders(2), orders(2), orders(2)];
+        others[3][1].key = "/orders/19";
+        others[4][1].valueHash = sha256("paid");
+        others[5][0].modRevision = 6;
+        for (uint256 i = 0; i < others.length; ++i) {
+            assertReverts(read("range", query("/orders/", "/orders0"), others[i]), Reads.OtherResult.selector);
+        }
     }
 
     function test_a_counter_operation_decodes() public view {

@@ -13,8 +13,8 @@ use synod_devchain::DEV_CHAIN_ID;
 use synod_proof::merkle::{Proof, above, leaf};
 use synod_proof::{
     Checkpoint, CounterAction, CounterOperation, CounterOutcome, CounterState, EntryLeaf,
-    Inclusion, IncrementOperation, IncrementRequest, Operation, ProvenOperation, Signature,
-    SignedCheckpoint, Voter, operation_leaf,
+    Inclusion, IncrementOperation, IncrementRequest, Operation, ProvenOperation, ReadOperation,
+    ReadRequest, Signature, SignedCheckpoint, Voter, operation_leaf,
 };
 use synod_wire::{Address, ClusterId, Hash, Incarnation, Term};
 
@@ -29,7 +29,32 @@ const LOG_SIZE: u64 = 1_000_000;
 const ENTRY_INDEX: u64 = 345_678;
 const ENTRY_OPERATIONS: u64 = 13;
 
-fn operations() -> [(u64, Operation); 2] {
+/// The last read has left out the second key.
+fn reads() -> [Operation; 3] {
+    let entries = [
+        (&b"/orders/17"[..], &b"paid"[..], 5),
+        (b"/orders/18", b"open", 8),
+    ];
+    let read = |key: &str, end: &str, count, more| {
+        let request = ReadRequest::new(key, end, Hash([0x55; 32]));
+        let mut read = ReadOperation::new(
+            Some(Address([0x44; 20])),
+            request,
+            9,
+            entries.into_iter().take(count),
+        );
+        read.more = more;
+        Operation::Read(read)
+    };
+    [
+        read("/orders/19", "", 0, false),
+        read("/orders/", "/orders0", 2, false),
+        read("/orders/", "/orders0", 1, true),
+    ]
+}
+
+fn operations() -> [(u64, Operation); 5] {
+    let [absence, range, cut] = reads();
     let counter = CounterOperation {
         app: Some(Address([0x44; 20])),
         action: CounterAction::Advance,
@@ -56,6 +81,9 @@ fn operations() -> [(u64, Operation); 2] {
     [
         (6, Operation::Counter(counter)),
         (ENTRY_OPERATIONS, Operation::Increment(increment)),
+        (1, absence),
+        (2, range),
+        (3, cut),
     ]
 }
 
@@ -97,8 +125,8 @@ fn sign(root: Hash) -> SignedCheckpoint {
     }
 }
 
-/// Both operations in one entry. Arbitrary hashes stand for the rest of the log.
-fn receipts() -> [ProvenOperation; 2] {
+/// All operations in one entry. Arbitrary hashes stand for the rest of the log.
+fn receipts() -> [ProvenOperation; 5] {
     let salt = |position: u64| leaf(&[b"salt", &position.to_be_bytes()]);
     let mut leaves: Vec<Hash> = (1..=ENTRY_OPERATIONS).map(salt).collect();
     let offset = |number: u64| usize::try_from(number).unwrap();
@@ -142,7 +170,7 @@ fn receipts() -> [ProvenOperation; 2] {
 
 #[test]
 fn the_committed_vector_is_current() {
-    let [counter, increment] = receipts();
+    let [counter, increment, absence, range, cut] = receipts();
     let part = |receipt: &ProvenOperation| {
         let encoded = Bytes::from(receipt.operation.encode());
         json!({ "operation": receipt.operation, "encoded": encoded, "inclusion": receipt.inclusion })
@@ -154,6 +182,9 @@ fn the_committed_vector_is_current() {
         "signed": counter.signed,
         "counter": part(&counter),
         "increment": part(&increment),
+        "absence": part(&absence),
+        "range": part(&range),
+        "cut": part(&cut),
     });
     let path = "../../contracts/vectors/receipts.json";
     if std::env::var("VECTORS").is_ok_and(|mode| mode == "write") {
