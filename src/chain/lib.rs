@@ -25,10 +25,12 @@ pub use ether::{ether, in_ether};
 pub use read::endings::{Ending, Fate};
 #[cfg(feature = "operator")]
 pub use read::events::{Bookmark, Event, News};
+#[cfg(feature = "operator")]
+pub use read::voters::Tenure;
 pub use read::{Chain, ChainSettings, allow_list, follow, probe};
 pub use read::{elections::ElectionRecord, getters::TokenState};
 pub use rpc::{Pace, RequestCount, shown, urgent, waiting_out_outages};
-pub use tls::{Roots, SCHEMES, pinned_client};
+pub use tls::{ClientIdentity, Roots, SCHEMES, pinned_client};
 pub use write::budget::{Budget, Spent};
 pub use write::membership::{Prices, Registered, Registration};
 pub use write::{Sent, Wallet, price::Cost};

@@ -15,5 +15,7 @@ pub mod getters;
 mod logs;
 pub mod probe;
 mod search;
+#[cfg(feature = "operator")]
+pub mod voters;
 
 pub use client::{Chain, ChainSettings};

@@ -3,6 +3,7 @@
 
 use reqwest::{Client, ClientBuilder, redirect};
 use synod_wire::Hash;
+use zeroize::Zeroizing;
 
 /// Certificates at which an endpoint's chain may end.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -14,14 +15,38 @@ pub struct Roots {
 impl Roots {
     /// A client that trusts these roots, uses no proxy and follows no redirect.
     pub fn client(&self) -> Result<ClientBuilder, String> {
-        self.bind(direct())
+        self.bind(direct(), None)
     }
 }
 
 /// Like [`Roots::client`], but trusts only a server that holds one of these keys, whatever its certificate's issuer,
 /// names and dates. Each pin is the SHA-256 of a DER SubjectPublicKeyInfo (RFC 7469).
 pub fn pinned_client(pins: &[Hash]) -> Result<ClientBuilder, String> {
-    pin(direct(), pins)
+    pin(direct(), pins, None)
+}
+
+/// A client's certificate and its private key. It has no `Debug`, because it holds a secret.
+#[non_exhaustive]
+pub struct ClientIdentity {
+    /// DER certificates, starting with the leaf.
+    pub chain: Vec<Vec<u8>>,
+    /// The leaf's key as DER.
+    pub key: Zeroizing<Vec<u8>>,
+}
+
+impl ClientIdentity {
+    /// From DER.
+    pub fn new(chain: Vec<Vec<u8>>, key: Zeroizing<Vec<u8>>) -> Self {
+        Self { chain, key }
+    }
+
+    /// A client that presents this certificate. It trusts the pins as [`pinned_client`] does, or the roots if there are none.
+    pub fn client(&self, roots: &Roots, pins: &[Hash]) -> Result<ClientBuilder, String> {
+        match pins {
+            [] => roots.bind(direct(), Some(self)),
+            _ => pin(direct(), pins, Some(self)),
+        }
+    }
 }
 
 /// A proxy's address would come from the environment, which the untrusted host controls.
@@ -45,13 +70,15 @@ pub const SCHEMES: &[&str] = &["http"];
 
 #[cfg(feature = "tls")]
 mod with {
-    use crate::tls::Roots;
+    use crate::tls::{ClientIdentity, Roots};
     use alloy::signers::k256::sha2::{Digest as _, Sha256};
     use reqwest::ClientBuilder;
     use rustls::crypto::ring;
-    use rustls::pki_types::{CertificateDer, pem, pem::PemObject};
+    use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem, pem::PemObject};
     use rustls::server::ParsedCertificate;
-    use rustls::{CertificateError, ClientConfig, RootCertStore};
+    use rustls::{
+        CertificateError, ClientConfig, ConfigBuilder, RootCertStore, client::WantsClientCert,
+    };
     use std::sync::Arc;
     use synod_wire::Hash;
 
@@ -74,7 +101,11 @@ mod with {
         }
 
         /// reqwest's own way would read the system's roots, which an image does not have.
-        pub(super) fn bind(&self, client: ClientBuilder) -> Result<ClientBuilder, String> {
+        pub(super) fn bind(
+            &self,
+            client: ClientBuilder,
+            own: Option<&ClientIdentity>,
+        ) -> Result<ClientBuilder, String> {
             let mut store = RootCertStore::empty();
             for one in &self.named {
                 let added = store.add(one.clone().into());
@@ -87,13 +118,39 @@ mod with {
             let tls = ClientConfig::builder_with_provider(provider)
                 .with_safe_default_protocol_versions()
                 .map_err(|why| why.to_string())?
-                .with_root_certificates(store)
-                .with_no_client_auth();
-            Ok(client.tls_backend_preconfigured(tls))
+                .with_root_certificates(store);
+            Ok(client.tls_backend_preconfigured(present(tls, own)?))
         }
     }
 
-    pub(super) fn pin(client: ClientBuilder, pins: &[Hash]) -> Result<ClientBuilder, String> {
+    impl ClientIdentity {
+        /// From PEM text. An error never quotes the key.
+        pub fn from_pem(chain: &str, key: &str) -> Result<Self, String> {
+            let chain =
+                Roots::from_pem(chain).map_err(|why| format!("the certificate file: {why}"))?;
+            let key = PrivateKeyDer::from_pem_slice(key.as_bytes());
+            let key = key.map_err(|_| "the key file contains no unencrypted PEM private key")?;
+            Ok(Self::new(chain.named, key.secret_der().to_vec().into()))
+        }
+    }
+
+    fn present(
+        tls: ConfigBuilder<ClientConfig, WantsClientCert>,
+        own: Option<&ClientIdentity>,
+    ) -> Result<ClientConfig, String> {
+        let Some(own) = own else {
+            return Ok(tls.with_no_client_auth());
+        };
+        let chain = own.chain.iter().cloned().map(Into::into).collect();
+        let tls = tls.with_client_auth_cert(chain, PrivateKeyDer::try_from(own.key.to_vec())?);
+        tls.map_err(|why| format!("the key does not suit the first certificate: {why}"))
+    }
+
+    pub(super) fn pin(
+        client: ClientBuilder,
+        pins: &[Hash],
+        own: Option<&ClientIdentity>,
+    ) -> Result<ClientBuilder, String> {
         let provider = Arc::new(ring::default_provider());
         let pins = pins.to_vec();
         let verifier = synod_tls::KeyVerifier::new(move |certificate| {
@@ -107,21 +164,31 @@ mod with {
             .with_safe_default_protocol_versions()
             .map_err(|why| why.to_string())?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier))
-            .with_no_client_auth();
-        Ok(client.tls_backend_preconfigured(tls))
+            .with_custom_certificate_verifier(Arc::new(verifier));
+        Ok(client.tls_backend_preconfigured(present(tls, own)?))
     }
 }
 
 #[cfg(not(feature = "tls"))]
 mod without {
-    use crate::tls::Roots;
+    use crate::tls::{ClientIdentity, Roots};
     use reqwest::ClientBuilder;
     use synod_wire::Hash;
 
     const NO_TLS: &str = "this build has no TLS client. Build it with the `tls` feature";
 
-    pub(super) fn pin(_: ClientBuilder, _: &[Hash]) -> Result<ClientBuilder, String> {
+    impl ClientIdentity {
+        /// Fails, because this build has no TLS client.
+        pub fn from_pem(_: &str, _: &str) -> Result<Self, String> {
+            Err(NO_TLS.into())
+        }
+    }
+
+    pub(super) fn pin(
+        _: ClientBuilder,
+        _: &[Hash],
+        _: Option<&ClientIdentity>,
+    ) -> Result<ClientBuilder, String> {
         Err(NO_TLS.into())
     }
 
@@ -131,7 +198,11 @@ mod without {
             Err(NO_TLS.into())
         }
 
-        pub(super) fn bind(&self, client: ClientBuilder) -> Result<ClientBuilder, String> {
+        pub(super) fn bind(
+            &self,
+            client: ClientBuilder,
+            _: Option<&ClientIdentity>,
+        ) -> Result<ClientBuilder, String> {
             Ok(client)
         }
     }

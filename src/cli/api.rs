@@ -13,7 +13,7 @@ pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 const TLS_PIN: &str = "tls-pin";
 const TLS_CA: &str = "tls-ca";
 const TLS_CA_VARIABLE: &str = "SYNOD_TLS_CA";
-const CA_LEN_MAX: u64 = 1 << 20;
+const PEM_LEN_MAX: u64 = 1 << 20;
 
 /// The `--tls-pin` option, which every command that calls [`client`] must have.
 pub(crate) fn tls_pin_option() -> Arg {
@@ -73,8 +73,7 @@ pub(crate) fn client(args: &ArgMatches, address: &str) -> anyhow::Result<Client>
     let pins = args.get_many::<Hash>(TLS_PIN).into_iter().flatten();
     let pins: Vec<Hash> = pins.copied().collect();
     // The variable applies only to https:// URLs, so that local nodes stay reachable while it is set.
-    let variable = crate::variable(TLS_CA_VARIABLE).filter(|path| !path.trim().is_empty());
-    match (variable, node_url(address, "http")) {
+    match (ca_variable(), node_url(address, "http")) {
         (Some(path), Ok(url)) if pins.is_empty() && url.scheme() == "https" => {
             with_ca(url, &path).context(TLS_CA_VARIABLE)
         }
@@ -82,15 +81,49 @@ pub(crate) fn client(args: &ArgMatches, address: &str) -> anyhow::Result<Client>
     }
 }
 
-fn with_ca(url: Url, path: &str) -> anyhow::Result<Client> {
-    let bytes = read_file(&typed_path(path)?, CA_LEN_MAX);
+/// Like [`client`], over TLS with a client certificate.
+#[cfg(feature = "operator")]
+pub(crate) fn client_as(
+    args: &ArgMatches,
+    address: &str,
+    identity: &synod_chain::ClientIdentity,
+) -> anyhow::Result<Client> {
+    let url = https_url(address, "a client certificate")?;
+    let pins = Vec::from_iter(
+        args.get_many::<Hash>(TLS_PIN)
+            .into_iter()
+            .flatten()
+            .copied(),
+    );
+    let path = args.get_one::<String>(TLS_CA).cloned().or_else(ca_variable);
+    let roots = path.filter(|_| pins.is_empty()).map(|path| roots(&path));
+    let transport = identity.client(&roots.transpose()?.unwrap_or_default(), &pins);
+    Ok(Client::with_transport(
+        url,
+        transport.map_err(|why| anyhow!(why))?,
+    )?)
+}
+
+fn ca_variable() -> Option<String> {
+    crate::variable(TLS_CA_VARIABLE).filter(|path| !path.trim().is_empty())
+}
+
+pub(crate) fn read_pem(path: &str) -> anyhow::Result<String> {
+    let bytes = read_file(&typed_path(path)?, PEM_LEN_MAX);
     let bytes = bytes.with_context(|| format!("cannot read {path}"))?;
     ensure!(
-        bytes.len() as u64 <= CA_LEN_MAX,
-        "{path} is larger than the limit of {CA_LEN_MAX} bytes"
+        bytes.len() as u64 <= PEM_LEN_MAX,
+        "{path} is larger than the limit of {PEM_LEN_MAX} bytes"
     );
-    let transport = Roots::from_pem(&synod_input::text(&bytes)?).and_then(|roots| roots.client());
-    let transport = transport.map_err(|why| anyhow!("cannot use {path}: {why}"))?;
+    Ok(synod_input::text(&bytes)?)
+}
+
+fn roots(path: &str) -> anyhow::Result<Roots> {
+    Roots::from_pem(&read_pem(path)?).map_err(|why| anyhow!("cannot use {path}: {why}"))
+}
+
+fn with_ca(url: Url, path: &str) -> anyhow::Result<Client> {
+    let transport = roots(path)?.client().map_err(|why| anyhow!(why))?;
     Ok(Client::with_transport(url, transport)?)
 }
 

@@ -3,12 +3,15 @@
 
 mod api;
 mod args;
+#[cfg(feature = "operator")]
+mod connection;
 #[cfg(feature = "demo")]
 mod demo;
 #[cfg(feature = "operator")]
 mod draft;
 #[cfg(feature = "tls")]
 mod guard;
+mod keys;
 mod kms;
 #[cfg(feature = "operator")]
 mod kv;

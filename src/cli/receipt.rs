@@ -2,7 +2,7 @@
 
 use crate::args::{flag, typed_path};
 use crate::draft::Draft;
-use crate::{kv, output};
+use crate::{connection, output};
 use anyhow::{Context, anyhow, bail};
 use clap::{Arg, ArgMatches, Command};
 use serde_json::value::RawValue;
@@ -10,7 +10,8 @@ use std::fs::File;
 use std::io::{ErrorKind, Write};
 use std::path::Path;
 use std::time::Duration;
-use synod_receipt::{RECEIPT_MAX, Receipt};
+use synod_api::client::{Client, Method};
+use synod_receipt::{Format, RECEIPT_MAX, Receipt};
 use synod_wire::TradeId;
 
 /// Longer than a node waits for a quorum and then for the signatures, so that its own error arrives first.
@@ -20,9 +21,10 @@ const HELP: &str = "\
 Fetch a receipt soon after the write, because nodes keep only recent operations. synod verify checks it.
 
 Examples:
-  synod receipt increment 7 --output receipt.json
+  synod receipt increment 7 --format 2 --output receipt.json
   synod receipt trade 1-1-3 --node localhost:8082 > receipt.json
   synod receipt revision 12 --node https://node1.example --tls-ca ca.pem --http-token file:token.txt -o put.json
+  synod receipt revision 12 --node https://node1.example --tls-ca ca.pem --dstack-socket /var/run/dstack.sock
   synod verify receipt.json --policy policy.toml";
 
 pub(crate) fn command() -> Command {
@@ -51,13 +53,25 @@ pub(crate) fn command() -> Command {
         .subcommands(kinds)
 }
 
+pub(crate) fn output_option() -> Arg {
+    flag(
+        "output",
+        "FILE",
+        "Write the receipt to this new file [default: stdout]",
+    )
+    .short('o')
+}
+
 fn subcommand(name: &'static str, about: &'static str) -> Command {
-    let output = flag("output", "FILE", "Write to this new file [default: stdout]");
+    let help =
+        "1, or 2 for a file that survives JavaScript and jq. Release 0.2.0 verifies only format 1";
+    let parse = |text: &str| Format::try_from(synod_input::integer(text).unwrap_or(0));
+    let format = flag("format", "NUMBER", help).value_parser(parse);
     Command::new(name)
         .about(about)
         .after_help(HELP)
-        .arg(output.short('o'))
-        .args(kv::node_options())
+        .args([output_option(), format.default_value("1")])
+        .args(connection::options())
 }
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
@@ -69,20 +83,36 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
         "revision" => format!("revisions/{}", number("REVISION")),
         _ => format!("operations/{}/{}", number("INDEX"), number("POSITION")),
     };
-    let target = args.get_one::<String>("output").map(|it| typed_path(it));
-    let target = target.transpose().context("--output")?;
-    let client = kv::client(args)?.with_timeout(TIMEOUT);
-    let (client, path) = (
-        client.with_body_limit(RECEIPT_MAX),
-        format!("/receipts/{path}"),
-    );
-    let json: Box<RawValue> = crate::runtime::block_on(client.get(&path))??;
-    let receipt = Receipt::parse(json.get()).map_err(|why| {
+    let fetching = async { fetch(connection::client(args).await?, Method::GET, &path, "").await };
+    let mut receipt = crate::runtime::block_on(fetching)??;
+    // Converting it here also works with nodes that know only format 1.
+    receipt.format = args.get_one("format").copied().unwrap_or_default();
+    write(args, &receipt)
+}
+
+/// `path` follows `/receipts/`.
+pub(crate) async fn fetch(
+    client: Client,
+    method: Method,
+    path: &str,
+    body: &str,
+) -> anyhow::Result<Receipt> {
+    let client = client.with_timeout(TIMEOUT).with_body_limit(RECEIPT_MAX);
+    let json: Box<RawValue> = client
+        .call(method, &format!("/receipts/{path}"), body)
+        .await?;
+    Receipt::parse(json.get()).map_err(|why| {
         anyhow!(
             "cannot use the response: {}",
             output::plain(&why.to_string())
         )
-    })?;
+    })
+}
+
+/// Prints the receipt, or saves it as [`output_option`] asks.
+pub(crate) fn write(args: &ArgMatches, receipt: &Receipt) -> anyhow::Result<()> {
+    let target = args.get_one::<String>("output").map(|it| typed_path(it));
+    let target = target.transpose().context("--output")?;
     // Without control characters, the file is safe to print.
     let text = output::ascii(&receipt.to_json());
     let Some(target) = target else {

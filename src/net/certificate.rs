@@ -6,7 +6,7 @@ mod apps;
 mod clients;
 mod cluster;
 
-pub use apps::{AppPolicy, NoApp};
+pub use apps::{AppPolicy, NoApp, is_from_dstack};
 pub use clients::{BadClientCa, ClientCa};
 pub use cluster::ClusterCa;
 

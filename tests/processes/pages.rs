@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::process::Command;
 
 /// The pages share one cluster and one directory, so a page may use what an earlier page wrote.
-const PAGES: [(&str, &str); 7] = [
+const PAGES: [(&str, &str); 8] = [
     (
         "docs/quick-start.md",
         include_str!("../../docs/quick-start.md"),
@@ -21,6 +21,7 @@ const PAGES: [(&str, &str); 7] = [
     ("docs/cli.md", include_str!("../../docs/cli.md")),
     ("docs/upgrade.md", include_str!("../../docs/upgrade.md")),
     ("docs/receipts.md", include_str!("../../docs/receipts.md")),
+    ("docs/reads.md", include_str!("../../docs/reads.md")),
 ];
 /// These pages also need `etcdctl`.
 const KV_PAGES: [(&str, &str); 2] = [

@@ -1,5 +1,7 @@
 //! Receipts from a real cluster, verified after all its nodes have stopped.
 
+mod customer;
+
 use crate::support::app::{App, kms_root_hash};
 use crate::support::{SYNOD, World, client, eventually, turn};
 use anyhow::{Context, Result, ensure};
@@ -282,6 +284,8 @@ async fn receipts_verify_offline_after_the_cluster_has_stopped() -> Result<()> {
     let rpc = &world.direct_rpc;
     let line = format!("contract members --json --rpc {rpc} --contract {contract}");
     fs::write(dir.join("members.json"), synod(dir, &line, 0).await?)?;
+    customer::an_application_proves_its_keys(&world).await?;
+    customer::a_restart_keeps_receipts_valid(&mut world).await?;
 
     (1..=3).try_for_each(|node| world.kill(node))?;
     for (number, (_, operation)) in writes.iter().enumerate() {

@@ -2,23 +2,21 @@
 
 mod gateway;
 mod print;
+mod prove;
 mod range;
 mod watch;
 
-use crate::args::{flag, switch, typed_path, value};
-use crate::operate::{check, inspect};
-use crate::{api, output};
+use crate::args::{switch, value};
+use crate::keys::Keys;
+use crate::{connection, output};
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use gateway::Gateway;
 use print::Printer;
-use range::Keys;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Read};
 use std::os::unix::ffi::OsStringExt;
-use synod_api::client::Client;
 use synod_etcd::pb;
-use synod_node::datadir::CONTROL;
 
 /// The exit code for [`NoSuchKey`].
 pub(crate) const EXIT_NO_SUCH_KEY: u8 = 3;
@@ -34,13 +32,15 @@ Examples:
   synod kv put /app/logo < logo.png
   synod kv get /app/logo > logo.png
   synod kv get /app/ --prefix --keys-only
+  synod kv get /app/colour --prove --output proof.json
+  synod kv put /secret x --node https://node1.example --tls-ca ca.pem --dstack-socket /var/run/dstack.sock
   synod kv watch /app/ --prefix --node localhost:8082
   synod kv del /app/colour --node https://node1.example --tls-ca ca.pem --http-token file:token.txt
 
 Exit codes:
   0  Success
   1  Failure; the reason is on stderr
-  3  The key of get or del does not exist. A prefix that matches no key is a success";
+  3  The key of get or del does not exist. A prefix that matches no key, or a proved absence, is a success";
 
 /// The key that `get` or `del` named does not exist.
 #[derive(Debug, thiserror::Error)]
@@ -53,7 +53,8 @@ pub(crate) fn command() -> Command {
     let get = subcommand("get", "Print a value, or the keys and values with a prefix")
         .arg(&prefix)
         .arg(switch("keys-only", "Print only the keys"))
-        .arg(revision.clone().help("Read at this earlier revision"));
+        .arg(revision.clone().help("Read at this earlier revision"))
+        .args(prove::options());
     let put = subcommand("put", "Set a key's value").arg(
         bytes_argument("value", "VALUE").help("The value [default: all bytes of standard input]"),
     );
@@ -81,28 +82,8 @@ fn subcommand(name: &'static str, about: &'static str) -> Command {
         .about(about)
         .after_help(HELP)
         .arg(key.help("The key, exactly as written"))
-        .args(node_options())
+        .args(connection::options())
         .arg(output::json_flag())
-}
-
-/// The options that [`client`] reads.
-pub(crate) fn node_options() -> impl Iterator<Item = Arg> {
-    let remote = [
-        flag(
-            "node",
-            "URL",
-            "The node, as HOST:PORT or a URL [default: as for synod status]",
-        ),
-        api::tls_pin_option(),
-        api::tls_ca_option(),
-    ];
-    let local = flag(
-        "data-dir",
-        "DIR",
-        "Data directory of a node on this machine. Needs no token",
-    );
-    let remote = remote.map(|arg| arg.conflicts_with("data-dir"));
-    remote.into_iter().chain([local, check::token_option()])
 }
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
@@ -114,10 +95,14 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
         "the key is empty. To list all keys, run: synod kv get '' --prefix"
     );
     let keys = Keys { key, is_prefix };
-    let gateway = Gateway::new(client(args)?);
     let mut out = Printer::stdout(args.get_flag("json"));
     let revision = || args.get_one::<i64>("rev").copied().unwrap_or_default();
     crate::runtime::block_on(async {
+        let client = connection::client(args).await?;
+        if name == "get" && args.get_flag("prove") {
+            return prove::run(args, client, &keys, revision()).await;
+        }
+        let gateway = Gateway::new(client);
         match name {
             "get" => {
                 let keys_only = args.get_flag("keys-only");
@@ -133,19 +118,6 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
 fn bytes(args: &ArgMatches, name: &str) -> Option<Vec<u8>> {
     let text = args.get_one::<OsString>(name);
     text.cloned().map(OsString::into_vec)
-}
-
-pub(crate) fn client(args: &ArgMatches) -> anyhow::Result<Client> {
-    if let Some(dir) = args.get_one::<String>("data-dir") {
-        let dir = typed_path(dir).with_context(|| format!("--data-dir {dir}"))?;
-        return Ok(Client::unix(&dir.join(CONTROL))?);
-    }
-    let address = args.get_one::<String>("node").cloned();
-    let client = api::client(args, &address.unwrap_or_else(inspect::default_node))?;
-    Ok(match check::token(args)? {
-        Some(token) => client.with_token(&token)?,
-        None => client,
-    })
 }
 
 fn put_value(args: &ArgMatches) -> anyhow::Result<Vec<u8>> {

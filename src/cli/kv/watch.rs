@@ -2,7 +2,7 @@
 
 use super::gateway::{self, Error, Gateway};
 use super::print::Printer;
-use super::range::Keys;
+use crate::keys::Keys;
 use crate::output;
 use anyhow::ensure;
 use std::convert::Infallible;

@@ -16,6 +16,7 @@ mod delay;
 mod deploy;
 mod node;
 mod options;
+mod past_voters;
 mod send;
 mod show;
 mod signer;
@@ -185,7 +186,7 @@ async fn on_the_contract(args: &ArgMatches) -> anyhow::Result<()> {
     }
     let chain = waiting(args, "connecting to the chain", options::chain(args)).await?;
     match name {
-        "members" => return show::members(&chain, args.get_flag("json")).await,
+        "members" => return show::members(&chain, args).await,
         "history" => return show::history(&chain, args).await,
         "gas" => return show::gas(&chain).await,
         "anchor" => return anchor::show(&chain, args).await,

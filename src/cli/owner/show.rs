@@ -1,6 +1,7 @@
 //! The read-only commands of `synod contract`: members, gas and history.
 
 use super::options::{path, read};
+use super::past_voters;
 use crate::args::{switch, value};
 use crate::output::{self, plain};
 use crate::progress::{Progress, above};
@@ -24,6 +25,7 @@ pub(super) fn members_command() -> Command {
     Command::new("members")
         .about("List all tokens with their owners and registrations")
         .arg(switch("json", "Print a JSON array"))
+        .args(past_voters::options())
         .after_help("Examples:\n  synod contract members --contract ADDRESS")
 }
 
@@ -72,9 +74,13 @@ fn state(access: &Access) -> &'static str {
     }
 }
 
-pub(super) async fn members(chain: &Chain, as_json: bool) -> anyhow::Result<()> {
+pub(super) async fn members(chain: &Chain, args: &ArgMatches) -> anyhow::Result<()> {
+    if let Some(time_s) = args.get_one("at") {
+        say!("{}", past_voters::at(chain, *time_s).await?);
+        return Ok(());
+    }
     let (tokens, view) = tokio::try_join!(operator::tokens(chain), chain.view())?;
-    if as_json {
+    if args.get_flag("json") {
         let row = |a: &Access| {
             json!({
                 "token_id": a.token.0, "name": a.name, "owner": a.owner.to_string(), "state": state(a), "incarnation": a.incarnation.0,
@@ -82,7 +88,8 @@ pub(super) async fn members(chain: &Chain, as_json: bool) -> anyhow::Result<()> 
                 "seated": a.seated, "session_key": view.member(a.token).map(|member| member.session.to_string()),
             })
         };
-        let rows: Vec<Value> = tokens.iter().map(row).collect();
+        let mut rows: Vec<Value> = tokens.iter().map(row).collect();
+        past_voters::add_history(chain, &view, args, &mut rows).await?;
         say!("{}", json!(rows));
         return Ok(());
     }

@@ -43,7 +43,8 @@ Examples:
   synod verify https://node.example:8081 --policy policy.toml --token 1
   synod verify https://node.example:8081 --policy policy.toml --save-ca ca.pem
   synod verify evidence.json --policy policy.toml --any-age
-  synod verify receipt.json --policy policy.toml --contract ADDRESS --members members.json";
+  synod verify receipt.json --policy policy.toml --contract ADDRESS --members members.json
+  synod verify receipt.json --policy policy.toml --app APP_ID --key /orders/17 --value value.txt";
 const EXIT_VERIFIED: u8 = 0;
 const EXIT_SIMULATED: u8 = 3;
 const EXIT_REFUSED: u8 = 4;

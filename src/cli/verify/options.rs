@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use synod_api::client::Url;
 use synod_attest::report_data::Nonce;
-use synod_attest::{Expected, Policy, date};
+use synod_attest::{ClientPolicy, Expected, Policy, date};
 use synod_chain::SCHEMES;
 use synod_collateral::Place;
 use synod_input::integer;
@@ -25,6 +25,7 @@ pub(super) struct Options {
     pub stored: bool,
     pub json: bool,
     pub policy: Policy,
+    pub signer_quorum: Option<usize>,
     /// Name of the policy file.
     pub policy_file: Option<String>,
     pub collateral: Option<Place>,
@@ -103,8 +104,12 @@ impl Options {
             evidence_hash.is_none() || !fresh,
             "--evidence-hash cannot match a fresh quote. Add --stored, or pass a file"
         );
-        let mut policy = match text("policy") {
-            None => Policy::default(),
+        let ClientPolicy {
+            mut policy,
+            signer_quorum,
+            ..
+        } = match text("policy") {
+            None => ClientPolicy::default(),
             Some(path) => policy(path)?,
         };
         policy.any_age = any_age;
@@ -116,6 +121,7 @@ impl Options {
             stored,
             json: args.get_flag("json"),
             policy,
+            signer_quorum,
             policy_file: text("policy").map(str::to_owned),
             collateral: collateral.transpose()?,
             compose: compose.transpose()?,
@@ -165,13 +171,13 @@ fn age(args: &ArgMatches, fresh: bool) -> anyhow::Result<(bool, Option<u64>)> {
     Ok((any_age, nonce_time))
 }
 
-fn policy(path: &str) -> anyhow::Result<Policy> {
+fn policy(path: &str) -> anyhow::Result<ClientPolicy> {
     let bytes = file("--policy", path, POLICY_LEN_MAX)?;
     let text = synod_input::text(&bytes).with_context(|| format!("--policy {path}"))?;
-    let policy = Policy::from_toml(&text)
+    let policy = ClientPolicy::from_toml(&text)
         .map_err(|why| anyhow!("--policy {path}: {why}. See docs/policy.toml"))?;
     ensure!(
-        !policy.same_as_own,
+        !policy.policy.same_as_own,
         "--policy {path}: same_as_own = true works only inside a node. Remove it and list the allowed values; synod \
          verify without --policy prints them for a node that you trust"
     );

@@ -1,44 +1,49 @@
 //! `synod verify` for a receipt. It contacts nothing, unless `--collateral` names a server.
 
+mod describe;
+mod members;
 mod report;
+mod requirements;
 
-use super::options::{self, Options};
-use super::{EXIT_REFUSED, EXIT_SIMULATED, EXIT_VERIFIED, ask, subject};
-use crate::args::{fixed, value};
+use super::options::Options;
+use super::{EXIT_REFUSED, EXIT_SIMULATED, EXIT_VERIFIED, ask};
+use crate::args::{flag, switch};
 use crate::output::plain;
-use anyhow::{Context, anyhow, bail, ensure};
-use clap::{ArgMatches, Command};
-use serde::Deserialize;
+use anyhow::{anyhow, bail, ensure};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, Command};
+use requirements::Requirements;
 use synod_attest::quote;
-use synod_proof::{KvChange, Operation, ProvenOperation, Voter};
-use synod_receipt::{Class, RECEIPT_MAX, Receipt, Verdict, Verifier};
-use synod_wire::{Address, Hash, Incarnation, SessionPublic, Token};
+use synod_proof::{ProvenOperation, SignedRead};
+use synod_receipt::{Class, RECEIPT_MAX, Receipt, Verifier};
+use synod_wire::Address;
 
 /// The options that describe one node's evidence. A receipt has several nodes' evidence, of any age.
-const EVIDENCE_ONLY: [&str; 8] = [
+const EVIDENCE_ONLY: [&str; 6] = [
     "token",
     "wallet",
     "instance",
     "evidence-hash",
     "report-data",
     "compose",
-    "nonce",
-    "nonce-time",
 ];
 /// Only this much of an oversized file is decoded.
 const SNIFF_LEN: usize = 4_096;
-const MEMBERS_LEN_MAX: u64 = 4 << 20;
-/// The limit of a put.
-const VALUE_LEN_MAX: u64 = 3 << 19;
+
+fn own_options() -> impl Iterator<Item = Arg> {
+    let members = "Require signatures of a majority of the voters in this output of synod contract members --json";
+    let details = switch(
+        "details",
+        "List every check, also those of each signer's evidence",
+    );
+    requirements::options()
+        .into_iter()
+        .chain([flag("members", "FILE", members), details])
+}
 
 pub(super) fn arguments(command: Command) -> Command {
-    command
-        .next_help_heading("Receipts")
-        .arg(value("members", "FILE").help(
-            "Require signatures of a majority of the voters in this output of synod contract members --json",
-        ))
-        .arg(value("value", "FILE").help("Require a put of this file's exact bytes"))
-        .next_help_heading(None)
+    let command = command.next_help_heading("Receipts").args(own_options());
+    command.next_help_heading(None)
 }
 
 /// The file's text, if the file is meant to be a receipt.
@@ -52,7 +57,10 @@ pub(super) fn recognise(bytes: &[u8]) -> anyhow::Result<Option<String>> {
 
 /// Fails if an option for receipts was given with other evidence.
 pub(super) fn reject_options(args: &ArgMatches) -> anyhow::Result<()> {
-    match ["members", "value"].iter().find(|it| args.contains_id(it)) {
+    let mut names = own_options().map(|option| option.get_id().to_string());
+    let is_given = |name: &str| args.value_source(name) == Some(ValueSource::CommandLine);
+    // Other evidence always gets the details.
+    match names.find(|name| name != "details" && is_given(name)) {
         Some(name) => bail!(
             "--{name} needs a receipt, but this is not one. Pass the JSON file that synod receipt wrote, with no text around it"
         ),
@@ -72,23 +80,30 @@ pub(super) fn run(
         bail!("--{name} does not apply to a receipt. Remove it");
     }
     let receipt = parse(origin, text)?;
-    let path = |name| args.get_one::<String>(name).map(String::as_str);
     let mut verifier = Verifier::new(options.policy.clone());
+    verifier.signer_quorum = options.signer_quorum;
     verifier.chain_id = options.expected.chain_id;
     verifier.contract = options.expected.contract.map(Address);
-    verifier.members = path("members").map(members).transpose()?;
+    if let Some(path) = args.get_one::<String>("members") {
+        members::read(path, &mut verifier)?;
+    }
     verifier.at = options.at.or(options.collateral.as_ref().map(|_| now));
-    let value = path("value").map(|path| options::file("--value", path, VALUE_LEN_MAX));
-    let value = value.transpose()?;
+    let requirements = Requirements::read(args)?;
     let collateral = crate::runtime::block_on(add_collateral(options, &receipt, &mut verifier))??;
     let mut verdict = verifier.verify(&receipt);
-    check_value(&receipt.proof.operation, value.as_deref(), &mut verdict);
+    requirements.check(
+        &receipt.proof,
+        receipt.kvs.as_deref().unwrap_or_default(),
+        &mut verdict,
+    );
     let report = report::Report {
         options,
         origin,
         collateral: &collateral,
         receipt: &receipt,
         verdict: &verdict,
+        details: args.get_flag("details"),
+        has_history: !verifier.voter_history.is_empty(),
     };
     let code = match verdict.class() {
         Class::Verified => EXIT_VERIFIED,
@@ -108,6 +123,9 @@ fn parse(origin: &str, text: &str) -> anyhow::Result<Receipt> {
              synod receipt operation {} {} --output FILE",
             inclusion.index,
             inclusion.position
+        ),
+        Err(_) if !text.contains("receipt_version") && serde_json::from_str::<SignedRead>(text).is_ok() => anyhow!(
+            "{origin} is a signed read without the signers' evidence. Fetch a receipt with: synod kv get KEY --prove"
         ),
         Err(_) => anyhow!("cannot parse {origin}: {}", plain(&why.to_string())),
     })
@@ -130,67 +148,4 @@ async fn add_collateral(
         }
     }
     Ok(origin)
-}
-
-/// A row of `synod contract members --json`.
-#[derive(Deserialize)]
-struct MemberJson {
-    token_id: u64,
-    incarnation: u64,
-    seated: bool,
-    session_key: Option<String>,
-}
-
-/// The seated voters in that output.
-fn members(path: &str) -> anyhow::Result<Vec<Voter>> {
-    let bytes = options::file("--members", path, MEMBERS_LEN_MAX)?;
-    let read = || -> anyhow::Result<Vec<Voter>> {
-        let rows: Vec<MemberJson> = serde_json::from_str(&synod_input::text(&bytes)?)
-            .map_err(|why| anyhow!(plain(&why.to_string())))?;
-        let voter = |row: &MemberJson| {
-            let key = fixed(row.session_key.as_deref().unwrap_or_default());
-            Ok(Voter {
-                token: Token(row.token_id),
-                incarnation: Incarnation(row.incarnation),
-                session: SessionPublic(key.map_err(|why| anyhow!("session_key: {why}"))?),
-            })
-        };
-        rows.iter().filter(|row| row.seated).map(voter).collect()
-    };
-    read().with_context(|| {
-        format!("--members {path} is not the output of synod contract members --json")
-    })
-}
-
-/// A receipt has only the hash of a put's value.
-fn check_value(operation: &Operation, value: Option<&[u8]>, verdict: &mut Verdict) {
-    let changes = match operation {
-        Operation::Kv(operation) => operation.changes.as_slice(),
-        _ => &[],
-    };
-    let puts = changes.iter().filter_map(|change| match change {
-        KvChange::Put {
-            key, value_hash, ..
-        } => Some((key, *value_hash)),
-        _ => None,
-    });
-    let puts: Vec<_> = puts.collect();
-    let describe =
-        |(key, hash): &(&Vec<u8>, Hash)| format!("SHA-256 {hash} at {}", report::quoted(key));
-    let Some(value) = value else {
-        if let Some(first) = puts.first() {
-            verdict.check("value", "nothing", describe(first), None);
-        }
-        return;
-    };
-    let hash = Hash(subject::hash(value));
-    let matching = puts.iter().find(|(_, found)| *found == hash);
-    let found = matching.or(puts.first()).map(describe);
-    let found = found.unwrap_or_else(|| "no put".to_owned());
-    verdict.check(
-        "value",
-        format!("SHA-256 {hash}"),
-        found,
-        matching.is_some(),
-    );
 }

@@ -100,7 +100,7 @@ impl AppPolicy {
 
 /// Whether a certificate has one of dstack's extensions. This searches the bytes, so that it also holds for a certificate
 /// that one parser accepts and another does not.
-pub(super) fn is_from_dstack(certificate: &CertificateDer<'_>) -> bool {
+pub fn is_from_dstack(certificate: &CertificateDer<'_>) -> bool {
     let len = DSTACK.as_bytes().len();
     certificate.windows(len).any(|it| it == DSTACK.as_bytes())
 }

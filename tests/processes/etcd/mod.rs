@@ -5,7 +5,7 @@ mod differential;
 mod etcdctl;
 mod history;
 mod linearizability;
-mod namespaces;
+pub mod namespaces;
 mod requests;
 
 use crate::support::{World, skipped};

@@ -21,7 +21,7 @@ fn pem(label: &str, der: &[u8]) -> String {
 }
 
 /// Saves a certificate of the application, and returns the options with which `etcdctl` presents it.
-async fn credentials(dir: &Path, app: &App) -> Result<[String; 2]> {
+pub async fn credentials(dir: &Path, app: &App) -> Result<[String; 2]> {
     let certificate = app.certificate().await?;
     let [chain, key] = ["crt", "key"].map(|kind| dir.join(format!("{}.{kind}", app.id)));
     let blocks = certificate.chain.iter().map(|der| pem("CERTIFICATE", der));

@@ -1,24 +1,28 @@
 //! A receipt's verdict as text and as JSON.
 
+use super::describe::{describe, namespace};
 use crate::output::{self, plain};
 use crate::verify::options::Options;
 use crate::verify::tree::{self, fact, line};
-use serde::Serialize;
 use serde_json::json;
+use synod_attest::Outcome;
 use synod_attest::date::utc;
-use synod_proof::{IncrementRequest, KvChange, Operation};
-use synod_receipt::{Class, Receipt, Signer, Verdict};
-use synod_wire::Wh;
+use synod_proof::Operation;
+use synod_receipt::{Class, Format, Receipt, Signer, Verdict};
 
-/// Bytes of a key, name or note that the text shows.
-const QUOTED_LEN_MAX: usize = 256;
-/// Changes of a transaction that the text shows.
-const CHANGES_MAX: usize = 128;
-
-const MEMBERSHIP_ADVICE: &str = "\
-A node gets a new session key at each restart, so a genuine receipt fails the membership check against a list that was
-saved before or after a restart. Use a list from the time of the receipt, or look for the signers' keys (--json shows
-them) among the earlier registrations in synod contract history.";
+/// The lines about the operation without `--details`, and the characters of each.
+const SHORT_LINES: usize = 5;
+const SHORT_LINE_LEN: usize = 140;
+/// The checks that only an option turns on.
+const OPTIONAL: [(&str, &str); 7] = [
+    ("chain id", "--chain-id"),
+    ("contract", "--contract"),
+    ("membership", "--members"),
+    ("application", "--app"),
+    ("key", "--key"),
+    ("value", "--value"),
+    ("request's nonce", "--nonce"),
+];
 
 pub(super) struct Report<'a> {
     pub options: &'a Options,
@@ -27,6 +31,9 @@ pub(super) struct Report<'a> {
     pub collateral: &'a str,
     pub receipt: &'a Receipt,
     pub verdict: &'a Verdict,
+    pub details: bool,
+    /// Whether `--members` has the earlier voters.
+    pub has_history: bool,
 }
 
 fn class_name(class: Class) -> &'static str {
@@ -59,9 +66,15 @@ impl Report<'_> {
             true => "",
             false => ", membership not checked",
         };
+        let subject = match (self.is_open("application"), self.is_open("key")) {
+            (true, true) => ", application and key not checked",
+            (true, false) => ", application not checked",
+            (false, true) => ", key not checked",
+            (false, false) => "",
+        };
         let (receipt, signed) = (self.receipt, &self.receipt.proof.signed);
         format!(
-            "{title}{membership}: receipt from contract {} of chain {}, signed by {} of {} voters",
+            "{title}{membership}{subject}: receipt from contract {} of chain {}, signed by {} of {} voters",
             receipt.contract,
             receipt.chain_id,
             signed.signatures.len(),
@@ -77,6 +90,9 @@ impl Report<'_> {
             fact(&mut out, "", "its contents below are claimed, not proven");
         }
         self.contents(&mut out);
+        if let Some(count) = self.verdict.signer_count {
+            fact(&mut out, "quorum", &count.to_string());
+        }
         let policy = self.options.policy_file.as_deref();
         let policy = policy.map(|file| format!("file {}", plain(file)));
         let none =
@@ -91,27 +107,71 @@ impl Report<'_> {
         if let Some(at) = times.min() {
             fact(&mut out, "checked as of", &(utc(at) + later));
         }
-        tree::checks(&mut out, "checks", &self.verdict.checks, hint);
-        for signer in &self.verdict.signers {
-            let (token, at) = (signer.token, utc(signer.verified_at));
-            let heading = format!("evidence of node {token}, as of {at}");
-            tree::checks(&mut out, &heading, signer.verdict.checks(), hint);
+        let open = OPTIONAL.iter().filter(|(name, _)| self.is_open(name));
+        let open = Vec::from_iter(open.map(|(_, option)| *option)).join(", ");
+        if !open.is_empty() {
+            fact(&mut out, "not checked", &open);
         }
-        let failed = self.verdict.failed();
-        if failed.is_some_and(|check| check.name == "membership") {
-            out.push_str(&format!("\n{MEMBERSHIP_ADVICE}\n"));
+        if self.details {
+            tree::checks(&mut out, "checks", &self.verdict.checks, hint);
+            for signer in &self.verdict.signers {
+                let (token, at) = (signer.token, utc(signer.verified_at));
+                let heading = format!("evidence of node {token}, as of {at}");
+                tree::checks(&mut out, &heading, signer.verdict.checks(), hint);
+            }
+            line(&mut out, &format!("\n{summary}"));
+        } else {
+            fact(&mut out, "checks", "add --details to list them all");
         }
-        line(&mut out, &format!("\n{summary}"));
+        if let Some(advice) = self.advice() {
+            line(&mut out, &format!("\n{advice}"));
+        }
         out
+    }
+
+    /// Whether the check applies, but nothing was required.
+    fn is_open(&self, name: &str) -> bool {
+        let mut checks = self.verdict.checks.iter();
+        checks.any(|it| it.name == name && it.outcome == Outcome::NotConfigured)
+    }
+
+    fn advice(&self) -> Option<String> {
+        let signed = &self.receipt.proof.signed;
+        // The signers choose the time, so a single one must not choose the voters that it is compared with.
+        let at = match signed.signatures.len() {
+            0 | 1 => String::new(),
+            _ => format!(", or with --at {}", signed.checkpoint.time_ms / 1_000),
+        };
+        match self.verdict.failed()?.name {
+            "membership" if self.has_history => {
+                Some("If the list of members is older than the receipt, save it again.".to_owned())
+            }
+            "membership" => Some(format!(
+                "The list has no earlier voters, and a node gets a new key at each restart. Save it again with\n\
+                 synod contract members --json --history{at}."
+            )),
+            "inclusion" if self.receipt.format == Format::V1 => Some(
+                "JavaScript and jq round large numbers in this format. Use the original file, or synod receipt --format 2.".to_owned(),
+            ),
+            _ => None,
+        }
     }
 
     fn contents(&self, out: &mut String) {
         let proof = &self.receipt.proof;
-        for (number, text) in describe(&proof.operation).iter().enumerate() {
+        let kvs = self.receipt.kvs.as_deref().unwrap_or_default();
+        let mut lines = describe(&proof.operation, kvs);
+        if !self.details {
+            shorten(&mut lines);
+        }
+        for (number, text) in lines.iter().enumerate() {
             fact(out, if number == 0 { "operation" } else { "" }, text);
         }
-        if let Some(app) = proof.operation.app() {
-            fact(out, "namespace", &format!("app {app}"));
+        if !matches!(
+            proof.operation,
+            Operation::Increment(_) | Operation::Trade(_)
+        ) {
+            fact(out, "namespace", &namespace(proof.operation.app()));
         }
         let (index, position) = (proof.inclusion.index, proof.inclusion.position);
         let time = utc(proof.inclusion.time_ms / 1_000);
@@ -126,8 +186,10 @@ impl Report<'_> {
             checkpoint.recovery_term
         );
         fact(out, "checkpoint", &counts);
-        fact(out, "", &format!("root {}", checkpoint.root));
-        fact(out, "", &format!("log id {}", checkpoint.log_id));
+        if self.details {
+            fact(out, "", &format!("root {}", checkpoint.root));
+            fact(out, "", &format!("log id {}", checkpoint.log_id));
+        }
     }
 
     pub(super) fn json(&self) -> anyhow::Result<String> {
@@ -156,7 +218,9 @@ impl Report<'_> {
             "chain_id": receipt.chain_id,
             "contract": receipt.contract.to_string(),
             "membership_checked": self.verdict.membership_checked(),
-            "operation": proof.operation,
+            "tolerated": self.verdict.signer_count.map_or(0, |count| count.tolerated),
+            "operation": receipt.operation_json(),
+            "kvs": receipt.kvs,
             "index": proof.inclusion.index,
             "position": proof.inclusion.position,
             "time_ms": proof.inclusion.time_ms,
@@ -167,9 +231,25 @@ impl Report<'_> {
     }
 }
 
+/// The heading stays whole, because it ends with the result.
+fn shorten(lines: &mut Vec<String>) {
+    if lines.len() > SHORT_LINES {
+        let hidden = lines.split_off(SHORT_LINES - 1).len();
+        lines.push(format!("and {hidden} more"));
+    }
+    for line in &mut lines[1..] {
+        if let Some((end, _)) = line.char_indices().nth(SHORT_LINE_LEN) {
+            line.replace_range(end.., "…");
+        }
+    }
+}
+
 fn hint(check: &str) -> &'static str {
     match check {
         "membership" => "to check it, pass --members FILE",
+        "application" => "to check it, pass --app APP_ID",
+        "key" => "to check it, pass --key KEY",
+        "request's nonce" => "to check that the answer is fresh, pass --nonce HEX",
         "value" => "to check it, pass --value FILE",
         "wallet"
         | "instance id of the statement"
@@ -178,111 +258,5 @@ fn hint(check: &str) -> &'static str {
         | "freshness"
         | "registration" => "a receipt does not depend on it",
         other => tree::how_to_compare(other),
-    }
-}
-
-/// A user's bytes on one line, in quotes that they cannot close.
-pub(super) fn quoted(bytes: &[u8]) -> String {
-    let shown = bytes.get(..QUOTED_LEN_MAX).unwrap_or(bytes);
-    let mut text = String::new();
-    for chunk in shown.utf8_chunks() {
-        text.extend(chunk.valid().escape_debug());
-        text.extend(chunk.invalid().escape_ascii().map(char::from));
-    }
-    let more = if shown.len() < bytes.len() { "…" } else { "" };
-    format!("\"{text}\"{more}")
-}
-
-/// The name that a unit variant has in JSON.
-fn name(variant: impl Serialize) -> String {
-    json!(variant).as_str().unwrap_or_default().to_owned()
-}
-
-fn describe(operation: &Operation) -> Vec<String> {
-    match operation {
-        Operation::Increment(it) => {
-            let request = match it.request {
-                IncrementRequest::Key { .. } => ", with an idempotency key".to_owned(),
-                IncrementRequest::Session { sequence, .. } => {
-                    format!(", number {sequence} of a session")
-                }
-                _ => String::new(),
-            };
-            vec![format!(
-                "increment by {} to {}{request}",
-                it.count, it.value
-            )]
-        }
-        Operation::Trade(it) => {
-            let (id, outcome, credits) = (it.id(), name(it.outcome), Wh(it.amount_wh).credits());
-            let (payer, payee) = (it.payer, it.payee);
-            let mut lines = vec![format!(
-                "trade {id}: {outcome}, {credits} credits from node {payer} to node {payee}"
-            )];
-            let (whole, cents) = (it.price_hundredths / 100, it.price_hundredths % 100);
-            lines.extend((it.price_hundredths > 0).then(|| format!("price {whole}.{cents:02}")));
-            let note = it.note.as_bytes();
-            lines.extend((!note.is_empty()).then(|| format!("note {}", quoted(note))));
-            lines
-        }
-        Operation::Kv(it) => {
-            let mut lines = vec![format!("key-value write at revision {}", it.revision)];
-            lines.extend(it.changes.iter().take(CHANGES_MAX).map(describe_change));
-            let more = it.changes.len().saturating_sub(CHANGES_MAX);
-            lines
-                .extend((more > 0).then(|| format!("and {more} more changes (--json shows them)")));
-            lines
-        }
-        Operation::Counter(it) => {
-            let (action, outcome, state) = (name(it.action), name(it.outcome), &it.state);
-            let counter = quoted(it.name.as_bytes());
-            let mut lines = vec![
-                format!(
-                    "{action} counter {counter}: {outcome}, value {}",
-                    state.value
-                ),
-                format!("digest {}", state.digest),
-                format!("nonce {}", it.nonce),
-            ];
-            let note = &state.note;
-            lines.extend((!note.is_empty()).then(|| format!("note {}", quoted(note))));
-            lines
-        }
-        other => vec![plain(&json!(other).to_string())],
-    }
-}
-
-fn describe_change(change: &KvChange) -> String {
-    match change {
-        KvChange::Put {
-            value_hash,
-            lease,
-            key,
-        } => {
-            let lease = (*lease != 0).then(|| format!(", lease {lease}"));
-            let lease = lease.unwrap_or_default();
-            format!("put {}, value SHA-256 {value_hash}{lease}", quoted(key))
-        }
-        KvChange::Delete { deleted, key, end } => {
-            let end = (!end.is_empty()).then(|| format!(" to {}", quoted(end)));
-            let end = end.unwrap_or_default();
-            format!("delete {}{end}: {deleted} deleted", quoted(key))
-        }
-        KvChange::Revoke { lease, deleted } => format!("end of lease {lease}: {deleted} deleted"),
-        other => plain(&json!(other).to_string()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_users_bytes_stay_inside_their_quotes() {
-        let hostile = b"a\"\\\n\x1b[2J\xff\xe2\x80\xae";
-        assert_eq!(quoted(hostile), r#""a\"\\\n\u{1b}[2J\xff\u{202e}""#);
-        assert_eq!(quoted("Jürgen".as_bytes()), "\"Jürgen\"");
-        let long = quoted(&[b'x'; QUOTED_LEN_MAX + 1]);
-        assert_eq!(long, format!("\"{}\"…", "x".repeat(QUOTED_LEN_MAX)));
     }
 }

@@ -1,0 +1,108 @@
+//! How `synod kv` and `synod receipt` reach a node: as an operator, or as an application with its certificate.
+
+use crate::api;
+use crate::args::{flag, typed_path};
+use crate::operate::{check, inspect};
+use anyhow::{Context, anyhow, bail};
+use clap::{Arg, ArgMatches};
+use serde::de::IgnoredAny;
+use synod_agent::Agent;
+use synod_api::client::Client;
+use synod_api::errors::{APP_FORBIDDEN, TOKEN_MISSING};
+use synod_chain::ClientIdentity;
+use synod_net::certificate::is_from_dstack;
+use synod_node::datadir::CONTROL;
+use zeroize::Zeroizing;
+
+/// The options that [`client`] reads.
+pub(crate) fn options() -> impl Iterator<Item = Arg> {
+    let remote = [
+        flag(
+            "node",
+            "URL",
+            "The node, as HOST:PORT or a URL [default: as for synod status]",
+        ),
+        api::tls_pin_option(),
+        api::tls_ca_option(),
+        flag(
+            "dstack-socket",
+            "PATH",
+            "Act as the application of this guest agent, in its namespace",
+        )
+        .conflicts_with("cert"),
+        flag(
+            "cert",
+            "FILE",
+            "Present this PEM certificate chain. An application's chain selects its namespace",
+        )
+        .requires("cert-key"),
+        flag("cert-key", "FILE", "The PEM private key of --cert")
+            .long("key")
+            .requires("cert"),
+    ];
+    let local = flag(
+        "data-dir",
+        "DIR",
+        "Data directory of a node on this machine. Needs no token",
+    );
+    let remote = remote.map(|arg| arg.conflicts_with("data-dir"));
+    remote.into_iter().chain([local, check::token_option()])
+}
+
+pub(crate) async fn client(args: &ArgMatches) -> anyhow::Result<Client> {
+    if let Some(dir) = args.get_one::<String>("data-dir") {
+        let dir = typed_path(dir).with_context(|| format!("--data-dir {dir}"))?;
+        return Ok(Client::unix(&dir.join(CONTROL))?);
+    }
+    let address = args.get_one::<String>("node").cloned();
+    let client = match identity(args).await? {
+        None => api::client(args, &address.unwrap_or_else(inspect::default_node))?,
+        Some(identity) => {
+            let address = address.context("a client certificate needs --node https://HOST:PORT")?;
+            let client = api::client_as(args, &address, &identity)?;
+            let mut chain = identity.chain.iter();
+            if args.contains_id("dstack-socket") || chain.any(|it| is_from_dstack(&it[..].into())) {
+                return require_namespace(&client).await.map(|()| client);
+            }
+            client
+        }
+    };
+    Ok(match check::token(args)? {
+        Some(token) => client.with_token(&token)?,
+        None => client,
+    })
+}
+
+async fn identity(args: &ArgMatches) -> anyhow::Result<Option<ClientIdentity>> {
+    let path = |name| args.get_one::<String>(name);
+    if let Some(socket) = path("dstack-socket") {
+        let agent = Agent::new(&typed_path(socket).context("--dstack-socket")?)?;
+        let own = agent.client_certificate("synod-client").await?;
+        return Ok(Some(ClientIdentity::new(own.chain, own.key)));
+    }
+    let Some((chain, key)) = path("cert").zip(path("cert-key")) else {
+        return Ok(None);
+    };
+    let key = Zeroizing::new(api::read_pem(key).context("--key")?);
+    let identity = ClientIdentity::from_pem(&api::read_pem(chain).context("--cert")?, &key);
+    identity
+        .map(Some)
+        .map_err(|why| anyhow!("cannot use --cert and --key: {why}"))
+}
+
+/// A node that admits no applications never asks for the certificate, and could put private keys into the shared
+/// keyspace. Only a node that has recognised the application refuses it an operators' route with this code.
+async fn require_namespace(client: &Client) -> anyhow::Result<()> {
+    if let Err(why) = client.get::<IgnoredAny>("/info").await {
+        match why.problem().map(|it| it.code.as_str()) {
+            Some(code) if code == APP_FORBIDDEN.code => return Ok(()),
+            Some(code) if code == TOKEN_MISSING.code => {}
+            _ => return Err(why.into()),
+        }
+    }
+    bail!(
+        "{} did not recognise this application, so nothing was sent. The node needs --app-kms-roots with the \
+         application's KMS, and TLS that ends inside the node",
+        client.address()
+    )
+}
