@@ -29,7 +29,7 @@ fn tolerance_needs_strict_signers_pinned_processors_and_overlapping_quorums() {
     let mut verifier = cluster.verifier();
     verifier.policy.ppid_hashes = processors.to_vec();
     let strict = verifier.verify(&cluster.receipt()).signers;
-    let mixed = [&strict[..2], &lax[2..]].concat();
+    let mixed = [&lax[..1], &strict[1..]].concat();
     for (signers, voters, pinned, quorum, tolerated) in [
         (&strict[..], 4, 4, Some(3), 1),
         (&mixed[..], 4, 4, Some(3), 0),
