@@ -97,7 +97,7 @@ impl NodePolicy {
         match self.contract {
             None => Ok(self.policy),
             Some(_) => Err(PolicyRefused::Toml(
-                "contract_delay_s works only inside a node, which reads the chain. Remove it and list the hashes \
+                "contract_delay_s works only inside a node, guard or the sidecar. Remove it and list the hashes \
                  that you have audited; `synod contract history` shows those that the contract allows"
                     .to_owned(),
             )),
@@ -128,6 +128,13 @@ impl ClientPolicy {
     /// Reads a policy file, which may have `signer_quorum`.
     pub fn from_toml(text: &str) -> Result<Self, PolicyRefused> {
         read::any_file(text)?.for_client()
+    }
+
+    /// Also reads `contract_delay_s`, for a client that reads the chain.
+    pub fn with_contract_rule(text: &str) -> Result<(Self, Option<ContractRule>), PolicyRefused> {
+        let mut parsed = read::any_file(text)?;
+        let rule = parsed.node.contract.take();
+        Ok((parsed.for_client()?, rule))
     }
 }
 

@@ -284,9 +284,8 @@ pub struct Rules {
 /// See [`Rules`].
 pub async fn rules(chain: &Chain) -> Result<Rules, ChainError> {
     let settings = chain.call_latest("settings", &abi::settingsCall {}).await?;
-    let owner = chain.call_latest("owner", &abi::ownerCall {}).await?;
     Ok(Rules {
-        owner: convert::address(owner),
+        owner: chain.owner().await?,
         founders: settings.founders,
         max_nodes: settings.maxNodes,
         minting_open: settings.mintingOpen,

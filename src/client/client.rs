@@ -190,6 +190,10 @@ impl Client {
         Box::pin(transport.retry(attempt)).await
     }
 
+    pub(crate) fn parts(&self) -> (&Config, &Transport, &Signers) {
+        (&self.0.config, &self.0.transport, &self.0.signers)
+    }
+
     fn trust(&self) -> MutexGuard<'_, Trust> {
         self.0.trust.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 use synod_agent::KeyEpoch;
+use synod_attest::contract::ContractRule;
 use synod_attest::{ClientPolicy, Policy};
 use synod_wire::{Address, Hash, Term};
 
@@ -19,6 +20,10 @@ pub struct Config {
     pub contract: Address,
     /// What each signer's evidence must meet. A simulated cluster needs `insecure_simulator_root`.
     pub policy: Policy,
+    /// Also accepts the compose and image hashes that the contract allows.
+    pub follow_contract: Option<FollowContract>,
+    /// Sends every request only to a node whose evidence names the connection's TLS key, as [`crate::Etcd`] always does.
+    pub attested_tls: bool,
     /// Accepts only the log with this id.
     pub log_id: Option<Hash>,
     /// The fewest signers of an answer. The default is 2, because signers state the size of the cluster themselves, so
@@ -63,6 +68,8 @@ impl Config {
             chain_id,
             contract,
             policy,
+            follow_contract: None,
+            attested_tls: false,
             log_id: None,
             min_signers: 2,
             signer_quorum: None,
@@ -73,6 +80,35 @@ impl Config {
             tls_ca: None,
             timeout: Duration::from_secs(60),
         }
+    }
+}
+
+/// How the client reads the contract's allowed hashes.
+#[derive(Clone)]
+pub struct FollowContract {
+    pub(crate) rule: ContractRule,
+    pub(crate) rpc: Vec<String>,
+    pub(crate) hosts: Vec<String>,
+    pub(crate) agree: usize,
+}
+
+impl FollowContract {
+    /// Only the URLs in `rpc` may come from the host. Each must be on a different one of `hosts`, and an answer counts
+    /// when `agree` of them give it.
+    pub fn new(rule: ContractRule, rpc: Vec<String>, hosts: Vec<String>, agree: usize) -> Self {
+        Self {
+            rule,
+            rpc,
+            hosts,
+            agree,
+        }
+    }
+}
+
+/// Leaves out the URLs, which may hold API keys.
+impl std::fmt::Debug for FollowContract {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:?} by {} of {:?}", self.rule, self.agree, self.hosts)
     }
 }
 

@@ -1,7 +1,7 @@
 //! A client for rollback-proof counters. `docs/rollback.md` is the guide, and `examples/tickets.rs` is a whole program.
 //!
 //! [`Client`] creates, reads and advances counters. [`Store`] builds on it, and keeps a program's state in files that
-//! cannot be rolled back.
+//! cannot be rolled back. [`Etcd`] reaches the application's keys through an attested node.
 //!
 //! The client trusts neither the network nor any single node. It accepts an answer only if it repeats the request with
 //! its random nonce, and a majority of the cluster has signed it with keys whose evidence meets the caller's policy.
@@ -12,6 +12,7 @@ mod client;
 mod config;
 mod counter;
 mod error;
+mod etcd;
 mod keys;
 mod mac;
 mod signers;
@@ -20,11 +21,13 @@ mod tls;
 mod transport;
 
 pub use client::Client;
-pub use config::{Config, Credentials};
+pub use config::{Config, Credentials, FollowContract};
 pub use counter::{Counter, History, Interruption, Unauthenticated};
 pub use error::Error;
+pub use etcd::{Etcd, EtcdError, EtcdMethod};
 pub use store::Store;
 pub use synod_agent::{KeyEpoch, SecretKey};
+pub use synod_attest::contract::ContractRule;
 pub use synod_attest::{ClientPolicy, Policy};
 pub use synod_proof::{ReadEntry, ReadRequest, SignedRead};
 pub use synod_wire::{Address, Hash, Term};

@@ -44,6 +44,7 @@ impl Signers {
                 Error::Refused(why) => Error::Unavailable(why),
                 other => other,
             })?;
+            let config = &transport.config_for(&body, now).await?;
             signers.push(self.admit(&body, voter, config, now)?);
         }
         let count = count_signers(&signers, voters.len(), &config.policy, config.signer_quorum);

@@ -1,32 +1,45 @@
 //! HTTP requests to the nodes, and retries across them. Nothing that this module returns is verified.
 
+mod allowed_hashes;
+mod channel;
+
+pub use channel::{Channel, Lost};
+
 use crate::config::{Config, Credentials};
 use crate::error::Error;
+use allowed_hashes::AllowedHashes;
+use channel::Dialer;
 use reqwest::{Method, RequestBuilder, StatusCode, Url};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use synod_agent::{Agent, ClientCertificate};
+use synod_agent::Agent;
+use synod_attest::Document;
 use synod_proof::{CounterAction, CounterRequest, ProvenOperation, ReadRequest, SignedRead};
 use synod_wire::Address;
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 const NODES_MAX: usize = 64;
 /// An answer with the most voters has about 80 kB.
-const ANSWER_MAX: usize = 256 * 1024;
+pub const ANSWER_MAX: usize = 256 * 1024;
 /// A signed read has up to 4 MiB of keys and values, in hex.
 const READ_MAX: usize = 10 << 20;
 /// Characters of a node's text that an error repeats.
 const TEXT_LEN_MAX: usize = 1_000;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+pub const PAUSE_MIN: Duration = Duration::from_millis(50);
+pub const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 pub struct Transport {
     http: reqwest::Client,
     /// Without a trailing slash.
     nodes: Vec<String>,
+    dialer: Arc<Dialer>,
+    /// The attested connection to each node.
+    channels: Vec<Mutex<Option<Arc<Channel>>>>,
     /// The node that answered last.
     preferred: AtomicUsize,
     token: Option<String>,
@@ -56,14 +69,45 @@ impl Transport {
             Credentials::Token(token) => (None, None, Some(token)),
             Credentials::Anonymous => (None, None, None),
         };
+        let tls =
+            crate::tls::config(config.tls_ca.as_deref(), certificate.as_ref()).map_err(no_tls)?;
         Ok(Self {
-            http: http_client(config, certificate.as_ref())?,
+            http: http_client(tls.clone())?,
+            dialer: Arc::new(dialer(config, tls, token.as_deref())?),
+            channels: config.nodes.iter().map(|_| Mutex::default()).collect(),
             nodes,
             preferred: AtomicUsize::new(0),
             token,
             timeout: config.timeout,
             app,
         })
+    }
+
+    /// The attested connection to a node. It is opened if there is none.
+    pub async fn channel(&self, node: usize) -> Result<Arc<Channel>, Error> {
+        let mut slot = self.channels[node].lock().await;
+        let channel = match slot.take().filter(|it| it.is_open()) {
+            Some(channel) => channel,
+            None => Arc::new(Channel::open(&self.nodes[node], &self.dialer).await?),
+        };
+        Ok(Arc::clone(slot.insert(channel)))
+    }
+
+    /// The configuration with which to verify this evidence. Its policy includes what the contract allows.
+    pub async fn config_for(&self, evidence: &[u8], now: u64) -> Result<Config, Error> {
+        let mut config = self.dialer.config.clone();
+        if let Some(hashes) = &self.dialer.hashes
+            && let Ok(document) = Document::parse(evidence)
+        {
+            config.policy = hashes.policy_for(&document, now).await?;
+        }
+        Ok(config)
+    }
+
+    /// Makes the next [`Self::retry`] start with this node.
+    pub fn prefer(&self, node: usize) {
+        self.preferred
+            .store(node % self.nodes.len(), Ordering::Relaxed);
     }
 
     /// Tries the nodes in turn until an attempt succeeds, the time is up, or every node has failed for good.
@@ -158,12 +202,16 @@ impl Transport {
         len_max: usize,
     ) -> Result<(StatusCode, Vec<u8>), Error> {
         let url = &self.nodes[node];
-        let unavailable = |why: reqwest::Error| {
-            let why: &dyn std::error::Error = &why;
-            let causes = std::iter::successors(Some(why), |&it| it.source());
-            let cause = printable(&causes.last().unwrap_or(why).to_string());
-            Error::Unavailable(format!("{url}: {cause}"))
-        };
+        let unavailable = |why: reqwest::Error| Error::Unavailable(cause(url, &why));
+        if self.dialer.config.attested_tls {
+            let request = request
+                .build()
+                .and_then(TryInto::try_into)
+                .map_err(unavailable)?;
+            let response = self.channel(node).await?.send(request).await;
+            let (status, body) = channel::collect(url, response, len_max).await?;
+            return Ok((status, body.into()));
+        }
         let mut response = request.send().await.map_err(unavailable)?;
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(unavailable)? {
@@ -178,32 +226,67 @@ impl Transport {
     }
 
     fn problem(&self, node: usize, status: StatusCode, body: &[u8]) -> Error {
-        let json: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
-        let text = json["detail"].as_str().or(json["title"].as_str());
-        let text = text.map(|text| format!(" ({})", printable(text)));
-        let why = format!(
-            "{} answered {status}{}",
-            self.nodes[node],
-            text.unwrap_or_default()
-        );
-        match status.as_u16() {
-            200..300 => Error::Untrusted(format!("{why} without a signed answer")),
-            408 | 429 | 500.. => Error::Unavailable(why),
-            _ => Error::Refused(why),
-        }
+        problem(&self.nodes[node], status, body)
     }
 }
 
-fn http_client(config: &Config, own: Option<&ClientCertificate>) -> Result<reqwest::Client, Error> {
-    let invalid =
-        |why: &dyn ToString| Error::Invalid(format!("cannot set up TLS: {}", why.to_string()));
-    let tls = crate::tls::config(config.tls_ca.as_deref(), own).map_err(|why| invalid(&why))?;
+/// The error for a response that is not the expected answer.
+pub fn problem(url: &str, status: StatusCode, body: &[u8]) -> Error {
+    let json: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+    let text = json["detail"].as_str().or(json["title"].as_str());
+    let text = text.map(|text| format!(" ({})", printable(text)));
+    let why = format!("{url} answered {status}{}", text.unwrap_or_default());
+    match status.as_u16() {
+        200..300 => Error::Untrusted(format!("{why} without a signed answer")),
+        408 | 429 | 500.. => Error::Unavailable(why),
+        _ => Error::Refused(why),
+    }
+}
+
+/// Names a node and the root cause of its failure.
+pub fn cause(url: &str, why: &(dyn std::error::Error + 'static)) -> String {
+    let causes = std::iter::successors(Some(why), |&it| it.source());
+    format!(
+        "{url}: {}",
+        printable(&causes.last().unwrap_or(why).to_string())
+    )
+}
+
+fn no_tls(why: impl std::fmt::Display) -> Error {
+    Error::Invalid(format!("cannot set up TLS: {why}"))
+}
+
+fn dialer(
+    config: &Config,
+    mut tls: rustls::ClientConfig,
+    token: Option<&str>,
+) -> Result<Dialer, Error> {
+    tls.alpn_protocols = vec![b"h2".to_vec()];
+    // Each connection proves its key anew.
+    tls.resumption = rustls::client::Resumption::disabled();
+    let hashes = config
+        .follow_contract
+        .as_ref()
+        .map(|it| AllowedHashes::new(config, it));
+    let bearer = token
+        .map(|token| format!("Bearer {token}").parse())
+        .transpose();
+    Ok(Dialer {
+        tls: Arc::new(tls).into(),
+        config: config.clone(),
+        hashes: hashes.transpose()?,
+        bearer: bearer
+            .map_err(|_| Error::Invalid("the token has control characters".to_owned()))?,
+    })
+}
+
+fn http_client(tls: rustls::ClientConfig) -> Result<reqwest::Client, Error> {
     let builder = reqwest::Client::builder()
         .tls_backend_preconfigured(tls)
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none())
         .connect_timeout(CONNECT_TIMEOUT);
-    builder.build().map_err(|why| invalid(&why))
+    builder.build().map_err(no_tls)
 }
 
 fn node_url(text: &str, credentials: &Credentials, has_ca: bool) -> Result<String, Error> {

@@ -50,7 +50,9 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     (
         "client",
-        &["tls", "receipt", "proof", "agent", "attest", "wire"],
+        &[
+            "tls", "receipt", "proof", "chain", "agent", "attest", "wire",
+        ],
     ),
     (
         "counter",
@@ -66,7 +68,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("net", &["tls", "attest", "input", "wire"]),
     ("api", &["chain", "proof", "wire"]),
     ("ledger", &["wire"]),
-    ("chain", &["tls", "proof", "wire", "input"]),
+    ("chain", &["tls", "attest", "proof", "wire", "input"]),
     ("agent", &["attest"]),
     ("collateral", &["attest", "input"]),
     ("attest", &["input"]),

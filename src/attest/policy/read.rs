@@ -41,7 +41,7 @@ const REGISTERS: [&str; 4] = ["mrtd", "rtmr0", "rtmr1", "rtmr2"];
 
 /// Every key of a file. A reader that cannot apply one fails, rather than dropping the rule.
 pub(super) struct Parsed {
-    node: NodePolicy,
+    pub(super) node: NodePolicy,
     signer_quorum: Option<usize>,
 }
 

@@ -15,6 +15,7 @@ use alloy::sol_types::{SolEvent as _, SolEventInterface as _};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::{Value, json};
 use std::ops::RangeInclusive;
+use synod_attest::contract::{BootInfo, ContractRule, HashHistory, ListedHash};
 use synod_wire::{Address, BlockRef, Hash};
 
 /// Blocks of one step. Each endpoint splits them further if its limit is lower.
@@ -32,6 +33,16 @@ pub enum List {
     Compose,
     /// OS image hashes.
     Image,
+}
+
+impl List {
+    /// A hash on this list.
+    pub fn entry(self, hash: Hash) -> ListedHash {
+        match self {
+            Self::Compose => ListedHash::Compose(hash.0),
+            Self::Image => ListedHash::Image(hash.0),
+        }
+    }
 }
 
 /// A change that can alter the result of `isAppAllowed`.
@@ -82,6 +93,23 @@ pub struct AllowList {
     pub delay: Option<UpgradeDelay>,
 }
 
+impl AllowList {
+    /// The age of each hash under a policy's delay.
+    pub fn history(&self, rule: ContractRule) -> HashHistory {
+        let mut history = HashHistory::new(rule, self.block.time, self.unread_until);
+        for event in &self.events {
+            match event.change {
+                ListChange::Added(list, hash) => {
+                    history.added(list.entry(hash), event.block.time, event.contract_from)
+                }
+                ListChange::Removed(list, hash) => history.removed(list.entry(hash)),
+                ListChange::Other => {}
+            }
+        }
+        history
+    }
+}
+
 /// The arguments of `isAppAllowed` that a node can verify. The others are sent as zeros, and the contract ignores them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -100,6 +128,20 @@ pub struct AppQuery {
     pub tcb_status: String,
     /// The advisories that apply to the platform.
     pub advisories: Vec<String>,
+}
+
+impl From<&BootInfo> for AppQuery {
+    fn from(boot: &BootInfo) -> Self {
+        Self {
+            app_id: Address(boot.app_id),
+            instance_id: Address(boot.instance_id),
+            compose_hash: Hash(boot.software.compose_hash),
+            image_hash: Hash(boot.software.image_hash.unwrap_or_default()),
+            device_id: Hash(boot.device_id),
+            tcb_status: boot.tcb_status.clone(),
+            advisories: boot.advisories.clone(),
+        }
+    }
 }
 
 /// Follows the lists of one contract. A failed or cancelled read keeps its progress.

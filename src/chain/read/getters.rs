@@ -109,6 +109,13 @@ impl Chain {
         self.call_latest("appAllowed", &asked).await
     }
 
+    /// The contract's owner.
+    pub async fn owner(&self) -> Result<Address, ChainError> {
+        self.call_latest("owner", &abi::ownerCall {})
+            .await
+            .map(convert::address)
+    }
+
     /// The KMS root that must have signed the app key.
     pub async fn kms_root(&self) -> Result<Address, ChainError> {
         let root = self.call_latest("kmsRoot", &abi::kmsRootCall {}).await;

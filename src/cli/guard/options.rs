@@ -1,7 +1,7 @@
 //! The command line of `synod guard`.
 //!
-//! The host may control the environment. So only the nodes' addresses and the approval, which are both verified, can
-//! come from a variable. For the same reason `~` is not expanded in paths.
+//! The host may control the environment. So only the addresses of nodes and RPC endpoints and the approval, which are
+//! all verified, can come from a variable. For the same reason `~` is not expanded in paths.
 
 use super::failure::{EXIT_CODES, say};
 use crate::args::{fixed, flag, read_file, switch};
@@ -12,7 +12,9 @@ use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use synod_client::{Address, ClientPolicy, Config, Hash, KeyEpoch, Term};
+use synod_client::{
+    Address, ClientPolicy, Config, ContractRule, FollowContract, Hash, KeyEpoch, Term,
+};
 use synod_input::{duration, integer};
 
 /// Bytes of the policy, the CA and the approval file.
@@ -111,7 +113,7 @@ pub(crate) fn command() -> Command {
         ])
 }
 
-fn cluster_options() -> [Arg; 12] {
+pub(crate) fn cluster_options() -> impl Iterator<Item = Arg> {
     let number = |name, help| flag(name, "NUMBER", help).value_parser(integer);
     let time = |name, help| flag(name, "DURATION", help).value_parser(duration);
     [
@@ -161,6 +163,61 @@ fn cluster_options() -> [Arg; 12] {
         )
         .default_value("10m"),
     ]
+    .into_iter()
+    .chain(chain_options())
+}
+
+/// For a policy with `contract_delay_s`.
+fn chain_options() -> [Arg; 3] {
+    [
+        flag(
+            "rpc",
+            "URLS",
+            "RPC endpoints, for a policy with contract_delay_s",
+        )
+        .env("SYNOD_GUARD_RPC")
+        .hide_env_values(true),
+        flag(
+            "rpc-hosts",
+            "HOSTS",
+            "The only hosts that --rpc may name, each once",
+        ),
+        flag(
+            "rpc-agree",
+            "NUMBER",
+            "How many endpoints must agree [default: a majority of --rpc-hosts]",
+        )
+        .value_parser(integer)
+        .requires("rpc-hosts"),
+    ]
+}
+
+fn follow_contract(
+    args: &ArgMatches,
+    rule: Option<ContractRule>,
+) -> anyhow::Result<Option<FollowContract>> {
+    let list = |name| {
+        let text = args.get_one::<String>(name).map_or("", String::as_str);
+        Vec::from_iter(synod_input::list(text).into_iter().map(str::to_owned))
+    };
+    let (rpc, hosts) = (list("rpc"), list("rpc-hosts"));
+    let Some(rule) = rule else {
+        ensure!(
+            hosts.is_empty(),
+            "--rpc-hosts has no effect. Set contract_delay_s in the policy, or remove the option"
+        );
+        return Ok(None);
+    };
+    ensure!(
+        !rpc.is_empty() && !hosts.is_empty(),
+        "the policy has contract_delay_s, so it needs the chain. Pass --rpc-hosts, and --rpc or SYNOD_GUARD_RPC"
+    );
+    let agree = args
+        .get_one::<u64>("rpc-agree")
+        .map(|it| usize::try_from(*it))
+        .transpose()?;
+    let agree = agree.unwrap_or(hosts.len() / 2 + 1);
+    Ok(Some(FollowContract::new(rule, rpc, hosts, agree)))
 }
 
 impl Options {
@@ -210,17 +267,18 @@ impl Options {
     }
 }
 
-fn config(args: &ArgMatches) -> anyhow::Result<Config> {
+pub(crate) fn config(args: &ArgMatches) -> anyhow::Result<Config> {
     let lists: Vec<String> = all(args, "node");
     let nodes = lists.iter().flat_map(|list| synod_input::list(list));
     let nodes = nodes
         .map(|node| crate::api::with_scheme(node, "https"))
         .collect();
     let policy = text(&required::<PathBuf>(args, "policy")?).context("--policy")?;
-    let policy = ClientPolicy::from_toml(&policy)
+    let (policy, rule) = ClientPolicy::with_contract_rule(&policy)
         .map_err(|why| anyhow!("--policy: {why}. See docs/policy.toml"))?;
     let contract = Address(required(args, "contract")?);
     let mut config = Config::with_policy(nodes, required(args, "chain-id")?, contract, policy);
+    config.follow_contract = follow_contract(args, rule)?;
     config.log_id = args.get_one("log-id").copied().map(Hash);
     config.min_signers = required::<u64>(args, "min-signers")?.try_into()?;
     config.accepted_recovery = Term(args.get_one("accept-recovery").copied().unwrap_or(0));
@@ -281,6 +339,6 @@ mod tests {
             .get_arguments()
             .filter(|arg| arg.get_env().is_some());
         let names: Vec<_> = from_environment.map(|arg| arg.get_id().as_str()).collect();
-        assert_eq!(names, ["node", "approval"]);
+        assert_eq!(names, ["node", "rpc", "approval"]);
     }
 }

@@ -13,14 +13,10 @@ use crate::observe::metrics::Metrics;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use synod_attest::contract::{
-    BootInfo, ContractRule, HashAge, HashHistory, ListedHash, Ruling, Software,
-};
-use synod_chain::allow_list::{
-    AllowList, AllowListReader, AppQuery, List, ListChange, UpgradeDelay,
-};
+use synod_attest::contract::{ContractRule, HashAge, HashHistory, Ruling, Software};
+use synod_chain::allow_list::{AllowList, AllowListReader, ListChange, UpgradeDelay};
 use synod_chain::{Chain, ChainError};
-use synod_wire::{Address, BlockRef, Hash, Token};
+use synod_wire::{BlockRef, Token};
 use tokio::time::{Instant, sleep};
 
 /// Between two looks at local state, which take no request.
@@ -160,12 +156,15 @@ impl Monitor {
     async fn read(&self, progress: &mut Progress) -> Result<(), ChainError> {
         progress.read_at = None;
         let list = progress.reader.read().await?;
-        let history = history(self.allowed.rule, &list);
+        let history = list.history(self.allowed.rule);
         self.alert(&mut progress.reported, &history, &list);
         let mut accepted = Vec::new();
         let own = self.attester.boot_info();
         for boot in self.admissions.questions().into_iter().chain(own) {
-            let allowed = self.chain.is_app_allowed(&query(&boot), list.block).await?;
+            let allowed = self
+                .chain
+                .is_app_allowed(&(&boot).into(), list.block)
+                .await?;
             let ruling = Ruling::new(boot.software, allowed, &history);
             accepted.extend(ruling.is_listed().then_some(boot.software));
             self.admissions.answer(&boot, &ruling);
@@ -202,10 +201,10 @@ impl Monitor {
         // The KMS may have released keys to a hash that was added and removed between two reads.
         for event in &list.events {
             if let ListChange::Added(which, hash) = event.change
-                && history.age(listed(which, hash)) == HashAge::Removed
+                && history.age(which.entry(hash)) == HashAge::Removed
                 && event.block.time.saturating_add(self.allowed.rule.delay_s) > list.block.time
             {
-                let (hash, time) = (listed(which, hash), event.block.time);
+                let (hash, time) = (which.entry(hash), event.block.time);
                 warnings.insert(format!(
                     "{hash} was added to the contract at block time {time}, and removed inside its delay"
                 ));
@@ -233,37 +232,4 @@ impl Monitor {
         }
         *reported = warnings;
     }
-}
-
-fn listed(list: List, hash: Hash) -> ListedHash {
-    match list {
-        List::Compose => ListedHash::Compose(hash.0),
-        List::Image => ListedHash::Image(hash.0),
-    }
-}
-
-fn history(rule: ContractRule, list: &AllowList) -> HashHistory {
-    let mut history = HashHistory::new(rule, list.block.time, list.unread_until);
-    for event in &list.events {
-        match event.change {
-            ListChange::Added(which, hash) => {
-                history.added(listed(which, hash), event.block.time, event.contract_from);
-            }
-            ListChange::Removed(which, hash) => history.removed(listed(which, hash)),
-            _ => {}
-        }
-    }
-    history
-}
-
-fn query(boot: &BootInfo) -> AppQuery {
-    let mut query = AppQuery::default();
-    query.app_id = Address(boot.app_id);
-    query.instance_id = Address(boot.instance_id);
-    query.compose_hash = Hash(boot.software.compose_hash);
-    query.image_hash = Hash(boot.software.image_hash.unwrap_or_default());
-    query.device_id = Hash(boot.device_id);
-    query.tcb_status.clone_from(&boot.tcb_status);
-    query.advisories.clone_from(&boot.advisories);
-    query
 }

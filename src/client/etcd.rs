@@ -1,0 +1,193 @@
+//! etcd's API through one attested voter at a time.
+//!
+//! Unlike a counter's answer, these responses are not signed. They are as good as the one node that gives them.
+
+mod method;
+mod reply;
+mod session;
+
+pub use method::EtcdMethod;
+
+use crate::client::Client;
+use crate::error::Error;
+use crate::transport::{Lost, PAUSE_MAX, PAUSE_MIN};
+use hyper::body::{Bytes, Incoming};
+use hyper::header::{CONTENT_TYPE, TE};
+use hyper::{HeaderMap, Request, Response};
+use method::Repeat;
+use reply::Reply;
+use session::Sessions;
+use std::sync::Arc;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The compression flag and the length that precede a gRPC message.
+const GRPC_PREFIX_LEN: usize = 5;
+
+/// Why an etcd request failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum EtcdError {
+    /// No node served it. Nothing was written, unless the request was declared idempotent.
+    #[error(transparent)]
+    Failed(#[from] Error),
+    /// The write was sent and may take effect, even later. It was not repeated.
+    #[error("the outcome of the write is unknown: {0}. Read before you write again")]
+    Unknown(String),
+    /// The node answered with an error.
+    #[error("{message}")]
+    Rejected {
+        /// The gRPC status code.
+        code: i32,
+        /// etcd's text for the error.
+        message: String,
+    },
+}
+
+impl EtcdError {
+    /// Whether the namespace, or all namespaces together, have reached their quota.
+    pub fn is_no_space(&self) -> bool {
+        self.says("database space exceeded") || self.says("have reached their quota")
+    }
+
+    /// Whether the failure may pass by itself.
+    pub fn is_transient(&self) -> bool {
+        match self {
+            Self::Failed(why) => why.is_transient(),
+            Self::Unknown(_) => true,
+            Self::Rejected { .. } => {
+                self.says("too many requests") || self.says("too many connections")
+            }
+        }
+    }
+
+    fn says(&self, text: &str) -> bool {
+        matches!(self, Self::Rejected { message, .. } if message.contains(text))
+    }
+}
+
+/// The etcd API in a [`Client`]'s namespace. It fails over, and never repeats a write whose outcome is unknown. Clones
+/// share one connection.
+#[derive(Clone)]
+pub struct Etcd(Arc<Sessions>);
+
+impl Etcd {
+    /// The first request connects.
+    pub fn new(client: &Client) -> Self {
+        Self(Arc::new(Sessions::new(client.clone())))
+    }
+
+    /// Calls a method with etcd's protobuf messages, such as those in `synod_etcd::pb`.
+    pub async fn call<R: prost::Message + Default>(
+        &self,
+        method: EtcdMethod,
+        request: &impl prost::Message,
+    ) -> Result<R, EtcdError> {
+        self.grpc(method, request, Repeat::of(method.path())).await
+    }
+
+    /// Like [`Self::call`], for a write that may be repeated. An earlier attempt can take effect after a later one.
+    pub async fn call_idempotent<R: prost::Message + Default>(
+        &self,
+        method: EtcdMethod,
+        request: &impl prost::Message,
+    ) -> Result<R, EtcdError> {
+        self.grpc(method, request, Repeat::Always).await
+    }
+
+    /// Makes the next request try the other nodes first, for a caller that has found a response to be wrong.
+    pub fn next_node(&self) {
+        if let Some(session) = self.0.latest() {
+            session.suspect();
+        }
+    }
+
+    /// Relays a gRPC or JSON request that has one response. Returns that response and its trailers.
+    pub async fn relay(
+        &self,
+        request: Request<Bytes>,
+    ) -> Result<(Response<Bytes>, Option<HeaderMap>), EtcdError> {
+        let repeat = match request.method().is_safe() {
+            true => Repeat::Always,
+            false => Repeat::of(request.uri().path()),
+        };
+        let reply = self.exchange(request, repeat).await?;
+        Ok((reply.response, reply.trailers))
+    }
+
+    /// Relays a stream or a waiting call, once. The returned future ends when the client has moved to another node.
+    /// The caller should then end the stream, which may have gone silent.
+    pub async fn relay_stream(
+        &self,
+        request: Request<Incoming>,
+    ) -> Result<(Response<Incoming>, impl Future<Output = ()> + Send + use<>), EtcdError> {
+        let session = self.0.current().await?;
+        let request = request.map(reqwest::Body::wrap);
+        tokio::select! {
+            response = session.channel.send(request) => {
+                Ok((response.map_err(|lost| EtcdError::Unknown(lost.why))?, self.0.left(&session)))
+            }
+            () = self.0.left(&session) => Err(EtcdError::Unknown("the node stopped serving".to_owned())),
+        }
+    }
+
+    /// Connects, and leaves a node that no longer sees the cluster commit. Returns the URL of the node in use. A caller
+    /// with streams calls this regularly, because nothing else reveals that their node is cut off.
+    pub async fn check(&self) -> Result<String, Error> {
+        Ok(self.0.check().await?.channel.url().to_owned())
+    }
+
+    async fn grpc<R: prost::Message + Default>(
+        &self,
+        method: EtcdMethod,
+        message: &impl prost::Message,
+        repeat: Repeat,
+    ) -> Result<R, EtcdError> {
+        let len = message.encoded_len();
+        let prefix = u32::try_from(len)
+            .map_err(|_| Error::Invalid("the request is too large".to_owned()))?;
+        let mut body = Vec::with_capacity(GRPC_PREFIX_LEN + len);
+        body.push(0);
+        body.extend(prefix.to_be_bytes());
+        message.encode(&mut body).expect("a vector grows");
+        let request = Request::post(method.path())
+            .header(CONTENT_TYPE, "application/grpc")
+            .header(TE, "trailers");
+        let request = request
+            .body(body.into())
+            .expect("the path and the headers are constants");
+        let reply = self.exchange(request, repeat).await?;
+        if let Some((code, message)) = reply.failure() {
+            return Err(EtcdError::Rejected { code, message });
+        }
+        let body = reply.response.into_body();
+        let message =
+            (body.len() >= GRPC_PREFIX_LEN).then(|| R::decode(body.slice(GRPC_PREFIX_LEN..)));
+        message
+            .and_then(Result::ok)
+            .ok_or_else(|| EtcdError::Unknown("the response is malformed".to_owned()))
+    }
+
+    async fn exchange(&self, request: Request<Bytes>, repeat: Repeat) -> Result<Reply, EtcdError> {
+        let (started, limit, mut pause) = (Instant::now(), self.0.timeout(), PAUSE_MIN);
+        loop {
+            let session = self.0.current().await?;
+            let lost = match timeout(limit, Reply::fetch(&session.channel, request.clone())).await {
+                Ok(Ok(reply)) => return Ok(reply),
+                Ok(Err(lost)) => lost,
+                Err(_) => Lost {
+                    may_apply: true,
+                    why: format!("{} did not answer in time", session.channel.url()),
+                },
+            };
+            session.suspect();
+            if lost.may_apply && repeat == Repeat::IfNotApplied {
+                return Err(EtcdError::Unknown(lost.why));
+            }
+            if started.elapsed() + pause >= limit {
+                return Err(Error::Unavailable(lost.why).into());
+            }
+            sleep(pause).await;
+            pause = PAUSE_MAX.min(2 * pause);
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Chooses the node that gets the etcd requests.
+//!
+//! Evidence alone does not show that a node is still a member. So the node must first read a counter with a new nonce.
+//! A majority's signatures on that answer prove that it is a voter, that it reaches a quorum, and that it puts this
+//! connection into the application's namespace.
+
+use crate::answer;
+use crate::client::{Client, random};
+use crate::error::Error;
+use crate::transport::{ANSWER_MAX, Channel, problem};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use synod_proof::{CounterRequest, ProvenOperation};
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, timeout};
+
+/// It is only read, and need not exist.
+const PROBE_COUNTER: &str = "synod.probe";
+/// A node that was removed gets no new request after this time.
+const PROOF_LIFETIME: Duration = Duration::from_secs(300);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub struct Session {
+    pub channel: Arc<Channel>,
+    node: usize,
+    proved_at: Instant,
+    is_suspect: AtomicBool,
+}
+
+impl Session {
+    /// Makes the next request try the other nodes first.
+    pub fn suspect(&self) {
+        self.is_suspect.store(true, Ordering::Relaxed);
+    }
+
+    fn works(&self) -> bool {
+        self.channel.is_open() && !self.is_suspect.load(Ordering::Relaxed)
+    }
+}
+
+pub struct Sessions {
+    client: Client,
+    latest: watch::Sender<Option<Arc<Session>>>,
+    choosing: Mutex<()>,
+}
+
+impl Sessions {
+    pub fn new(client: Client) -> Self {
+        Self {
+            client,
+            latest: watch::Sender::new(None),
+            choosing: Mutex::default(),
+        }
+    }
+
+    pub fn timeout(&self) -> Duration {
+        self.client.parts().0.timeout
+    }
+
+    pub fn latest(&self) -> Option<Arc<Session>> {
+        self.latest.borrow().clone()
+    }
+
+    pub async fn current(&self) -> Result<Arc<Session>, Error> {
+        let usable = || {
+            self.latest()
+                .filter(|it| it.works() && it.proved_at.elapsed() < PROOF_LIFETIME)
+        };
+        if let Some(session) = usable() {
+            return Ok(session);
+        }
+        let turn = timeout(self.timeout(), self.choosing.lock()).await;
+        let _turn = turn.map_err(|_| Error::Unavailable("no node answered in time".to_owned()))?;
+        if let Some(session) = usable() {
+            return Ok(session);
+        }
+        let (_, transport, _) = self.client.parts();
+        if let Some(last) = self.latest() {
+            transport.prefer(last.node + usize::from(!last.works()));
+        }
+        let session = Arc::new(transport.retry(|node| self.probe(node)).await?);
+        self.latest.send_replace(Some(Arc::clone(&session)));
+        Ok(session)
+    }
+
+    /// A healthy node gets no new probe, so an idle client adds nothing to the log.
+    pub async fn check(&self) -> Result<Arc<Session>, Error> {
+        if let Some(session) = self.latest().filter(|it| it.works()) {
+            let health = session.channel.get("/readyz/linearizable_read", ANSWER_MAX);
+            match timeout(HEALTH_TIMEOUT, health).await {
+                // A node that is only busy sends 503 without a body, and the application's rate limit can delay it.
+                Ok(Ok((status, body))) if status.is_server_error() && !body.is_empty() => {
+                    session.suspect()
+                }
+                Ok(Err(_)) => session.suspect(),
+                Ok(Ok(_)) | Err(_) => return Ok(session),
+            }
+        }
+        self.current().await
+    }
+
+    /// Ends when another connection has replaced this session's.
+    pub fn left(&self, session: &Session) -> impl Future<Output = ()> + Send + use<> {
+        let (mut latest, channel) = (self.latest.subscribe(), Arc::clone(&session.channel));
+        async move {
+            let is_other = |it: &Option<Arc<Session>>| {
+                it.as_ref()
+                    .is_some_and(|it| !Arc::ptr_eq(&it.channel, &channel))
+            };
+            latest.wait_for(is_other).await.ok();
+        }
+    }
+
+    async fn probe(&self, node: usize) -> Result<Session, Error> {
+        let (config, transport, signers) = self.client.parts();
+        let channel = transport.channel(node).await?;
+        let request = CounterRequest::read(self.client.app(), PROBE_COUNTER, random());
+        let path = format!("/counters/{PROBE_COUNTER}?nonce={}", request.nonce);
+        let (status, body) = channel.get(&path, ANSWER_MAX).await?;
+        let answer: ProvenOperation =
+            serde_json::from_slice(&body).map_err(|_| problem(channel.url(), status, &body))?;
+        let (_, signed_by) = answer::verify(&answer, &request, config)?;
+        signers.verify(&signed_by, transport, node, config).await?;
+        if !channel.is_among(&answer.signed.voters).await? {
+            return Err(Error::Unavailable(format!(
+                "{} is not a voter",
+                channel.url()
+            )));
+        }
+        Ok(Session {
+            channel,
+            node,
+            proved_at: Instant::now(),
+            is_suspect: AtomicBool::new(false),
+        })
+    }
+}
