@@ -66,7 +66,7 @@ pub enum AnchorError {
     /// The anchor would leave less than half of the daily gas budget.
     #[error(
         "wallet {wallet} keeps the last half of its daily gas budget for elections and renewals, so it cannot pay for \
-         an anchor. Wait until midnight UTC, raise --gas-budget, or anchor less often"
+         an anchor. Wait for the budget to refill, raise --gas-budget, or anchor less often"
     )]
     BudgetReserved {
         /// The node's wallet.

@@ -92,7 +92,8 @@ pub enum ChainError {
     /// The day's gas is spent.
     #[error(
         "{function} would exceed the daily gas budget of wallet {wallet}: it needs {needed} wei, and {left} of \
-         {budget} wei are left. Wait until midnight UTC, or raise --gas-budget"
+         {budget} wei are left. Wait for --gas-budget to refill, or have the token's owner refill it with synod \
+         contract adopt"
     )]
     OverBudget {
         /// Whose purse.

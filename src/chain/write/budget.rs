@@ -1,5 +1,7 @@
 //! The daily gas budget, which bounds spending whatever an endpoint or a peer causes. It does no I/O.
 //!
+//! It is a token bucket that holds one day's budget and refills in a day.
+//!
 //! A signed transaction reserves its highest cost under its nonce until a receipt shows the real cost. The reservation
 //! survives a restart, and remains after the sender stops waiting.
 
@@ -12,14 +14,24 @@ const RESERVATIONS_MAX: usize = 16;
 /// How many versions of one transaction are remembered. The most expensive are kept.
 const VERSIONS_MAX: usize = 16;
 
-/// What was spent on a day.
+const DAY_S: u64 = 86_400;
+/// The budget refills in steps of this many seconds.
+const STEP_S: u64 = 60;
+
+/// The used part of the budget.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spent {
-    /// Days since 1970, UTC.
+    /// The day of the last refill, counted from 1970 in UTC.
     pub day: u64,
-    /// The day's gas cost, including reservations.
+    /// The gas cost that has not been refilled, including reservations.
     pub wei: u128,
-    /// Unconfirmed transactions by nonce. They can be mined on any day, so they count against every day until then.
+    /// The second of that day.
+    #[serde(default)]
+    second: u64,
+    /// The number of the last adoption that refilled the budget.
+    #[serde(default)]
+    adoption: u64,
+    /// Unconfirmed transactions by nonce. They can be mined at any time, so they are never refilled.
     #[serde(default, rename = "feared")]
     reserved: BTreeMap<u64, Reservation>,
 }
@@ -42,7 +54,7 @@ impl Spent {
 
 /// The daily limit for gas. Transferred ether, such as a refund, does not count.
 pub struct Budget {
-    /// Most that a day may cost.
+    /// The size of the budget, and what a day refills.
     pub wei_a_day: u128,
     /// The state that must survive a restart.
     pub spent: Spent,
@@ -62,13 +74,17 @@ impl Default for Budget {
 }
 
 impl Budget {
-    /// What may still be spent on the day of `now` (unix seconds).
+    /// What may be spent at `now` (Unix seconds).
     pub(crate) fn left(&self, now: u64) -> u128 {
-        let spent = match now / 86_400 <= self.spent.day {
-            true => self.spent.wei,
-            false => self.spent.reserved_wei(),
-        };
-        self.wei_a_day.saturating_sub(spent)
+        self.wei_a_day.saturating_sub(self.refilled(now).0)
+    }
+
+    /// Refills the whole budget, once for each adoption.
+    pub(crate) fn adopted(&mut self, number: u64) {
+        if number > self.spent.adoption {
+            (self.spent.adoption, self.spent.wei) = (number, self.spent.reserved_wei());
+            (self.keep)(self.spent.clone());
+        }
     }
 
     /// The wei reserved under this nonce.
@@ -79,7 +95,7 @@ impl Budget {
 
     /// Reserves `wei` under this nonce at `now` (Unix seconds). The error holds the extra wei needed and the wei left.
     pub(crate) fn reserve(&mut self, now: u64, nonce: u64, wei: u128) -> Result<(), (u128, u128)> {
-        self.roll_over(now);
+        self.refill(now);
         let before = self.reserved(nonce);
         let more = wei.saturating_sub(before);
         let left = self.wei_a_day.saturating_sub(self.spent.wei);
@@ -129,7 +145,7 @@ impl Budget {
 
     /// Replaces the reservation with the real cost. Only the first report counts.
     pub(crate) fn pay(&mut self, now: u64, nonce: u64, wei: u128) {
-        self.roll_over(now);
+        self.refill(now);
         if self.spent.reserved.contains_key(&nonce) {
             self.set_reserved(nonce, wei);
             self.spent.reserved.remove(&nonce);
@@ -156,11 +172,28 @@ impl Budget {
         reserved.wei = wei;
     }
 
-    fn roll_over(&mut self, now: u64) {
-        let day = now / 86_400;
-        if day > self.spent.day {
-            (self.spent.day, self.spent.wei) = (day, self.spent.reserved_wei());
+    /// The wei that still count at `now`, and the time up to which they are refilled.
+    fn refilled(&self, now: u64) -> (u128, u64) {
+        let since = self
+            .spent
+            .day
+            .saturating_mul(DAY_S)
+            .saturating_add(self.spent.second);
+        let elapsed_s = now.saturating_sub(since) / STEP_S * STEP_S;
+        let earned = self.wei_a_day.saturating_mul(elapsed_s.into()) / u128::from(DAY_S);
+        let (wei, reserved) = (
+            self.spent.wei.saturating_sub(earned),
+            self.spent.reserved_wei(),
+        );
+        match wei > reserved {
+            true => (wei, since + elapsed_s),
+            false => (reserved, since.max(now)),
         }
+    }
+
+    fn refill(&mut self, now: u64) {
+        let (wei, at) = self.refilled(now);
+        (self.spent.wei, self.spent.day, self.spent.second) = (wei, at / DAY_S, at % DAY_S);
     }
 }
 
@@ -169,13 +202,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_day_has_an_end_and_the_next_one_begins_with_what_may_still_be_mined() {
+    fn a_day_refills_everything_but_what_may_still_be_mined() {
         let kept = std::sync::Arc::new(std::sync::Mutex::new(Spent::default()));
         let shelf = std::sync::Arc::clone(&kept);
         let mut budget = Budget {
             wei_a_day: 100,
             spent: Spent {
                 day: 1,
+                second: 43_200,
                 wei: 30,
                 ..Spent::default()
             },
@@ -189,7 +223,7 @@ mod tests {
         budget.pay(noon, 7, 40);
         assert_eq!((kept.lock().unwrap().wei, budget.left(noon)), (70, 30));
         assert_eq!(budget.reserve(noon, 8, 11), Ok(()));
-        // a clock that goes back begins no new day
+        // a clock that goes back refills nothing
         assert_eq!(budget.reserve(noon - 86_400, 9, 20), Err((20, 19)));
         let tomorrow = noon + 86_400;
         assert_eq!(budget.left(tomorrow), 89);
@@ -197,6 +231,37 @@ mod tests {
         budget.pay(tomorrow, 8, 1);
         assert_eq!(budget.reserve(tomorrow, 9, 99), Ok(()));
         assert_eq!((budget.spent.day, budget.spent.wei), (2, 100));
+    }
+
+    #[test]
+    fn a_crash_loop_gets_the_daily_rate_and_an_adoption_refills_once() {
+        let mut budget = Budget {
+            wei_a_day: 14_400,
+            ..Budget::default()
+        };
+        let mut paid = 0;
+        for now in (DAY_S - 1_800..=DAY_S + 1_800).step_by(9) {
+            budget.spent =
+                serde_json::from_str(&serde_json::to_string(&budget.spent).unwrap()).unwrap();
+            if budget.reserve(now, now, 100).is_ok() {
+                budget.pay(now, now, 100);
+                paid += 100;
+            }
+        }
+        assert_eq!(
+            paid,
+            14_400 + 600,
+            "one budget and one hour, across midnight"
+        );
+        let now = DAY_S + 1_860;
+        assert_eq!(budget.reserve(now, 1, 10), Ok(()));
+        budget.adopted(2);
+        assert_eq!(budget.left(now), 14_390);
+        budget.pay(now, 1, 10);
+        for seen in [2, 1, 2] {
+            budget.adopted(seen);
+            assert_eq!(budget.left(now), 14_390);
+        }
     }
 
     #[test]

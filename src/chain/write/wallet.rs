@@ -14,7 +14,7 @@ use crate::write::nonces::Nonces;
 use crate::write::receipt::find_receipt;
 use crate::write::wallet::versions::Signed;
 use crate::write::{Fees, Receipt, Request};
-use crate::{ChainError, convert};
+use crate::{ChainError, TokenState, convert};
 use alloy::consensus::{SignableTransaction as _, TxEip1559, TxEnvelope};
 use alloy::eips::Encodable2718 as _;
 use alloy::primitives::B256;
@@ -46,6 +46,7 @@ pub struct Wallet {
 struct State {
     nonces: Nonces,
     budget: Budget,
+    attempts: u64,
     /// Mined transactions, the newest last.
     included: VecDeque<Signed>,
     /// When reverted transactions were last resent.
@@ -115,11 +116,23 @@ impl Wallet {
         self.state().budget = budget;
     }
 
-    /// What is left of today's budget. `None` if there is no limit.
+    /// What is left of the budget. `None` if there is no limit.
     pub fn left_today(&self) -> Option<u128> {
         let state = self.state();
         let budget = &state.budget;
         (budget.wei_a_day < u128::MAX).then(|| budget.left(unix_s()))
+    }
+
+    /// Refills the budget if the token's owner has adopted this wallet again, by a transaction.
+    pub fn follow_adoption(&self, token: &TokenState) {
+        if token.adopted {
+            self.state().budget.adopted(token.adoption_number);
+        }
+    }
+
+    /// How many transactions have been mined or have failed. A balance that was read before the last one is stale.
+    pub fn attempts(&self) -> u64 {
+        self.state().attempts
     }
 
     /// Its account.
@@ -174,9 +187,11 @@ impl Wallet {
         policy: Policy,
         on_signed: OnSigned<'_>,
     ) -> Result<Receipt, ChainError> {
-        Sender::new(self, network, request, policy, on_signed)
+        let sent = Sender::new(self, network, request, policy, on_signed)
             .run()
-            .await
+            .await;
+        self.state().attempts += 1;
+        sent
     }
 
     /// The fee per gas that it takes to replace this wallet's unconfirmed transactions.
