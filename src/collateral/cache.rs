@@ -5,10 +5,12 @@
 //! verified stays until its end if the source fails. Platforms are named by strangers (they are in quotes): their number
 //! is bounded, and so is the number of requests at one time.
 
+use crate::file::Files;
 use crate::floors::{Floors, PLATFORMS_MAX};
 use crate::{CollateralError, Facts, Source};
 use std::{
     collections::BTreeMap,
+    path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -29,6 +31,7 @@ const RECHECK_S: u64 = 600;
 /// Collateral of one source, by platform.
 pub struct Cache {
     source: Box<dyn Source>,
+    saved: Option<Files>,
     floors: Arc<Floors>,
     /// At most [`PLATFORMS_MAX`]; those that were never verified leave first.
     kept: Mutex<BTreeMap<PlatformId, Kept>>,
@@ -45,6 +48,8 @@ struct Held {
 #[derive(Default)]
 struct Kept {
     proven: Option<Held>,
+    /// `proven` has changed since it was last saved.
+    is_unsaved: bool,
     /// Fetched, and not verified by anybody yet.
     candidate: Option<Held>,
     next_try: u64,
@@ -65,10 +70,29 @@ impl Cache {
     pub fn new(source: Box<dyn Source>, floors: Arc<Floors>) -> Self {
         Self {
             source,
+            saved: None,
             floors,
             kept: Mutex::default(),
             fetches: Semaphore::new(FETCHES_MAX),
         }
+    }
+
+    /// Falls back on what [`Self::save`] has written to `dir` when the source fails. It is checked like any other.
+    #[must_use]
+    pub fn saving_in(mut self, dir: &Path) -> Self {
+        self.saved = Some(Files::new(dir));
+        self
+    }
+
+    /// Writes this platform's verified collateral to disk, if it has changed.
+    pub fn save(&self, platform: PlatformId) -> std::io::Result<()> {
+        if let (Some(files), Some(kept)) = (&self.saved, self.kept().get_mut(&platform))
+            && let Some(held) = kept.proven.as_ref().filter(|_| kept.is_unsaved)
+        {
+            files.save(platform, &held.endorsements)?;
+            kept.is_unsaved = false;
+        }
+        Ok(())
     }
 
     /// For messages: where it comes from.
@@ -107,11 +131,14 @@ impl Cache {
             Some(Choice::Fail(why)) => return Err(why),
             Some(Choice::Fetch(_)) | None => {}
         }
-        let fetched = self.source.fetch(platform).await;
-        let judged = fetched.and_then(|endorsements| {
+        let check = |endorsements: Endorsements| {
             let facts = self.judge(&endorsements, platform, now)?;
             Ok((endorsements, facts))
-        });
+        };
+        let mut judged = self.source.fetch(platform).await.and_then(check);
+        if let Some(saved) = self.saved.as_ref().filter(|_| judged.is_err()) {
+            judged = saved.fetch(platform).await.and_then(check).or(judged);
+        }
         let mut kept = self.kept();
         room(&mut kept, &self.floors, platform, now)?.take(judged, now)
     }
@@ -134,7 +161,7 @@ impl Cache {
             .candidate
             .take_if(|held| *held.endorsements == *endorsements)
         {
-            kept.proven = Some(held);
+            (kept.proven, kept.is_unsaved) = (Some(held), true);
         }
     }
 

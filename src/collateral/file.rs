@@ -6,7 +6,7 @@
 use crate::{CollateralError, Source, ca, facts::about, fmspc};
 use futures_util::{FutureExt, future::BoxFuture};
 use std::{
-    io::ErrorKind,
+    io::{ErrorKind, Write as _},
     path::{Path, PathBuf},
 };
 use synod_attest::{Endorsements, EndorsementsRefused, PlatformId, endorsements::ENDORSEMENTS_MAX};
@@ -23,15 +23,33 @@ impl Files {
         }
     }
 
+    fn file_of(&self, platform: PlatformId) -> PathBuf {
+        self.path
+            .join(format!("{}-{}.json", fmspc(platform), ca(platform)))
+    }
+
+    /// Replaces the platform's file atomically.
+    pub(crate) fn save(
+        &self,
+        platform: PlatformId,
+        collateral: &Endorsements,
+    ) -> std::io::Result<()> {
+        std::fs::create_dir_all(&self.path)?;
+        let path = self.file_of(platform);
+        let temporary = path.with_extension("new");
+        let mut file = std::fs::File::create(&temporary)?;
+        file.write_all(&serde_json::to_vec(collateral)?)?;
+        file.sync_all()?;
+        std::fs::rename(temporary, path)
+    }
+
     async fn look(&self, platform: PlatformId) -> Result<Endorsements, CollateralError> {
         let meta = tokio::fs::metadata(&self.path)
             .await
             .map_err(|why| unreachable(&self.path, &why))?;
         let in_directory = meta.is_dir();
         let path = match in_directory {
-            true => self
-                .path
-                .join(format!("{}-{}.json", fmspc(platform), ca(platform))),
+            true => self.file_of(platform),
             false => self.path.clone(),
         };
         let bytes = match read(&path).await {
