@@ -25,6 +25,7 @@ mod leadership;
 mod membership;
 mod queries;
 mod recovery;
+mod reregistration;
 mod settings;
 mod stall;
 mod view;
@@ -37,6 +38,7 @@ pub use membership::{RosterChange, leader_confirmations, roster_change, seats_du
 pub use recovery::anchor::AnchorCheck;
 pub use recovery::rollback_tolerance::RollbackTolerance;
 pub use recovery::voting_after_restart::Mute;
+pub use reregistration::must_reregister;
 pub use settings::{Settings, SettingsFault};
 pub use stall::Stall;
 

@@ -131,7 +131,7 @@ pub(crate) struct Inner {
     forwarding: Semaphore,
     levels: features::Levels,
     confirmations: reads::Confirmations,
-    keys: OnceLock<signer::Keys>,
+    keys: Mutex<Option<Arc<signer::Keys>>>,
     on_message: OnceLock<messages::Handler>,
     /// No file holds an entry up to this index.
     erased: watch::Sender<u64>,
@@ -206,7 +206,7 @@ impl Log {
             forwarding: Semaphore::new(batcher::FORWARDED_MAX),
             levels: features::Levels::default(),
             confirmations: reads::Confirmations::default(),
-            keys: OnceLock::new(),
+            keys: Mutex::default(),
             on_message: OnceLock::new(),
             erased: watch::Sender::default(),
             collector: cosign::Collector::default(),

@@ -138,7 +138,8 @@ pub struct Links(pub(crate) Arc<Shared>);
 
 pub(crate) struct Shared {
     settings: LinkSettings,
-    session: Arc<SessionKey>,
+    /// The current registration. `settings` has the first one.
+    session: Mutex<(Incarnation, Arc<SessionKey>)>,
     tls: TlsIdentity,
     peers: Arc<dyn PeerResolver>,
     service: Arc<dyn LinkService>,
@@ -189,6 +190,15 @@ impl Links {
         self.0.counters.read(self.0.connections().len())
     }
 
+    /// Continues under a new registration. The links of the old one are closed.
+    pub fn set_session(&self, incarnation: Incarnation, session: Arc<SessionKey>) {
+        *lock(&self.0.session) = (incarnation, session);
+        let open = self.0.connections().clone();
+        for connection in open {
+            connection.close(ENDED_INCARNATION);
+        }
+    }
+
     /// End every link and stop listening. No call succeeds afterwards.
     pub fn close_all(&self) {
         self.0.stop.send_replace(true);
@@ -220,7 +230,7 @@ impl Shared {
         let own = self.peers.session(self.settings.me);
         self.peers.admitted(peer)
             && is_registered(&*self.peers, peer)
-            && own.is_none_or(|(incarnation, _)| incarnation == self.settings.incarnation)
+            && own.is_none_or(|(incarnation, _)| incarnation == lock(&self.session).0)
     }
 
     pub(crate) fn prune(&self) {

@@ -3,8 +3,8 @@
 use crate::contract::Contract;
 use crate::scheduler::{now_ms, random, sleep_ms};
 use std::cell::{Cell, RefCell, RefMut};
-use std::collections::BTreeMap;
-use synod_wire::{ChainView, Hash, Term};
+use std::collections::{BTreeMap, BTreeSet};
+use synod_wire::{ChainView, Hash, Term, Token};
 
 pub struct Chain {
     contract: RefCell<Contract>,
@@ -14,6 +14,8 @@ pub struct Chain {
     pub anchor: Cell<Option<Anchored>>,
     /// It still answers, but makes no blocks.
     pub is_halted: Cell<bool>,
+    /// Running nodes whose new registrations are not mined yet.
+    pub withheld: RefCell<BTreeSet<Token>>,
     pub reorganisations: Cell<u64>,
     /// The last election that can be taken back.
     pub revertible: Cell<Option<Term>>,
@@ -34,6 +36,7 @@ impl Chain {
             blocks: RefCell::default(),
             anchor: None.into(),
             is_halted: false.into(),
+            withheld: RefCell::default(),
             reorganisations: 0.into(),
             revertible: None.into(),
         }

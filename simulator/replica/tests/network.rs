@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use synod_log::{Fence, Peer, Transport, TransportError};
 use synod_wire::{Authentic, Message, Token};
@@ -76,7 +76,7 @@ impl Network {
 }
 
 /// One replica's links. As with TLS, they reach only the incarnations that it has seen in the contract.
-pub struct Links(pub Peer, pub Arc<Fence>);
+pub struct Links(pub Mutex<Peer>, pub Arc<Fence>);
 
 impl Transport for Links {
     fn call(
@@ -85,7 +85,10 @@ impl Transport for Links {
         request: Vec<u8>,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Vec<u8>, TransportError>> {
-        let (from, incarnation) = (self.0, self.1.read(|it| it.incarnations.get(&to).copied()));
+        let (from, incarnation) = (
+            *self.0.lock().unwrap(),
+            self.1.read(|it| it.incarnations.get(&to).copied()),
+        );
         let target = incarnation.and_then(|it| world().incarnation(to, it));
         let (arrival, (reply, response)) =
             (world().network.carry(from.token, to), oneshot::channel());

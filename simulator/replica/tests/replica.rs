@@ -8,6 +8,7 @@ use crate::history::{self, Property};
 use crate::network::Links;
 use crate::scheduler::{Process, now_ms, spawn};
 use crate::world::world;
+use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -20,11 +21,15 @@ use synod_log::{Application, Fence, Files, Handle, Peer, Settings};
 use synod_wire::{Address, Authentic, ClusterId, LogPosition, Message, SessionKey, Term, Token};
 use tokio::sync::mpsc;
 
+#[derive(Clone)]
 pub struct Replica {
     pub peer: Peer,
     pub process: Rc<Process>,
     pub store: Handle<Kv>,
     pub etcd: Etcd,
+    /// It cannot read the chain.
+    pub is_blind: Cell<bool>,
+    links: Arc<Links>,
     status: Arc<Published>,
     inbox: mpsc::UnboundedSender<Input>,
 }
@@ -118,8 +123,11 @@ pub async fn run(token: Token, process: Rc<Process>, disk: Arc<Disk>) {
         .register(now_ms(), token, session.public());
     let (peer, view) = (Peer { token, incarnation }, world.chain.view());
     let (fence, began_ms) = (Arc::new(Fence::new(token)), now_ms());
-    let links = Arc::new(Links(peer, fence.clone()));
-    let log = files.start(settings, fence.clone(), links).await.unwrap();
+    let links = Arc::new(Links(peer.into(), fence.clone()));
+    let log = files
+        .start(settings, fence.clone(), links.clone())
+        .await
+        .unwrap();
     log.sign_with(session.clone(), &process.random_bytes());
     let (held, restarted) = (log.status().position, incarnation.0 > 1);
     let identity = Identity {
@@ -149,6 +157,8 @@ pub async fn run(token: Token, process: Rc<Process>, disk: Arc<Disk>) {
         process,
         store,
         etcd,
+        is_blind: false.into(),
+        links,
         status,
         inbox,
     });

@@ -1,5 +1,6 @@
 //! Scripted runs. The properties of random runs are checked in these too.
 
+mod expiry;
 mod history;
 mod leases;
 mod limits;

@@ -162,7 +162,9 @@ impl World {
     }
 
     pub fn add(&self, replica: Rc<Replica>) {
-        self.replicas.borrow_mut().push(replica);
+        let mut replicas = self.replicas.borrow_mut();
+        replicas.retain(|it| !Rc::ptr_eq(&it.process, &replica.process));
+        replicas.push(replica);
     }
 
     pub fn process(&self, token: Token) -> Rc<Process> {

@@ -26,6 +26,8 @@ pub(super) fn could_win_raft_vote(cx: Context, votes: &Votes) -> bool {
     };
     let would_vote = |token| {
         (forecast.has_raft_vote(token) || is_asked_later(token))
+            // The election unseats an expired voter. If that got ahead meanwhile, no seated node could win any more.
+            && (view.may_elect(token) || !seats.contains(&token))
             // A voter that cannot read the chain never learns who won.
             && view.peers.heartbeat(token).is_none_or(|beat| beat.term >= view.highest_term())
             && forecast.could_vote_for(token, view.raft.position)

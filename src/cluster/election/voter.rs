@@ -39,10 +39,10 @@ pub(crate) fn decide(
     require((1..=DEADLINE_MAX_S).contains(&ttl_s), Deadline)?;
     require(view.is_valid_candidate(from, ballot), NotACandidate)?;
     require(term_mark::is_known(view, ballot.anchor), NotACandidate)?;
-    // The ballot of an expired member would spoil the certificate. That of an unseated one is left out of it.
+    // The ballot of an expired or unseated member is left out of the certificate, but its promise counts.
     let may_be_needed = cold != Cold::No || view.all_voters().contains(&me);
-    let is_unseated = may_be_needed && !view.is_seated() && view.is_member(me);
-    require(view.is_elector() || is_unseated, NotACandidate)?;
+    let only_promises = may_be_needed && !view.may_elect(me) && view.is_member(me);
+    require(view.is_elector() || only_promises, NotACandidate)?;
     let is_successor = cx.successor() == Some(from);
     require(is_successor || cx.leader_gone(), LeaderLives)?;
     // The winner needs this node's Raft vote too.

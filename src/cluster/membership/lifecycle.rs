@@ -17,7 +17,7 @@ const BLOCK: Duration = Duration::from_secs(15);
 const FORGOTTEN_FAILS: u64 = 10;
 /// The least time between two voluntary restarts, because each costs a registration.
 const RESTART_AFTER_MS: u64 = 30_000;
-/// A node needs gas for its registration and ten elections to start. This adds a margin.
+/// A voluntary restart must leave gas for ten elections after the registration. This adds a margin.
 const RESTART_ELECTIONS: u128 = 25;
 /// After a reorganisation, a registration has this long to be mined again.
 const REORG_GRACE_MS: u64 = 90_000;

@@ -24,10 +24,10 @@ pub(super) struct Keys {
 
 impl Log {
     /// Gives the log the keys of this boot: the session key, and 32 random bytes for the Ed25519 key of its notes. It
-    /// signs nothing before, and only the first call has an effect.
+    /// signs nothing before, and a later call replaces the keys.
     pub fn sign_with(&self, session: Arc<SessionKey>, note_seed: &[u8; 32]) {
         let note = NoteKey::new(note_seed, &session);
-        self.0.keys.get_or_init(|| Keys { session, note });
+        *lock(&self.0.keys) = Some(Arc::new(Keys { session, note }));
     }
 
     pub(super) async fn serve_sign(&self, size: u64, as_note: bool) -> Result<Response, Refusal> {
@@ -54,10 +54,10 @@ impl Inner {
     }
 
     /// The keys, if this node may sign.
-    pub(super) fn signing_keys(&self) -> Result<&Keys, Refusal> {
+    pub(super) fn signing_keys(&self) -> Result<Arc<Keys>, Refusal> {
         self.ensure_running()?;
         let missing = || Refusal::NotDone("this node has no signing key yet".to_owned());
-        self.keys.get().ok_or_else(missing)
+        lock(&self.keys).clone().ok_or_else(missing)
     }
 
     pub(super) fn sign(&self, size: u64, as_note: bool) -> Result<Cosignature, Refusal> {

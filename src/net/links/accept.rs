@@ -61,8 +61,8 @@ impl LinkListener {
         service: Arc<dyn LinkService>,
     ) -> Result<Links, LinkError> {
         let shared = Arc::new(Shared {
+            session: Mutex::new((settings.incarnation, session)),
             settings,
-            session,
             tls,
             peers,
             service,

@@ -112,16 +112,17 @@ impl Session {
     }
 
     fn hello(&self, shared: &Shared, peer: Token) -> Vec<u8> {
+        let (incarnation, session) = lock(&shared.session).clone();
         let hello = Hello {
             cluster: shared.settings.cluster,
             log_id: shared.peers.log_id(),
             token: shared.settings.me,
-            incarnation: shared.settings.incarnation,
+            incarnation,
             spki: shared.tls.spki_hash(),
             peer,
             exporter: self.exporter,
         };
-        hello.seal(&shared.session)
+        hello.seal(&session)
     }
 }
 

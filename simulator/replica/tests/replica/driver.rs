@@ -1,5 +1,7 @@
 //! A model of the node's event loop, without trading, sockets and gas. The rules that it connects are the real ones.
 
+mod registration;
+
 use super::{Input, Replica, Status, cluster_id};
 use crate::bridge;
 use crate::chain::Anchored;
@@ -30,6 +32,7 @@ pub struct Driver {
     replica: Rc<Replica>,
     fence: Arc<Fence>,
     session: Arc<SessionKey>,
+    next_session: Option<Arc<SessionKey>>,
     began_ms: u64,
     cluster: Cluster,
     lifecycle: Lifecycle,
@@ -63,6 +66,7 @@ impl Driver {
             replica,
             fence,
             session,
+            next_session: None,
             began_ms,
             cluster,
             lifecycle: Lifecycle::default(),
@@ -107,6 +111,15 @@ impl Driver {
     }
 
     fn read_chain(&mut self) -> bool {
+        if self.replica.is_blind.get() {
+            self.poll_due = self.now() + POLL_MS;
+            self.cluster.handle(self.now(), Event::ChainSilent);
+            return true;
+        }
+        if self.stay_registered().is_err() {
+            return false;
+        }
+        self.seat_voters();
         let (now, chain) = (self.now(), &self.world.chain);
         let view = chain.view();
         (self.anchor, self.poll_due) = (chain.anchor.get(), now + POLL_MS);

@@ -150,6 +150,7 @@ impl State {
             before: self.before.map(|(term, leader)| (term, set(leader))),
             mandate: set(self.mandate),
             deceived: set(self.deceived),
+            original: (set(self.original.0), self.original.1),
             restored: set(self.restored),
             erased: (self.erased.0, set(self.erased.1)),
             acked: self.acked.renamed(set),

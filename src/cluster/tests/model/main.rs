@@ -11,6 +11,7 @@
 //! | `Seek`, `Start` | `winner.rs` (`start_term`): the engine elects the winner, which writes its TermStart |
 //! | `Append` | `src/log/fencing.rs` (`check_request`), then Raft |
 //! | `Restart`, `Join` | `register` in the contract, `voting_after_restart.rs`, `join.rs`: muted until caught up with the leader in office |
+//! | `Reregister`, `Displace`, `Unseat` | `reregistration.rs`: expired registrations and clones |
 //! | `Propose` | `queries.rs` (`pen_down`): a leader that its ballot binds writes nothing |
 //!
 //! | fault | budget, and what `reached.rs` has to see |
@@ -37,6 +38,7 @@ mod four;
 mod limits;
 mod reached;
 mod recovery;
+mod reregistration;
 mod rules;
 mod runs;
 mod search;
@@ -82,6 +84,10 @@ enum Broken {
     AnyRaftMajority,
     /// A winner that still leads its old Raft term needs no new vote, even if another node has led since.
     KeepsRaftLeadership,
+    /// A process that registers again keeps its vote although a clone has registered in between.
+    IgnoresClone,
+    /// A recovering process that registers again counts as up to date.
+    ReregistrationUnmutes,
 }
 
 /// The model: who there is, and what may happen to them.
@@ -112,6 +118,8 @@ const CALM: Budget = Budget {
     lies: 0,
     cold_ballots: 0,
     growth: 0,
+    reregistrations: 0,
+    unseatings: 0,
 };
 
 fn three(budget: Budget) -> Synod {

@@ -96,6 +96,23 @@ impl State {
         }
     }
 
+    /// `register` in the contract.
+    pub fn register(&mut self, id: Id) {
+        self.chain.boots[id] += 1;
+        if self.chain.leader == bit(id) {
+            self.chain.leader = 0;
+            self.chain.term += 1;
+            self.before = None;
+        }
+        self.ballots[id] = Ballots::default();
+        // The contract never sees the ballots of unseated voters, so those outlive a restart.
+        for ballots in &mut self.ballots {
+            ballots.signers &= !bit(id);
+            ballots.disks &= ballots.all();
+        }
+        self.spoil_mandate(id);
+    }
+
     /// Whoever restarts, or is lied to, is no live signer any more; then the claim says nothing about this election.
     fn spoil_mandate(&mut self, id: Id) {
         if self.mandate & bit(id) != 0 {
@@ -246,20 +263,11 @@ impl Synod {
             Disk::Stale { entries } => (entries, true),
         };
         need(kept <= s.nodes[id].log.len())?;
-        s.chain.boots[id] += 1;
-        if s.chain.leader == bit(id) {
-            s.chain.leader = 0;
-            s.chain.term += 1;
-            s.before = None;
-        }
-        s.ballots[id] = Ballots::default();
-        // The contract never sees the ballots of unseated voters, so those outlive a restart.
-        for ballots in &mut s.ballots {
-            ballots.signers &= !bit(id);
-            ballots.disks &= ballots.all();
-        }
-        s.spoil_mandate(id);
+        s.register(id);
         let old = &s.nodes[id];
+        if s.left.reregistrations > 0 && !old.is_muted() {
+            s.original = (bit(id), [old.boot, old.raft, old.log.len()]);
+        }
         let log = old.log.first(kept);
         if rolled_back && old.raft > log.position().0 && self.budget.reorganisations > 0 {
             s.erased = (old.raft, bit(id));

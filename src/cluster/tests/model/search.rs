@@ -45,6 +45,10 @@ pub enum Step {
     },
     Commit(Id),
     Seat(Id),
+    Reregister(Id),
+    /// The original process registers after its clone.
+    Displace(Id),
+    Unseat(Id),
 }
 
 pub const ONE_LEADER: &str = "at most one leader per term";
@@ -185,6 +189,9 @@ impl Synod {
             Step::Append { from, to } => self.append(s, from, to),
             Step::Commit(id) => self.commit(s, id),
             Step::Seat(id) => self.seat(s, id),
+            Step::Reregister(id) => self.reregister(s, id),
+            Step::Displace(id) => self.displace(s, id),
+            Step::Unseat(id) => self.unseat(s, id),
         }
     }
 
@@ -222,6 +229,8 @@ impl Synod {
                 need(self.next_voters(&s.nodes[id]) == Some(body))?;
                 costs.growth = 1;
             }
+            Step::Reregister(_) | Step::Displace(_) => costs.reregistrations = 1,
+            Step::Unseat(_) => costs.unseatings = 1,
             Step::Seat(_) => costs.growth = 1,
             Step::Look(_)
             | Step::Expire(_)
@@ -270,6 +279,10 @@ impl Synod {
             let lengths = 0..node.log.len() + voted_since;
             steps.extend(lengths.map(|entries| restart(Disk::Stale { entries })));
         }
+        if s.left.reregistrations > 0 {
+            steps.extend([Step::Reregister(id), Step::Displace(id)]);
+        }
+        steps.extend((s.left.unseatings > 0).then_some(Step::Unseat(id)));
         if s.left.lies > 0 {
             let leaders = self.liars_choice(s, id);
             let offices = (s.chain.term - 1..=s.chain.term + 1)
@@ -284,6 +297,9 @@ impl Synod {
 
     /// States that differ only in what nobody will ask for again are one state.
     fn forget_what_cannot_matter(&self, s: &mut State) {
+        if s.left.reregistrations == 0 {
+            s.original = Default::default();
+        }
         if s.left.reorganisations == 0 {
             s.before = None;
         }
@@ -384,6 +400,8 @@ impl Budget {
             lies: self.lies.checked_sub(costs.lies)?,
             cold_ballots: self.cold_ballots.checked_sub(costs.cold_ballots)?,
             growth: self.growth.checked_sub(costs.growth)?,
+            reregistrations: self.reregistrations.checked_sub(costs.reregistrations)?,
+            unseatings: self.unseatings.checked_sub(costs.unseatings)?,
         })
     }
 }

@@ -245,6 +245,8 @@ pub struct State {
     pub before: Option<(u8, Set)>,
     pub ballots: [Ballots; N],
     pub nodes: [Node; N],
+    /// The process that the last restart replaced, if it still runs: its node, incarnation, Raft term and log length.
+    pub original: (Set, [u8; 3]),
     /// How many more steps of each kind there may be.
     pub left: Budget,
     /// The judge's: whose ballots elected the leader, while all of them live, saw the truth, and it has not won yet.
@@ -278,4 +280,8 @@ pub struct Budget {
     pub cold_ballots: u8,
     /// Steps to one voter more: joint, grown, seated.
     pub growth: u8,
+    /// Registrations of processes that have not restarted.
+    pub reregistrations: u8,
+    /// Seats that expired members lose.
+    pub unseatings: u8,
 }

@@ -207,6 +207,11 @@ impl Contract {
         let incarnation = candidate.incarnation;
         need(ballot.incarnation == incarnation, "another boot")?;
         self.before = Some(self.view.clone());
+        let expired: Vec<Token> = self.view.expired().collect();
+        self.view.seated_count -= expired.len() as u64;
+        for member in &mut self.view.members {
+            member.seated &= !expired.contains(&member.token);
+        }
         self.mine(now);
         self.view.term = ballot.term;
         self.view.leader = Some(ballot.candidate);

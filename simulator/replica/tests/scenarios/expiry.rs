@@ -1,0 +1,132 @@
+//! The chain returns after the registrations have expired.
+
+use super::passes;
+use crate::client::Client;
+use crate::scheduler::{now_ms, sleep_ms};
+use crate::world::{Config, World};
+use synod_wire::Token;
+
+async fn outlast_registrations(world: &World) {
+    world.chain.mine().await.expire_in(now_ms(), 2);
+    world.chain.is_halted.set(true);
+    sleep_ms(4_000).await;
+    world.chain.is_halted.set(false);
+}
+
+/// Keeps writing until these nodes have new incarnations and seats, and the contract has a leader.
+async fn until_back(world: &World, tokens: &[Token]) {
+    let are_back = async || {
+        drop(Client::anywhere().put("key", 8, 0).await);
+        sleep_ms(300).await;
+        let view = world.chain.view();
+        let is_back = |token: &Token| {
+            view.member(*token)
+                .is_some_and(|m| m.seated && m.incarnation.0 == 2)
+        };
+        tokens.iter().all(is_back) && view.leader.is_some_and(|it| is_back(&it))
+    };
+    world
+        .until("the nodes have registered again", are_back)
+        .await;
+    for token in tokens {
+        world.write_through(*token).await;
+        let store = &world.replica(*token).unwrap().store;
+        assert_eq!(store.read_local(|state| state.log.cold_starts), 0);
+    }
+}
+
+#[test]
+fn a_bare_majority_registers_again_without_a_cold_start() {
+    for (nodes, dead) in [(3, 0..1), (3, 1..2), (5, 0..2)] {
+        passes(
+            Config {
+                nodes,
+                ..Config::deployed()
+            },
+            async move |world| {
+                let mut running = world.by_role();
+                for token in running.drain(dead) {
+                    world.power_off(token);
+                }
+                outlast_registrations(world).await;
+                until_back(world, &running).await;
+                world.verify().await;
+            },
+        );
+    }
+}
+
+#[test]
+fn the_first_node_back_leads_with_the_promises_of_expired_voters_and_seats_them_later() {
+    passes(Config::deployed(), async |world| {
+        let nodes = world.by_role();
+        world.chain.withheld.borrow_mut().extend(&nodes[1..]);
+        outlast_registrations(world).await;
+        until_back(world, &nodes[..1]).await;
+        assert_eq!(world.chain.view().seated_count, 1);
+        world.chain.withheld.take();
+        until_back(world, &nodes).await;
+        world.verify().await;
+    });
+}
+
+#[test]
+fn the_first_node_back_does_not_unseat_a_majority_that_follows_its_leader() {
+    passes(Config::deployed(), async |world| {
+        let nodes = world.by_role();
+        world.chain.withheld.borrow_mut().extend(&nodes[..2]);
+        outlast_registrations(world).await;
+        sleep_ms(6_000).await;
+        world
+            .network
+            .cuts
+            .borrow_mut()
+            .extend([(nodes[0], nodes[2]), (nodes[2], nodes[0])]);
+        sleep_ms(20_000).await;
+        assert_eq!(world.chain.view().seated_count, 3);
+        world.write_through(nodes[0]).await;
+    });
+}
+
+#[test]
+fn a_process_that_displaces_its_clone_does_not_vote_without_the_clones_writes() {
+    passes(Config::deployed(), async |world| {
+        let nodes = world.by_role();
+        let (cloned, original) = (nodes[1], world.replica(nodes[1]).unwrap());
+        world.chain.withheld.borrow_mut().insert(cloned);
+        outlast_registrations(world).await;
+        sleep_ms(1_000).await;
+        original.is_blind.set(true);
+        let disk = world.copy_disk(cloned);
+        world.start(cloned, world.copy_disk(cloned));
+        world.write_through(cloned).await;
+
+        world.chain.withheld.take();
+        world
+            .until("the clone is superseded", async || {
+                world.process(cloned).is_dead()
+            })
+            .await;
+        original.is_blind.set(false);
+        world
+            .until("the original ends", async || original.process.is_dead())
+            .await;
+        world.start(cloned, disk);
+        world.verify().await;
+    });
+}
+
+#[test]
+fn a_deactivated_node_does_not_register_again() {
+    passes(Config::deployed(), async |world| {
+        let nodes = world.by_role();
+        let removed = world.replica(nodes[2]).unwrap();
+        removed.is_blind.set(true);
+        outlast_registrations(world).await;
+        world.chain.mine().await.deactivate(now_ms(), nodes[2]);
+        removed.is_blind.set(false);
+        until_back(world, &nodes[..2]).await;
+        sleep_ms(3_000).await;
+        assert_eq!(world.chain.view().member(nodes[2]), None);
+    });
+}
