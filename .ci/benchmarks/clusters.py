@@ -137,20 +137,24 @@ def synod(*options: object, binary: str | None = None) -> Iterator[Cluster]:
             yield Cluster(ports, children(up.pid), folder / "up.log")
 
 
+def etcd_command(folder: Path, ports: range, port: int) -> list[str]:
+    peers = ",".join(f"n{port}=http://127.0.0.1:{port + NODES}" for port in ports)
+    client, peer = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{port + NODES}"
+    command = ["etcd", "--name", f"n{port}", "--data-dir", f"{folder}/{port}", "--initial-cluster", peers]
+    command += ["--listen-client-urls", client, "--advertise-client-urls", client, "--log-level", "error"]
+    command += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
+    return command
+
+
 @contextlib.contextmanager
 def etcd() -> Iterator[Cluster]:
     """Runs etcd with its default settings, which sync each write on a majority."""
     first = free_ports(2 * NODES)
     ports = range(first, first + NODES)
-    peers = ",".join(f"n{port}=http://127.0.0.1:{port + NODES}" for port in ports)
     with scratch("etcd-") as folder, (folder / "etcd.log").open("ab") as log, contextlib.ExitStack() as stack:
         pids = []
         for port in ports:
-            client, peer = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{port + NODES}"
-            command = ["etcd", "--name", f"n{port}", "--data-dir", f"{folder}/{port}", "--initial-cluster", peers]
-            command += ["--listen-client-urls", client, "--advertise-client-urls", client, "--log-level", "error"]
-            command += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
-            member = stack.enter_context(running(command, stdout=log, stderr=log))
+            member = stack.enter_context(running(etcd_command(folder, ports, port), stdout=log, stderr=log))
             # The last members would wait in vain to hand over their leadership.
             stack.callback(member.kill)
             pids.append(member.pid)

@@ -60,6 +60,8 @@ def build_of(text: str) -> Build:
         if found is None:
             sys.exit(f"campaign: the compose file does not set {name}")
         options += [f"--{name}", found[1]]
+    if re.search(r"^\s*fast-elections = true", shipped, re.MULTILINE):
+        options.append("--fast-elections")
     return Build(binary, pathlib.Path(binary).resolve(), options)
 
 
@@ -114,6 +116,7 @@ class Cluster:
         self.children: list[subprocess.Popen[bytes]] = []
         self.nodes: dict[int, subprocess.Popen[bytes]] = {}
         self.endpoints = {node: [first_port] for node in NODES}
+        self.options = ["--no-preempt"]
 
     def close(self) -> None:
         for child in reversed(self.children):
@@ -198,7 +201,7 @@ class Cluster:
             "--link-port": peer_port,
             "--multicast-port": self.port + 1,
         }
-        words = [*itertools.chain(*options.items()), "--no-preempt", *REAL_CHAIN, *self.build.options]
+        words = [*itertools.chain(*options.items()), *self.options, *REAL_CHAIN, *self.build.options]
         self.nodes[node] = self.spawn(f"node{node}", self.build.binary, "node", node, *words)
 
     def next_block(self) -> None:
@@ -237,11 +240,13 @@ class Cluster:
 Work = Callable[[Cluster], Any]
 
 
+def find_anvil() -> str:
+    return subprocess.check_output([ROOT / "contracts/tools/anvil", "--fetch"], text=True).strip()
+
+
 def side_by_side(jobs: list[tuple[Build, int, Work]]) -> list[Any]:
     """Runs each (build, block time, work) on a cluster of its own, and returns what each `work(cluster)` does."""
-    anvil = subprocess.run(
-        [ROOT / "contracts/tools/anvil", "--fetch"], stdout=subprocess.PIPE, text=True, check=True
-    ).stdout.strip()
+    anvil = find_anvil()
     first, stop = free_ports(PORTS * len(jobs)), threading.Event()
 
     def run(place: int, build: Build, block_s: int, work: Work) -> Any:
