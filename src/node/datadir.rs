@@ -109,6 +109,10 @@ impl DataDir {
         self.dir.join("log")
     }
 
+    pub(crate) fn collateral_dir(&self) -> PathBuf {
+        self.dir.join("collateral")
+    }
+
     /// 32 random bytes, made at first use.
     pub fn wallet_salt(&self) -> Result<[u8; 32], DataDirError> {
         if let Some(bytes) = self.read(SALT, 33)? {
@@ -191,7 +195,7 @@ impl DataDir {
         remove(self.dir.join(REFILLING), REFILLING)
     }
 
-    /// Gas spending of the last recorded day. An unreadable file counts as none, as on a new day.
+    /// The used part of the gas budget. An unreadable file counts as none.
     pub fn spent(&self) -> Spent {
         let read = self.read(SPENT, SPENT_LEN_MAX).ok().flatten();
         read.and_then(|bytes| serde_json::from_slice(&bytes).ok())

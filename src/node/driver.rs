@@ -6,6 +6,7 @@ mod alarms;
 mod anchors;
 mod baseline;
 mod bridge;
+mod causes;
 pub mod commands;
 mod context;
 mod contract_view;
@@ -14,6 +15,7 @@ mod election;
 mod history;
 mod inbound;
 mod outbound;
+mod own_session;
 mod probes;
 pub(crate) mod proposals;
 mod publish;
@@ -35,9 +37,9 @@ pub use synod_cluster::Ended;
 use crate::clock::Clock;
 use crate::contract::watcher::Sight;
 use crate::identity::boot::{Identity, Membership};
+use crate::identity::session::PendingSession;
 use crate::observe::alerts::Alert;
 use crate::observe::messages::Severity;
-use crate::peers::admission::{Change, appraiser};
 use crate::peers::directory::PeerDirectory;
 use crate::peers::reception::{Queued, TradeFrame};
 use anchors::{Anchors, Stopping};
@@ -56,8 +58,7 @@ use synod_cluster::{Effect, Event, Notice, leader_confirmations};
 use synod_counter::Replica;
 use synod_log::{Recovery, Status};
 use synod_net::paths::PeerPath;
-use synod_wire::message::Join;
-use synod_wire::{Anchor, ChainView, Message, Token};
+use synod_wire::{Anchor, ChainView, GroupKey, Message, Token};
 use tasks::{BackgroundTasks, Report};
 use tokio::sync::mpsc;
 use trading::Trading;
@@ -73,6 +74,8 @@ pub struct Driver {
     log: Replica,
     directory: Arc<PeerDirectory>,
     wallet: Arc<Wallet>,
+    group: Arc<GroupKey>,
+    pending: PendingSession,
     contract: ContractView,
     election: Election,
     anchors: Option<Anchors>,
@@ -95,11 +98,7 @@ impl Driver {
         membership: &Membership,
     ) -> Self {
         let (cx, me, view) = (Arc::new(cx), setup.me, membership.view.clone());
-        let join = Join {
-            nonce: me.nonce,
-            http: me.http.clone(),
-            held: me.held,
-        };
+        let join = baseline::first_join(&me);
         let (proposals, queue) = Proposals::new();
         tokio::spawn(proposals::write_in_order(setup.log.clone(), queue));
         let mut election = Election::new(cx.clone(), me, setup.clock.now_ms());
@@ -113,6 +112,8 @@ impl Driver {
             log: setup.log,
             directory: Arc::clone(&setup.sockets.directory),
             wallet: Arc::clone(&identity.wallet),
+            group: Arc::clone(&identity.group),
+            pending: setup.pending,
             election,
             trading: Trading::new(cx.clone(), join, proposals),
             trade_frames: setup.trade_frames,
@@ -167,7 +168,7 @@ impl Driver {
                 Some(peer) = from.refused.recv() => self.tell_cluster(Event::Refused(peer.token, peer.incarnation)),
                 Some(sight) = from.sights.recv() => self.on_sight(sight),
                 Some(report) = from.reports.recv() => self.on_report(report),
-                Some(change) = from.admitted.recv() => self.on_admission(&change),
+                Some(change) = from.admitted.recv() => self.inbound.report_admission(&change),
                 Some(ask) = from.asks.recv(), if gathers_until.is_none() => self.on_commands(ask, &mut from.asks).await,
                 found = self.history.next() => self.trading.resolve(self.clock.now_ms(), &self.log, found),
                 () = changes.changed(), if follows_log => {
@@ -227,13 +228,7 @@ impl Driver {
             let frame = TradeFrame::Single(frame, bytes.to_vec());
             return self.trading.receive(now, &self.log, frame);
         }
-        if let Message::Heartbeat(beat) = message
-            && let Some(difference) =
-                self.log
-                    .compare(author, beat.applied.index, beat.applied.root)
-        {
-            self.inbound.report_divergence(difference);
-        }
+        self.inbound.compare_logs(&self.log, author, message);
         let leader = self.election.cluster.leader();
         self.trading.baseline.receive(now, author, message, leader);
         if !matches!(message, Message::JoinResponse(answer) if answer.term == baseline::NO_TERM) {
@@ -266,13 +261,12 @@ impl Driver {
         if !self.contract.accepts(&view) {
             return;
         }
-        let lifecycle = &mut self.election.lifecycle;
-        if let Err(ended) = lifecycle.observe(self.clock.now_ms(), &self.election.cluster, &view) {
+        if let Err(ended) = self.follow_own_session(&view) {
             self.ended = Some(ended);
             return;
         }
-        self.outbound
-            .follow(&self.contract.view, &view, lifecycle.is_outgoing());
+        let outgoing = self.election.lifecycle.is_outgoing();
+        self.outbound.follow(&self.contract.view, &view, outgoing);
         self.trading.removals.follow(&self.contract.view, &view);
         // Raft must forget a restarted member's progress before the directory allows links to it.
         for token in self.contract.advance(view.clone()) {
@@ -284,6 +278,21 @@ impl Driver {
         self.tell_cluster(Event::Chain(view));
         self.update_anchors(&raft);
         self.update_log(&raft);
+    }
+
+    /// Checks this node's own registration, and changes to the new one after it has registered again.
+    fn follow_own_session(&mut self, view: &ChainView) -> Result<(), Ended> {
+        let (now, cluster) = (self.clock.now_ms(), &mut self.election.cluster);
+        if let Some((cx, join)) = own_session::activate(&self.pending, &self.cx, cluster, view)? {
+            self.tasks.incarnation = cx.incarnation;
+            self.history.forget_queries();
+            self.outbound.change_session(cx.clone(), &self.group);
+            self.trading
+                .change_session(now, &self.log, cx.clone(), join);
+            (self.inbound.cx, self.publisher.cx) = (cx.clone(), cx.clone());
+            (self.election.cx, self.cx) = (cx.clone(), cx);
+        }
+        self.election.lifecycle.observe(now, cluster, view)
     }
 
     fn update_anchors(&mut self, raft: &Status) {
@@ -300,7 +309,6 @@ impl Driver {
                 self.tell_cluster(Event::Elected { term, mined });
             }
             Report::CannotPay { term, why } => {
-                // The gas monitor sees the balance, but not the daily budget.
                 self.cx.alert(Alert::GasLow, &why);
                 self.tell_cluster(Event::CannotPay(term));
             }
@@ -309,13 +317,6 @@ impl Driver {
             Report::Synced { upto, done } => self.trading.synced(self.clock.now_ms(), upto, done),
             Report::Done => {}
         }
-    }
-
-    fn on_admission(&self, change: &Change) {
-        self.cx
-            .say(appraiser::severity(change), &appraiser::line(change));
-        // The peer's rejected frames may have announced a change of the contract.
-        self.cx.polls.ask();
     }
 
     /// Handles this command and those behind it. A reply is dropped if its client has gone.

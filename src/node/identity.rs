@@ -4,4 +4,5 @@ pub mod adoption;
 pub mod attester;
 pub mod boot;
 pub mod renewal;
+pub(crate) mod session;
 pub mod tcb;

@@ -402,18 +402,57 @@ async fn evidence_is_renewed_unnoticed_and_whoever_cannot_renew_says_so_before_i
     increments(&world, leader).await?;
 
     // The contract accepts a renewal through the last second, and may have mined one whose receipt node 1 never saw.
-    eventually(patience, "the registration has expired", async || {
-        let expires_at = registered(&world).await?[0].2;
+    eventually(patience, "the registrations have expired", async || {
+        let expires_at = registered(&world)
+            .await?
+            .iter()
+            .fold(0, |last, it| it.2.max(last));
         ensure!(UNIX_EPOCH.elapsed()?.as_secs() > expires_at, "{expires_at}");
         Ok(())
     })
     .await?;
+    two_register_again_while_the_third_is_dead(&mut world, leader)
+        .await
+        .with_context(|| world.logs())
+}
+
+async fn two_register_again_while_the_third_is_dead(world: &mut World, leader: u64) -> Result<()> {
+    let (follower, dead) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    world.kill(dead)?;
     world.rpc.switch(true);
-    eventually(SOON, "node 1 ends and says what to do", async || {
-        ensure!(world.ended(1)?.is_some(), "it still runs");
-        let log = log(&world, 1)?;
-        ensure!(log.contains("restart this node"), "{log}");
-        Ok(())
-    })
-    .await
+    for id in [leader, follower] {
+        eventually(
+            SOON,
+            "the node serves under a new registration",
+            async || {
+                let status = world.status(id).await?;
+                ensure!(
+                    status["incarnation"] == 2
+                        && status["phase"] == "serving"
+                        && status["cold_starts"] == 0,
+                    "{status}"
+                );
+                Ok(())
+            },
+        )
+        .await?;
+    }
+    increments(world, world.leader(SOON).await?).await?;
+    // A trade and its receipt need the new keys in the ledger, the log and the evidence of both nodes.
+    for (id, with) in [(leader, follower), (follower, leader)] {
+        let url = format!("http://127.0.0.1:{}/trades", world.node(id).http);
+        let order = json!({ "type": "sell", "with": with, "amount": 1 });
+        let trade: Value = client().post(url).json(&order).send().await?.json().await?;
+        ensure!(trade["trade"]["status"] == "settled", "{trade}");
+        let path = format!(
+            "/receipts/trades/{}",
+            trade["trade"]["id"].as_str().context("id")?
+        );
+        let receipt = world.get(id, &path).await?;
+        ensure!(
+            receipt["evidence"].as_array().map(Vec::len) == Some(2),
+            "{receipt}"
+        );
+    }
+    Ok(())
 }

@@ -7,8 +7,8 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use std::time::Duration;
 use synod_agent::Agent;
-use synod_chain::Wallet;
-use synod_devchain::{DEV_ADDRESSES, DEV_CHAIN_ID};
+use synod_chain::{Wallet, in_ether, operator};
+use synod_devchain::{DEV_ADDRESSES, DEV_CHAIN_ID, DEV_KEYS};
 use synod_wire::{Address, Token};
 
 const SOON: Duration = Duration::from_secs(60);
@@ -101,4 +101,54 @@ async fn a_candidate_that_cannot_pay_leads_because_another_member_hands_its_ball
         "{told}"
     );
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restart_needs_no_reserve_and_no_collateral_source_and_the_owner_refills_the_budget()
+-> Result<()> {
+    let _turn = turn().await;
+    let mut world = World::led(1).await?;
+    let (wallet, instance) = (
+        drain(&world, 1).await?,
+        named(&world, 1, "instance_id").await?,
+    );
+    world.kill(1)?;
+    let path = world.dir.path().join("node1/spent.json");
+    let mut spent: Value = serde_json::from_slice(&std::fs::read(&path)?)?;
+    spent["wei"] = json!(100_000_000_000_000_000_u64);
+    std::fs::write(path, spent.to_string())?;
+    let source = format!("unix:{}", world.dir.path().join("gone.sock").display());
+    world.nodes[0]
+        .args
+        .extend(["--collateral".to_owned(), source]);
+    world.start(1)?;
+    let waits_for = async |what: &str| {
+        eventually(SOON, what, async || {
+            let status = world.status(1).await?;
+            ensure!(
+                status["phase"] == "waiting_for_gas" && status["missing"][0]["what"] == what,
+                "{status}"
+            );
+            Ok(())
+        })
+        .await
+    };
+    waits_for("the gas budget").await?;
+    let owner = Wallet::from_secret(&DEV_KEYS[0])?;
+    let adopt = |wei| operator::adopt(&world.chain, &owner, Token(1), wallet, instance, wei);
+    adopt(0).await?;
+    waits_for("gas").await?;
+    adopt(world.chain.prices(1).await?.registration_wei / 2).await?;
+    world.leader(SOON).await?;
+    eventually(
+        SOON,
+        "the status shows the balance after the election",
+        async || {
+            let gas = &world.status(1).await?["chain"]["gas"];
+            let balance = in_ether(world.chain.balance_wei(wallet).await?);
+            ensure!(gas["low"] == true && gas["balance"] == balance, "{gas}");
+            Ok(())
+        },
+    )
+    .await
 }

@@ -93,7 +93,7 @@ pub(super) async fn run(chain: &Chain, args: &ArgMatches) -> anyhow::Result<()> 
     let found = held_wei.saturating_add(gas_wei);
     if found < needed {
         send::report(&format!(
-            "The node cannot register yet: its wallet holds {} ether and needs {} for registration and elections. \
+            "Gas is low: the wallet holds {} ether, and {} is recommended for registration and elections. \
              Run: synod contract fund {wallet} --value {}",
             in_ether(found),
             in_ether(needed),

@@ -35,7 +35,7 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
             "Blocks before a membership change takes effect").described_default("12 (chain 31337: 0)"),
         option("stale-after", "SYNOD_STALE_AFTER", Duration, "SECONDS",
             "Send no transactions while the newest block is older").described_default("300 (chain 31337: never)"),
-        option("gas-budget", "SYNOD_GAS_BUDGET", Text, "ETHER", "Most that transactions may cost per UTC day")
+        option("gas-budget", "SYNOD_GAS_BUDGET", Text, "ETHER", "Most that transactions may cost per day; refills gradually")
             .default("0.1"),
         option("anchor-contract", "SYNOD_ANCHOR_CONTRACT", Hex, "ADDRESS",
             "Contract that records checkpoints, which limits a rollback of all disks"),

@@ -3,18 +3,22 @@
 
 use crate::observe::alerts::{Alert, Notifier};
 use crate::observe::messages::Severity;
-use crate::observe::status::{Gas, SharedStatus};
+use crate::observe::status::{Gas, Missing, SharedStatus};
 use std::sync::Arc;
 use std::time::Duration;
 use synod_chain::{Chain, ChainError, Wallet, in_ether};
-use synod_wire::Token;
+use synod_wire::{Address, Token};
+use tokio::time::Instant;
 
 /// Elections that a wallet should be able to pay.
 pub const ELECTIONS_LOW: u64 = 10;
-/// Between two checks on a development chain, and on any chain until the first one succeeds.
+/// Between two checks on a development chain, and on any chain after one has failed.
 const INTERVAL: Duration = Duration::from_secs(15);
 /// Between two checks where requests are scarce. A check costs each endpoint up to four.
 const FRUGAL_INTERVAL: Duration = Duration::from_secs(300);
+/// Between two such checks while the node waits for funds or for its owner.
+const SHORTAGE_INTERVAL: Duration = Duration::from_secs(60);
+const TICK: Duration = Duration::from_secs(1);
 
 /// The state that was reported last.
 #[derive(Default)]
@@ -31,7 +35,7 @@ impl LowBalance {
     }
 }
 
-/// The balance that a node needs before it registers: for the registration and [`ELECTIONS_LOW`] elections.
+/// The balance that is recommended for a new node: for the registration and [`ELECTIONS_LOW`] elections.
 pub async fn first_wei(chain: &Chain) -> Result<u128, ChainError> {
     let seats = chain.view().await?.seated_count;
     let prices = chain.prices(seats.max(1)).await?;
@@ -53,29 +57,86 @@ pub(crate) fn interval(frugal: bool) -> Duration {
 
 pub(crate) async fn keep_every(monitor: GasMonitor, interval: Duration) {
     let mut alarm = LowBalance::default();
-    let mut pause = INTERVAL;
     loop {
-        match monitor.read().await {
-            Ok(gas) => {
-                pause = interval;
-                monitor.board.update(|status| status.gas = Some(gas));
-                if let Some(low) = alarm.update(&gas) {
-                    monitor.report(&gas, low);
-                }
-            }
-            // The watcher reports an unreachable chain.
-            Err(why) => tracing::debug!("cannot read the wallet's balance: {why}"),
+        let attempts = monitor.wallet.attempts();
+        // The watcher reports an unreachable chain.
+        let read = monitor.read().await;
+        let gas = read
+            .inspect_err(|why| tracing::debug!("cannot read the wallet's balance: {why}"))
+            .ok();
+        monitor.board.update(|status| status.gas = gas);
+        monitor.board.show_gas_budget(monitor.wallet.left_today());
+        if let Some(gas) = &gas
+            && let Some(low) = alarm.update(gas)
+        {
+            monitor.report(gas, low);
         }
-        tokio::time::sleep(pause).await;
+        let pause = match gas {
+            None => INTERVAL,
+            Some(gas) if gas.elections() == 0 || monitor.lacks_budget(gas.election_wei) => {
+                interval.min(SHORTAGE_INTERVAL)
+            }
+            Some(_) => interval,
+        };
+        monitor.wait(pause, attempts).await;
+    }
+}
+
+/// The status of a node whose gas budget does not cover a transaction.
+pub(crate) fn spent_budget(
+    token: Token,
+    (wallet, instance): (Address, Address),
+    needed_wei: u128,
+    left_wei: u128,
+) -> Missing {
+    Missing {
+        what: Missing::GAS_BUDGET,
+        expected: format!("{} ether of --gas-budget", in_ether(needed_wei)),
+        found: format!("{} ether", in_ether(left_wei)),
+        remedy: format!(
+            "The budget refills within a day. The token's owner can refill it now: synod contract adopt {token} \
+             --wallet {wallet} --instance {instance} --fund 0"
+        ),
     }
 }
 
 impl GasMonitor {
+    /// Ends early once the wallet has tried another transaction. During an outage it withdraws the last reading, and
+    /// waits for the chain instead.
+    async fn wait(&self, pause: Duration, attempts: u64) {
+        let mut due = Instant::now() + pause;
+        loop {
+            tokio::time::sleep(TICK).await;
+            if self.board.look(|status| status.chain_trouble.is_some()) {
+                self.board.update(|status| status.gas = None);
+                due = due.min(Instant::now() + TICK);
+            } else if Instant::now() >= due || self.wallet.attempts() != attempts {
+                return;
+            }
+        }
+    }
+
+    fn lacks_budget(&self, election_wei: u128) -> bool {
+        let reserve_wei = election_wei.saturating_mul(ELECTIONS_LOW.into());
+        self.wallet
+            .left_today()
+            .is_some_and(|left_wei| left_wei < reserve_wei)
+    }
+
     async fn read(&self) -> Result<Gas, ChainError> {
         let ballots = self
             .board
             .look(|status| status.view.as_ref().map(|view| view.seated_count));
         let prices = self.chain.prices(ballots.unwrap_or(1)).await?;
+        if self.lacks_budget(prices.election_wei)
+            && let Some(instance) = self.board.look(|status| status.instance_id)
+        {
+            let state = self
+                .chain
+                .token(self.token, self.wallet.address(), instance)
+                .await?;
+            self.wallet.follow_adoption(&state);
+        }
         Ok(Gas {
             balance_wei: self.chain.balance_wei(self.wallet.address()).await?,
             election_wei: prices.election_wei,

@@ -95,6 +95,13 @@ pub(crate) struct Registration {
 }
 
 impl Registration {
+    /// A later incarnation is this process's own, or else the process is about to stop.
+    fn follow(&mut self, view: &ChainView) {
+        if let Some(listed) = view.member(self.token) {
+            self.incarnation = self.incarnation.max(listed.incarnation);
+        }
+    }
+
     /// A token that was sold or has expired is still among the former members.
     fn is_orphaned(&self, view: &ChainView) -> bool {
         let mut known = view.members.iter().chain(&view.former);
@@ -176,7 +183,7 @@ impl Watcher {
     /// Polls at the rate that `control` sets, until the receiver is dropped.
     pub(crate) async fn follow_from(
         self,
-        own: Option<Registration>,
+        mut own: Option<Registration>,
         control: Arc<PollControl>,
         sights: mpsc::Sender<Sight>,
     ) {
@@ -212,6 +219,7 @@ impl Watcher {
             let mut progress = false;
             if let Some(view) = newest {
                 control.confirm(view.block);
+                own.iter_mut().for_each(|own| own.follow(&view));
                 at.resent = at
                     .resent
                     .filter(|_| own.is_some_and(|own| own.is_orphaned(&view)));

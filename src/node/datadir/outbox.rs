@@ -96,6 +96,14 @@ impl Outbox {
         parse(&bytes).map_err(|why| foreign(&self.disk.dir, expected, why))
     }
 
+    /// The requests in memory, or those of an earlier process if this one has written none.
+    pub(crate) fn current(&self) -> Result<Vec<Intent>, DataDirError> {
+        match self.written {
+            0 => self.read(),
+            _ => Ok(self.intents.clone()),
+        }
+    }
+
     /// The current requests.
     pub fn said(&self) -> &[Intent] {
         &self.intents

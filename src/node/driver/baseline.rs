@@ -4,13 +4,21 @@
 
 use crate::driver::outbound::{Network, Outbound};
 use std::collections::BTreeMap;
-use synod_cluster::Cluster;
+use synod_cluster::{Cluster, Identity};
 use synod_ledger::{Heard, Hearsay};
 use synod_wire::message::{Join, JoinResponse};
 use synod_wire::{Clock, LogPosition, Message, Term, Token};
 
 /// The term in a follower's answer, which carries only a clock.
 pub(super) const NO_TERM: Term = Term(0);
+
+pub(super) fn first_join(me: &Identity) -> Join {
+    Join {
+        nonce: me.nonce,
+        http: me.http.clone(),
+        held: me.held,
+    }
+}
 
 pub(super) struct Baseline {
     me: Token,

@@ -14,6 +14,7 @@ use synod_counter::{CounterState, Replica};
 use synod_log::{Fence, Handle};
 use synod_wire::{Incarnation, SessionKey};
 
+#[derive(Clone)]
 pub(crate) struct Context {
     pub config: Arc<Config>,
     pub incarnation: Incarnation,

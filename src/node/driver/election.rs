@@ -15,7 +15,7 @@ use synod_log::{Log, Status};
 use synod_wire::{ChainView, Incarnation, Token};
 
 pub(super) struct Election {
-    cx: Arc<Context>,
+    pub cx: Arc<Context>,
     pub cluster: Cluster,
     pub lifecycle: Lifecycle,
     /// Something has happened since the last tick.

@@ -82,6 +82,13 @@ impl History {
         });
     }
 
+    /// Drops the results that a ledger of an earlier session asked for.
+    pub fn forget_queries(&mut self) {
+        if let Some(running) = &mut self.running {
+            running.queries.clear();
+        }
+    }
+
     /// Whether [`Self::release`] may return an order.
     pub fn has_orders(&self) -> bool {
         !self.orders.is_empty()

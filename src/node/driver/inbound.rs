@@ -4,13 +4,14 @@
 use crate::driver::context::Context;
 use crate::observe::alerts::Alert;
 use crate::observe::messages::Severity;
+use crate::peers::admission::{Change, appraiser};
 use crate::peers::directory::AdmittedSessions;
 use crate::peers::heartbeats::Heartbeats;
 use crate::peers::packet_filter::{Former, PacketFilter};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use synod_api::types::TraceEvent;
-use synod_log::Difference;
+use synod_log::{Difference, Log};
 use synod_net::paths::PeerPath;
 use synod_wire::seal::{Opener, Refused, Windows};
 use synod_wire::{Authentic, Incarnation, Message, SessionPublic, Token};
@@ -39,7 +40,7 @@ impl Origin {
 }
 
 pub(super) struct Inbound {
-    cx: Arc<Context>,
+    pub cx: Arc<Context>,
     opener: Opener,
     windows: Windows,
     filter: Arc<PacketFilter>,
@@ -116,6 +117,21 @@ impl Inbound {
                  that interval. All nodes should use the same values"
             );
             self.cx.say(Severity::Warn, &text);
+        }
+    }
+
+    pub fn report_admission(&self, change: &Change) {
+        self.cx
+            .say(appraiser::severity(change), &appraiser::line(change));
+        // The peer's rejected frames may have announced a change of the contract.
+        self.cx.polls.ask();
+    }
+
+    pub fn compare_logs(&self, log: &Log, author: Token, message: &Message) {
+        if let Message::Heartbeat(beat) = message
+            && let Some(difference) = log.compare(author, beat.applied.index, beat.applied.root)
+        {
+            self.report_divergence(difference);
         }
     }
 

@@ -92,6 +92,12 @@ impl<N: Network> Outbound<N> {
         outbound
     }
 
+    pub fn change_session(&mut self, cx: Arc<Context>, group: &GroupKey) {
+        self.sealer = Sealer::new(cx.config.cluster(), cx.config.token, cx.incarnation);
+        self.key = group.of(cx.config.token, &cx.session.public());
+        self.cx = cx;
+    }
+
     pub fn peers(&self) -> &[Token] {
         &self.peers
     }

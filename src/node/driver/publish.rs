@@ -1,8 +1,9 @@
 //! Publishes the status snapshot that the API, the metrics and the watchdog read. No protocol decision depends on it.
 
-use crate::clock::wall_seconds;
+use crate::clock::{unix_seconds, wall_seconds};
 use crate::driver::alarms::Alarms;
 use crate::driver::anchors;
+use crate::driver::causes::Causes;
 use crate::driver::context::{Applied, Context};
 use crate::driver::quorum::Majority;
 use crate::driver::stalls::{self, Stalls};
@@ -31,12 +32,13 @@ pub(super) struct Observed<'a> {
 }
 
 pub(super) struct Publisher {
-    cx: Arc<Context>,
+    pub cx: Arc<Context>,
     next_at: u64,
     /// The snapshot may be out of date.
     postponed: bool,
     majority: Majority,
     stalls: Stalls,
+    causes: Causes,
     alarms: Alarms,
 }
 
@@ -49,6 +51,7 @@ impl Publisher {
             postponed: true,
             majority: Majority::new(fail_ms),
             stalls: Stalls::new(2 * fail_ms),
+            causes: Causes::default(),
             alarms: Alarms::default(),
         }
     }
@@ -174,7 +177,15 @@ impl Publisher {
             Phase::Joining => *stall != Stall::LeaderUnreachable,
             _ => false,
         };
-        let (phase, mut missing) = stalls::explain(&stall.filter(is_worth_reporting)?);
+        let stall = stall.filter(is_worth_reporting)?;
+        let (phase, mut missing) = stalls::explain(&stall);
+        if stall == Stall::NoLeader && cluster.loss().is_none() {
+            let cause = self.missing_chain(cluster);
+            if let Some(cause) = cause.or_else(|| self.causes.find(&self.cx, view, unix_seconds()))
+            {
+                return Some((phase, cause));
+            }
+        }
         if cluster.accepts_loss() {
             missing.remedy = messages::sentence(messages::LOSS_WAITS);
         } else if let Some(loss) = cluster.loss() {

@@ -6,6 +6,7 @@ use crate::contract::watcher::Sight;
 use crate::driver::commands::Ask;
 use crate::driver::outbound::Sockets;
 use crate::driver::tasks::{BackgroundTasks, Report};
+use crate::identity::session::PendingSession;
 use crate::peers::admission::Change;
 use crate::peers::heartbeats::Heartbeats;
 use crate::peers::packet_filter::PacketFilter;
@@ -26,6 +27,7 @@ pub(crate) struct Setup {
     pub filter: Arc<PacketFilter>,
     pub trade_frames: mpsc::Receiver<Queued>,
     pub heartbeats: Heartbeats,
+    pub pending: PendingSession,
     pub tasks: BackgroundTasks,
     pub me: synod_cluster::Identity,
     pub rollback_tolerance: RollbackTolerance,

@@ -125,13 +125,19 @@ fn cold_start(absent: &[Token], stale: &[Token], restarted: &[Token]) -> Missing
                 .to_owned()
         }
         ([], _) => format!(
-            "Run synod recover on {} to continue from the longest log.",
+            "If no node has the log, first restore a backup with synod snapshot restore. Run synod recover on {} to \
+             continue from the longest log.",
             nodes(stale, "and")
         ),
         (_, _) => format!(
-            "Start {}, or restore the network. If that is impossible for good, run synod recover on {}. This \
+            "Start {}, or restore the network. If that is impossible for good, {}run synod recover on {}. This \
              discards any write that only the unreachable nodes have.",
             nodes(absent, "or"),
+            if stale.is_empty() {
+                ""
+            } else {
+                "restore a backup if no node has the log, and "
+            },
             nodes(restarted, "and")
         ),
     };
@@ -187,6 +193,6 @@ mod tests {
         let Missing { found, remedy, .. } = cold_start(&[Token(3)], &[Token(2)], &[Token(2)]);
         assert_eq!(found.matches("node 2").count(), 1, "{found}");
         let at = |words| remedy.find(words).unwrap_or_else(|| panic!("{remedy}"));
-        assert!(at("node 3") < at("synod recover on node 2"));
+        assert!(at("node 3") < at("backup") && at("backup") < at("synod recover on node 2"));
     }
 }

@@ -59,7 +59,7 @@ pub enum Report {
 
 pub(crate) struct BackgroundTasks {
     config: Arc<Config>,
-    incarnation: Incarnation,
+    pub(super) incarnation: Incarnation,
     chain: Chain,
     wallet: Arc<Wallet>,
     log: Replica,

@@ -78,16 +78,20 @@ pub(super) struct Trading {
     pub failure: Option<Ended>,
 }
 
+fn new_ledger(cx: &Context) -> Ledger {
+    let me = Identity {
+        token: cx.config.token,
+        incarnation: cx.incarnation,
+        cluster: cx.config.cluster(),
+        session: Arc::clone(&cx.session),
+    };
+    Ledger::with_batches(cx.config.trades.clone(), me)
+}
+
 impl Trading {
     pub fn new(cx: Arc<Context>, join: Join, proposals: Proposals) -> Self {
-        let me = Identity {
-            token: cx.config.token,
-            incarnation: cx.incarnation,
-            cluster: cx.config.cluster(),
-            session: Arc::clone(&cx.session),
-        };
         Self {
-            ledger: Ledger::with_batches(cx.config.trades.clone(), me),
+            ledger: new_ledger(&cx),
             baseline: Baseline::new(cx.config.token, join),
             removals: Removals::default(),
             proposals,
@@ -149,12 +153,21 @@ impl Trading {
         gathers.then_some(self.gather_until)
     }
 
+    /// Starts a new trading session. As after a restart, the old offers become void and the outbox repeats them.
+    pub fn change_session(&mut self, now: u64, log: &impl Applied, cx: Arc<Context>, join: Join) {
+        self.save_reported(now);
+        self.ledger = new_ledger(&cx);
+        self.baseline = Baseline::new(cx.config.token, join);
+        (self.cx, self.ticked, self.published) = (cx, Default::default(), false);
+        self.restore(now, log);
+    }
+
     /// Restores the orders of an earlier incarnation.
     pub fn restore(&mut self, now: u64, log: &impl Applied) {
         if let Some(index) = self.cx.disk.told() {
             self.handle(now, log, Event::Told(index));
         }
-        match self.outbox.read() {
+        match self.outbox.current() {
             Ok(intents) if intents.is_empty() => {}
             Ok(intents) => self.handle(now, log, Event::Restore(intents)),
             Err(why) => self.failure = Some(Ended::Broken(why.to_string())),

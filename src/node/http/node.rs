@@ -8,6 +8,7 @@ use crate::driver::commands::CommandQueue;
 use crate::http::backend::Shared;
 use crate::identity::adoption::Adoption;
 use crate::identity::attester::Attester;
+use crate::identity::session::CurrentSession;
 use crate::observe::events::Events;
 use crate::observe::metrics::Metrics;
 use crate::observe::status::{PeerStatus, SharedStatus, StatusSnapshot};
@@ -29,7 +30,7 @@ use synod_log::{Fence, ProposeError};
 use synod_net::endpoint::Gateways;
 use synod_net::links::Links;
 use synod_proof::SignedCheckpoint;
-use synod_wire::{Member, SessionKey, Token};
+use synod_wire::{Member, Token};
 use tokio::sync::Semaphore;
 
 pub(super) const RETRY_AFTER_S: u64 = 1;
@@ -55,7 +56,7 @@ pub struct NodeBackend {
     pub(super) wallet: OnceLock<Arc<Wallet>>,
     pub(super) attester: OnceLock<Arc<Attester>>,
     /// Signs receipts.
-    pub(crate) session: OnceLock<Arc<SessionKey>>,
+    pub(crate) session: CurrentSession,
     pub(super) registered: OnceLock<Registered>,
     /// Set if the policy follows the contract.
     pub(crate) allowed_hashes: OnceLock<Arc<AllowedHashes>>,
@@ -88,7 +89,7 @@ impl NodeBackend {
             chain: OnceLock::new(),
             wallet: OnceLock::new(),
             attester: OnceLock::new(),
-            session: OnceLock::new(),
+            session: CurrentSession::default(),
             registered: OnceLock::new(),
             allowed_hashes: OnceLock::new(),
             backups: OnceLock::new(),

@@ -63,6 +63,8 @@ pub struct Subject {
 pub struct Attester {
     agent: Agent,
     subject: Subject,
+    /// The registered session key, and the one that was last quoted for a registration. `subject` has the first.
+    sessions: Mutex<[SessionPublic; 2]>,
     config: Arc<Config>,
     clock: Clock,
     chain_time: ChainTime,
@@ -83,6 +85,7 @@ impl Attester {
         Ok(Self {
             trust_roots: config.policy.trust_roots(),
             collateral: CollateralProvider::new(&config, agent.socket())?,
+            sessions: Mutex::new([SessionPublic(subject.binding.session_public); 2]),
             agent,
             subject,
             config,
@@ -97,13 +100,39 @@ impl Attester {
         })
     }
 
+    /// Saves verified collateral in `dir`, and uses it while the source fails.
+    pub(crate) fn saving_collateral_in(mut self, dir: &Path) -> Self {
+        self.collateral = self.collateral.saving_in(dir);
+        self
+    }
+
+    /// Binds all further quotes to this key.
+    pub(crate) fn set_session(&self, session: SessionPublic) {
+        *lock(&self.sessions) = [session; 2];
+    }
+
+    fn session(&self) -> SessionPublic {
+        lock(&self.sessions)[0]
+    }
+
+    fn binding(&self, session: SessionPublic) -> Binding {
+        Binding {
+            session_public: session.0,
+            ..self.subject.binding
+        }
+    }
+
     /// Checks a trial quote before any gas is spent, and adds this node's own measurements to the policy. Returns the
     /// verdict as text.
     pub async fn fitness(&self) -> Result<String, AttestError> {
         let mut challenge = [0; 32];
         OsRng.fill_bytes(&mut challenge);
         let document = self
-            .document(self.queue.own(), Nonce::Challenge(challenge))
+            .document(
+                self.queue.own(),
+                self.session(),
+                Nonce::Challenge(challenge),
+            )
             .await?;
         let rules = effective_policy(&self.config.policy, &self.subject, &document)
             .unwrap_or_else(|_| self.config.policy.clone());
@@ -146,7 +175,10 @@ impl Attester {
         document: &Document,
         now: u64,
     ) -> (Verdict, Option<CollateralError>) {
-        let (binding, nonce) = (&self.subject.binding, document.statement.nonce);
+        let [current, next] = *lock(&self.sessions);
+        let is_next = document.statement.binding.session_public == next.0;
+        let binding = &self.binding(if is_next { next } else { current });
+        let nonce = document.statement.nonce;
         let expected = Expected {
             report_data: Some(report_data::bind(binding, &nonce)),
             chain_id: Some(binding.chain_id),
@@ -171,7 +203,7 @@ impl Attester {
         }
     }
 
-    /// Verifies any node's document against the policy. Fails if the configured collateral source has no answer.
+    /// Verifies any node's document against the policy. Fails if there is no usable collateral.
     pub async fn appraise(
         &self,
         document: &Document,
@@ -196,8 +228,10 @@ impl Attester {
         now: u64,
     ) -> Result<Appraisal, CollateralError> {
         let bytes = &document.quote;
-        let own = self.collateral.fetch(bytes, &self.trust_roots, now).await?;
-        let with = own.or_else(|| self.collateral.attached(document));
+        let (with, outage) = match self.collateral.fetch(bytes, &self.trust_roots, now).await {
+            Ok(own) => (own.or_else(|| self.collateral.attached(document)), None),
+            Err(why) => (self.collateral.substitute(document, policy), Some(why)),
+        };
         let appraisal = Appraisal::new(
             &document.evidence(),
             with.as_ref().map(|with| with.endorsements.as_ref()),
@@ -206,14 +240,18 @@ impl Attester {
             &self.trust_roots,
             now,
         );
-        if let Some(with) = &with {
-            self.collateral.record(with, &appraisal.verdict)?;
-            // A candidate lacks only the contract's approval, without which it cannot become a signer.
-            if appraisal.verdict.is_admissible() || appraisal.candidate.is_some() {
-                let mut document = document.clone();
-                document.endorsements = Some(with.endorsements.as_ref().clone());
-                lock(&self.verified).add(Evidence::new(now, document));
-            }
+        // A candidate lacks only the contract's approval, without which it cannot become a signer.
+        let passes = appraisal.verdict.is_admissible() || appraisal.candidate.is_some();
+        match (outage, &with) {
+            // The source's own collateral may still admit the node.
+            (Some(why), _) if !passes => return Err(why),
+            (None, Some(with)) => self.collateral.record(with, &appraisal.verdict)?,
+            (Some(_), _) | (None, None) => {}
+        }
+        if let Some(with) = with.filter(|_| passes) {
+            let mut document = document.clone();
+            document.endorsements = Some(with.endorsements.as_ref().clone());
+            lock(&self.verified).add(Evidence::new(now, document));
         }
         Ok(appraisal)
     }
@@ -234,11 +272,22 @@ impl Attester {
         block: BlockRef,
         lifetime_s: u64,
     ) -> Result<Arc<Held>, AttestError> {
+        self.for_session(self.session(), block, lifetime_s).await
+    }
+
+    /// Like [`Self::for_block`], for a key that need not be registered yet.
+    pub(crate) async fn for_session(
+        &self,
+        session: SessionPublic,
+        block: BlockRef,
+        lifetime_s: u64,
+    ) -> Result<Arc<Held>, AttestError> {
+        lock(&self.sessions)[1] = session;
         let nonce = Nonce::Block {
             number: block.number,
             hash: block.hash.0,
         };
-        let document = self.document(self.queue.own(), nonce).await?;
+        let document = self.document(self.queue.own(), session, nonce).await?;
         self.observe_block(block);
         let verdict = self
             .check_own(&document, self.policy(), self.now_s())
@@ -308,7 +357,7 @@ impl Attester {
         let ticket = self.queue.join(who)?;
         // A request that found the queue full does not count against the rate limit.
         lock(&self.limiter).count(who, self.clock.now_ms());
-        let document = self.document(ticket, Nonce::Challenge(nonce));
+        let document = self.document(ticket, self.session(), Nonce::Challenge(nonce));
         match tokio::time::timeout(ChallengeRefused::DEADLINE, document).await {
             Ok(Ok(document)) => Ok(document.to_json()),
             Ok(Err(why)) => Err(ChallengeRefused::no_quote(who, &why)),
@@ -318,9 +367,15 @@ impl Attester {
         }
     }
 
-    async fn document(&self, ticket: Ticket, nonce: Nonce) -> Result<Document, AttestError> {
+    async fn document(
+        &self,
+        ticket: Ticket,
+        session: SessionPublic,
+        nonce: Nonce,
+    ) -> Result<Document, AttestError> {
         let turn = ticket.turn().await;
-        let report_data = report_data::bind(&self.subject.binding, &nonce);
+        let binding = self.binding(session);
+        let report_data = report_data::bind(&binding, &nonce);
         // The driver finishes a quote even if the caller gives up, so a separate task holds the turn until then.
         let agent = self.agent.clone();
         let taking = tokio::spawn(async move {
@@ -335,10 +390,7 @@ impl Attester {
         let own = found.await.ok().flatten();
         let endorsements = own.map(|own| own.endorsements.as_ref().clone());
         Ok(Document {
-            statement: Statement {
-                binding: self.subject.binding,
-                nonce,
-            },
+            statement: Statement { binding, nonce },
             quote: quote.bytes,
             event_log: quote.event_log,
             compose: self.subject.compose.clone(),

@@ -13,6 +13,8 @@ pub use chain::{chain_settings, connect};
 pub use clock_skew::clock_off;
 pub use error::BootError;
 pub use prerequisites::place;
+pub(crate) use prerequisites::until_funded;
+pub(crate) use registration::register_again;
 pub use registration::{Membership, register};
 
 use crate::config::{self, Config};
@@ -49,7 +51,7 @@ pub struct Identity {
     pub app_id: Address,
     /// Sends transactions.
     pub wallet: Arc<Wallet>,
-    /// Signs frames, ballots and handshakes. New at each start.
+    /// Signs frames, ballots and handshakes. New at each start, and replaced if the registration expires.
     pub session: Arc<SessionKey>,
     /// The TLS key. New at each start.
     pub tls: TlsIdentity,
@@ -122,6 +124,7 @@ pub async fn identify(
         kms_root,
     };
     let attester = Attester::new(agent, subject, Arc::clone(config))?;
+    let attester = attester.saving_collateral_in(&disk.collateral_dir());
     let attestation = context.retry(async || attester.fitness().await).await?;
     status.update(|status| {
         status.instance_id = Some(instance_id);
@@ -161,7 +164,7 @@ fn budget(config: &Config, disk: &Arc<DataDir>) -> Budget {
     let keep = move |spent| {
         if let Err(why) = saved_in.keep_spent(spent) {
             tracing::warn!(
-                "cannot save today's gas spending, so the gas budget will not count it after a restart: \
+                "cannot save the gas spending, so the gas budget will not count it after a restart: \
                 {why}"
             );
         }
@@ -216,7 +219,7 @@ fn key_links(
     })
 }
 
-fn fresh_session() -> Result<SessionKey, BootError> {
+pub(crate) fn fresh_session() -> Result<SessionKey, BootError> {
     let mut secret = zeroize::Zeroizing::new([0u8; 32]);
     OsRng
         .try_fill_bytes(secret.as_mut())

@@ -32,7 +32,7 @@ pub enum Event {
         /// The cause and its remedy.
         why: String,
     },
-    /// The contract says that this registration has ended: only a new boot helps.
+    /// The contract says that this registration has ended: only a new one helps.
     Ended {
         /// The contract's reason.
         why: String,
@@ -50,7 +50,7 @@ pub enum Effect {
     Expired(String),
     /// After a warning: it is renewed.
     Recovered(String),
-    /// This process cannot get its vote back; the next boot can.
+    /// The node must register again.
     BootAnew(String),
 }
 
@@ -148,7 +148,7 @@ impl Renewal {
             self.expired = true;
             self.effects.push_back(Effect::Expired(format!(
                 "this node has NO VOTE since {}: its registration expired because {why}. It still replicates the \
-                 leader's log",
+                 leader's log, and registers again as soon as it can",
                 moment(self.until)
             )));
             return;

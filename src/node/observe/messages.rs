@@ -122,8 +122,8 @@ pub fn lost(loss: Loss) -> String {
         ),
     };
     format!(
-        "{what}. Start the members that still have their disks. Only if those disks are permanently lost, the \
-         owner can accept the data loss with synod recover"
+        "{what}. Start the members that still have their disks. If all disks are permanently lost, first restore a \
+         backup with synod snapshot restore. As a last step, the owner can accept the data loss with synod recover"
     )
 }
 

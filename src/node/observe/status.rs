@@ -79,6 +79,9 @@ impl Missing {
     pub(crate) const LEADER: &'static str = "a leader";
     pub(crate) const REPLICATION: &'static str = "replication";
     pub(crate) const ANCHOR: &'static str = "an anchor";
+    pub(crate) const GAS: &'static str = "gas";
+    pub(crate) const GAS_BUDGET: &'static str = "the gas budget";
+    pub(crate) const REGISTRATION: &'static str = "a registration";
     pub(crate) const DISK: &'static str = "the disk";
 }
 
@@ -206,7 +209,7 @@ pub struct StatusSnapshot {
     pub attestation: String,
     /// The contract as last read.
     pub view: Option<ChainView>,
-    /// The wallet's funds, once they have been read.
+    /// The wallet's funds. `None` while they cannot be read.
     pub gas: Option<Gas>,
     /// The adoption that the node is waiting for.
     pub asked: Option<Asked>,
@@ -285,6 +288,7 @@ impl StatusSnapshot {
 pub struct SharedStatus {
     snapshot: Mutex<StatusSnapshot>,
     rollback_tolerance: Mutex<RollbackTolerance>,
+    gas_budget_wei: Mutex<Option<u128>>,
     /// How often the driver has published the status.
     publications: AtomicU64,
     sees_commits: AtomicBool,
@@ -329,6 +333,15 @@ impl SharedStatus {
 
     pub(crate) fn rollback_tolerance(&self) -> RollbackTolerance {
         *lock(&self.rollback_tolerance)
+    }
+
+    pub(crate) fn show_gas_budget(&self, left_wei: Option<u128>) {
+        *lock(&self.gas_budget_wei) = left_wei;
+    }
+
+    /// What was left of the gas budget when the balance was read.
+    pub(crate) fn gas_budget_wei(&self) -> u128 {
+        lock(&self.gas_budget_wei).unwrap_or(u128::MAX)
     }
 
     pub(crate) fn show_commits(&self, sees_commits: bool) {

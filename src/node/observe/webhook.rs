@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use synod_chain::Roots;
 use synod_wire::{Incarnation, SessionKey, Token};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay after the first failed attempt. It doubles each time.
@@ -42,9 +42,23 @@ pub struct Webhook {
     pub pause: Duration,
 }
 
+/// A registration and its session key.
+pub(crate) type Signer = (Incarnation, Arc<SessionKey>);
+
 /// Delivers alerts until `ends` fires or all senders are dropped.
 pub(crate) async fn deliver(
     webhook: Webhook,
+    alerts: mpsc::Receiver<(impl Into<Topic>, String)>,
+    ends: oneshot::Receiver<()>,
+) {
+    let (_, signer) = watch::channel((webhook.incarnation, webhook.session.clone()));
+    deliver_as(webhook, signer, alerts, ends).await;
+}
+
+/// Like [`deliver`], for a node that may register again.
+pub(crate) async fn deliver_as(
+    webhook: Webhook,
+    signer: watch::Receiver<Signer>,
     mut alerts: mpsc::Receiver<(impl Into<Topic>, String)>,
     ends: oneshot::Receiver<()>,
 ) {
@@ -57,7 +71,13 @@ pub(crate) async fn deliver(
         Ok(client) => client,
         Err(why) => return tracing::error!("cannot create the webhook client: {why}"),
     };
-    let mut outbox = Queue::default();
+    let mut outbox = Queue {
+        signer,
+        last_sent: BTreeMap::new(),
+        waiting: VecDeque::new(),
+        in_flight: None,
+        sequence: 0,
+    };
     tokio::select! {
         () = webhook.run(&client, &mut alerts, &mut outbox) => return,
         // A dropped sender also means shutdown.
@@ -69,8 +89,8 @@ pub(crate) async fn deliver(
     webhook.flush(&client, outbox).await;
 }
 
-#[derive(Default)]
 struct Queue {
+    signer: watch::Receiver<Signer>,
     last_sent: BTreeMap<Topic, Instant>,
     /// At most one entry for each topic.
     waiting: VecDeque<(Topic, String)>,
@@ -95,7 +115,7 @@ impl Queue {
         }
         self.last_sent.insert(alert, Instant::now());
         self.sequence += 1;
-        Some(webhook.sign(alert, &text, self.sequence))
+        Some(webhook.sign(&self.signer.borrow(), alert, &text, self.sequence))
     }
 }
 
@@ -155,18 +175,24 @@ impl Webhook {
         }
     }
 
-    fn sign(&self, alert: Topic, text: &str, sequence: u64) -> Request {
+    fn sign(
+        &self,
+        (incarnation, session): &Signer,
+        alert: Topic,
+        text: &str,
+        sequence: u64,
+    ) -> Request {
         let body = json!({
             "event": alert.name(),
             "about": alert.about().unwrap_or(self.token).0,
             "text": text,
             "token_id": self.token.0,
-            "incarnation": self.incarnation.0,
+            "incarnation": incarnation.0,
             "sequence": sequence,
             "time": unix_seconds(),
         });
         let body = body.to_string();
-        let signature = hex::encode(self.session.sign_message(body.as_bytes()));
+        let signature = hex::encode(session.sign_message(body.as_bytes()));
         Request {
             alert,
             body,

@@ -345,6 +345,23 @@ impl Admissions {
         })
     }
 
+    /// Why a member that has sent its evidence is not admitted.
+    pub(crate) fn obstacle(&self, token: Token, now_s: u64) -> Option<&'static str> {
+        let inner = lock(&self.inner);
+        let entry = inner
+            .entries
+            .get(&token)
+            .filter(|it| !self.admit_all && !it.holds(now_s))?;
+        match &entry.last_error {
+            Some(why) => why
+                .starts_with("collateral_")
+                .then_some("this node has no collateral for its platform"),
+            None => entry
+                .refused
+                .then_some("this node's policy rejects its evidence"),
+        }
+    }
+
     /// The checks of the member's last appraisal.
     pub fn checks(&self, token: Token) -> Vec<Check> {
         let inner = lock(&self.inner);

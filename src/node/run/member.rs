@@ -1,6 +1,7 @@
 //! A registered node: opens the log and the peer links, starts the background tasks, and runs the driver.
 
 mod background;
+mod registrar;
 
 use super::NodeError;
 use super::listeners::PeerSockets;
@@ -30,7 +31,6 @@ use synod_net::udp::{Datagram, Udp};
 use synod_wire::LogPosition;
 use synod_wire::seal::Opener;
 use tokio::sync::mpsc;
-use zeroize::Zeroizing;
 
 /// Capacity of the channel that reports peers' closed ports to the driver.
 const REFUSALS_MAX: usize = 256;
@@ -66,7 +66,7 @@ impl<'a> Member<'a> {
         let identity = boot::identify(config, disk, &chain, status, node.tls.clone()).await?;
         node.backend.attest(identity.attester.clone());
         node.backend.identify(&identity.wallet);
-        let _ = node.backend.session.set(identity.session.clone());
+        node.backend.session.set(identity.session.clone());
         let membership =
             boot::register(config, &identity, &chain, disk, status, &node.adoption).await?;
         Ok(Self {
@@ -114,11 +114,11 @@ impl<'a> Member<'a> {
         background.monitor_health();
         background.monitor_compatibility(&log.replica, &log.gate, &links);
         background.serve_etcd(&log.replica);
-        background.renew_registration(reporter.clone());
         let datagrams = self.receive_udp(&udp, reception.clone());
         let setup = Setup {
             clock: node.clock,
             me: self.cluster_identity(held)?,
+            pending: background.stay_registered(&log.replica, &links, reporter.clone()),
             tasks: self.driver_tasks(&log, reporter),
             log: log.replica,
             sockets: Sockets {
@@ -196,9 +196,7 @@ impl<'a> Member<'a> {
         let log = files
             .start(settings, gate.clone(), transport.clone())
             .await?;
-        let mut note_seed = Zeroizing::new([0; 32]);
-        OsRng.fill_bytes(&mut *note_seed);
-        log.sign_with(self.identity.session.clone(), &note_seed);
+        registrar::sign_log_with(&log, self.identity.session.clone());
         Ok(OpenLog {
             replica: Replica::new(&log),
             gate,

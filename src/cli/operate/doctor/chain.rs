@@ -145,7 +145,7 @@ async fn gas(
     match priced.await {
         Ok((held, need)) if held < need => {
             let (held, need) = (in_ether(held), in_ether(need));
-            let detail = format!("wallet {wallet} holds {held} ether and needs {need}");
+            let detail = format!("wallet {wallet} holds {held} ether, and {need} is recommended");
             let fund = format!(
                 "synod contract fund {wallet} --value {need} {}",
                 place(config)

@@ -228,3 +228,35 @@ impl Sessions for Everybody {
         Some((Incarnation(1), key().public()))
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_session_repeats_an_open_offer_only_once_the_log_has_replaced_the_old_session() {
+    let mut trader = Trader::new().await;
+    let (old, _client) = trader.sell().await;
+    let (mut cx, incarnation) = (Context::clone(&trader.node.cx), Incarnation(2));
+    cx.incarnation = incarnation;
+    trader
+        .trading
+        .change_session(1, &trader.state, cx.into(), join());
+    trader.trading.tick(1, &trader.state, 1, FOLLOWER);
+    trader.trading.publish(&trader.state);
+    assert_eq!(trader.trading.ledger.open_count(), 0);
+    assert_eq!(trader.node.cx.status.read().ledger.reserved, Wh(7));
+
+    let session = Session {
+        incarnation,
+        key: key().public(),
+    };
+    trader
+        .state
+        .get_mut::<Counter>()
+        .accounts
+        .members([(ME, session), (THREE, session)].into_iter());
+    trader.trading.tick(2, &trader.state, 2, FOLLOWER);
+    let open = trader
+        .trading
+        .ledger
+        .open()
+        .map(|it| (it.offer.id.incarnation, it.offer.wish()));
+    assert_eq!(Vec::from_iter(open), [(incarnation, old.id)]);
+}

@@ -32,7 +32,11 @@ pub(super) async fn readyz(
     let mut parts = backend.readiness(reader);
     // etcd's other checks have no part of their own. Like etcd, this ignores unknown names.
     if super::probes::excludes(&uri, "linearizable_read")? && backend.readable().is_ok() {
-        parts.retain(|part| !["chain", "log", "majority", "leader"].contains(&part.name.as_str()));
+        let mut for_writes = vec!["chain", "gas", "log", "majority", "leader"];
+        for_writes.extend(
+            (backend.status(reader).phase == Phase::ReadOnly.name()).then_some("registration"),
+        );
+        parts.retain(|part| !for_writes.contains(&part.name.as_str()));
     }
     let missing = parts.iter().find(|part| !part.ok);
     if verbose.contains(&true) {
@@ -110,6 +114,8 @@ fn waits_for(snapshot: &StatusSnapshot) -> (&'static str, bool) {
             Some(Missing::DISK) => ("disk", false),
             Some(Missing::REPLICATION) => ("log", false),
             Some(Missing::LOG_QUORUM) => ("majority", false),
+            Some(Missing::GAS | Missing::GAS_BUDGET) => ("gas", false),
+            Some(Missing::REGISTRATION) => ("registration", false),
             Some(Missing::LEADER) => ("leader", false),
             // There is no leader, and none can be elected without the chain.
             _ => ("chain", false),
@@ -169,7 +175,10 @@ fn well(snapshot: &StatusSnapshot) -> [Part; 10] {
             remedy: low.map_or_else(String::new, |_| {
                 format!("Gas is low. Add funds: synod contract fund {wallet}")
             }),
-            ..part("gas", gas.unwrap_or_else(|| "sufficient".to_owned()))
+            ..part(
+                "gas",
+                gas.unwrap_or_else(|| "the balance is not known".to_owned()),
+            )
         },
         part(
             "registration",

@@ -173,7 +173,7 @@ pub(super) fn issue(
     let identity = node.attester.get().zip(node.session.get());
     let (attester, key) = identity.ok_or_else(|| unavailable("this node is starting"))?;
     let (chain_id, contract) = (node.config.chain_id, node.config.contract);
-    let receipt = Receipt::issue(chain_id, contract, proof, key, |session| {
+    let receipt = Receipt::issue(chain_id, contract, proof, &key, |session| {
         attester.evidence_of(session).map(Arc::unwrap_or_clone)
     });
     let mut receipt = receipt.map_err(|why| {

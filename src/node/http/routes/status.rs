@@ -133,7 +133,8 @@ impl NodeBackend {
                 balance: in_ether(gas.balance_wei),
                 election: in_ether(gas.election_wei),
                 elections_left: gas.elections(),
-                low: gas.elections() < ELECTIONS_LOW,
+                low: gas.elections() < ELECTIONS_LOW
+                    || self.status.gas_budget_wei() / u128::from(ELECTIONS_LOW) < gas.election_wei,
             }),
         }
     }
@@ -144,6 +145,9 @@ impl NodeBackend {
             Reader::Own => snapshot,
             Reader::Stranger => snapshot.for_strangers(),
         };
+        if let Some(registered) = self.registered.get() {
+            registered.explain_unverified(&mut snapshot);
+        }
         explain_rejection(&mut snapshot, &self.rejected_by());
         snapshot
     }
@@ -170,6 +174,29 @@ impl NodeBackend {
 }
 
 impl Registered {
+    /// A peer that this node cannot admit looks dead to the failure detector, but starting it would not help.
+    fn explain_unverified(&self, snapshot: &mut StatusSnapshot) {
+        let Some(mut missing) = snapshot
+            .missing
+            .clone()
+            .filter(|it| it.what == Missing::QUORUM)
+        else {
+            return;
+        };
+        for token in snapshot.peers.keys() {
+            if let Some(why) = self
+                .admissions
+                .obstacle(*token, crate::clock::unix_seconds())
+            {
+                missing.remedy = format!(
+                    "Node {token} is not admitted: {why}. See /members. {}",
+                    missing.remedy
+                );
+            }
+        }
+        (snapshot.summary, snapshot.missing) = waiting(missing);
+    }
+
     fn describe(&self, status: &mut types::Status) {
         let view = self.log.status();
         status.unasked_elections = self.log.unasked_elections();

@@ -1,7 +1,7 @@
 //! Chooses the collateral against which a quote is verified.
 //!
-//! A node with `--collateral` uses only that source and waits while it fails, because a peer would attach the collateral
-//! that suits it. Attached collateral counts only without a source. Nothing older than what was verified is accepted.
+//! A node with `--collateral` prefers that source, and then its saved copy, because a peer would attach the collateral
+//! that suits it. Attached collateral counts only if neither has any. Nothing older than what was verified is accepted.
 //!
 //! Collateral is fetched before the quote's signatures are checked, and trusted root certificates are public, so a peer
 //! can cause requests for invented platforms. The cache bounds them, and never evicts verified collateral for them.
@@ -23,6 +23,15 @@ pub struct Collateral {
     pub endorsements: Arc<Endorsements>,
 }
 
+impl Collateral {
+    fn of(document: &Document) -> Option<Self> {
+        Some(Self {
+            platform: quote::platform_id(&document.quote).ok()?,
+            endorsements: Arc::new(document.endorsements.clone()?),
+        })
+    }
+}
+
 impl CollateralProvider {
     /// `agent` is the guest agent's socket: a simulator has the collateral of its own root.
     pub fn new(config: &Config, agent: &Path) -> Result<Self, PlaceRefused> {
@@ -32,6 +41,11 @@ impl CollateralProvider {
             cache: collateral_place(config, agent)?.map(cache),
             floors,
         })
+    }
+
+    pub fn saving_in(mut self, dir: &Path) -> Self {
+        self.cache = self.cache.map(|cache| cache.saving_in(dir));
+        self
     }
 
     /// `None` if there is no source, or if the quote has an untrusted root or names no platform.
@@ -57,14 +71,17 @@ impl CollateralProvider {
 
     /// The collateral in the document, if there is no source.
     pub fn attached(&self, document: &Document) -> Option<Collateral> {
-        let endorsements = document
-            .endorsements
-            .as_ref()
-            .filter(|_| self.cache.is_none())?;
-        Some(Collateral {
-            platform: quote::platform_id(&document.quote).ok()?,
-            endorsements: Arc::new(endorsements.clone()),
-        })
+        Collateral::of(document).filter(|_| self.cache.is_none())
+    }
+
+    /// The collateral in the document, while the source fails. A peer can attach Intel's early collateral, whose later
+    /// dates would extend a grace period. It must not be recorded either, or the source's would then count as older.
+    pub fn substitute(&self, document: &Document, policy: &Policy) -> Option<Collateral> {
+        let with = Collateral::of(document).filter(|_| policy.out_of_date_grace_s == 0)?;
+        self.floors
+            .admit(with.platform, &with.endorsements, "the evidence itself")
+            .ok()?;
+        Some(with)
     }
 
     /// The policy, changed to reject older collateral than was already verified for this quote's platform.
@@ -91,7 +108,14 @@ impl CollateralProvider {
                 .admit(with.platform, &with.endorsements, &from)?;
         }
         match &self.cache {
-            Some(cache) => cache.accepted(with.platform, &with.endorsements, number),
+            Some(cache) => {
+                cache.accepted(with.platform, &with.endorsements, number);
+                if let Err(why) = cache.save(with.platform) {
+                    tracing::warn!(
+                        "cannot save collateral, so the next start needs its source: {why}"
+                    );
+                }
+            }
             None => self
                 .floors
                 .verified(with.platform, &with.endorsements, number),

@@ -124,7 +124,7 @@ fn is_down(why: &ChainError) -> bool {
     )
 }
 
-/// Whether a retry may succeed: an endpoint may recover, and the gas budget resets each day.
+/// Whether a retry may succeed: an endpoint may recover, and the gas budget refills.
 pub(super) fn is_transient(why: &ChainError) -> bool {
     let may_recover = matches!(
         why,

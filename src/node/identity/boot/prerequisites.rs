@@ -1,12 +1,18 @@
 //! Checks what a registration needs from the operator: adoption by the token's owner, and gas. If either is missing,
 //! the status gives the command that provides it.
 
-use super::{Context, Identity, error::BootError};
+use super::{Context, Identity, RETRY_MIN, error::BootError};
 use crate::config::{Config, DEVELOPMENT_CHAIN, advertised};
-use crate::contract::gas::{ELECTIONS_LOW, first_wei};
+use crate::contract::backoff::Backoff;
+use crate::contract::gas::{ELECTIONS_LOW, first_wei, spent_budget};
 use crate::identity::adoption::{Adoption, Asked};
 use crate::observe::status::{Missing, Phase};
-use synod_chain::{Chain, in_ether};
+use std::time::Duration;
+use synod_chain::{Chain, ChainError, in_ether};
+use synod_wire::Address;
+
+/// The longest pause between two looks for new funds. Each takes three requests.
+const FUNDS_PAUSE_MAX: Duration = Duration::from_secs(15);
 
 pub(super) enum Ready {
     Yes {
@@ -47,24 +53,96 @@ pub(super) async fn check(
         };
         owner_signature = signature;
     }
-    let need = first_wei(chain).await?;
-    if state.balance_wei < need {
-        let need = in_ether(need);
-        let missing = Missing {
-            what: "gas",
-            expected: format!(
-                "{need} ether in wallet {wallet}, for one registration and {ELECTIONS_LOW} elections"
-            ),
-            found: format!("{} ether", in_ether(state.balance_wei)),
-            remedy: format!(
-                "Fund the wallet, for example: synod contract fund {wallet} --value {need} {}",
-                place(config)
-            ),
-        };
-        return Ok(Ready::No(Phase::WaitingForGas, missing));
+    identity.wallet.follow_adoption(&state);
+    // Only the transaction's own quote shows whether a small balance is too small.
+    if state.balance_wei == 0 {
+        let advised_wei = first_wei(chain).await?;
+        if advised_wei > 0 {
+            return Ok(Ready::No(
+                Phase::WaitingForGas,
+                unfunded(config, wallet, 0, advised_wei),
+            ));
+        }
     }
     status.update(|status| status.asked = None);
     Ok(Ready::Yes { owner_signature })
+}
+
+fn unfunded(config: &Config, wallet: Address, balance_wei: u128, advised_wei: u128) -> Missing {
+    Missing {
+        what: Missing::GAS,
+        expected: format!("enough ether in wallet {wallet} for one registration"),
+        found: format!("{} ether", in_ether(balance_wei)),
+        remedy: format!(
+            "Fund the wallet. This also covers {ELECTIONS_LOW} elections: synod contract fund {wallet} --value {} {}",
+            in_ether(advised_wei),
+            place(config)
+        ),
+    }
+}
+
+/// What the owner must provide, if the registration failed for lack of gas.
+pub(super) async fn shortage(
+    config: &Config,
+    identity: &Identity,
+    chain: &Chain,
+    why: &ChainError,
+) -> Option<Missing> {
+    match *why {
+        ChainError::NoGas { wallet, .. } => {
+            let balance_wei = chain.balance_wei(wallet).await.ok()?;
+            Some(unfunded(
+                config,
+                wallet,
+                balance_wei,
+                first_wei(chain).await.ok()?,
+            ))
+        }
+        ChainError::OverBudget {
+            wallet,
+            needed,
+            left,
+            ..
+        } => {
+            let mut missing =
+                spent_budget(config.token, (wallet, identity.instance_id), needed, left);
+            missing.remedy = format!("{} {}", missing.remedy, place(config));
+            Some(missing)
+        }
+        _ => None,
+    }
+}
+
+/// Returns when the balance or the budget that caused `why` has risen. After any other error it never returns.
+pub(crate) async fn until_funded(
+    config: &Config,
+    identity: &Identity,
+    chain: &Chain,
+    why: &BootError,
+) {
+    let needed_wei = match why {
+        BootError::Chain(ChainError::NoGas { .. }) => None,
+        BootError::Chain(ChainError::OverBudget { needed, .. }) => Some(*needed),
+        _ => return std::future::pending().await,
+    };
+    let (wallet, backoff) = (&identity.wallet, Backoff::new(RETRY_MIN, FUNDS_PAUSE_MAX));
+    let mut first_balance_wei = None;
+    loop {
+        if let Ok(state) = chain
+            .token(config.token, wallet.address(), identity.instance_id)
+            .await
+        {
+            wallet.follow_adoption(&state);
+            let is_funded = match needed_wei {
+                Some(_) => wallet.left_today() >= needed_wei,
+                None => state.balance_wei > *first_balance_wei.get_or_insert(state.balance_wei),
+            };
+            if is_funded {
+                return;
+            }
+        }
+        backoff.pause().await;
+    }
 }
 
 fn unadopted(config: &Config, asked: &Asked) -> Missing {
@@ -98,7 +176,6 @@ pub fn place(config: &Config) -> String {
 mod tests {
     use super::*;
     use crate::config::Said;
-    use synod_wire::Address;
 
     #[test]
     fn the_adoption_command_names_the_address_at_the_gateway() {

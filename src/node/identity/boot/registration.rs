@@ -7,7 +7,8 @@ use crate::config::Config;
 use crate::contract::backoff::Backoff;
 use crate::datadir::DataDir;
 use crate::identity::adoption::Adoption;
-use crate::observe::status::{Phase, SharedStatus, Trouble};
+use crate::identity::attester::Held;
+use crate::observe::status::{Missing, Phase, SharedStatus, Trouble};
 use std::time::Duration;
 use synod_chain::{Chain, ChainError, Registration};
 use synod_wire::{ChainView, Incarnation, SessionPublic, Term};
@@ -89,9 +90,8 @@ pub async fn register(
             Err(BootError::Chain(why))
                 if is_transient(&why) || is_doubtful(&why, &mut reverted) =>
             {
-                status.held_up(Phase::Registering, &Trouble::from(&why), |why| {
-                    (format!("registration failed: {why}; retrying"), None)
-                });
+                wait_after(context, identity, chain, why, &register_backoff).await;
+                continue;
             }
             Err(other) => return Err(other),
             Ok(_) => tracing::warn!(
@@ -101,6 +101,51 @@ pub async fn register(
         }
         register_backoff.pause().await;
     }
+}
+
+/// Shows why the registration failed, and waits until another attempt is due.
+async fn wait_after(
+    Context { config, status }: Context<'_>,
+    identity: &Identity,
+    chain: &Chain,
+    why: ChainError,
+    backoff: &Backoff,
+) {
+    match prerequisites::shortage(config, identity, chain, &why).await {
+        Some(missing) => status.wait(Phase::WaitingForGas, missing),
+        None => status.held_up(Phase::Registering, &Trouble::from(&why), |why| {
+            (format!("registration failed: {why}; retrying"), None)
+        }),
+    }
+    let why = BootError::Chain(why);
+    tokio::select! {
+        () = backoff.pause() => {}
+        () = prerequisites::until_funded(config, identity, chain, &why) => {}
+    }
+}
+
+/// Tries once to register a running node under `session`, and leaves its phase alone. Returns what the owner must
+/// provide first, if anything.
+pub(crate) async fn register_again(
+    config: &Config,
+    identity: &Identity,
+    chain: &Chain,
+    status: &SharedStatus,
+    adoption: &Adoption,
+    session: SessionPublic,
+) -> Result<Option<Missing>, BootError> {
+    let context = Context { config, status };
+    let owner_signature = match prerequisites::check(context, identity, chain, adoption).await? {
+        Ready::Yes { owner_signature } => owner_signature,
+        Ready::No(_, missing) => return Ok(Some(missing)),
+    };
+    let (block, lifetime) = (block_for_quote(chain).await?, chain.max_lifetime_s().await?);
+    let held = identity
+        .attester
+        .for_session(session, block, lifetime)
+        .await?;
+    submit(context, identity, chain, &held, owner_signature).await?;
+    Ok(None)
 }
 
 /// One endpoint may be wrong about a revert or an empty wallet, so neither is fatal at once.
@@ -135,9 +180,19 @@ async fn register_once(
     let attester = &identity.attester;
     let evidence = async || attester.for_block(block, lifetime).await;
     let held = context.retry(evidence).await?;
-    let Context { config, status } = context;
-    status.update(|status| status.attestation = attester.shown(&held.verdict));
-    let session_public = identity.session.public().uncompressed();
+    submit(context, identity, chain, &held, owner_signature).await
+}
+
+async fn submit(
+    Context { config, status }: Context<'_>,
+    identity: &Identity,
+    chain: &Chain,
+    held: &Held,
+    owner_signature: Vec<u8>,
+) -> Result<u64, BootError> {
+    status.update(|status| status.attestation = identity.attester.shown(&held.verdict));
+    let session_public =
+        SessionPublic(held.document.statement.binding.session_public).uncompressed();
     let (gateways, link) = (&config.gateways, config.link);
     let at_gateway = gateways.own_endpoint(identity.instance_id, link.port());
     let registration = Registration {

@@ -31,7 +31,7 @@ pub(crate) struct Renewer {
 
 enum Failed {
     Transient(String),
-    /// Only a restart helps.
+    /// Only a new registration helps.
     Permanent(String),
 }
 
@@ -66,7 +66,7 @@ fn confirmed(why: Failed, listed: Option<&Member>, now: u64) -> Failed {
 }
 
 impl Renewer {
-    /// Returns only when the node must restart, with the reason.
+    /// Returns only when the node must register again, with the reason.
     pub async fn run(self, registered_until: u64) -> String {
         let mut renewal = Renewal::new(self.now(), registered_until);
         self.metrics.evidence_until(registered_until);
@@ -86,7 +86,7 @@ impl Renewer {
                     Effect::BootAnew(why) => {
                         return format!(
                             "the registration of token {} (incarnation {}) has ended and cannot be renewed ({why}); \
-                         restart this node to register again",
+                         this node must register again",
                             self.token, self.incarnation
                         );
                     }

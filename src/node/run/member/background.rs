@@ -1,11 +1,12 @@
 //! The long-running tasks of a registered node. Those that feed the driver return the channel that it reads.
 
 use super::Member;
+use super::registrar::{KeyUsers, Registrar};
 use crate::contract::gas::{self, GasMonitor};
 use crate::contract::watcher::{Registration, Sight, Watcher, short_max};
 use crate::driver::tasks::Report;
 use crate::driver::watchdog;
-use crate::identity::renewal::Renewer;
+use crate::identity::session::PendingSession;
 use crate::identity::tcb;
 use crate::observe::kv_space;
 use crate::observe::webhook::{self, Webhook};
@@ -17,7 +18,7 @@ use crate::run::tasks::Tasks;
 use std::sync::Arc;
 use synod_log::{Fence, Log};
 use synod_net::links::Links;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
 const SIGHTS_MAX: usize = 16;
@@ -26,6 +27,7 @@ const CHANGES_MAX: usize = 64;
 pub(super) struct Background<'a> {
     member: &'a Member<'a>,
     tasks: Tasks,
+    signer: watch::Sender<webhook::Signer>,
     /// Dropping the sender tells the webhook's task to deliver what is queued and end.
     webhook: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
 }
@@ -34,6 +36,10 @@ impl<'a> Background<'a> {
     /// Starts the webhook, so that it gets the alerts of all other tasks.
     pub fn new(member: &'a Member<'a>) -> Self {
         let (node, config) = (member.node, &member.node.config);
+        let (signer, signers) = watch::channel((
+            member.membership.incarnation,
+            member.identity.session.clone(),
+        ));
         let webhook = config.webhook.clone().map(|url| {
             let webhook = Webhook {
                 url,
@@ -44,11 +50,15 @@ impl<'a> Background<'a> {
                 pause: webhook::PAUSE,
             };
             let (alerts, (end, ends)) = (node.commands.notifier.topics(), oneshot::channel());
-            (end, tokio::spawn(webhook::deliver(webhook, alerts, ends)))
+            (
+                end,
+                tokio::spawn(webhook::deliver_as(webhook, signers, alerts, ends)),
+            )
         });
         Self {
             member,
             tasks: Tasks::default(),
+            signer,
             webhook,
         }
     }
@@ -158,26 +168,40 @@ impl<'a> Background<'a> {
             .spawn(kv_space::run(node.config.token, metrics, notifier));
     }
 
-    /// Asks the driver for a restart if the registration expires.
-    pub fn renew_registration(&mut self, reports: mpsc::Sender<Report>) {
+    /// Renews the registration, and replaces it if it expires.
+    pub fn stay_registered(
+        &mut self,
+        log: &Log,
+        links: &Links,
+        reports: mpsc::Sender<Report>,
+    ) -> PendingSession {
         let (member, node) = (self.member, self.member.node);
-        let renewer = Renewer {
-            token: node.config.token,
-            incarnation: member.membership.incarnation,
-            attester: member.identity.attester.clone(),
+        let registrar = Registrar {
+            config: node.config.clone(),
+            identity: member.identity.clone(),
             chain: member.chain.clone(),
-            wallet: member.identity.wallet.clone(),
-            notifier: node.commands.notifier.clone(),
+            adoption: node.adoption.clone(),
             status: node.status.clone(),
             metrics: node.metrics.clone(),
+            commands: node.commands.clone(),
+            polls: member.polls.clone(),
+            users: KeyUsers {
+                log: log.clone(),
+                links: links.clone(),
+                backend: node.backend.clone(),
+                webhook: self.signer.clone(),
+            },
         };
         let own = member.membership.view.member(node.config.token);
-        let expires_at = own.map_or(0, |own| own.expires_at);
+        let own = own.expect("this view showed the registration").clone();
+        let pending = PendingSession::default();
+        let task = registrar.run(own, pending.clone());
         self.tasks.spawn(async move {
-            let why = renewer.run(expires_at).await;
+            let Err(why) = task.await;
             // A driver that has stopped needs no report.
-            let _ = reports.send(Report::BootAnew(why)).await;
+            let _ = reports.send(Report::BootAnew(why.to_string())).await;
         });
+        pending
     }
 
     /// Aborts all tasks but the webhook's at once. The returned future lets that one deliver its last alerts.

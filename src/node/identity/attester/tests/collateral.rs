@@ -1,4 +1,4 @@
-//! Whose collateral counts: our source's alone, or what evidence brings along if there is no source.
+//! Whose collateral counts: the source's, then the saved copy, then what the evidence brings along.
 
 use super::*;
 use dstack_simulator::hardware::CollateralSpec;
@@ -51,14 +51,31 @@ fn changed(change: impl FnOnce(&mut CollateralSpec)) -> Endorsements {
 }
 
 #[tokio::test]
-async fn while_our_source_fails_there_is_no_verdict_whatever_the_evidence_brings_along() {
-    let document = shown().await;
+async fn while_the_source_fails_valid_attached_collateral_admits_but_raises_no_floor() {
+    let mut document = shown().await;
     let missing = tempfile::tempdir().unwrap();
     let file = missing.path().join("collateral.json");
     let place = file.display().to_string();
     let bed = at_an_agent(Duration::ZERO, None, &[("collateral", place.as_str())]).await;
     like(&bed, &document);
     let attester = Arc::clone(&bed.attester);
+    document.endorsements = Some(changed(|spec| spec.root_crl.number += 1));
+    let verdict = attester.appraise(&document, &of_now(), now()).await;
+    assert!(verdict.unwrap().is_admissible());
+    let [mut with_grace, mut with_floor] = [(); 2].map(|()| attester.policy().clone());
+    (
+        with_grace.out_of_date_grace_s,
+        with_floor.min_evaluation_number,
+    ) = (1, 99);
+    for policy in [with_grace, with_floor] {
+        assert!(
+            attester
+                .appraise_by(&policy, &document, &of_now(), now())
+                .await
+                .is_err()
+        );
+    }
+    document.endorsements.as_mut().unwrap().tcb_info.push(' ');
     let why = attester.appraise(&document, &of_now(), now()).await;
     let why = why.unwrap_err().to_string();
     assert!(why.contains("collateral.json"), "{why}");
@@ -154,4 +171,32 @@ async fn without_a_source_verified_documents_say_what_is_too_old() {
         text.contains("evaluation number") && text.contains("at least 20") && text.contains("19"),
         "{text}"
     );
+}
+
+#[tokio::test]
+async fn saved_collateral_serves_after_a_restart_until_it_expires() {
+    let (document, dir) = (shown().await, tempfile::tempdir().unwrap());
+    let start = |bed: &Bed| {
+        let Attester {
+            agent,
+            subject,
+            config,
+            ..
+        } = &*bed.attester;
+        Attester::new(agent.clone(), subject.clone(), config.clone())
+            .unwrap()
+            .saving_collateral_in(dir.path())
+    };
+    let source = dir.path().join("missing").display().to_string();
+    let offline = at_an_agent(Duration::ZERO, None, &[("collateral", source.as_str())]).await;
+    assert!(start(&offline).fitness().await.is_err());
+    start(&at_an_agent(Duration::ZERO, None, &[]).await)
+        .fitness()
+        .await
+        .unwrap();
+    start(&offline).fitness().await.unwrap();
+    let expired = start(&offline)
+        .appraise(&document, &of_now(), now() + 90 * 86_400)
+        .await;
+    assert!(matches!(expired, Err(CollateralError::File { .. })));
 }
