@@ -162,6 +162,17 @@ impl Entry {
         self.until.is_some_and(|until| now_s < until || self.ended)
     }
 
+    /// A member that was admitted also gets a challenge if its renewed evidence has expired, or cannot be verified in
+    /// time. Otherwise a chain outage just after a renewal would end its verdict.
+    fn needs_challenge(&self, now_s: u64) -> bool {
+        let is_known = self.judged == Some(self.member.evidence_hash);
+        let is_late = self.last_error.is_some() && now_s >= self.renew_at_s;
+        match self.until {
+            Some(_) => is_known || is_late || self.member.expires_at <= now_s,
+            None => is_known && self.challenge_failed,
+        }
+    }
+
     fn is_due(&self, now_ms: u64, now_s: u64) -> bool {
         let known = self.judged == Some(self.member.evidence_hash);
         let renew = self.until.is_none() || now_s >= self.renew_at_s;
@@ -253,8 +264,7 @@ impl Admissions {
         due.into_iter()
             .map(|entry| Due {
                 member: entry.member.clone(),
-                challenge: entry.judged == Some(entry.member.evidence_hash)
-                    && (entry.until.is_some() || entry.challenge_failed),
+                challenge: entry.needs_challenge(now_s),
             })
             .collect()
     }

@@ -285,3 +285,15 @@ fn a_former_member_that_votes_in_the_log_is_judged_by_whoever_has_not_yet() {
     a.follow(&sold, &[ME]);
     assert!(!admits(&a, 5), "the log has taken it out");
 }
+
+#[test]
+fn a_challenge_replaces_a_renewal_that_an_outage_left_unverified() {
+    let (a, renewed) = (fresh(), member(PEER, 1, 3));
+    let due = |now_s| a.due(u64::MAX, now_s).remove(0);
+    assert!(!due(renewed.expires_at).challenge, "never admitted");
+    judge(&a, Some(100), "VERIFIED", 0);
+    a.follow(&view(vec![renewed.clone()]), &[]);
+    assert!(!due(90).challenge && due(renewed.expires_at).challenge);
+    a.failed(&due(6), "the chain is unreachable", 0);
+    assert!(!due(89).challenge && due(90).challenge);
+}
