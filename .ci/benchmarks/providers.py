@@ -60,6 +60,8 @@ def build_of(text: str) -> Build:
         if found is None:
             sys.exit(f"campaign: the compose file does not set {name}")
         options += [f"--{name}", found[1]]
+    if found := re.search(r"^\s*rollback-tolerance = (\d+)", shipped, re.MULTILINE):
+        options += ["--rollback-tolerance", found[1]]
     if re.search(r"^\s*fast-elections = true", shipped, re.MULTILINE):
         options.append("--fast-elections")
     return Build(binary, pathlib.Path(binary).resolve(), options)
@@ -182,7 +184,10 @@ class Cluster:
             self.port + PORTS - 1,
             *ports,
         )
-        self.until("contract", (self.folder / "up/node.toml").exists)
+        config = self.folder / "up/node.toml"
+        text = self.until("contract", lambda: config.exists() and config.read_text())
+        # The compose file decides these, and not the defaults of `synod up`.
+        config.write_text(re.sub(r"(?m)^(anchor-contract|fast-elections) = .*\n", "", text))
         self.chain("evm_setIntervalMining", self.block_s)
         self.next_block()
         self.mined = time.monotonic()
