@@ -14,6 +14,8 @@ const RESERVATIONS_MAX: usize = 16;
 /// How many versions of one transaction are remembered. The most expensive are kept.
 const VERSIONS_MAX: usize = 16;
 
+/// An RPC endpoint can invent adoptions, so their refills are limited.
+const REFILLS_A_DAY_MAX: u32 = 3;
 const DAY_S: u64 = 86_400;
 /// The budget refills in steps of this many seconds.
 const STEP_S: u64 = 60;
@@ -31,6 +33,9 @@ pub struct Spent {
     /// The number of the last adoption that refilled the budget.
     #[serde(default)]
     adoption: u64,
+    /// A day, and how often an adoption has refilled the budget on it.
+    #[serde(default)]
+    refills: (u64, u32),
     /// Unconfirmed transactions by nonce. They can be mined at any time, so they are never refilled.
     #[serde(default, rename = "feared")]
     reserved: BTreeMap<u64, Reservation>,
@@ -80,9 +85,15 @@ impl Budget {
     }
 
     /// Refills the whole budget, once for each adoption.
-    pub(crate) fn adopted(&mut self, number: u64) {
-        if number > self.spent.adoption {
-            (self.spent.adoption, self.spent.wei) = (number, self.spent.reserved_wei());
+    pub(crate) fn adopted(&mut self, now: u64, number: u64) {
+        let spent = &mut self.spent;
+        if now / DAY_S > spent.refills.0 {
+            spent.refills = (now / DAY_S, 0);
+        }
+        if number != spent.adoption && spent.refills.1 < REFILLS_A_DAY_MAX {
+            let reserved = spent.reserved_wei();
+            spent.refills.1 += u32::from(spent.wei > reserved);
+            (spent.adoption, spent.wei) = (number, reserved);
             (self.keep)(self.spent.clone());
         }
     }
@@ -234,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_loop_gets_the_daily_rate_and_an_adoption_refills_once() {
+    fn a_crash_loop_gets_the_daily_rate_and_adoptions_refill_three_times_a_day() {
         let mut budget = Budget {
             wei_a_day: 14_400,
             ..Budget::default()
@@ -255,12 +266,14 @@ mod tests {
         );
         let now = DAY_S + 1_860;
         assert_eq!(budget.reserve(now, 1, 10), Ok(()));
-        budget.adopted(2);
+        budget.adopted(now, 2);
         assert_eq!(budget.left(now), 14_390);
         budget.pay(now, 1, 10);
-        for seen in [2, 1, 2] {
-            budget.adopted(seen);
-            assert_eq!(budget.left(now), 14_390);
+        for (seen, left) in [(2, 14_390), (u64::MAX, 14_400), (3, 14_400), (4, 14_390)] {
+            budget.adopted(now, seen);
+            assert_eq!(budget.left(now), left);
+            assert_eq!(budget.reserve(now, 1, 10), Ok(()));
+            budget.pay(now, 1, 10);
         }
     }
 

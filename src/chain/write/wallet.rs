@@ -126,7 +126,7 @@ impl Wallet {
     /// Refills the budget if the token's owner has adopted this wallet again, by a transaction.
     pub fn follow_adoption(&self, token: &TokenState) {
         if token.adopted {
-            self.state().budget.adopted(token.adoption_number);
+            self.state().budget.adopted(unix_s(), token.adoption_number);
         }
     }
 

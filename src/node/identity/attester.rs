@@ -22,7 +22,7 @@ use crate::config::{Config, DEVELOPMENT_CHAIN};
 use crate::lock;
 use crate::observe::metrics::Metrics;
 use challenge::{RETRY_AFTER_S, RateLimiter};
-use collateral::CollateralProvider;
+use collateral::{CollateralProvider, is_outage};
 use queue::{QuoteQueue, Ticket};
 use rand_core::{OsRng, RngCore};
 use sha2::{Digest, Sha256};
@@ -230,7 +230,10 @@ impl Attester {
         let bytes = &document.quote;
         let (with, outage) = match self.collateral.fetch(bytes, &self.trust_roots, now).await {
             Ok(own) => (own.or_else(|| self.collateral.attached(document)), None),
-            Err(why) => (self.collateral.substitute(document, policy), Some(why)),
+            Err(why) if is_outage(&why) => {
+                (self.collateral.substitute(document, policy), Some(why))
+            }
+            Err(why) => return Err(why),
         };
         let appraisal = Appraisal::new(
             &document.evidence(),

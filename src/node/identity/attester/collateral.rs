@@ -141,6 +141,20 @@ impl CollateralProvider {
     }
 }
 
+/// Whether the source is down. A peer's collateral never overrules an answer that the source has given.
+pub fn is_outage(why: &CollateralError) -> bool {
+    matches!(
+        why,
+        CollateralError::Unreachable { .. }
+            | CollateralError::TimedOut { .. }
+            | CollateralError::File { .. }
+            | CollateralError::Status {
+                status: 500..=599,
+                ..
+            }
+    )
+}
+
 /// Where `--collateral` points. `agent` is the guest agent's socket.
 pub(crate) fn collateral_place(
     config: &Config,
