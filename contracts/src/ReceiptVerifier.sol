@@ -34,8 +34,8 @@ contract ReceiptVerifier {
     function checkAnchoredRead(
         bytes calldata operation,
         SynodReceipts.Inclusion calldata inclusion,
-        SynodReads.Query memory query,
-        SynodReads.Entry[] memory entries
+        SynodReads.Query calldata query,
+        SynodReads.Entry[] calldata entries
     ) external view returns (uint64 revision) {
         SynodReceipts.requireAnchored(anchor, operation, inclusion);
         return SynodReads.requireResult(operation, query, entries);
