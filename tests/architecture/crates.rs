@@ -24,6 +24,8 @@ const ARROWS: &[(&str, &[&str])] = &[
             "input",
             "simulator",
             "devchain",
+            "directory",
+            "mount",
         ],
     ),
     (
@@ -72,6 +74,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("agent", &["attest"]),
     ("collateral", &["attest", "input"]),
     ("attest", &["input"]),
+    ("mount", &["directory"]),
+    ("directory", &[]),
     ("input", &[]),
     ("tls", &[]),
     ("wire", &[]),
@@ -92,6 +96,7 @@ const PURE: &[&str] = &[
     "monotonic",
     "proof",
     "receipt",
+    "directory",
     "base2histogram",
 ];
 

@@ -5,7 +5,7 @@ use synod_client::{Error, Hash};
 
 pub const EXIT_CODES: &str = "\
 Exit codes (any other is the program's, or 128 plus the number of a signal):
-  120  The directory is not the latest copy, or has no counter
+  120  The directory is not the latest copy, is damaged, or has no counter
   121  The start needs the owner's approval
   122  Another copy has advanced the counter
   123  The cluster or the guest agent is unavailable; try again

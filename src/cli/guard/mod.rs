@@ -10,6 +10,8 @@ mod failure;
 mod note;
 mod options;
 mod program;
+mod replicated;
+mod replicated_options;
 mod start;
 
 use clap::ArgMatches;
@@ -32,7 +34,9 @@ const COMMIT_PAUSE: Duration = Duration::from_secs(2);
 
 pub(crate) fn run(args: &ArgMatches) -> ExitCode {
     let result = match args.subcommand() {
+        Some(("exec", args)) => replicated::exec(args),
         Some((_, args)) => approval::sign(args).map(|()| 0).map_err(Failure::from),
+        None if args.get_flag("replicate") => replicated::run(args),
         None => Options::read(args)
             .map_err(Failure::from)
             .and_then(|options| crate::runtime::serve(guard(&options))?),

@@ -21,7 +21,7 @@ use synod_input::{duration, integer};
 const FILE_LEN_MAX: u64 = 64 * 1024;
 
 const EXAMPLES: &str = "\
-Guard cannot detect a rollback while the program runs. See docs/rollback.md.
+Without --replicate, guard cannot detect a rollback while the program runs. See docs/rollback.md.
 
 Examples:
   synod guard --dir /data --counter db --node https://node1.example:8081 --chain-id 8453 --contract 0x… \\
@@ -42,7 +42,7 @@ pub struct Options {
     pub adopt: bool,
     pub clean_exits: Vec<u8>,
     pub commit_timeout: Duration,
-    /// The program and its arguments. It is never empty.
+    /// The program and its arguments. It is empty only with `--export`.
     pub program: Vec<OsString>,
 }
 
@@ -55,7 +55,9 @@ pub(crate) fn command() -> Command {
         .value_name("PROGRAM")
         .num_args(1..)
         .last(true);
-    let program = program.required(true).value_parser(value_parser!(OsString));
+    let program = program
+        .required_unless_present("export")
+        .value_parser(value_parser!(OsString));
     let approve = Command::new("approve")
         .about("Sign the line that a refusal prints, as the application's owner");
     let approve = approve.arg(Arg::new("message").value_name("LINE").required(true));
@@ -66,6 +68,7 @@ pub(crate) fn command() -> Command {
         .about("Run a program only on the latest copy of its data directory")
         .after_help(format!("{EXAMPLES}\n\n{EXIT_CODES}"))
         .subcommand(approve)
+        .subcommand(super::replicated_options::exec_command())
         .disable_help_subcommand(true)
         .subcommand_negates_reqs(true)
         .args_conflicts_with_subcommands(true)
@@ -89,6 +92,8 @@ pub(crate) fn command() -> Command {
             path("dstack-socket", "PATH", "The guest agent's socket")
                 .default_value("/var/run/dstack.sock"),
         ])
+        .next_help_heading("Replicated directory")
+        .args(super::replicated_options::args())
         .next_help_heading("Cluster")
         .args(cluster_options())
         .next_help_heading("Approval")

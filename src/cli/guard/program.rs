@@ -125,8 +125,13 @@ async fn wait_for_leftovers(
     }
 }
 
-/// Empty if `/proc` is missing, or belongs to another pid namespace.
 fn children() -> Vec<Pid> {
+    children_of(process::getpid())
+}
+
+/// Empty if `/proc` is missing, or belongs to another pid namespace.
+pub fn children_of(parent: Pid) -> Vec<Pid> {
+    let wanted = parent.as_raw_nonzero().to_string();
     let own = std::process::id().to_string();
     if !std::fs::read_link("/proc/self").is_ok_and(|link| link.as_os_str() == own.as_str()) {
         return Vec::new();
@@ -137,7 +142,7 @@ fn children() -> Vec<Pid> {
         // The state and the parent follow the name, which is in parentheses and may contain any byte.
         let stat = String::from_utf8_lossy(&stat);
         let parent = stat.rsplit_once(") ")?.1.split(' ').nth(1)?;
-        (parent == own).then_some(pid)
+        (parent == wanted).then_some(pid)
     };
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(child).collect()

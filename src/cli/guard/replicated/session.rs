@@ -1,0 +1,194 @@
+//! One run's connection to the cluster. Its requests are repeated until their outcome is known, or the run stops.
+
+use super::process;
+use crate::guard::failure::{Exit, Failure, say};
+use crate::guard::options::Options;
+use bytes::Bytes;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use synod_agent::Agent;
+use synod_client::{Client, Credentials, Error, Etcd, EtcdError, EtcdMethod, KeyEpoch};
+use synod_directory::Error::{Full, Stopped};
+use synod_etcd::pb;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+pub type Outcome<T> = Result<T, synod_directory::Error>;
+
+pub struct Session {
+    pub client: Client,
+    pub etcd: Etcd,
+    pub counter: String,
+    pub nodes: usize,
+    runtime: Handle,
+    /// Refusals are unsigned, so they do not end a program that runs.
+    outlasts_refusals: AtomicBool,
+    failure: watch::Sender<Option<(Exit, String)>>,
+}
+
+impl Session {
+    pub async fn connect(options: &Options) -> Result<Self, Error> {
+        Agent::wait(&options.socket, options.config.timeout, say).await?;
+        let mut config = options.config.clone();
+        // This mode has never written a note without a MAC.
+        config.min_key_epoch.get_or_insert(KeyEpoch::V0);
+        if config.policy.insecure_simulator_root.is_some() {
+            say("warning: the policy accepts a SIMULATED cluster, which protects nothing");
+        }
+        let client = Client::connect(config, Credentials::Agent(options.socket.clone())).await?;
+        if client.key_epoch() == Some(KeyEpoch::V0) {
+            say(
+                "warning: this guest agent serves no earlier keys. Export the directory before the KMS rotates its keys",
+            );
+        }
+        Ok(Self {
+            etcd: Etcd::new(&client),
+            client,
+            counter: options.counter.clone(),
+            nodes: options.config.nodes.len(),
+            runtime: Handle::current(),
+            outlasts_refusals: AtomicBool::new(false),
+            failure: watch::Sender::new(None),
+        })
+    }
+
+    pub fn key(&self, name: &str) -> Bytes {
+        format!("synod/directory/{}/{name}", self.counter).into()
+    }
+
+    pub fn outlast_refusals(&self) {
+        self.outlasts_refusals.store(true, Ordering::Relaxed);
+    }
+
+    /// Ends the run. The program is killed before its call fails, because it might ignore the error.
+    pub fn stop(&self, why: Failure) -> synod_directory::Error {
+        process::kill_all();
+        self.failure
+            .send_modify(|first| _ = first.get_or_insert((why.exit, why.message)));
+        Stopped
+    }
+
+    /// Waits for [`Self::stop`], and returns its first reason.
+    pub async fn stopped(&self) -> Failure {
+        let mut failure = self.failure.subscribe();
+        let found = failure
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|it| it.clone());
+        let (exit, message) = found.expect("the session holds the sender");
+        exit.with(message)
+    }
+
+    /// For threads outside the runtime.
+    pub fn block_on<T>(&self, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+        let work = Box::pin(work);
+        self.runtime.block_on(async {
+            tokio::select! {
+                biased;
+                _ = self.stopped() => Err(Stopped),
+                result = work => result,
+            }
+        })
+    }
+
+    /// Waits before a request is repeated, or gives up.
+    pub async fn pause(&self, failures: &mut u32, why: String, is_transient: bool) -> Outcome<()> {
+        *failures = failures.saturating_add(1);
+        if !is_transient
+            && *failures as usize >= self.nodes
+            && !self.outlasts_refusals.load(Ordering::Relaxed)
+        {
+            return Err(self.stop(Exit::Failed.with(why)));
+        }
+        say(&format!("{why}. Retrying; the directory waits"));
+        tokio::time::sleep(PAUSE_MAX.min(PAUSE_MIN * 2_u32.saturating_pow(*failures))).await;
+        Ok(())
+    }
+
+    /// A request whose repetition, even a late one, is harmless.
+    pub async fn call<R: prost::Message + Default>(
+        &self,
+        method: EtcdMethod,
+        request: &impl prost::Message,
+    ) -> Outcome<R> {
+        let mut failures = 0;
+        loop {
+            match self.call_once(method, request).await {
+                Ok(response) => return Ok(response),
+                Err(why) if why.is_no_space() && method == EtcdMethod::Put => return Err(Full),
+                Err(why) => {
+                    self.pause(&mut failures, why.to_string(), why.is_transient())
+                        .await?
+                }
+            }
+            self.etcd.next_node();
+        }
+    }
+
+    /// Reports a full quota only if it is still full without history. The alarm would refuse even writes that fit, so
+    /// it is always disarmed.
+    pub async fn call_once<R: prost::Message + Default>(
+        &self,
+        method: EtcdMethod,
+        request: &impl prost::Message,
+    ) -> Result<R, EtcdError> {
+        let attempt = || Box::pin(self.etcd.call_idempotent::<R>(method, request));
+        let mut result = attempt().await;
+        if result.as_ref().is_err_and(EtcdError::is_no_space) {
+            self.compact(self.disarm().await?).await?;
+            result = attempt().await;
+        }
+        if result.as_ref().is_err_and(EtcdError::is_no_space) {
+            self.disarm().await?;
+        }
+        result
+    }
+
+    /// Moves to the leader if it can, which saves each commit two round trips.
+    pub async fn seek_leader(&self) {
+        let request = pb::StatusRequest::default();
+        for _ in 0..self.nodes {
+            match self
+                .call_once::<pb::StatusResponse>(EtcdMethod::Status, &request)
+                .await
+            {
+                Ok(status)
+                    if status
+                        .header
+                        .as_ref()
+                        .is_some_and(|it| it.member_id != status.leader) =>
+                {
+                    self.etcd.next_node()
+                }
+                _ => return,
+            }
+        }
+    }
+
+    pub async fn compact(&self, revision: i64) -> Result<(), EtcdError> {
+        let request = pb::CompactionRequest {
+            revision,
+            physical: true,
+        };
+        match Box::pin(self.etcd.call_idempotent(EtcdMethod::Compact, &request)).await {
+            // The leader may have compacted further already.
+            Ok(pb::CompactionResponse { .. }) | Err(EtcdError::Rejected { .. }) => Ok(()),
+            Err(why) => Err(why),
+        }
+    }
+
+    async fn disarm(&self) -> Result<i64, EtcdError> {
+        let request = pb::AlarmRequest {
+            action: pb::AlarmAction::Deactivate as i32,
+            alarm: pb::AlarmType::NoSpace as i32,
+            member_id: 0,
+        };
+        let response: pb::AlarmResponse =
+            Box::pin(self.etcd.call_idempotent(EtcdMethod::Alarm, &request)).await?;
+        Ok(response.header.unwrap_or_default().revision)
+    }
+}

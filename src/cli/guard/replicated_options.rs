@@ -1,0 +1,72 @@
+//! The options of `synod guard --replicate`.
+
+use crate::args::{flag, switch};
+use clap::{Arg, ArgMatches, Command, value_parser};
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+use synod_mount::CommitOn;
+
+const LEASE_DEFAULT: Duration = Duration::from_secs(5);
+const LEASE_MIN: Duration = Duration::from_secs(2);
+const LEASE_MAX: Duration = Duration::from_secs(3600);
+
+pub struct Replication {
+    pub import: Option<PathBuf>,
+    pub exports: bool,
+    pub lease: Duration,
+    pub waits: bool,
+    pub commit_on: CommitOn,
+}
+
+pub fn args() -> impl Iterator<Item = Arg> {
+    let replicate = "Mount a directory at --dir that is stored in the cluster, and survives crashes. See docs/directory.md";
+    let details = [
+        flag("import", "DIR", "At the very first start, copy this plain directory in. It may be --dir").value_parser(value_parser!(PathBuf)),
+        switch("export", "Run no program, but write the latest files into the empty --dir").conflicts_with_all(["program", "import"]),
+        flag("lease", "DURATION", "How long after this copy's failure a standby starts [default: 5s]").value_parser(lease),
+        switch("no-wait", "Fence a running copy at once, instead of waiting as its standby"),
+        flag("commit-on", "WHEN", "With fsync, a host can undo every write that the program has not synced [default: write]").value_parser(["write", "fsync"]),
+    ];
+    let replicate =
+        switch("replicate", replicate).conflicts_with_all(["adopt", "clean-exit", "receipts"]);
+    [replicate]
+        .into_iter()
+        .chain(details.map(|arg| arg.requires("replicate")))
+}
+
+/// The step between guard and its program. It takes guard's pid, the directory and the program.
+pub fn exec_command() -> Command {
+    let words = Arg::new("words").num_args(3..).last(true).required(true);
+    Command::new("exec")
+        .about("Start the program of --replicate")
+        .hide(true)
+        .arg(words.value_parser(value_parser!(OsString)))
+}
+
+fn lease(text: &str) -> Result<Duration, String> {
+    let lease = synod_input::duration(text).map_err(|why| why.to_string())?;
+    (LEASE_MIN..=LEASE_MAX)
+        .contains(&lease)
+        .then_some(lease)
+        .ok_or_else(|| "a lease lasts from 2s to 1h".to_owned())
+}
+
+impl Replication {
+    pub fn read(args: &ArgMatches) -> Self {
+        let is_on_fsync = args
+            .get_one::<String>("commit-on")
+            .is_some_and(|it| it == "fsync");
+        Self {
+            import: args.get_one("import").cloned(),
+            exports: args.get_flag("export"),
+            lease: args.get_one("lease").copied().unwrap_or(LEASE_DEFAULT),
+            waits: !args.get_flag("no-wait"),
+            commit_on: if is_on_fsync {
+                CommitOn::Fsync
+            } else {
+                CommitOn::Write
+            },
+        }
+    }
+}
