@@ -1,0 +1,132 @@
+"""Runs programs under `synod guard --replicate`, for its benchmark and its tests."""
+
+import contextlib
+import os
+import signal
+import subprocess
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+
+import clusters
+
+
+def until(what: str, condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + clusters.WAIT_S
+    while not condition():
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"Timed out while waiting for {what}.")
+        time.sleep(0.01)
+
+
+class Copy:
+    """One guard with its program, which runs in the directory. `lines` is the output of both."""
+
+    def __init__(self, command: Sequence[object], folder: Path) -> None:
+        self.folder = folder
+        self.lines: list[str] = []
+        self.process = subprocess.Popen(
+            [str(word) for word in command],
+            # The mount of a killed guard cannot be entered.
+            cwd=folder.parent,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            start_new_session=True,
+        )
+        self.reader = threading.Thread(target=self.read, daemon=True)
+        self.reader.start()
+
+    def read(self) -> None:
+        for line in self.process.stdout or ():
+            self.lines.append(line.rstrip("\n"))
+
+    def says(self, text: str, start: int = 0) -> str:
+        """Waits for a line with this text."""
+
+        def find() -> str:
+            return next((line for line in self.lines[start:] if text in line), "")
+
+        with contextlib.suppress(TimeoutError):
+            until(text, lambda: find() or not self.reader.is_alive())
+        assert find(), f"{self.folder.name} did not print {text!r}: {self.lines[-20:]}"
+        return find()
+
+    def ends(self, *codes: int) -> "Copy":
+        code = self.process.wait(clusters.WAIT_S)
+        self.reader.join(clusters.WAIT_S)
+        assert code in codes, f"{self.folder.name} exited with {code}: {self.lines[-20:]}"
+        if self.process.stdin:
+            self.process.stdin.close()
+        return self
+
+    def kill(self) -> None:
+        """Ends every process at once, like the loss of the machine."""
+        if self.reader.is_alive():
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(self.process.pid, signal.SIGKILL)
+        self.ends(self.process.wait())
+
+    def stop(self) -> None:
+        self.process.terminate()
+        self.ends(128 + signal.SIGTERM)
+
+
+class Machines:
+    """Starts copies against one cluster of `synod up --apps`."""
+
+    def __init__(self, data: Path, root: Path) -> None:
+        self.data, self.root = data, root
+        self.copies: list[Copy] = []
+        until("guard.flags", (data / "guard.flags").exists)
+        self.flags = (data / "guard.flags").read_text().split()
+
+    def empty(self, name: str) -> Path:
+        return Path(tempfile.mkdtemp(prefix=f"{name}-", dir=self.root))
+
+    def command(self, name: str, folder: Path, app: int = 1) -> list[object]:
+        own = ["--dir", folder, "--counter", name, "--dstack-socket", self.data / f"agents/app{app}.sock"]
+        return [clusters.synod_binary(), "guard", "--replicate", *own, *self.flags]
+
+    def spawn(self, command: Sequence[object], folder: Path) -> Copy:
+        copy = Copy(command, folder)
+        self.copies.append(copy)
+        return copy
+
+    def start(
+        self, name: str, program: Sequence[object], *options: object, folder: Path | None = None, app: int = 1
+    ) -> Copy:
+        folder = folder or self.empty(name)
+        run = ["--", "env", "--chdir", folder, *program] if program else []
+        return self.spawn([*self.command(name, folder, app), *options, *run], folder)
+
+    def mount(self, name: str, *options: object, app: int = 1) -> Copy:
+        """A copy whose program is idle, so that the caller can use the directory."""
+        copy = self.start(name, ["sh", "-c", "echo mounted; exec cat"], *options, app=app)
+        copy.says("mounted")
+        return copy
+
+    def export(self, name: str, *options: object, app: int = 1) -> Path:
+        return self.start(name, [], "--export", *options, app=app).ends(0).folder
+
+
+def data_of(cluster: clusters.Cluster) -> Path:
+    assert cluster.output
+    return cluster.output.with_name("data")
+
+
+@contextlib.contextmanager
+def machines(cluster: clusters.Cluster) -> Iterator[Machines]:
+    with tempfile.TemporaryDirectory(prefix="synod-machines-") as root:
+        started = Machines(data_of(cluster), Path(root))
+        try:
+            yield started
+        finally:
+            for copy in started.copies:
+                copy.kill()
+            for line in Path("/proc/self/mounts").read_text().splitlines():
+                if (point := line.split()[1]).startswith(f"{root}/"):
+                    subprocess.run(["fusermount3", "-uz", point], check=True)

@@ -1,0 +1,234 @@
+"""What users meet: the guide's example, refusals, a full quota, damage, a rotation and a recovery."""
+
+import base64
+import contextlib
+import errno
+import mmap
+import os
+import re
+import shutil
+import signal
+import sqlite3
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+
+import clusters
+from app_gateway import Gateway
+from clusters import Cluster
+from guarded import Machines
+
+QUOTA_MIB = 4
+# The first development account.
+OWNER = "0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266"
+OWNER_KEY = "ac0974bec39a17e36ba4a6b4d238ff944bacb478cbed5efcae784d7bf4f2ff80"
+
+
+def fails(code: int, operation: Callable[[], object]) -> None:
+    try:
+        operation()
+    except OSError as error:
+        assert error.errno == code, error
+    else:
+        raise AssertionError(f"It did not fail with {errno.errorcode[code]}.")
+
+
+def synod(*words: object, **variables: str) -> str:
+    command = [clusters.synod_binary(), *map(str, words)]
+    return subprocess.check_output(command, text=True, env=os.environ | variables, stderr=subprocess.DEVNULL).strip()
+
+
+def encoded(text: str) -> str:
+    return base64.b64encode(text.encode()).decode()
+
+
+def the_guide_runs_and_no_disk_or_backup_has_plain_text(cluster: Cluster, machines: Machines) -> None:
+    port = clusters.free_ports(1)
+    page = (clusters.ROOT / "docs/directory.md").read_text().replace("8000", str(port))
+    serve, post = re.findall(r"<!-- run by \S+ -->\n```sh\n(.*?)\n```", page, re.DOTALL)
+    programs = machines.empty("bin")
+    (programs / "synod").symlink_to(clusters.synod_binary())
+    variables = [f"DATA={machines.data}", f"TMPDIR={machines.root}", f"PATH={programs}:{os.environ['PATH']}"]
+    for count in (1, 2):
+        copy = machines.spawn(["env", "--chdir", clusters.ROOT, *variables, "sh", "-c", f"exec {serve}"], programs)
+        copy.says("Listening")
+        assert subprocess.check_output(post, shell=True, text=True).count("Hello, guestbook") == count
+        copy.stop()
+
+    # This value shows that the search would find plain text.
+    gateway = Gateway(machines.data / "agents/app1.sock", cluster.leader())
+    gateway.call("kv/put", key=encoded("control"), value=encoded("unencrypted control"))
+    synod("snapshot", "save", backup := machines.root / "backup", "--data-dir", machines.data / "node1")
+    files = [path.read_bytes() for path in [backup, *machines.data.glob("node*/**/*")] if path.is_file()]
+    assert any(b"unencrypted control" in file for file in files)
+    for text in (b"Hello, guestbook", b"guestbook.db", b"SQLite format"):
+        assert not any(text in file for file in files), text
+
+
+def unsupported_operations_and_wrong_directories_are_refused(_: Cluster, machines: Machines) -> None:
+    copy = machines.mount("refusals")
+    (path := copy.folder / "not-sqlite-shm").write_bytes(b"data")
+    with path.open("r+b") as file:
+        fails(errno.ENODEV, lambda: mmap.mmap(file.fileno(), 0))
+        with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY) as private:
+            assert private[:] == b"data"
+    fails(errno.EOPNOTSUPP, lambda: os.setxattr(path, "user.name", b"value"))
+    fails(errno.EOPNOTSUPP, lambda: os.mkfifo(copy.folder / "pipe"))
+    copy.says("cannot be replicated")
+    machines.start("refusals", ["true"], folder=copy.folder).ends(125).says("already mounted")
+    ((used := machines.empty("used")) / "file").touch()
+    machines.start("refusals", ["true"], folder=used).ends(120).says("--import")
+    without_device = ["unshare", "-rm", "sh", "-c", 'mount -t tmpfs none /dev && exec "$@"', "sh"]
+    command = [*without_device, *machines.command("refusals", machines.empty("bare")), "--no-wait", "--", "true"]
+    machines.spawn(command, used).ends(125).says("devices: [/dev/fuse]")
+    path.write_text("none of them has fenced this copy")
+
+
+def every_sqlite_mode_commits_before_it_returns(_: Cluster, machines: Machines) -> None:
+    modes = ["DELETE", "TRUNCATE", "PERSIST", "MEMORY", "DELETE; PRAGMA locking_mode=EXCLUSIVE", "WAL"]
+    for number, mode in enumerate(modes):
+        # The second update makes SQLite write the WAL's frame headers again, after the commit frame.
+        script = f"""PRAGMA journal_mode={mode}; PRAGMA synchronous=OFF; PRAGMA cache_size=2;
+            CREATE TABLE t AS SELECT 0 AS n, zeroblob(3000) FROM json_each('{list(range(12))}');
+            BEGIN; UPDATE t SET n = 2; UPDATE t SET n = 3; COMMIT"""
+        code = f"import os, sqlite3; (db := sqlite3.connect('{number}')).executescript({script!r}); os.killpg(0, 9)"
+        machines.start("modes", [sys.executable, "-c", code], "--no-wait", app=7).ends(-signal.SIGKILL)
+    folder = machines.export("modes", app=7)
+    for number, mode in enumerate(modes):
+        with contextlib.closing(sqlite3.connect(folder / str(number))) as db:
+            assert db.execute("SELECT sum(n) FROM t").fetchone() == (36,), mode
+
+
+def a_sqlite_transaction_costs_one_record(cluster: Cluster, machines: Machines) -> None:
+    copy, gateway = machines.mount("batches", app=7), Gateway(machines.data / "agents/app7.sock", cluster.leader())
+    for mode in ("DELETE", "WAL"):
+        with contextlib.closing(sqlite3.connect(copy.folder / mode)) as db:
+            db.executescript(f"PRAGMA journal_mode={mode}; CREATE TABLE t(v)")
+            before = int(gateway.call("maintenance/status")["header"]["revision"])
+            db.executescript("INSERT INTO t VALUES (1);" * 20)
+            # The flush each second can split a transaction.
+            assert 20 <= int(gateway.call("maintenance/status")["header"]["revision"]) - before < 40, mode
+
+
+def a_full_quota_loses_nothing_and_can_be_freed(_: Cluster, machines: Machines) -> None:
+    copy, data, rows = machines.mount("full", app=8), os.urandom(QUOTA_MIB << 19), 0
+    (copy.folder / "half").write_bytes(data)
+    with contextlib.closing(sqlite3.connect(copy.folder / "db", isolation_level=None)) as db:
+        db.execute("CREATE TABLE t(v)")
+        with contextlib.suppress(sqlite3.OperationalError):
+            while rows < 100:
+                rows += db.execute("INSERT INTO t VALUES (randomblob(200000))").rowcount
+    assert 0 < rows < 100
+    fails(errno.ENOSPC, lambda: (copy.folder / "rest").write_bytes(data))
+    copy.kill()
+    copy = machines.mount("full", "--no-wait", app=8)
+    with contextlib.closing(sqlite3.connect(copy.folder / "db")) as db:
+        assert db.execute("SELECT (SELECT count(*) FROM t), * FROM pragma_integrity_check").fetchall() == [(rows, "ok")]
+        db.executescript("PRAGMA secure_delete=OFF; DELETE FROM t WHERE rowid = 1")
+    assert (copy.folder / "half").read_bytes() == data
+    (copy.folder / "half").unlink()
+    (copy.folder / "new").write_bytes(data[::2])
+    assert (machines.export("full", app=8) / "new").read_bytes() == data[::2]
+
+
+def damaged_records_are_refused_and_repaired(cluster: Cluster, machines: Machines) -> None:
+    copy = machines.mount("damage", app=7)
+    (copy.folder / "file").write_text("kept")
+    gateway, prefix = Gateway(machines.data / "agents/app7.sock", cluster.leader()), "synod/directory/damage/records"
+    *_, older, newest = gateway.call("kv/range", key=encoded(f"{prefix}/"), range_end=encoded(f"{prefix}0"))["kvs"]
+    gateway.call("kv/put", key=newest["key"], value=older["value"])
+    machines.start("damage", ["true"], "--no-wait", app=7).ends(120)
+    copy.stop()
+    copy.says("written again")
+    assert (machines.export("damage", app=7) / "file").read_text() == "kept"
+
+
+def no_process_writes_beside_the_mount(_: Cluster, machines: Machines) -> None:
+    # Guard starts inside the directory, which it also imports.
+    ((folder := machines.empty("inside")) / "file").write_text("old\n")
+    guard = ["env", "--chdir", folder, *machines.command("inside", folder, 9), "--import", folder]
+    copy = machines.spawn([*guard, "--", "sh", "-c", "echo new >>file; cd /; sleep 600 & echo ready; wait"], folder)
+    copy.says("ready")
+    copy.process.kill()
+    copy.process.wait()
+    machines.start("inside", ["true"], "--no-wait", folder=folder, app=9).ends(125).says("still use it")
+    copy.kill()
+    program = ["sh", "-c", "cat file; sleep 600 & wait"]
+    idle = machines.start("inside", program, "--no-wait", "--import", folder, folder=folder, app=9)
+    idle.says("new")
+    machines.mount("inside", "--no-wait", app=9)
+    assert not idle.ends(122).reader.is_alive(), "a fenced copy's processes are killed"
+    assert (folder / "file").read_text() == "old\n"
+
+
+def commits_on_fsync_keep_what_was_synced(_: Cluster, machines: Machines) -> None:
+    for name, flag in enumerate(("conv=fsync", "oflag=dsync")):
+        program = ["sh", "-c", f"printf kept | dd of={name} {flag} && kill -9 0"]
+        machines.start("fsync", program, "--commit-on", "fsync", "--no-wait", app=9).ends(-signal.SIGKILL)
+    assert [path.read_text() for path in machines.export("fsync", app=9).iterdir()] == ["kept", "kept"]
+
+
+def a_rotation_needs_the_old_keys_once(_: Cluster, machines: Machines) -> None:
+    data, port = machines.empty("cluster"), clusters.free_ports(8) + 1
+
+    @contextlib.contextmanager
+    def booted(epoch: str) -> Iterator[Machines]:
+        up = [clusters.synod_binary(), "up", "--apps", 1, "--app-key-epoch", epoch, "--data-dir", data]
+        up += ["--base-http-port", port, "--rpc-port", port + 3, "--udp-port-base", port + 3]
+        with clusters.running(up, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL):
+            clusters.wait_for("Synod", lambda: clusters.request(port, "/counter?consistency=linearizable"))
+            yield Machines(data, machines.root)
+
+    with booted("0.0") as before:
+        before.start("keys", ["sh", "-c", "printf kept >file"]).ends(0)
+    with booted("0.1") as after:
+        after.start("keys", [], "--export", "--min-key-epoch", "0.1").ends(125)
+        after.start("keys", ["true"]).ends(0)
+        assert (after.export("keys", "--min-key-epoch", "0.1") / "file").read_text() == "kept"
+
+
+def writes_outlast_an_outage_and_a_recovery_needs_an_approval(cluster: Cluster, machines: Machines) -> None:
+    def nodes(command: str) -> None:
+        for node in (1, 2, 3):
+            cluster.experiment(f"{command} {node}")
+
+    def recovered() -> bool:
+        for node in (2, 3, 1):
+            with contextlib.suppress(subprocess.CalledProcessError):
+                synod("recover", "--yes", "--data-dir", machines.data / f"node{node}")
+        return clusters.request(cluster.ports[0], "/status").get("recoveries") == 1
+
+    copy = machines.mount("outage", "--timeout", "3s", app=9)
+    nodes("kill")
+    writer = machines.spawn(["sh", "-c", f"echo kept >{copy.folder}/file"], copy.folder)
+    copy.says("Retrying")
+    assert writer.process.poll() is None
+    nodes("start")
+    writer.ends(0)
+    clusters.wait_for("node 1", lambda: clusters.request(cluster.ports[0], "/counter?consistency=linearizable"))
+
+    nodes("kill")
+    for node in (2, 3):
+        shutil.rmtree(machines.data / f"node{node}/log")
+    nodes("start")
+    clusters.wait_for("the recovery", recovered)
+    machines.spawn(["sh", "-c", f"echo late >{copy.folder}/file"], copy.folder)
+    copy.ends(121)
+    line = machines.start("outage", ["true"], "--owner", OWNER, app=9).ends(121).says("Synod guard approval")
+    approval = synod("guard", "approve", line, SYNOD_KEY=OWNER_KEY)
+    machines.start("outage", ["true"], "--owner", OWNER, "--approval", approval, app=9).ends(0)
+    machines.start("outage", ["cat", "file"], app=9).ends(0).says("kept")
+
+
+QUICK = [the_guide_runs_and_no_disk_or_backup_has_plain_text, unsupported_operations_and_wrong_directories_are_refused]
+# The last one leaves the cluster recovered.
+SLOW = [
+    every_sqlite_mode_commits_before_it_returns,
+    a_sqlite_transaction_costs_one_record,
+    a_full_quota_loses_nothing_and_can_be_freed,
+    damaged_records_are_refused_and_repaired,
+    no_process_writes_beside_the_mount,
+    commits_on_fsync_keep_what_was_synced,
+    a_rotation_needs_the_old_keys_once,
+    writes_outlast_an_outage_and_a_recovery_needs_an_approval,
+]
