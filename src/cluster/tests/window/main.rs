@@ -1,0 +1,180 @@
+//! Model checking of fast elections: no leader commits without every acknowledged write, despite a stale disk or a clone.
+
+mod rules;
+
+use rules::{Bounds, Rule, State, Step};
+use stateright::{Checker, Model, Property};
+
+const SAFE: &str = "no acknowledged write is lost";
+const USEFUL: &str = "the leader of a round commits";
+
+const THREE: Bounds = Bounds {
+    voters: 3,
+    candidates: 3,
+    first_to_restart: 0,
+    restarts: 1,
+    terms: 2,
+    raft_terms: 3,
+    windows: 2,
+    has_late_votes: false,
+    without: None,
+};
+const SMALL: Bounds = Bounds {
+    candidates: 2,
+    windows: 1,
+    ..THREE
+};
+const FIVE: Bounds = Bounds {
+    voters: 5,
+    candidates: 2,
+    first_to_restart: 4,
+    windows: 1,
+    ..THREE
+};
+const FIVE_WITH_LATE_VOTES: Bounds = Bounds {
+    windows: 2,
+    has_late_votes: true,
+    ..FIVE
+};
+
+impl Model for Bounds {
+    type State = State;
+    type Action = Step;
+
+    fn init_states(&self) -> Vec<State> {
+        vec![State::new(self)]
+    }
+
+    fn actions(&self, state: &State, steps: &mut Vec<Step>) {
+        let sessions = 0..usize::from(state.session_count);
+        steps.extend(
+            sessions
+                .clone()
+                .flat_map(|at| [Step::Restart(at), Step::Clone(at)]),
+        );
+        for at in sessions.clone().filter(|at| state.may_lead(self, *at)) {
+            steps.extend([Step::Resume(at), Step::Mine(at)]);
+            steps.extend((1..=state.window_count).map(|window| Step::Claim(at, window)));
+            if state.is_elected(at) {
+                steps.extend(sessions.clone().map(|other| Step::CatchUp(at, other)));
+                for set in (0..1 << state.session_count).filter(|set| set >> at & 1 == 1) {
+                    let kinds = [
+                        Step::Open,
+                        Step::Close,
+                        Step::Campaign,
+                        Step::LateVotes,
+                        Step::Commit,
+                    ];
+                    steps.extend(kinds.map(|kind| kind(at, set)));
+                }
+            }
+        }
+    }
+
+    fn next_state(&self, state: &State, step: Step) -> Option<State> {
+        state.after(self, step).filter(|next| next != state)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        vec![
+            Property::always(SAFE, |_, state: &State| !state.has_lost_a_write),
+            Property::sometimes(USEFUL, |_, state: &State| state.has_committed_in_a_round()),
+        ]
+    }
+}
+
+fn lost_write(bounds: Bounds) -> Option<Vec<Step>> {
+    let checker = bounds.checker().spawn_bfs().join();
+    checker.assert_any_discovery(USEFUL);
+    let steps = checker.discovery(SAFE).map(|path| path.into_actions());
+    println!(
+        "{bounds:?}: {} states, {steps:?}",
+        checker.unique_state_count()
+    );
+    steps
+}
+
+#[test]
+fn three_voters_lose_nothing() {
+    assert_eq!(lost_write(SMALL), None);
+}
+
+#[test]
+fn removing_any_rule_loses_a_write() {
+    for rule in [
+        Rule::CountOnlyListedSessions,
+        Rule::AnswerOnlyListedSessions,
+        Rule::CloseWithAMajority,
+        Rule::NoCloseAfterARound,
+        Rule::NoRoundAfterAClose,
+        Rule::NoResumeWhileOpen,
+        Rule::OpeningVoidsAResume,
+        Rule::RecordingKeepsTheList,
+        Rule::ElectionEndsTheWindow,
+    ] {
+        assert!(
+            lost_write(Bounds {
+                without: Some(rule),
+                ..SMALL
+            })
+            .is_some(),
+            "{rule:?}"
+        );
+    }
+}
+
+/// A candidate collects a minority of the votes in each of two windows, so both can be closed.
+#[test]
+fn joining_a_later_window_after_a_round_loses_a_write() {
+    use Step::{Campaign, Claim, Clone, Close, Commit, LateVotes, Mine, Open};
+    let steps = [
+        Open(0, 0b11111),
+        Claim(1, 1),
+        Campaign(1, 0b00110),
+        Close(0, 0b11001),
+        Open(0, 0b11111),
+        Claim(1, 2),
+        LateVotes(1, 0b10010),
+        Close(0, 0b01101),
+        Clone(4),
+        Commit(0, 0b101001),
+        Mine(1),
+        Campaign(1, 0b01110),
+        Commit(1, 0b01110),
+    ];
+    let run = |bounds| {
+        steps.iter().try_fold(State::new(&bounds), |state, step| {
+            state.after(&bounds, *step)
+        })
+    };
+    let without = Some(Rule::NoLaterWindowAfterARound);
+    assert!(
+        run(Bounds {
+            without,
+            ..FIVE_WITH_LATE_VOTES
+        })
+        .unwrap()
+        .has_lost_a_write
+    );
+    assert_eq!(run(FIVE_WITH_LATE_VOTES), None);
+}
+
+#[test]
+#[ignore = "soak: millions of states"]
+fn five_voters_and_longer_histories_lose_nothing() {
+    for bounds in [
+        THREE,
+        FIVE,
+        Bounds {
+            restarts: 2,
+            ..SMALL
+        },
+        Bounds { terms: 3, ..SMALL },
+        Bounds {
+            terms: 1,
+            ..FIVE_WITH_LATE_VOTES
+        },
+    ] {
+        assert_eq!(lost_write(bounds), None);
+    }
+}
