@@ -8,6 +8,7 @@ services:
   synod:
     image: "REPLACE-WITH-THE-REGISTRY/synod@sha256:REPLACE-WITH-THE-DIGEST"
     restart: on-failure
+    stop_grace_period: 45s
     network_mode: host
     read_only: true
     cap_drop: ["ALL"]
@@ -43,10 +44,12 @@ services:
         # app-ids = ["<app id>"]
         link-port = 6001
         transport = "link"
-        # In seconds. Long enough that a lost packet between data centres does not cause a failover.
-        heartbeat-interval = 1
-        heartbeat-timeout = 3
-        election-timeout = 2
+        # Replace a failed leader at once, and record that on chain afterwards. SECURITY.md says what this changes.
+        fast-elections = true
+        # In seconds. With fast elections, the timeout grows by itself while the network loses packets.
+        heartbeat-interval = 0.1
+        heartbeat-timeout = 0.4
+        election-timeout = 0.5
         # One stale disk loses no acknowledged write. Set 0 for a cluster of one, or each restart needs its owner.
         rollback-tolerance = 1
         # Records checkpoints on chain, so that a rollback of all disks undoes only what came after the last one. Run

@@ -27,7 +27,7 @@ impl Election {
     pub fn act(&mut self, cx: Context, out: &mut Outbox) -> Option<Certificate> {
         self.relay.broadcast_own(cx.view, out);
         self.relay.pay_if_due(cx.view, out);
-        if let Some(term) = cx.view.won() {
+        if let Some(term) = cx.view.won().filter(|_| cx.view.round.is_none()) {
             // A recovering winner would vote for itself in Raft with a disk that may be stale. It was elected by others
             // or with a ballot of its former session, and they elect again after the grace period.
             if cx.recovery.voting.state().may_vote() && !cx.view.raft.stopped {

@@ -13,7 +13,10 @@ impl Cluster {
         let Some(view) = &self.view.chain else {
             return false;
         };
-        let due = self.leader_gone() || self.context().successor().is_some() || self.is_calling();
+        let due = self.leader_gone()
+            || self.context().successor().is_some()
+            || self.is_calling()
+            || self.rounds.recording.is_due(&self.view);
         let present = self.view.seated().filter(|m| self.view.is_present(m.token));
         due && !view.lacks_founders() && present.count() as u64 >= view.quorum()
     }
@@ -64,6 +67,6 @@ impl Cluster {
 
     fn late_ms(&self) -> u64 {
         let settings = &self.view.settings;
-        settings.heartbeat_ms.midpoint(settings.suspect_ms)
+        settings.heartbeat_ms.midpoint(settings.suspect_ms) + self.view.peers.detector.slack_ms()
     }
 }

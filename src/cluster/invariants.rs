@@ -30,7 +30,7 @@ impl Cluster {
                 assert!(has_won, "only the contract's leader acts in Raft");
                 let may_vote = self.mute().may_vote();
                 assert!(may_vote, "a recovering node does not vote for itself");
-                let is_read = !self.recovery.anchor.is_unread();
+                let is_read = self.round() > 0 || !self.recovery.anchor.is_unread();
                 assert!(is_read, "no term starts before the anchor is read");
                 assert_eq!(
                     matches!(effect, Effect::Birth(_)),
@@ -42,10 +42,10 @@ impl Cluster {
                 to,
                 message: Message::Ballot { ballot, .. },
             } => {
-                assert_eq!(
-                    *to,
-                    Some(ballot.candidate),
-                    "a ballot goes only to its candidate"
+                assert!(
+                    *to == Some(ballot.candidate)
+                        || self.is_recording(ballot, synod_wire::message::Cold::No),
+                    "a ballot goes only to its candidate, or records the leader"
                 );
             }
             Effect::Send { .. }

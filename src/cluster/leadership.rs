@@ -53,7 +53,7 @@ impl Leadership {
         let Some(leader) = view.contract_leader() else {
             return view.chain.is_some();
         };
-        let (detector, fail_ms) = (&view.peers.detector, view.settings.fail_ms);
+        let (detector, fail_ms) = (&view.peers.detector, view.fail_ms());
         if !view.is_elected(leader) || detector.has_left(leader) {
             return true;
         }
@@ -88,11 +88,16 @@ impl Leadership {
     }
 
     /// A winner that is still Raft's leader needs a new Raft vote, unless it led the term just before.
-    pub fn on_won(&mut self, view: &View, term: Term) {
+    /// A restricted leader continues if its listed sessions still follow it, because the log counts only those.
+    pub fn on_won(&mut self, view: &View, term: Term, is_cold: bool) {
         let continues = |(led, leader): (Term, Token)| {
             leader == view.me.token && term.0.saturating_sub(led.0) <= 1
         };
-        let is_outdated = self.may_lead_raft && !view.raft.log_term.is_some_and(continues);
+        let continues = match view.is_restricted {
+            true => view.raft.leading && !is_cold,
+            false => view.raft.log_term.is_some_and(continues),
+        };
+        let is_outdated = self.may_lead_raft && !continues;
         self.outdated_in = is_outdated.then_some(term);
     }
 }

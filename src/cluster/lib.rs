@@ -13,19 +13,23 @@
 //! | `leadership` | Does this node lead? Is the leader gone? When does it step down or transfer? |
 //! | `recovery` | When may a restarted node vote (`recovery/voting_after_restart.rs`)? What does a cold start need? |
 //! | `election` | Who stands, who signs, and how does the winner start its term? |
+//! | `rounds` | Who leads before the contract knows it, and which sessions count meanwhile? |
 //! | `membership` | Who becomes a voter, and when does a removed node exit? The driver calls this part directly. |
 
 mod compat;
 mod election;
 mod events;
 mod failure_detection;
+mod fast_elections;
 mod freshness;
+mod hand_over;
 mod invariants;
 mod leadership;
 mod membership;
 mod queries;
 mod recovery;
 mod reregistration;
+mod rounds;
 mod settings;
 mod stall;
 mod view;
@@ -33,12 +37,14 @@ mod view;
 pub use events::{CallRefusal, Effect, EngineFacts, Event, Identity, Loss, Notice, Promise};
 pub use failure_detection::Link;
 pub use failure_detection::detector::{Detector, Health};
+pub use hand_over::HAND_OVER_MAX_MS;
 pub use membership::lifecycle::{Ended, Lifecycle, affords_restart, removal_timeout};
 pub use membership::{RosterChange, leader_confirmations, roster_change, seats_due};
 pub use recovery::anchor::AnchorCheck;
 pub use recovery::rollback_tolerance::RollbackTolerance;
 pub use recovery::voting_after_restart::Mute;
 pub use reregistration::must_reregister;
+pub use rounds::report::RoundReport;
 pub use settings::{Settings, SettingsFault};
 pub use stall::Stall;
 
@@ -57,6 +63,8 @@ pub struct Cluster {
     leadership: Leadership,
     recovery: Recovery,
     election: Election,
+    rounds: rounds::Rounds,
+    departure: hand_over::Departure,
     out: Outbox,
     heartbeat_due: u64,
 }
@@ -69,6 +77,8 @@ impl Cluster {
             leadership: Leadership::default(),
             recovery: Recovery::new(&view),
             election: Election::default(),
+            rounds: Default::default(),
+            departure: Default::default(),
             out: Outbox {
                 effects: Default::default(),
                 act_due: now,
@@ -95,7 +105,10 @@ impl Cluster {
                 self.on_message(frame.from(), frame.into_value());
             }
             Event::Undated(frame) => self.on_message(frame.from(), frame.into_value()),
-            Event::Chain(chain) => self.on_chain(chain),
+            Event::Chain(chain) => {
+                view.chain_silent = false;
+                self.on_chain(chain);
+            }
             Event::ChainSilent => view.chain_silent = true,
             Event::ChainTurned => view.chain.iter_mut().for_each(|it| it.block.number = 0),
             Event::Refused(token, boot) => view.peers.detector.refused(view.now, token, boot),
@@ -106,7 +119,10 @@ impl Cluster {
             // The new term arrives with the next view of the contract.
             Event::Elected { mined: true, .. } => {}
             Event::Elected { term, .. } => candidate.on_transaction_failed(view, term, out),
-            Event::CannotPay(term) => relay.on_unpaid(view, term, candidate, out),
+            Event::CannotPay(term) => {
+                relay.on_unpaid(view, term, candidate, out);
+                self.rounds.recording.on_unpaid(out);
+            }
         }
         self.check_invariants(before);
     }
@@ -148,13 +164,18 @@ impl Cluster {
     }
 
     fn on_tick(&mut self, raft: EngineFacts) {
+        if raft.position != self.view.raft.position {
+            self.view.log_changed_at = self.view.now;
+        }
         self.view.raft = raft;
+        self.end_outdated_window();
         let (now, writes_paused) = (self.view.now, self.pen_down());
         self.leadership.on_tick(&mut self.view, writes_paused);
         self.view.last_tick = now;
         if self.view.peers.on_tick(now, &mut self.out) {
             self.election.candidate.backoff.reset();
         }
+        self.advance_rounds(now >= self.heartbeat_due);
         let beats = now >= self.heartbeat_due;
         if beats {
             self.send_heartbeat();
@@ -174,7 +195,8 @@ impl Cluster {
             out.act_due = now + view.settings.act_ms;
             self.with_transfer(Transfer::repeat_call);
             let decision = self.with_transfer(|transfer, node, _| transfer.preemption(node));
-            self.hand_over(decision);
+            self.hand_over(decision.filter(|_| self.may_preempt()));
+            self.hand_over_if_planned();
             let cx = Context::new(&self.view, &self.leadership, &self.recovery);
             let certificate = self.election.act(cx, &mut self.out);
             self.submit(certificate);
@@ -206,8 +228,10 @@ impl Cluster {
 
     /// A new term ends whatever this node was doing for the previous one.
     fn on_chain(&mut self, chain: ChainView) {
+        let Some(chain) = self.hold_view(chain) else {
+            return;
+        };
         let (view, election) = (&mut self.view, &mut self.election);
-        view.chain_silent = false;
         let (old, won_before) = (view.chain.as_ref(), view.won());
         if old.is_some_and(|old| old.block.number > chain.block.number) {
             return;
@@ -226,8 +250,13 @@ impl Cluster {
         }
         election.voter.on_contract_term(chain.term);
         view.on_chain(chain);
+        self.end_outdated_window();
+        let (view, winner) = (&self.view, &mut self.election.winner);
         if let Some(term) = view.won().filter(|term| won_before != Some(*term)) {
-            self.leadership.on_won(view, term);
+            self.leadership.on_won(view, term, winner.asked_cold(term));
+            if self.rounds.own.is_some() {
+                winner.on_won(Context::new(view, &self.leadership, &self.recovery), term);
+            }
         }
         self.recovery.voting.follow_winner(view, &mut self.out);
     }
@@ -237,13 +266,17 @@ impl Cluster {
         let (view, candidate, out) = (&self.view, &mut self.election.candidate, &mut self.out);
         match message {
             Message::Heartbeat(beat) => {
-                out.read_chain_if(beat.term > view.highest_term());
+                out.read_chain_if(beat.term > view.known_term());
                 self.recovery.disks.on_heartbeat(view, from, &beat);
                 self.view.peers.heartbeats.insert(from, beat);
             }
             Message::Join(join) => {
                 self.recovery.disks.on_join(view, from, join.held, out);
-                if self.in_office() {
+                if self.in_office()
+                    && self
+                        .excluded_voters()
+                        .is_none_or(|(_, it)| !it.contains(&from))
+                {
                     self.out.send(from, join::answer(view, &join));
                 }
             }
@@ -266,6 +299,7 @@ impl Cluster {
             } => {
                 let token = from;
                 let vote = (ballot, SignedBallot { token, signature }, voice);
+                self.rounds.recording.on_ballot(view, &ballot, vote.1, out);
                 let certificate = self.election.on_ballot(cx, vote);
                 self.submit(certificate);
             }
@@ -297,6 +331,14 @@ impl Cluster {
 
     fn on_ballot_request(&mut self, from: Token, ballot: Ballot, log: LogPosition, cold: Cold) {
         let view = &self.view;
+        if self.is_recording(&ballot, cold) {
+            let vote = self.rounds.recording.sign(
+                Context::new(view, &self.leadership, &self.recovery),
+                &ballot,
+            );
+            self.out.read_chain_if(vote.is_err_and(voter::views_differ));
+            return self.out.send(from, voter::reply(view, ballot, vote));
+        }
         if cold == Cold::Yes && view.next_term() == Some(ballot.term) {
             let forecast = self.recovery.forecast(view);
             self.recovery.cold_start.on_request(forecast, from, log);

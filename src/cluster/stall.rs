@@ -90,6 +90,12 @@ impl Cluster {
         let is_stale = |token| view.is_present(token) && cx.has_stale_disk(token);
         // A leader resumes with any majority, but not with the ballot of a disk that is known to be stale.
         let could_resume = self.leader().is_some_and(|it| cx.forecast.is_ready(it))
+            && !view.is_restricted
+            && !self
+                .rounds
+                .reports
+                .of_leader(view)
+                .is_some_and(|it| it.is_restricted)
             && !view.all_voters().into_iter().any(is_stale);
         if !cx.is_cold_start() || could_resume {
             return None;

@@ -5,12 +5,23 @@ use crate::failure_detection::{Link, Peers};
 use crate::settings::Settings;
 use std::collections::BTreeSet;
 use synod_wire::message::{Heartbeat, Role};
-use synod_wire::{Ballot, ChainView, LogPosition, Member, Term, Token};
+use synod_wire::{Ballot, ChainView, Incarnation, LogPosition, Member, Term, Token};
 
 /// Caps the block interval. Ballots expire within a minute, so a longer wait for a block would be useless.
 const BLOCK_MAX_MS: u64 = 30_000;
 /// Ballots last for at least this many blocks, because a proposer may miss its slot.
 pub(crate) const BALLOT_BLOCKS: u64 = 3;
+
+/// A leader that was chosen without the chain. Later rounds compare higher.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
+pub(crate) struct Round {
+    pub term: Term,
+    pub number: u64,
+    pub leader: Token,
+    pub incarnation: Incarnation,
+}
 
 pub(crate) struct View {
     pub settings: Settings,
@@ -22,7 +33,16 @@ pub(crate) struct View {
     pub chain: Option<ChainView>,
     pub chain_silent: bool,
     pub chain_outdated: bool,
-    /// When this node first saw the contract's term.
+    /// While this node follows a round, that stands in for the contract's term and leader.
+    pub round: Option<Round>,
+    /// The end of the log when this node won Raft's vote in its own round.
+    pub round_starts_after: Option<u64>,
+    /// The next leader is to be chosen without the chain.
+    pub prefers_rounds: bool,
+    /// This node has led in a window that is not known to be closed.
+    pub is_restricted: bool,
+    pub log_changed_at: u64,
+    /// When this node first saw the contract's term, or entered its round.
     pub term_since: u64,
     block_ms: Option<u64>,
 }
@@ -43,6 +63,11 @@ impl View {
             chain: None,
             chain_silent: false,
             chain_outdated: false,
+            round: None,
+            round_starts_after: None,
+            prefers_rounds: false,
+            is_restricted: false,
+            log_changed_at: 0,
             term_since: now,
             block_ms: None,
         }
@@ -83,7 +108,40 @@ impl View {
         self.started_term() >= Some(term)
     }
 
+    pub fn fail_ms(&self) -> u64 {
+        self.settings.fail_ms + self.peers.detector.slack_ms()
+    }
+
+    /// The term in which this node acts. A vacancy in the contract does not end a round.
     pub fn highest_term(&self) -> Term {
+        self.round.map_or_else(|| self.known_term(), |it| it.term)
+    }
+
+    /// The last term that has had a winner. The contract counts a vacancy as one further term.
+    pub fn elected_term(&self) -> Term {
+        let elected = |it: &ChainView| Term(it.term.0.saturating_sub(it.leader.is_none().into()));
+        self.chain
+            .as_ref()
+            .map(elected)
+            .max(self.started_term())
+            .unwrap_or_default()
+    }
+
+    /// Whether the round's leader is neither replaced, removed nor barred. Its registration may have expired.
+    pub fn admits(&self, round: &Round) -> bool {
+        self.member(round.leader)
+            .is_some_and(|it| it.incarnation == round.incarnation && it.seated)
+            && !self.is_barred(round.leader)
+    }
+
+    /// A leader that the owners voted out is barred until another one is recorded.
+    pub fn is_barred(&self, token: Token) -> bool {
+        self.chain
+            .as_ref()
+            .is_none_or(|it| it.voted_out == Some(token))
+    }
+
+    pub fn known_term(&self) -> Term {
         let contract = self.chain.as_ref().map(|chain| chain.term);
         contract.max(self.started_term()).unwrap_or_default()
     }
@@ -95,24 +153,32 @@ impl View {
     /// The contract's term, if it has a winner that neither the log nor a heartbeat shows as leader yet.
     pub fn unstarted_term(&self) -> Option<Term> {
         let (term, leader) = (self.chain.as_ref()?.term, self.contract_leader()?);
-        (!self.has_started(term) && !self.claims_quorum(leader)).then_some(term)
+        (self.round.is_none() && !self.has_started(term) && !self.claims_quorum(leader))
+            .then_some(term)
     }
 
+    /// The winner of the round, or else of the contract's term.
     pub fn contract_leader(&self) -> Option<Token> {
-        self.chain.as_ref()?.leader
+        match &self.round {
+            Some(round) => self.admits(round).then_some(round.leader),
+            None => self.chain.as_ref()?.leader,
+        }
     }
 
     /// The leader of the highest term. If the contract and the log disagree, the term's first `TermStart` is final.
     pub fn leader(&self) -> Option<Token> {
         let contract = self.chain.as_ref().map_or(Term(0), |chain| chain.term);
         match self.raft.log_term {
-            Some((term, leader)) if term >= contract => Some(leader),
+            Some((term, leader)) if term >= contract && self.round.is_none() => Some(leader),
             _ => self.contract_leader(),
         }
     }
 
     /// The contract's term, if it elected this incarnation and the log does not contradict it.
     pub fn won(&self) -> Option<Term> {
+        if let Some(round) = self.round {
+            return self.is_elected(self.me.token).then_some(round.term);
+        }
         let (chain, me) = (self.chain.as_ref()?, self.me.token);
         let is_mine = chain.leader == Some(me) && chain.leader_incarnation == self.me.incarnation;
         let agrees = |(term, leader)| term < chain.term || term == chain.term && leader == me;
@@ -122,11 +188,19 @@ impl View {
     /// Whether this node has applied its own `TermStart` for the term that it won.
     pub fn has_started_own_term(&self) -> bool {
         let is_started = |term| self.raft.log_term == Some((term, self.me.token));
-        self.won().is_some_and(is_started)
+        let is_own = self
+            .raft
+            .begun
+            .zip(self.round_starts_after)
+            .is_some_and(|((index, _), after)| index > after);
+        self.won().is_some_and(is_started) && (self.round.is_none() || is_own)
     }
 
     /// Whether the contract elected this member's current incarnation, and the log does not contradict it.
     pub fn is_elected(&self, token: Token) -> bool {
+        if self.round.is_some() {
+            return self.leader() == Some(token);
+        }
         self.chain.as_ref().is_some_and(|chain| {
             chain.member(token).map(|m| m.incarnation) == Some(chain.leader_incarnation)
                 && chain.leader == Some(token)

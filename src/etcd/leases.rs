@@ -119,13 +119,13 @@ impl Lessor {
         self.table().clock.stopped
     }
 
-    /// The log's term, if this node leads it.
+    /// The current term, if this node leads it. Here each leader has its own, numbered by the index of its first entry.
     fn own_term(&self) -> Option<u64> {
         let (term, leader) = self
             .log()
-            .with_state(|state| state.log.term.as_ref().map(|it| (it.term, it.leader)))?;
+            .with_state(|state| state.log.term.as_ref().map(|it| (it.index, it.leader)))?;
         (leader == self.token && self.node.leader() == Some(leader) && self.is_active())
-            .then_some(term.0)
+            .then_some(term)
     }
 
     /// Succeeds if no later term had begun at the time of the call.

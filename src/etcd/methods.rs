@@ -121,6 +121,7 @@ pub static METHODS: &[Method] = methods! {
     etcdserverpb.Maintenance/Alarm ["maintenance/alarm"] TOKEN unary!(admin::alarm);
     etcdserverpb.Maintenance/HashKV ["maintenance/hashkv", "maintenance/hash"] TOKEN unary!(admin::hash_kv);
     etcdserverpb.Maintenance/Defragment ["maintenance/defragment"] TOKEN unary!(admin::defragment);
+    etcdserverpb.Maintenance/MoveLeader ["maintenance/transfer-leadership"] TOKEN unary!(admin::move_leader);
     etcdserverpb.Auth/Authenticate ["auth/authenticate"] PUBLIC unary!(admin::authenticate);
     etcdserverpb.Auth/AuthStatus ["auth/status"] PUBLIC unary!(admin::auth_status);
     "grpc.health.v1".Health/Check [] PUBLIC unary!(health::check);
@@ -143,11 +144,6 @@ const UNSUPPORTED: &[(&str, &str, &str)] = &[
         "/etcdserverpb.Maintenance/Snapshot",
         "maintenance/snapshot",
         "synod: etcd's snapshot format is not supported; use `synod snapshot save`",
-    ),
-    (
-        "/etcdserverpb.Maintenance/MoveLeader",
-        "maintenance/transfer-leadership",
-        "synod: the contract records the leader; stop the leader to make it hand over, or see `synod contract`",
     ),
     (
         "/etcdserverpb.Maintenance/Downgrade",

@@ -16,6 +16,11 @@ pub trait Node: Send + Sync + 'static {
         self.leader().is_some()
     }
 
+    /// Asks this leader to hand over to a voter. Returns `false` if the node does not support that.
+    fn move_leader(&self, _to: Token) -> bool {
+        false
+    }
+
     /// The members, or none while the node does not know them. `authority` is the host and port that the client has dialled.
     fn members(&self, authority: Option<&str>) -> Vec<Member>;
 }

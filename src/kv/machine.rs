@@ -199,7 +199,7 @@ impl Kv {
                 term,
                 as_of,
                 ref ids,
-            } => return self.expire(if term == at.term { ids } else { &[] }, as_of),
+            } => return self.expire(if term == at.leadership { ids } else { &[] }, as_of),
             Command::Compact { revision } => self.compact(revision)?,
             Command::KeepHistory(keeps) => self.0.keeps_history = keeps,
             Command::Defragment | Command::SignedRead(_) => {}

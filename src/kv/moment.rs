@@ -8,6 +8,8 @@ pub(crate) struct Moment {
     /// The entry's index. It is 0 below feature level 3, whose snapshots are the first to store it.
     pub index: u64,
     pub term: u64,
+    /// The index of the current leader's first entry. A term can have several leaders.
+    pub leadership: u64,
 }
 
 impl Moment {
@@ -21,6 +23,7 @@ impl Moment {
                 0
             },
             term: log.term.as_ref().map_or(0, |it| it.term.0),
+            leadership: log.term.as_ref().map_or(0, |it| it.index),
         }
     }
 
@@ -36,6 +39,7 @@ impl From<u64> for Moment {
             time_ms,
             index: 0,
             term: 0,
+            leadership: 0,
         }
     }
 }

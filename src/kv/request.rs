@@ -396,7 +396,7 @@ pub enum Command {
     },
     /// From the leader, at feature level 3. Revokes a bounded number of these leases: `Expired`.
     ExpireLeases {
-        /// The leader's term. The command does nothing in another, whose leader may have renewed the leases.
+        /// The index of the leader's first entry. The command does nothing under another, which may have renewed them.
         term: u64,
         /// The index that the leader had applied. A lease that was granted after it is spared.
         as_of: u64,

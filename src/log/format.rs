@@ -4,6 +4,7 @@
 pub mod entry;
 pub mod level;
 pub mod record;
+pub(crate) mod round;
 pub mod rpc;
 pub mod salt;
 pub mod snapshot;

@@ -7,6 +7,7 @@ pub use snapshot::View;
 
 use crate::format::entry::{BATCH_LEN_MAX, BadEntry, Entry, FIRST_MACHINE_TAG};
 use crate::format::level::{FeatureLevel, LOG_TAG};
+use crate::format::round::RoundStart;
 use crate::format::stream::{Decoder, Encoder};
 use crate::format::types::Payload;
 use crate::operations::recorder::Recorder;
@@ -176,6 +177,9 @@ impl State {
     /// Checks that an entry holds valid commands in their canonical encoding. It does not look at the state.
     pub fn validate(&self, entry: &Entry) -> Result<(), BadEntry> {
         match (entry.control(), entry.raise_level()) {
+            _ if RoundStart::decode(entry.body()).is_some() => {
+                self.check_supported(FeatureLevel::V3)
+            }
             (Some(_), _) => Ok(()),
             (None, Some(raise)) => self.check_supported(raise.level),
             (None, None) => self.machines[self.owner(entry.tag())?].check(entry.body()),

@@ -33,6 +33,8 @@ mod peers;
 mod pins;
 mod propose;
 mod reads;
+mod restriction;
+mod rounds;
 mod signer;
 #[cfg(feature = "simulation")]
 mod simulated;
@@ -133,6 +135,7 @@ pub(crate) struct Inner {
     confirmations: reads::Confirmations,
     keys: Mutex<Option<Arc<signer::Keys>>>,
     on_message: OnceLock<messages::Handler>,
+    reports: Mutex<Vec<(crate::Peer, Vec<u8>)>>,
     /// No file holds an entry up to this index.
     erased: watch::Sender<u64>,
     collector: cosign::Collector,
@@ -180,6 +183,7 @@ impl Log {
             unasked: 0.into(),
             round: Mutex::default(),
             barrier: barrier::Barrier::default(),
+            restriction: restriction::Restriction::default(),
             peers: peers::Peers::default(),
             heartbeat: settings.heartbeat.max(Duration::from_millis(1)),
             lease: settings.lease,
@@ -208,6 +212,7 @@ impl Log {
             confirmations: reads::Confirmations::default(),
             keys: Mutex::default(),
             on_message: OnceLock::new(),
+            reports: Mutex::default(),
             erased: watch::Sender::default(),
             collector: cosign::Collector::default(),
             incoming: Arc::default(),

@@ -11,6 +11,7 @@ pub use records::{MembersRecord, Outcome, TermRecord, Violation};
 use crate::archive::manifest::Manifest;
 use crate::format::entry::{Control, Entry, MemberKey};
 use crate::format::level::{FeatureLevel, RaiseLevel};
+use crate::format::round::RoundStart;
 use crate::format::salt::SaltSecret;
 use crate::format::types::Payload;
 use crate::merkle::tree::{Tree, content};
@@ -113,6 +114,10 @@ impl LogState {
                 Outcome::Genesis
             }
             _ if self.log_id.is_none() => return Err(Violation::BeforeGenesis),
+            None if let Some(start) = RoundStart::decode(entry.body()) => {
+                self.start_round(start, entry.time_ms())?;
+                Outcome::TermStarted(true)
+            }
             Some(Control::TermStart { .. }) => Outcome::TermStarted(self.start_term(entry)?),
             Some(Control::Members {
                 block,

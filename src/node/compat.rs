@@ -99,6 +99,8 @@ mod config_methods {
             };
             let lost = if !holds_tolerance {
                 "rollback-tolerance"
+            } else if options.fast_elections {
+                "fast-elections"
             } else if options.max_feature_level != defaults.max_feature_level {
                 "max-feature-level"
             } else if options.kv != defaults.kv {

@@ -259,6 +259,7 @@ impl Resolver<'_> {
         let udp_port = self.port("udp-port", base.and_then(by_id));
         let link_port = self.port("link-port", udp_port.map(u64::from));
         let timing = self.timing();
+        let fast_elections = self.flag("fast-elections").is_some();
         let rollback_tolerance = self.rollback_tolerance();
         let max_feature_level = self.max_feature_level();
         let dstack_socket = self.optional("dstack-socket").map(|v| v.text.into());
@@ -330,6 +331,7 @@ impl Resolver<'_> {
             log_json,
         };
         Some(Options {
+            fast_elections,
             max_feature_level,
             anchor,
             kv,

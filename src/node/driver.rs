@@ -20,6 +20,7 @@ mod probes;
 pub(crate) mod proposals;
 mod publish;
 mod quorum;
+mod round_reports;
 mod sources;
 mod stalls;
 pub mod tasks;
@@ -105,6 +106,9 @@ impl Driver {
         election
             .cluster
             .set_rollback_tolerance(setup.rollback_tolerance);
+        if setup.fast_elections {
+            election.cluster.enable_fast_elections();
+        }
         Self {
             clock: setup.clock,
             history: History::new(cx.clone(), setup.log.clone()),
@@ -176,9 +180,9 @@ impl Driver {
                     self.tick_trading(self.log.status().applied);
                 }
                 Ok(()) = leaving.changed() => {}
-                changed = from.stop.changed() => {
+                changed = from.stop.changed(), if !self.election.is_stopping => {
                     if changed.is_err() || *from.stop.borrow() {
-                        self.ended = Some(Ended::Stopped);
+                        self.election.begin_shutdown(self.clock.now_ms());
                     }
                 }
             }
@@ -200,7 +204,16 @@ impl Driver {
     async fn stop(&mut self, is_clean: bool) {
         let (now, view) = (self.clock.now_ms(), &self.contract.view);
         let stopping = match self.anchors.take().filter(|_| is_clean) {
-            Some(anchors) => anchors.stop(now, view, &self.election.cluster).await,
+            Some(anchors) => {
+                anchors
+                    .stop(
+                        now,
+                        view,
+                        &self.election.cluster,
+                        self.election.stops_as_leader,
+                    )
+                    .await
+            }
             None => Stopping::default(),
         };
         for _ in 0..self.cx.config.timing.join_copies.min(LEAVE_COPIES_MAX) {
@@ -273,9 +286,10 @@ impl Driver {
             self.log.readmit(token);
         }
         let raft = self.log.status();
-        self.directory.follow(&view, &raft.replicas());
         self.contract.confirm_roster(&view);
         self.tell_cluster(Event::Chain(view));
+        round_reports::restrict(&self.election.cluster, &self.log);
+        self.directory.follow(&self.contract.view, &raft.replicas());
         self.update_anchors(&raft);
         self.update_log(&raft);
     }
@@ -352,6 +366,7 @@ impl Driver {
 
     fn tick(&mut self) {
         let (now, raft) = (self.clock.now_ms(), self.log.status());
+        round_reports::receive(&mut self.election.cluster, &self.log);
         if now >= self.election.cluster.deadline() {
             self.update_anchors(&raft);
             let view = &self.contract.view;
@@ -382,7 +397,7 @@ impl Driver {
         let (now, view) = (self.clock.now_ms(), &self.contract.view);
         self.election
             .update_fencing(now, view, raft, || self.directory.ended());
-        self.election.update_claim(now, view, &self.log);
+        self.election.update_claim(now, view, raft, &self.log);
     }
 
     fn tick_trading(&mut self, applied: u64) {
@@ -421,8 +436,11 @@ impl Driver {
                 gate.read(|s| s.rosters.confirm(roster, blocks))
             });
             self.tasks.change_voters();
-            self.tasks.seat(view, &self.directory);
-        } else if election.lifecycle.restores_seats(now, &election.cluster) {
+        }
+        let seats = election.accepts_writes(now)
+            || election.lifecycle.restores_seats(now, &election.cluster);
+        // The contract takes seats only from the leader that it has recorded.
+        if seats && election.cluster.round() == 0 {
             self.tasks.seat(view, &self.directory);
         }
         if let Some(log_id) = self.log.read_local(|state| state.log.log_id) {
@@ -438,6 +456,9 @@ impl Driver {
             Effect::Birth(members) => tasks.bootstrap(members),
             Effect::Seek if self.election.cluster.has_outdated_raft_leadership() => tasks.resign(),
             Effect::Seek => tasks.campaign(),
+            Effect::StartTerm { term, .. } if self.election.cluster.round() > 0 => {
+                tasks.start_round(term)
+            }
             Effect::StartTerm {
                 term,
                 voted_muted,

@@ -17,6 +17,10 @@ pub struct Chain {
     /// Running nodes whose new registrations are not mined yet.
     pub withheld: RefCell<BTreeSet<Token>>,
     pub reorganisations: Cell<u64>,
+    /// No RPC endpoint answers.
+    pub is_unreachable: Cell<bool>,
+    /// The nodes that cannot pay for an election.
+    pub without_gas: RefCell<Vec<synod_wire::Token>>,
     /// The last election that can be taken back.
     pub revertible: Cell<Option<Term>>,
 }
@@ -39,6 +43,8 @@ impl Chain {
             withheld: RefCell::default(),
             reorganisations: 0.into(),
             revertible: None.into(),
+            is_unreachable: false.into(),
+            without_gas: RefCell::default(),
         }
     }
 
@@ -57,7 +63,7 @@ impl Chain {
     /// Waits for the next block, in which the caller may change the contract.
     pub async fn mine(&self) -> RefMut<'_, Contract> {
         sleep_ms(random(1..=self.block_ms)).await;
-        while self.is_halted.get() {
+        while self.is_halted.get() || self.is_unreachable.get() {
             sleep_ms(self.block_ms).await;
         }
         self.contract.borrow_mut()

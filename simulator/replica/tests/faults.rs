@@ -20,12 +20,17 @@ pub enum Fault {
     Blackout,
     StaleDisk,
     ClonedDisk,
+    UnreachableChain,
+    MoveLeader,
+    CleanRestart,
 }
 
 use Fault::*;
 
 /// One of these can overlap with one of [`RESTARTS`].
-pub const DISTURBANCES: [Fault; 10] = [
+pub const DISTURBANCES: [Fault; 12] = [
+    UnreachableChain,
+    MoveLeader,
     Loss,
     Delay,
     Partition,
@@ -37,7 +42,7 @@ pub const DISTURBANCES: [Fault; 10] = [
     HaltedChain,
     Reorganisation,
 ];
-pub const RESTARTS: [Fault; 4] = [PowerLoss, Blackout, StaleDisk, ClonedDisk];
+pub const RESTARTS: [Fault; 5] = [CleanRestart, PowerLoss, Blackout, StaleDisk, ClonedDisk];
 
 pub const CLOCK_STEPS_MS: [i64; 4] = [40_000, -40_000, 86_400_000, -86_400_000];
 
@@ -65,6 +70,12 @@ impl Fault {
                 sleep_ms(ms).await;
                 network.heal();
             }
+            UnreachableChain => set_for(&world.chain.is_unreachable, true, ms).await,
+            MoveLeader => world
+                .replica(world.leader())
+                .iter()
+                .for_each(|it| it.tell(crate::replica::Input::MoveLeader(any()))),
+            CleanRestart => world.start(victim, world.shut_down(victim).await),
             Pause => process.pause(ms).await,
             Hiccups => {
                 for _ in 0..4 {

@@ -22,5 +22,7 @@ mod bridge;
 mod contract;
 #[path = "../../../src/node/driver/probes.rs"]
 mod probes;
+#[path = "../../../src/node/driver/round_reports.rs"]
+mod round_reports;
 #[path = "../../../src/node/driver/anchors/verifier.rs"]
 mod verifier;

@@ -42,12 +42,17 @@ pub enum Input {
     },
     /// The owner runs `synod recover`.
     Recover,
+    Stop,
+    MoveLeader(Token),
+    CallElection,
 }
 
 #[derive(Clone, Copy, Default)]
 pub struct Status {
     pub has_caught_up: bool,
     pub sees_commits: bool,
+    pub round: u64,
+    pub can_elect_without_chain: bool,
     pub leader: Option<Token>,
 }
 

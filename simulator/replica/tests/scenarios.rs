@@ -1,11 +1,13 @@
 //! Scripted runs. The properties of random runs are checked in these too.
 
 mod expiry;
+mod hand_over;
 mod history;
 mod leases;
 mod limits;
 mod replication;
 mod require_leader;
+mod rounds;
 
 use crate::history::Property;
 use crate::world::{Config, World, simulate};

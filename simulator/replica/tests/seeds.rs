@@ -23,7 +23,13 @@ fn config() -> Config {
             Some(Retention::Age(Duration::from_secs(5))),
         ]),
         app: chance(25).then_some(Address([7; 20])),
-        ..pick(&[Config::local(), Config::deployed(), Config::deployed()])
+        ..pick(&[
+            Config::local(),
+            Config::deployed(),
+            Config::shipped(),
+            Config::shipped(),
+            Config::shipped(),
+        ])
     }
 }
 

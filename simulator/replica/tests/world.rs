@@ -30,6 +30,7 @@ pub struct Config {
     pub nodes: u64,
     pub level: FeatureLevel,
     pub timing: Settings,
+    pub fast_elections: bool,
     pub block_ms: u64,
     pub delay_ms: u64,
     pub tolerance: RollbackTolerance,
@@ -52,6 +53,7 @@ impl Config {
                 preempt_after_ms: None,
                 ..Settings::lan()
             },
+            fast_elections: false,
             block_ms: 50,
             delay_ms: 1,
             tolerance: RollbackTolerance::Default,
@@ -63,7 +65,21 @@ impl Config {
         }
     }
 
-    /// The timing of `app-compose.yaml`, with blocks of two seconds.
+    /// The settings of `app-compose.yaml`, with blocks of two seconds.
+    pub fn shipped() -> Self {
+        let timing = Settings {
+            ok_wait_ms: 500,
+            ..Self::local().timing
+        };
+        Self {
+            timing,
+            fast_elections: true,
+            block_ms: 2_000,
+            ..Self::local()
+        }
+    }
+
+    /// A deployment that elects through the contract, with the long timeouts that suit that.
     pub fn deployed() -> Self {
         let timing = Settings {
             heartbeat_ms: 1_000,
@@ -183,6 +199,25 @@ impl World {
         disk
     }
 
+    /// Stops a node as SIGTERM does, and returns its disk.
+    pub async fn shut_down(&self, token: Token) -> Arc<Disk> {
+        if let Some(replica) = self.replica(token) {
+            replica.tell(replica::Input::Stop);
+            self.until("the node has stopped", async || replica.process.is_dead())
+                .await;
+        }
+        self.power_off(token)
+    }
+
+    pub async fn until_window_opens(&self) {
+        let is_open = async || {
+            self.replicas()
+                .iter()
+                .all(|it| it.status().can_elect_without_chain && it.status().round == 0)
+        };
+        self.until("the window is open", is_open).await;
+    }
+
     pub fn replicas(&self) -> Vec<Rc<Replica>> {
         self.replicas
             .borrow_mut()
@@ -203,9 +238,14 @@ impl World {
             .find(|it| (it.peer.token, it.peer.incarnation) == (token, incarnation))
     }
 
-    /// The contract's leader first, if there is one.
+    /// The working leader first, or else the contract's.
     pub fn by_role(&self) -> Vec<Token> {
-        let (mut tokens, leader) = (self.tokens(), self.chain.view().leader);
+        let working = self
+            .replicas()
+            .iter()
+            .find(|it| it.leads() && it.status().round > 0)
+            .map(|it| it.peer.token);
+        let (mut tokens, leader) = (self.tokens(), working.or(self.chain.view().leader));
         tokens.sort_by_key(|token| Some(*token) != leader);
         tokens
     }

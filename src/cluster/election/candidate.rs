@@ -96,10 +96,14 @@ impl Candidate {
             return;
         }
         let had_turn = |token| self.yielded_to.0 == term && self.yielded_to.1.contains(&token);
+        // The last heartbeat of a higher id may predate entries that it has received together with this node.
+        let may_have_grown = view.now - view.log_changed_at < 2 * view.settings.heartbeat_ms;
         let mut higher: Vec<_> = view.seated_peers().collect();
         higher.retain(|&(token, beat)| {
             let may_lead = view.may_lead(token) && (!beat.muted || cx.is_cold_start());
-            may_lead && !had_turn(token) && (beat.position, token) > view.rank()
+            let may_be_higher =
+                (beat.position, token) > view.rank() || may_have_grown && token > view.me.token;
+            may_lead && !had_turn(token) && may_be_higher
         });
         if higher.is_empty() {
             return self.stand(cx, term, out);
@@ -171,7 +175,9 @@ type Rank = (LogPosition, Token);
 
 fn is_eligible(cx: Context) -> bool {
     let is_accepted = cx.view.is_elector() && cx.view.may_lead(cx.view.me.token);
-    is_accepted && !cx.view.raft.stopped && may_stand(cx).is_some()
+    let confirms_itself = cx.is_successor() && cx.view.won().is_some();
+    let needs_chain = !cx.view.prefers_rounds || confirms_itself;
+    is_accepted && needs_chain && !cx.view.raft.stopped && may_stand(cx).is_some()
 }
 
 /// Rank alone would elect a node whose Raft hangs or cannot win again and again, so it lets the others go first.

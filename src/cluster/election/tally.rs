@@ -1,11 +1,11 @@
 //! A candidate collects ballots, and makes a certificate of them once they are safe and useful.
 
-use super::voter::{self, DEADLINE_MAX_S};
+use super::voter;
 use super::{pre_vote, winner::Winner};
 use crate::events::Outbox;
 use crate::recovery::rollback_tolerance::{RollbackTolerance, Votes};
 use crate::recovery::{Context, term_mark, voting_after_restart::may_stand};
-use crate::view::{BALLOT_BLOCKS, View};
+use crate::view::View;
 use synod_wire::message::{BallotRefusal, Cold, Voice};
 use synod_wire::{Ballot, Certificate, Term, ballot::SignedBallot};
 
@@ -31,10 +31,8 @@ impl Tally {
     /// Starts with the candidate's own ballot. `None` if this node may not stand now.
     pub fn open(cx: Context, term: Term) -> Option<Self> {
         let (view, me) = (cx.view, &cx.view.me);
-        let cold = may_stand(cx).filter(|_| !view.chain_outdated)?;
-        let blocks_s = BALLOT_BLOCKS * view.block_ms().div_ceil(1_000);
-        let ttl_s = view.settings.ballot_ttl_s.max(blocks_s).min(DEADLINE_MAX_S);
-        let ballot = me.ballot(term, term_mark::to_propose(cx), view.block_time()? + ttl_s);
+        let cold = may_stand(cx)?;
+        let ballot = me.ballot(term, term_mark::to_propose(cx), voter::deadline(view)?);
         let voice = match cold {
             _ if !cx.is_recovering() => Voice::Full,
             Cold::ByOwner => Voice::Owner,
@@ -136,7 +134,7 @@ impl Tally {
     }
 }
 
-/// This process has led the contract's newest term, so its log has every acknowledged write.
+/// This process has led the contract's newest term and cannot have been replaced in it, so its log has every acknowledged write.
 fn resumes(cx: Context) -> bool {
-    !cx.is_recovering() && cx.view.has_started_own_term()
+    !cx.is_recovering() && cx.view.has_started_own_term() && !cx.view.is_restricted
 }

@@ -4,16 +4,23 @@
 
 use crate::events::{Promise, require};
 use crate::recovery::{Context, term_mark, voting_after_restart};
-use crate::view::View;
+use crate::view::{BALLOT_BLOCKS, View};
 use synod_wire::message::{BallotRefusal, Cold, Voice};
 use synod_wire::{Ballot, LogPosition, Message, Term, Token};
 
 /// The contract rejects deadlines that are further ahead than this, and so does a voter.
-pub(super) const DEADLINE_MAX_S: u64 = 60;
+pub(crate) const DEADLINE_MAX_S: u64 = 60;
 /// A promise outlives its deadline by this much, because blocks arrive late.
 const PROMISE_SLACK_MS: u64 = 1_000;
 
-pub(super) fn request(view: &View, ballot: Ballot, cold_start: Cold) -> Message {
+/// The deadline of a new ballot, in block time. `None` without a recent view.
+pub(crate) fn deadline(view: &View) -> Option<u64> {
+    let blocks_s = BALLOT_BLOCKS * view.block_ms().div_ceil(1_000);
+    let ttl_s = view.settings.ballot_ttl_s.max(blocks_s).min(DEADLINE_MAX_S);
+    (!view.chain_outdated).then_some(view.block_time()? + ttl_s)
+}
+
+pub(crate) fn request(view: &View, ballot: Ballot, cold_start: Cold) -> Message {
     Message::BallotRequest {
         ballot,
         position: view.raft.position,
@@ -44,7 +51,10 @@ pub(crate) fn decide(
     let only_promises = may_be_needed && !view.may_elect(me) && view.is_member(me);
     require(view.is_elector() || only_promises, NotACandidate)?;
     let is_successor = cx.successor() == Some(from);
-    require(is_successor || cx.leader_gone(), LeaderLives)?;
+    require(
+        is_successor || cx.leader_gone() && !view.prefers_rounds,
+        LeaderLives,
+    )?;
     // The winner needs this node's Raft vote too.
     require(!view.raft.stopped, Muted)?;
     let voice = voting_after_restart::may_sign(cx, from, log, cold).ok_or(Muted)?;
@@ -79,6 +89,8 @@ pub(crate) fn views_differ(reason: BallotRefusal) -> bool {
 #[derive(Default)]
 pub(crate) struct Voter {
     pub promise: Option<Promise>,
+    /// The term and block time of the last ballot, and when this node first signed at that block time.
+    signed_at: Option<((Term, Option<u64>), u64)>,
 }
 
 impl Voter {
@@ -96,7 +108,11 @@ impl Voter {
         }
         // The deadline is in block time, and the promise is in this node's monotonic time.
         let left_s = deadline.saturating_sub(view.block_time().unwrap_or(deadline));
-        let until_ms = view.now + left_s.min(DEADLINE_MAX_S) * 1_000 + PROMISE_SLACK_MS;
+        // While blocks have stopped, further ballots do not extend the promise, or the leader could never resume.
+        let block = (term, view.block_time());
+        self.signed_at.take_if(|(signed, _)| *signed != block);
+        let (_, since) = *self.signed_at.get_or_insert((block, view.now));
+        let until_ms = since + left_s.min(DEADLINE_MAX_S) * 1_000 + PROMISE_SLACK_MS;
         let earlier = self.promise.filter(|it| it.term == term);
         let until_ms = earlier.map_or(until_ms, |it| it.until_ms.max(until_ms));
         self.promise = Some(Promise { term, until_ms });

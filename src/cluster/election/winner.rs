@@ -17,6 +17,7 @@ pub(super) struct Candidacy {
     pub is_cold: bool,
     /// The Raft votes that the last certificate needs in that case.
     required_votes: BTreeSet<Token>,
+    has_certificate: bool,
 }
 
 #[derive(Default)]
@@ -63,7 +64,10 @@ impl Winner {
 
     pub fn required_votes(&self, cx: Context) -> Option<&BTreeSet<Token>> {
         // The log alone does not show that the term has begun, because its TermStart may predate a reorganisation.
-        let term = cx.view.won().filter(|term| self.announced != Some(*term))?;
+        let term = cx
+            .view
+            .won()
+            .filter(|term| self.announced != Some(*term) && cx.view.round.is_none())?;
         let required = &self.candidacies.get(&term)?.required_votes;
         self.must_rule_out_loss(cx, term).then_some(required)
     }
@@ -88,10 +92,26 @@ impl Winner {
     }
 
     pub fn on_certificate(&mut self, term: Term, votes: &Votes, required: BTreeSet<Token>) {
-        self.candidacy(term).required_votes = required;
+        let candidacy = self.candidacy(term);
+        (candidacy.required_votes, candidacy.has_certificate) = (required, true);
         let signers = |voice| votes.keys().copied().filter(move |it| votes[it] == voice);
         self.consenting_voters = signers(Voice::Owner).collect();
         self.recovering_voters = signers(Voice::Disk).chain(signers(Voice::Owner)).collect();
+    }
+
+    /// Call when a window opens. A certificate that is not mined yet may rely on this leader having no successor.
+    pub fn forget_certificates(&mut self) {
+        self.candidacies
+            .values_mut()
+            .for_each(|it| it.has_certificate = false);
+    }
+
+    /// A recording says nothing about rollbacks. If recovering nodes may vote for its winner, it needs every voter.
+    pub fn on_won(&mut self, cx: Context, term: Term) {
+        if !self.candidacy(term).has_certificate {
+            let votes = cx.forecast.possible_votes(|_| self.asked_cold(term));
+            self.on_certificate(term, &votes, cx.view.raft_voters());
+        }
     }
 
     pub(super) fn candidacy(&mut self, term: Term) -> &mut Candidacy {

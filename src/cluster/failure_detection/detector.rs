@@ -6,6 +6,11 @@ use crate::settings::Settings;
 use std::collections::BTreeMap;
 use synod_wire::{Incarnation, Token};
 
+/// The most that late frames add to the timeouts.
+const SLACK_MAX_MS: u64 = 5_000;
+/// The addition shrinks by one millisecond in this many.
+const SLACK_DECAY: u64 = 20;
+
 /// A peer's state in the failure detector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Health {
@@ -27,6 +32,8 @@ pub(crate) struct Peer {
     left: bool,
     /// When its host refused a connection.
     refused: Option<u64>,
+    /// Added to its timeouts.
+    slack_ms: u64,
 }
 
 /// Watches every other active member.
@@ -36,6 +43,8 @@ pub struct Detector {
     fail_ms: u64,
     advanced: Option<u64>,
     starved: Option<u64>,
+    /// Short timeouts suit a clean network, but TCP stalls for seconds on a lossy one. So each late frame lengthens them.
+    pub(crate) is_adaptive: bool,
     pub(crate) peers: BTreeMap<Token, Peer>,
 }
 
@@ -48,6 +57,7 @@ impl Detector {
             fail_ms: settings.fail_ms,
             advanced: None,
             starved: None,
+            is_adaptive: false,
             peers: BTreeMap::new(),
         }
     }
@@ -68,6 +78,7 @@ impl Detector {
                 health: Health::Failed,
                 left: false,
                 refused: None,
+                slack_ms: 0,
             });
         }
     }
@@ -75,7 +86,13 @@ impl Detector {
     /// Records a verified frame. Returns the sender's previous health.
     pub fn heard(&mut self, now: u64, token: Token) -> Option<Health> {
         let peer = self.peers.get_mut(&token)?;
-        peer.heard = Some(now);
+        if let Some(before) = peer.heard.replace(now).filter(|_| self.is_adaptive) {
+            let late_ms = now.saturating_sub(before + 2 * self.heartbeat_ms);
+            let left_ms = peer
+                .slack_ms
+                .saturating_sub((now / SLACK_DECAY).saturating_sub(before / SLACK_DECAY));
+            peer.slack_ms = (left_ms + (4 * late_ms).min(self.fail_ms / 2)).min(SLACK_MAX_MS);
+        }
         peer.left = false;
         // The last frames of a dead process may still be in flight.
         peer.refused.take_if(|at| now > *at + self.heartbeat_ms);
@@ -96,6 +113,12 @@ impl Detector {
     /// Whether its host has refused a connection, and it has sent nothing since.
     pub fn is_refused(&self, token: Token) -> bool {
         matches!(self.peers.get(&token), Some(peer) if peer.refused.is_some())
+    }
+
+    /// The longest addition to the timeouts of a peer that is present.
+    pub(crate) fn slack_ms(&self) -> u64 {
+        let present = self.peers.values().filter(|it| it.health != Health::Failed);
+        present.map(|it| it.slack_ms).max().unwrap_or(0)
     }
 
     /// Records a LEAVE.
@@ -126,9 +149,9 @@ impl Detector {
             };
             *heard = (*heard + late).min(now);
             let health = match now - *heard {
-                silence if silence >= self.fail_ms => Health::Failed,
+                silence if silence >= self.fail_ms + peer.slack_ms => Health::Failed,
                 silence if silence >= self.suspect_ms && peer.refused.is_some() => Health::Failed,
-                silence if silence >= self.suspect_ms => Health::Suspected,
+                silence if silence >= self.suspect_ms + peer.slack_ms => Health::Suspected,
                 _ => Health::Alive,
             };
             if health > peer.health {

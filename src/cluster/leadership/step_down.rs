@@ -8,7 +8,7 @@ use synod_wire::{Token, message::Role};
 
 /// Pending work that does not advance for this long is stuck. A busy disk can take a second or two for one fsync.
 pub(crate) fn stuck_after_ms(view: &View) -> u64 {
-    view.settings.fail_ms.max(3_000)
+    view.fail_ms().max(3_000)
 }
 
 /// Measures how long an index has stood still while work was pending.

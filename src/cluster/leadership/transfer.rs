@@ -30,7 +30,9 @@ pub(crate) struct Node<'a> {
 }
 
 fn may_transfer(node: Node) -> bool {
-    node.role == TermRole::Leader && !node.is_recovering && !node.view.chain_silent
+    node.role == TermRole::Leader
+        && !node.is_recovering
+        && (!node.view.chain_silent || node.view.prefers_rounds)
 }
 
 /// A decision to transfer: the next term and the successor.
@@ -190,6 +192,15 @@ impl Transfer {
     /// A leader may have written since the last tick. It knows where its log ends only after a tick within the window.
     pub fn knows_end_of_log(&self, view: &View) -> bool {
         view.won().is_none() || matches!(&self.window, Some((_, it)) if view.last_tick > it.start)
+    }
+
+    pub fn has_paused_for(&self, view: &View, ms: u64) -> bool {
+        matches!(&self.window, Some((_, it)) if view.last_tick >= it.start + ms)
+    }
+
+    /// Records a transfer that no HAND_OVER has announced, so that a preemption does not undo it at once.
+    pub fn on_done(&mut self, view: &View) {
+        self.began_at = Some(view.now);
     }
 
     fn began_within(&self, view: &View, ms: u64) -> bool {

@@ -90,7 +90,7 @@ impl Table {
             self.voters = voters;
             self.informed = None;
         }
-        let term = state.log.term.as_ref().map_or(0, |it| it.term.0);
+        let term = state.log.term.as_ref().map_or(0, |it| it.index);
         if std::mem::replace(&mut self.term, term) != term {
             self.leases
                 .values_mut()

@@ -49,6 +49,12 @@ messages! {
         9 db_size_in_use as "dbSizeInUse": i64 [int64],
         10 is_learner as "isLearner": bool [bool],
     }
+    MoveLeaderRequest {
+        1 target_id as "targetID": u64 [uint64],
+    }
+    MoveLeaderResponse {
+        1 header: Option<ResponseHeader> [message, optional],
+    }
     DefragmentRequest {}
     DefragmentResponse {
         1 header: Option<ResponseHeader> [message, optional],

@@ -12,6 +12,9 @@ use tonic::Code;
 pub const SERVER_VERSION: &str = "3.5.13";
 /// Patroni chooses the `/v3` prefix by this.
 pub const CLUSTER_VERSION: &str = "3.5.0";
+/// Long enough for a hand-over through the contract.
+const MOVE_LEADER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15);
+const MOVE_LEADER_POLL: std::time::Duration = std::time::Duration::from_millis(20);
 
 /// It needs no leader and no log, because clients use it to find a node that works.
 pub fn member_list(
@@ -144,6 +147,66 @@ pub async fn defragment(call: &Call, _: pb::DefragmentRequest) -> Result<pb::Def
     }
     let header = call.header(log.read_local(|kv| kv.revision()));
     Ok(pb::DefragmentResponse { header })
+}
+
+/// Responds once the new leader has committed its first entry.
+pub async fn move_leader(
+    call: &Call,
+    request: pb::MoveLeaderRequest,
+) -> Result<pb::MoveLeaderResponse> {
+    let (log, node) = (
+        call.read(Consistency::Linearizable).await?,
+        &call.shared.node,
+    );
+    let (me, to) = (
+        call.shared.settings.token,
+        synod_wire::Token(request.target_id),
+    );
+    let leads =
+        |token| log.read_with_log(|_, log| log.term.as_ref().is_some_and(|it| it.leader == token));
+    if !log.is_shared() {
+        return Err(Error::new(
+            Code::PermissionDenied,
+            "etcdserver: permission denied",
+        ));
+    }
+    if !leads(me) {
+        return Err(Error::new(
+            Code::FailedPrecondition,
+            "etcdserver: not leader",
+        ));
+    }
+    if !node
+        .members(None)
+        .iter()
+        .any(|it| it.token == to && !it.is_learner)
+    {
+        return Err(Error::new(
+            Code::FailedPrecondition,
+            "etcdserver: bad leader transferee",
+        ));
+    }
+    if to != me && !node.move_leader(to) {
+        return Err(Error::new(
+            Code::Unimplemented,
+            "synod: this node cannot hand over",
+        ));
+    }
+    let moved = async {
+        while !leads(to) {
+            tokio::time::sleep(MOVE_LEADER_POLL).await;
+        }
+    };
+    let late = Error::new(
+        Code::Unavailable,
+        "etcdserver: request timed out, leader transfer took too long",
+    );
+    tokio::time::timeout(MOVE_LEADER_TIMEOUT, moved)
+        .await
+        .map_err(|_| late)?;
+    Ok(pb::MoveLeaderResponse {
+        header: call.header(log.read_local(|kv| kv.revision())),
+    })
 }
 
 pub async fn authenticate(

@@ -12,6 +12,7 @@ fn at(index: u64) -> Moment {
         time_ms: index,
         index,
         term: TERM,
+        leadership: TERM,
     }
 }
 

@@ -38,6 +38,7 @@ impl Request {
             Rpc::Snapshot(_) => RequestKind::Snapshot,
             Rpc::Transfer => RequestKind::Transfer,
             Rpc::Read
+            | Rpc::Report(_)
             | Rpc::ReadTraced(_)
             | Rpc::Write { .. }
             | Rpc::LegacyWrite(_)

@@ -30,7 +30,9 @@ impl Request {
             Rpc::Features | Rpc::RaiseLevel(_) | Rpc::Sign { .. } => Ok(()),
             Rpc::SnapshotSignatures(_) => Ok(()),
             Rpc::Message(_) => Ok(()),
-            Rpc::Block { .. } | Rpc::Transfer | Rpc::Read | Rpc::SnapshotAt(_) => Ok(()),
+            Rpc::Report(_) | Rpc::Block { .. } | Rpc::Transfer | Rpc::Read | Rpc::SnapshotAt(_) => {
+                Ok(())
+            }
         };
         done.map_err(|why| Refusal::Malformed(why.to_owned()))
     }

@@ -85,6 +85,8 @@ pub enum Rpc {
     SnapshotSignatures(u64),
     /// A message of the application that is not logged, at feature level 3. The response is `Written`.
     Message(Rest),
+    /// A node's state in fast elections, at feature level 3. The response is `Written`.
+    Report(Vec<u8>),
 }
 
 #[derive(Serialize, Deserialize)]

@@ -248,7 +248,17 @@ impl Inner {
             let _permit =
                 permit.map_err(|_| unavailable("too many writes wait to be forwarded"))?;
             let deadline = deadline.saturating_sub(began.elapsed());
-            match self.out.call_leader(rpc, deadline).await {
+            // Writes to a silent leader would hold every permit until their deadline.
+            let replaced = async {
+                self.leader_replaced().await;
+                tokio::time::sleep(self.out.two_rounds()).await;
+            };
+            let answer = tokio::select! {
+                biased;
+                answer = self.out.call_leader(rpc, deadline) => answer,
+                () = replaced => return Err(unknown("the leader changed before it responded")),
+            };
+            match answer {
                 Ok(Response::Written(response)) => Ok(response.0),
                 Ok(_) => Err(unknown("the leader sent an unexpected response")),
                 Err(CallError::Refused(why) | CallError::Unsent(why)) => Err(unavailable(why)),

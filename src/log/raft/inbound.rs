@@ -58,8 +58,8 @@ async fn admit<'a>(
     bytes: &[u8],
 ) -> Result<(Request, Turn<'a>), Refusal> {
     let request: Request = decode(bytes).map_err(Refusal::Malformed)?;
-    // `signer` says why this one needs no fencing.
-    if matches!(request.rpc, Rpc::Sign { .. }) {
+    // `signer` and `rounds` say why these need no fencing.
+    if matches!(request.rpc, Rpc::Sign { .. } | Rpc::Report(_)) {
         return Ok((request, None));
     }
     // The entries that follow an unsupported level may be of kinds that this node does not know.
@@ -168,6 +168,7 @@ async fn dispatch(
             log.check_append(last, cut, &answer);
             Ok(Response::Append(answer))
         }
+        Rpc::Report(report) => log.receive_report(from, report),
         Rpc::Read => read_for(log, from, &[]).await,
         Rpc::ReadTraced(of) => read_for(log, from, &of).await,
         Rpc::Write {

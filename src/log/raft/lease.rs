@@ -68,7 +68,14 @@ impl Inner {
     }
 
     /// Whether this node's own lease or its leader's is still running.
+    /// With fast elections, a lease ends as soon as the fence names another leader.
     fn is_leased(&self) -> bool {
+        let holder = self.raft.metrics().borrow_watched().current_leader;
+        if self.out.restriction.is_used()
+            && self.out.fence.read(|it| it.leader).map(|it| it.0) != holder
+        {
+            return false;
+        }
         let renewed = *lock(&self.lease_renewed);
         renewed.is_some_and(|at| at.elapsed() < self.out.lease) || self.holds_lease()
     }

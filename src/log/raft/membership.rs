@@ -132,6 +132,14 @@ impl Log {
             }
         }
         let (step, change) = next(&scene);
+        if !matches!(
+            change,
+            Some(ChangeMembers::AddVoterIds(_) | ChangeMembers::RemoveVoters(_))
+        ) {
+            log.out.restriction.end_voter_change();
+        } else if !log.out.restriction.request_voter_change() {
+            return Ok(MembersStep::Waiting(log.token));
+        }
         let (Some(change), Some(about)) = (change, step.about()) else {
             return Ok(step);
         };

@@ -3,6 +3,7 @@
 
 mod append;
 mod snapshot;
+mod vote_round;
 
 use super::Log;
 use super::apply::{Applied, SnapshotData};
@@ -10,6 +11,7 @@ use super::barrier::Barrier;
 use super::pacing::Pacer;
 use super::peers::Peers;
 use super::pins::Pins;
+use super::restriction::Restriction;
 use super::types::{RaftVote, Types};
 use crate::fencing::{Fence, is_about_entries};
 use crate::format::entry::ENTRY_LEN_MAX;
@@ -37,6 +39,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use synod_wire::{Hash, Term, Token};
 use tokio::time::Instant;
+use vote_round::Round;
 
 /// A peer that refused or did not answer is asked again after this.
 const BACKOFF: Duration = Duration::from_millis(50);
@@ -96,6 +99,7 @@ pub struct Outbound {
     pub unasked: AtomicU64,
     pub round: Mutex<Round>,
     pub barrier: Barrier,
+    pub restriction: Restriction,
     pub peers: Peers,
     /// As in [`crate::Settings`].
     pub heartbeat: Duration,
@@ -109,28 +113,6 @@ pub struct Outbound {
     pub reads_begun: AtomicU64,
     /// [`crate::Batchable::DELAYS_COMMIT_NOTICE`] of the newest entry.
     pub delays_notice: AtomicBool,
-}
-
-/// Our newest election in Raft. It is asked for again and again, and would begin the next one while votes are on their way; answers to a pre-vote
-/// wait for no disk, so they come first, and the votes count no more. Far apart or on slow disks that may go on and on.
-#[derive(Default)]
-pub struct Round {
-    raft_term: u64,
-    since: Option<Instant>,
-}
-
-impl Round {
-    /// Votes for this Raft term are asked for, or are about to be.
-    fn begin(&mut self, raft_term: u64) {
-        if raft_term >= self.raft_term {
-            (self.raft_term, self.since) = (raft_term, Some(Instant::now()));
-        }
-    }
-
-    /// Would a pre-vote for this Raft term end it before it has had so much time?
-    fn is_spoilt_by(&self, raft_term: u64, time: Duration) -> bool {
-        raft_term > self.raft_term && self.since.is_some_and(|since| since.elapsed() < time)
-    }
 }
 
 impl Outbound {
@@ -215,7 +197,17 @@ impl Outbound {
         let writes = matches!(&rpc, Rpc::Append(append) if !append.entries.is_empty());
         let is_small = !writes && !matches!(&rpc, Rpc::Snapshot(_));
         let (raft_term, sent) = (Barrier::raft_term_of(&rpc), Instant::now());
+        let origin = self.restriction.origin(&rpc, office.0);
+        let counts = || match self.restriction.excludes(to, origin) {
+            true => Err(CallError::Refused(format!(
+                "token {to} is not listed in the window"
+            ))),
+            false => Ok(()),
+        };
+        counts()?;
         let answer = self.call(to, office, prev_hash, rpc, ttl).await?;
+        // The link may have reached a new session meanwhile.
+        counts()?;
         // A conflict may only mean that the peer has refused the append before this one.
         if writes && matches!(answer, Response::Append(AppendResponse::Success)) {
             self.fence.dispute(to, false);

@@ -18,6 +18,8 @@ use tokio::time::timeout;
 /// A follower stops waiting for a leader that has sent no append for this long.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(1);
 
+const LEADER_POLL: Duration = Duration::from_millis(100);
+
 /// The newest confirmation, and the next one.
 #[derive(Default)]
 pub(crate) struct Confirmations {
@@ -133,14 +135,27 @@ impl Inner {
 
     /// Returns when the current leader has gone silent or has been replaced.
     async fn leader_lost(&self) {
-        let term = || self.out.fence.read(|standing| standing.term);
-        let asked_in = term();
-        loop {
-            tokio::time::sleep(LEADER_SILENCE_MAX).await;
-            let heard = *lock(&self.last_append);
-            if term() != asked_in || heard.is_none_or(|at| at.elapsed() >= LEADER_SILENCE_MAX) {
-                return;
+        let silent = async {
+            loop {
+                tokio::time::sleep(LEADER_SILENCE_MAX).await;
+                if lock(&self.last_append).is_none_or(|at| at.elapsed() >= LEADER_SILENCE_MAX) {
+                    return;
+                }
             }
+        };
+        tokio::select! {
+            biased;
+            () = silent => {}
+            () = self.leader_replaced() => {}
+        }
+    }
+
+    /// Returns soon after the fence has named another leader.
+    pub(super) async fn leader_replaced(&self) {
+        let leader = || self.out.fence.read(|state| state.leader);
+        let asked = leader();
+        while leader().is_none_or(|it| Some(it) == asked) {
+            tokio::time::sleep(LEADER_POLL).await;
         }
     }
 

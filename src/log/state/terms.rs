@@ -7,12 +7,51 @@
 use super::LogState;
 use super::records::{TermRecord, Violation};
 use crate::format::entry::{Control, Entry};
+use crate::format::level::FeatureLevel;
+use crate::format::round::RoundStart;
 use synod_wire::{Anchor, Term};
 
 /// Of the newest terms, and of older ones with a loss: each at most so many. An election every six minutes fills a day.
 const TERMS_LEN_MAX: usize = 256;
 
+/// Later rounds of a term share one record, so that they cannot displace the contract's term mark.
+const ROUNDS_LEN_MAX: usize = 16;
+
 impl LogState {
+    /// Gives the current term another leader. Its election and its term mark stay the same.
+    pub(super) fn start_round(&mut self, start: RoundStart, time_ms: u64) -> Result<(), Violation> {
+        if self.level < FeatureLevel::V3 {
+            return Err(Violation::AboveLevel);
+        }
+        let current = self
+            .term
+            .take_if(|it| it.term == start.term)
+            .ok_or(Violation::TermWentBack)?;
+        self.term = Some(TermRecord {
+            leader: start.leader,
+            incarnation: start.incarnation,
+            index: self.applied_index,
+            voted_muted: Vec::new(),
+            recovered: Vec::new(),
+            let_go: None,
+            time_ms,
+            author: None,
+            ..current
+        });
+        if self
+            .terms
+            .iter()
+            .rev()
+            .take_while(|it| it.term == start.term)
+            .count()
+            < ROUNDS_LEN_MAX
+        {
+            self.terms.push(current);
+            self.trim_terms();
+        }
+        Ok(())
+    }
+
     /// Is this place, which the contract keeps, one of this log?
     pub fn has_anchor(&self, anchor: Anchor) -> bool {
         let mut terms = self.term.iter().chain(self.terms.iter().rev());

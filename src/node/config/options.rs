@@ -25,6 +25,7 @@ pub struct Options {
     pub rollback_tolerance: RollbackTolerance,
     /// The highest feature level that this node supports.
     pub max_feature_level: FeatureLevel,
+    pub(crate) fast_elections: bool,
     pub(crate) kv: KvOptions,
     pub(crate) anchor: Option<AnchorOptions>,
     /// Whether the cluster's CA certifies the node's own TLS key (`--http-tls cluster`).
@@ -44,9 +45,10 @@ impl Options {
         options.ok_or(Faults(resolver.faults))
     }
 
-    /// The longest time by which a last anchor delays a clean shutdown.
+    /// The longest time by which a hand-over and a last anchor delay a clean shutdown.
     pub fn shutdown_delay(&self) -> Duration {
-        self.anchor.map_or(Duration::ZERO, |_| LAST_ANCHOR_TIMEOUT)
+        Duration::from_millis(synod_cluster::HAND_OVER_MAX_MS)
+            + self.anchor.map_or(Duration::ZERO, |_| LAST_ANCHOR_TIMEOUT)
     }
 
     pub(super) fn new(config: Config, rollback_tolerance: Option<RollbackTolerance>) -> Self {
@@ -58,6 +60,7 @@ impl Options {
             config,
             rollback_tolerance: rollback_tolerance.unwrap_or(default),
             max_feature_level: FeatureLevel::LATEST,
+            fast_elections: false,
             kv: KvOptions::default(),
             anchor: None,
             cluster_ca: false,

@@ -114,6 +114,8 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
             "Silence until SUSPECTED; FAILED at twice this").described_default("0.4 (seed: 10)"),
         option("election-timeout", "DS_ELECTION_TIMEOUT", Duration, "SECONDS",
             "Wait for a higher id to answer an election").described_default("0.2 (seed: 5)"),
+        option("fast-elections", "SYNOD_FAST_ELECTIONS", Boolean, "BOOL",
+            "Elect leaders first, and record them on chain afterwards").default("false"),
         option("preempt-after", "SYNOD_PREEMPT_AFTER", Duration, "SECONDS",
             "Healthy time before a higher id takes over as leader").default("30"),
         option("no-preempt", "SYNOD_NO_PREEMPT", Boolean, "BOOL",

@@ -225,8 +225,15 @@ impl Anchors {
     }
 
     /// Begins a clean shutdown. The leader stops writing and collects a last checkpoint, before it announces that it
-    /// leaves: after that, its followers would reject the commit index that they need to sign.
-    pub async fn stop(mut self, now: u64, view: &ChainView, cluster: &Cluster) -> Stopping {
+    /// leaves: after that, its followers would reject the commit index that they need to sign. It does so after a
+    /// hand-over too, because its successor may be stopping as well.
+    pub async fn stop(
+        mut self,
+        now: u64,
+        view: &ChainView,
+        cluster: &Cluster,
+        has_led: bool,
+    ) -> Stopping {
         let (cx, sender, facts) = (Arc::clone(&self.cx), self.sender.clone(), self.facts);
         self.sending.abort_all();
         cx.gate.update(|fence| fence.pen_down = true);
@@ -240,8 +247,8 @@ impl Anchors {
         if !votes || last <= facts.anchored || sender.log.feature_level() < FeatureLevel::V2 {
             return stopping;
         }
-        if !cluster.in_office() {
-            stopping.signs_until = Some(began + LAST_SIGN_TIMEOUT);
+        stopping.signs_until = (!cluster.in_office()).then_some(began + LAST_SIGN_TIMEOUT);
+        if !has_led {
             return stopping;
         }
         // Followers stay only briefly to sign, so the signatures cannot wait for the check.

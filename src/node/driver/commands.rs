@@ -59,6 +59,8 @@ pub struct CommandQueue {
     released: watch::Sender<bool>,
     pub(super) leaving: watch::Sender<bool>,
     pub(crate) departure: Departure,
+    /// The next leader that an operator has asked for.
+    pub(crate) successor: Mutex<Option<synod_wire::Token>>,
     next: AtomicU64,
     pub(crate) waiting: Mutex<BTreeMap<u64, Waiting>>,
 }
@@ -109,6 +111,7 @@ impl CommandQueue {
             released: watch::channel(false).0,
             leaving: watch::channel(false).0,
             departure: Departure::default(),
+            successor: Mutex::default(),
             next: AtomicU64::new(1),
             waiting: Mutex::default(),
         };

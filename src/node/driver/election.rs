@@ -5,6 +5,7 @@ use crate::contract::watcher::Reason;
 use crate::driver::bridge;
 use crate::driver::commands::Reply;
 use crate::driver::context::{Applied, Context};
+use crate::driver::round_reports::{self, RoundReports};
 use crate::driver::trading;
 use crate::observe::alerts::Alert;
 use crate::observe::messages::{self, Severity};
@@ -23,6 +24,11 @@ pub(super) struct Election {
     /// The data directory still says that no log has existed.
     founding: bool,
     was_leader: bool,
+    /// A clean shutdown has begun.
+    pub is_stopping: bool,
+    /// This node has led since then, so the last anchor is its duty.
+    pub stops_as_leader: bool,
+    reports: RoundReports,
     /// The client that waits for the election that it requested.
     caller: Option<Reply>,
 }
@@ -35,6 +41,9 @@ impl Election {
             lifecycle: Lifecycle::default(),
             needs_tick: true,
             was_leader: false,
+            is_stopping: false,
+            stops_as_leader: false,
+            reports: RoundReports::default(),
             caller: None,
             cx,
         }
@@ -80,7 +89,11 @@ impl Election {
     }
 
     pub fn tick(&mut self, now: u64, view: &ChainView, raft: &Status, log: &impl Applied) {
-        let fail_ms = self.cx.config.timing.fail_ms;
+        self.cluster.set_leaving(self.cx.commands.is_leaving());
+        if let Some(to) = crate::lock(&self.cx.commands.successor).take() {
+            self.cluster.move_leader(to);
+        }
+        let fail_ms = self.cluster.fail_ms();
         let facts = log.read_local(|state| bridge::raft_facts(raft, state.log, view, fail_ms));
         self.cluster.handle(now, Event::Tick(facts));
         self.needs_tick = false;
@@ -114,15 +127,27 @@ impl Election {
     }
 
     /// Tells the log which votes it needs, and in which term this node may lead.
-    pub fn update_claim(&mut self, now: u64, view: &ChainView, log: &Log) {
+    pub fn update_claim(&mut self, now: u64, view: &ChainView, raft: &Status, log: &Log) {
+        round_reports::restrict(&self.cluster, log);
         let term = self.lifecycle.claimed_term(now, &self.cluster);
         log.require_votes(self.cluster.highest_term(), self.cluster.required_votes());
         log.claim(term.map(|term| (term, view.block.number)));
+        self.reports
+            .send(now, self.cx.config.token, &self.cluster, view, (log, raft));
+    }
+
+    pub fn begin_shutdown(&mut self, now: u64) {
+        (self.is_stopping, self.stops_as_leader) = (true, self.cluster.in_office());
+        self.cluster.begin_shutdown(now);
     }
 
     /// Follows up on changes of the log and the leader. Returns the end of an outgoing node that is no longer needed.
     pub fn review(&mut self, now: u64, raft: &Status) -> Option<Ended> {
         let (cx, cluster) = (&self.cx, &self.cluster);
+        if self.is_stopping {
+            self.stops_as_leader |= cluster.in_office();
+            return cluster.may_exit().then_some(Ended::Stopped);
+        }
         // From its first entry on, a missing log is a lost log.
         if self.founding && raft.born {
             match cx.disk.end_founding() {

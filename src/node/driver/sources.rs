@@ -30,6 +30,7 @@ pub(crate) struct Setup {
     pub pending: PendingSession,
     pub tasks: BackgroundTasks,
     pub me: synod_cluster::Identity,
+    pub fast_elections: bool,
     pub rollback_tolerance: RollbackTolerance,
     pub anchor: Option<AnchorOptions>,
 }

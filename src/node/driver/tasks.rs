@@ -152,6 +152,16 @@ impl BackgroundTasks {
         });
     }
 
+    pub fn start_round(&self, term: Term) {
+        let (log, incarnation) = (self.log.clone(), self.incarnation);
+        self.run(&self.starting, async move {
+            if let Err(why) = log.start_round(term, incarnation, PROPOSE_DEADLINE).await {
+                tracing::debug!("cannot start a round of term {term}: {why}");
+            }
+            Report::Done
+        });
+    }
+
     /// Writes `Genesis` and the feature level if the log is new, then `TermStart` with the transaction that elected this node.
     pub fn start_term(
         &self,

@@ -45,6 +45,13 @@ impl synod_etcd::Node for EtcdNode {
         })
     }
 
+    fn move_leader(&self, to: Token) -> bool {
+        self.0
+            .upgrade()
+            .map(|node| *crate::lock(&node.commands.successor) = Some(to))
+            .is_some()
+    }
+
     fn sees_commits(&self) -> bool {
         self.0
             .upgrade()

@@ -129,6 +129,7 @@ impl<'a> Member<'a> {
             filter: reception.filter.clone(),
             trade_frames,
             heartbeats,
+            fast_elections: node.fast_elections,
             rollback_tolerance: node.rollback_tolerance,
             anchor: node.anchor,
         };

@@ -25,6 +25,7 @@ use tokio::sync::{mpsc, watch};
 
 pub(super) struct Node {
     pub config: Arc<Config>,
+    pub fast_elections: bool,
     pub rollback_tolerance: RollbackTolerance,
     pub anchor: Option<AnchorOptions>,
     pub clock: Clock,
@@ -74,6 +75,7 @@ impl Node {
         }
         let node = Self {
             config,
+            fast_elections: options.fast_elections,
             rollback_tolerance,
             anchor: options.anchor,
             clock,

@@ -7,6 +7,7 @@ use crate::bridge;
 use crate::chain::Anchored;
 use crate::history::Property;
 use crate::probes::Probes;
+use crate::round_reports::{self, RoundReports};
 use crate::scheduler::{now_ms, sleep_ms, spawn};
 use crate::verifier::{Question, Verifier};
 use crate::world::{World, world};
@@ -37,6 +38,7 @@ pub struct Driver {
     cluster: Cluster,
     lifecycle: Lifecycle,
     probes: Probes,
+    reports: RoundReports,
     verifier: Verifier,
     view: ChainView,
     anchor: Option<Anchored>,
@@ -59,6 +61,9 @@ impl Driver {
         let (world, session) = (world(), identity.session.clone());
         let mut cluster = Cluster::new(world.config.timing.clone(), identity, now_ms() - began_ms);
         cluster.set_rollback_tolerance(world.config.tolerance);
+        if world.config.fast_elections {
+            cluster.enable_fast_elections();
+        }
         Self {
             view: world.chain.view(),
             reorganisations: world.chain.reorganisations.get(),
@@ -71,6 +76,7 @@ impl Driver {
             cluster,
             lifecycle: Lifecycle::default(),
             probes: Probes::default(),
+            reports: RoundReports::default(),
             verifier: Verifier::default(),
             anchor: None,
             poll_due: 0,
@@ -87,6 +93,7 @@ impl Driver {
     pub async fn run(mut self, mut inputs: mpsc::UnboundedReceiver<Input>) {
         let (mut changes, mut needs_tick) = (self.replica.store.subscribe(), true);
         while self.now() < self.poll_due || self.read_chain() {
+            round_reports::receive(&mut self.cluster, &self.replica.store);
             if self.now() >= self.cluster.deadline() {
                 self.tick();
                 needs_tick = false;
@@ -94,6 +101,9 @@ impl Driver {
             self.publish();
             while let Some(effect) = self.cluster.poll() {
                 self.perform(effect);
+            }
+            if self.cluster.may_exit() {
+                return self.send(None, Message::Leave);
             }
             let due = if needs_tick {
                 self.cluster.deadline()
@@ -121,6 +131,11 @@ impl Driver {
         }
         self.seat_voters();
         let (now, chain) = (self.now(), &self.world.chain);
+        if chain.is_unreachable.get() {
+            self.poll_due = now + POLL_MS;
+            self.cluster.handle(now, Event::ChainSilent);
+            return true;
+        }
         let view = chain.view();
         (self.anchor, self.poll_due) = (chain.anchor.get(), now + POLL_MS);
         if self.reorganisations != chain.reorganisations.get() {
@@ -161,6 +176,9 @@ impl Driver {
 
     fn receive(&mut self, input: Input) {
         let event = match input {
+            Input::Stop => return self.cluster.begin_shutdown(self.now()),
+            Input::MoveLeader(to) => return self.cluster.move_leader(to),
+            Input::CallElection => Event::CallElection,
             Input::Recover => {
                 self.cluster.accept_loss();
                 return;
@@ -195,7 +213,7 @@ impl Driver {
 
     fn tick(&mut self) {
         let (now, log) = (self.now(), self.replica.store.clone());
-        let (raft, fail_ms) = (log.status(), self.world.config.timing.fail_ms);
+        let (raft, fail_ms) = (log.status(), self.cluster.fail_ms());
         if let Some(why) = &raft.fault {
             self.world.history.fail(Property::Agreement, why.clone());
         }
@@ -229,12 +247,22 @@ impl Driver {
         bridge::update_fence(&self.fence, cluster, &self.view, |fence| {
             fence.pen_down = !self.accepts_writes()
         });
+        round_reports::restrict(cluster, log);
         log.require_votes(cluster.highest_term(), cluster.required_votes());
         log.claim(
             self.lifecycle
                 .claimed_term(now, cluster)
                 .map(|term| (term, self.view.block.number)),
         );
+        if cluster.round_report().is_some() {
+            self.reports.send(
+                now,
+                self.replica.peer.token,
+                cluster,
+                &self.view,
+                (log, &log.status()),
+            );
+        }
         let is_alive = |leader: &Token| match *leader == self.replica.peer.token {
             true => cluster.in_office(),
             false => cluster
@@ -244,6 +272,8 @@ impl Driver {
         *self.replica.status.0.lock().unwrap() = Status {
             has_caught_up: cluster.mute().may_speak(),
             leader: cluster.leader().filter(is_alive),
+            round: cluster.round(),
+            can_elect_without_chain: cluster.can_elect_without_chain(),
             sees_commits: cluster.stall().is_none(),
         };
     }
@@ -311,6 +341,22 @@ impl Driver {
         );
         match effect {
             Effect::Send { to, message } => self.send(to, message),
+            Effect::Elect(it)
+                if world
+                    .chain
+                    .without_gas
+                    .borrow()
+                    .contains(&replica.peer.token) =>
+            {
+                self.cluster
+                    .handle(self.now(), Event::CannotPay(it.ballot.term))
+            }
+            Effect::StartTerm { term, .. } if self.cluster.round() > 0 => {
+                self.background("term", async move {
+                    log.start_round(term, replica.peer.incarnation, DEADLINE)
+                        .await
+                })
+            }
             // A transaction outlives its sender.
             Effect::Elect(certificate) => spawn(async move {
                 let term = certificate.ballot.term;

@@ -200,7 +200,11 @@ fn a_configuration_that_no_node_starts_with_is_rejected() {
     for (from, to, named) in [
         (CONTRACT, &CONTRACT[..41], "contract"),
         ("contract = ", "# contract = ", "No contract address"),
-        ("heartbeat-timeout = 3", "heartbeat-timeout = 1", "timing"),
+        (
+            "heartbeat-timeout = 0.4",
+            "heartbeat-timeout = 0.1",
+            "timing",
+        ),
         ("chain-id = \"1\"", "chain-id = \"base\"", "chain-id"),
         ("rpc-agree = \"2\"", "rpc-agree = \"4\"", "rpc-agree"),
         ("a.example,", "https://a.example,", "rpc-hosts"),

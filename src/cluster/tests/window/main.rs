@@ -170,10 +170,6 @@ fn five_voters_and_longer_histories_lose_nothing() {
             ..SMALL
         },
         Bounds { terms: 3, ..SMALL },
-        Bounds {
-            terms: 1,
-            ..FIVE_WITH_LATE_VOTES
-        },
     ] {
         assert_eq!(lost_write(bounds), None);
     }

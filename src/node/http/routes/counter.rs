@@ -220,6 +220,9 @@ impl NodeBackend {
                 });
                 return Err(IncrementRefused::NotLeader { leader });
             }
+            if forward && !unwritable && snapshot.full.is_none() {
+                return Ok(registered.log.clone());
+            }
             if leads && snapshot.pen_down {
                 return Err(unavailable(
                     "writes are paused while this node transfers leadership",
@@ -241,18 +244,30 @@ impl NodeBackend {
     }
 }
 
-async fn submit<W: Batchable>(
+/// A write that may be forwarded outlasts a hand-over. It is repeated only if it was certainly not written.
+async fn submit<W: Batchable + Copy>(
     writer: &Writer<W>,
     write: W,
     request: &Increment,
 ) -> Result<W::Response, ProposeError> {
-    match request.forward {
-        true => {
-            writer
-                .submit(write, request.traced, INCREMENT_DEADLINE)
-                .await
+    const RETRY_FOR: Duration = Duration::from_secs(1);
+    const RETRY_EVERY: Duration = Duration::from_millis(25);
+    if !request.forward {
+        return writer.submit_as_leader(write, INCREMENT_DEADLINE).await;
+    }
+    let began = tokio::time::Instant::now();
+    loop {
+        match writer
+            .submit(write, request.traced, INCREMENT_DEADLINE)
+            .await
+        {
+            Err(ProposeError::NotLeader { .. } | ProposeError::Unavailable { .. })
+                if began.elapsed() < RETRY_FOR =>
+            {
+                tokio::time::sleep(RETRY_EVERY).await
+            }
+            result => return result,
         }
-        false => writer.submit_as_leader(write, INCREMENT_DEADLINE).await,
     }
 }
 

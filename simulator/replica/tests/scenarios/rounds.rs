@@ -1,0 +1,204 @@
+//! Fast elections: a failover needs no chain, the contract learns of it later, and a stale disk loses nothing.
+
+use super::passes;
+use crate::client::Client;
+use crate::faults::power_cycle;
+use crate::scheduler::{now_ms, sleep_ms};
+use crate::world::{Config, World};
+use synod_log::FeatureLevel;
+use synod_wire::Token;
+
+/// Returns the time until `successor` has committed a write as the leader.
+async fn takeover_ms(world: &World, successor: u64) -> u64 {
+    let (began, replica) = (now_ms(), world.replica(Token(successor)).unwrap());
+    world
+        .until("the successor leads", async || replica.leads())
+        .await;
+    world.write_through(Token(successor)).await;
+    now_ms() - began
+}
+
+async fn until_recorded(world: &World, leader: u64) {
+    let replica = world.replica(Token(leader)).unwrap();
+    let is_recorded = async || replica.leads() && replica.status().round == 0;
+    world.until("the leader is recorded", is_recorded).await;
+    assert_eq!(world.chain.view().leader, Some(Token(leader)));
+}
+
+#[test]
+fn a_failover_needs_no_chain_and_is_recorded_when_it_returns() {
+    let outages: [fn(&World, bool); 3] = [
+        |world, is_on| world.chain.is_unreachable.set(is_on),
+        |world, is_on| world.chain.is_halted.set(is_on),
+        |world, is_on| {
+            *world.chain.without_gas.borrow_mut() = if is_on {
+                world.tokens()
+            } else {
+                vec![Token(2)]
+            }
+        },
+    ];
+    for outage in outages {
+        passes(Config::shipped(), async move |world| {
+            world.until_window_opens().await;
+            outage(world, true);
+            world.network.isolate(&[Token(3)]);
+            assert!(takeover_ms(world, 2).await < 1_100);
+            world.network.heal();
+            sleep_ms(5_000).await;
+            world.until_ready().await;
+            assert_eq!(
+                (world.leader(), world.chain.view().leader),
+                (Token(2), Some(Token(3)))
+            );
+            outage(world, false);
+            until_recorded(world, 2).await;
+            world.chain.mine().await.vote_out(now_ms());
+            until_recorded(world, 3).await;
+            world.verify().await;
+        });
+    }
+}
+
+#[test]
+fn five_voters_survive_two_leaders_without_the_chain() {
+    passes(
+        Config {
+            nodes: 5,
+            ..Config::shipped()
+        },
+        async |world| {
+            world.until_window_opens().await;
+            let term = world.chain.view().term;
+            world.chain.is_unreachable.set(true);
+            for leader in [5, 4] {
+                world.power_off(Token(leader));
+                assert!(takeover_ms(world, leader - 1).await < 1_100);
+            }
+            world.chain.is_unreachable.set(false);
+            until_recorded(world, 3).await;
+            assert_eq!(world.chain.view().term.0, term.0 + 1);
+            world.verify().await;
+        },
+    );
+}
+
+#[test]
+fn a_replaced_leader_commits_nothing_with_a_stale_disk() {
+    passes(Config::shipped(), async |world| {
+        world.until_window_opens().await;
+        let stale = world.copy_disk(Token(1));
+        world.chain.without_gas.replace(vec![Token(1), Token(2)]);
+        world.network.isolate(&[Token(3)]);
+        takeover_ms(world, 2).await;
+        world.power_off(Token(1));
+        world.network.heal();
+        world.network.isolate(&[Token(2)]);
+        world.start(Token(1), stale);
+        let end = now_ms() + 25_000;
+        while now_ms() < end {
+            assert!(Client::at(Token(3)).put("fork", 8, 0).await.is_err());
+            assert!(Client::at(Token(3)).read_all(0).await.is_err());
+        }
+        assert!(!world.has_caught_up(Token(1)));
+        world.network.heal();
+        world.chain.without_gas.take();
+        world.verify().await;
+    });
+}
+
+#[test]
+fn one_dead_node_and_a_later_crash_of_a_follower_need_no_owner() {
+    for dead in [2, 3] {
+        passes(Config::shipped(), async move |world| {
+            world.until_window_opens().await;
+            world.power_off(Token(dead));
+            sleep_ms(5_000).await;
+            power_cycle(world, &[Token(1)], 100).await;
+            world.verify().await;
+        });
+    }
+}
+
+#[test]
+fn both_followers_can_restart_together() {
+    passes(Config::shipped(), async |world| {
+        world.until_window_opens().await;
+        power_cycle(world, &[Token(1), Token(2)], 100).await;
+        world.verify().await;
+        world.until_window_opens().await;
+    });
+}
+
+#[test]
+fn a_removed_member_is_not_elected() {
+    passes(
+        Config {
+            nodes: 5,
+            ..Config::shipped()
+        },
+        async |world| {
+            world.until_window_opens().await;
+            world.chain.mine().await.deactivate(now_ms(), Token(4));
+            sleep_ms(1_000).await;
+            world.chain.is_unreachable.set(true);
+            world.power_off(Token(5));
+            assert!(takeover_ms(world, 3).await < 1_100);
+        },
+    );
+}
+
+#[test]
+fn a_leader_that_pauses_while_blocks_have_stopped_causes_no_lasting_outage() {
+    for (config, limit_ms) in [(Config::shipped(), 500), (Config::deployed(), 35_000)] {
+        passes(config, async move |world| {
+            sleep_ms(1_000).await;
+            world.chain.is_halted.set(true);
+            world.process(Token(3)).pause(10_000).await;
+            let resumed = now_ms();
+            world.until_ready().await;
+            assert!(now_ms() - resumed < limit_ms, "{} ms", now_ms() - resumed);
+        });
+    }
+}
+
+#[test]
+fn packet_loss_and_distance_cause_no_election() {
+    passes(
+        Config {
+            delay_ms: 50,
+            ..Config::shipped()
+        },
+        async |world| {
+            world.until_window_opens().await;
+            world.network.loss_percent.set(20);
+            let (term, end) = (world.chain.view().term, now_ms() + 40_000);
+            while now_ms() < end {
+                Client::anywhere().put("key", 8, 0).await.unwrap();
+                assert!(world.replicas().iter().all(|it| it.status().round == 0));
+            }
+            assert_eq!(world.chain.view().term, term);
+        },
+    );
+}
+
+#[test]
+fn no_window_opens_below_feature_level_3() {
+    passes(
+        Config {
+            level: FeatureLevel::V2,
+            ..Config::shipped()
+        },
+        async |world| {
+            sleep_ms(1_000).await;
+            assert!(
+                !world
+                    .replicas()
+                    .iter()
+                    .any(|it| it.status().can_elect_without_chain)
+            );
+            world.power_off(Token(3));
+            until_recorded(world, 2).await;
+        },
+    );
+}

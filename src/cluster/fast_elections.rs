@@ -1,0 +1,303 @@
+//! Connects the parts of `rounds` to the rest of the core, and to the driver.
+
+use crate::leadership::TermRole;
+use crate::recovery::Context;
+use crate::rounds::choice::{Choice, Facts};
+use crate::rounds::report::RoundReport;
+use crate::view::Round;
+use crate::{Cluster, Effect, Notice};
+use std::collections::BTreeSet;
+use synod_wire::message::Cold;
+use synod_wire::{Ballot, ChainView, Incarnation, LogPosition, Term, Token};
+
+/// The longest time for which a node holds back the view that records its leader.
+const HOLD_VIEW_MAX_MS: u64 = 3_000;
+/// A follower that has left the window needs a new term. That costs gas, so one member can cause only one in this time.
+const TERM_FOR_FOLLOWER_MS: u64 = 600_000;
+
+impl Cluster {
+    /// Lets this node elect leaders without the chain. Call it before the first event.
+    pub fn enable_fast_elections(&mut self) {
+        self.rounds.own = Some(RoundReport::default());
+        self.view.peers.detector.is_adaptive = true;
+    }
+
+    /// Call this before each tick, with Raft's voters if a window may be open for them.
+    pub fn set_steady_voters(&mut self, voters: Option<BTreeSet<Token>>) {
+        self.rounds.steady_voters = voters;
+    }
+
+    /// This node's report. `None` unless fast elections are enabled.
+    pub fn round_report(&self) -> Option<&RoundReport> {
+        self.rounds.own.as_ref()
+    }
+
+    /// Takes the report of an authenticated session.
+    pub fn on_round_report(&mut self, from: Token, incarnation: Incarnation, report: RoundReport) {
+        self.rounds.reports.insert(from, incarnation, report);
+        self.out.act_due = self.view.now;
+    }
+
+    /// The voters whose replies must not count for a Raft leadership that was won in this term or earlier. The log must
+    /// know them before a report is sent, and before a link can reach a new session.
+    pub fn excluded_voters(&self) -> Option<(Term, BTreeSet<Token>)> {
+        self.rounds.window.excluded()
+    }
+
+    /// The number of the round, or 0 while this node follows the contract's leader.
+    pub fn round(&self) -> u64 {
+        self.view.round.map_or(0, |it| it.number)
+    }
+
+    /// Whether the leader could be replaced without the chain now.
+    pub fn can_elect_without_chain(&self) -> bool {
+        self.view.prefers_rounds
+    }
+
+    /// The silence after which a peer has failed. With fast elections it grows while the network loses packets.
+    pub fn fail_ms(&self) -> u64 {
+        self.view.fail_ms()
+    }
+
+    pub(crate) fn end_outdated_window(&mut self) {
+        if self.rounds.window.follow_term(&self.view) {
+            (
+                self.view.round,
+                self.view.prefers_rounds,
+                self.rounds.choice,
+            ) = (None, false, Choice::default());
+        }
+        self.view.is_restricted = self.rounds.window.is_restricted();
+    }
+
+    /// Returns the view, unless it records the leader and has to wait for the other nodes.
+    pub(crate) fn hold_view(&mut self, chain: ChainView) -> Option<ChainView> {
+        let (view, rounds) = (&self.view, &mut self.rounds);
+        rounds.window.on_members(&chain);
+        let since = rounds
+            .recording
+            .held_view
+            .take()
+            .map_or(view.now, |(_, since)| since);
+        let records = view.round.is_some()
+            && chain.leader == view.leader()
+            && chain.term > view.highest_term();
+        let waits = match rounds.reports.of_leader(view) {
+            Some(leader) => leader.term < chain.term,
+            None => rounds
+                .reports
+                .all(view)
+                .any(|(_, it)| it.round == view.round && it.seen_term < chain.term),
+        };
+        if !records
+            || !waits
+            || view.now - since >= HOLD_VIEW_MAX_MS
+            || self.leadership.leader_gone(view)
+        {
+            return Some(chain);
+        }
+        rounds.recording.held_view = Some((chain, since));
+        None
+    }
+
+    pub(crate) fn is_recording(&self, ballot: &Ballot, cold: Cold) -> bool {
+        let asks = self
+            .rounds
+            .reports
+            .of(&self.view, ballot.candidate)
+            .is_some_and(|it| it.leads && it.wants_recording);
+        let is_followed = self.leader() == Some(ballot.candidate) && !self.leader_gone();
+        // A recovering node follows no round, but the contract's quorum may need its ballot.
+        cold == Cold::No
+            && (is_followed && (asks || self.view.round.is_some())
+                || asks && self.context().is_recovering())
+    }
+
+    /// `beats` is true once in each heartbeat interval.
+    pub(crate) fn advance_rounds(&mut self, beats: bool) {
+        if self.rounds.own.is_none() {
+            return;
+        }
+        if let Some((chain, _)) = self.rounds.recording.held_view.clone() {
+            self.on_chain(chain);
+        }
+        self.maintain_window();
+        self.choose_round();
+        self.start_round();
+        let wants_recording = self.wants_recording();
+        let cx = Context::new(&self.view, &self.leadership, &self.recovery);
+        self.rounds
+            .recording
+            .on_tick(cx, wants_recording, &mut self.out);
+        let report = self.build_report(wants_recording);
+        let is_behind = self
+            .rounds
+            .reports
+            .all(&self.view)
+            .any(|(_, it)| it.seen_term > report.seen_term);
+        self.out
+            .read_chain_if(beats && is_behind && self.view.round.is_some());
+        if let Some(own) = self.rounds.own.as_mut().filter(|own| **own != report) {
+            *own = RoundReport {
+                sequence: own.sequence + 1,
+                ..report
+            };
+        }
+    }
+
+    fn maintain_window(&mut self) {
+        let leads = self.in_office();
+        let (view, window, reports) = (
+            &mut self.view,
+            &mut self.rounds.window,
+            &self.rounds.reports,
+        );
+        if let Some(report) = reports.of_leader(view) {
+            window.on_leader_report(view, report);
+        }
+        window.confirm_close(view, reports);
+        if leads {
+            let voters = self.rounds.steady_voters.as_ref();
+            window.close_if_due(view, voters);
+            if voters.is_some_and(|voters| window.open_if_due(view, reports, voters)) {
+                self.election.winner.forget_certificates();
+            }
+        }
+        view.is_restricted = window.is_restricted();
+    }
+
+    fn choose_round(&mut self) {
+        let cx = Context::new(&self.view, &self.leadership, &self.recovery);
+        let (choice, window, reports) = (
+            &mut self.rounds.choice,
+            &self.rounds.window,
+            &self.rounds.reports,
+        );
+        let facts = Facts {
+            cx,
+            window,
+            reports,
+        };
+        let (has_just_gone, is_promising) = (choice.observe(cx), choice.is_promising(facts));
+        if let Some(term) = cx
+            .view
+            .next_term()
+            .filter(|_| has_just_gone && is_promising)
+        {
+            self.out.notify(Notice::LeaderGone(term));
+        }
+        let claim = choice
+            .claim(facts)
+            .filter(|_| !self.departure.is_departing());
+        let (round, returns) = (
+            choice.to_follow(facts).or(claim),
+            Choice::should_return(facts),
+        );
+        self.view.prefers_rounds = is_promising;
+        if round.is_some() || returns {
+            self.enter_round(round);
+        }
+    }
+
+    fn enter_round(&mut self, round: Option<Round>) {
+        let view = &mut self.view;
+        if let Some(round) = round {
+            self.rounds.window.on_round(view, round.leader);
+            self.rounds.choice.on_round(round);
+        }
+        if self
+            .rounds
+            .reports
+            .of_leader(view)
+            .is_some_and(|it| it.successor.is_some() && !it.is_departing)
+        {
+            self.leadership.transfer.on_done(view);
+        }
+        (view.round, view.round_starts_after, view.term_since) = (round, None, view.now);
+        view.is_restricted = self.rounds.window.is_restricted();
+        self.leadership.on_new_term();
+        self.election.candidate.reset(view);
+        self.election.voter.promise = None;
+    }
+
+    /// The leader of a round wins Raft's vote, and then commits an entry that follows those of all earlier leaders.
+    fn start_round(&mut self) {
+        let Some(term) = self
+            .view
+            .round
+            .and(self.won())
+            .filter(|_| !self.view.raft.stopped)
+        else {
+            return;
+        };
+        if self.term_role() == TermRole::Leader {
+            if self.rounds.own.as_ref().is_some_and(|it| !it.leads) {
+                self.out.notify(Notice::Leading(term));
+                self.heartbeat_due = self.view.now;
+            }
+        } else if self.leadership.leads_raft(&self.view) {
+            self.view
+                .round_starts_after
+                .get_or_insert(self.view.raft.appended);
+            self.out.push(Effect::StartTerm {
+                term,
+                voted_muted: Vec::new(),
+                recovered: Vec::new(),
+            });
+        } else if !self.election.voter.has_promised(&self.view) {
+            self.view.round_starts_after = None;
+            self.out.push(Effect::Seek);
+        }
+    }
+
+    fn wants_recording(&self) -> bool {
+        let (view, rounds) = (&self.view, &self.rounds);
+        if !self.in_office() {
+            return view.round.is_some() && self.won().is_none() && !self.leader_gone();
+        }
+        let has_stray = rounds.reports.all(view).any(|(token, it)| {
+            rounds.window.voters().contains(&token)
+                && it.has_followed
+                && it.term == rounds.window.term()
+        });
+        let is_due = rounds.window.needs_new_term(view)
+            || has_stray && view.now - view.term_since >= TERM_FOR_FOLLOWER_MS;
+        is_due && !self.pen_down()
+    }
+
+    fn build_report(&self, wants_recording: bool) -> RoundReport {
+        let (view, rounds) = (&self.view, &self.rounds);
+        RoundReport {
+            sequence: rounds.own.as_ref().map_or(0, RoundReport::sequence),
+            seen_term: rounds
+                .recording
+                .held_view
+                .as_ref()
+                .map_or(rounds.window.term(), |(it, _)| it.term),
+            round: view.round,
+            leads: self.in_office(),
+            wants_recording,
+            is_up_to_date: self.context().forecast.is_up_to_date(view.me.token),
+            is_departing: self.departure.is_departing(),
+            seeks_leader: (self.leader_gone() && rounds.window.is_open(view))
+                .then_some(view.raft.position),
+            successor: self.ready_successor(),
+            ..rounds.window.report()
+        }
+    }
+
+    /// A leader names its successor once every write that it has accepted is answered.
+    fn ready_successor(&self) -> Option<(Token, LogPosition)> {
+        let (view, raft) = (&self.view, &self.view.raft);
+        let is_drained = self
+            .leadership
+            .transfer
+            .has_paused_for(view, view.settings.act_ms)
+            && raft.applied.min(raft.position.index) >= raft.appended;
+        let to = self
+            .context()
+            .successor()
+            .filter(|it| *it != view.me.token)?;
+        (is_drained && view.prefers_rounds && self.in_office()).then_some((to, raft.position))
+    }
+}

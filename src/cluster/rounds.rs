@@ -1,0 +1,25 @@
+//! Fast elections. While a [`window`] is open, the sessions that it lists may follow another leader without the chain.
+//! Each such change is a *round* of the contract's term. See docs/design/fast-elections.md.
+//!
+//! Safety rests on [`window`] and on Raft. [`choice`] only decides whom the fence lets ask for Raft's votes, and
+//! [`recording`] tells the contract afterwards.
+
+pub(crate) mod choice;
+pub(crate) mod recording;
+pub(crate) mod report;
+pub(crate) mod window;
+
+use std::collections::BTreeSet;
+use synod_wire::Token;
+
+#[derive(Default)]
+pub(crate) struct Rounds {
+    pub window: window::Window,
+    pub choice: choice::Choice,
+    pub recording: recording::Recording,
+    pub reports: report::Reports,
+    /// The report that peers should have. `None` while fast elections are off.
+    pub own: Option<report::RoundReport>,
+    /// Raft's voters, if the cluster has the feature level and no change of voters is due.
+    pub steady_voters: Option<BTreeSet<Token>>,
+}
