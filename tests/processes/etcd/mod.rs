@@ -3,6 +3,7 @@
 mod client;
 mod differential;
 mod etcdctl;
+mod hand_over;
 mod history;
 mod linearizability;
 pub mod namespaces;
