@@ -18,7 +18,9 @@ async fn main() -> Result<()> {
         bail!("usage: tickets DIR AGENT_SOCKET POLICY CHAIN_ID CONTRACT NODE_URL...");
     };
     let policy = ClientPolicy::from_toml(&std::fs::read_to_string(policy)?)?;
-    let config = Config::with_policy(nodes.to_vec(), chain_id.parse()?, contract.parse()?, policy);
+    let mut config =
+        Config::with_policy(nodes.to_vec(), chain_id.parse()?, contract.parse()?, policy);
+    config.min_key_epoch = Some(synod_client::KeyEpoch::V0); // This application never wrote without a MAC.
     let client = Client::connect(config, Credentials::Agent(socket.into())).await?;
 
     let mut store = Store::open(&client, "tickets", Path::new(dir)).await?;

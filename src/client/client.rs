@@ -82,7 +82,12 @@ impl Client {
 
     /// Reads a counter. `None` is a signed statement that it does not exist.
     pub async fn read(&self, name: &str) -> Result<Option<Counter>, Error> {
-        self.call(&self.request(name)).await
+        let counter = self.call(&self.request(name)).await?;
+        if let Some(counter) = &counter {
+            // The writer may have stopped before it created the marker.
+            self.create_marker(counter).await?;
+        }
+        Ok(counter)
     }
 
     /// Creates a counter with the value 0. It fails with [`Error::Forked`] if the counter exists.

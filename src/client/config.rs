@@ -33,8 +33,8 @@ pub struct Config {
     pub signer_quorum: Option<usize>,
     /// Refuses counters that were last written in an earlier epoch, or without a MAC. Never lower or remove it.
     pub min_key_epoch: Option<KeyEpoch>,
-    /// Whether an application adds a MAC to its writes, and checks it. The default is `true`. Turn it off only for
-    /// counters that other clients write without one: a single compromised node can then roll the application back.
+    /// Whether an application adds a MAC to its writes, and checks it. [`Self::with_policy`] turns it on. Without
+    /// it, a single compromised node can roll the application back. Every client of a counter needs the same setting.
     pub authenticate_writes: bool,
     /// A recovery whose loss is accepted, by its term. The default of 0 accepts none.
     pub accepted_recovery: Term,
@@ -48,7 +48,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// Like [`Self::new`], with a policy that may count signers by processor.
+    /// Like [`Self::new`], with authenticated writes and a policy that may count signers by processor.
     pub fn with_policy(
         nodes: Vec<String>,
         chain_id: u64,
@@ -57,6 +57,7 @@ impl Config {
     ) -> Self {
         Self {
             signer_quorum: policy.signer_quorum,
+            authenticate_writes: true,
             ..Self::new(nodes, chain_id, contract, policy.policy)
         }
     }
@@ -74,7 +75,7 @@ impl Config {
             min_signers: 2,
             signer_quorum: None,
             min_key_epoch: None,
-            authenticate_writes: true,
+            authenticate_writes: false,
             accepted_recovery: Term(0),
             max_cold_starts: None,
             tls_ca: None,

@@ -106,7 +106,14 @@ impl Client {
             return Err(restarted());
         }
         if marker.operation.outcome == CounterOutcome::NotFound {
-            return Ok(());
+            // A loss may have taken the marker, and a write without a MAC does not show that the application accepted it.
+            return match self.trust().judge(&marker.proof, &marker.operation) {
+                Err(Error::Interrupted(mut loss)) => {
+                    loss.counter = Some(counter.clone());
+                    Err(Error::Interrupted(loss))
+                }
+                _ => Ok(()),
+            };
         }
         let now = self.ask(&self.request(&counter.name)).await?;
         Err(match now.operation.state.value == counter.value {

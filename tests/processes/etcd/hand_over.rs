@@ -7,12 +7,23 @@ use anyhow::{Context, Result, ensure};
 use synod_devchain::DEV_KEYS;
 use tokio::process::Command;
 
-const OPTIONS: [&str; 4] = ["--fast-elections", "--no-preempt", "--heartbeat-timeout=2", "--rollback-tolerance=1"];
+const OPTIONS: [&str; 4] = [
+    "--fast-elections",
+    "--no-preempt",
+    "--heartbeat-timeout=2",
+    "--rollback-tolerance=1",
+];
 
 async fn owner_runs(world: &World, id: usize, words: &[&str]) -> Result<()> {
     let mut command = Command::new(SYNOD);
-    command.env_clear().arg("contract").args(words).env("SYNOD_RPC", world.rpc.url());
-    command.env("SYNOD_KEY", hex::encode(DEV_KEYS[id - 1])).env("SYNOD_CONTRACT", world.contract.to_string());
+    command
+        .env_clear()
+        .arg("contract")
+        .args(words)
+        .env("SYNOD_RPC", world.rpc.url());
+    command
+        .env("SYNOD_KEY", hex::encode(DEV_KEYS[id - 1]))
+        .env("SYNOD_CONTRACT", world.contract.to_string());
     let output = command.output().await?;
     ensure!(output.status.success(), "{output:?}");
     Ok(())
@@ -26,12 +37,16 @@ async fn until_window_opens(world: &World) -> Result<()> {
         }
         Ok(())
     };
-    eventually(TIMEOUT, "an open window", is_open).await.with_context(|| world.logs())
+    eventually(TIMEOUT, "an open window", is_open)
+        .await
+        .with_context(|| world.logs())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaders_change_without_the_chain_and_owners_keep_their_vote() -> Result<()> {
-    let Some(etcdctl) = installed("etcdctl", "etcd-client") else { return Ok(()) };
+    let Some(etcdctl) = installed("etcdctl", "etcd-client") else {
+        return Ok(());
+    };
     let _turn = turn().await;
     let mut world = World::led_with(&OPTIONS).await?;
     let (first, term) = (world.leader(TIMEOUT).await?, world.chain.view().await?.term);
@@ -41,8 +56,18 @@ async fn leaders_change_without_the_chain_and_owners_keep_their_vote() -> Result
     world.rpc.switch(false);
     let endpoint = format!("--endpoints=127.0.0.1:{}", world.node(first).http);
     for (target, succeeds) in [("9", false), ("1", true)] {
-        let words = [&endpoint, "--dial-timeout=30s", "--command-timeout=30s", "move-leader", target];
-        let output = Command::new(&etcdctl).env_clear().args(words).output().await?;
+        let words = [
+            &endpoint,
+            "--dial-timeout=30s",
+            "--command-timeout=30s",
+            "move-leader",
+            target,
+        ];
+        let output = Command::new(&etcdctl)
+            .env_clear()
+            .args(words)
+            .output()
+            .await?;
         assert_eq!(output.status.success(), succeeds, "{output:?}");
     }
     assert_eq!(world.add(2).await?, 2);
@@ -75,7 +100,9 @@ async fn the_window_closes_for_a_new_voter_and_for_a_removed_leader() -> Result<
     let _turn = turn().await;
     let mut world = World::founded(TestChain::Instant, 4, 3).await?;
     for id in 1..=4 {
-        world.nodes[id as usize - 1].args.extend(OPTIONS.map(str::to_owned));
+        world.nodes[id as usize - 1]
+            .args
+            .extend(OPTIONS.map(str::to_owned));
         world.start(id)?;
         world.adopt(id).await?;
         if id >= 3 {
@@ -83,7 +110,12 @@ async fn the_window_closes_for_a_new_voter_and_for_a_removed_leader() -> Result<
         }
     }
     let leader = world.leader(TIMEOUT).await?;
-    owner_runs(&world, leader as usize, &["deactivate", &leader.to_string()]).await?;
+    owner_runs(
+        &world,
+        leader as usize,
+        &["deactivate", &leader.to_string()],
+    )
+    .await?;
     let has_exited = async || world.ended(leader)?.context("it runs");
     eventually(TIMEOUT, "the log removes the old leader", has_exited).await?;
     world.kill(leader)?;
