@@ -68,7 +68,7 @@ impl ContractView {
 
     pub fn unreachable(&self, trouble: Trouble) {
         let text = format!(
-            "the chain is unreachable: {}. The current leader keeps working, but elections and transactions are \
+            "the chain is unreachable: {}. The current leader keeps working, but restarts and transactions are \
              paused",
             trouble.whole
         );

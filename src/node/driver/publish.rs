@@ -89,6 +89,7 @@ impl Publisher {
             None => status.enter(phase, summary),
         }
         status.count_publication();
+        status.show_window(cluster.can_elect_without_chain());
         status.show_commits(cluster.stall().is_none() && node.disk_full.is_none());
         status.show_rollback_tolerance(cluster.rollback_tolerance());
         let peers = cluster.peers().map(|(token, health, age, beat)| {
@@ -197,7 +198,7 @@ impl Publisher {
     /// A leader continues without the chain, but none can be elected without it.
     fn missing_chain(&self, cluster: &Cluster) -> Option<Missing> {
         let silent = self.cx.status.look(|status| status.chain_trouble.is_some());
-        (silent && cluster.leader_gone()).then(|| Missing {
+        (silent && cluster.leader_gone() && !cluster.can_elect_without_chain()).then(|| Missing {
             what: "RPC endpoint",
             expected: format!("a response from {}", self.cx.config.rpc_shown()),
             found: "no usable response (see chain.why in /status), and there is no leader"

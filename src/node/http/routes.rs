@@ -63,7 +63,7 @@ const PAGED_READ: &[&str] = &["from", "limit", "consistency", "min_index"];
 pub(super) fn all() -> Vec<Route> {
     let mut all = routes! {
         GET "/" Public console::page => "Web console", text("text/html");
-        GET "/status" HealthCheck status::status => "Get the node's status", json::<FullStatus>().etag();
+        GET "/status" HealthCheck status::status => "Get the node's status", json::<status::Body>().etag();
         GET "/counter" Protected counter::read, READ => "Read the counter", replicated::<Counter>();
         POST "/increment" Protected counter::increment, &["forward"]
             => "Increment the counter (leader only, unless forwarded)",

@@ -292,6 +292,7 @@ pub struct SharedStatus {
     /// How often the driver has published the status.
     publications: AtomicU64,
     sees_commits: AtomicBool,
+    can_elect_without_chain: AtomicBool,
     /// The API address in each member's last heartbeat. The election core forgets it when the member shuts down.
     api_addresses: Mutex<BTreeMap<Token, String>>,
 }
@@ -342,6 +343,15 @@ impl SharedStatus {
     /// What was left of the gas budget when the balance was read.
     pub(crate) fn gas_budget_wei(&self) -> u128 {
         lock(&self.gas_budget_wei).unwrap_or(u128::MAX)
+    }
+
+    pub(crate) fn show_window(&self, is_usable: bool) {
+        self.can_elect_without_chain
+            .store(is_usable, Ordering::Relaxed);
+    }
+
+    pub(crate) fn can_elect_without_chain(&self) -> bool {
+        self.can_elect_without_chain.load(Ordering::Relaxed)
     }
 
     pub(crate) fn show_commits(&self, sees_commits: bool) {

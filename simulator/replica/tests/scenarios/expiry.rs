@@ -37,22 +37,24 @@ async fn until_back(world: &World, tokens: &[Token]) {
 
 #[test]
 fn a_bare_majority_registers_again_without_a_cold_start() {
-    for (nodes, dead) in [(3, 0..1), (3, 1..2), (5, 0..2)] {
-        passes(
-            Config {
-                nodes,
-                ..Config::deployed()
-            },
-            async move |world| {
-                let mut running = world.by_role();
-                for token in running.drain(dead) {
-                    world.power_off(token);
-                }
-                outlast_registrations(world).await;
-                until_back(world, &running).await;
-                world.verify().await;
-            },
-        );
+    let (slow, fast) = (Config::deployed, Config::shipped);
+    for (config, nodes, dead) in [
+        (slow(), 3, 0..1),
+        (slow(), 3, 1..2),
+        (slow(), 5, 0..2),
+        (fast(), 3, 0..0),
+        (fast(), 3, 0..1),
+    ] {
+        passes(Config { nodes, ..config }, async move |world| {
+            sleep_ms(500).await;
+            let mut running = world.by_role();
+            for token in running.drain(dead) {
+                world.power_off(token);
+            }
+            outlast_registrations(world).await;
+            until_back(world, &running).await;
+            world.verify().await;
+        });
     }
 }
 

@@ -16,7 +16,7 @@ use synod_wire::{Address, Hash};
 /// The limit of a put.
 const VALUE_LEN_MAX: u64 = 3 << 19;
 
-pub(super) fn options() -> [Arg; 5] {
+pub(super) fn options() -> [Arg; 6] {
     let app = |text: &str| match synod_input::word(text).as_str() {
         "shared" => Ok(Namespace(None)),
         id => fixed(id).map(|id| Namespace(Some(Address(id)))),
@@ -49,6 +49,12 @@ pub(super) fn options() -> [Arg; 5] {
         )
         .requires("key")
         .conflicts_with("value"),
+        flag(
+            "max-cold-starts",
+            "N",
+            "Require that the cluster had at most this many cold starts",
+        )
+        .value_parser(value_parser!(u64)),
     ]
 }
 
@@ -62,6 +68,7 @@ pub(super) struct Requirements {
     value_hash: Option<Hash>,
     nonce: Option<Hash>,
     nonce_time: Option<u64>,
+    max_cold_starts: Option<u64>,
 }
 
 impl Requirements {
@@ -80,6 +87,7 @@ impl Requirements {
             is_absent: args.get_flag("absent"),
             value_hash: value.transpose()?.map(|it| Hash(subject::hash(&it))),
             nonce: args.get_one("nonce").copied().map(Hash),
+            max_cold_starts: args.get_one("max-cold-starts").copied(),
             nonce_time: args.get_one("nonce-time").copied(),
         })
     }
@@ -118,6 +126,15 @@ impl Requirements {
         }
         self.check_value(operation, kvs, verdict);
         self.check_nonce(proof, verdict);
+        if let Some(max) = self.max_cold_starts {
+            let found = proof.signed.checkpoint.cold_starts;
+            verdict.check(
+                "cold starts",
+                format!("at most {max}"),
+                found.to_string(),
+                found <= max,
+            );
+        }
     }
 
     fn check_value(&self, operation: &Operation, kvs: &[ReadEntry], verdict: &mut Verdict) {

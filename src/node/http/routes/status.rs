@@ -15,6 +15,16 @@ use synod_wire::Address;
 const REMEDY: &str = "Run a compose file, dstack image and firmware that the other members' policy allows. See \
     rejected_by in /status for the expected and actual values.";
 
+/// `GET /status`.
+#[derive(Clone, serde::Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Status"))]
+pub(super) struct Body {
+    #[serde(flatten)]
+    full: types::FullStatus,
+    /// Whether the voters could replace the leader now without the chain (`--fast-elections`).
+    can_elect_without_chain: bool,
+}
+
 /// The tag is weak. It ignores counts of frames, blocks and heartbeats, which change on an idle node.
 pub(super) async fn status(
     State(backend): State<Shared>,
@@ -25,6 +35,9 @@ pub(super) async fn status(
     let registered = node.as_ref().and_then(|node| node.registered.get());
     let latency = registered.map(|it| it.log.commit_latency());
     let latency = latency.unwrap_or_default();
+    let can_elect_without_chain = node
+        .as_ref()
+        .is_some_and(|it| it.status.can_elect_without_chain());
     let mut anchor = node.as_ref().and_then(|node| node.metrics.anchor());
     // It may quote an RPC endpoint.
     if let Some(anchor) = anchor.as_mut().filter(|_| reader != Reader::Own) {
@@ -48,6 +61,10 @@ pub(super) async fn status(
     let status = &mut stable.status;
     (status.last_leader_heartbeat, status.chain.block) = (None, None);
     (status.frames, status.links, status.ledger) = Default::default();
+    let [full, stable] = [full, stable].map(|full| Body {
+        full,
+        can_elect_without_chain,
+    });
     etag::json_weak(&full, &stable)
 }
 
