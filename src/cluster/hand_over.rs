@@ -52,10 +52,15 @@ impl Cluster {
             return false;
         };
         let view = &self.view;
-        // A peer that is still recovering may have caught up in a moment.
-        let runs_on = |it| it != view.me.token && view.is_present(it) && !self.departs(it);
+        // A peer that is recovering, or whose first heartbeat is still to come, may be ready in a moment.
+        let detector = &view.peers.detector;
+        let runs = |it| {
+            view.is_present(it)
+                || detector.is_newcomer(view.now, it, u64::MAX) && !detector.has_left(it)
+        };
+        let runs_on = |it| it != view.me.token && runs(it) && !self.departs(it);
         let can_help = self.context().forecast.is_ready(view.me.token)
-            && view.raft_majority(|it| view.is_present(it))
+            && view.raft_majority(runs)
             && view.raft_voters().into_iter().any(runs_on);
         let is_needed = match self.won() {
             Some(_) => {

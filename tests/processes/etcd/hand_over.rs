@@ -20,6 +20,7 @@ async fn owner_runs(world: &World, id: usize, words: &[&str]) -> Result<()> {
         .env_clear()
         .arg("contract")
         .args(words)
+        .arg("--yes")
         .env("SYNOD_RPC", world.rpc.url());
     command
         .env("SYNOD_KEY", hex::encode(DEV_KEYS[id - 1]))
