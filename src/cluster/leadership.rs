@@ -50,6 +50,9 @@ impl Leadership {
     }
 
     pub fn leader_gone(&self, view: &View) -> bool {
+        if view.distrusts_leader() {
+            return true;
+        }
         let Some(leader) = view.contract_leader() else {
             return view.chain.is_some();
         };

@@ -26,6 +26,7 @@ mod hand_over;
 mod invariants;
 mod leadership;
 mod membership;
+mod no_confidence;
 mod queries;
 mod recovery;
 mod reregistration;

@@ -30,6 +30,7 @@ pub(crate) struct View {
     pub last_tick: u64,
     pub raft: EngineFacts,
     pub peers: Peers,
+    pub distrusted: BTreeSet<Token>,
     pub chain: Option<ChainView>,
     pub chain_silent: bool,
     pub chain_outdated: bool,
@@ -55,6 +56,7 @@ impl View {
     pub fn new(settings: Settings, me: Identity, now: u64) -> Self {
         Self {
             peers: Peers::new(&settings),
+            distrusted: BTreeSet::new(),
             settings,
             me,
             now,
@@ -134,11 +136,12 @@ impl View {
             && !self.is_barred(round.leader)
     }
 
-    /// A leader that the owners voted out is barred until another one is recorded.
+    /// A leader that the owners voted out is barred until another one is recorded, and a distrusted one while that lasts.
     pub fn is_barred(&self, token: Token) -> bool {
         self.chain
             .as_ref()
             .is_none_or(|it| it.voted_out == Some(token))
+            || self.distrusted.contains(&token)
     }
 
     pub fn known_term(&self) -> Term {
@@ -263,8 +266,7 @@ impl View {
 
     /// Whether the contract accepts it as a candidate. A leader that the owners voted out is barred for one term.
     pub fn may_lead(&self, token: Token) -> bool {
-        let chain = self.chain.as_ref();
-        self.may_elect(token) && chain.is_some_and(|chain| chain.voted_out != Some(token))
+        self.may_elect(token) && !self.is_barred(token)
     }
 
     /// Whether the ballot names its sender's current incarnation, and the contract would accept that candidate.

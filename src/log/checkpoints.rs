@@ -5,8 +5,8 @@ use crate::format::level::FeatureLevel;
 use crate::state::LogState;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use synod_proof::{Checkpoint, Voter};
-use synod_wire::Hash;
+use synod_proof::{Checkpoint, Signature, Voter};
+use synod_wire::{Hash, SessionPublic, Token};
 
 /// A node can sign this many of its newest entries.
 pub const RECENT_MAX: usize = 1_024;
@@ -54,9 +54,18 @@ pub struct Applied {
     time_ms: u64,
     /// This node's signature, so that peers cannot make it sign more often than it applies entries.
     pub signature: Option<[u8; 64]>,
+    /// Those of a round that this node has run. They can convict a voter that has also signed another history.
+    pub cosignatures: Vec<Signature>,
 }
 
 impl Applied {
+    pub fn lists(&self, token: Token, session: SessionPublic) -> bool {
+        self.epoch
+            .voters
+            .iter()
+            .any(|it| (it.token, it.session) == (token, session))
+    }
+
     pub fn checkpoint(&self) -> Checkpoint {
         Checkpoint {
             size: self.size,
@@ -69,12 +78,24 @@ impl Applied {
 
 /// The newest entries, oldest first.
 #[derive(Default)]
-pub struct Recent(VecDeque<Applied>);
+pub struct Recent {
+    entries: VecDeque<Applied>,
+    /// No size is recorded twice, so no leader can make this session contradict itself.
+    highest: u64,
+    /// The number of snapshots that have replaced the state.
+    pub installs: u64,
+    /// The size and root before a snapshot, until the log is known to extend them.
+    pub unproved: Option<(u64, Hash)>,
+}
 
 impl Recent {
     /// Records the state after an entry. `is_control` says that the entry may have changed the voters or the term.
     pub fn applied(&mut self, state: &LogState, root: Hash, is_control: bool) {
-        let epoch = match self.0.back().map(|last| Arc::clone(&last.epoch)) {
+        if state.applied_index <= self.highest {
+            return;
+        }
+        self.highest = state.applied_index;
+        let epoch = match self.entries.back().map(|last| Arc::clone(&last.epoch)) {
             Some(current) if !is_control => current,
             current => {
                 let Some(new) = Epoch::of(state, root) else {
@@ -84,30 +105,46 @@ impl Recent {
                 current.unwrap_or_else(|| Arc::new(new))
             }
         };
-        if self.0.len() == RECENT_MAX {
-            self.0.pop_front();
+        if self.entries.len() == RECENT_MAX {
+            self.entries.pop_front();
         }
-        self.0.push_back(Applied {
+        self.entries.push_back(Applied {
             epoch,
             size: state.applied_index,
             root,
             time_ms: state.log_time_ms,
             signature: None,
+            cosignatures: Vec::new(),
         });
     }
 
     /// A snapshot has replaced the state.
     pub fn installed(&mut self, state: &LogState) {
-        self.0.clear();
+        self.unproved = self.unproved.or(self.newest().map(|it| (it.size, it.root)));
+        self.installs += 1;
+        self.entries.clear();
         self.applied(state, state.tree.root(), true);
     }
 
+    /// Accepts the history that was checked after so many snapshots. Returns `false` if another has replaced it.
+    pub fn accept(&mut self, installs: u64) -> bool {
+        self.unproved.take_if(|_| self.installs == installs);
+        self.installs == installs
+    }
+
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Applied> {
+        self.entries.iter()
+    }
+
     pub fn newest(&self) -> Option<&Applied> {
-        self.0.back()
+        self.entries.back()
     }
 
     pub fn at(&mut self, size: u64) -> Option<&mut Applied> {
-        let position = self.0.binary_search_by_key(&size, |it| it.size).ok()?;
-        self.0.get_mut(position)
+        let position = self
+            .entries
+            .binary_search_by_key(&size, |it| it.size)
+            .ok()?;
+        self.entries.get_mut(position)
     }
 }

@@ -1,6 +1,7 @@
 //! Everything that is stored or transmitted. The encoding is postcard, so the order of fields and variants is part of
 //! the format. `src/counter/golden.rs` compares these bytes with those of each release.
 
+pub mod audit;
 pub mod entry;
 pub mod level;
 pub mod record;

@@ -8,6 +8,7 @@ mod application;
 mod archive;
 mod backup;
 mod checkpoints;
+mod confidence;
 mod fencing;
 mod files;
 #[cfg(fuzzing)]
@@ -42,6 +43,7 @@ pub use application::{Application, Handle, Proposal};
 pub use archive::manifest::Manifest;
 pub use archive::{ArchiveError, ArchiveStatus};
 pub use backup::{Backup, RESTORED_MARKER, RestoredLog};
+pub use confidence::Distrust;
 pub use fencing::{
     Before, Fence, FenceState, Mute, Now, Peer, Promise, Refusal, RequestHead, RequestKind,
     RosterAt, VoterSets, check_request,
@@ -63,6 +65,9 @@ pub use merkle::roots::Difference;
 pub use merkle::tree::{Tree, entry_leaf};
 pub use operations::error::OperationError;
 pub use operations::recorder::OperationId;
+#[cfg(feature = "simulation")]
+#[doc(hidden)]
+pub use raft::SigningRule;
 pub use raft::{
     Batchable, Changes, Committed, Log, LogError, MembersStep, PROPOSE_LEN_MAX, ProposeError,
     RaiseError, Recalled, Role, Settings, Status, Support, Transport, TransportError,

@@ -5,6 +5,7 @@ mod snapshot;
 
 pub use snapshot::View;
 
+use crate::format::audit::CountColdStart;
 use crate::format::entry::{BATCH_LEN_MAX, BadEntry, Entry, FIRST_MACHINE_TAG};
 use crate::format::level::{FeatureLevel, LOG_TAG};
 use crate::format::round::RoundStart;
@@ -182,6 +183,9 @@ impl State {
             }
             (Some(_), _) => Ok(()),
             (None, Some(raise)) => self.check_supported(raise.level),
+            (None, None) if CountColdStart::decode(entry.body()).is_some() => {
+                self.check_supported(FeatureLevel::V3)
+            }
             (None, None) => self.machines[self.owner(entry.tag())?].check(entry.body()),
         }
     }

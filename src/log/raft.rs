@@ -8,12 +8,15 @@
 
 mod apply;
 mod archive;
+mod audit;
 mod backfill;
 mod barrier;
 mod batcher;
 mod changes;
 mod compaction;
+mod contradictions;
 mod cosign;
+mod divergence;
 mod election;
 mod error;
 mod features;
@@ -26,6 +29,7 @@ mod log_store;
 mod membership;
 mod messages;
 mod network;
+mod no_confidence;
 mod operations;
 mod pacing;
 mod past_root;
@@ -40,6 +44,7 @@ mod signer;
 mod simulated;
 mod snapshot_signatures;
 mod status;
+mod strict;
 #[cfg(test)]
 mod tests;
 mod types;
@@ -57,6 +62,8 @@ pub use membership::MembersStep;
 pub use network::{Transport, TransportError};
 pub use propose::{Committed, PROPOSE_LEN_MAX};
 pub use status::{Role, Status};
+#[cfg(feature = "simulation")]
+pub use strict::Rule as SigningRule;
 pub use upgrade::RaiseError;
 
 use crate::backup::{Backup, RestoredLog};
@@ -139,6 +146,10 @@ pub(crate) struct Inner {
     /// No file holds an entry up to this index.
     erased: watch::Sender<u64>,
     collector: cosign::Collector,
+    /// `None` without strict signing.
+    strict: Mutex<Option<strict::Strict>>,
+    oversight: no_confidence::Oversight,
+    divergence: Mutex<divergence::Divergence>,
     /// The snapshot that is being received.
     incoming: Arc<tokio::sync::Mutex<install::Incoming>>,
     closed: watch::Sender<bool>,
@@ -156,21 +167,7 @@ impl Log {
         let refused = |e: &dyn std::fmt::Display| OpenError::Engine(e.to_string());
         let config = Arc::new(config(&settings).validate().map_err(|e| refused(&e))?);
         fence.update(|state| state.lease_ms = millis(settings.lease));
-        if let Some(restored) = &restored {
-            // A leader's snapshot can reach the disk before the entry that raised the level.
-            let marked = store.record_level(restored.state.log.level).await;
-            marked.map_err(|e| refused(&e))?;
-        }
-        if let Some((last, hash)) = snapshots.last() {
-            let resumed = store.go_on_from(last, hash).await;
-            resumed.map_err(|e| refused(&e))?;
-        }
-        // Until here, a full disk is an error for the caller.
-        store.space().be_patient();
-        let mut applier = Applier::new(schema, store.clone(), Arc::clone(&snapshots));
-        if let Some(restored) = restored {
-            applier.adopt(restored);
-        }
+        let applier = resume(&store, &snapshots, restored, schema).await?;
         let out = Arc::new(Outbound {
             transport,
             fence,
@@ -179,6 +176,7 @@ impl Log {
             applied: Arc::clone(&applier.shared),
             office: Mutex::default(),
             fault: Mutex::default(),
+            confidence: Mutex::default(),
             asked_until: Mutex::default(),
             unasked: 0.into(),
             round: Mutex::default(),
@@ -215,6 +213,9 @@ impl Log {
             reports: Mutex::default(),
             erased: watch::Sender::default(),
             collector: cosign::Collector::default(),
+            strict: Mutex::default(),
+            oversight: no_confidence::Oversight::default(),
+            divergence: Mutex::default(),
             incoming: Arc::default(),
             closed: watch::Sender::default(),
         });
@@ -290,6 +291,9 @@ impl Log {
             return None;
         }
         let difference = lock(&self.0.out.applied.roots).hear(from, index, root, &voters);
+        if let Some(Difference::Ours(index) | Difference::Theirs(_, index)) = difference {
+            self.0.suspect_fork(index);
+        }
         if let Some(Difference::Ours(index)) = difference {
             self.0.stop_taking_part(format!(
                 "this node's log differs from the majority's at entry {index}. Stop this node, move the folder `log` out of its data directory, and start it again. Keep that folder: it may hold writes that the other nodes lack"
@@ -358,6 +362,32 @@ impl Log {
     }
 }
 
+/// Continues from the newest snapshot on disk.
+async fn resume(
+    store: &LogStore,
+    snapshots: &Arc<Snapshots>,
+    restored: Option<Decoded<State>>,
+    schema: State,
+) -> Result<Applier, OpenError> {
+    let refused = |e: &dyn std::fmt::Display| OpenError::Engine(e.to_string());
+    if let Some(restored) = &restored {
+        // A leader's snapshot can reach the disk before the entry that raised the level.
+        let marked = store.record_level(restored.state.log.level).await;
+        marked.map_err(|e| refused(&e))?;
+    }
+    if let Some((last, hash)) = snapshots.last() {
+        let resumed = store.go_on_from(last, hash).await;
+        resumed.map_err(|e| refused(&e))?;
+    }
+    // Until here, a full disk is an error for the caller.
+    store.space().be_patient();
+    let mut applier = Applier::new(schema, store.clone(), Arc::clone(snapshots));
+    if let Some(restored) = restored {
+        applier.adopt(restored);
+    }
+    Ok(applier)
+}
+
 fn config(settings: &Settings) -> Config {
     // openraft also uses these three as hard limits on requests. They exceed the timeouts in `peers`, and `lease`
     // applies the configured heartbeat and lease.
@@ -393,6 +423,7 @@ impl Inner {
         runtime::spawn(install::expire_partials(weak()));
         runtime::spawn(backfill::serve(weak()));
         runtime::spawn(cosign::collect(weak()));
+        runtime::spawn(no_confidence::run(weak()));
         runtime::spawn(snapshot_signatures::collect(weak()));
         self.archive().started();
         runtime::spawn(archive::maintain(weak()));

@@ -9,6 +9,7 @@ pub use history::MembershipHistory;
 pub use records::{MembersRecord, Outcome, TermRecord, Violation};
 
 use crate::archive::manifest::Manifest;
+use crate::format::audit::CountColdStart;
 use crate::format::entry::{Control, Entry, MemberKey};
 use crate::format::level::{FeatureLevel, RaiseLevel};
 use crate::format::round::RoundStart;
@@ -126,6 +127,13 @@ impl LogState {
             }) => {
                 self.adopt(entry, *block, *roster_hash, members)?;
                 Outcome::Members
+            }
+            None if let Some(CountColdStart(before)) = CountColdStart::decode(entry.body()) => {
+                if self.level < FeatureLevel::V3 {
+                    return Err(Violation::AboveLevel);
+                }
+                self.cold_starts += u64::from(self.cold_starts == before);
+                Outcome::Raft
             }
             None => match entry.raise_level() {
                 Some(raise) => Outcome::LevelRaised(self.raise(raise)),

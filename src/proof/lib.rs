@@ -4,6 +4,7 @@
 //! signed. This crate does not decide whether those voters are trustworthy: `synod-receipt` checks their evidence.
 
 mod checkpoint;
+mod contradiction;
 mod inclusion;
 pub mod json;
 mod note;
@@ -13,6 +14,7 @@ mod signed_read;
 mod tests;
 
 pub use checkpoint::{Checkpoint, ProofError, Signature, SignedCheckpoint, VOTERS_MAX, Voter};
+pub use contradiction::{Contradiction, Statement};
 pub use inclusion::{EntryLeaf, Inclusion, ProvenOperation, operation_leaf};
 pub use note::{NoteKey, NoteSignature, SignedNote};
 pub use operation::{

@@ -50,6 +50,7 @@ impl Request {
             | Rpc::SnapshotSignatures(_)
             | Rpc::Block { .. }
             | Rpc::Sign { .. }
+            | Rpc::Audit(_)
             | Rpc::Leaves(_)
             | Rpc::LeavesUpTo { .. } => RequestKind::Client,
         };

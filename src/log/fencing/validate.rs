@@ -28,7 +28,7 @@ impl Request {
             // The batcher validates a write when it decodes it.
             Rpc::Write { .. } | Rpc::LegacyWrite(_) | Rpc::LegacyWriteTraced(_) => Ok(()),
             Rpc::Features | Rpc::RaiseLevel(_) | Rpc::Sign { .. } => Ok(()),
-            Rpc::SnapshotSignatures(_) => Ok(()),
+            Rpc::SnapshotSignatures(_) | Rpc::Audit(_) => Ok(()),
             Rpc::Message(_) => Ok(()),
             Rpc::Report(_) | Rpc::Block { .. } | Rpc::Transfer | Rpc::Read | Rpc::SnapshotAt(_) => {
                 Ok(())

@@ -1,5 +1,6 @@
 //! Requests and responses between nodes: a version byte, then postcard. New variants go at the end.
 
+use super::audit::{Audit, Finding};
 use super::extend;
 use super::level::{FeatureLevel, Features};
 use super::snapshot::SnapshotId;
@@ -87,6 +88,8 @@ pub enum Rpc {
     Message(Rest),
     /// A node's state in fast elections, at feature level 3. The response is `Written`.
     Report(Vec<u8>),
+    /// Older nodes reject it as malformed.
+    Audit(Audit),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -121,6 +124,7 @@ pub enum Response {
     Signed(Box<Cosignature>),
     /// `None` if the peer has no such snapshot.
     SnapshotSignatures(Option<SnapshotSignatures>),
+    Audit(Finding),
 }
 
 /// A secp256k1 signature in the compact form of EIP-2098. It has two halves, because serde's arrays end at 32.

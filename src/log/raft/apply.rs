@@ -4,7 +4,7 @@
 use super::types::{RaftLogId, Reply, Types};
 use crate::checkpoints::Recent;
 use crate::format::entry::BadEntry;
-use crate::format::level::FeatureLevel;
+use crate::format::level::{FeatureLevel, LOG_TAG};
 use crate::format::snapshot::{Decoded, SnapshotHeader, SnapshotId};
 use crate::format::types::{LogEntry, Payload, log_index};
 use crate::machines::{Responses, State, View};
@@ -109,7 +109,7 @@ impl Applier {
         }
         self.snapshots.archive.follow(&mut state.log.archive);
         let (root, log_id) = (state.log.tree.root(), state.log.log_id);
-        let is_control = matches!(&entry.payload, Payload::Normal(it) if it.control().is_some());
+        let is_control = matches!(&entry.payload, Payload::Normal(it) if it.control().is_some() || it.tag() == LOG_TAG);
         lock(&self.shared.checkpoints).applied(&state.log, root, is_control);
         drop(state);
         lock(&self.shared.roots).applied(index, root);

@@ -18,9 +18,9 @@ use crate::runtime;
 use crate::state_machine::{Message, StateMachine};
 use crate::util::lock;
 use futures_util::future::BoxFuture;
-use queue::{Client, WriteQueue, full_of_bytes};
+use queue::{Client, Priority, WriteQueue, full_of_bytes};
 use std::any::Any;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use synod_wire::{Address, Token, TraceContext};
@@ -36,6 +36,10 @@ const RESPONSE_LEN_MAX: usize = REQUEST_LEN_MAX - 2;
 const DEADLINE_MAX: Duration = Duration::from_secs(86_400);
 /// The leader responds to a forwarded read or write within this time.
 pub const FORWARDED_WITHIN: Duration = Duration::from_secs(4);
+
+/// A leader owes a follower some of its writes up to this size, if they can wait this long.
+const OWED_LEN_MAX: u32 = 32 << 10;
+const OWED_WITHIN: Duration = Duration::from_secs(2);
 
 type CommandOf<W> = <<W as Batchable>::Machine as StateMachine>::Command;
 type ResponseOf<W> = <<W as Batchable>::Machine as StateMachine>::Response;
@@ -96,6 +100,8 @@ struct Inlet<W: Batchable> {
     wake: mpsc::Sender<()>,
     /// Has a permit for each byte that may wait to be forwarded.
     forwarded_bytes: Arc<Semaphore>,
+    /// The followers whose last write failed. Their next one goes first, so that overload does not starve them.
+    unserved: Arc<Mutex<BTreeSet<Token>>>,
 }
 
 impl<W: Batchable> Clone for Inlet<W> {
@@ -104,6 +110,7 @@ impl<W: Batchable> Clone for Inlet<W> {
             writes: Arc::clone(&self.writes),
             wake: self.wake.clone(),
             forwarded_bytes: Arc::clone(&self.forwarded_bytes),
+            unserved: Arc::clone(&self.unserved),
         }
     }
 }
@@ -144,7 +151,7 @@ impl<W: Batchable> Writer<W> {
         &self.log
     }
 
-    /// The number of queued writes, at most [`WAITING_LEN_MAX`].
+    /// The number of queued writes. From [`WAITING_LEN_MAX`] on, new ones are refused.
     pub fn waiting(&self) -> u64 {
         lock(&self.queue.writes).len() as u64
     }
@@ -157,15 +164,22 @@ impl<W: Batchable> Writer<W> {
         deadline: Duration,
     ) -> Result<W::Response, ProposeError> {
         if self.log.0.ensure_elected().is_ok() {
-            return self.enqueue(write, deadline).await;
+            return self.enqueue(write, Priority::Normal, deadline).await;
         }
         // The leader checks the level, because this node may not have applied it yet.
         let len = checked_len(&write, FeatureLevel::LATEST)?;
         let bytes = self.queue.forwarded_bytes.try_acquire_many(len);
         let _bytes = bytes.map_err(|_| full_of_bytes())?;
         let body = extend(Vec::new(), &write);
+        let is_owed = len <= OWED_LEN_MAX
+            && write.level() <= self.log.feature_level()
+            && write.validate().is_ok();
         drop(write);
-        let response = self.log.0.forward(W::TAG, body, traced, deadline).await?;
+        let response = self
+            .log
+            .0
+            .forward(W::TAG, body, traced, is_owed, deadline)
+            .await?;
         decode_exact(&response)
             .map_err(|why| unknown(format!("the leader sent a malformed response: {why}")))
     }
@@ -178,10 +192,15 @@ impl<W: Batchable> Writer<W> {
     ) -> Result<W::Response, ProposeError> {
         let log = &self.log.0;
         log.ensure_elected().map_err(|_| log.not_leader())?;
-        self.enqueue(write, deadline).await
+        self.enqueue(write, Priority::Normal, deadline).await
     }
 
-    async fn enqueue(&self, write: W, deadline: Duration) -> Result<W::Response, ProposeError> {
+    async fn enqueue(
+        &self,
+        write: W,
+        priority: Priority,
+        deadline: Duration,
+    ) -> Result<W::Response, ProposeError> {
         let log = &self.log.0;
         log.accepts_client_writes()?;
         self.log.ensure_level(write.level()).map_err(unavailable)?;
@@ -199,7 +218,7 @@ impl<W: Batchable> Writer<W> {
             };
         }
         let (client, response) = Client::new(Instant::now() + deadline.min(DEADLINE_MAX));
-        let wakes = lock(&self.queue.writes).push(write, len as usize, client)?;
+        let wakes = lock(&self.queue.writes).push(priority, write, len as usize, client)?;
         if wakes {
             // If the channel is full, the batcher is about to wake.
             let _ = self.queue.wake.try_send(());
@@ -230,6 +249,7 @@ impl Inner {
         tag: Option<u8>,
         body: Vec<u8>,
         traced: Option<TraceContext>,
+        is_owed: bool,
         deadline: Duration,
     ) -> BoxFuture<'_, Result<Vec<u8>, ProposeError>> {
         let body = Rest(traced.iter().fold(body, extend));
@@ -258,12 +278,16 @@ impl Inner {
                 answer = self.out.call_leader(rpc, deadline) => answer,
                 () = replaced => return Err(unknown("the leader changed before it responded")),
             };
-            match answer {
+            let result = match answer {
                 Ok(Response::Written(response)) => Ok(response.0),
                 Ok(_) => Err(unknown("the leader sent an unexpected response")),
                 Err(CallError::Refused(why) | CallError::Unsent(why)) => Err(unavailable(why)),
                 Err(CallError::Lost(why)) => Err(unknown(why)),
+            };
+            if result.is_ok() || deadline >= OWED_WITHIN {
+                self.forwarded(result.as_ref().err(), is_owed);
             }
+            result
         })
     }
 }
@@ -313,8 +337,17 @@ impl<W: Batchable> Queue for Inlet<W> {
         write.validate()?;
         let (log, queue) = (log.clone(), self.clone());
         let writer = Writer { log, queue };
+        let priority =
+            match body.len() <= OWED_LEN_MAX as usize && lock(&self.unserved).remove(&from) {
+                true => Priority::First,
+                false => Priority::Normal,
+            };
         Ok(Box::pin(async move {
-            let response = writer.submit_as_leader(write, FORWARDED_WITHIN).await?;
+            let log = &writer.log.0;
+            log.ensure_elected().map_err(|_| log.not_leader())?;
+            let response = writer.enqueue(write, priority, FORWARDED_WITHIN).await;
+            let response =
+                response.inspect_err(|_| _ = lock(&writer.queue.unserved).insert(from))?;
             Ok(extend(Vec::new(), &response))
         }))
     }
@@ -331,6 +364,7 @@ pub(crate) fn start_batcher<W: Batchable>(log: Weak<Inner>, wallet: Address) -> 
         writes,
         wake,
         forwarded_bytes,
+        unserved: Arc::default(),
     })
 }
 

@@ -234,7 +234,13 @@ impl Inner {
         let result = self.gather(as_note).await;
         *lock(&collector.failure) = result.as_ref().err().cloned();
         match &result {
-            Ok(note) => collector.publish(&note.signed),
+            Ok(SignedNote { signed, .. }) => {
+                collector.publish(signed);
+                if let Some(entry) = lock(&self.out.applied.checkpoints).at(signed.checkpoint.size)
+                {
+                    entry.cosignatures.clone_from(&signed.signatures);
+                }
+            }
             Err(why) => {
                 collector.failures.fetch_add(1, Ordering::Relaxed);
                 tracing::debug!(%why, "no majority signed the checkpoint");
@@ -290,7 +296,12 @@ impl Inner {
         Ok(assemble(*checkpoint, voters, &signed))
     }
 
-    async fn ask(&self, to: Token, size: u64, as_note: bool) -> Result<Cosignature, String> {
+    pub(super) async fn ask(
+        &self,
+        to: Token,
+        size: u64,
+        as_note: bool,
+    ) -> Result<Cosignature, String> {
         if to == self.token {
             // The requests to the others leave first.
             tokio::task::yield_now().await;

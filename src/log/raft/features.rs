@@ -158,6 +158,18 @@ impl Inner {
         levels.find(|level| *level > self.out.applied.schema.highest_level())
     }
 
+    /// A compromised leader could name any level, so this node stops only if no other voter exists, or one supports it.
+    pub(super) async fn refuse_level(&self, level: FeatureLevel, leader: Token) -> Refusal {
+        let mut others = self.chain_voters();
+        others.retain(|it| ![self.token, leader].contains(it));
+        let ask = |token: Token| self.support(token, self.out.peers.timeout(token.0));
+        let answers = join_all(others.into_iter().map(ask)).await;
+        match answers.is_empty() || answers.iter().flatten().any(|it| it.highest >= level) {
+            true => self.stop_as_too_old(level),
+            false => Refusal::NotDone(format!("no other voter supports feature level {level}")),
+        }
+    }
+
     /// Call it before anything of that level is stored, so that the directory stays readable for this program.
     pub(super) fn stop_as_too_old(&self, level: FeatureLevel) -> Refusal {
         let why = level.too_high_for(self.out.applied.schema.highest_level());

@@ -1,6 +1,5 @@
 //! Serves requests from peers. A request passes the fence, validation and a comparison with the stored entries before
-//! Raft sees it. Every request gets a response, and only proof of divergence or a feature level that
-//! is too high can stop this node.
+//! Raft sees it. Every request gets a response, and none stops this node unless another voter confirms its cause.
 //!
 //! The checks of an append read the stored entries, so they wait until the previous append is stored. They do not wait
 //! for its fsync, and heartbeats wait for nothing.
@@ -45,6 +44,9 @@ impl Log {
             };
             encode(&served.await.unwrap_or_else(|refusal| {
                 self.0.out.fence.count(&refusal);
+                if let Refusal::BelowCommit { index, .. } = refusal {
+                    self.0.suspect_fork(index);
+                }
                 tracing::debug!(from = %from.token, %refusal, "rejected a Raft request");
                 Response::from(&refusal)
             }))
@@ -58,8 +60,11 @@ async fn admit<'a>(
     bytes: &[u8],
 ) -> Result<(Request, Turn<'a>), Refusal> {
     let request: Request = decode(bytes).map_err(Refusal::Malformed)?;
-    // `signer` and `rounds` say why these need no fencing.
-    if matches!(request.rpc, Rpc::Sign { .. } | Rpc::Report(_)) {
+    // `signer`, `rounds` and `audit` say why these need no fencing.
+    if matches!(
+        request.rpc,
+        Rpc::Sign { .. } | Rpc::Report(_) | Rpc::Audit(_)
+    ) {
         return Ok((request, None));
     }
     // The entries that follow an unsupported level may be of kinds that this node does not know.
@@ -81,7 +86,7 @@ async fn admit<'a>(
     // A request that fencing rejects causes no disk read.
     fence.check(wall_ms(), from, &bare_head, own_log_id)?;
     if let Some(level) = unsupported {
-        return Err(log.stop_as_too_old(level));
+        return Err(log.refuse_level(level, from.token).await);
     }
     let turn = match bare_head.brings_entries {
         true => take_turn(log).await,
@@ -106,6 +111,7 @@ async fn admit<'a>(
         return Err(Refusal::Stopped(why));
     }
     if bare_head.kind.needs_disk() {
+        log.ensure_trusted(from.token)?;
         *lock(&log.last_asked) = Some(Instant::now());
     }
     Ok((request, turn))
@@ -198,6 +204,7 @@ async fn dispatch(
             len,
         } => handle.give_block(number, offset, len).await,
         Rpc::Sign { size, as_note } => handle.serve_sign(size, as_note).await,
+        Rpc::Audit(audit) => handle.serve_audit(from, audit).await.map(Response::Audit),
         Rpc::Transfer => Err(Refusal::Unsupported(RequestKind::Transfer)),
     }
 }
@@ -320,16 +327,4 @@ async fn compare(
         }
     }
     Ok(())
-}
-
-impl Inner {
-    pub(super) fn diverged(&self, index: u64, from: Token) -> Refusal {
-        let refusal = Refusal::Diverged {
-            index: index.saturating_add(1),
-            from,
-        };
-        tracing::error!(%refusal, "Raft is stopping on this node; compare its log with the other nodes' before you restart it");
-        self.stop_taking_part(refusal.to_string());
-        refusal
-    }
 }

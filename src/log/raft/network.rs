@@ -13,6 +13,7 @@ use super::peers::Peers;
 use super::pins::Pins;
 use super::restriction::Restriction;
 use super::types::{RaftVote, Types};
+use crate::confidence::Confidence;
 use crate::fencing::{Fence, is_about_entries};
 use crate::format::entry::ENTRY_LEN_MAX;
 use crate::format::level::FeatureLevel;
@@ -94,6 +95,7 @@ pub struct Outbound {
     pub office: Mutex<Option<(Term, u64)>>,
     /// Why we stopped taking part.
     pub fault: Mutex<Option<String>>,
+    pub confidence: Mutex<Confidence>,
     /// Votes sent before this instant were asked for.
     pub asked_until: Mutex<Option<Instant>>,
     pub unasked: AtomicU64,
@@ -230,6 +232,7 @@ impl Outbound {
             return Err(CallError::Unsent(why));
         }
         let (term, leader, block) = self.fence.read(|s| (s.term, s.leader, s.block));
+        let leader = leader.filter(|it| lock(&self.confidence).may_forward_to(*it));
         let leader = leader.ok_or_else(|| CallError::Unsent("there is no leader".to_owned()))?;
         self.call(leader, (term, block), None, rpc, ttl).await
     }

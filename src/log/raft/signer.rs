@@ -4,14 +4,16 @@
 //! leader that has just resigned still needs its last checkpoint.
 
 use super::error::refuse_stopped;
+use super::strict::UNCONFIRMED;
 use super::{Inner, Log};
-use crate::checkpoints::RECENT_MAX;
+use crate::checkpoints::{Applied, RECENT_MAX};
 use crate::fencing::Refusal;
+use crate::format::audit::{Finding, Memory};
 use crate::format::rpc::{Cosignature, Response};
 use crate::util::lock;
 use std::sync::Arc;
 use std::time::Duration;
-use synod_proof::{NoteKey, Voter};
+use synod_proof::NoteKey;
 use synod_wire::SessionKey;
 
 /// How long a request waits for this node to apply the entry.
@@ -28,6 +30,23 @@ impl Log {
     pub fn sign_with(&self, session: Arc<SessionKey>, note_seed: &[u8; 32]) {
         let note = NoteKey::new(note_seed, &session);
         *lock(&self.0.keys) = Some(Arc::new(Keys { session, note }));
+    }
+
+    /// Why this node would not sign its newest entry.
+    pub fn signing_refusal(&self) -> Option<String> {
+        let size = *self.0.out.applied.index.borrow();
+        match self.0.own_entry(size) {
+            Ok((_, Memory::Intact)) => None,
+            Ok((_, Memory::Lost)) => Some(UNCONFIRMED.to_owned()),
+            Err(Refusal::NotDone(why)) => Some(why),
+            Err(why) => Some(why.to_string()),
+        }
+    }
+
+    pub(super) async fn serve_checkpoint(&self, size: u64) -> Result<Finding, Refusal> {
+        self.wait_applied(size, APPLY_WAIT).await?;
+        let (entry, memory) = self.0.own_entry(size)?;
+        Ok(Finding::Checkpoint(Box::new(entry.checkpoint()), memory))
     }
 
     pub(super) async fn serve_sign(&self, size: u64, as_note: bool) -> Result<Response, Refusal> {
@@ -60,24 +79,39 @@ impl Inner {
         lock(&self.keys).clone().ok_or_else(missing)
     }
 
-    pub(super) fn sign(&self, size: u64, as_note: bool) -> Result<Cosignature, Refusal> {
+    /// An entry at which this session is a voter.
+    pub(super) fn own_entry(&self, size: u64) -> Result<(Applied, Memory), Refusal> {
         if self.out.fence.has_anchor_conflict() {
             let why = "this node's log does not contain the anchor that is on chain";
             return Err(Refusal::NotDone(why.to_owned()));
         }
-        let (keys, recent) = (self.signing_keys()?, &self.out.applied.checkpoints);
-        let Some(applied) = lock(recent).at(size).cloned() else {
+        let (keys, mut strict) = (self.signing_keys()?, lock(&self.strict));
+        let mut recent = lock(&self.out.applied.checkpoints);
+        let Some(applied) = recent.at(size).cloned() else {
             return Err(Refusal::NotDone(format!(
                 "entry {size} is not among this node's last {RECENT_MAX} entries of feature level 2"
             )));
         };
-        let own = (self.token, keys.session.public());
-        let is_own = |voter: &Voter| (voter.token, voter.session) == own;
-        if !applied.epoch.voters.iter().any(is_own) {
+        if !applied.lists(self.token, keys.session.public()) {
             return Err(Refusal::NotDone(format!(
                 "this node's session is not a voter at entry {size}"
             )));
         }
+        let memory = strict.as_mut().map_or(Ok(Memory::Intact), |strict| {
+            strict.see(self.out.fence.voter_keys());
+            strict.check(&recent, &applied)
+        });
+        Ok((
+            applied,
+            memory.map_err(|why| Refusal::NotDone(why.to_owned()))?,
+        ))
+    }
+
+    pub(super) fn sign(&self, size: u64, as_note: bool) -> Result<Cosignature, Refusal> {
+        let (applied, Memory::Intact) = self.own_entry(size)? else {
+            return Err(Refusal::NotDone(UNCONFIRMED.to_owned()));
+        };
+        let (keys, recent) = (self.signing_keys()?, &self.out.applied.checkpoints);
         let checkpoint = applied.checkpoint();
         let signature = applied.signature.unwrap_or_else(|| {
             let signature = keys.session.sign_compact(&checkpoint.digest());

@@ -47,6 +47,13 @@ impl<R> Client<R> {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Priority {
+    Normal,
+    /// The write goes to the front, even of a full queue. The requests that a link carries bound their number.
+    First,
+}
+
 struct Waiting<W, R> {
     write: W,
     len: usize,
@@ -96,14 +103,20 @@ impl<W, R> WriteQueue<W, R> {
     }
 
     /// Adds a write of `len` bytes. Returns whether the batcher has to be woken.
-    pub fn push(&mut self, write: W, len: usize, client: Client<R>) -> Result<bool, ProposeError> {
+    pub fn push(
+        &mut self,
+        priority: Priority,
+        write: W,
+        len: usize,
+        client: Client<R>,
+    ) -> Result<bool, ProposeError> {
         if self.is_closed {
             return Err(unavailable("Raft has stopped"));
         }
-        if self.bytes + len > WAITING_BYTES_MAX {
+        if priority == Priority::Normal && self.bytes + len > WAITING_BYTES_MAX {
             return Err(full_of_bytes());
         }
-        if self.writes.len() >= WAITING_LEN_MAX {
+        if priority == Priority::Normal && self.writes.len() >= WAITING_LEN_MAX {
             let why = format!("the queue is full with {WAITING_LEN_MAX} writes");
             return Err(unavailable(why));
         }
@@ -112,7 +125,11 @@ impl<W, R> WriteQueue<W, R> {
             self.expiry = Some(client.deadline);
         }
         self.bytes += len;
-        self.writes.push_back(Waiting { write, len, client });
+        let waiting = Waiting { write, len, client };
+        match priority {
+            Priority::Normal => self.writes.push_back(waiting),
+            Priority::First => self.writes.push_front(waiting),
+        }
         Ok(is_earliest || self.writes.len() == self.wanted)
     }
 
@@ -178,7 +195,7 @@ mod tests {
         let wakes = [5, 6, 7, 8, 1].map(|seconds| {
             let (client, response) = Client::new(now + Duration::from_secs(seconds));
             responses.push(response);
-            queue.push(seconds, 40, client).unwrap()
+            queue.push(Priority::Normal, seconds, 40, client).unwrap()
         });
         assert_eq!(wakes, [true, false, true, false, true]);
         drop(responses.remove(1));
@@ -187,12 +204,33 @@ mod tests {
     }
 
     #[test]
+    fn a_write_with_priority_passes_a_full_queue() {
+        let mut queue = WriteQueue::<u64, ()>::new();
+        let writes = [
+            (Priority::Normal, 1),
+            (Priority::Normal, 2),
+            (Priority::First, 3),
+        ];
+        let _responses = writes.map(|(priority, write)| {
+            let (client, response) = Client::new(Instant::now());
+            assert_eq!(
+                queue
+                    .push(priority, write, WAITING_BYTES_MAX, client)
+                    .is_err(),
+                write == 2
+            );
+            response
+        });
+        assert_eq!(queue.take(1, usize::MAX).unwrap().writes, [3, 1]);
+    }
+
+    #[test]
     fn each_client_is_answered_once_at_its_own_deadline() {
         let (mut queue, now) = (WriteQueue::<u64, u64>::new(), Instant::now());
         let after = |seconds| now + Duration::from_secs(seconds);
         let mut responses = [1, 3, 2, 4].map(|seconds| {
             let (client, response) = Client::new(after(seconds));
-            queue.push(seconds, 1, client).unwrap();
+            queue.push(Priority::Normal, seconds, 1, client).unwrap();
             response
         });
         let mut in_flight = queue.take(1, 2).unwrap().clients;

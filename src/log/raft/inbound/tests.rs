@@ -13,7 +13,7 @@ use crate::tests::alone::Nobody;
 use crate::tests::app::{self, Replica};
 use crate::tests::world::open;
 use crate::tests::{id, normal, vote, voters};
-use crate::{Control, Entry, Fence, Mute, Role, Settings, Transport, TransportError};
+use crate::{Control, Entry, Fence, Mute, Settings, Transport, TransportError};
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,6 +89,7 @@ async fn say(engine: &Log, request: &Request) -> String {
         Response::Read(index) => format!("read {index}"),
         Response::Written(response) => format!("{:?}", response.0),
         Response::Chunk => "piece".to_owned(),
+        Response::Audit(_) => "audit".to_owned(),
         Response::Resume(offset) => format!("resume {offset}"),
         Response::Installed(_) => "installed".to_owned(),
         Response::SnapshotAt(said) => format!("{said:?}"),
@@ -101,7 +102,7 @@ async fn say(engine: &Log, request: &Request) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_content_under_an_id_that_we_hold_stops_the_engine_and_is_reported() {
+async fn other_content_under_a_known_id_ends_the_trust_in_the_leader() {
     for in_prev in [true, false] {
         let (engine, fence, _dir) = follower().await;
         let entries = vec![first(&[1, 2, 3]), up(1, 1, 7), up(1, 2, 7)];
@@ -127,16 +128,14 @@ async fn another_content_under_an_id_that_we_hold_stops_the_engine_and_is_report
             )
         };
         assert_eq!(say(&engine, &forged).await, "diverged");
-        let status = engine.status();
-        assert_eq!(status.role, Role::Stopped);
-        assert!(
-            status
-                .fault
-                .is_some_and(|why| why.contains("different content"))
+        assert_eq!(engine.fault(), None);
+        assert_eq!(
+            engine.distrusted(),
+            [(Token(1), crate::Distrust::Mismatch)].into()
         );
         assert_eq!(
             say(&engine, &append(1, None, None, vec![], None)).await,
-            "stopped"
+            "not_done"
         );
         assert_eq!(fence.refusals().get("diverged"), Some(&1));
         engine.close().await;

@@ -1,0 +1,57 @@
+//! The messages with which voters check each other and their leader, and the entry that counts a cold start.
+
+use super::extend;
+use super::level::LOG_TAG;
+use super::types::LogId;
+use serde::{Deserialize, Serialize};
+use synod_proof::{Checkpoint, Contradiction, Signature};
+use synod_wire::{Hash, Term, Token};
+
+const COUNT_COLD_START: u8 = 8;
+
+#[derive(Clone, Serialize, Deserialize)]
+pub enum Audit {
+    /// Asks for the peer's checkpoint of this size.
+    Checkpoint(u64),
+    /// Asks for the id and chain hash of the peer's entry at this index, counted from 0.
+    Entry(u64),
+    /// Signatures that the sender holds. The peer looks for a signer that has signed another checkpoint of that size.
+    Compare(Box<Checkpoint>, Vec<Signature>),
+    Accuse(Box<Contradiction>),
+    /// The sender has no confidence in this leader.
+    Complain(Term, Token),
+    /// Asks the leader to write this entry.
+    CountColdStart(CountColdStart),
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum Finding {
+    Checkpoint(Box<Checkpoint>, Memory),
+    Entry(Option<(LogId, Hash)>),
+    Done,
+}
+
+/// Whether a voter can tell that its log contains every checkpoint that it has helped to sign.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Memory {
+    Intact,
+    /// It has restarted, and the others have not confirmed its log.
+    Lost,
+}
+
+/// Raises `cold_starts` by one if it has this value, at feature level 3. Several voters may ask for the same step.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct CountColdStart(pub u64);
+
+impl CountColdStart {
+    pub fn encode(self) -> Vec<u8> {
+        extend(vec![LOG_TAG, COUNT_COLD_START], &self)
+    }
+
+    /// `None` unless `body` is the canonical encoding of such an entry.
+    pub fn decode(body: &[u8]) -> Option<Self> {
+        let count: Self =
+            postcard::from_bytes(body.strip_prefix(&[LOG_TAG, COUNT_COLD_START])?).ok()?;
+        (count.encode() == body).then_some(count)
+    }
+}

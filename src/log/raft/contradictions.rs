@@ -1,0 +1,90 @@
+//! Finds voters that have signed two histories. Nodes whose roots differ show each other the signatures that they hold.
+
+use super::{Inner, Log};
+use crate::fencing::Refusal;
+use crate::format::audit::Audit;
+use crate::util::lock;
+use futures_util::future::join_all;
+use synod_proof::{Checkpoint, Contradiction, Signature};
+use synod_wire::{SessionPublic, Token};
+
+/// Earlier signed checkpoints that a node shows too, because a liar may stop signing.
+const SHOWN_MAX: usize = 8;
+
+impl Log {
+    /// The newest proof that this member has signed two histories.
+    pub fn contradiction(&self, token: Token) -> Option<Contradiction> {
+        lock(&self.0.out.confidence).proofs.get(&token).copied()
+    }
+}
+
+impl Inner {
+    /// Accepts a proof only against the key that this node sees on the chain.
+    pub(super) fn convict(&self, proof: Contradiction) -> Result<(), Refusal> {
+        let is_current = self.out.fence.voter_keys().get(&proof.token) == Some(&proof.session);
+        if !is_current || proof.statements[0].checkpoint.cluster != self.cluster {
+            return Err(Refusal::NotDone(
+                "the proof names no current voter".to_owned(),
+            ));
+        }
+        proof
+            .verify()
+            .map_err(|why| Refusal::Malformed(format!("the proof has {why}")))?;
+        lock(&self.out.confidence).convict(proof);
+        self.oversight.wake.notify_one();
+        Ok(())
+    }
+
+    /// This node's checkpoint, with a voter's unverified signature from an earlier round or a new request.
+    async fn signature_of(&self, token: Token, size: u64) -> Option<(Checkpoint, [u8; 64])> {
+        let entry = lock(&self.out.applied.checkpoints).at(size).cloned()?;
+        let signature = match entry.cosignatures.iter().find(|it| it.token == token) {
+            Some(held) => held.signature,
+            None => self.ask(token, size, false).await.ok()?.signature.into(),
+        };
+        Some((entry.checkpoint(), signature))
+    }
+
+    /// Sends the other voters what has been signed at this size, and at the newest signed ones.
+    pub(super) async fn show_signatures(&self, size: u64) {
+        let ask = |token: Token| async move {
+            let (checkpoint, signature) = self.signature_of(token, size).await?;
+            Some((checkpoint, vec![Signature { token, signature }]))
+        };
+        let asked = join_all(self.chain_voters().into_iter().map(ask)).await;
+        let mut shown: Vec<_> = asked.into_iter().flatten().collect();
+        {
+            let recent = lock(&self.out.applied.checkpoints);
+            let signed = recent.iter().rev().filter(|it| !it.cosignatures.is_empty());
+            shown.extend(
+                signed
+                    .take(SHOWN_MAX)
+                    .map(|it| (it.checkpoint(), it.cosignatures.clone())),
+            );
+        }
+        let show = |(checkpoint, signatures): (Checkpoint, Vec<Signature>)| async move {
+            self.audit(
+                self.chain_voters(),
+                &Audit::Compare(Box::new(checkpoint), signatures),
+            )
+            .await
+        };
+        join_all(shown.into_iter().map(show)).await;
+    }
+
+    pub(super) async fn find_contradictions(&self, theirs: Checkpoint, signatures: &[Signature]) {
+        let own = lock(&self.out.applied.checkpoints)
+            .at(theirs.size)
+            .map(|it| it.checkpoint());
+        if own.is_none_or(|own| own == theirs) {
+            return;
+        }
+        let check = |(token, session): (Token, SessionPublic)| async move {
+            let shown = signatures.iter().find(|it| it.token == token)?.signature;
+            let own = self.signature_of(token, theirs.size).await?;
+            self.convict(Contradiction::new(token, session, [own, (theirs, shown)]))
+                .ok()
+        };
+        join_all(self.out.fence.voter_keys().into_iter().map(check)).await;
+    }
+}
