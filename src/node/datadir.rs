@@ -113,6 +113,25 @@ impl DataDir {
         self.dir.join("collateral")
     }
 
+    /// Renames a closed log that has diverged. It is kept, because it may hold writes that no other node has. A lying
+    /// leader can repeat this, so only the first and the newest are kept.
+    pub(crate) fn set_log_aside(&self) -> Result<(), DataDirError> {
+        self.begin_refilling()?;
+        let name = match self.dir.join("log.diverged").exists() {
+            true => "log.diverged-newest",
+            false => "log.diverged",
+        };
+        let path = self.dir.join(name);
+        if path.exists() {
+            std::fs::remove_dir_all(&path).map_err(|why| self.io(name, why))?;
+        }
+        std::fs::rename(self.log_dir(), path).map_err(|why| self.io(name, why))?;
+        tracing::warn!(
+            "kept the diverged log as {name} in the data directory; delete it once you have examined it"
+        );
+        Ok(())
+    }
+
     /// 32 random bytes, made at first use.
     pub fn wallet_salt(&self) -> Result<[u8; 32], DataDirError> {
         if let Some(bytes) = self.read(SALT, 33)? {

@@ -315,7 +315,7 @@ impl Driver {
         }
         self.update_log(&raft);
         self.ended = self.election.review(now, &raft).or(self.ended.take());
-        self.ended = self.log.too_old().map(Ended::Broken).or(self.ended.take());
+        self.ended = context::ending(&self.log).or(self.ended.take());
         if self.ended.is_none()
             && let Some(closed) = self.trading.closed_sessions(&self.log)
         {

@@ -2,6 +2,7 @@
 //! on any of it.
 
 pub mod alerts;
+pub(crate) mod confidence;
 pub mod events;
 pub(crate) mod kv_space;
 pub mod messages;

@@ -155,3 +155,53 @@ async fn the_console_server_checks_origin_and_token_and_no_node_stays_paused() -
     })
     .await
 }
+
+/// The exit code of `synod verify` for this proof.
+fn verify(up: &Up, proof: &Value, flags: &str) -> Result<Option<i32>> {
+    let dir = up.dir.path();
+    std::fs::write(dir.join("proof.json"), format!("\u{feff}{proof:#}\r\n"))?;
+    let mut command = std::process::Command::new(&up.program);
+    command
+        .current_dir(dir)
+        .args(["verify", "proof.json"])
+        .args(flags.split(' '));
+    Ok(command.output()?.status.code())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lying_leader_is_replaced_and_its_proof_verifies() -> Result<()> {
+    let _turn = turn().await;
+    let mut up = Up::with_flags(4, &["--strict-signing", "--apps", "1"])?;
+    up.ready().await?;
+    let signs = |it: &Value| {
+        it["signing"]["compromised_nodes_tolerated"] == 1 && it["signing"]["refusal"].is_null()
+    };
+    wait_for(&up, 4, "status", |it| {
+        it["takes_writes"] == true && signs(it)
+    })
+    .await?;
+    ask(&mut up, "lie 4", "false root").await?;
+    wait_for(&up, 3, "status", |it| {
+        it["takes_writes"] == true && it["signing"]["distrusted"][0]["token_id"] == 4
+    })
+    .await?;
+
+    let mut proof = up.get(3, "members/4/contradiction").await?;
+    let flags = "--contradiction --policy policy.toml";
+    ensure!(verify(&up, &proof, flags)? == Some(3));
+    ensure!(verify(&up, &proof, "--policy policy.toml")? == Some(2));
+    proof["proof"]["token"] = json!(3);
+    ensure!(verify(&up, &proof, flags)? == Some(4));
+    proof["proof"]["token"] = json!(4);
+    proof["proof"]["statements"][1]["checkpoint"]["time_ms"] = json!(1);
+    ensure!(verify(&up, &proof, flags)? == Some(4));
+
+    for line in ["kill 4", "start 4"] {
+        ensure!(send(command(&console(&up)?, line)).await?.0 == 200);
+    }
+    wait_for(&up, 4, "status", |it| signs(it) && it["cold_starts"] == 0).await?;
+    wait_for(&up, 3, "status", |it| {
+        it["signing"]["distrusted"] == json!([])
+    })
+    .await
+}

@@ -72,6 +72,7 @@ pub(crate) fn help(several: bool) -> String {
         ("start", "Restart a stopped node: start <node_id>"),
         ("pause", "Freeze a node with SIGSTOP: pause <node_id>"),
         ("resume", "Let a paused node continue: resume <node_id>"),
+        ("lie", "Make a node sign two histories: lie <node_id>"),
         ("partition", "Split the network: partition 1 | 2 3"),
         ("loss", "Lose packets between nodes: loss <percent>"),
         (
@@ -368,6 +369,7 @@ Available Commands:
   start      - Restart a stopped node: start <node_id>
   pause      - Freeze a node with SIGSTOP: pause <node_id>
   resume     - Let a paused node continue: resume <node_id>
+  lie        - Make a node sign two histories: lie <node_id>
   partition  - Split the network: partition 1 | 2 3
   loss       - Lose packets between nodes: loss <percent>
   delay      - Delay packets: delay <ms> [from <node_id> to <node_id>]

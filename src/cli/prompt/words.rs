@@ -69,7 +69,7 @@ pub(crate) enum Misunderstood {
     )]
     OnlyOfSeveral { word: &'static str, node: u64 },
     #[error(
-        "Only these commands work here: kill, start, pause, resume, partition, loss, delay and heal."
+        "Only these commands work here: kill, start, pause, resume, lie, partition, loss, delay and heal."
     )]
     NoExperiment,
     #[error("Error: node {0} is on two sides. List each node once, such as: partition 1 | 2 3")]

@@ -7,6 +7,7 @@ mod advice;
 mod ask;
 mod attestation;
 mod ca;
+mod contradiction;
 mod options;
 mod receipt;
 mod subject;
@@ -16,7 +17,7 @@ mod view;
 
 use crate::progress::Progress;
 use advice::Advice;
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use ask::Seen;
 use clap::{ArgMatches, Command};
 use options::{Options, Target};
@@ -56,7 +57,7 @@ pub(crate) fn command() -> Command {
     let command = Command::new("verify")
         .about("Verify a node's attestation evidence, or a receipt, against a policy")
         .after_help(format!("{EXAMPLES}\n\n{EXIT_CODES}"));
-    receipt::arguments(options::arguments(command))
+    receipt::arguments(options::arguments(command).arg(contradiction::argument()))
 }
 
 pub(crate) fn run(args: &ArgMatches) -> ExitCode {
@@ -145,6 +146,7 @@ fn look(args: &ArgMatches) -> anyhow::Result<u8> {
     progress.step(0, PARTS, "waiting for the evidence");
     let mut seen = crate::runtime::block_on(ask::look(&options))??;
     if matches!(options.target, Target::File(_))
+        && !args.get_flag("contradiction")
         && let Some(text) = receipt::recognise(&seen.bytes)?
     {
         let (shown, code) = receipt::run(args, &options, &seen.origin, &text, now)?;
@@ -152,6 +154,25 @@ fn look(args: &ArgMatches) -> anyhow::Result<u8> {
         return print(&shown).map(|()| code);
     }
     receipt::reject_options(args)?;
+    if args.get_flag("contradiction") {
+        ensure!(
+            matches!(options.target, Target::File(_)),
+            "--contradiction needs a file. Save /members/N/contradiction from a node"
+        );
+        let (shown, code) = contradiction::run(
+            &options,
+            &seen.origin,
+            &synod_input::text(&seen.bytes)?,
+            now,
+        )?;
+        drop(progress);
+        return print(&shown).map(|()| code);
+    }
+    // A script that expects a good node's evidence must not get exit code 0 for the proof that it is a bad one.
+    ensure!(
+        !contradiction::is_proof(&seen.bytes),
+        "this is a proof against a node. Pass --contradiction to check it"
+    );
     // Only a receipt may be larger.
     seen.bytes.truncate(DOCUMENT_MAX + 1);
     let report = crate::runtime::block_on(judged(&options, seen, now, progress))??;

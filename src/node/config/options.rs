@@ -26,6 +26,7 @@ pub struct Options {
     /// The highest feature level that this node supports.
     pub max_feature_level: FeatureLevel,
     pub(crate) fast_elections: bool,
+    pub(crate) strict_signing: bool,
     pub(crate) kv: KvOptions,
     pub(crate) anchor: Option<AnchorOptions>,
     /// Whether the cluster's CA certifies the node's own TLS key (`--http-tls cluster`).
@@ -61,6 +62,7 @@ impl Options {
             rollback_tolerance: rollback_tolerance.unwrap_or(default),
             max_feature_level: FeatureLevel::LATEST,
             fast_elections: false,
+            strict_signing: false,
             kv: KvOptions::default(),
             anchor: None,
             cluster_ca: false,

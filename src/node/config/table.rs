@@ -122,6 +122,8 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
             "Keep a healthy leader unless an election is requested").default("false"),
         option("rollback-tolerance", "SYNOD_ROLLBACK_TOLERANCE", Word, "N|all",
             "Stale disks that a cold start survives").described_default("1 (single voter, chain 31337: 0)"),
+        option("strict-signing", "SYNOD_STRICT_SIGNING", Boolean, "BOOL",
+            "Let signed answers survive one compromised voter of four or six").default("false"),
         option("multicast-retries", "DS_MULTICAST_RETRIES", Integer, "COUNT",
             "Copies of each JOIN and COORDINATOR message").described_default("3"),
     ]),

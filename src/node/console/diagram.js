@@ -2,7 +2,7 @@
 
 import { html, icon, svg } from "./dom.js";
 import { duration, number, plural } from "./format.js";
-import { isRejected, trustOf } from "./health.js";
+import { isRejected, liars, trustOf } from "./health.js";
 import { state } from "./state.js";
 
 /** @import { Member, Tone } from "./types.js" */
@@ -26,6 +26,7 @@ export function roleOf(member) {
   if (process === "stopped") return role("Stopped", "bad", "stop", false);
   if (process === "paused") return role("Paused", "warn", "pause", false);
   if (isRejected(member)) return role("Rejected", "rejected", "shield", false);
+  if (liars(state.status).some(liar => liar.token_id === id)) return role("Caught lying", "rejected", "shield", true);
   if (own?.phase === "waiting_for_majority") return role("No quorum", "bad", "warning", true);
   if (own?.phase === "read_only") return role("Read-only", "bad", "warning", true);
   if (member.state === "FAILED") return role("Failed", "bad", "stop", false);

@@ -34,9 +34,13 @@ export function memberProblem(member) {
   return undefined;
 }
 
+/** The members that are proved to have signed two histories. @param {Status | null | undefined} status */
+export const liars = status => (status?.signing?.distrusted ?? []).filter(member => member.reason === "contradiction");
+
 /** Conditions that need an operator although writes commit. @param {Status} status */
-export function warnings({ chain, alarms, tcb }) {
+export function warnings({ chain, alarms, tcb, signing }) {
   return [
+    ...(signing?.distrusted ?? []).map(member => member.detail),
     !chain.reachable && "The chain is unreachable, so no election can finish.",
     chain.gas?.low && "The wallet can pay for fewer than ten elections.",
     tcb && ["update_pending", "grace_period", "rejected"].includes(tcb.state) && tcb.detail,
@@ -94,7 +98,8 @@ function assessServing({ members, lab }, status) {
   const silent = those(member => isSilent(member) && !isRejected(member));
   const recovering = those(member => member.muted && !isRejected(member));
   const leader = status.leader_token;
-  if (leader === null || silent.includes(leader)) {
+  const [liar] = liars(status);
+  if (leader === null || silent.includes(leader) || leader === liar?.token_id) {
     return health("electing", "The cluster is electing a leader.", "Writes wait until the election ends.");
   }
   const up = members.length - silent.length - rejected.length;
@@ -107,6 +112,7 @@ function assessServing({ members, lab }, status) {
         ? "Too few members respond for a quorum, so writes may have stopped."
         : `Writes commit, but losing ${members.length === 1 ? "this" : "one more"} node would stop them.`;
   const rest = `${up} of ${members.length} members ${up === 1 ? "is" : "are"} up, and node ${leader} leads.`;
+  if (liar) return health("rejected", `Node ${liar.token_id} was caught lying; ${rest}`, liar.detail);
   if (rejected.length) {
     return health(
       "rejected",

@@ -3,7 +3,9 @@
 //! The simulation compiles this file too, so it uses nothing else of this crate.
 
 use synod_cluster::{Cluster, EngineFacts, Health, Mute, roster_change};
-use synod_log::{Control, Fence, FenceState, LogState, MemberKey, Promise, Role, RosterAt, Status};
+use synod_log::{
+    Control, Fence, FenceState, Log, LogState, MemberKey, Promise, Role, RosterAt, Status,
+};
 use synod_wire::{ChainView, Member};
 
 /// Raft's state, as the election core needs it.
@@ -65,6 +67,12 @@ pub(super) fn update_fence(
             until_ms: p.until_ms,
         });
     });
+}
+
+/// Tells the core whom the log distrusts, and the log whether an election explains failed writes.
+pub(super) fn update_confidence(cluster: &mut Cluster, log: &Log) {
+    cluster.set_distrusted(log.distrusted().into_keys().collect());
+    log.expect_service(!cluster.leader_gone() && !cluster.expects_election());
 }
 
 /// The entry that records the contract's membership, if that has changed and is confirmed.

@@ -129,6 +129,7 @@ impl Election {
     /// Tells the log which votes it needs, and in which term this node may lead.
     pub fn update_claim(&mut self, now: u64, view: &ChainView, raft: &Status, log: &Log) {
         round_reports::restrict(&self.cluster, log);
+        bridge::update_confidence(&mut self.cluster, log);
         let term = self.lifecycle.claimed_term(now, &self.cluster);
         log.require_votes(self.cluster.highest_term(), self.cluster.required_votes());
         log.claim(term.map(|term| (term, view.block.number)));

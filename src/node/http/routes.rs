@@ -6,6 +6,7 @@ pub(super) mod attestation;
 pub(super) mod backup;
 mod checkpoint;
 mod console;
+mod contradiction;
 pub(super) mod counter;
 pub(super) mod events;
 #[cfg(feature = "demo")]
@@ -79,6 +80,8 @@ pub(super) fn all() -> Vec<Route> {
         GET "/members/{token}/evidence" Public attestation::member_evidence, &["session_key"]
             => "Get a member's evidence, with the collateral that this node verified it with",
             evidence().errors(&[NO_EVIDENCE]);
+        GET "/members/{token}/contradiction" Public contradiction::show
+            => "Get the proof that a member has signed two histories", object().errors(&[NO_EVIDENCE]);
         GET "/admission" Public admission::show
             => "List the compose and image hashes that the contract allows, and what each member runs",
             json::<Admission>();
@@ -174,7 +177,10 @@ pub(super) fn all() -> Vec<Route> {
         POST "/control/quit" ControlSocket leave::quit;
     };
     #[cfg(feature = "demo")]
-    all.extend(routes! { POST "/control/faults" ControlSocket faults::set; });
+    all.extend(routes! {
+        POST "/control/faults" ControlSocket faults::set;
+        POST "/control/lie" ControlSocket faults::lie;
+    });
     all.extend(reference::REMOVED.map(|(path, instead)| {
         let handler = any(move || async move { reference::removed(instead) });
         Route::row(None, path, Permission::Protected, handler)

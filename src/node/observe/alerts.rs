@@ -72,6 +72,10 @@ pub(crate) enum Topic {
     WritesResumed,
     /// A member's program cannot run at the cluster's feature level.
     Incompatible(Token),
+    /// A member has signed two histories.
+    Contradiction(Token),
+    /// This node refuses a member as its leader, without a proof.
+    NoConfidence(Token),
     /// The key-value store has raised its NOSPACE alarm.
     KvNoSpace,
     /// One more namespace is full.
@@ -104,6 +108,8 @@ impl Topic {
             Self::WritesStalled => "writes_stalled",
             Self::WritesResumed => "writes_resumed",
             Self::Incompatible(_) => "incompatible",
+            Self::Contradiction(_) => "contradiction",
+            Self::NoConfidence(_) => "no_confidence",
             Self::KvNoSpace => "kv_no_space",
             Self::NamespaceNoSpace => "kv_namespace_no_space",
             Self::HistoryDamaged => "history_damaged",
@@ -116,7 +122,9 @@ impl Topic {
     pub(crate) fn about(self) -> Option<Token> {
         match self {
             Self::Alert(alert) => alert.about(),
-            Self::Incompatible(token) => Some(token),
+            Self::Incompatible(token) | Self::Contradiction(token) | Self::NoConfidence(token) => {
+                Some(token)
+            }
             Self::TcbUpdate
             | Self::WritesStalled
             | Self::WritesResumed

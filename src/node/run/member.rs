@@ -112,7 +112,7 @@ impl<'a> Member<'a> {
         let admitted = background.verify_peers(admissions, &links);
         let sights = background.watch_contract(&log.gate, &links);
         background.monitor_health();
-        background.monitor_compatibility(&log.replica, &log.gate, &links);
+        background.monitor_members(&log.replica, &log.gate, &links);
         background.serve_etcd(&log.replica);
         let datagrams = self.receive_udp(&udp, reception.clone());
         let setup = Setup {
@@ -120,7 +120,7 @@ impl<'a> Member<'a> {
             me: self.cluster_identity(held)?,
             pending: background.stay_registered(&log.replica, &links, reporter.clone()),
             tasks: self.driver_tasks(&log, reporter),
-            log: log.replica,
+            log: log.replica.clone(),
             sockets: Sockets {
                 udp,
                 queues: SendQueues::new(links.clone()),
@@ -148,7 +148,15 @@ impl<'a> Member<'a> {
         let drain_webhook = background.stop();
         links.close_all();
         drain_webhook.await;
+        self.set_diverged_log_aside(&log.replica)?;
         Ok(ended)
+    }
+
+    fn set_diverged_log_aside(&self, log: &Log) -> Result<(), BootError> {
+        if log.needs_rebuild() {
+            self.node.disk.set_log_aside()?;
+        }
+        Ok(())
     }
 
     fn log_notices(&self) {
@@ -197,6 +205,9 @@ impl<'a> Member<'a> {
         let log = files
             .start(settings, gate.clone(), transport.clone())
             .await?;
+        if self.node.strict_signing {
+            log.sign_strictly(self.membership.term);
+        }
         registrar::sign_log_with(&log, self.identity.session.clone());
         Ok(OpenLog {
             replica: Replica::new(&log),

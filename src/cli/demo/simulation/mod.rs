@@ -46,7 +46,20 @@ pub(crate) struct Simulated {
 
 impl Simulated {
     pub(crate) fn new(seed: &[u8; 32], host: HostVersion) -> anyhow::Result<Self> {
-        let world = dstack_simulator::World::build_on(host, WorldSpec::new(*seed))?;
+        Self::build(WorldSpec::new(*seed), host)
+    }
+
+    /// The same app, with a compose file that shows clients the option `strict-signing`.
+    pub(crate) fn signing_strictly(seed: &[u8; 32], host: HostVersion) -> anyhow::Result<Self> {
+        let services = r"services:\n  synod:\n    environment:\n      SYNOD_CONFIG: |\n        strict-signing = true";
+        let mut spec = WorldSpec::new(*seed);
+        spec.app_id = Some(Self::new(seed, host)?.world.app_id());
+        spec.compose = spec.compose.replace("services: {}", services);
+        Self::build(spec, host)
+    }
+
+    fn build(spec: WorldSpec, host: HostVersion) -> anyhow::Result<Self> {
+        let world = dstack_simulator::World::build_on(host, spec)?;
         let authority = Authority {
             kms_root: Address(world.kms_root_address()),
             app_id: Address(world.app_id()),

@@ -38,7 +38,10 @@ impl Agents {
         let seed_file = dir.join("simulator.seed");
         let host = datadir::host_version(&seed_file, plan.dstack_version)?;
         let seed = datadir::secret(&seed_file)?;
-        let simulated = Simulated::new(&seed, host)?;
+        let simulated = match plan.strict_signing {
+            true => Simulated::signing_strictly(&seed, host)?,
+            false => Simulated::new(&seed, host)?,
+        };
         let sockets = dir.join("agents");
         // whoever opens a socket gets its keys
         datadir::private_dir(&sockets)?;

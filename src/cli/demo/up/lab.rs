@@ -1,4 +1,4 @@
-//! Experiments on the cluster of `synod up`: killing and pausing nodes, and network faults between them.
+//! Experiments on the cluster of `synod up`: nodes that die, pause or lie, and network faults between them.
 //!
 //! The prompt and the console server send commands through a [`Lab`]. One [`Runner`] executes them in order, and keeps
 //! the fault table of every running node up to date through its control socket.
@@ -30,6 +30,7 @@ const RESEND_EVERY: Duration = Duration::from_millis(500);
 /// The same while a node has not confirmed its table. A node that starts hears no peer until it has one.
 const RETRY_EVERY: Duration = Duration::from_millis(25);
 const SEND_WITHIN: Duration = Duration::from_secs(1);
+const LIE_WITHIN: Duration = Duration::from_secs(7);
 
 type Request = (Experiment, oneshot::Sender<anyhow::Result<String>>);
 
@@ -192,7 +193,30 @@ impl Runner {
                 between: Some((from, to)),
             } => network.hold(from, to, ms),
             Experiment::Heal => Ok(network.heal()),
+            Experiment::Lie(node) => self.lie(node, supervisor).await,
         }
+    }
+
+    async fn lie(&self, node: u64, supervisor: &mut Supervisor) -> anyhow::Result<String> {
+        let runs = supervisor.process(self.network.known(node)?) == Process::Running;
+        let control = self.controls.iter().find(|(id, _)| *id == node && runs);
+        let (_, control) = control.with_context(|| {
+            format!("Error: node {node} is not running. Start or resume it first.")
+        })?;
+        let control = control.clone().with_timeout(LIE_WITHIN);
+        let response = control.send(Method::POST, "/control/lie", "").await?;
+        let body: serde_json::Value = serde_json::from_slice(response.body())?;
+        let why = || {
+            format!(
+                "Error: node {node} cannot lie now: {}",
+                body["detail"].as_str().unwrap_or_default()
+            )
+        };
+        body["message"]
+            .as_str()
+            .filter(|_| response.status().is_success())
+            .map(str::to_owned)
+            .with_context(why)
     }
 
     fn publish(&self, supervisor: &Supervisor) {

@@ -47,6 +47,10 @@ pub(crate) fn arguments(command: Command) -> Command {
         .arg(flag("nodes", "COUNT", "Number of nodes, 1 to 9").default_value("3"))
         .arg(flag("data-dir", "DIR", data_dir))
         .arg(switch(
+            "strict-signing",
+            "Let signed answers survive one compromised node of four or six",
+        ))
+        .arg(switch(
             "no-prompt",
             "Do not read commands from standard input",
         ))
@@ -137,6 +141,7 @@ fn unusable(option: &str) -> Option<&'static str> {
 /// The checked options of `synod up`.
 pub(crate) struct Plan {
     pub nodes: u64,
+    pub strict_signing: bool,
     /// Applications that get a simulated guest agent.
     pub apps: u64,
     pub app_key_epoch: Option<synod_agent::KeyEpoch>,
@@ -209,8 +214,13 @@ impl Plan {
         if apps > 0 && config.http_tls.is_none() {
             node_flags.0.insert("http-tls", "cluster".to_owned());
         }
+        let strict_signing = args.get_flag("strict-signing");
+        node_flags
+            .0
+            .extend(strict_signing.then(|| ("strict-signing", "true".to_owned())));
         let election_ms = 2 * (config.timing.fail_ms + config.timing.ok_wait_ms);
         Ok(Self {
+            strict_signing,
             nodes,
             apps,
             app_key_epoch: args.get_one("app-key-epoch").copied(),

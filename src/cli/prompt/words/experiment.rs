@@ -26,12 +26,13 @@ pub(crate) enum Experiment {
         between: Option<(u64, u64)>,
     },
     Heal,
+    Lie(u64),
 }
 
 type Parser = fn(&[&str]) -> Result<Experiment, Misunderstood>;
 
 /// Each command's name, and the parser of its arguments.
-pub(super) const COMMANDS: [(&str, Parser); 8] = [
+pub(super) const COMMANDS: [(&str, Parser); 9] = [
     ("kill", |words| {
         one_node("kill <node_id>", words).map(Experiment::Kill)
     }),
@@ -43,6 +44,9 @@ pub(super) const COMMANDS: [(&str, Parser); 8] = [
     }),
     ("resume", |words| {
         one_node("resume <node_id>", words).map(Experiment::Resume)
+    }),
+    ("lie", |words| {
+        one_node("lie <node_id>", words).map(Experiment::Lie)
     }),
     ("partition", partition),
     ("loss", loss),

@@ -23,6 +23,8 @@ pub(super) struct Body {
     full: types::FullStatus,
     /// Whether the voters could replace the leader now without the chain (`--fast-elections`).
     can_elect_without_chain: bool,
+    /// Signed answers and compromised nodes. Null until the log is open.
+    signing: Option<types::SigningStatus>,
 }
 
 /// The tag is weak. It ignores counts of frames, blocks and heartbeats, which change on an idle node.
@@ -38,6 +40,7 @@ pub(super) async fn status(
     let can_elect_without_chain = node
         .as_ref()
         .is_some_and(|it| it.status.can_elect_without_chain());
+    let signing = registered.map(|it| crate::observe::confidence::status(&it.log));
     let mut anchor = node.as_ref().and_then(|node| node.metrics.anchor());
     // It may quote an RPC endpoint.
     if let Some(anchor) = anchor.as_mut().filter(|_| reader != Reader::Own) {
@@ -64,6 +67,7 @@ pub(super) async fn status(
     let [full, stable] = [full, stable].map(|full| Body {
         full,
         can_elect_without_chain,
+        signing: signing.clone(),
     });
     etag::json_weak(&full, &stable)
 }

@@ -8,8 +8,8 @@ use crate::driver::tasks::Report;
 use crate::driver::watchdog;
 use crate::identity::session::PendingSession;
 use crate::identity::tcb;
-use crate::observe::kv_space;
 use crate::observe::webhook::{self, Webhook};
+use crate::observe::{confidence, kv_space};
 use crate::peers::admission::appraiser::{self, Appraiser};
 use crate::peers::admission::monitor::Monitor;
 use crate::peers::admission::{Admissions, Change};
@@ -145,9 +145,14 @@ impl<'a> Background<'a> {
         self.tasks.spawn(watchdog);
     }
 
-    /// Warns of members whose program cannot follow the log.
-    pub fn monitor_compatibility(&mut self, log: &Log, fence: &Arc<Fence>, links: &Links) {
+    /// Warns of members whose program cannot follow the log, and of those that the log distrusts.
+    pub fn monitor_members(&mut self, log: &Log, fence: &Arc<Fence>, links: &Links) {
         let node = self.member.node;
+        self.tasks.spawn(confidence::monitor(
+            node.config.token,
+            log.clone(),
+            node.commands.notifier.clone(),
+        ));
         let monitor = compatibility::Monitor {
             token: node.config.token,
             log: log.clone(),

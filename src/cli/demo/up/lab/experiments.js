@@ -21,6 +21,7 @@ function nodeCommands(lab, id) {
     process === "stopped" ? ["Start", `start ${id}`] : ["Kill", `kill ${id}`],
     process === "paused" ? ["Resume", `resume ${id}`] : ["Pause", process === "running" ? `pause ${id}` : ""],
     ["Isolate", others.length ? `partition ${id} | ${others.join(" ")}` : ""],
+    ["Lie", process === "running" && others.length ? `lie ${id}` : ""],
   ];
 }
 

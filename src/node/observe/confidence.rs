@@ -1,0 +1,67 @@
+//! Reports strict signing, and the members in which this node has no confidence.
+
+use super::alerts::{Notifier, Topic};
+use super::messages::Severity;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use synod_api::types::{Distrusted, SigningStatus};
+use synod_log::{Distrust, Log};
+use synod_wire::Token;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+fn describe(token: Token, why: Distrust) -> String {
+    match why {
+        Distrust::Contradiction => format!(
+            "Node {token} has signed two different histories, so it may not lead. Save the proof from \
+             /members/{token}/contradiction, check it with synod verify --contradiction, and replace that node."
+        ),
+        Distrust::Mismatch => format!(
+            "The log of node {token} contradicts another voter's, so it may not lead. A disk was rolled back, or a \
+             leader has lied. Compare log.root in /status on all nodes."
+        ),
+        _ => format!(
+            "Node {token} has lost a vote of no confidence, because half of the voters could not write through it. \
+             Check its links and its log output."
+        ),
+    }
+}
+
+pub(crate) fn status(log: &Log) -> SigningStatus {
+    let mut status = SigningStatus::default();
+    (status.strict, status.refusal) = (log.signs_strictly(), log.signing_refusal());
+    // Two majorities of an odd number of voters may share only the liar.
+    let voters = log.with_state(|state| state.log.voters().len());
+    status.compromised_nodes_tolerated =
+        u64::from(status.strict && voters >= 4 && voters.is_multiple_of(2));
+    for (token, why) in log.distrusted() {
+        let mut member = Distrusted::default();
+        (member.token_id, member.reason, member.detail) =
+            (token.0, why.name().to_owned(), describe(token, why));
+        status.distrusted.push(member);
+    }
+    status
+}
+
+/// Raises an alert for each loss of confidence. Runs until it is aborted.
+pub(crate) async fn monitor(me: Token, log: Log, notifier: Arc<Notifier>) {
+    let mut reported = BTreeMap::new();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let distrusted = log.distrusted();
+        for (&token, &why) in distrusted
+            .iter()
+            .filter(|(token, why)| reported.get(*token) != Some(*why))
+        {
+            let text = describe(token, why);
+            notifier.report(me, Severity::Warn, &text);
+            let topic = match why {
+                Distrust::Contradiction => Topic::Contradiction(token),
+                _ => Topic::NoConfidence(token),
+            };
+            notifier.raise(topic, &text);
+        }
+        reported = distrusted;
+    }
+}
