@@ -33,6 +33,8 @@ pub enum Property {
     LeaseEnds,
     BoundedHistory,
     Progress,
+    /// No verified answer is forged, forked or stale.
+    OneHistory,
 }
 
 #[derive(Default)]
@@ -95,6 +97,12 @@ fn convert(WatchEvent { kv, .. }: &WatchEvent) -> KeyValue {
 
 impl History {
     pub fn fail(&self, property: Property, why: String) {
+        // Nothing else is promised once a node lies.
+        if world().liar.borrow().is_some()
+            && ![Property::OneHistory, Property::Progress].contains(&property)
+        {
+            return;
+        }
         self.violation
             .borrow_mut()
             .get_or_insert((property, format!("at {} ms: {why}", now_ms())));

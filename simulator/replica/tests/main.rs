@@ -6,6 +6,7 @@ mod client;
 mod disk;
 mod faults;
 mod history;
+mod liar;
 mod network;
 mod replica;
 mod scenarios;

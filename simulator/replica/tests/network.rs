@@ -94,6 +94,12 @@ impl Transport for Links {
             (world().network.carry(from.token, to), oneshot::channel());
         let exchange = async move {
             arrival.await;
+            let liar = world().liar.borrow().clone();
+            if let Some(liar) = liar
+                && let Some(response) = liar.intercept(from.token, to, &request).await
+            {
+                return Ok(response);
+            }
             let Some(target) = target else {
                 return Err(TransportError::unsent("connection refused"));
             };

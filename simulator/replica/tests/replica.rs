@@ -24,6 +24,7 @@ use tokio::sync::mpsc;
 #[derive(Clone)]
 pub struct Replica {
     pub peer: Peer,
+    pub session: Arc<SessionKey>,
     pub process: Rc<Process>,
     pub store: Handle<Kv>,
     pub etcd: Etcd,
@@ -100,6 +101,17 @@ fn cluster_id() -> ClusterId {
     ClusterId::of(DOMAIN.chain_id, DOMAIN.contract)
 }
 
+fn etcd_settings(token: Token) -> synod_etcd::Settings {
+    let world = world();
+    let mut settings = synod_etcd::Settings::new(cluster_id(), token);
+    (settings.quota_bytes, settings.app_quota_bytes) =
+        (world.config.quota_bytes, world.config.quota_bytes);
+    settings.retention = world.config.retention.unwrap_or(settings.retention);
+    let election = Duration::from_millis(2 * world.config.timing.fail_ms);
+    settings.leader_timeout = settings.leader_timeout.max(election);
+    settings
+}
+
 /// The main task of a node's process.
 pub async fn run(token: Token, process: Rc<Process>, disk: Arc<Disk>) {
     let (world, session) = (
@@ -133,6 +145,10 @@ pub async fn run(token: Token, process: Rc<Process>, disk: Arc<Disk>) {
         .start(settings, fence.clone(), links.clone())
         .await
         .unwrap();
+    if world.config.strict_signing {
+        log.sign_strictly(view.term);
+        log.waive(world.config.waived);
+    }
     log.sign_with(session.clone(), &process.random_bytes());
     let (held, restarted) = (log.status().position, incarnation.0 > 1);
     let identity = Identity {
@@ -148,17 +164,13 @@ pub async fn run(token: Token, process: Rc<Process>, disk: Arc<Disk>) {
         http: String::new(),
         held,
     };
-    let mut settings = synod_etcd::Settings::new(cluster_id(), token);
-    (settings.quota_bytes, settings.app_quota_bytes) =
-        (world.config.quota_bytes, world.config.quota_bytes);
-    settings.retention = world.config.retention.unwrap_or(settings.retention);
-    let election = Duration::from_millis(2 * world.config.timing.fail_ms);
-    settings.leader_timeout = settings.leader_timeout.max(election);
+    let settings = etcd_settings(token);
     let (status, (inbox, inputs)) = (Arc::new(Published::default()), mpsc::unbounded_channel());
     let (etcd, store) = (Etcd::new(settings, status.clone()), log.handle());
     process.run(etcd.clone().run(store.clone()));
     let replica = Rc::new(Replica {
         peer,
+        session: identity.session.clone(),
         process,
         store,
         etcd,

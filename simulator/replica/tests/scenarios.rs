@@ -1,5 +1,6 @@
 //! Scripted runs. The properties of random runs are checked in these too.
 
+mod compromised;
 mod expiry;
 mod hand_over;
 mod history;
@@ -8,6 +9,7 @@ mod limits;
 mod replication;
 mod require_leader;
 mod rounds;
+mod starvation;
 
 use crate::history::Property;
 use crate::world::{Config, World, simulate};

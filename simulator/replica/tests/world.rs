@@ -4,6 +4,7 @@ use crate::chain::Chain;
 use crate::client::Client;
 use crate::disk::Disk;
 use crate::history::{History, Property};
+use crate::liar::Liar;
 use crate::network::Network;
 use crate::replica::{self, Replica};
 use crate::scheduler::{self, Process, now_ms, sleep_ms};
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use synod_cluster::{RollbackTolerance, Settings};
 use synod_etcd::Retention;
 use synod_kv::{Kv, Namespaces};
-use synod_log::{FeatureLevel, StateMachine as _};
+use synod_log::{FeatureLevel, SigningRule, StateMachine as _};
 use synod_wire::{Address, Incarnation, Token};
 use tracing_subscriber::fmt::format::Writer;
 
@@ -41,6 +42,9 @@ pub struct Config {
     pub retention: Option<Retention>,
     /// The clients' namespace, or `None` for the shared keyspace.
     pub app: Option<Address>,
+    pub strict_signing: bool,
+    /// A rule of strict signing that the nodes ignore.
+    pub waived: Option<SigningRule>,
 }
 
 impl Config {
@@ -62,6 +66,8 @@ impl Config {
             quota_bytes: 256 << 10,
             retention: None,
             app: None,
+            strict_signing: false,
+            waived: None,
         }
     }
 
@@ -101,6 +107,7 @@ pub struct World {
     pub chain: Chain,
     pub network: Network,
     pub history: History,
+    pub liar: RefCell<Option<Rc<Liar>>>,
     /// The process that was started last for each token, and its disk.
     machines: RefCell<BTreeMap<Token, Machine>>,
     /// Oldest first. After a disk is cloned, a token has two for a while.
@@ -143,6 +150,7 @@ pub fn simulate(
             config,
             network: Network::default(),
             history: History::default(),
+            liar: RefCell::default(),
             machines: RefCell::default(),
             replicas: RefCell::default(),
         });
@@ -175,6 +183,13 @@ impl World {
         let process = Process::new(tracing::error_span!(parent: None, "node", token = token.0));
         process.run(replica::run(token, process.clone(), disk.clone()));
         self.machines.borrow_mut().insert(token, (process, disk));
+    }
+
+    pub fn lies(&self, token: Token) -> bool {
+        self.liar
+            .borrow()
+            .as_ref()
+            .is_some_and(|it| it.token == token)
     }
 
     pub fn add(&self, replica: Rc<Replica>) {

@@ -196,6 +196,13 @@ impl Driver {
                     return;
                 }
                 match frame.value() {
+                    Message::Heartbeat(_)
+                        if [frame.as_ref().from(), self.replica.peer.token]
+                            .iter()
+                            .any(|it| self.world.lies(*it)) =>
+                    {
+                        Event::Frame(*frame)
+                    }
                     Message::Heartbeat(beat) => {
                         self.replica.store.compare(
                             frame.as_ref().from(),
@@ -243,6 +250,7 @@ impl Driver {
 
     /// Passes the core's decisions to the log and to the etcd services.
     fn publish(&mut self) {
+        bridge::update_confidence(&mut self.cluster, &self.replica.store);
         let (now, cluster, log) = (self.now(), &self.cluster, &self.replica.store);
         bridge::update_fence(&self.fence, cluster, &self.view, |fence| {
             fence.pen_down = !self.accepts_writes()

@@ -1,0 +1,275 @@
+//! One node lies. Verified answers stay on one history, and the honest nodes are neither framed nor stopped.
+
+use super::{passes, violates};
+use crate::client::Client;
+use crate::faults::power_cycle;
+use crate::history::Property::OneHistory;
+use crate::liar::{Liar, forks::Forks, judge::Judge};
+use crate::scheduler::{chance, pick, random, sleep_ms};
+use crate::world::{Config, World, simulate};
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use synod_log::{Distrust, Log, SigningRule};
+use synod_wire::Token;
+
+const DEADLINE: Duration = Duration::from_secs(2);
+
+fn strict() -> Config {
+    Config {
+        nodes: 4,
+        strict_signing: true,
+        snapshot_after_bytes: 8 << 10,
+        ..Config::local()
+    }
+}
+
+fn log(world: &World, token: Token) -> Log {
+    Log::clone(&world.replica(token).unwrap().store)
+}
+
+/// Answers the client from both branches. Returns the side whose answer it has accepted.
+async fn answer_twice(liar: &Liar, forks: &mut Forks, judge: &mut Judge) -> Option<usize> {
+    let mut accepted = None;
+    for side in [0, 1] {
+        let (size, before) = (forks.write(side).await, judge.accepted.len());
+        for node in forks.on(side) {
+            if judge.ask(liar, node, size).await.is_some() {
+                break;
+            }
+        }
+        accepted = accepted.or((judge.accepted.len() > before).then_some(side));
+    }
+    accepted
+}
+
+async fn lie_as_leader(liar: &Rc<Liar>, judge: &mut Judge) {
+    let mut forks = Forks::begin(liar, pick(&liar.honest())).await;
+    let mut signed = answer_twice(liar, &mut forks, judge).await.unwrap();
+    for _ in 0..5 {
+        let signers = forks.on(signed);
+        let node = pick(&if signers.is_empty() || chance(20) {
+            liar.honest()
+        } else {
+            signers
+        });
+        match random(0..=9) {
+            0..=4 => forks.move_by_restart(node, chance(50)).await,
+            5..=7 => _ = forks.move_by_snapshot(node).await,
+            8 => forks.try_to_stop(node).await,
+            _ => liar.signs_for_peers.set(true),
+        }
+        liar.frame().await;
+        sleep_ms(1_000).await;
+        signed = answer_twice(liar, &mut forks, judge)
+            .await
+            .unwrap_or(signed);
+    }
+}
+
+async fn lie_as_follower(world: &World, liar: &Liar, judge: &mut Judge) {
+    for _ in 0..5 {
+        let node = pick(&liar.honest());
+        if Client::at(node).put("nonce", 8, 0).await.is_ok()
+            && let Ok(size) = log(world, node).read_barrier(None, DEADLINE).await
+        {
+            sleep_ms(50).await;
+            judge.ask(liar, node, size).await;
+        }
+        liar.false_acks.set(pick(&[0, 50, 100]));
+        liar.signs_for_peers.set(chance(50));
+        liar.frame().await;
+        world.network.heal();
+        match random(0..=2) {
+            0 => power_cycle(world, &[pick(&liar.honest())], 100).await,
+            1 => world.network.isolate(&[pick(&liar.honest())]),
+            _ => {}
+        }
+        sleep_ms(1_500).await;
+    }
+}
+
+fn assert_unharmed(world: &World, liar: &Liar) {
+    for log in liar.honest().into_iter().map(|it| log(world, it)) {
+        assert!(
+            log.stop_reason().is_none() || log.needs_rebuild(),
+            "{:?}",
+            log.stop_reason()
+        );
+        assert!(
+            liar.honest()
+                .into_iter()
+                .all(|it| log.contradiction(it).is_none())
+        );
+    }
+}
+
+/// The first seed with which the client accepts a false answer. The liar follows in every third run.
+fn deceiving_seed(mut seeds: Range<u64>, waived: Option<SigningRule>) -> Option<u64> {
+    seeds.find(|&seed| {
+        println!("seed {seed} without {waived:?}");
+        let outcome = simulate(
+            seed,
+            move || Config { waived, ..strict() },
+            async move |world| {
+                let (follows, mut judge) = (seed % 3 == 2, Judge::default());
+                let liar = Liar::compromise(world, world.by_role()[usize::from(follows)]);
+                match follows {
+                    true => lie_as_follower(world, &liar, &mut judge).await,
+                    false => lie_as_leader(&liar, &mut judge).await,
+                }
+                assert!(!judge.accepted.is_empty());
+                assert_unharmed(world, &liar);
+            },
+        );
+        let violation = outcome.violation.inspect(|it| println!("{it:?}"));
+        violation
+            .inspect(|it| assert_eq!(it.0, OneHistory))
+            .is_some()
+    })
+}
+
+#[test]
+fn a_random_liar_among_four_deceives_no_client() {
+    assert_eq!(deceiving_seed(1..3, None), None);
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn many_random_liars_deceive_no_client() {
+    assert_eq!(deceiving_seed(0..60, None), None);
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn without_any_one_rule_a_random_liar_deceives_the_client() {
+    use SigningRule::{ColdStart, Restart, Snapshot, VoterList};
+    for rule in [Restart, ColdStart, Snapshot, VoterList] {
+        assert!(deceiving_seed(0..40, Some(rule)).is_some(), "{rule:?}");
+    }
+}
+
+/// The leader gives one follower other entries than the rest, and calls both committed.
+async fn equivocate(world: &World) -> (Rc<Liar>, Token) {
+    let (liar, alone) = (
+        Liar::compromise(world, world.leader()),
+        *world.by_role().last().unwrap(),
+    );
+    let mut forks = Forks::begin(&liar, alone).await;
+    answer_twice(&liar, &mut forks, &mut Judge::default())
+        .await
+        .unwrap();
+    (liar, alone)
+}
+
+#[test]
+fn a_leader_of_three_gets_two_histories_signed() {
+    violates(
+        OneHistory,
+        Config {
+            nodes: 3,
+            ..strict()
+        },
+        async |world| drop(equivocate(world).await),
+    );
+}
+
+#[test]
+fn a_leader_of_four_that_signs_two_histories_is_replaced_and_its_victim_rebuilds() {
+    passes(strict(), async |world| {
+        let (liar, victim) = equivocate(world).await;
+        liar.signs_for_peers.set(true);
+        world
+            .until("the victim gives up its log", async || {
+                log(world, victim).needs_rebuild()
+            })
+            .await;
+        world.power_off(victim);
+        world.start(victim, Arc::default());
+        for node in liar.honest() {
+            world.write_through(node).await;
+            let knows = async || {
+                log(world, node).distrusted() == [(liar.token, Distrust::Contradiction)].into()
+            };
+            world.until("the node has the proof", knows).await;
+        }
+        assert_ne!(world.leader(), liar.token);
+        assert_eq!(signed_cold_starts(world, victim).await, 0);
+    });
+}
+
+#[test]
+fn a_leader_that_tries_to_stop_its_followers_is_replaced() {
+    passes(Config::local(), async |world| {
+        let liar = Liar::compromise(world, world.leader());
+        let mut forks = Forks::begin(&liar, liar.honest()[0]).await;
+        for node in liar.honest() {
+            forks.try_to_stop(node).await;
+        }
+        world.write_through(liar.honest()[0]).await;
+        assert_ne!(world.leader(), liar.token);
+        assert_unharmed(world, &liar);
+    });
+}
+
+#[test]
+fn a_follower_can_neither_frame_nor_depose_nor_stop_the_leader() {
+    passes(Config::local(), async |world| {
+        let (liar, term) = (
+            Liar::compromise(world, world.by_role()[1]),
+            world.chain.view().term,
+        );
+        for false_acks in [100, 0, 0] {
+            liar.false_acks.set(false_acks);
+            world.write_through(world.leader()).await;
+            liar.frame().await.unwrap();
+            sleep_ms(1_000).await;
+        }
+        assert_unharmed(world, &liar);
+        assert_eq!(world.chain.view().term, term);
+    });
+}
+
+/// Waits for a checkpoint with this node's signature.
+async fn signed_cold_starts(world: &World, node: Token) -> u64 {
+    let signs = async || {
+        world
+            .replica(node)
+            .is_some_and(|it| it.store.signing_refusal().is_none())
+    };
+    world.until("the node signs", signs).await;
+    let log = log(world, node);
+    log.checkpoint(log.root().0, DEADLINE)
+        .await
+        .unwrap()
+        .checkpoint
+        .cold_starts
+}
+
+#[test]
+fn signing_resumes_after_a_snapshot_or_a_restart_and_overlapping_restarts_count_a_cold_start() {
+    passes(strict(), async |world| {
+        let [leader, first, second, _] = world.by_role().try_into().unwrap();
+        world.network.isolate(&[first]);
+        let is_compacted = async || {
+            Client::at(leader).put("key", 4_000, 0).await.unwrap();
+            log(world, leader).status().begins > log(world, first).status().appended + 1
+        };
+        world.until("the log is compacted", is_compacted).await;
+        world.network.heal();
+        world.verify().await;
+        assert_eq!(signed_cold_starts(world, first).await, 0);
+        power_cycle(world, &[first], 100).await;
+        assert_eq!(signed_cold_starts(world, first).await, 0);
+
+        let disk = world.power_off(second);
+        power_cycle(world, &[first], 100).await;
+        world.write_through(first).await;
+        sleep_ms(1_000).await;
+        assert!(log(world, first).signing_refusal().is_some());
+        let before = log(world, first).with_state(|state| state.log.cold_starts);
+        world.start(second, disk);
+        assert_eq!(signed_cold_starts(world, first).await, before + 1);
+    });
+}
