@@ -23,7 +23,7 @@ const FAR: Weather = Weather {
 /// As options of a node.
 pub(super) fn as_deployed() -> Result<Vec<String>> {
     let compose = include_str!("../../../app-compose.yaml");
-    let mut options = vec!["--no-preempt".to_owned()];
+    let mut options = vec!["--no-preempt".to_owned(), "--fast-elections".to_owned()];
     for name in [
         "heartbeat-interval",
         "heartbeat-timeout",
@@ -132,5 +132,38 @@ async fn distant_members_bootstrap_write_read_and_fail_over_in_one_election() ->
     all_read(&class, 4).await?;
     let terms = [first, term(&class, next).await?];
     ensure!(terms == [1, 2], "terms {terms:?}\n{}", class.logs());
+    Ok(())
+}
+
+/// The shipped transport is TCP, which stalls for much longer than the shipped timeout under such loss.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = ".ci/full soak"]
+async fn packet_loss_between_distant_members_causes_no_election() -> Result<()> {
+    let _turn = turn_alone().await;
+    let options = as_deployed()?;
+    let Some((class, leader)) = crate::faults::cluster_on_switch(3, &options).await? else {
+        return Ok(());
+    };
+    count(&class, leader).await?;
+    let before = class.get(leader, "/status").await?["log_term"].clone();
+    class.lan.weather(
+        1,
+        &Weather {
+            delay_ms: 50,
+            loss: 20,
+            ..Weather::default()
+        },
+    )?;
+    let began = std::time::Instant::now();
+    while began.elapsed().as_secs() < 120 {
+        count(&class, leader).await?;
+    }
+    assert!(class.lan.tally()?.lost > 500);
+    assert_eq!(
+        class.get(leader, "/status").await?["log_term"],
+        before,
+        "{}",
+        class.logs()
+    );
     Ok(())
 }
