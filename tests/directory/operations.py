@@ -7,7 +7,7 @@ from pathlib import Path
 
 from guarded import Machines
 
-NAMES = ["a", "b", "c", "ü\udcff \n"]
+NAMES = ["a", "b", "c", "d", "e", "ü\udcff \n"]
 FLAGS = [0, os.O_CREAT, os.O_CREAT, os.O_CREAT | os.O_EXCL, os.O_CREAT | os.O_TRUNC, os.O_CREAT | os.O_APPEND]
 OFFSETS = [0, 1, 4095, 4096, 4097, 8192, 10_000, 30_000]
 STEPS_PER_RUN = 500
@@ -21,9 +21,16 @@ def contents(path: Path) -> object:
     return found.st_mode, found.st_nlink, path.readlink() if path.is_symlink() else path.read_bytes()
 
 
+def pick(folder: Path, chance: random.Random, existing: float) -> Path:
+    """A path whose parent exists, so that most operations can succeed."""
+    path = folder / chance.choice(chance.random() < existing and sorted(os.listdir(folder)) or NAMES)
+    descends = not path.is_symlink() and path.is_dir() and chance.random() < 0.6
+    return pick(path, chance, existing) if descends else path
+
+
 def step(root: Path, files: list[int], seed: str) -> tuple[str, object]:
     choice = (chance := random.Random(seed)).choice
-    one, other = (root.joinpath(*chance.choices(NAMES, k=choice((1, 1, 1, 2, 2, 3)))) for _ in range(2))
+    one, other = pick(root, chance, 0.6), pick(root, chance, 0.3)
     file, offset, size = choice(files[-3:] or [CLOSED]), choice(OFFSETS), choice(OFFSETS[:-1])
     operations = {
         "open": (6, lambda: files.append(os.open(one, os.O_RDWR | choice(FLAGS), 0o640))),
