@@ -70,6 +70,9 @@ faults! {
     BAD_FAREWELL "bad-farewell" 400 "Bad farewell":
         "The body of POST /leave must be empty, or a JSON object with a boolean `refund`.",
         "Send an empty body, or {\"refund\":true}.";
+    BAD_APP_DECISION "bad-app-decision" 400 "Bad decision about an application":
+        "The body of POST /apps is invalid. Nothing was changed.",
+        "Correct what `detail` names, or use synod app.";
     BAD_UPGRADE "bad-upgrade" 400 "Bad upgrade":
         "The body of POST /upgrade does not name a feature level.",
         "Send {\"level\": 2}. `supported_level` in GET /upgrade is the highest level that the voters support.";
@@ -97,11 +100,11 @@ faults! {
         "The browser sent this request on behalf of another site.",
         "Enter the node's address in the browser directly.";
     NOT_THE_OWNER "not-the-owner" 403 "Not the owner's signature":
-        "The signature is not from the token's owner, or it covers a different adoption.",
-        "Ask the owner to sign the output of synod contract adopt --print.";
+        "The signature is not from the owner of the token or the contract, or it covers a different request.",
+        "Ask the owner to sign the output of synod contract adopt --print, or of synod app with --print.";
     APP_FORBIDDEN "app-forbidden" 403 "Forbidden for this app":
         "The client certificate is invalid or names an app that the node does not allow, or the route is for operators.",
-        "Renew the certificate, or have the app added to --app-ids. For an operator's route, connect without the client certificate.";
+        "Renew the certificate, or have the app admitted with synod app admit. For an operator's route, connect without the client certificate.";
     NO_ROUTE "no-such-route" 404 "No such route":
         "No route matches this path.",
         "`detail` lists the routes, and /openapi.json describes them.";
@@ -154,6 +157,9 @@ faults! {
     NOTHING_TO_ACCEPT "nothing-to-accept" 409 "Nothing to accept":
         "This node is not waiting for its owner to accept data loss.",
         "No action is needed. GET /status shows what the node is waiting for.";
+    APP_DECISION_REFUSED "app-decision-refused" 409 "Decision about an application refused":
+        "The decision does not have the next number, or the cluster has no room for it. Nothing was changed.",
+        "Check GET /apps, and sign a new decision.";
     UPGRADE_REFUSED "upgrade-refused" 409 "Upgrade refused":
         "The feature level was not changed. Every voter must respond and support the level, and a level never falls.",
         "Upgrade or start the nodes named in `detail`. GET /upgrade shows what each member supports.";

@@ -3,6 +3,7 @@
 mod admission;
 mod allowed;
 mod anchor;
+mod apps;
 mod checks;
 mod events;
 mod responses;
@@ -17,6 +18,7 @@ mod views;
 pub use admission::*;
 pub use allowed::*;
 pub use anchor::*;
+pub use apps::*;
 pub use checks::*;
 pub use events::*;
 pub use responses::*;

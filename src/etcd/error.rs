@@ -79,6 +79,7 @@ impl From<Denied> for Error {
                 Code::FailedPrecondition,
                 "etcdserver: authentication is not enabled",
             ),
+            Denied::NotReady => NOT_READY,
             Denied::TooManyRequests => TOO_MANY_REQUESTS,
             Denied::TooManyConnections => Self::new(
                 Code::ResourceExhausted,

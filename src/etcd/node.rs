@@ -134,4 +134,6 @@ pub enum Denied {
     TooManyConnections,
     /// Any other reason, with the text for the client.
     Forbidden(String),
+    /// The node cannot decide until it has caught up.
+    NotReady,
 }

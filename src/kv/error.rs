@@ -53,6 +53,8 @@ pub enum Error {
     TooManyNamespaces,
     /// All namespaces together have reached their quota.
     NamespacesFull,
+    /// A decision about an application does not have the next number.
+    DecisionOutOfOrder,
 }
 
 impl Error {
@@ -75,7 +77,7 @@ impl Error {
             | Self::TooMuchWork
             | Self::TooManyNamespaces
             | Self::NamespacesFull => RESOURCE_EXHAUSTED,
-            Self::LeaseExists => FAILED_PRECONDITION,
+            Self::LeaseExists | Self::DecisionOutOfOrder => FAILED_PRECONDITION,
             Self::Compacted | Self::FutureRevision | Self::LeaseTtlTooLarge => OUT_OF_RANGE,
         }
     }
@@ -108,6 +110,9 @@ impl Error {
             Self::NotReadOnly => "synod: the transaction writes; submit it as a command",
             Self::TooManyNamespaces => {
                 "synod: the cluster has no room for another application's namespace; use another cluster"
+            }
+            Self::DecisionOutOfOrder => {
+                "synod: this is not the next decision about the application; sign a new one"
             }
             Self::NamespacesFull => {
                 "synod: the applications' namespaces together have reached their quota; delete keys and compact, or \

@@ -3,6 +3,7 @@
 //! [`Kv`] applies [`Command`]s and answers reads. Watchers pull their events with a [`WatchCursor`].
 //! [`Namespaces`] holds one more store for each attested application.
 
+mod admission;
 mod budget;
 mod check;
 mod error;
@@ -27,6 +28,7 @@ mod watch;
 #[cfg(test)]
 mod tests;
 
+pub use admission::Admission;
 pub use check::{REQUEST_BYTES_MAX, TXN_OPS_MAX};
 pub use error::Error;
 pub use machine::{DEFAULT_QUOTA_BYTES, Kv};

@@ -43,6 +43,7 @@ impl Default for Kv {
             quota_bytes: DEFAULT_QUOTA_BYTES,
             alarm: false,
             keeps_history: false,
+            admission: None,
         })
     }
 }

@@ -1,8 +1,9 @@
 //! The state machine that gives each attested application a store of its own.
 //!
 //! An application without a namespace sees an empty store. Its first write creates the namespace. A namespace is removed
-//! only while it has no lease and has never had a key, because a new one would repeat its revisions.
+//! only while it has no lease, no [`Admission`] and has never had a key, because a new one would repeat its revisions.
 
+use crate::admission::Admission;
 use crate::error::Error;
 use crate::index::Index;
 use crate::machine::Kv;
@@ -45,6 +46,8 @@ pub enum NamespaceCommand {
     },
     /// As [`Command::KeepHistory`], for every namespace: `Done`, with revision 0.
     KeepHistory(bool),
+    /// From the contract's owner. It reserves the namespace: `Done`, with revision 0.
+    Decide(Address, Admission),
 }
 
 /// Operators read the log output, so this shows neither the app id nor the command.
@@ -55,6 +58,7 @@ impl fmt::Debug for NamespaceCommand {
             Self::RenewLeases => "RenewLeases",
             Self::SetQuotas { .. } => "SetQuotas",
             Self::KeepHistory(_) => "KeepHistory",
+            Self::Decide(..) => "Decide",
         })
     }
 }
@@ -162,7 +166,13 @@ impl StateMachine for Namespaces {
                 Err("the command is not for a single namespace")
             }
             NamespaceCommand::App(_, command) => Kv::validate(command),
+            NamespaceCommand::Decide(_, it)
+                if it.signature.len() > Admission::SIGNATURE_LEN_MAX =>
+            {
+                Err("the signature is too long")
+            }
             NamespaceCommand::RenewLeases
+            | NamespaceCommand::Decide(..)
             | NamespaceCommand::SetQuotas { .. }
             | NamespaceCommand::KeepHistory(_) => Ok(()),
         }
@@ -177,7 +187,7 @@ impl StateMachine for Namespaces {
     fn level(command: &NamespaceCommand) -> FeatureLevel {
         match command {
             NamespaceCommand::App(_, command) => Kv::level(command),
-            NamespaceCommand::KeepHistory(_) => FeatureLevel::V3,
+            NamespaceCommand::KeepHistory(_) | NamespaceCommand::Decide(..) => FeatureLevel::V3,
             NamespaceCommand::RenewLeases | NamespaceCommand::SetQuotas { .. } => Self::LEVEL,
         }
     }
@@ -197,7 +207,19 @@ impl StateMachine for Namespaces {
 /// Whether no client could tell the store from a new one.
 fn is_unused(kv: &Kv, blank: &Kv) -> bool {
     let revisions = |kv: &Kv| (kv.revision(), kv.compacted_revision());
-    revisions(kv) == revisions(blank) && kv.used_bytes() == 0 && !kv.alarm()
+    revisions(kv) == revisions(blank)
+        && kv.used_bytes() == 0
+        && !kv.alarm()
+        && kv.0.admission.is_none()
+}
+
+/// A removed application keeps its quota, so that its history is not compacted to fit a smaller one.
+fn set_quota(kv: &mut Kv, default_bytes: u64) {
+    kv.0.quota_bytes = match kv.0.admission.as_deref() {
+        Some(it) if it.is_admitted => it.quota_bytes.unwrap_or(default_bytes),
+        Some(_) => kv.0.quota_bytes,
+        None => default_bytes,
+    };
 }
 
 /// Commands.
@@ -227,10 +249,33 @@ impl Namespaces {
                 all_apps_bytes,
             } => {
                 self.quota_bytes = all_apps_bytes;
-                self.change_all(|kv| kv.0.quota_bytes = app_bytes);
+                self.change_all(|kv| set_quota(kv, app_bytes));
             }
+            NamespaceCommand::Decide(app, admission) => self.decide(app, admission)?,
         }
         Ok(Response::Done { revision: 0 })
+    }
+
+    fn decide(&mut self, app: Address, admission: Admission) -> Result<(), Error> {
+        if !admission.follows(self.admission(app)) {
+            return Err(Error::DecisionOutOfOrder);
+        }
+        if self.has_no_room_for(app) {
+            return Err(Error::TooManyNamespaces);
+        }
+        let default_bytes = self.app_quota_bytes();
+        self.change(app, |kv| {
+            let old_bytes = kv.quota_bytes();
+            kv.0.admission = Some(admission.into());
+            set_quota(kv, default_bytes);
+            // The owner cannot reach the namespace to disarm it.
+            kv.0.alarm &= kv.quota_bytes() <= old_bytes;
+        });
+        Ok(())
+    }
+
+    fn has_no_room_for(&self, app: Address) -> bool {
+        self.stores.len() >= NAMESPACES_MAX && self.stores.get(&app).is_none()
     }
 
     /// Checks the limits that the namespaces share. They raise no alarm, because the caller may not be the cause.
@@ -246,7 +291,7 @@ impl Namespaces {
                 command,
                 Command::Compact { .. } | Command::SetAlarm { active: true }
             );
-        if may_create && self.stores.len() >= NAMESPACES_MAX && self.stores.get(&app).is_none() {
+        if may_create && self.has_no_room_for(app) {
             return Err(Error::TooManyNamespaces);
         }
         if may_grow && self.used_bytes >= self.quota_bytes {
@@ -348,6 +393,18 @@ impl Namespaces {
     /// The store of an application. It is empty if the application has no namespace.
     pub fn get(&self, app: Address) -> &Kv {
         self.stores.get(&app).map_or(&self.blank, |(kv, _)| kv)
+    }
+
+    /// The contract owner's latest decision about an application.
+    pub fn admission(&self, app: Address) -> Option<&Admission> {
+        self.get(app).0.admission.as_deref()
+    }
+
+    /// All such decisions, by app id.
+    pub fn admissions(&self) -> impl Iterator<Item = (Address, &Admission)> {
+        self.stores
+            .iter()
+            .filter_map(|(app, (kv, _))| Some((*app, kv.0.admission.as_deref()?)))
     }
 
     /// A number that rises with every command in any namespace. The first change is 1.

@@ -1,6 +1,7 @@
 //! The snapshot format: a header, the leases and the keyspace. Both directions stream, so neither holds a second copy of
 //! the data. The bytes depend only on the state, not on the shape of its trees.
 
+use crate::admission::Admission;
 use crate::keyspace::{Keyspace, Loader, Record};
 use crate::leases::{Lease, Leases};
 use crate::timeline::{Sample, Timeline};
@@ -9,6 +10,7 @@ use serde::de::{SeqAccess, Visitor};
 use serde::ser::SerializeSeq;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 use std::fmt;
+use std::sync::Arc;
 
 /// Leaves room to generate further ids without an overflow.
 const GENERATED_ID_MAX: i64 = 3 << 61;
@@ -22,6 +24,8 @@ pub(crate) struct Contents {
     pub(crate) quota_bytes: u64,
     pub(crate) alarm: bool,
     pub(crate) keeps_history: bool,
+    /// Only a namespace has one.
+    pub(crate) admission: Option<Arc<Admission>>,
 }
 
 /// A view of the store that later commands do not change. A decoded one may instead hold the reason why it is
@@ -42,9 +46,10 @@ enum Item<B> {
     Header(Header),
     Lease(i64, Lease),
     Keyspace(Record<B>),
-    /// This variant and the next need feature level 3.
+    /// This variant and the following ones need feature level 3.
     IndexedLease(i64, Lease, u64),
     KeepsHistory,
+    Admission(Admission),
 }
 
 impl Serialize for Snapshot {
@@ -58,11 +63,16 @@ impl Serialize for Snapshot {
             samples: contents.timeline.samples().collect(),
         });
         let keeps_history = contents.keeps_history.then_some(Item::KeepsHistory);
+        let admission = contents.admission.as_deref().cloned().map(Item::Admission);
         let mut out = out.serialize_seq(Some(
-            1 + keeps_history.iter().len() + leases.len() + keyspace.record_count(),
+            1 + keeps_history.iter().len()
+                + admission.iter().len()
+                + leases.len()
+                + keyspace.record_count(),
         ))?;
         std::iter::once(header)
             .chain(keeps_history)
+            .chain(admission)
             .chain(leases.by_id().map(|(id, lease)| match lease.index {
                 0 => Item::Lease(id, lease),
                 index => Item::IndexedLease(id, lease, index),
@@ -83,6 +93,7 @@ impl<'de> Deserialize<'de> for Snapshot {
 struct Reader {
     header: Option<Header>,
     keeps_history: bool,
+    admission: Option<Arc<Admission>>,
     leases: Leases,
     keyspace: Loader,
 }
@@ -113,6 +124,10 @@ impl Reader {
             Item::Lease(id, lease) => self.leases.load(id, lease),
             Item::Keyspace(record) => self.keyspace.add(record),
             Item::IndexedLease(id, lease, index) => self.leases.load(id, Lease { index, ..lease }),
+            Item::Admission(admission) => {
+                self.admission = Some(Arc::new(admission));
+                Ok(())
+            }
             Item::KeepsHistory => {
                 self.keeps_history = true;
                 Ok(())
@@ -137,6 +152,7 @@ impl Reader {
             quota_bytes: header.quota_bytes,
             alarm: header.alarm,
             keeps_history: self.keeps_history,
+            admission: self.admission,
         })
     }
 }

@@ -227,3 +227,49 @@ fn debug_output_shows_neither_the_app_nor_its_command() {
     let command = NamespaceCommand::App(A, Command::Compact { revision: 77 });
     assert_eq!(format!("{command:?}"), "App(..)");
 }
+
+fn decision(number: u64, is_admitted: bool, quota_bytes: Option<u64>) -> NamespaceCommand {
+    let signature = vec![7; 65];
+    NamespaceCommand::Decide(
+        A,
+        Admission {
+            number,
+            is_admitted,
+            quota_bytes,
+            signature,
+        },
+    )
+}
+
+#[test]
+fn a_decision_counts_once_even_after_a_snapshot() {
+    let mut all = Namespaces::default();
+    all.at(0, decision(1, true, None)).unwrap();
+    all.at(0, decision(2, false, None)).unwrap();
+    let mut all = Namespaces::decode(&all.encode()).unwrap();
+    for number in [0, 1, 2, 4, u64::MAX] {
+        assert_eq!(
+            all.at(0, decision(number, true, None)),
+            Err(Error::DecisionOutOfOrder)
+        );
+    }
+    assert!(!all.admission(A).unwrap().is_admitted);
+    assert_eq!(all.admission(B), None);
+}
+
+#[test]
+fn the_owners_quota_overrides_the_leaders_and_never_deletes_a_key() {
+    let (mut all, large) = (Namespaces::default(), write("a", &"x".repeat(5_000)));
+    all.set_quotas(1_000, u64::MAX);
+    assert_eq!(all.run(A, large.clone()), Err(Error::NoSpace));
+    all.at(0, decision(1, true, Some(10_000))).unwrap();
+    all.set_quotas(2_000, u64::MAX);
+    all.run(A, large.clone()).unwrap();
+    assert_eq!(all.run(B, large), Err(Error::NoSpace));
+    all.at(0, decision(2, false, None)).unwrap();
+    all.at(0, decision(3, true, None)).unwrap();
+    assert_eq!(
+        (all.get(A).quota_bytes(), all.get(A).key_count()),
+        (2_000, 1)
+    );
+}

@@ -14,6 +14,9 @@ impl Resolver<'_> {
     pub(super) fn apps(&mut self) -> Option<AppPolicy> {
         let roots = self.optional("app-kms-roots");
         let allowed = self.optional("app-ids").map(|ids| {
+            if ids.text == "none" {
+                return BTreeSet::new();
+            }
             let help = ("an app id of 40 hex digits", "copy the whole id");
             self.hex_list(&ids, APPS_MAX, help)
         });

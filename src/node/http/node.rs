@@ -43,6 +43,15 @@ pub(super) struct Registered {
     pub(super) admissions: Arc<Admissions>,
 }
 
+/// What limits the requests to the chain that `POST /apps` can cause.
+#[derive(Default)]
+pub(super) struct OwnerCheck {
+    /// The contract's owner, as it was read last.
+    pub(super) owner: Option<synod_wire::Address>,
+    /// The start of the last check, unless it succeeded.
+    pub(super) unconfirmed_at: Option<tokio::time::Instant>,
+}
+
 /// The API's view of one node.
 pub struct NodeBackend {
     pub(super) config: Arc<Config>,
@@ -52,6 +61,7 @@ pub struct NodeBackend {
     pub(super) adoption: Arc<Adoption>,
     /// Allows one adoption signature at a time to be checked on chain.
     pub(super) adoption_check: Arc<Semaphore>,
+    pub(super) owner_check: Mutex<OwnerCheck>,
     pub(super) chain: OnceLock<ContractChain>,
     pub(super) wallet: OnceLock<Arc<Wallet>>,
     pub(super) attester: OnceLock<Arc<Attester>>,
@@ -86,6 +96,7 @@ impl NodeBackend {
             commands,
             adoption,
             adoption_check: Arc::new(Semaphore::new(1)),
+            owner_check: Mutex::default(),
             chain: OnceLock::new(),
             wallet: OnceLock::new(),
             attester: OnceLock::new(),

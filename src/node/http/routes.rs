@@ -2,6 +2,7 @@
 //! route lists in errors, and the OpenAPI document. Each submodule has the handlers for one subject.
 
 mod admission;
+mod apps;
 pub(super) mod attestation;
 pub(super) mod backup;
 mod checkpoint;
@@ -85,6 +86,12 @@ pub(super) fn all() -> Vec<Route> {
         GET "/admission" Public admission::show
             => "List the compose and image hashes that the contract allows, and what each member runs",
             json::<Admission>();
+        GET "/apps" Public apps::list
+            => "List the contract owner's decisions about applications", json::<Apps>().errors(&[NOT_NOW]);
+        POST "/apps" SelfSigned apps::decide => "Admit or remove an application, with the contract owner's signature",
+            json::<AppDecision>().body(parts::app_decision()).errors(&[
+                BAD_APP_DECISION, NOT_THE_OWNER, APP_DECISION_REFUSED, UPGRADE_NEEDED, NOT_NOW, OUTCOME_UNKNOWN,
+            ]);
         GET "/checkpoint" Public checkpoint::show
             => "Get a checkpoint that a majority has signed: a C2SP note, or JSON with Accept: application/json",
             text_or_object().errors(&[UPGRADE_NEEDED, NOT_NOW]);

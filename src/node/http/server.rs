@@ -18,6 +18,7 @@ mod slots;
 mod ticket;
 
 use crate::http::backend::Backend;
+use crate::http::node::Node;
 use crate::http::routes;
 use crate::http::table::{Permission, Route};
 use access::{Access, Authorizer, Callers};
@@ -103,6 +104,8 @@ pub(crate) async fn serve_node(
     let served = Served {
         health_paths: health_checks.map(|route| route.path).collect(),
         speaks_http2: true,
+        node: Node::of(&backend).ok().map(|Node(node)| node),
+        app: None,
         authorizer: Some(Arc::clone(&authorizer)),
         router,
         etcd: etcd.map(|etcd| EtcdGuard::new(etcd, Some(Arc::clone(&authorizer)))),

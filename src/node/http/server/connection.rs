@@ -1,6 +1,7 @@
 //! Accepts connections on TCP and on the control socket. It starts TLS, identifies attested apps, selects the HTTP
 //! version, and lets responses finish at shutdown.
 
+mod apps;
 mod authority;
 mod protocols;
 mod socket;
@@ -8,6 +9,9 @@ mod streams;
 
 use super::slots::{Slot, Slots};
 use crate::http::request::Client;
+use apps::AppAccess;
+#[cfg(test)]
+pub(crate) use apps::app_not_allowed;
 use axum::Router;
 use axum::extract::Request;
 use axum::http::header::CONTENT_TYPE;
@@ -157,13 +161,15 @@ async fn handshake<D: Listener>(
                     match certificate.holder(session) {
                         Ok(holder) => {
                             (client.app, client.is_certified) = (holder.app, holder.is_certified);
-                            if certificate
-                                .apps()
-                                .zip(holder.app)
-                                .is_some_and(|(policy, app)| !policy.allows(app))
-                            {
-                                served = refusing(app_not_allowed);
-                            }
+                            served.app =
+                                certificate
+                                    .apps()
+                                    .zip(holder.app)
+                                    .map(|(policy, app)| AppAccess {
+                                        app,
+                                        is_listed: policy.allows(app),
+                                        node: served.node.clone(),
+                                    });
                         }
                         Err(why) => {
                             let why = Arc::new(why);
@@ -208,11 +214,6 @@ fn refusing(problem: impl Fn() -> Problem + Clone + Send + Sync + 'static) -> Se
         router,
         ..Served::default()
     }
-}
-
-pub(crate) fn app_not_allowed() -> Problem {
-    Problem::of(&APP_FORBIDDEN)
-        .detail("This app is not in the node's --app-ids. Ask the cluster's owners to add it.")
 }
 
 fn certificate_rejected(why: &Rejected) -> Problem {

@@ -1,9 +1,11 @@
 //! Serves HTTP/1.1 or HTTP/2 on one connection, with the limits of each. Both hand etcd's requests to `etcd`, and all
 //! others to the same router, so the access rules do not depend on the version.
 
+use super::apps::AppAccess;
 use super::authority::SingleAuthority;
 use super::socket::{Socket, Writes};
 use super::streams::Streams;
+use crate::http::node::NodeBackend;
 use crate::http::request::{Client, is_read, trace};
 use crate::http::server::access::Authorizer;
 use crate::http::server::etcd::EtcdGuard;
@@ -68,6 +70,9 @@ pub(in crate::http::server) struct Served {
     pub etcd: Option<Arc<EtcdGuard>>,
     pub certificate: Option<Certificates>,
     pub health_paths: Arc<[&'static str]>,
+    pub node: Option<Arc<NodeBackend>>,
+    /// Set for an application's connection, after the handshake.
+    pub app: Option<AppAccess>,
 }
 
 pub(super) async fn serve(
@@ -78,6 +83,13 @@ pub(super) async fn serve(
     served: Served,
 ) {
     let (stream, is_http2) = (Socket::new(stream), is_http2 && served.speaks_http2);
+    let (app, watched) = (served.app.clone(), Arc::clone(&slot));
+    let revoked = async move {
+        match app {
+            Some(app) => app.revoked(|| watched.is_trusted()).await,
+            None => std::future::pending().await,
+        }
+    };
     let dispatcher = Dispatcher {
         router: TowerToHyperService::new(served.router.clone()),
         connection: Arc::new(EtcdConnection {
@@ -95,7 +107,11 @@ pub(super) async fn serve(
         true => serve_http2(SingleAuthority::new(Box::pin(stream)), dispatcher).boxed(),
         false => serve_http1(Box::pin(stream), dispatcher).boxed(),
     };
-    if let Err(why) = serving.await {
+    let ended = tokio::select! {
+        ended = serving => ended,
+        () = revoked => Ok(()),
+    };
+    if let Err(why) = ended {
         tracing::debug!(%why, "API connection ended");
     }
 }
@@ -143,6 +159,13 @@ impl Dispatcher {
             slot,
             ..
         } = self;
+        if let Some(app) = served.app.as_ref().filter(|app| !app.is_admitted()) {
+            let response = match Ticket::issue(slot, client, None, request.version()) {
+                Some(ticket) => hold_until_sent(app.refuse(&request), ticket),
+                None => busy(request.version()),
+            };
+            return std::future::ready(Ok(with_common_headers(response))).boxed();
+        }
         if let Some(etcd) = served.etcd.as_ref().filter(|_| Etcd::accepts(&request)) {
             request
                 .extensions_mut()

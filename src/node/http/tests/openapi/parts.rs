@@ -492,6 +492,21 @@ pub(crate) fn adoption() -> Value {
     json!({ "schema": schema, "example": { "signature": format!("0x{}", "01".repeat(65)) } })
 }
 
+pub(crate) fn app_decision() -> Value {
+    let schema = json!({
+        "type": "object", "additionalProperties": false, "required": ["app", "number", "admitted", "signature"],
+        "properties": {
+            "app": { "type": "string", "pattern": "^(0x)?[0-9a-fA-F]{40}$" },
+            "number": { "type": "integer", "minimum": 0, "maximum": u64::MAX },
+            "admitted": { "type": "boolean" },
+            "quota_bytes": { "type": ["integer", "null"], "minimum": 0, "maximum": u64::MAX },
+            "signature": { "type": "string", "pattern": "^(0x)?([0-9a-fA-F]{2})*$", "maxLength": 8_192 },
+        },
+    });
+    let example = json!({ "app": "07".repeat(20), "number": 1, "admitted": true, "signature": "01".repeat(65) });
+    json!({ "schema": schema, "example": example })
+}
+
 pub(crate) fn leave() -> Value {
     let schema = json!({
         "type": "object", "additionalProperties": false,

@@ -1,0 +1,28 @@
+//! The contract owner's decision about one application.
+
+use serde::{Deserialize, Serialize};
+
+/// Whether an application may use the cluster, and its quota. The node that proposes it has checked the signature,
+/// because only the chain knows the owner.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Admission {
+    /// Counts the decisions about this application from 1, so that a signature works once.
+    pub number: u64,
+    /// A removed application keeps its data. An empty namespace would look like a first start to it.
+    pub is_admitted: bool,
+    /// `None` is the quota that the leader has configured.
+    pub quota_bytes: Option<u64>,
+    /// The owner's signature, for auditors.
+    pub signature: Vec<u8>,
+}
+
+impl Admission {
+    /// It leaves room for the signature of a wallet that is a contract (EIP-1271).
+    pub const SIGNATURE_LEN_MAX: usize = 4_096;
+
+    /// Whether this is the decision that comes after `last`.
+    pub fn follows(&self, last: Option<&Self>) -> bool {
+        self.number.checked_sub(1) == Some(last.map_or(0, |it| it.number))
+    }
+}

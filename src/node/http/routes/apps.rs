@@ -1,0 +1,162 @@
+//! `GET /apps` lists the contract owner's decisions about applications, and `POST /apps` records one.
+//!
+//! Anybody may submit a decision, because it counts only with the owner's signature.
+
+use super::counter::sessions::failure;
+use super::prelude::*;
+use crate::http::node::read_failure;
+use crate::lock;
+use synod_api::errors::{APP_DECISION_REFUSED, BAD_APP_DECISION, NOT_THE_OWNER, UPGRADE_NEEDED};
+use synod_api::types::{AppDecision, Apps};
+use synod_chain::ChainError;
+use synod_kv::{Admission, NamespaceCommand, Namespaces};
+use synod_log::{FeatureLevel, Handle};
+use synod_wire::Address;
+use synod_wire::key::{message_digest, signer};
+use tokio::time::Instant;
+
+const READ_WITHIN: Duration = Duration::from_secs(5);
+/// Wrong signatures from other machines cost at most one look at the chain in this time.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The namespaces, with every decision that was acknowledged so far.
+async fn current(node: &NodeBackend) -> Result<Handle<Namespaces>, Problem> {
+    node.readable().map_err(|why| not_now(why, RETRY_AFTER_S))?;
+    let log = node
+        .replica()
+        .ok_or_else(|| not_now("this node is starting", RETRY_AFTER_S))?;
+    let current = log.read_barrier(None, READ_WITHIN).await;
+    current.map_err(|why| not_now(read_failure(why), RETRY_AFTER_S))?;
+    Ok(log.handle())
+}
+
+fn describe(app: Address, admission: &Admission) -> AppDecision {
+    let mut decision = AppDecision::default();
+    decision.app = app.to_string();
+    decision.number = admission.number;
+    decision.admitted = admission.is_admitted;
+    decision.quota_bytes = admission.quota_bytes;
+    decision.signature = format!("0x{}", hex::encode(&admission.signature));
+    decision
+}
+
+pub(super) async fn list(Node(node): Node) -> Result<Json<Apps>, Problem> {
+    let mut apps = Apps::default();
+    current(&node).await?.read_local(|all| {
+        (apps.default_quota_bytes, apps.total_quota_bytes) =
+            (all.app_quota_bytes(), all.quota_bytes());
+        apps.apps = all
+            .admissions()
+            .map(|(app, it)| describe(app, it))
+            .collect();
+    });
+    Ok(Json(apps))
+}
+
+pub(super) async fn decide(
+    node: Result<Node, Problem>,
+    Extension(client): Extension<Client>,
+    body: Bytes,
+) -> Result<Json<AppDecision>, Problem> {
+    let (app, admission) = parse(&body).map_err(|why| {
+        Problem::of(&BAD_APP_DECISION).detail(format!("{why}. Nothing was changed."))
+    })?;
+    let Node(node) = node?;
+    let log = current(&node).await?;
+    if log.feature_level() < FeatureLevel::V3 {
+        let why = "Decisions about applications need feature level 3. Run synod upgrade to see the next step.";
+        return Err(Problem::of(&UPGRADE_NEEDED).detail(why));
+    }
+    let refused =
+        |why: &str| Problem::of(&APP_DECISION_REFUSED).detail(why.trim_start_matches("synod: "));
+    let (last, total_bytes) =
+        log.read_local(|all| (all.admission(app).cloned(), all.quota_bytes()));
+    let decision = describe(app, &admission);
+    if last.as_ref() == Some(&admission) {
+        return Ok(Json(decision));
+    }
+    if !admission.follows(last.as_ref()) {
+        return Err(refused(synod_kv::Error::DecisionOutOfOrder.message()));
+    }
+    if admission.is_admitted && admission.quota_bytes > Some(total_bytes) {
+        return Err(refused(&format!(
+            "All applications together have {} MiB. Choose a smaller quota, or raise --kv-all-apps-quota.",
+            total_bytes >> 20
+        )));
+    }
+    check_signature(&node, &client, &decision, &admission.signature).await?;
+    let applied = log.submit(NamespaceCommand::Decide(app, admission)).await;
+    applied
+        .map_err(failure)?
+        .map_err(|why| refused(why.message()))?;
+    Ok(Json(decision))
+}
+
+/// The owner is read anew each time, so that a former one has no say.
+async fn check_signature(
+    node: &NodeBackend,
+    client: &Client,
+    decision: &AppDecision,
+    signature: &[u8],
+) -> Result<(), Problem> {
+    let chain = node
+        .chain
+        .get()
+        .ok_or_else(|| not_now("this node is starting", RETRY_AFTER_S))?;
+    let message = decision.message(chain.domain());
+    let digest = message_digest(message.as_bytes());
+    let key = signer(&digest, signature);
+    {
+        let mut check = lock(&node.owner_check);
+        let is_likely = client.is_local() || key.is_some() && key == check.owner;
+        if !is_likely
+            && check
+                .unconfirmed_at
+                .is_some_and(|at| at.elapsed() < CHECK_INTERVAL)
+        {
+            return Err(not_now(
+                "This node has just checked another signature. Try again, or use another node.",
+                CHECK_INTERVAL.as_secs(),
+            ));
+        }
+        check.unconfirmed_at = Some(Instant::now());
+    }
+    let unread = |why: ChainError| not_now(why.aloud(), RETRY_AFTER_S);
+    let owner = chain.owner().await.map_err(unread)?;
+    lock(&node.owner_check).owner = Some(owner);
+    if !chain
+        .signed_by(owner, digest, signature)
+        .await
+        .map_err(unread)?
+    {
+        return Err(Problem::of(&NOT_THE_OWNER).detail(format!(
+            "The contract's owner, {owner}, must sign this line: {message}"
+        )));
+    }
+    lock(&node.owner_check).unconfirmed_at = None;
+    Ok(())
+}
+
+fn parse(body: &[u8]) -> Result<(Address, Admission), String> {
+    let text = decode(body)?;
+    let body = Object::parse(
+        &text,
+        &["app", "number", "admitted", "quota_bytes", "signature"],
+    )?;
+    let (app, signature) = (body.required("app")?, body.required("signature")?);
+    let id = synod_input::word(&app.string()?).parse();
+    let bytes = hex::decode(synod_input::word(&signature.string()?).trim_start_matches("0x")).ok();
+    let bytes = bytes.filter(|it| it.len() <= Admission::SIGNATURE_LEN_MAX);
+    let mut admission = Admission::default();
+    admission.number = body.required("number")?.integer()?;
+    admission.is_admitted = body.required("admitted")?.boolean()?;
+    admission.quota_bytes = body
+        .non_null("quota_bytes")
+        .map(Field::integer)
+        .transpose()?;
+    admission.signature = bytes.ok_or_else(|| signature.invalid("not a signature in hex"))?;
+    Ok((
+        id.map_err(|_| app.invalid("not 20 bytes in hex"))?,
+        admission,
+    ))
+}
