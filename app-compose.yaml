@@ -39,9 +39,9 @@ services:
         # TLS ends inside the CVM. Clients use https://<instance id>-8081s.<gateway> and the CA from `synod verify --save-ca`.
         http-tls = "cluster"
         # Uncomment to give each app of this KMS its own counters and keys, without a token. docs/api.md shows how to compute
-        # the hash. Anybody can create an app under a public KMS, so list yours.
+        # the hash. Anybody can create an app under a public KMS, so admit yours with `synod app admit`.
         # app-kms-roots = ["<SHA-256 of the KMS root's public key>"]
-        # app-ids = ["<app id>"]
+        # app-ids = "none"
         link-port = 6001
         transport = "link"
         # Replace a failed leader at once, and record that on chain afterwards. SECURITY.md says what this changes.

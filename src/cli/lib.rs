@@ -27,6 +27,8 @@ mod prompt;
 #[cfg(feature = "operator")]
 mod receipt;
 mod runtime;
+#[cfg(feature = "tls")]
+mod sidecar;
 mod status;
 mod verify;
 
@@ -44,7 +46,7 @@ pub(crate) const EXIT_REFUSED: u8 = 1;
 /// The sections of `synod --help`, by audience.
 const SECTIONS: [(&str, &[&str]); 7] = [
     ("Try it locally", &["up", "devnet"]),
-    ("Store data", &["kv", "guard"]),
+    ("Store data", &["kv", "guard", "sidecar"]),
     ("Run a node", &["node", "doctor", "compose", "agent"]),
     (
         "Inspect a cluster",
@@ -53,7 +55,7 @@ const SECTIONS: [(&str, &[&str]); 7] = [
     (
         "Own a node or the contract",
         &[
-            "contract", "request", "leave", "recover", "snapshot", "upgrade",
+            "contract", "app", "request", "leave", "recover", "snapshot", "upgrade",
         ],
     ),
     ("Audit", &["verify", "receipt", "compose-hash"]),
@@ -181,7 +183,7 @@ fn command() -> Command {
         .subcommand(compose::hash_command())
         .subcommands(operator_commands());
     #[cfg(feature = "tls")]
-    let synod = synod.subcommand(guard::command());
+    let synod = synod.subcommands([guard::command(), sidecar::command()]);
     let template = help_template(&synod);
     synod.help_template(template)
 }
@@ -217,8 +219,9 @@ fn operator_commands() -> impl Iterator<Item = Command> {
         .num_args(..)
         .trailing_var_arg(true)
         .allow_hyphen_values(true);
-    let names = "contract kv leave receipt recover request snapshot statement upgrade completions"
-        .split(' ');
+    let names =
+        "app contract kv leave receipt recover request snapshot statement upgrade completions"
+            .split(' ');
     names.map(move |name| Command::new(name).about(NOT_BUILT).arg(anything.clone()))
 }
 
@@ -231,11 +234,13 @@ fn run(matches: &ArgMatches, extension: Extension) -> anyhow::Result<()> {
         Some(("check", args)) => check::run(args),
         Some(("doctor", args)) => doctor::run(args),
         Some(("explain", args)) => explain::run(args),
+        #[cfg(feature = "tls")]
+        Some(("sidecar", args)) => sidecar::run(args),
         Some(("agent", args)) => agent::run(args),
         Some(("compose-hash", args)) => compose::show_hash(args),
         #[cfg(feature = "operator")]
         Some((
-            name @ ("contract" | "leave" | "recover" | "request" | "snapshot" | "statement"
+            name @ ("app" | "contract" | "leave" | "recover" | "request" | "snapshot" | "statement"
             | "upgrade"),
             args,
         )) => owner::run(name, args),
@@ -247,7 +252,7 @@ fn run(matches: &ArgMatches, extension: Extension) -> anyhow::Result<()> {
         Some(("completions", args)) => operate::completions::run(args, command()),
         #[cfg(not(feature = "operator"))]
         Some((
-            name @ ("contract" | "leave" | "recover" | "request" | "snapshot" | "statement"
+            name @ ("app" | "contract" | "leave" | "recover" | "request" | "snapshot" | "statement"
             | "upgrade" | "completions" | "kv" | "receipt"),
             _,
         )) => {

@@ -10,7 +10,7 @@ use synod_node::{Config, Faults, Said};
 /// Variables that other commands, the tests or CI read. So do all that start with `SYNOD_TEST_`.
 const OTHER_VARIABLES: &str = "KEY APP_ID BINARY CI COMPAT COST_SECONDS DEATHS FIGURES FLOOD HOSTILE IDLE_S KILLS \
     KMS_ROOT LONG LONG_DISK LONG_S LOSS_S MODEL_DEPTH MODEL_STEPS OUTAGE_S SEEDS SEEDS_FROM SOCKET STORMS SWEEP TRIED \
-    GUARD_APPROVAL GUARD_NODES TLS_CA VECTORS";
+    GUARD_APPROVAL GUARD_NODES GUARD_RPC SIDECAR_NODES SIDECAR_RPC TLS_CA VECTORS";
 
 /// Adds every node option to a command.
 pub(crate) fn settings(command: Command) -> Command {

@@ -1,7 +1,7 @@
 //! `synod guard` and the Rust client, against one cluster of `synod up --apps 2`. Each scenario has its own counter.
 
 mod authentication;
-mod client;
+pub mod client;
 mod tickets;
 
 use crate::support::up::Up;

@@ -44,6 +44,7 @@ mod recovery;
 mod refusals;
 mod removal;
 mod sessions;
+mod sidecar;
 mod support;
 mod switch;
 mod tcb_updates;

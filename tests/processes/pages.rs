@@ -185,8 +185,22 @@ async fn mismatches(name: &str, page: &str, up: &Up, dir: &Path) -> Result<Vec<S
 
 /// This page needs a cluster of `synod up --apps`.
 pub async fn run_rollback_guide(up: &Up) -> Result<()> {
-    let (page, dir) = (include_str!("../../docs/rollback.md"), tempfile::tempdir()?);
-    let reports = mismatches("docs/rollback.md", page, up, dir.path()).await?;
+    run_guide(
+        "docs/rollback.md",
+        include_str!("../../docs/rollback.md"),
+        up,
+    )
+    .await
+}
+
+pub async fn run_applications_guide(up: &Up) -> Result<()> {
+    let page = include_str!("../../docs/applications.md");
+    run_guide("docs/applications.md", page, up).await
+}
+
+async fn run_guide(name: &str, page: &str, up: &Up) -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let reports = mismatches(name, page, up, dir.path()).await?;
     ensure!(reports.is_empty(), "{}", reports.join("\n\n"));
     Ok(())
 }

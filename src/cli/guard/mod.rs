@@ -19,7 +19,7 @@ use digest::Tree;
 use failure::{Exit, Failure, say};
 use note::Note;
 use options::Options;
-pub(crate) use options::command;
+pub(crate) use options::{cluster_options, command, config as cluster_config};
 use program::Signals;
 use start::{Disk, Found, Start};
 use std::fs::File;

@@ -215,7 +215,7 @@ fn follow_contract(
     };
     ensure!(
         !rpc.is_empty() && !hosts.is_empty(),
-        "the policy has contract_delay_s, so it needs the chain. Pass --rpc-hosts, and --rpc or SYNOD_GUARD_RPC"
+        "the policy has contract_delay_s, so it needs the chain. Pass --rpc-hosts and --rpc"
     );
     let agree = args
         .get_one::<u64>("rpc-agree")

@@ -10,6 +10,7 @@ macro_rules! say {
 
 mod adopt;
 mod anchor;
+mod app;
 mod cold;
 mod decisions;
 mod delay;
@@ -38,10 +39,11 @@ use synod_wire::{Address, Token};
 #[cfg(feature = "tls")]
 pub(crate) use {options::key_options, signer::open as open_wallet};
 
-pub(crate) fn commands() -> [Command; 7] {
+pub(crate) fn commands() -> [Command; 8] {
     let [leave, recover] = [node::leave_command(), node::recover_command()];
     let request = node::request_command();
     [
+        app::command(),
         contract(),
         leave,
         recover,
@@ -161,6 +163,7 @@ fn vote_command() -> Command {
 pub(crate) fn run(name: &str, args: &ArgMatches) -> anyhow::Result<()> {
     crate::runtime::block_on(waiting_out_outages(warn, async {
         match name {
+            "app" => app::run(args).await,
             "leave" => node::leave(args).await,
             "recover" => node::recover(args).await,
             "request" => node::request(args).await,

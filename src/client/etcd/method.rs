@@ -59,10 +59,11 @@ const REPEATABLE: [[&str; 2]; 8] = [
 impl Repeat {
     /// An unknown path counts as a write.
     pub fn of(path: &str) -> Self {
-        match REPEATABLE
-            .as_flattened()
-            .iter()
-            .any(|end| path.ends_with(end))
+        match path.starts_with("/receipts/")
+            || REPEATABLE
+                .as_flattened()
+                .iter()
+                .any(|end| path.ends_with(end))
         {
             true => Self::Always,
             false => Self::IfNotApplied,

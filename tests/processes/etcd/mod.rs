@@ -1,6 +1,6 @@
 //! The etcd API of real clusters: beside Debian's etcd, with `etcdctl`, and under faults.
 
-mod client;
+pub mod client;
 mod differential;
 mod etcdctl;
 mod hand_over;

@@ -44,7 +44,12 @@ impl Up {
         Self::launch(SYNOD.into(), nodes, &[], flags)
     }
 
-    fn launch(program: PathBuf, nodes: u16, env: &[(&str, &str)], flags: &[&str]) -> Result<Self> {
+    pub fn launch(
+        program: PathBuf,
+        nodes: u16,
+        env: &[(&str, &str)],
+        flags: &[&str],
+    ) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("synod-up-").tempdir()?;
         let http = api_ports(nodes);
         let (mut other, chain) = Anvil::instead(

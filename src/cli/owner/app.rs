@@ -1,0 +1,157 @@
+//! `synod app`: the contract's owner admits and removes applications, and sets their quotas.
+
+use super::options::{self, text};
+use super::signer;
+use crate::args::{fixed, flag, switch, typed_hex};
+use crate::{api, output};
+use anyhow::{Context, ensure};
+use clap::{Arg, ArgMatches, Command};
+use synod_api::client::Method;
+use synod_api::types::{AppDecision, Apps};
+use synod_wire::Address;
+use synod_wire::ballot::Domain;
+use synod_wire::key::message_digest;
+
+pub(super) fn command() -> Command {
+    let decision = |name, about| {
+        let app = Arg::new("app").value_name("APP_ID").required(true);
+        Command::new(name)
+            .about(about)
+            .arg(app.value_parser(fixed::<20>).help("The dstack app id"))
+            .args(options::contract_options())
+            .args(options::key_options())
+            .arg(switch(
+                "print",
+                "Print the line for a cold wallet to sign (EIP-191), and send nothing",
+            ))
+            .arg(
+                flag("signature", "HEX", "The signature of that line")
+                    .value_parser(typed_hex)
+                    .conflicts_with_all(["print", "keystore"]),
+            )
+    };
+    let quota = flag(
+        "quota",
+        "SIZE",
+        "Its quota, such as 64MiB or 1GiB [default: the nodes' --kv-app-quota]",
+    )
+    .value_parser(size_bytes);
+    let node = flag("node", "URL", "Any node of the cluster").default_value("127.0.0.1:8081");
+    Command::new("app")
+        .about("Admit and remove applications, and set their quotas")
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+        .args([node, api::tls_pin_option(), api::tls_ca_option()].map(|arg| arg.global(true)))
+        .subcommands([
+            decision(
+                "admit",
+                "Let an application use the cluster, or change its quota (contract owner)",
+            )
+            .arg(quota),
+            decision(
+                "remove",
+                "Lock an application out, and keep its data (contract owner)",
+            ),
+            Command::new("list")
+                .about("List the owner's decisions")
+                .arg(output::json_flag()),
+        ])
+        .after_help(signer::help(
+            "synod app admit APP_ID --quota 64MiB --contract ADDRESS --keystore owner.json\n\
+             synod app list --node https://node1.example --tls-ca ca.pem",
+        ))
+}
+
+/// A bare number is in MiB, like the node's quotas.
+fn size_bytes(text: &str) -> Result<u64, &'static str> {
+    let text = synod_input::word(text);
+    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+    let unit_bytes = match unit {
+        "" | "m" | "mb" | "mib" => Some(1 << 20),
+        "g" | "gb" | "gib" => Some(1 << 30),
+        _ => None,
+    };
+    let bytes = options::positive(number)
+        .ok()
+        .and_then(|it| it.checked_mul(unit_bytes?));
+    bytes.ok_or("not a size. Write a whole number of MiB or GiB, such as 64MiB")
+}
+
+pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
+    let (name, args) = args
+        .subcommand()
+        .context("no command given. See `synod app --help`")?;
+    let node = api::client(args, text(args, "node"))?;
+    let mut apps: Apps = node.get("/apps").await?;
+    if name == "list" {
+        let shown = if args.get_flag("json") {
+            output::json(&apps)?
+        } else {
+            table(&apps)
+        };
+        return Ok(output::write(&shown)?);
+    }
+    // The node supplies only the number. Everything else that is signed comes from the command line.
+    let mut decision = AppDecision::default();
+    decision.app = Address(*args.get_one("app").context("APP_ID")?).to_string();
+    let last = apps.apps.iter().find(|it| it.app == decision.app);
+    decision.number = last.map_or(0, |it| it.number).saturating_add(1);
+    if name == "admit" {
+        (decision.admitted, decision.quota_bytes) = (true, args.get_one("quota").copied());
+        ensure!(
+            decision.quota_bytes.is_some() || last.is_none_or(|it| it.quota_bytes.is_none()),
+            "this application has its own quota, which `synod app list` shows. Pass --quota to keep or change it"
+        );
+    }
+    let (chain_id, contract) = (
+        *args.get_one("chain-id").context("--chain-id")?,
+        options::contract(args)?,
+    );
+    let message = decision.message(Domain { chain_id, contract });
+    if args.get_flag("print") {
+        return Ok(output::write(&format!("{message}\n"))?);
+    }
+    let signature = match args.get_one::<Vec<u8>>("signature") {
+        Some(signature) => hex::encode(signature),
+        None => hex::encode(synod_chain::operator::sign(
+            &signer::open(args, chain_id)?,
+            message_digest(message.as_bytes()),
+        )),
+    };
+    decision.signature = format!("0x{signature}");
+    apps.apps = vec![
+        node.call(Method::POST, "/apps", &serde_json::to_string(&decision)?)
+            .await?,
+    ];
+    Ok(output::write(&table(&apps))?)
+}
+
+fn table(apps: &Apps) -> String {
+    let row = |it: &AppDecision| {
+        let quota_mib = it.quota_bytes.unwrap_or(apps.default_quota_bytes) >> 20;
+        let (state, quota) = match it.admitted {
+            true => ("admitted", format!("{quota_mib} MiB")),
+            false => ("removed", "-".to_owned()),
+        };
+        [it.app.clone(), state.to_owned(), quota]
+    };
+    output::table(
+        ["APP", "STATE", "QUOTA"],
+        &Vec::from_iter(apps.apps.iter().map(row)),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quota_takes_units() {
+        for text in ["1024", "1024MiB", " 1 GiB ", "1g"] {
+            assert_eq!(size_bytes(text), Ok(1 << 30), "{text}");
+        }
+        for text in ["", "0", "-1", "1.5GiB", "1kB", "GiB", "99999999999999GiB"] {
+            assert!(size_bytes(text).is_err(), "{text}");
+        }
+    }
+}
