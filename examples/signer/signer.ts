@@ -55,6 +55,7 @@ async function claim(height: number, digest: string): Promise<boolean> {
   const note = height.toString(16).padStart(16, "0");
   for (let attempt = 0; attempt < ATTEMPTS_MAX; attempt++) {
     const last = await counter({}, "no-counter");
+    if (last && !/^0x[0-9a-f]{16}$/.test(last.note)) throw new Error("the counter's note is not a height");
     // A caller that lost the response may ask for the same signature again.
     if (last && height <= Number(last.note)) return height === Number(last.note) && digest === last.digest;
     const body = JSON.stringify({ expected: last?.value, expected_digest: last?.digest, digest, note });
@@ -64,6 +65,7 @@ async function claim(height: number, digest: string): Promise<boolean> {
 }
 
 async function respond(key: KeyObject, incoming: IncomingMessage): Promise<Reply> {
+  if (incoming.headers.origin !== undefined) return [403, { error: "web pages may not ask for signatures" }];
   const fits = Number(incoming.headers["content-length"]) <= BODY_BYTES_MAX;
   const body = fits && incoming.url === "/sign" ? await json(incoming).catch(() => null) : null;
   const { height, message } = (body ?? {}) as { height?: unknown; message?: unknown };

@@ -204,6 +204,9 @@ impl Cluster {
         if let Some(round) = round {
             self.rounds.window.on_round(view, round.leader);
             self.rounds.choice.on_round(round);
+            if round.leader == view.me.token {
+                self.out.notify(Notice::Candidate(round.term));
+            }
         }
         if self
             .rounds

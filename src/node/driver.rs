@@ -7,7 +7,6 @@ mod anchors;
 mod baseline;
 mod bridge;
 mod causes;
-mod chain_events;
 pub mod commands;
 mod context;
 mod contract_view;
@@ -37,9 +36,11 @@ pub use sources::Sources;
 pub use synod_cluster::Ended;
 
 use crate::clock::Clock;
+use crate::contract::watcher::Sight;
 use crate::identity::boot::{Identity, Membership};
 use crate::identity::session::PendingSession;
 use crate::observe::alerts::Alert;
+use crate::observe::messages::Severity;
 use crate::peers::directory::PeerDirectory;
 use crate::peers::reception::{Queued, TradeFrame};
 use anchors::{Anchors, Stopping};
@@ -54,11 +55,11 @@ use proposals::Proposals;
 use publish::{Observed, Publisher};
 use std::sync::Arc;
 use synod_chain::Wallet;
-use synod_cluster::{Effect, Event, Notice, leader_confirmations};
+use synod_cluster::{Effect, Event, Notice};
 use synod_counter::Replica;
 use synod_log::{Recovery, Status};
 use synod_net::paths::PeerPath;
-use synod_wire::{Anchor, GroupKey, Message, Token};
+use synod_wire::{Anchor, ChainView, GroupKey, Message, Token};
 use tasks::{BackgroundTasks, Report};
 use tokio::sync::mpsc;
 use trading::Trading;
@@ -202,17 +203,9 @@ impl Driver {
 
     async fn stop(&mut self, is_clean: bool) {
         let (now, view) = (self.clock.now_ms(), &self.contract.view);
+        let (cluster, has_led) = (&self.election.cluster, self.election.stops_as_leader);
         let stopping = match self.anchors.take().filter(|_| is_clean) {
-            Some(anchors) => {
-                anchors
-                    .stop(
-                        now,
-                        view,
-                        &self.election.cluster,
-                        self.election.stops_as_leader,
-                    )
-                    .await
-            }
+            Some(anchors) => anchors.stop(now, view, cluster, has_led).await,
             None => Stopping::default(),
         };
         for _ in 0..self.cx.config.timing.join_copies.min(LEAVE_COPIES_MAX) {
@@ -246,6 +239,66 @@ impl Driver {
         if !matches!(message, Message::JoinResponse(answer) if answer.term == baseline::NO_TERM) {
             self.tell_cluster(self.inbound.heartbeats.event(now, frame));
         }
+    }
+
+    fn on_sight(&mut self, sight: Sight) {
+        match sight {
+            Sight::View(view) => self.on_view(*view),
+            Sight::Past(view) => self.contract.confirm_roster(&view),
+            Sight::Ended(token, ending) => {
+                if let Some(text) = self.trading.removals.learn(token, ending) {
+                    self.cx.say(Severity::Info, &text);
+                }
+            }
+            Sight::Turned(block, resent) => {
+                self.contract.reorganised(block.number, resent);
+                self.election.lifecycle.reorganised(self.clock.now_ms());
+                self.tell_cluster(Event::ChainTurned);
+            }
+            Sight::Trouble(trouble) => {
+                self.contract.unreachable(trouble);
+                self.tell_cluster(Event::ChainSilent);
+            }
+        }
+    }
+
+    fn on_view(&mut self, view: ChainView) {
+        if !self.contract.accepts(&view) {
+            return;
+        }
+        if let Err(ended) = self.follow_own_session(&view) {
+            self.ended = Some(ended);
+            return;
+        }
+        let outgoing = self.election.lifecycle.is_outgoing();
+        self.outbound.follow(&self.contract.view, &view, outgoing);
+        self.trading.removals.follow(&self.contract.view, &view);
+        // Raft must forget a restarted member's progress before the directory allows links to it.
+        for token in self.contract.advance(view.clone()) {
+            self.log.readmit(token);
+        }
+        let raft = self.log.status();
+        self.contract.confirm_roster(&view);
+        self.tell_cluster(Event::Chain(view));
+        round_reports::restrict(&self.election.cluster, &self.log);
+        self.directory.follow(&self.contract.view, &raft.replicas());
+        self.update_anchors(&raft);
+        self.update_log(&raft);
+    }
+
+    /// Checks this node's own registration, and changes to the new one after it has registered again.
+    fn follow_own_session(&mut self, view: &ChainView) -> Result<(), Ended> {
+        let (now, cluster) = (self.clock.now_ms(), &mut self.election.cluster);
+        if let Some((cx, join)) = own_session::activate(&self.pending, &self.cx, cluster, view)? {
+            self.tasks.incarnation = cx.incarnation;
+            self.history.forget_queries();
+            self.outbound.change_session(cx.clone(), &self.group);
+            self.trading
+                .change_session(now, &self.log, cx.clone(), join);
+            (self.inbound.cx, self.publisher.cx) = (cx.clone(), cx.clone());
+            (self.election.cx, self.cx) = (cx.clone(), cx);
+        }
+        self.election.lifecycle.observe(now, cluster, view)
     }
 
     fn update_anchors(&mut self, raft: &Status) {
@@ -365,23 +418,9 @@ impl Driver {
             .exchange_clocks(now, log, cluster, &mut self.outbound)
             .await;
         self.perform_trading().await;
-        let (election, view) = (&self.election, &self.contract.view);
-        if election.accepts_writes(now) {
-            let (gate, blocks) = (
-                &self.cx.gate,
-                leader_confirmations(self.cx.config.confirmations),
-            );
-            self.tasks.adopt_roster(view, |roster| {
-                gate.read(|s| s.rosters.confirm(roster, blocks))
-            });
-            self.tasks.change_voters();
-        }
-        let seats = election.accepts_writes(now)
-            || election.lifecycle.restores_seats(now, &election.cluster);
-        // The contract takes seats only from the leader that it has recorded.
-        if seats && election.cluster.round() == 0 {
-            self.tasks.seat(view, &self.directory);
-        }
+        let (view, directory) = (&self.contract.view, &self.directory);
+        self.election
+            .manage_members(now, view, &self.tasks, directory);
         if let Some(log_id) = self.log.read_local(|state| state.log.log_id) {
             self.directory.set_log_id(log_id);
         }

@@ -96,6 +96,9 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
     decision.app = Address(*args.get_one("app").context("APP_ID")?).to_string();
     let last = apps.apps.iter().find(|it| it.app == decision.app);
     decision.number = last.map_or(0, |it| it.number).saturating_add(1);
+    if name == "remove" && last.is_none() {
+        output::warn("warning: the owner has never admitted this application. Check its id.");
+    }
     if name == "admit" {
         (decision.admitted, decision.quota_bytes) = (true, args.get_one("quota").copied());
         ensure!(

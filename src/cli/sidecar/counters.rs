@@ -37,7 +37,8 @@ fn hash(field: &str, text: Option<&str>) -> Result<Option<Hash>, Failure> {
 
 pub struct Counters {
     client: Client,
-    /// The last answer about each counter, which saves an advance its read. The cluster limits their number.
+    /// The highest state seen of each counter. It reveals a rollback, and saves an advance its read. The cluster limits
+    /// their number.
     known: Mutex<BTreeMap<String, Counter>>,
 }
 
@@ -58,6 +59,11 @@ impl Counters {
             ));
         }
         let (digest, note) = write.contents()?;
+        let is_known = self.lock().contains_key(name);
+        if is_known {
+            // A counter that the cluster has lost must not start again at 0.
+            self.current(name).await?;
+        }
         Ok(self.answer(self.client.create(name, digest, &note).await?))
     }
 
@@ -69,7 +75,7 @@ impl Counters {
         let is_expected = |it: &Counter| {
             it.value == expected && expected_digest.is_none_or(|digest| digest == it.digest)
         };
-        let known = self.lock().remove(name).filter(is_expected);
+        let known = self.lock().get(name).cloned().filter(is_expected);
         let last = match known {
             Some(last) => last,
             None => self.current(name).await?,
@@ -92,7 +98,18 @@ impl Counters {
                 "The counter does not exist. Create it with PUT.",
             )
         };
-        self.client.read(name).await?.ok_or_else(absent)
+        let state = |it: &Counter| (it.value, it.digest);
+        let seen = self.lock().get(name).map(state);
+        let found = self.client.read(name).await?;
+        if went_back(seen, found.as_ref().map(state)) {
+            let why = "The cluster was rolled back: this counter lacks a write that the sidecar has seen.";
+            return Err(Failure::new(
+                StatusCode::PRECONDITION_FAILED,
+                "interrupted",
+                why,
+            ));
+        }
+        found.ok_or_else(absent)
     }
 
     fn answer(&self, counter: Counter) -> Value {
@@ -103,11 +120,38 @@ impl Counters {
             "note": format!("0x{}", hex::encode(&counter.note)),
             "receipt": format!("/receipts/operations/{index}/{position}"),
         });
-        self.lock().insert(counter.name.clone(), counter);
+        let mut known = self.lock();
+        if known
+            .get(&counter.name)
+            .is_none_or(|it| it.value <= counter.value)
+        {
+            known.insert(counter.name.clone(), counter);
+        }
         json
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Counter>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Compares a counter's value and digest with those that were seen before the request.
+fn went_back(seen: Option<(u64, Hash)>, found: Option<(u64, Hash)>) -> bool {
+    found != seen && found.map(|it| it.0) <= seen.map(|it| it.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lower_different_or_absent_counter_is_a_rollback() {
+        let at = |value, byte| Some((value, Hash([byte; 32])));
+        let found = [None, at(4, 1), at(5, 2), at(5, 1), at(6, 0)];
+        assert_eq!(
+            found.map(|it| went_back(at(5, 1), it)),
+            [true, true, true, false, false]
+        );
+        assert_eq!(found.map(|it| went_back(None, it)), [false; 5]);
     }
 }

@@ -78,6 +78,10 @@ fn say(line: &str) {
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let mut config = cluster_config(args)?;
     config.attested_tls = true;
+    // Otherwise a compromised node could create a counter first, without a MAC.
+    config
+        .min_key_epoch
+        .get_or_insert(synod_client::KeyEpoch::V0);
     if config.policy.insecure_simulator_root.is_some() {
         say("warning: the policy accepts a SIMULATED cluster, which protects nothing");
     }

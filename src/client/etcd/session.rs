@@ -84,7 +84,7 @@ impl Sessions {
         Ok(session)
     }
 
-    /// A healthy node gets no new probe, so an idle client adds nothing to the log.
+    /// A healthy node gets a new probe only when its proof is old, which also moves streams off a removed node.
     pub async fn check(&self) -> Result<Arc<Session>, Error> {
         if let Some(session) = self.latest().filter(|it| it.works()) {
             let health = session.channel.get("/readyz/linearizable_read", ANSWER_MAX);
@@ -94,7 +94,7 @@ impl Sessions {
                     session.suspect()
                 }
                 Ok(Err(_)) => session.suspect(),
-                Ok(Ok(_)) | Err(_) => return Ok(session),
+                Ok(Ok(_)) | Err(_) => {}
             }
         }
         self.current().await

@@ -6,9 +6,11 @@ use crate::driver::bridge;
 use crate::driver::commands::Reply;
 use crate::driver::context::{Applied, Context};
 use crate::driver::round_reports::{self, RoundReports};
+use crate::driver::tasks::BackgroundTasks;
 use crate::driver::trading;
 use crate::observe::alerts::Alert;
 use crate::observe::messages::{self, Severity};
+use crate::peers::directory::PeerDirectory;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use synod_cluster::{Cluster, Effect, Ended, Event, Lifecycle, Notice};
@@ -135,6 +137,28 @@ impl Election {
         log.claim(term.map(|term| (term, view.block.number)));
         self.reports
             .send(now, self.cx.config.token, &self.cluster, view, (log, raft));
+    }
+
+    /// The leader keeps the log's members, Raft's voters and the contract's seats in step.
+    pub fn manage_members(
+        &self,
+        now: u64,
+        view: &ChainView,
+        tasks: &BackgroundTasks,
+        directory: &PeerDirectory,
+    ) {
+        if self.accepts_writes(now) {
+            let blocks = synod_cluster::leader_confirmations(self.cx.config.confirmations);
+            tasks.adopt_roster(view, |roster| {
+                self.cx.gate.read(|s| s.rosters.confirm(roster, blocks))
+            });
+            tasks.change_voters();
+        }
+        let seats = self.accepts_writes(now) || self.lifecycle.restores_seats(now, &self.cluster);
+        // The contract takes seats only from the leader that it has recorded.
+        if seats && self.cluster.round() == 0 {
+            tasks.seat(view, directory);
+        }
     }
 
     pub fn begin_shutdown(&mut self, now: u64) {

@@ -203,7 +203,7 @@ impl Plan {
         // Gas is free here, so the highest node takes the leadership back after one second.
         for (option, default) in [
             ("preempt-after", "1".to_owned()),
-            ("fast-elections", "true".to_owned()),
+            ("fast-elections", "1".to_owned()),
             ("interface", host.to_string()),
         ] {
             if variables.get(option).is_none() {

@@ -51,7 +51,7 @@ fn require_empty(dir: &Path) -> Result<(), Failure> {
         if entry?.file_name() != "lost+found" {
             let dir = dir.display();
             return Err(Exit::Mismatch.with(format!(
-                "{dir} is not empty. Use an empty directory, or pass --import {dir} to start a new counter with these files."
+                "{dir} is not empty. Use an empty directory. To run a program on these files instead, pass --import {dir} and a new --counter."
             )));
         }
     }

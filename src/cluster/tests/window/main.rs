@@ -160,7 +160,7 @@ fn joining_a_later_window_after_a_round_loses_a_write() {
 }
 
 #[test]
-#[ignore = "soak: millions of states"]
+#[ignore = ".ci/full soak"]
 fn five_voters_and_longer_histories_lose_nothing() {
     for bounds in [
         THREE,
