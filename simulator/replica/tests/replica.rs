@@ -118,14 +118,7 @@ pub async fn run(token: Token, process: Rc<Process>, disk: Arc<Disk>) {
         world(),
         Arc::new(SessionKey::from_bytes(&process.random_bytes()).unwrap()),
     );
-    let settings = Settings {
-        token,
-        cluster: cluster_id(),
-        wallet: Address::ZERO,
-        dir: "log".into(),
-        heartbeat: Duration::from_millis(world.config.timing.engine_heartbeat_ms()),
-        lease: Duration::from_millis(world.config.timing.lease_ms()),
-    };
+    let settings = log_settings(token);
     let file = disk.file("log.redb");
     disk.sync().unwrap();
     let application = Application::default().with::<Kv>().with::<Namespaces>();
@@ -185,4 +178,16 @@ pub async fn run(token: Token, process: Rc<Process>, disk: Arc<Disk>) {
         .run(inputs)
         .await;
     replica.process.kill();
+}
+
+fn log_settings(token: Token) -> Settings {
+    let world = world();
+    Settings {
+        token,
+        cluster: cluster_id(),
+        wallet: Address::ZERO,
+        dir: "log".into(),
+        heartbeat: Duration::from_millis(world.config.timing.engine_heartbeat_ms()),
+        lease: Duration::from_millis(world.config.timing.lease_ms()),
+    }
 }

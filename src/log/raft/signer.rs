@@ -26,8 +26,14 @@ pub(super) struct Keys {
 
 impl Log {
     /// Gives the log the keys of this boot: the session key, and 32 random bytes for the Ed25519 key of its notes. It
-    /// signs nothing before, and a later call replaces the keys.
+    /// signs nothing before, and only the first call has an effect.
     pub fn sign_with(&self, session: Arc<SessionKey>, note_seed: &[u8; 32]) {
+        let note = NoteKey::new(note_seed, &session);
+        lock(&self.0.keys).get_or_insert_with(|| Arc::new(Keys { session, note }));
+    }
+
+    /// Like [`Self::sign_with`], but also replaces earlier keys, for a running node that has registered again.
+    pub fn replace_keys(&self, session: Arc<SessionKey>, note_seed: &[u8; 32]) {
         let note = NoteKey::new(note_seed, &session);
         *lock(&self.0.keys) = Some(Arc::new(Keys { session, note }));
     }

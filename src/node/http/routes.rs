@@ -2,7 +2,7 @@
 //! route lists in errors, and the OpenAPI document. Each submodule has the handlers for one subject.
 
 mod admission;
-mod apps;
+pub(super) mod apps;
 pub(super) mod attestation;
 pub(super) mod backup;
 mod checkpoint;

@@ -57,6 +57,8 @@ fn writes_survive_a_power_loss_right_after_their_acknowledgement() {
             Client::anywhere().put("key", len, 0).await.unwrap();
             power_cycle(world, &world.tokens(), 100).await;
             world.verify().await;
+            // Blackouts in quick succession can block a cold start, which SECURITY.md lists as a limit.
+            sleep_ms(2_000).await;
         }
     });
 }

@@ -30,6 +30,10 @@ async fn current(node: &NodeBackend) -> Result<Handle<Namespaces>, Problem> {
     Ok(log.handle())
 }
 
+pub(in crate::http) fn refused(why: &str) -> Problem {
+    Problem::of(&APP_DECISION_REFUSED).detail(why.trim_start_matches("synod: "))
+}
+
 fn describe(app: Address, admission: &Admission) -> AppDecision {
     let mut decision = AppDecision::default();
     decision.app = app.to_string();
@@ -67,8 +71,6 @@ pub(super) async fn decide(
         let why = "Decisions about applications need feature level 3. Run synod upgrade to see the next step.";
         return Err(Problem::of(&UPGRADE_NEEDED).detail(why));
     }
-    let refused =
-        |why: &str| Problem::of(&APP_DECISION_REFUSED).detail(why.trim_start_matches("synod: "));
     let (last, total_bytes) =
         log.read_local(|all| (all.admission(app).cloned(), all.quota_bytes()));
     let decision = describe(app, &admission);

@@ -40,6 +40,8 @@ async fn each_refusal_of_the_catalogue_happens() {
     let too_old = synod_log::RaiseError::Refused("node 3 is too old".to_owned());
     codes.heard(&read(routes::upgrade::problem(too_old).into_response()).await);
     codes.heard(&read(routes::backup::refused("This node has a log.").into_response()).await);
+    codes.heard(&read(routes::apps::refused("It is out of order.").into_response()).await);
+    codes.heard(&raw(api.address, &posting("/apps", "7")).await);
     codes.heard(&slow.await.unwrap());
     let known = synod_api::errors::ALL
         .iter()

@@ -58,7 +58,7 @@ pub(super) struct KeyUsers {
 pub(super) fn sign_log_with(log: &Log, key: Arc<SessionKey>) {
     let mut note_seed = Zeroizing::new([0; 32]);
     OsRng.fill_bytes(&mut *note_seed);
-    log.sign_with(key, &note_seed);
+    log.replace_keys(key, &note_seed);
 }
 
 impl Registrar {

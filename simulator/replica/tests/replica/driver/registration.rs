@@ -23,7 +23,7 @@ impl Driver {
             *replica.links.0.lock().unwrap() = replica.peer;
             replica
                 .store
-                .sign_with(key.clone(), &process.random_bytes());
+                .replace_keys(key.clone(), &process.random_bytes());
             (self.replica, self.session, self.last_frame) = (Rc::new(replica), key, None);
             world.add(self.replica.clone());
         }
