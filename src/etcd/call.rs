@@ -1,5 +1,9 @@
 //! One call of a method: its metadata, and its reads and writes, which wait for a leader.
 
+mod permissions;
+
+pub use permissions::permitted;
+
 use crate::admission::{Class, Ticket};
 use crate::error::{
     Error, INTERNAL, NEEDS_UPGRADE, NO_LEADER, NOT_READY, Result, STOPPED, TIMED_OUT,
@@ -179,6 +183,7 @@ impl Call {
         command.check()?;
         let log = self.log().await?;
         let is_idempotent = matches!(command, Command::KeepAlive { .. });
+        let command = self.attribute(log, command).await?;
         let mut retries = Retries::within(self.shared.settings.request_timeout);
         loop {
             // The clone shares the keys and values.

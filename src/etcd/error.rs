@@ -65,6 +65,12 @@ impl From<synod_kv::Error> for Error {
     }
 }
 
+impl From<synod_kv::AuthError> for Error {
+    fn from(why: synod_kv::AuthError) -> Self {
+        synod_kv::Error::Auth(why).into()
+    }
+}
+
 impl From<Denied> for Error {
     fn from(why: Denied) -> Self {
         match why {

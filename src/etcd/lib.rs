@@ -14,6 +14,7 @@ mod leases;
 mod methods;
 mod metrics;
 mod node;
+mod passwords;
 pub mod pb;
 mod scope;
 mod server;

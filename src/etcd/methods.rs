@@ -3,7 +3,7 @@
 use crate::call::Call;
 use crate::error::{Error, Result};
 use crate::pb::MemberListRequest;
-use crate::services::{admin, concurrency, health, kv, lease, watch};
+use crate::services::{admin, auth, concurrency, health, kv, lease, watch};
 use crate::transport::{self, Protocol, Reader};
 use axum::body::Body;
 use axum::http::request::Parts;
@@ -13,13 +13,25 @@ use tonic::Code;
 
 pub type Responding = BoxFuture<'static, Result<Response<Body>>>;
 
+/// Who may call a method. The operator may call all, and so may an application within its namespace.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Needs {
+    Nothing,
+    /// Any user. Its writes are checked all the same.
+    User,
+    /// The method itself must check the caller's permissions for whatever it reads. Every write is checked.
+    Permissions,
+    /// The role `root`.
+    Root,
+}
+
 pub struct Method {
     /// The name in metrics.
     pub name: &'static str,
     grpc_path: &'static str,
     /// The gateway's paths after `/v3/`.
-    json_paths: &'static [&'static str],
-    pub needs_token: bool,
+    pub json_paths: &'static [&'static str],
+    pub needs: Needs,
     pub serve: fn(Call, Reader, &Parts) -> Responding,
 }
 
@@ -87,43 +99,60 @@ macro_rules! methods {
             name: concat!(stringify!($service), ".", stringify!($method)),
             grpc_path: concat!("/", package!($package), ".", stringify!($service), "/", stringify!($method)),
             json_paths: &$paths,
-            needs_token: $access,
+            needs: $access,
             serve: $serve,
         }),*]
     };
 }
 
-const TOKEN: bool = true;
-const PUBLIC: bool = false;
+const PUBLIC: Needs = Needs::Nothing;
+const USER: Needs = Needs::User;
+const KEYS: Needs = Needs::Permissions;
+const ROOT: Needs = Needs::Root;
 
 pub static METHODS: &[Method] = methods! {
-    etcdserverpb.KV/Put ["kv/put"] TOKEN unary!(kv::put);
-    etcdserverpb.KV/Range ["kv/range"] TOKEN unary!(kv::range);
-    etcdserverpb.KV/Txn ["kv/txn"] TOKEN unary!(kv::txn);
-    etcdserverpb.KV/DeleteRange ["kv/deleterange"] TOKEN unary!(kv::delete);
-    etcdserverpb.KV/Compact ["kv/compaction"] TOKEN unary!(kv::compact);
-    etcdserverpb.Watch/Watch ["watch"] TOKEN streaming!(watch::watch);
-    etcdserverpb.Lease/LeaseGrant ["lease/grant"] TOKEN unary!(lease::grant);
-    etcdserverpb.Lease/LeaseRevoke ["lease/revoke", "kv/lease/revoke"] TOKEN unary!(lease::revoke);
-    etcdserverpb.Lease/LeaseKeepAlive ["lease/keepalive"] TOKEN
+    etcdserverpb.KV/Put ["kv/put"] KEYS unary!(kv::put);
+    etcdserverpb.KV/Range ["kv/range"] KEYS unary!(kv::range);
+    etcdserverpb.KV/Txn ["kv/txn"] KEYS unary!(kv::txn);
+    etcdserverpb.KV/DeleteRange ["kv/deleterange"] KEYS unary!(kv::delete);
+    etcdserverpb.KV/Compact ["kv/compaction"] ROOT unary!(kv::compact);
+    etcdserverpb.Watch/Watch ["watch"] KEYS streaming!(watch::watch);
+    etcdserverpb.Lease/LeaseGrant ["lease/grant"] KEYS unary!(lease::grant);
+    etcdserverpb.Lease/LeaseRevoke ["lease/revoke", "kv/lease/revoke"] KEYS unary!(lease::revoke);
+    etcdserverpb.Lease/LeaseKeepAlive ["lease/keepalive"] KEYS
         streaming!(lease::keep_alive, |ticket| ticket.admit_keep_alive()?);
-    etcdserverpb.Lease/LeaseTimeToLive ["lease/timetolive", "kv/lease/timetolive"] TOKEN unary!(lease::time_to_live);
-    etcdserverpb.Lease/LeaseLeases ["lease/leases", "kv/lease/leases"] TOKEN unary!(lease::leases);
-    v3lockpb.Lock/Lock ["lock/lock"] TOKEN unary!(concurrency::lock);
-    v3lockpb.Lock/Unlock ["lock/unlock"] TOKEN unary!(concurrency::unlock);
-    v3electionpb.Election/Campaign ["election/campaign"] TOKEN unary!(concurrency::campaign);
-    v3electionpb.Election/Proclaim ["election/proclaim"] TOKEN unary!(concurrency::proclaim);
-    v3electionpb.Election/Leader ["election/leader"] TOKEN unary!(concurrency::leader);
-    v3electionpb.Election/Observe ["election/observe"] TOKEN streaming!(concurrency::observe);
-    v3electionpb.Election/Resign ["election/resign"] TOKEN unary!(concurrency::resign);
+    etcdserverpb.Lease/LeaseTimeToLive ["lease/timetolive", "kv/lease/timetolive"] KEYS unary!(lease::time_to_live);
+    etcdserverpb.Lease/LeaseLeases ["lease/leases", "kv/lease/leases"] USER unary!(lease::leases);
+    v3lockpb.Lock/Lock ["lock/lock"] KEYS unary!(concurrency::lock);
+    v3lockpb.Lock/Unlock ["lock/unlock"] KEYS unary!(concurrency::unlock);
+    v3electionpb.Election/Campaign ["election/campaign"] KEYS unary!(concurrency::campaign);
+    v3electionpb.Election/Proclaim ["election/proclaim"] KEYS unary!(concurrency::proclaim);
+    v3electionpb.Election/Leader ["election/leader"] KEYS unary!(concurrency::leader);
+    v3electionpb.Election/Observe ["election/observe"] KEYS streaming!(concurrency::observe);
+    v3electionpb.Election/Resign ["election/resign"] KEYS unary!(concurrency::resign);
     etcdserverpb.Cluster/MemberList ["cluster/member/list"] PUBLIC member_list;
-    etcdserverpb.Maintenance/Status ["maintenance/status"] TOKEN unary!(admin::status);
-    etcdserverpb.Maintenance/Alarm ["maintenance/alarm"] TOKEN unary!(admin::alarm);
-    etcdserverpb.Maintenance/HashKV ["maintenance/hashkv", "maintenance/hash"] TOKEN unary!(admin::hash_kv);
-    etcdserverpb.Maintenance/Defragment ["maintenance/defragment"] TOKEN unary!(admin::defragment);
-    etcdserverpb.Maintenance/MoveLeader ["maintenance/transfer-leadership"] TOKEN unary!(admin::move_leader);
-    etcdserverpb.Auth/Authenticate ["auth/authenticate"] PUBLIC unary!(admin::authenticate);
-    etcdserverpb.Auth/AuthStatus ["auth/status"] PUBLIC unary!(admin::auth_status);
+    etcdserverpb.Maintenance/Status ["maintenance/status"] USER unary!(admin::status);
+    etcdserverpb.Maintenance/Alarm ["maintenance/alarm"] USER unary!(admin::alarm);
+    etcdserverpb.Maintenance/HashKV ["maintenance/hashkv", "maintenance/hash"] ROOT unary!(admin::hash_kv);
+    etcdserverpb.Maintenance/Defragment ["maintenance/defragment"] ROOT unary!(admin::defragment);
+    etcdserverpb.Maintenance/MoveLeader ["maintenance/transfer-leadership"] ROOT unary!(admin::move_leader);
+    etcdserverpb.Auth/Authenticate ["auth/authenticate"] PUBLIC unary!(auth::authenticate);
+    etcdserverpb.Auth/AuthStatus ["auth/status"] PUBLIC unary!(auth::status);
+    etcdserverpb.Auth/AuthEnable ["auth/enable"] ROOT unary!(auth::enable);
+    etcdserverpb.Auth/AuthDisable ["auth/disable"] ROOT unary!(auth::disable);
+    etcdserverpb.Auth/UserAdd ["auth/user/add"] ROOT unary!(auth::add_user);
+    etcdserverpb.Auth/UserGet ["auth/user/get"] USER unary!(auth::user);
+    etcdserverpb.Auth/UserList ["auth/user/list"] ROOT unary!(auth::users);
+    etcdserverpb.Auth/UserDelete ["auth/user/delete"] ROOT unary!(auth::delete_user);
+    etcdserverpb.Auth/UserChangePassword ["auth/user/changepw"] ROOT unary!(auth::set_password);
+    etcdserverpb.Auth/UserGrantRole ["auth/user/grant"] ROOT unary!(auth::grant_role);
+    etcdserverpb.Auth/UserRevokeRole ["auth/user/revoke"] ROOT unary!(auth::revoke_role);
+    etcdserverpb.Auth/RoleAdd ["auth/role/add"] ROOT unary!(auth::add_role);
+    etcdserverpb.Auth/RoleGet ["auth/role/get"] USER unary!(auth::role);
+    etcdserverpb.Auth/RoleList ["auth/role/list"] ROOT unary!(auth::roles);
+    etcdserverpb.Auth/RoleDelete ["auth/role/delete"] ROOT unary!(auth::delete_role);
+    etcdserverpb.Auth/RoleGrantPermission ["auth/role/grant"] ROOT unary!(auth::grant);
+    etcdserverpb.Auth/RoleRevokePermission ["auth/role/revoke"] ROOT unary!(auth::revoke);
     "grpc.health.v1".Health/Check [] PUBLIC unary!(health::check);
     "grpc.health.v1".Health/Watch [] PUBLIC |call, input, _| Box::pin(health::watch(call, input));
 };
@@ -134,11 +163,6 @@ const UNSUPPORTED: &[(&str, &str, &str)] = &[
         "/etcdserverpb.Cluster/",
         "cluster/",
         "synod: the contract decides the membership; start a node to add it, and use `synod contract` to remove one",
-    ),
-    (
-        "/etcdserverpb.Auth/",
-        "auth/",
-        "synod: there are no users or roles; log in with the node's API token (--http-token) as the password",
     ),
     (
         "/etcdserverpb.Maintenance/Snapshot",

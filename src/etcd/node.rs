@@ -64,11 +64,16 @@ pub trait Access: Send + Sync + 'static {
     /// `AuthStatus` skip this, because clients call them before they log in.
     fn authorize(&self, token: Option<&[u8]>) -> Result<(), Denied>;
 
-    /// Checks a name and password, and returns a token.
+    /// Checks a name and password, and returns a token. If it fails, the cluster's users are tried.
     fn authenticate(&self, name: &str, password: &str) -> Result<String, Denied>;
 
     /// Whether clients need a token.
     fn is_enabled(&self) -> bool;
+
+    /// The caller whose permissions limit a request to the shared keyspace. With `None`, it may do everything.
+    fn identity(&self) -> Option<&synod_kv::Identity> {
+        None
+    }
 
     /// The application whose namespace the connection uses, or `None` for the shared keyspace.
     fn app(&self) -> Option<Address> {

@@ -5,11 +5,13 @@
 #![allow(missing_docs)] // etcd's API reference documents the fields
 
 mod admin;
+mod auth;
 mod concurrency;
 pub(crate) mod health;
 pub(crate) mod json;
 mod kv;
 
 pub use admin::*;
+pub use auth::*;
 pub use concurrency::*;
 pub use kv::*;

@@ -1,11 +1,13 @@
 //! The entry point: it routes a request, checks its token, and counts it.
 
+mod users;
+
 use crate::admission::Limit;
 use crate::call::{Call, within};
 use crate::duties;
 use crate::error::{Error, Result};
 use crate::leases::Lessor;
-use crate::methods::{self, METHODS, Responding};
+use crate::methods::{self, METHODS, Needs, Responding};
 use crate::metrics::{Counter, MethodCount, Metrics};
 use crate::node::{Access, Denied, Node};
 use crate::services::admin::{CLUSTER_VERSION, SERVER_VERSION};
@@ -20,7 +22,7 @@ use bytes::Bytes;
 use futures_util::future::Either;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use synod_kv::Kv;
+use synod_kv::{Action, Kv};
 use synod_log::Handle;
 use tonic::Code;
 
@@ -202,14 +204,26 @@ fn start(
     body: Body,
 ) -> Result<Responding> {
     call.is_stream = method.is_stream();
-    if method.needs_token {
+    if method.needs != Needs::Nothing {
         call.access.authorize(token(&request.headers))?;
     } else if call.access.authorize(token(&request.headers)).is_err() {
         call.ticket.mark_anonymous();
     }
     call.check_leader()?;
     let input = Reader::new(body, call.protocol, Arc::clone(&call.ticket));
-    Ok((method.serve)(call, input, request))
+    let needs = method.needs;
+    if matches!(needs, Needs::Nothing | Needs::Permissions) || call.access.identity().is_none() {
+        return Ok((method.serve)(call, input, request));
+    }
+    let (checked, serving) = (call.detached(), (method.serve)(call, input, request));
+    Ok(Box::pin(async move {
+        checked.ticket.admit_call()?;
+        match needs == Needs::User {
+            true => checked.require(Action::AsUser).await?,
+            false => checked.require_now(Action::AsRoot).await?,
+        }
+        serving.await
+    }))
 }
 
 fn token(headers: &HeaderMap) -> Option<&[u8]> {

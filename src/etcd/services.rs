@@ -1,6 +1,7 @@
 //! The methods of the API. Each is written once, and serves both protocols.
 
 pub mod admin;
+pub mod auth;
 pub mod concurrency;
 mod convert;
 pub mod health;

@@ -4,6 +4,7 @@ use crate::admission::Admission;
 use crate::leases::Lessor;
 use crate::metrics::Counter;
 use crate::node::Node;
+use crate::passwords::Passwords;
 use crate::pb::ResponseHeader;
 use crate::scope::{AppScopes, Scope};
 use crate::settings::Settings;
@@ -26,6 +27,9 @@ pub struct Shared {
     /// It is set before `log`.
     pub lessor: OnceLock<Arc<Lessor>>,
     pub health: watch::Sender<Health>,
+    pub passwords: Passwords,
+    /// The revision of the users and roles at the last check, and whether they were enforced.
+    pub auth: watch::Sender<(u64, bool)>,
     /// The scope of the shared keyspace.
     pub scope: Scope,
     pub apps: AppScopes,
@@ -54,6 +58,8 @@ impl Shared {
             log: OnceLock::new(),
             lessor: OnceLock::new(),
             health: watch::Sender::default(),
+            passwords: Passwords::default(),
+            auth: watch::Sender::new((1, false)),
             scope: Scope::new(None, Arc::clone(&watchers)),
             apps: AppScopes::new(Arc::clone(&watchers)),
             watchers,
@@ -105,7 +111,19 @@ impl Shared {
         self.node.leader().filter(|_| !self.is_leaderless())
     }
 
-    /// Keeps [`Self::health`] up to date, and closes idle scopes, for ever.
+    fn follow_auth(&self) {
+        let Some(log) = self.log.get() else { return };
+        let kv = log.of(None).read_local(synod_kv::Kv::clone);
+        let current = (kv.auth().revision(), kv.auth().is_enabled());
+        if self
+            .auth
+            .send_if_modified(|known| std::mem::replace(known, current) != current)
+        {
+            self.passwords.forget_deleted_users(kv.auth());
+        }
+    }
+
+    /// Keeps [`Self::health`] and [`Self::auth`] up to date, and closes idle scopes, for ever.
     pub async fn monitor(&self) {
         let mut stalled_since = None;
         loop {
@@ -119,6 +137,7 @@ impl Shared {
                     stalled_since.is_some_and(|it| it.elapsed() >= self.settings.leader_timeout);
                 *health != before
             });
+            self.follow_auth();
             self.apps.close_idle(self.log.get());
             tokio::time::sleep(TICK).await;
         }

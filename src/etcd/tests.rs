@@ -9,6 +9,7 @@ mod gateway;
 mod leader;
 mod limits;
 mod namespaces;
+mod users;
 mod watch;
 #[path = "../log/tests/world.rs"]
 mod world;

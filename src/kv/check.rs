@@ -2,6 +2,7 @@
 
 use crate::error::Error;
 use crate::nesting::TXN_DEPTH_MAX;
+use crate::request::auth::check_name;
 use crate::request::{Command, KeyRange, Op, PutRequest, Txn};
 use std::collections::BTreeSet;
 
@@ -31,6 +32,13 @@ impl Command {
 
     /// The limits without which a command must not enter the log.
     pub(crate) fn check_limits(&self) -> Result<(), Error> {
+        if let Self::As(request) = self {
+            check_name(request.0.name())?;
+            return match &request.1 {
+                Self::As(_) => Err(Error::TooDeep),
+                command => command.check_limits(),
+            };
+        }
         if let Self::Txn(txn) = self {
             count_items(txn, 1)?;
         }

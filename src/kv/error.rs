@@ -1,5 +1,9 @@
 //! Why a request is refused. Clients recognise etcd's errors by their text, so those texts must not change.
 
+mod auth;
+
+pub use auth::AuthError;
+
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -55,6 +59,8 @@ pub enum Error {
     NamespacesFull,
     /// A decision about an application does not have the next number.
     DecisionOutOfOrder,
+    /// The caller lacks a permission, or a change of the users or roles is invalid.
+    Auth(AuthError),
 }
 
 impl Error {
@@ -70,6 +76,7 @@ impl Error {
             | Self::RequestTooLarge
             | Self::TooDeep
             | Self::NotReadOnly => INVALID_ARGUMENT,
+            Self::Auth(why) => why.status().0,
             Self::LeaseNotFound => NOT_FOUND,
             Self::NoSpace
             | Self::TooManyLeases
@@ -85,6 +92,7 @@ impl Error {
     /// The gRPC status message.
     pub fn message(self) -> &'static str {
         match self {
+            Self::Auth(why) => why.status().1,
             Self::EmptyKey => "etcdserver: key is not provided",
             Self::KeyNotFound => "etcdserver: key not found",
             Self::ValueProvided => "etcdserver: value is provided",

@@ -201,6 +201,15 @@ impl Keyspace {
             .take_while(move |version| version.lease() == lease)
     }
 
+    /// The first live key with this lease that is not before `from`.
+    pub(crate) fn first_leased_key(&self, lease: i64, from: &[u8]) -> Option<&[u8]> {
+        let (first, ()) = self
+            .leased
+            .seek(|it| (it.0.lease(), it.0.key()) < (lease, from))
+            .next()?;
+        (first.0.lease() == lease).then(|| first.0.key())
+    }
+
     /// The lease of each live key that has one.
     pub(crate) fn leases_in_use(&self) -> impl Iterator<Item = i64> {
         self.leased.iter().map(|(leased, ())| leased.0.lease())

@@ -4,6 +4,7 @@
 //! [`Namespaces`] holds one more store for each attested application.
 
 mod admission;
+mod auth;
 mod budget;
 mod check;
 mod error;
@@ -18,6 +19,7 @@ mod operations;
 mod range;
 mod request;
 mod response;
+mod rights;
 mod signed_read;
 mod snapshot;
 mod timeline;
@@ -29,14 +31,16 @@ mod watch;
 mod tests;
 
 pub use admission::Admission;
+pub use auth::Auth;
 pub use check::{REQUEST_BYTES_MAX, TXN_OPS_MAX};
-pub use error::Error;
+pub use error::{AuthError, Error};
 pub use machine::{DEFAULT_QUOTA_BYTES, Kv};
 pub use namespaces::{
     DEFAULT_ALL_APPS_QUOTA_BYTES, DEFAULT_APP_QUOTA_BYTES, NamespaceCommand, Namespaces,
     NamespacesSnapshot,
 };
 pub use nesting::TXN_DEPTH_MAX;
+pub use request::auth::{AuthCommand, Identity, PasswordHash, Permission};
 pub use request::{
     Command, Compare, CompareResult, CompareTarget, DeleteRequest, KeyRange, Op, PutRequest,
     RangeRequest, SignedRange, SortOrder, SortTarget, Txn,
@@ -45,5 +49,6 @@ pub use response::{
     DeleteResponse, KeyValue, LeaseStatus, OpResponse, PutResponse, RangeResponse, Response,
     TxnResponse,
 };
+pub use rights::Action;
 pub use snapshot::Snapshot;
 pub use watch::{Pulled, WatchCursor, WatchEvent};

@@ -1,8 +1,10 @@
 //! The state machine: it applies commands under the quota, and answers reads.
 
+mod users;
+
 use crate::budget::Budget;
 use crate::check::{check_key, check_txn};
-use crate::error::Error;
+use crate::error::{AuthError, Error};
 use crate::keyspace::Keyspace;
 use crate::leases::{LEASE_BYTES, Leases};
 use crate::moment::{Moment, Transition};
@@ -41,6 +43,7 @@ impl Default for Kv {
             leases: Leases::default(),
             timeline: Timeline::default(),
             quota_bytes: DEFAULT_QUOTA_BYTES,
+            auth: Default::default(),
             alarm: false,
             keeps_history: false,
             admission: None,
@@ -57,7 +60,7 @@ impl StateMachine for Kv {
     type Snapshot = Snapshot;
 
     fn apply(&mut self, context: &mut Context, command: Command) -> Self::Response {
-        self.apply_as(context, None, command)
+        self.apply_shared(command, |kv, command| kv.apply_as(context, None, command))
     }
 
     fn serials(&self, series: Series) -> Option<Range<u64>> {
@@ -85,6 +88,8 @@ impl StateMachine for Kv {
     fn level(command: &Command) -> FeatureLevel {
         match command {
             Command::ExpireLeases { .. }
+            | Command::Auth(_)
+            | Command::As(_)
             | Command::KeepHistory(_)
             | Command::Defragment
             | Command::SignedRead(_) => FeatureLevel::V3,
@@ -205,6 +210,7 @@ impl Kv {
             Command::KeepHistory(keeps) => self.0.keeps_history = keeps,
             Command::Defragment | Command::SignedRead(_) => {}
             Command::Revoke { id } => _ = self.revoke(id)?,
+            Command::Auth(_) | Command::As(_) => return Err(AuthError::PermissionDenied.into()),
             Command::Sweep => self.0.keyspace.sweep(),
             Command::RenewLeases => self.0.leases.renew_all(at),
             Command::SetQuota { bytes } => self.0.quota_bytes = bytes,

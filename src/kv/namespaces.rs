@@ -159,6 +159,9 @@ impl StateMachine for Namespaces {
 
     fn validate(command: &NamespaceCommand) -> Result<(), &'static str> {
         match command {
+            NamespaceCommand::App(_, Command::Auth(_) | Command::As(_)) => {
+                Err("a namespace has no users")
+            }
             NamespaceCommand::App(_, Command::SetQuota { .. }) => {
                 Err("a namespace cannot set its own quota")
             }

@@ -1,5 +1,7 @@
 //! Requests and commands. They are stored in the log, so a released field never changes and new variants go at the end.
 
+pub(crate) mod auth;
+
 use crate::nesting;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -409,4 +411,8 @@ pub enum Command {
     Defragment,
     /// At feature level 3. Changes nothing, and records the hash of a read's result: `SignedRead` or `ReadDeferred`.
     SignedRead(Box<SignedRange>),
+    /// At feature level 3, and not in a namespace. Changes the users or roles: `Done`.
+    Auth(Box<auth::AuthCommand>),
+    /// At feature level 3, and not in a namespace. Runs another command if the caller has the permissions for it.
+    As(#[serde(deserialize_with = "nesting::once")] Box<(auth::Identity, Command)>),
 }

@@ -2,6 +2,7 @@
 //! the data. The bytes depend only on the state, not on the shape of its trees.
 
 use crate::admission::Admission;
+use crate::auth::Auth;
 use crate::keyspace::{Keyspace, Loader, Record};
 use crate::leases::{Lease, Leases};
 use crate::timeline::{Sample, Timeline};
@@ -22,6 +23,7 @@ pub(crate) struct Contents {
     pub(crate) leases: Leases,
     pub(crate) timeline: Timeline,
     pub(crate) quota_bytes: u64,
+    pub(crate) auth: Arc<Auth>,
     pub(crate) alarm: bool,
     pub(crate) keeps_history: bool,
     /// Only a namespace has one.
@@ -50,6 +52,7 @@ enum Item<B> {
     IndexedLease(i64, Lease, u64),
     KeepsHistory,
     Admission(Admission),
+    Auth(Auth),
 }
 
 impl Serialize for Snapshot {
@@ -62,15 +65,18 @@ impl Serialize for Snapshot {
             last_generated_id: leases.last_generated_id,
             samples: contents.timeline.samples().collect(),
         });
+        let auth = (!contents.auth.is_unused()).then(|| Item::Auth(Auth::clone(&contents.auth)));
         let keeps_history = contents.keeps_history.then_some(Item::KeepsHistory);
         let admission = contents.admission.as_deref().cloned().map(Item::Admission);
         let mut out = out.serialize_seq(Some(
             1 + keeps_history.iter().len()
                 + admission.iter().len()
                 + leases.len()
+                + auth.iter().len()
                 + keyspace.record_count(),
         ))?;
         std::iter::once(header)
+            .chain(auth)
             .chain(keeps_history)
             .chain(admission)
             .chain(leases.by_id().map(|(id, lease)| match lease.index {
@@ -92,6 +98,7 @@ impl<'de> Deserialize<'de> for Snapshot {
 #[derive(Default)]
 struct Reader {
     header: Option<Header>,
+    auth: Arc<Auth>,
     keeps_history: bool,
     admission: Option<Arc<Admission>>,
     leases: Leases,
@@ -121,6 +128,10 @@ impl Reader {
                 Some(_) => Err("the header is repeated"),
                 None => Ok(()),
             },
+            Item::Auth(auth) => {
+                self.auth = Arc::new(auth);
+                Ok(())
+            }
             Item::Lease(id, lease) => self.leases.load(id, lease),
             Item::Keyspace(record) => self.keyspace.add(record),
             Item::IndexedLease(id, lease, index) => self.leases.load(id, Lease { index, ..lease }),
@@ -150,6 +161,7 @@ impl Reader {
             keyspace,
             leases,
             quota_bytes: header.quota_bytes,
+            auth: self.auth,
             alarm: header.alarm,
             keeps_history: self.keeps_history,
             admission: self.admission,

@@ -1,5 +1,6 @@
 //! Helpers for the store's tests.
 
+mod auth;
 mod history;
 mod index;
 mod keys;

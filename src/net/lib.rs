@@ -2,6 +2,7 @@
 //! The crate moves bytes. Its caller says who the members are and what a message means.
 
 pub mod certificate;
+pub mod client_name;
 mod compat;
 pub mod endpoint;
 #[cfg(feature = "demo")]

@@ -1,4 +1,4 @@
-//! The Cluster, Maintenance and Auth services, as far as they apply to Synod.
+//! The Cluster and Maintenance services, as far as they apply to Synod.
 
 use crate::call::{Call, Consistency, wait_until};
 use crate::error::{Error, INTERNAL, NO_LEADER, NOT_READY, Result};
@@ -206,23 +206,5 @@ pub async fn move_leader(
         .map_err(|_| late)?;
     Ok(pb::MoveLeaderResponse {
         header: call.header(log.read_local(|kv| kv.revision())),
-    })
-}
-
-pub async fn authenticate(
-    call: &Call,
-    request: pb::AuthenticateRequest,
-) -> Result<pb::AuthenticateResponse> {
-    let token = call.access.authenticate(&request.name, &request.password)?;
-    let header = call.header(0);
-    Ok(pb::AuthenticateResponse { header, token })
-}
-
-pub async fn auth_status(call: &Call, _: pb::AuthStatusRequest) -> Result<pb::AuthStatusResponse> {
-    Ok(pb::AuthStatusResponse {
-        header: call.header(0),
-        enabled: call.access.is_enabled(),
-        // This is etcd's revision while no user or role has been changed.
-        auth_revision: 1,
     })
 }

@@ -13,7 +13,7 @@ use crate::transport::{Reader, Sender};
 use crate::watchers::Batch;
 use bytes::Bytes;
 use queue::{created_at, first_in, found, prefix_of, subscribe};
-use synod_kv::{DeleteRequest, KeyRange, KeyValue, Op, PutRequest, Txn};
+use synod_kv::{Action, DeleteRequest, KeyRange, KeyValue, Op, PutRequest, Txn};
 use tonic::Code;
 
 const NOT_LEADER: Error = Error::new(Code::Unknown, "election: not leader");
@@ -120,6 +120,7 @@ pub async fn observe(call: &Call, mut input: Reader, mut output: Sender) -> Resu
             let Batch::Events { events, memory, .. } = subscription.read(0, i64::MAX).await else {
                 break;
             };
+            call.check(call.log().await?, Action::Read(&prefix))?;
             for event in events {
                 if event.deleted {
                     break 'term;

@@ -3,11 +3,11 @@
 mod large;
 
 use super::convert;
-use crate::call::{Call, Consistency, wait_until};
+use crate::call::{Call, Consistency, permitted, wait_until};
 use crate::error::{INTERNAL, Result};
 use crate::pb;
 use synod_kv::Error::ResponseTooLarge;
-use synod_kv::{Command, Op, OpResponse, Response, Txn, TxnResponse};
+use synod_kv::{Action, Command, Op, OpResponse, Response, Txn, TxnResponse};
 
 pub async fn range(call: &Call, request: pb::RangeRequest) -> Result<pb::RangeResponse> {
     let consistency = match request.serializable {
@@ -18,7 +18,11 @@ pub async fn range(call: &Call, request: pb::RangeRequest) -> Result<pb::RangeRe
     // A large range runs as a transaction, which would refuse a negative revision.
     request.revision = request.revision.max(0);
     let log = call.read(consistency).await?;
-    let range = match log.read_local(|kv| kv.range_if_small(&request)) {
+    let small = log.read_local(|kv| {
+        permitted(&*call.access, kv, Action::Read(&request.range))
+            .map(|kv| kv.range_if_small(&request))
+    })?;
+    let range = match small {
         Some(range) => range?,
         None => match Box::pin(large::read(call, log, only(Op::Range(request))))
             .await?
@@ -109,7 +113,10 @@ pub(super) async fn read_txn(
 
 async fn evaluate(call: &Call, consistency: Consistency, txn: Txn) -> Result<TxnResponse> {
     let log = call.read(consistency).await?;
-    Ok(match log.read_local(|kv| kv.read_txn_if_small(&txn)) {
+    let small = log.read_local(|kv| {
+        permitted(&*call.access, kv, Action::Txn(&txn)).map(|kv| kv.read_txn_if_small(&txn))
+    })?;
+    Ok(match small {
         Some(response) => response?,
         None => Box::pin(large::read(call, log, txn)).await?,
     })

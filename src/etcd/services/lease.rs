@@ -1,6 +1,6 @@
 //! The Lease service. Keep-alives go to the [`Lessor`], or through the log at feature level 2.
 
-use crate::call::{Call, Consistency};
+use crate::call::{Call, Consistency, permitted};
 use crate::error::{INTERNAL, Result, STOPPED, TIMED_OUT};
 use crate::leases::{Lessor, Query, Status};
 use crate::pb;
@@ -8,7 +8,8 @@ use crate::shared::now_ms;
 use crate::transport::{Reader, Sender};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesOrdered;
-use synod_kv::{Command, Kv, Response};
+use std::sync::Arc;
+use synod_kv::{Action, Command, Kv, Response};
 
 /// Keep-alives of one stream that are in progress at one time, so that they can share a batch.
 const KEEP_ALIVES_MAX: usize = 128;
@@ -58,6 +59,8 @@ async fn renew(
     request: pb::LeaseKeepAliveRequest,
 ) -> Result<pb::LeaseKeepAliveResponse> {
     let (id, lessor) = (request.id, lessor(call).await?);
+    call.require(Action::Command(&Command::KeepAlive { id }))
+        .await?;
     let Status { revision, ttl } = loop {
         if lessor.is_active() {
             break ask(call, lessor, Query::KeepAlive((call.scope().app, id))).await?;
@@ -104,10 +107,20 @@ pub async fn time_to_live(
         ),
         false => None,
     };
-    let read = move |kv: &Kv| (kv.revision(), kv.lease(id, now_ms, keys));
+    let (access, action) = (
+        Arc::clone(&call.access),
+        if keys {
+            Action::ReadLease(id)
+        } else {
+            Action::AsUser
+        },
+    );
+    let read = move |kv: &Kv| {
+        permitted(&*access, kv, action).map(|kv| (kv.revision(), kv.lease(id, now_ms, keys)))
+    };
     let (revision, lease) = match keys {
-        true => call.scan(log, read).await?,
-        false => log.read_local(read),
+        true => call.scan(log, read).await??,
+        false => log.read_local(read)?,
     };
     let missing = (-1, 0, Vec::new());
     let (ttl, granted_ttl, keys) = lease.map_or(missing, |it| {
@@ -122,9 +135,16 @@ pub async fn time_to_live(
     })
 }
 
+/// A user sees the leases whose keys it may read.
 pub async fn leases(call: &Call, _: pb::LeaseLeasesRequest) -> Result<pb::LeaseLeasesResponse> {
     let log = call.read(Consistency::Linearizable).await?;
-    let (revision, ids) = call.scan(log, |kv| (kv.revision(), kv.leases())).await?;
+    let access = Arc::clone(&call.access);
+    let listing = call.scan(log, move |kv| {
+        let mut ids = kv.leases();
+        ids.retain(|id| permitted(&*access, kv, Action::ReadLease(*id)).is_ok());
+        (kv.revision(), ids)
+    });
+    let (revision, ids) = listing.await?;
     Ok(pb::LeaseLeasesResponse {
         header: call.header(revision),
         leases: ids.into_iter().map(|id| pb::LeaseStatus { id }).collect(),

@@ -11,13 +11,14 @@ use crate::watchers::{Batch, Subscription};
 use bytes::Bytes;
 use prost::Message as _;
 use std::collections::BTreeMap;
-use synod_kv::{KeyRange, WatchCursor};
+use synod_kv::{Action, KeyRange, WatchCursor};
 use tokio::time::{Instant, MissedTickBehavior};
 
 /// The id of a response that concerns no single watcher.
 const NO_WATCHER: i64 = -1;
 /// The size at which events are split into several responses. A revision is split only into fragments.
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
+const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
 
 struct Stream<'a> {
     call: &'a Call,
@@ -43,6 +44,7 @@ struct Watcher {
 pub async fn watch(call: &Call, mut input: Reader, output: Sender) -> Result<()> {
     let log = call.log().await?;
     let mut compactions = call.scope().hub.compacted.subscribe();
+    let mut auth = call.shared.auth.subscribe();
     let mut stream = Stream {
         call,
         log,
@@ -59,6 +61,7 @@ pub async fn watch(call: &Call, mut input: Reader, output: Sender) -> Result<()>
     loop {
         tokio::select! {
             biased;
+            Ok(()) = auth.changed(), if call.access.identity().is_some() => stream.enforce_permissions().await?,
             _ = progress.tick() => stream.notify_progress().await?,
             Ok(()) = compactions.changed() => stream.keep_resumable().await?,
             request = input.next(), if has_input => match request? {
@@ -81,7 +84,7 @@ impl Stream<'_> {
             self.create(create).await?;
         }
         if let Some(cancel) = request.cancel_request {
-            self.cancel(cancel.watch_id).await?;
+            self.cancel(cancel.watch_id, "").await?;
         }
         if request.progress_request.is_some() {
             self.report_progress().await?;
@@ -107,8 +110,17 @@ impl Stream<'_> {
 
     async fn create(&mut self, request: pb::WatchCreateRequest) -> Result<()> {
         self.call.read(Consistency::Serializable).await?;
+        let key = match request.key.is_empty() {
+            true => Bytes::from_static(&[0]),
+            false => request.key.clone(),
+        };
+        let range = KeyRange::new(key, request.range_end.clone());
+        let is_permitted = is_permitted(self.call.require(Action::Read(&range)).await)?;
         let revision = self.revision();
-        let added = self.add(request, revision);
+        let added = match is_permitted {
+            true => self.add(range, &request, revision),
+            false => Err(DENIED),
+        };
         let mut response = self.response(added.unwrap_or(NO_WATCHER), revision);
         response.created = true;
         if let Err(reason) = added {
@@ -120,14 +132,11 @@ impl Stream<'_> {
     /// Returns the watcher's id, or the reason for refusing it.
     fn add(
         &mut self,
-        request: pb::WatchCreateRequest,
+        range: KeyRange,
+        request: &pb::WatchCreateRequest,
         revision: i64,
     ) -> std::result::Result<i64, &'static str> {
-        let key = match request.key.is_empty() {
-            true => Bytes::from_static(&[0]),
-            false => request.key,
-        };
-        if !matches!(request.range_end[..], [] | [0]) && request.range_end <= key {
+        if !matches!(range.end[..], [] | [0]) && range.end <= range.key {
             return Err("mvcc: watcher range is empty");
         }
         if self.watchers.len() >= self.call.shared.settings.stream_watchers_max as usize {
@@ -144,7 +153,7 @@ impl Stream<'_> {
             0 => revision + 1,
             start => start,
         };
-        let mut cursor = WatchCursor::new(KeyRange::new(key, request.range_end), start_revision);
+        let mut cursor = WatchCursor::new(range, start_revision);
         cursor.prev_kv = request.prev_kv;
         cursor.no_put = request.filters.contains(&(FilterType::NoPut as i32));
         cursor.no_delete = request.filters.contains(&(FilterType::NoDelete as i32));
@@ -177,14 +186,31 @@ impl Stream<'_> {
     }
 
     /// As in etcd, an unknown id gets no response.
-    async fn cancel(&mut self, id: i64) -> Result<()> {
+    async fn cancel(&mut self, id: i64, reason: &str) -> Result<()> {
         if self.watchers.remove(&id).is_none() {
             return Ok(());
         }
         self.subscription.remove(id);
         let mut response = self.response(id, self.revision());
-        response.canceled = true;
+        (response.canceled, response.cancel_reason) = (true, reason.to_owned());
         self.send(response).await
+    }
+
+    fn may_read(&self, id: i64) -> Result<bool> {
+        is_permitted(
+            self.call
+                .check(self.log, Action::Read(self.subscription.range(id))),
+        )
+    }
+
+    /// Cancels the watchers that have lost their permission. Their silence would show that their keys have not changed.
+    async fn enforce_permissions(&mut self) -> Result<()> {
+        for id in Vec::from_iter(self.watchers.keys().copied()) {
+            if !self.may_read(id)? {
+                self.cancel(id, DENIED).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Sends the next batch of an active watcher's events, up to revision `limit`.
@@ -205,6 +231,11 @@ impl Stream<'_> {
                 return self.send(response).await;
             }
         };
+        // This follows the read, so it sees every revocation that precedes one of the events.
+        if !self.may_read(id)? {
+            drop((events, memory));
+            return self.cancel(id, DENIED).await;
+        }
         let watcher = self.watchers.get_mut(&id).expect("it was just read");
         watcher.had_events = true;
         watcher.resumes_at = events.last().map_or(revision, |it| it.kv.mod_revision) + 1;
@@ -293,6 +324,14 @@ impl Stream<'_> {
             self.send(self.response(id, revision)).await?;
         }
         Ok(())
+    }
+}
+
+/// A missing permission concerns one watcher. Any other error, such as an ended session, ends the stream.
+fn is_permitted(checked: Result<()>) -> Result<bool> {
+    match checked {
+        Err(why) if why.code == tonic::Code::PermissionDenied => Ok(false),
+        checked => checked.map(|()| true),
     }
 }
 

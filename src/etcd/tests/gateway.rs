@@ -175,11 +175,6 @@ async fn unsupported_methods_say_what_to_use() {
             "synod contract",
         ),
         (
-            "auth/role/add",
-            "/etcdserverpb.Auth/RoleAdd",
-            "--http-token",
-        ),
-        (
             "maintenance/snapshot",
             "/etcdserverpb.Maintenance/Snapshot",
             "synod snapshot save",
@@ -270,7 +265,9 @@ async fn only_discovery_health_and_login_work_without_a_token() {
     let cluster = Cluster::start().await;
     let mut node = cluster.node(1);
     node.access = Arc::new(Password);
-    let public = crate::methods::METHODS.iter().filter(|it| !it.needs_token);
+    let public = crate::methods::METHODS
+        .iter()
+        .filter(|it| it.needs == crate::methods::Needs::Nothing);
     let public: Vec<_> = public.map(|method| method.name).collect();
     assert_eq!(
         public,

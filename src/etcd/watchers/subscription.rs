@@ -79,6 +79,10 @@ impl<'a> Subscription<'a> {
         true
     }
 
+    pub fn range(&self, id: i64) -> &KeyRange {
+        &self.watchers[&id].cursor.range
+    }
+
     pub fn remove(&mut self, id: i64) {
         if let Some(watcher) = self.watchers.remove(&id) {
             self.hub.unpark((self.number, id), &watcher.cursor.range);

@@ -27,8 +27,8 @@ pub(crate) struct Client {
     pub encrypted: bool,
     /// The app that the client certificate names. Such a connection is never an operator's.
     pub app: Option<Address>,
-    /// The client has a certificate under `--http-client-ca`, which opens only the shared keyspace.
-    pub is_certified: bool,
+    /// The holder of a certificate under `--http-client-ca`, which opens only the shared keyspace.
+    pub certified: Option<synod_kv::Identity>,
     pub stop: watch::Receiver<bool>,
 }
 

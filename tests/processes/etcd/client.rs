@@ -58,6 +58,22 @@ methods! {
     KEEP_ALIVE "Lease/LeaseKeepAlive" "lease/keepalive" LeaseKeepAliveRequest LeaseKeepAliveResponse;
     TIME_TO_LIVE "Lease/LeaseTimeToLive" "lease/timetolive" LeaseTimeToLiveRequest LeaseTimeToLiveResponse;
     LEASES "Lease/LeaseLeases" "lease/leases" LeaseLeasesRequest LeaseLeasesResponse;
+    AUTH_ENABLE "Auth/AuthEnable" "auth/enable" AuthEmptyRequest AuthChangeResponse;
+    AUTH_DISABLE "Auth/AuthDisable" "auth/disable" AuthEmptyRequest AuthChangeResponse;
+    AUTHENTICATE "Auth/Authenticate" "auth/authenticate" AuthenticateRequest AuthenticateResponse;
+    USER_ADD "Auth/UserAdd" "auth/user/add" AuthUserAddRequest AuthChangeResponse;
+    USER_GET "Auth/UserGet" "auth/user/get" AuthNameRequest AuthRolesResponse;
+    USER_LIST "Auth/UserList" "auth/user/list" AuthEmptyRequest AuthUserListResponse;
+    USER_DELETE "Auth/UserDelete" "auth/user/delete" AuthNameRequest AuthChangeResponse;
+    USER_PASSWORD "Auth/UserChangePassword" "auth/user/changepw" AuthUserChangePasswordRequest AuthChangeResponse;
+    USER_GRANT "Auth/UserGrantRole" "auth/user/grant" AuthUserGrantRoleRequest AuthChangeResponse;
+    USER_REVOKE "Auth/UserRevokeRole" "auth/user/revoke" AuthUserRevokeRoleRequest AuthChangeResponse;
+    ROLE_ADD "Auth/RoleAdd" "auth/role/add" AuthNameRequest AuthChangeResponse;
+    ROLE_GET "Auth/RoleGet" "auth/role/get" AuthRoleRequest AuthRoleGetResponse;
+    ROLE_LIST "Auth/RoleList" "auth/role/list" AuthEmptyRequest AuthRolesResponse;
+    ROLE_DELETE "Auth/RoleDelete" "auth/role/delete" AuthRoleRequest AuthChangeResponse;
+    ROLE_GRANT "Auth/RoleGrantPermission" "auth/role/grant" AuthRoleGrantPermissionRequest AuthChangeResponse;
+    ROLE_REVOKE "Auth/RoleRevokePermission" "auth/role/revoke" AuthRoleRevokePermissionRequest AuthChangeResponse;
 }
 
 fn encode<M: prost::Message + DeserializeOwned>(request: &Value) -> Result<Vec<u8>> {
@@ -108,7 +124,7 @@ impl Endpoint {
         };
         let stream = socket.connect(([127, 0, 0, 1], self.port).into()).await?;
         stream.set_nodelay(true)?;
-        Ok(Connection(stream))
+        Ok(Connection(stream, hyper::Request::builder().method("POST")))
     }
 
     pub async fn open(
@@ -126,9 +142,16 @@ impl Endpoint {
 }
 
 /// A connection on which nothing has been sent.
-pub struct Connection(TcpStream);
+pub struct Connection(TcpStream, hyper::http::request::Builder);
 
 impl Connection {
+    pub fn with_token(self, token: Option<&str>) -> Self {
+        match token {
+            Some(token) => Self(self.0, self.1.header("authorization", token)),
+            None => self,
+        }
+    }
+
     pub async fn send(
         self,
         protocol: Protocol,
@@ -139,7 +162,9 @@ impl Connection {
         let response = match protocol {
             Protocol::Grpc => {
                 let url = format!("http://{address}/etcdserverpb.{}", method.name);
-                let request = hyper::Request::post(url)
+                let request = self
+                    .1
+                    .uri(url)
                     .header("content-type", "application/grpc")
                     .header("te", "trailers")
                     .body(axum::body::Body::from((method.encode)(request)?))?;
@@ -148,7 +173,9 @@ impl Connection {
                 sender.send_request(request).await?
             }
             Protocol::Json => {
-                let request = hyper::Request::post(format!("/v3/{}", method.json_path))
+                let request = self
+                    .1
+                    .uri(format!("/v3/{}", method.json_path))
                     .header("host", address.to_string())
                     .body(axum::body::Body::from(request.to_string()))?;
                 let (mut sender, connection) = http1::handshake(io).await?;

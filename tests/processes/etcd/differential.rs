@@ -1,5 +1,7 @@
 //! Sends the same random requests to random nodes of a cluster and to Debian's etcd, and compares the responses.
-//! `SYNOD_TEST_DIFFERENTIAL=SEED:STEPS` chooses another run.
+//! `SYNOD_TEST_DIFFERENTIAL=SEED:STEPS` chooses another run. The first `etcd` on the path may be release 3.4 or 3.5.
+
+mod users;
 
 use super::client::{
     self, Endpoint, Method, PROTOCOLS, Protocol, Replies, Reply, base64, list, number,
@@ -74,12 +76,16 @@ async fn compare_with_etcd(default_steps: u32) -> Result<()> {
             etcd,
             generator: Generator::new(seed),
             occurred: BTreeSet::new(),
+            tokens: Default::default(),
         };
         for step in 1..=steps {
             let result = tokio::time::timeout(TIMEOUT, pair.step()).await;
             let result = result.unwrap_or_else(|_| Err(anyhow!("no response")));
             result.with_context(|| format!("seed {seed}, step {step}"))?;
         }
+        pair.compare_users(steps)
+            .await
+            .with_context(|| format!("seed {seed}"))?;
         let missing = pair.missing();
         ensure!(
             steps < STEPS || missing.is_empty(),
@@ -112,6 +118,7 @@ async fn start_etcd(program: &Path, dir: &Path) -> Result<(Child, Endpoint)> {
             &peer,
         ])
         .args(["--initial-cluster", &format!("default={peer}")])
+        .arg("--bcrypt-cost=4")
         .stderr(File::create(&log)?)
         .kill_on_drop(true)
         .spawn()?;
@@ -125,7 +132,9 @@ async fn start_etcd(program: &Path, dir: &Path) -> Result<(Child, Endpoint)> {
 async fn barrier(endpoint: &Endpoint) -> Result<()> {
     let read = json!({"key": base64("a")});
     let reply = endpoint.call(Protocol::Json, client::RANGE, &read).await?;
-    ensure!(reply.is_ok(), "{reply:?}");
+    // Permissions are checked after the read has waited.
+    let is_refused = matches!(&reply, Err(why) if why.message == "etcdserver: user name is empty");
+    ensure!(reply.is_ok() || is_refused, "{reply:?}");
     Ok(())
 }
 
@@ -134,6 +143,7 @@ struct Pair<'a> {
     etcd: Endpoint,
     generator: Generator,
     occurred: BTreeSet<String>,
+    tokens: users::Tokens,
 }
 
 impl Pair<'_> {
@@ -157,8 +167,16 @@ impl Pair<'_> {
         if method.name == client::WATCH.name || request.to_string().contains("serializable") {
             eventually(TIMEOUT, "a read", async || barrier(&node).await).await?;
         }
-        let ours = node.open(protocol, method, request);
-        tokio::try_join!(ours, self.etcd.open(protocol, method, request))
+        let ours = node.connect().await?.with_token(self.tokens[0].as_deref());
+        let theirs = self
+            .etcd
+            .connect()
+            .await?
+            .with_token(self.tokens[1].as_deref());
+        tokio::try_join!(
+            ours.send(protocol, method, request),
+            theirs.send(protocol, method, request)
+        )
     }
 
     async fn call(&mut self, protocol: Protocol, method: Method, request: &Value) -> Result<()> {
@@ -210,6 +228,12 @@ impl Pair<'_> {
                 Err(why) if why.code == tonic::Code::Unavailable => {
                     return Err(Interrupted(why.message.clone()).into());
                 }
+                // The gateway of etcd 3.4 sends this code with status 412, and that of 3.5 with 400.
+                Err(client::Refusal {
+                    code: tonic::Code::FailedPrecondition,
+                    http: Some((status @ 400, _)),
+                    ..
+                }) => *status = 412,
                 Err(_) => {}
             }
         }
@@ -259,8 +283,15 @@ impl Pair<'_> {
     }
 
     fn missing(&self) -> Vec<String> {
-        let errors = REQUIRED_ERRORS.map(|text| format!("etcdserver: {text}"));
-        let required = REQUIRED.split(' ').map(str::to_owned).chain(errors);
+        let errors = REQUIRED_ERRORS
+            .iter()
+            .chain(&users::REQUIRED_ERRORS)
+            .map(|text| format!("etcdserver: {text}"));
+        let required = REQUIRED
+            .split(' ')
+            .chain(users::REQUIRED.split(' '))
+            .map(str::to_owned)
+            .chain(errors);
         let required =
             required.flat_map(|it| PROTOCOLS.map(|protocol| format!("{protocol:?} {it}")));
         required.filter(|it| !self.occurred.contains(it)).collect()

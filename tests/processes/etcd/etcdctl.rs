@@ -1,5 +1,7 @@
 //! Debian's unmodified `etcdctl` against a cluster. The nodes take turns as its endpoint.
 
+mod users;
+
 use super::{Interrupted, TIMEOUT, installed, on_new_cluster};
 use crate::support::{SYNOD, World, eventually, turn};
 use anyhow::{Context, Result, ensure};
@@ -265,9 +267,6 @@ async fn unimplemented_commands(etcdctl: &Etcdctl<'_>) -> Result<()> {
     for (command, advice) in [
         ("member remove 2", "synod contract"),
         ("member promote 2", "synod contract"),
-        ("user list", "--http-token"),
-        ("role add reader", "--http-token"),
-        ("auth enable", "--http-token"),
         ("snapshot save backup.db", "synod snapshot save"),
     ] {
         etcdctl.fails(command, "code = Unimplemented").await?;
@@ -289,7 +288,8 @@ impl Etcdctl<'_> {
     }
 
     fn start_with(&self, command: &str, input: &str) -> Result<Running> {
-        let node = &self.world.nodes[self.count.replace(self.count.get() + 1) % 3];
+        let node =
+            &self.world.nodes[self.count.replace(self.count.get() + 1) % self.world.nodes.len()];
         let mut stdin = tempfile::tempfile()?;
         stdin.write_all(input.as_bytes())?;
         stdin.rewind()?;

@@ -13,12 +13,57 @@ async fn snapshot(world: &World, id: u64, words: &[&str]) -> Result<(bool, Strin
 }
 
 async fn kv(world: &World, id: u64, method: &str, body: Value) -> Result<Value> {
-    let url = format!("http://127.0.0.1:{}/v3/kv/{method}", world.node(id).http);
+    let url = format!("http://127.0.0.1:{}/v3/{method}", world.node(id).http);
     eventually(SOON, method, async || {
         let response = client().post(&url).json(&body).send().await?;
         Ok(response.error_for_status()?.json().await?)
     })
     .await
+}
+
+async fn users_are_restored(world: &World) -> Result<()> {
+    kv(world, 1, "auth/enable", json!({})).await?;
+    kv(
+        world,
+        3,
+        "auth/authenticate",
+        json!({ "name": "root", "password": "saved" }),
+    )
+    .await?;
+    // These nodes ask for no API token, so their own routes must now hide the keys.
+    let url = format!("http://127.0.0.1:{}/reads", world.node(2).http);
+    let read = client()
+        .post(url)
+        .json(&json!({ "key": "0x6b6579" }))
+        .send();
+    assert_eq!(read.await?.status(), 401);
+    Ok(())
+}
+
+async fn add_root(world: &World) -> Result<Value> {
+    kv(
+        world,
+        1,
+        "auth/user/add",
+        json!({ "name": "root", "password": "saved" }),
+    )
+    .await?;
+    kv(
+        world,
+        1,
+        "auth/user/grant",
+        json!({ "user": "root", "role": "root" }),
+    )
+    .await
+}
+
+async fn all_have_recovered(world: &World, value: &str) -> Result<()> {
+    for id in 1..=3 {
+        let range = kv(world, id, "kv/range", json!({ "key": "a2V5" })).await?;
+        assert!(range["kvs"][0]["value"] == value);
+        assert_eq!(world.status(id).await?["recoveries"], 1);
+    }
+    Ok(())
 }
 
 async fn lose_all_disks(world: &mut World) -> Result<()> {
@@ -42,7 +87,9 @@ async fn a_backup_restores_a_cluster_that_lost_all_disks() -> Result<()> {
     let value = "QUJD".repeat(50_000);
     let saved = count(&world, world.leader(SOON).await?, 3).await?;
     sells(&world, 1, 2, 10, 200).await?;
-    kv(&world, 1, "put", json!({ "key": "a2V5", "value": value })).await?;
+    let put = |value: &str| json!({ "key": "a2V5", "value": value });
+    kv(&world, 1, "kv/put", put(&value)).await?;
+    add_root(&world).await?;
     eventually(SOON, "a backup is saved", async || {
         let (works, said) = snapshot(&world, 2, &["save", &file]).await?;
         ensure!(works && said.contains("index"), "{said}");
@@ -57,7 +104,7 @@ async fn a_backup_restores_a_cluster_that_lost_all_disks() -> Result<()> {
     assert!(!bytes.windows(9).any(|window| window == b"ABCABCABC"));
     count(&world, world.leader(SOON).await?, 2).await?;
     sells(&world, 1, 2, 20, 200).await?;
-    kv(&world, 1, "put", json!({ "key": "a2V5", "value": "bmV3" })).await?;
+    kv(&world, 1, "kv/put", put("bmV3")).await?;
     let (works, said) = snapshot(&world, 1, &["restore", "--yes", &file]).await?;
     ensure!(!works && said.contains("has a log"), "{said}");
 
@@ -94,13 +141,10 @@ async fn a_backup_restores_a_cluster_that_lost_all_disks() -> Result<()> {
     world.all_speak(SOON).await?;
     world.all_count(saved, SOON).await?;
     all_have_sold(&world, 1, 2, 1, 90_000).await?;
-    for id in 1..=3 {
-        let range = kv(&world, id, "range", json!({ "key": "a2V5" })).await?;
-        assert!(range["kvs"][0]["value"] == value);
-        assert_eq!(world.status(id).await?["recoveries"], 1);
-    }
+    all_have_recovered(&world, &value).await?;
     assert!(!log_of(&world, 1).join("leaves.missing").exists());
     assert!(count(&world, leader, 1).await? > saved);
     sells(&world, 1, 2, 30, 200).await?;
+    users_are_restored(&world).await?;
     all_have_sold(&world, 1, 2, 2, 60_000).await
 }

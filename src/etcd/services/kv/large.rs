@@ -1,11 +1,14 @@
 //! Reads and writes with large results.
 
-use crate::call::{Call, wait_until};
+use crate::call::{Call, permitted, wait_until};
 use crate::error::{Error, INTERNAL, Result};
 use crate::store::Store;
 use crate::transport::streaming_bytes;
 use crate::watchers::wait_for_entry;
-use synod_kv::{Command, KeyRange, Kv, Op, OpResponse, RangeRequest, Response, Txn, TxnResponse};
+use std::sync::Arc;
+use synod_kv::{
+    Action, Command, KeyRange, Kv, Op, OpResponse, RangeRequest, Response, Txn, TxnResponse,
+};
 use tonic::Code;
 
 /// A read whose limits allow no more keys than this is not counted first.
@@ -35,9 +38,9 @@ async fn read_in(call: &Call, log: Store<'_>, copy: Option<Kv>, txn: Txn) -> Res
         call.ticket
             .reserve_result(streaming_bytes(reserved))
             .await?;
-        let (txn, copy) = (txn.clone(), copy.clone());
+        let (txn, copy, access) = (txn.clone(), copy.clone(), Arc::clone(&call.access));
         let scanning = call.scan(log, move |kv| {
-            let kv = copy.as_ref().unwrap_or(kv);
+            let kv = permitted(&*access, copy.as_ref().unwrap_or(kv), Action::Txn(&txn))?;
             let counts = needs_count
                 .then(|| kv.read_txn(&counting(txn.clone())))
                 .transpose()?;

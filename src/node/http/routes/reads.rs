@@ -102,14 +102,18 @@ async fn serve(
     backend: &Shared,
     body: &[u8],
 ) -> Result<(Arc<NodeBackend>, Proved), Problem> {
-    if !may_see_keys(requester, client) {
-        return Err(Problem::of(&TOKEN_MISSING).detail(format!("Signed reads need {KEYS_NEED}.")));
-    }
+    let check = || match may_see_keys(backend, requester, client) {
+        true => Ok(()),
+        false => Err(Problem::of(&TOKEN_MISSING).detail(format!("Signed reads need {KEYS_NEED}."))),
+    };
+    check()?;
     let request = parse(body).map_err(bad)?;
     let Node(node) = Node::of(backend)?;
     let log = signed::writable(&node, FeatureLevel::V3, "Signed reads").await?;
     let proved = tokio::time::timeout(DEADLINE, prove(&log, requester.app(), &request)).await;
     let proved = proved.map_err(|_| unavailable("The read was not signed in time"))??;
+    // This node has now applied every change of the users that precedes the read.
+    check()?;
     Ok((node, proved))
 }
 

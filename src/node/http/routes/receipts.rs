@@ -36,8 +36,21 @@ pub(super) struct Request {
 }
 
 /// The etcd API's rule: keys need an encrypted connection, and a wallet's signature gives no access to them.
-pub(super) fn may_see_keys(requester: Requester, client: &Client) -> bool {
-    (client.encrypted || client.is_local()) && !matches!(requester, Requester::Signer(_))
+/// A development node asks for no credential, so it hides keys here once it enforces users and roles.
+pub(super) fn may_see_keys(backend: &Shared, requester: Requester, client: &Client) -> bool {
+    let lacks_credential = |Node(node)| {
+        node.config.http_token.is_none()
+            && node
+                .etcd
+                .get()
+                .is_some_and(synod_etcd::Etcd::enforces_roles)
+    };
+    (client.encrypted || client.is_local())
+        && match requester {
+            Requester::App(_) | Requester::Address(None) => true,
+            Requester::Address(Some(_)) => !Node::of(backend).is_ok_and(lacks_credential),
+            Requester::Signer(_) => false,
+        }
 }
 
 impl FromRequestParts<Shared> for Request {
@@ -50,8 +63,6 @@ impl FromRequestParts<Shared> for Request {
         let format = |text: &str| Format::try_from(synod_input::integer(text).unwrap_or(0));
         let format = parameters.single("format", format)?.unwrap_or_default();
         let Ok(requester) = Requester::from_request_parts(parts, backend).await;
-        let client = parts.extensions.get::<Client>();
-        let may_see_keys = client.is_some_and(|client| may_see_keys(requester, client));
         let retry = |why| not_now(why, RETRY_AFTER_S);
         backend.readable().map_err(retry)?;
         let log = node.replica().cloned();
@@ -63,6 +74,8 @@ impl FromRequestParts<Shared> for Request {
                 "Receipts need feature level 2, and this cluster is at level 1. Run synod upgrade to see the next step.",
             ));
         }
+        let client = parts.extensions.get::<Client>();
+        let may_see_keys = client.is_some_and(|client| may_see_keys(backend, requester, client));
         Ok(Self {
             node,
             log,

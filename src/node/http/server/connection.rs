@@ -25,7 +25,9 @@ use std::time::Duration;
 use synod_api::errors::{APP_FORBIDDEN, TLS_EXPECTED, TOKEN_MISSING};
 use synod_api::problem::Problem;
 use synod_etcd::{Denied, Etcd};
+use synod_kv::Identity;
 use synod_net::certificate::Rejected;
+use synod_net::client_name::common_name;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::watch;
@@ -127,7 +129,7 @@ async fn accept_loop<D: Listener>(
             address,
             encrypted: false,
             app: None,
-            is_certified: false,
+            certified: None,
             stop: stop.subscribe(),
         };
         let (slot, served) = (slots.enter(address).await, served.clone());
@@ -160,7 +162,10 @@ async fn handshake<D: Listener>(
                     let is_http2 = session.alpn_protocol() == Some(b"h2");
                     match certificate.holder(session) {
                         Ok(holder) => {
-                            (client.app, client.is_certified) = (holder.app, holder.is_certified);
+                            client.app = holder.app;
+                            client.certified = holder.is_certified.then(|| {
+                                Identity::of_certificate(&common_name(session).unwrap_or_default())
+                            });
                             served.app =
                                 certificate
                                     .apps()

@@ -6,6 +6,9 @@
 //!
 //! A certificate under `--http-client-ca` takes the place of the token, here and nowhere else.
 //!
+//! Once users and roles are enforced, only the API token and the control socket may do everything. Every other caller
+//! gets an [`Identity`], whose permissions the API checks.
+//!
 //! An attested app needs no token. It is rate limited, and reaches only its own namespace.
 
 mod tokens;
@@ -27,6 +30,7 @@ use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 use synod_etcd::{Access, Attested, Denied, Encrypted, Etcd, Open};
+use synod_kv::Identity;
 use tokens::{Credential, Tokens};
 
 /// The body of a request without a credential. A login has a name and at most 512 bytes of password.
@@ -71,7 +75,7 @@ impl EtcdGuard {
         self: &Arc<Self>,
         mut request: Request<Incoming>,
         client: &Client,
-        slot: &Slot,
+        slot: &Arc<Slot>,
     ) -> Responding {
         if client.encrypted {
             request.extensions_mut().insert(Encrypted);
@@ -90,21 +94,82 @@ impl EtcdGuard {
                 false => refuse(&request, Denied::TooManyConnections, slot),
             };
         }
-        if authorizer.policy().open {
-            slot.trust();
-            return self.handle(request, Arc::new(Open));
-        }
-        let credential = match &self.tokens {
-            _ if client.is_certified => Credential::Valid,
-            Some(tokens) => tokens.check(presented(request.headers())),
-            None if request.uri().path().starts_with(HEALTH_SERVICE) => Credential::Missing,
-            None => return refuse(&request, Denied::Forbidden(NO_API_TOKEN.to_owned()), slot),
-        };
-        let caller = Caller {
+        self.identify(authorizer, request, client, slot)
+    }
+
+    /// Finds out who calls the shared keyspace.
+    fn identify(
+        self: &Arc<Self>,
+        authorizer: &Authorizer,
+        request: Request<Incoming>,
+        client: &Client,
+        slot: &Arc<Slot>,
+    ) -> Responding {
+        let token = presented(request.headers());
+        let caller = |identity| Caller {
             guard: Arc::clone(self),
             address: client.address,
-            credential,
+            identity,
         };
+        if self
+            .tokens
+            .as_ref()
+            .is_some_and(|it| it.check(token) == Credential::Valid)
+        {
+            return self.respond_to(caller(Ok(None)), request, slot);
+        }
+        // As in etcd, a user's token takes precedence over a certificate.
+        let without_token = client
+            .certified
+            .clone()
+            .or(authorizer.policy().open.then_some(Identity::Anonymous));
+        let ignores_token =
+            without_token.is_some() && (token.is_none() || !self.etcd.enforces_roles());
+        if let Some(claim) = token.and_then(Etcd::claim) {
+            match self.etcd.check_session(&claim) {
+                Ok(()) => return self.respond_to(caller(Ok(Some(claim))), request, slot),
+                Err(Denied::InvalidToken) if ignores_token => {}
+                Err(why) => {
+                    return self.respond_after_catching_up(caller(Err(why)), claim, request, slot);
+                }
+            }
+        }
+        if ignores_token {
+            return self.respond_to(caller(Ok(without_token)), request, slot);
+        }
+        let path = request.uri().path();
+        let is_public = path.starts_with(HEALTH_SERVICE) || LOGIN_PATHS.contains(&path);
+        if self.tokens.is_none() && !is_public && !self.etcd.enforces_roles() {
+            return refuse(&request, Denied::Forbidden(NO_API_TOKEN.to_owned()), slot);
+        }
+        let why = token.map_or(Denied::NoToken, |_| Denied::InvalidToken);
+        self.respond_to(caller(Err(why)), request, slot)
+    }
+
+    /// Another node may have issued the session. The request counts as anonymous until this node can tell.
+    fn respond_after_catching_up(
+        self: &Arc<Self>,
+        mut caller: Caller,
+        claim: Identity,
+        request: Request<Incoming>,
+        slot: &Arc<Slot>,
+    ) -> Responding {
+        let Some(permit) = slot.anonymous_request().filter(|_| caller.is_within_rate()) else {
+            return self.respond_to(caller, request, slot);
+        };
+        let (guard, slot) = (Arc::clone(self), Arc::clone(slot));
+        Box::pin(async move {
+            caller.identity = guard
+                .etcd
+                .confirm_session(&claim)
+                .await
+                .map(|()| Some(claim));
+            drop(permit);
+            guard.respond_to(caller, request, &slot).await
+        })
+    }
+
+    fn respond_to(&self, caller: Caller, request: Request<Incoming>, slot: &Slot) -> Responding {
         match caller.authorize(None) {
             Ok(()) => {
                 slot.trust();
@@ -131,7 +196,13 @@ impl EtcdGuard {
         // Behind a gateway all clients share one rate limit. Its exhaustion must not keep a valid client from logging in.
         let is_login = LOGIN_PATHS.contains(&request.uri().path());
         if !is_login && !caller.is_within_rate() {
-            return refuse(&request, Denied::TooManyRequests, slot);
+            // Users reconnect all at once to a node that is starting, and give up a watch after any other error.
+            let why = if why == Denied::NotReady {
+                why
+            } else {
+                Denied::TooManyRequests
+            };
+            return refuse(&request, why, slot);
         }
         let Some(permit) = slot.anonymous_request() else {
             Refusal::AnonymousRequests.count();
@@ -202,7 +273,8 @@ fn presented(headers: &HeaderMap) -> Option<&str> {
 struct Caller {
     guard: Arc<EtcdGuard>,
     address: Option<IpAddr>,
-    credential: Credential,
+    /// `Ok(None)` is the operator.
+    identity: Result<Option<Identity>, Denied>,
 }
 
 impl Caller {
@@ -215,14 +287,14 @@ impl Caller {
 
 impl Access for Caller {
     fn authorize(&self, _: Option<&[u8]>) -> Result<(), Denied> {
-        match self.credential {
-            Credential::Valid => Ok(()),
-            Credential::Missing => Err(Denied::NoToken),
-            Credential::Invalid => Err(Denied::InvalidToken),
-        }
+        self.identity.as_ref().map(drop).map_err(Denied::clone)
     }
 
-    /// There are no users, so any name is accepted.
+    fn identity(&self) -> Option<&Identity> {
+        self.identity.as_ref().ok()?.as_ref()
+    }
+
+    /// The API token is a password for any name.
     fn authenticate(&self, _: &str, password: &str) -> Result<String, Denied> {
         let tokens = self.guard.tokens.as_ref();
         match tokens.and_then(|tokens| tokens.issue(password, unix_seconds())) {
@@ -234,6 +306,9 @@ impl Access for Caller {
     }
 
     fn is_enabled(&self) -> bool {
-        true
+        self.guard
+            .authorizer
+            .as_ref()
+            .is_some_and(|it| !it.policy().open)
     }
 }
