@@ -26,3 +26,16 @@ alloy::sol! {
     /// EIP-1271: a contract that owns something answers for its signatures; the answer is this function's selector.
     function isValidSignature(bytes32 hash, bytes signature) external view returns (bytes4);
 }
+
+/// The functions of dstack's KMS contract that a deployment uses.
+#[cfg(feature = "operator")]
+pub mod kms {
+    alloy::sol! {
+        function kmsInfo() external view returns (bytes k256Pubkey, bytes caPubkey, bytes quote, bytes eventlog);
+        function registeredApps(address app) external view returns (bool);
+        function registerApp(address app) external;
+        function currentRootEpoch() external view returns (uint256 epoch, bytes32 chainHash);
+        function allowedOsImages(bytes32 image) external view returns (bool);
+        function allowedOsImagesAtEpoch(uint256 epoch, bytes32 image) external view returns (bool);
+    }
+}

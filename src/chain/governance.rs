@@ -238,6 +238,8 @@ pub enum Action {
     AllowDevice(Hash),
     /// Takes a processor off the list.
     RemoveDevice(Hash),
+    /// Registers the membership contract as an app with this KMS contract.
+    RegisterWithKms(Address),
 }
 
 impl From<&Decision> for Action {
@@ -255,7 +257,8 @@ impl Action {
             | Self::RemoveImage(_)
             | Self::SetDelay(_)
             | Self::AllowDevice(_)
-            | Self::RemoveDevice(_) => 0,
+            | Self::RemoveDevice(_)
+            | Self::RegisterWithKms(_) => 0,
         }
     }
 
@@ -296,6 +299,11 @@ impl Action {
             Self::RemoveDevice(hash) => {
                 let deviceId = hash.0.into();
                 call("removeDevice", &abi::removeDeviceCall { deviceId })
+            }
+            Self::RegisterWithKms(kms) => {
+                let app = convert::to_address(chain.contract());
+                let input = abi::kms::registerAppCall { app }.abi_encode();
+                return Request::call("registerApp", kms, input);
             }
             Self::SetDelay(delay) => call("setUpgradeDelay", &abi::setUpgradeDelayCall { delay }),
         };

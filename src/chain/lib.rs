@@ -14,6 +14,8 @@ mod ether;
 pub mod governance;
 #[cfg(feature = "operator")]
 pub mod operator;
+#[cfg(feature = "operator")]
+pub mod pinned;
 mod read;
 mod rpc;
 mod tls;

@@ -3,7 +3,7 @@
 pub mod allow_list;
 mod ancestry;
 pub mod block;
-mod client;
+pub mod client;
 #[cfg(feature = "operator")]
 mod deployment;
 pub mod elections;

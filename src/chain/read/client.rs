@@ -327,7 +327,7 @@ impl Chain {
     }
 }
 
-fn call_params<C: SolCall>(to: Address, call: &C, block: Value) -> Value {
+pub fn call_params<C: SolCall>(to: Address, call: &C, block: Value) -> Value {
     let data = Bytes::from(call.abi_encode());
     json!([{ "to": to.to_string(), "data": data }, block])
 }
@@ -336,7 +336,7 @@ fn call_params<C: SolCall>(to: Address, call: &C, block: Value) -> Value {
 type Returned = Result<Bytes, String>;
 
 /// Calls a view on one endpoint, and rejects a result that does not decode.
-async fn call_on<C: SolCall>(
+pub async fn call_on<C: SolCall>(
     rpc: &Rpc,
     function: &'static str,
     params: &Value,
@@ -350,7 +350,7 @@ async fn call_on<C: SolCall>(
     }
 }
 
-fn decoded<C: SolCall>(
+pub fn decoded<C: SolCall>(
     rpc: &Rpc,
     function: &'static str,
     returned: Returned,
