@@ -36,8 +36,20 @@ fn judge(admission: &Admission) -> Option<Finding> {
             format!("skipped: {node} has not read them yet"),
         ));
     };
+    // The hashes of a new cluster are inside the delay, but they bring no other code.
+    let all_run = |hash: &String| {
+        let mut verified = admission
+            .members
+            .iter()
+            .filter(|it| it.compose_hash.is_some())
+            .peekable();
+        verified.peek().is_some()
+            && verified.all(|it| {
+                it.compose_hash.as_ref() == Some(hash) || it.image_hash.as_ref() == Some(hash)
+            })
+    };
     let mut hashes = admission.hashes.iter();
-    if let Some(pending) = hashes.find(|it| it.state == HashState::Pending) {
+    if let Some(pending) = hashes.find(|it| it.state == HashState::Pending && !all_run(&it.hash)) {
         let left_s = pending.effective_at.unwrap_or(now).saturating_sub(now);
         let detail = format!("{} is admitted in {left_s} s", pending.hash);
         let remedy = "Inspect what it runs, or leave the cluster before then. GET /admission lists all new hashes.";
@@ -51,7 +63,9 @@ fn judge(admission: &Admission) -> Option<Finding> {
         })
     };
     let mut hashes = admission.hashes.iter();
-    if let Some(unlisted) = hashes.find(|it| it.state != HashState::Allowed && is_own(&it.hash)) {
+    if let Some(unlisted) = hashes
+        .find(|it| !matches!(it.state, HashState::Allowed | HashState::Pending) && is_own(&it.hash))
+    {
         let detail = format!(
             "the membership contract does not accept {node}, which runs {}, so other versions refuse it",
             unlisted.hash
@@ -62,7 +76,7 @@ fn judge(admission: &Admission) -> Option<Finding> {
     }
     Some(Finding::good(
         NAME,
-        format!("none is inside the delay of {delay_s} s"),
+        format!("no new one is inside the delay of {delay_s} s"),
     ))
 }
 
@@ -72,10 +86,17 @@ mod tests {
     use serde_json::json;
 
     fn finding(state: &str, error: Option<&str>) -> Finding {
+        with_peer("cd", state, error)
+    }
+
+    fn with_peer(hash: &str, state: &str, error: Option<&str>) -> Finding {
         let admission = json!({
             "delay_s": 60, "block_time": 1_000, "error": error,
             "hashes": [{"kind": "compose", "hash": "ab", "state": state, "effective_at": 1_040}],
-            "members": [{"token_id": 1, "standing": "self", "compose_hash": "ab"}],
+            "members": [
+                {"token_id": 1, "standing": "self", "compose_hash": "ab"},
+                {"token_id": 2, "standing": "admitted", "compose_hash": hash},
+            ],
         });
         judge(&serde_json::from_value(admission).unwrap()).unwrap()
     }
@@ -85,6 +106,10 @@ mod tests {
         let outcome = |it: Finding| (it.ok, it.remedy.is_some());
         assert_eq!(outcome(finding("allowed", None)), (Some(true), false));
         assert_eq!(outcome(finding("pending", None)), (Some(true), true));
+        assert_eq!(
+            outcome(with_peer("ab", "pending", None)),
+            (Some(true), false)
+        );
         assert!(finding("pending", None).detail.contains("40 s"));
         assert_eq!(outcome(finding("removed", None)), (Some(true), true));
         assert_eq!(

@@ -139,6 +139,14 @@ pub(super) async fn take(
                 super::warn(REPEAT_WARNING);
             }
         }
+        if let Action::RemoveCompose(_) | Action::RemoveImage(_) = decision {
+            let delay = owner.chain.upgrade_delay(owner.chain.head().await?).await?;
+            super::warn(&format!(
+                "Warning: a node that still runs this hash gets no keys at its next boot. Allowing it again takes {} s \
+                 for the KMS, and contract_delay_s for nodes of other versions. `synod upgrade` shows what they run.",
+                delay.map_or(0, |it| it.delay_s)
+            ));
+        }
         owner.take(decision, &what).await.map(drop)
     };
     Some(taken.await)

@@ -148,5 +148,11 @@ fn describe_admission(plan: &Plan) -> String {
     if !rows.is_empty() {
         text += &format!("\n{}", output::table(["KIND", "HASH", "ALLOWED"], &rows));
     }
+    for unused in plan.unused() {
+        text += &format!(
+            "\nNo member runs this hash: synod contract remove-compose {}\n",
+            output::plain(&unused.hash)
+        );
+    }
     text
 }

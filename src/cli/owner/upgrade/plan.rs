@@ -63,6 +63,15 @@ impl Member {
 }
 
 impl Plan {
+    /// The allowed compose hashes that no member runs, once the upgrade is over.
+    pub(super) fn unused(&self) -> impl Iterator<Item = &AllowedHash> {
+        self.hashes.iter().filter(|hash| {
+            self.next == Step::None
+                && (hash.kind, hash.state) == (HashKind::Compose, HashState::Allowed)
+                && self.members.iter().all(|member| member.lacks(hash))
+        })
+    }
+
     pub(super) fn new(status: &UpgradeStatus, admission: Admission) -> Self {
         let voters = || status.members.iter().filter(|member| member.voter);
         let has_leader = voters().any(|member| member.leader);
@@ -178,7 +187,7 @@ impl fmt::Display for Step {
             ),
             Self::None => f.write_str(
                 "Nothing. A higher feature level needs a higher MAX LEVEL on every voter: a newer release, without \
-                 --max-feature-level. Remove old hashes with `synod contract remove-compose`.",
+                 --max-feature-level.",
             ),
         }
     }
@@ -235,6 +244,14 @@ mod tests {
         ] {
             assert_eq!(plan(&members, ALLOWED).next, step, "{members:?}");
         }
+    }
+
+    #[test]
+    fn only_a_hash_that_nobody_runs_is_unused() {
+        let mut plan = plan(&[("new", 1, true); 3], ALLOWED);
+        assert_eq!(plan.unused().count(), 0);
+        plan.hashes[0].hash = "old".to_owned();
+        assert_eq!(plan.unused().count(), 1);
     }
 
     #[test]
