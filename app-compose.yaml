@@ -3,7 +3,7 @@
 # variables listed under `environment`.
 #
 # Fill in each REPLACE placeholder, then run `synod compose app-compose.yaml` to write app-compose.json and print its hash.
-# Any edit changes the hash, even in a comment. Guides: docs/deploy-dstack.md and docs/deploy-phala.md.
+# Any edit changes the hash, even in a comment. `synod deploy` writes such a file by itself: see docs/deploy.md.
 services:
   synod:
     image: "REPLACE-WITH-THE-REGISTRY/synod@sha256:REPLACE-WITH-THE-DIGEST"
@@ -57,6 +57,8 @@ services:
         # anchor-contract = "0x..."
         # anchor-interval = "1h"
         # anchor-pause = false
+        # Uncomment so that no other member can buy this node's credits without its consent.
+        # trades = "ask"
 
         # Admit peers that run this same compose file and guest image on up-to-date hardware.
         [policy]

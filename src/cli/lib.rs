@@ -47,7 +47,10 @@ pub(crate) const EXIT_REFUSED: u8 = 1;
 const SECTIONS: [(&str, &[&str]); 7] = [
     ("Try it locally", &["up", "devnet"]),
     ("Store data", &["kv", "guard", "sidecar"]),
-    ("Run a node", &["node", "doctor", "compose", "agent"]),
+    (
+        "Run a node",
+        &["deploy", "node", "doctor", "compose", "agent"],
+    ),
     (
         "Inspect a cluster",
         &["status", "members", "health", "check", "statement", "bench"],
@@ -73,7 +76,7 @@ Exit codes:
   0  Success, or stopped on request
   1  Failure, or a check found a problem; the reason is on stderr
   2  Invalid command line
-synod verify, synod kv and synod guard have more exit codes; see their --help.";
+synod verify, synod kv, synod deploy and synod guard have more exit codes; see their --help.";
 
 /// The error of a command that needs the feature `demo`.
 #[cfg(not(feature = "demo"))]
@@ -108,6 +111,10 @@ pub fn main_with(extension: Extension) -> ExitCode {
             #[cfg(feature = "operator")]
             if why.is::<kv::NoSuchKey>() {
                 return ExitCode::from(kv::EXIT_NO_SUCH_KEY);
+            }
+            #[cfg(feature = "operator")]
+            if why.is::<owner::rollout::Paused>() {
+                return ExitCode::from(owner::rollout::EXIT_PAUSED);
             }
             ExitCode::from(EXIT_REFUSED)
         }
@@ -220,7 +227,7 @@ fn operator_commands() -> impl Iterator<Item = Command> {
         .trailing_var_arg(true)
         .allow_hyphen_values(true);
     let names =
-        "app contract kv leave receipt recover request snapshot statement upgrade completions"
+        "app contract deploy kv leave receipt recover request snapshot statement upgrade completions"
             .split(' ');
     names.map(move |name| Command::new(name).about(NOT_BUILT).arg(anything.clone()))
 }
@@ -241,7 +248,7 @@ fn run(matches: &ArgMatches, extension: Extension) -> anyhow::Result<()> {
         #[cfg(feature = "operator")]
         Some((
             name @ ("app" | "contract" | "leave" | "recover" | "request" | "snapshot" | "statement"
-            | "upgrade"),
+            | "upgrade" | "deploy"),
             args,
         )) => owner::run(name, args),
         #[cfg(feature = "operator")]
@@ -253,7 +260,7 @@ fn run(matches: &ArgMatches, extension: Extension) -> anyhow::Result<()> {
         #[cfg(not(feature = "operator"))]
         Some((
             name @ ("app" | "contract" | "leave" | "recover" | "request" | "snapshot" | "statement"
-            | "upgrade" | "completions" | "kv" | "receipt"),
+            | "upgrade" | "deploy" | "completions" | "kv" | "receipt"),
             _,
         )) => {
             anyhow::bail!(

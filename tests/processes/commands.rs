@@ -141,7 +141,7 @@ async fn the_measured_file_of_a_compose_text_has_the_hash_that_is_shown() -> Res
     std::fs::write(&made, format!("{written}\n"))?;
     let (code, other, warned) = inspection::synod(&["compose", &shown(&made)]).await?;
     ensure!(
-        code == Some(0) && warned.starts_with("warning: file:"),
+        code == Some(0) && warned.contains("warning: file:"),
         "{warned}"
     );
     ensure!(other.trim().len() == 64 && other.trim() != hash, "{other}");

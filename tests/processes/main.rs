@@ -11,6 +11,7 @@ mod chain;
 mod checkpoint;
 mod clients;
 mod commands;
+mod deploy;
 mod deployment;
 mod devnet;
 mod doctor;

@@ -5,6 +5,7 @@
 
 mod audit;
 mod docker;
+mod guarantees;
 #[cfg(test)]
 mod tests;
 mod unique;
@@ -91,17 +92,32 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     for warning in docker::check_startup(&text).with_context(shown)? {
         writeln!(std::io::stderr(), "warning: docker_compose_file: {warning}")?;
     }
-    warn_of_unpinned_sources(&measured)?;
+    warn_of_weaknesses(&measured)?;
     let beside = file.with_file_name("app-compose.json");
     let path = path(args, "out")?.unwrap_or(beside);
     std::fs::write(&path, &measured).with_context(|| format!("cannot write {}", path.display()))?;
     let hash = hash(&measured);
+    let mut policy = format!("compose_hashes = [\"{hash}\"]\n");
+    if let Some(contract) = guarantees::options(&text).get("contract") {
+        policy += &format!(
+            "{:14}app_ids = [\"{contract}\"]   # if the contract is the app id\n",
+            ""
+        );
+    }
+    if let Some(id) = kms {
+        policy += &format!(
+            "{:14}key_providers = ['{}']\n",
+            "",
+            key_provider(&kms_id(id)?)
+        );
+    }
     Ok(crate::output::write(&format!(
         "written       {}\n\
          compose hash  {hash}\n\
          allow it      synod contract allow-compose {hash}   (by the contract's owner)\n\
-         in a policy   compose_hashes = [\"{hash}\"]\n",
-        path.display()
+         in a policy   {policy}{:14}os_image_hashes = []   # add digest.txt of the dstack image\n",
+        path.display(),
+        ""
     ))?)
 }
 
@@ -109,7 +125,7 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
 fn check_json(text: &str, kms_id: Option<&str>) -> anyhow::Result<()> {
     let report = audit::audit(text, kms_id)?;
     writeln!(std::io::stdout(), "{}", hash(text))?;
-    warn_of_unpinned_sources(text)?;
+    warn_of_weaknesses(text)?;
     for (level, findings) in [("warning", &report.warnings), ("error", &report.errors)] {
         for finding in findings {
             writeln!(std::io::stderr(), "{level}: {finding}")?;
@@ -122,14 +138,47 @@ fn check_json(text: &str, kms_id: Option<&str>) -> anyhow::Result<()> {
     Ok(writeln!(std::io::stderr(), "The audit passed.")?)
 }
 
-fn warn_of_unpinned_sources(measured: &str) -> anyhow::Result<()> {
+fn warn_of_weaknesses(measured: &str) -> anyhow::Result<()> {
     let key = "docker_compose_file";
     let file = audit::parse(measured)?;
     let text = file.get(key).and_then(|it| it.as_str()).unwrap_or_default();
-    for warning in docker::unpinned_sources(text) {
+    if file.get("requirements").is_none_or(|it| it.is_null()) {
+        let warning = "if the contract allows any device, a guest without TDX may get keys. `synod deploy` requires TDX";
+        writeln!(std::io::stderr(), "warning: requirements: {warning}")?;
+    }
+    for warning in weaknesses(text) {
         writeln!(std::io::stderr(), "warning: {key}: {warning}")?;
     }
     Ok(())
+}
+
+fn weaknesses(yaml: &str) -> Vec<&'static str> {
+    [docker::unpinned_sources(yaml), guarantees::warnings(yaml)].concat()
+}
+
+/// Fails unless this `app-compose.json` passes the audit. Returns the warnings.
+#[cfg(feature = "operator")]
+pub(crate) fn audited(text: &str, kms_id: &str) -> anyhow::Result<Vec<String>> {
+    let report = audit::audit(text, Some(kms_id))?;
+    let errors = Vec::from_iter(report.errors.iter().map(ToString::to_string));
+    ensure!(errors.is_empty(), "{}", errors.join("; "));
+    let yaml = audit::parse(text)?
+        .remove("docker_compose_file")
+        .unwrap_or_default();
+    let weak = weaknesses(yaml.as_str().unwrap_or_default())
+        .into_iter()
+        .map(str::to_owned);
+    Ok(report
+        .warnings
+        .iter()
+        .map(ToString::to_string)
+        .chain(weak)
+        .collect())
+}
+
+/// The `key-provider` event of a guest under this KMS. Clients of release 0.2.0 match only this spelling.
+pub(crate) fn key_provider(kms_id: &str) -> String {
+    format!(r#"{{"name":"kms","id":"{kms_id}"}}"#)
 }
 
 fn path(args: &ArgMatches, name: &str) -> anyhow::Result<Option<PathBuf>> {
@@ -191,7 +240,7 @@ fn kms_id(typed: &str) -> anyhow::Result<String> {
 }
 
 /// The exact bytes. `serde_json` sorts the keys of a map.
-fn app_compose(name: &str, kms: Option<&str>, text: &str) -> anyhow::Result<String> {
+pub(crate) fn app_compose(name: &str, kms: Option<&str>, text: &str) -> anyhow::Result<String> {
     let mut measured = json!({
         "allowed_envs": docker::check(text)?,
         "docker_compose_file": text,

@@ -18,6 +18,7 @@ mod deploy;
 mod node;
 mod options;
 mod past_voters;
+pub(crate) mod rollout;
 mod send;
 mod show;
 mod signer;
@@ -39,7 +40,7 @@ use synod_wire::{Address, Token};
 #[cfg(feature = "tls")]
 pub(crate) use {options::key_options, signer::open as open_wallet};
 
-pub(crate) fn commands() -> [Command; 8] {
+pub(crate) fn commands() -> [Command; 9] {
     let [leave, recover] = [node::leave_command(), node::recover_command()];
     let request = node::request_command();
     [
@@ -48,6 +49,7 @@ pub(crate) fn commands() -> [Command; 8] {
         leave,
         recover,
         request,
+        rollout::command(),
         snapshot::command(),
         statement::command(),
         upgrade::command(),
@@ -164,6 +166,7 @@ pub(crate) fn run(name: &str, args: &ArgMatches) -> anyhow::Result<()> {
     crate::runtime::block_on(waiting_out_outages(warn, async {
         match name {
             "app" => app::run(args).await,
+            "deploy" => rollout::run(args).await,
             "leave" => node::leave(args).await,
             "recover" => node::recover(args).await,
             "request" => node::request(args).await,

@@ -117,9 +117,21 @@ async fn compose_accepts_windows_files_and_writes_nothing_for_an_invalid_configu
     let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
     std::fs::write(&yaml, utf16)?;
     let (code, _, err) = synod(&["compose", &yaml]).await?;
-    ensure!(code == Some(0) && err.is_empty(), "{err}");
+    ensure!(code == Some(0) && err.lines().count() == 3, "{err}");
+    ensure!(
+        err.contains("anchor-contract") && err.contains("trades"),
+        "{err}"
+    );
     let (code, audited, err) = synod(&["compose", &json]).await?;
     ensure!(code == Some(0) && audited == hash, "{audited} {hash} {err}");
     ensure!(err.contains("passed"), "{err}");
+
+    let any_app = format!("app-kms-roots = \"{:064}\" #", 1);
+    std::fs::write(&yaml, text.replace("# app-kms-roots", &any_app))?;
+    let (_, out, err) = synod(&["compose", &yaml, "--kms-id", "0xAB"]).await?;
+    ensure!(err.contains("app-ids"), "{err}");
+    let policy = out.split("in a policy").last().unwrap_or_default();
+    let policy = synod_attest::Policy::from_toml(policy)?;
+    ensure!(policy.app_ids.len() == 1 && policy.key_providers == [r#"{"name":"kms","id":"ab"}"#]);
     Ok(())
 }

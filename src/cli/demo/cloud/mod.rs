@@ -1,0 +1,145 @@
+//! Simulated dstack hosts for `synod deploy`. They take the commands of dstack's `vmm-cli.py`, and outlive the command
+//! that started them. Like real hosts, they create a second VM if asked twice.
+
+mod server;
+mod store;
+
+pub(crate) use store::{Settings, host_seed};
+
+use super::simulation::{child, datadir};
+use crate::args::{switch, value};
+use anyhow::{Context, Result, bail, ensure};
+use clap::{Arg, ArgMatches, Command};
+use dstack_simulator::World;
+use rand_core::{OsRng, RngCore};
+use serde_json::{Value, json};
+use std::fs::{self, File};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+use store::{APPLIED, DIR, Guest, LOCK, VMS, Vm, WANTED};
+use synod_wire::Address;
+
+const NAME: &str = "simulated-vmm";
+
+pub(crate) fn command() -> Command {
+    let options = [
+        "url", "name", "compose", "app-id", "image", "env-file", "kms-url",
+    ];
+    Command::new(NAME)
+        .hide(true)
+        .args([
+            Arg::new("verb").required(true),
+            Arg::new("id"),
+            Arg::new("file"),
+        ])
+        .args(options.map(|name| value(name, "VALUE")))
+        .args([
+            switch("json", "Print JSON"),
+            switch("force", "Stop at once"),
+        ])
+}
+
+pub(crate) async fn run(args: &ArgMatches) -> Result<()> {
+    let text = |name| {
+        args.get_one::<String>(name)
+            .with_context(|| format!("{name} is missing"))
+    };
+    let file = |name| anyhow::Ok(fs::read_to_string(text(name)?)?);
+    let verb = text("verb")?.as_str();
+    match verb {
+        "serve" => return server::serve().await,
+        "lsvm" => return list(text("url")?.parse()?),
+        "deploy" => {
+            let vm = Vm {
+                name: text("name")?.clone(),
+                host: text("url")?.parse()?,
+                app: text("app-id")?.parse()?,
+                compose: file("compose")?,
+                variables: file("env-file")?,
+                is_started: true,
+            };
+            let dir = Path::new(VMS).join(format!("{}-{:08x}", vm.name, OsRng.next_u32()));
+            fs::create_dir(&dir)?;
+            return store::save(dir.join("vm.json"), &vm);
+        }
+        _ => {}
+    }
+    let dir = Path::new(VMS).join(text("id")?);
+    let mut vm: Vm = store::load(dir.join("vm.json"))?.context("no such VM")?;
+    match verb {
+        "start" | "stop" => vm.is_started = verb == "start",
+        "update-app-compose" => vm.compose = file("file")?,
+        "update" if !vm.is_started => vm.variables = file("env-file")?,
+        "remove" if !vm.is_started => return Ok(fs::remove_dir_all(dir)?),
+        _ => bail!("cannot {verb} this VM"),
+    }
+    store::save(dir.join("vm.json"), &vm)
+}
+
+fn list(host: u8) -> Result<()> {
+    let mut listed = Vec::new();
+    for (dir, vm) in store::vms()?.into_iter().filter(|(_, vm)| vm.host == host) {
+        let guest: Guest = store::load(dir.join("guest.json"))?.unwrap_or_default();
+        listed.push(json!({
+            "id": dir.strip_prefix(VMS)?,
+            "name": vm.name,
+            "app_id": hex::encode(vm.app.0),
+            "status": if vm.is_started || guest.is_running { "running" } else { "stopped" },
+            "instance_id": guest.instance_id,
+            "boot_error": guest.boot_error,
+        }));
+    }
+    Ok(crate::output::write(&format!("{}\n", Value::from(listed)))?)
+}
+
+/// Starts the server unless it runs, and waits until it has applied the settings. Returns a world with its KMS.
+pub(crate) async fn start(dir: &Path, settings: &Settings) -> Result<World> {
+    datadir::private_dir(&dir.join(VMS))?;
+    let world = settings.world(dir, Address([1; 20]), None)?;
+    if store::load::<Settings>(dir.join(WANTED))?.is_none_or(|it| it.port != settings.port) {
+        stop(dir)?;
+    }
+    store::save(dir.join(WANTED), settings)?;
+    let log = dir.join(DIR).join("server.log");
+    if let Ok(lock) = datadir::lock(dir, LOCK) {
+        remove(&dir.join(APPLIED))?;
+        // The server holds the lock as its standard input.
+        std::process::Command::new(child::program()?)
+            .args(["deploy", NAME, "serve"])
+            .current_dir(dir)
+            .stdin(lock)
+            .stdout(Stdio::null())
+            .stderr(File::create(&log)?)
+            .process_group(0)
+            .spawn()?;
+    }
+    while store::load(dir.join(APPLIED))?.as_ref() != Some(settings) {
+        ensure!(
+            datadir::lock(dir, LOCK).is_err(),
+            "the simulator has stopped: {}",
+            fs::read_to_string(&log)?.trim()
+        );
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    Ok(world)
+}
+
+/// Returns when the server and its nodes have exited.
+pub(crate) fn stop(dir: &Path) -> Result<()> {
+    ensure!(
+        dir.join(DIR).is_dir(),
+        "{} has no simulator. Stop real CVMs with their provider's tools",
+        dir.display()
+    );
+    remove(&dir.join(WANTED))?;
+    Ok(File::create(dir.join(LOCK))?.lock()?)
+}
+
+fn remove(path: &Path) -> std::io::Result<()> {
+    match path.try_exists()? {
+        true => fs::remove_file(path),
+        false => Ok(()),
+    }
+}

@@ -1,0 +1,187 @@
+//! The background process: the chain, the applications' guest agents, and a guest agent and a node for each VM.
+
+use super::store::{self, APPLIED, DIR, Guest, Settings, Vm, WANTED, host_seed};
+use crate::demo::simulation::variables::Variables;
+use crate::demo::simulation::{self, child, log::Log};
+use anyhow::{Context, Result, ensure};
+use dstack_simulator::{InstanceConfig, Running, World};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use synod_chain::Roots;
+use synod_chain::operator::Ground;
+use synod_chain::pinned::{Entry, Pinned};
+use synod_node::Said;
+use synod_wire::Hash;
+use tokio::process::Child;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Between attempts to boot a guest or to start its node.
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
+
+/// A guest keeps its keys and its compose file until it is stopped.
+struct Booted {
+    _agent: Running,
+    instance_id: Option<String>,
+    flags: Said,
+    variables: Variables,
+    node: Option<(Child, Log)>,
+}
+
+#[derive(Default)]
+struct Machine {
+    booted: Option<Booted>,
+    tried_at: Option<Instant>,
+}
+
+pub(super) async fn serve() -> Result<()> {
+    let first: Settings = store::load(WANTED)?.context("no settings")?;
+    let chain = simulation::chain(Path::new(DIR), first.port, None).await?;
+    for (dir, _) in store::vms()? {
+        store::save(dir.join("guest.json"), &Guest::default())?;
+    }
+    let (mut applied, mut apps) = (None, Vec::<Running>::new());
+    let mut machines = BTreeMap::<PathBuf, Machine>::new();
+    while let Some(settings) = store::load::<Settings>(WANTED)? {
+        if applied.as_ref() != Some(&settings) {
+            for app in apps.drain(..) {
+                app.stop().await;
+            }
+            for (number, app) in (1..).zip(&settings.apps) {
+                let agent = InstanceConfig::new(format!("{DIR}/app{number}.sock").into(), [0; 32]);
+                let world = settings.world(Path::new(""), *app, None)?;
+                apps.push(dstack_simulator::serve(Arc::new(world), vec![agent]).await?);
+                std::fs::create_dir_all(format!("{DIR}/app{number}"))?;
+            }
+            store::save(APPLIED, applied.insert(settings.clone()))?;
+        }
+        for (dir, vm) in store::vms()? {
+            if vm.is_started {
+                machines
+                    .entry(dir.clone())
+                    .or_default()
+                    .keep_running(&settings, &dir, &vm)
+                    .await?;
+            } else if let Some(mut machine) = machines.remove(&dir) {
+                child::stop(Vec::from_iter(machine.node())).await;
+                drop(machine);
+                store::save(dir.join("guest.json"), &Guest::default())?;
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    child::stop(machines.values_mut().filter_map(Machine::node).collect()).await;
+    chain.stop().await;
+    Ok(())
+}
+
+impl Machine {
+    fn node(&mut self) -> Option<&mut Child> {
+        Some(&mut self.booted.as_mut()?.node.as_mut()?.0)
+    }
+
+    /// Follows the compose file's `restart: on-failure`.
+    async fn keep_running(&mut self, settings: &Settings, dir: &Path, vm: &Vm) -> Result<()> {
+        let exit = self.node().map(Child::try_wait).transpose()?;
+        let is_fine = exit.is_some_and(|exit| exit.is_none_or(|it| it.success()));
+        if is_fine
+            || self
+                .tried_at
+                .is_some_and(|it| it.elapsed() < RETRY_INTERVAL)
+        {
+            return Ok(());
+        }
+        self.tried_at = Some(Instant::now());
+        let mut guest = Guest {
+            is_running: true,
+            ..Guest::default()
+        };
+        if self.booted.is_none() {
+            match boot(settings, dir, vm).await {
+                Ok(booted) => self.booted = Some(booted),
+                Err(why) => guest.boot_error = Some(format!("({why:#})")),
+            }
+        }
+        if let Some(booted) = &mut self.booted {
+            guest.boot_error = booted
+                .node
+                .as_ref()
+                .map(|(_, log)| format!("(the node failed: {})", log.end(1)));
+            guest.instance_id.clone_from(&booted.instance_id);
+            // This path stays valid when the program is rebuilt.
+            let (program, log) = (Path::new("/proc/self/exe"), dir.join("node.log"));
+            let program = child::program()
+                .ok()
+                .filter(|it| it.exists())
+                .unwrap_or(program.into());
+            booted.node = Some(child::spawn(
+                &program,
+                &booted.flags,
+                &[],
+                &booted.variables,
+                &log,
+            )?);
+        }
+        store::save(dir.join("guest.json"), &guest)
+    }
+}
+
+async fn boot(settings: &Settings, dir: &Path, vm: &Vm) -> Result<Booted> {
+    let world = settings.world(Path::new(""), vm.app, Some(&vm.compose))?;
+    let compose: Value = serde_json::from_str(&vm.compose)?;
+    let kms_id = world.kms_root_public_key_info().map(hex::encode);
+    ensure!(
+        compose["key_provider_id"].as_str() == kms_id.as_deref(),
+        "the compose file names another KMS"
+    );
+    authorise(settings, &world, vm).await?;
+    let yaml: Value =
+        serde_saphyr::from_str(compose["docker_compose_file"].as_str().unwrap_or_default())?;
+    let config = yaml["services"]["synod"]["environment"]["SYNOD_CONFIG"].as_str();
+    let config = config.context("no SYNOD_CONFIG")?.replace("$$", "$");
+    let mut environment =
+        BTreeMap::from_iter(vm.variables.lines().filter_map(|line| line.split_once('=')));
+    environment.insert("SYNOD_CONFIG", &config);
+    let (socket, port) = (dir.join("dstack.sock"), settings.port + u16::from(vm.host));
+    let flags = [
+        ("contract", vm.app.to_string()),
+        ("data-dir", dir.join("data").display().to_string()),
+        ("dstack-socket", socket.display().to_string()),
+        ("http-port", port.to_string()),
+        ("udp-port", (port + 10).to_string()),
+        ("multicast-port", (settings.port + 10).to_string()),
+    ];
+    let (flags, seed) = (Said(flags.into()), host_seed(vm.host));
+    Ok(Booted {
+        variables: Variables::read(
+            &|name| environment.get(name).map(|it| (*it).to_owned()),
+            &flags,
+            |_| None,
+        ),
+        flags,
+        instance_id: world.instance_id(&seed).map(hex::encode),
+        _agent: dstack_simulator::serve(Arc::new(world), vec![InstanceConfig::new(socket, seed)])
+            .await?,
+        node: None,
+    })
+}
+
+/// Like a KMS, it gives keys only to what the app's contract allows.
+async fn authorise(settings: &Settings, world: &World, vm: &Vm) -> Result<()> {
+    let ground = Ground::find(&settings.rpc(), &Roots::default()).await?;
+    let at = Pinned::newest(&ground).await?;
+    for entry in [
+        Entry::Compose(Hash(world.compose_hash())),
+        Entry::Image(Hash(world.os_image_hash())),
+        Entry::Device(Hash(world.ppid_hash(&host_seed(vm.host)))),
+    ] {
+        let from = at.allowed_from(vm.app, entry).await?;
+        ensure!(
+            from.is_some_and(|from| from <= at.block().time),
+            "the contract does not allow {entry:?}"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,482 @@
+//! Carries out the steps of a plan.
+
+use super::cluster::Cluster;
+use super::file::NODES_MAX;
+use super::journal::Served;
+use super::payer::{Payer, Transaction};
+use super::plan::Step;
+use super::provider::VARIABLES;
+use super::wait::{Paused, until};
+use super::{clients, nodes, release};
+use crate::owner::send::report;
+use anyhow::{Context, Result, ensure};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use synod_api::client::Method;
+use synod_api::types::{AppDecision, Apps};
+use synod_chain::governance::{Action, Decision};
+use synod_chain::operator::{self, Access, DeployParams};
+use synod_chain::pinned::{Entry, Pinned};
+use synod_wire::key::message_digest;
+use synod_wire::{Address, Token};
+
+/// A node sees a new KMS root within 30 s, and then sends one transaction. The cluster is down meanwhile.
+const REFUND_TIMEOUT: Duration = Duration::from_secs(120);
+
+pub(super) struct Run<'a> {
+    pub cluster: Cluster<'a>,
+    pub payer: Payer<'a>,
+    pub outdated: BTreeSet<Entry>,
+    /// For each wait.
+    pub timeout: Duration,
+}
+
+impl Run<'_> {
+    pub(super) async fn apply(&mut self, steps: &[Step]) -> Result<()> {
+        let mut previous = None;
+        for (number, step) in (1..).zip(steps) {
+            // A cold wallet signs in one batch the transactions that need nothing to be mined first.
+            let is_batched = match (previous.replace(step), step) {
+                (Some(Step::Adopt(_)), Step::Adopt(_)) => true,
+                (Some(Step::DeployContract), _) | (_, Step::Adopt(_)) => false,
+                _ => step.gas() > 0,
+            };
+            if !is_batched {
+                self.payer.pause_for_signatures()?;
+            }
+            report(&format!(
+                "{:<8}{}",
+                format!("{number}/{}", steps.len()),
+                step.describe(self.cluster.spec)
+            ));
+            self.take(step)
+                .await
+                .map_err(|why| match why.is::<Paused>() {
+                    true => why,
+                    false => why.context(format!(
+                        "step {number} failed. It is safe to repeat the command"
+                    )),
+                })?;
+            self.cluster.save()?;
+        }
+        Ok(self.payer.pause_for_signatures()?)
+    }
+
+    async fn take(&mut self, step: &Step) -> Result<()> {
+        let (spec, root) = (self.cluster.spec, self.cluster.kms.root);
+        let action = match *step {
+            Step::DeployContract => return self.deploy_contract().await,
+            Step::DeployAnchor => return self.deploy_anchor().await,
+            Step::AwaitDelay => return self.await_delay().await,
+            Step::AwaitRefunds => return self.await_refunds().await,
+            Step::Create(node) => return self.create(node).await,
+            Step::Start(node) => return self.start(node).await,
+            Step::AwaitQuorum(node) => return self.await_quorum(node).await,
+            Step::Update(node) => return self.update(node).await,
+            Step::Adopt(node) => return self.adopt(node).await,
+            Step::Join(node) => return self.join(node).await,
+            Step::Publish => return self.publish().await,
+            Step::Admit(app) => return until(self.timeout, async || self.admit(app).await).await,
+            Step::Delete(ref name) => return self.delete(name),
+            Step::Register => {
+                Action::RegisterWithKms(spec.kms_contract.context("no KMS contract")?)
+            }
+            Step::Mint(node) => Action::Decision(Decision::Mint {
+                to: spec.nodes[&node].owner.unwrap_or(self.cluster.owner),
+                name: self.cluster.token_name(node),
+                price_wei: 0,
+            }),
+            Step::AllowCompose => self.allow(Entry::Compose(self.cluster.release()?.hash)),
+            Step::Allow(entry) => self.allow(entry),
+            Step::ProposeRoot => Action::Decision(Decision::ProposeRoot(root)),
+            Step::AcceptRoot => Action::Decision(Decision::AcceptRoot(root)),
+            Step::Remove(Entry::Compose(hash)) => Action::RemoveCompose(hash),
+            Step::Remove(Entry::Image(hash)) => Action::RemoveImage(hash),
+            Step::Remove(Entry::Device(hash)) => Action::RemoveDevice(hash),
+            Step::SetDelay(delay_s) => Action::SetDelay(delay_s),
+        };
+        self.pay(Transaction::Call(&self.cluster.chain()?, action))
+            .await
+            .map(drop)
+    }
+
+    async fn pay(&mut self, transaction: Transaction<'_>) -> Result<Address> {
+        self.payer.pay(&mut self.cluster.journal, transaction).await
+    }
+
+    fn allow(&mut self, entry: Entry) -> Action {
+        self.cluster.journal.remember(entry);
+        match entry {
+            Entry::Compose(hash) => Action::Decision(Decision::AllowCompose(hash)),
+            Entry::Image(hash) => Action::Decision(Decision::AllowImage(hash)),
+            Entry::Device(hash) => Action::AllowDevice(hash),
+        }
+    }
+
+    async fn deploy_contract(&mut self) -> Result<()> {
+        let params = DeployParams {
+            owner: self.cluster.owner,
+            kms_root: self.cluster.kms.root,
+            allowed_apps: Vec::new(),
+            founders: self.cluster.spec.nodes.len().min(3) as u64,
+            max_nodes: NODES_MAX,
+            max_lifetime_s: 86_400,
+        };
+        let address = self.pay(Transaction::Contract(&params)).await?;
+        if self.payer.wallet.is_some() {
+            self.cluster.chain = Some(self.cluster.connect(address).await?);
+            self.cluster.journal.contract = Some(address.to_string());
+        }
+        Ok(())
+    }
+
+    async fn deploy_anchor(&mut self) -> Result<()> {
+        let address = self
+            .pay(Transaction::Anchor(&self.cluster.chain()?))
+            .await?;
+        if self.payer.wallet.is_some() {
+            self.cluster.journal.anchor = Some(address.to_string());
+        }
+        self.cluster.write_release(address)
+    }
+
+    async fn await_delay(&self) -> Result<()> {
+        clients::write_policy(&self.cluster, &self.outdated)?;
+        let (at, contract) = (self.payer.pinned().await?, self.cluster.release()?.contract);
+        let mut end = 0;
+        for entry in self.cluster.entries() {
+            end = end.max(
+                at.allowed_from(contract, entry)
+                    .await?
+                    .context("the contract's lists have changed")?,
+            );
+        }
+        let left = Duration::from_secs(end.saturating_sub(at.block().time));
+        let (time, dir) = (
+            synod_attest::date::utc(end),
+            self.cluster.folder.path.display(),
+        );
+        ensure!(
+            left <= self.timeout,
+            Paused(format!(
+                "The upgrade delay ends at {time}. Publish {dir}/app-compose.json, give the clients \
+                 {dir}/policy.toml, and repeat this command then."
+            ))
+        );
+        until(left + self.timeout, async || {
+            let now = Pinned::newest(self.payer.ground).await?.block().time;
+            ensure!(now >= end, "the upgrade delay ends at {time}");
+            Ok(())
+        })
+        .await
+    }
+
+    async fn await_refunds(&self) -> Result<()> {
+        let tokens = operator::tokens(&self.cluster.chain()?).await?;
+        let ended = Vec::from_iter(tokens.iter().filter(|it| !it.active).map(|it| it.wallet));
+        let (folder, journal) = (self.cluster.folder, &self.cluster.journal);
+        if let Err(why) = until(REFUND_TIMEOUT, async || {
+            nodes::have_left(folder, journal, &ended).await
+        })
+        .await
+        {
+            crate::output::warn(&format!("warning: gas may be lost: {why:#}"));
+        }
+        Ok(())
+    }
+
+    async fn token(&self, node: u64) -> Result<Access> {
+        let tokens = operator::tokens(&self.cluster.chain()?).await?;
+        tokens
+            .into_iter()
+            .find(|it| it.token.0 == node)
+            .with_context(|| format!("token {node} does not exist"))
+    }
+
+    /// Writes the node's variables, and returns the fingerprint of what it will run.
+    async fn before_boot(&mut self, node: u64) -> Result<String> {
+        let incarnation = self.token(node).await?.incarnation.0;
+        let cluster = &mut self.cluster;
+        // A repeated update may find that the provider has nothing left to restart.
+        cluster.cvm(node).booted_after.get_or_insert(incarnation);
+        cluster.folder.write(
+            VARIABLES,
+            &release::variables(cluster.spec, node, &cluster.api_token),
+        )?;
+        Ok(cluster
+            .release()?
+            .fingerprint(cluster.spec, node, &cluster.api_token))
+    }
+
+    async fn create(&mut self, node: u64) -> Result<()> {
+        self.cluster.cvm(node).runs = Some(self.before_boot(node).await?);
+        self.cluster.save()?;
+        let cvm = self.cluster.cvm(node).clone();
+        let (provider, release) = (&self.cluster.provider, self.cluster.release()?);
+        // The plan may be hours old.
+        if provider.find(&cvm, Some(release.contract))?.is_none() {
+            provider.create(&cvm, release)?;
+        }
+        until(self.timeout, async || provider.get(&cvm, release.contract))
+            .await
+            .map(drop)
+    }
+
+    async fn start(&mut self, node: u64) -> Result<()> {
+        self.before_boot(node).await?;
+        let cvm = self.cluster.cvm(node).clone();
+        self.cluster
+            .provider
+            .start(&cvm, self.cluster.release()?.contract)
+    }
+
+    async fn update(&mut self, node: u64) -> Result<()> {
+        let fingerprint = self.before_boot(node).await?;
+        self.cluster.cvm(node).runs = None;
+        self.cluster.save()?;
+        let cvm = self.cluster.cvm(node).clone();
+        self.cluster
+            .provider
+            .update(&cvm, self.cluster.release()?)?;
+        self.cluster.cvm(node).runs = Some(fingerprint);
+        Ok(())
+    }
+
+    async fn await_quorum(&mut self, node: u64) -> Result<()> {
+        // A new CVM takes minutes to boot, and the answer must still hold when it takes over.
+        let keeps_disk = self.cluster.cvm(node).is_adopted;
+        let wanted =
+            self.cluster
+                .release()?
+                .fingerprint(self.cluster.spec, node, &self.cluster.api_token);
+        if !keeps_disk && self.cluster.cvm(node).runs == Some(wanted) {
+            until(self.timeout, async || self.verify(node, &[]).await).await?;
+        }
+        until(self.timeout, async || {
+            let voters = nodes::voters(self.cluster.folder, &self.cluster.journal).await;
+            let voters = voters
+                .context("if the cluster needs this change to run again, pass --restart-all")?;
+            let others = voters
+                .iter()
+                .filter(|it| it.caught_up && it.token_id != node)
+                .count();
+            ensure!(
+                2 * others > voters.len() || keeps_disk && voters.iter().all(|it| it.caught_up),
+                "without node {node}, only {others} of {} voters are up to date",
+                voters.len()
+            );
+            Ok(())
+        })
+        .await
+    }
+
+    /// Checks a fresh quote against the file, and returns the node's URL.
+    async fn verify(&mut self, node: u64, further: &[String]) -> Result<String> {
+        let cvm = self.cluster.cvm(node).clone();
+        let Cluster {
+            spec,
+            folder,
+            provider,
+            kms,
+            ..
+        } = &self.cluster;
+        let release = self.cluster.release()?;
+        let vm = provider.get(&cvm, release.contract)?;
+        let state = || {
+            let error = vm.boot_error.as_deref().unwrap_or_default();
+            crate::output::plain(format!("CVM {} is {} {error}", cvm.name, vm.status).trim())
+        };
+        let url = provider
+            .url(&cvm, &vm)
+            .context("it has no instance id yet")
+            .with_context(state)?;
+        let device = Entry::Device(spec.nodes[&node].device);
+        let entries = [
+            Entry::Compose(release.hash),
+            Entry::Image(spec.os_image_hash),
+            device,
+        ]
+        .into();
+        let policy = release::policy(
+            spec,
+            release.contract,
+            &entries,
+            &[hex::encode(&kms.id)].into(),
+        );
+        let policy = format!("{policy}kms_root = \"{}\"\n", kms.root);
+        let expected = [
+            format!("--chain-id={}", spec.chain_id),
+            format!("--contract={}", release.contract),
+            format!("--token={node}"),
+        ];
+        nodes::verify(folder, &url, &policy, &[&expected, further].concat())
+            .await
+            .with_context(state)?;
+        self.cluster.cvm(node).url = Some(url.clone());
+        Ok(url)
+    }
+
+    async fn adopt(&mut self, node: u64) -> Result<()> {
+        let (wallet, instance_id) = until(self.timeout, async || {
+            let url = self.verify(node, &[]).await?;
+            let status = nodes::status(self.cluster.folder, Some(&url)).await?;
+            let (wallet, instance): (Address, Address) =
+                (status.wallet_address.parse()?, status.instance_id.parse()?);
+            // Ether goes only to a wallet that a quote names.
+            self.verify(
+                node,
+                &[
+                    format!("--wallet={wallet}"),
+                    format!("--instance={instance}"),
+                ],
+            )
+            .await?;
+            Ok((wallet, instance))
+        })
+        .await?;
+        let (chain, at, token) = (
+            self.cluster.chain()?,
+            self.payer.pinned().await?,
+            Token(node),
+        );
+        let member = self.token(node).await?;
+        let is_registered = member.active && member.wallet == wallet;
+        if !is_registered
+            && !at
+                .is_adopted(chain.domain().contract, token, wallet, instance_id)
+                .await?
+        {
+            let gas_wei = self
+                .cluster
+                .spec
+                .fund_wei
+                .saturating_sub(at.balance_wei(wallet).await?);
+            let adopt = Action::Decision(Decision::Adopt {
+                token,
+                wallet,
+                instance_id,
+                gas_wei,
+            });
+            let adopt = Transaction::Call(&chain, adopt);
+            if member.owner != self.cluster.owner || self.payer.wallet.is_none() {
+                return self
+                    .payer
+                    .write_out(member.owner, at.nonce(member.owner).await?, &adopt)
+                    .map(drop);
+            }
+            self.pay(adopt).await?;
+        }
+        let name = self.cluster.cvm(node).name.clone();
+        for cvm in self
+            .cluster
+            .journal
+            .cvms
+            .iter_mut()
+            .filter(|it| it.node == node)
+        {
+            cvm.is_adopted = cvm.name == name;
+            // A node that has lost its token exits, so it would need a restart.
+            cvm.runs.take_if(|_| !cvm.is_adopted);
+        }
+        Ok(())
+    }
+
+    async fn join(&mut self, node: u64) -> Result<()> {
+        let url = until(self.timeout, async || self.verify(node, &[]).await).await?;
+        self.await_serving(node, &url).await
+    }
+
+    async fn await_serving(&mut self, node: u64, url: &str) -> Result<()> {
+        let before = self.cluster.cvm(node).booted_after.unwrap_or(0);
+        let Cluster {
+            folder, journal, ..
+        } = &self.cluster;
+        until(self.timeout, async || {
+            let status = nodes::status(folder, Some(url)).await?;
+            ensure!(
+                status.phase == "serving" && !status.muted,
+                "node {node}: {}",
+                status.summary
+            );
+            ensure!(status.incarnation > before, "node {node} has not restarted");
+            let voters = nodes::voters(folder, journal).await?;
+            ensure!(
+                voters.iter().any(|it| it.token_id == node && it.caught_up),
+                "node {node} is catching up"
+            );
+            Ok(())
+        })
+        .await?;
+        self.cluster.cvm(node).booted_after = None;
+        Ok(())
+    }
+
+    async fn publish(&mut self) -> Result<()> {
+        let spec = self.cluster.spec;
+        for &node in spec.nodes.keys() {
+            self.join(node).await?;
+        }
+        let kms_id = hex::encode(&self.cluster.kms.id);
+        self.cluster.journal.served = Some(Served {
+            kms_id,
+            delay_s: spec.delay_s,
+        });
+        clients::write_all(&mut self.cluster)
+    }
+
+    /// It never overrides a decision that the owner made with `synod app`.
+    async fn admit(&self, app: Address) -> Result<()> {
+        let leader = nodes::leader(self.cluster.folder, &self.cluster.journal).await?;
+        let domain = self.cluster.chain()?.domain();
+        let mut decision = AppDecision::default();
+        (decision.app, decision.number, decision.admitted) = (app.to_string(), 1, true);
+        if leader
+            .get::<Apps>("/apps")
+            .await?
+            .apps
+            .iter()
+            .any(|it| it.app == decision.app)
+        {
+            return Ok(());
+        }
+        let Some(wallet) = &self.payer.wallet else {
+            report(&format!(
+                "        NOT DONE. Sign it with: synod app admit {app} --print --node {} --tls-ca {} --contract {} --chain-id {}",
+                leader.url(),
+                self.cluster.folder.path.join("ca.pem").display(),
+                domain.contract,
+                domain.chain_id
+            ));
+            return Ok(());
+        };
+        let signature = operator::sign(wallet, message_digest(decision.message(domain).as_bytes()));
+        decision.signature = format!("0x{}", hex::encode(signature));
+        leader
+            .call::<AppDecision>(Method::POST, "/apps", &serde_json::to_string(&decision)?)
+            .await?;
+        Ok(())
+    }
+
+    fn delete(&mut self, name: &str) -> Result<()> {
+        let app = self.cluster.release()?.contract;
+        for cvm in self
+            .cluster
+            .journal
+            .cvms
+            .iter_mut()
+            .filter(|it| it.name == name)
+        {
+            let advice = || {
+                format!(
+                    "{name} may still be billed. If its host is gone for good, pass --absent {name}"
+                )
+            };
+            self.cluster
+                .provider
+                .delete(cvm, app)
+                .with_context(advice)?;
+            cvm.is_deleted = true;
+        }
+        Ok(())
+    }
+}

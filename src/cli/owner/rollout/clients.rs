@@ -1,0 +1,61 @@
+//! The files that clients need.
+
+use super::cluster::Cluster;
+use super::file::Kind;
+use super::{nodes, release};
+use anyhow::{Context, Result};
+use std::collections::BTreeSet;
+use synod_chain::pinned::Entry;
+
+/// During a change, the policy accepts both what the nodes run and what they will run.
+pub(super) fn write_policy(cluster: &Cluster<'_>, outdated: &BTreeSet<Entry>) -> Result<()> {
+    let served = cluster.journal.served.iter().map(|it| it.kms_id.clone());
+    let kms_ids = BTreeSet::from_iter(served.chain([hex::encode(&cluster.kms.id)]));
+    let entries = &cluster.entries() | outdated;
+    let mut policy = release::policy(
+        cluster.spec,
+        cluster.release()?.contract,
+        &entries,
+        &kms_ids,
+    );
+    policy += &format!("signer_quorum = {}\n", cluster.spec.nodes.len() / 2 + 1);
+    if kms_ids.len() == 1 {
+        policy += &format!("kms_root = \"{}\"\n", cluster.kms.root);
+    }
+    cluster.folder.write("policy.toml", &policy)
+}
+
+pub(super) fn write_all(cluster: &mut Cluster<'_>) -> Result<()> {
+    let (spec, folder) = (cluster.spec, cluster.folder);
+    write_policy(cluster, &BTreeSet::new())?;
+    folder.write(
+        "ca.pem",
+        &folder.read(nodes::CA)?.context("no node is verified")?,
+    )?;
+    let endpoints = spec
+        .nodes
+        .keys()
+        .filter_map(|node| cluster.cvm(*node).url.clone());
+    // etcd's clients need the port.
+    let with_port = |url: String| {
+        if url.matches(':').count() == 1 {
+            url + ":443"
+        } else {
+            url
+        }
+    };
+    let endpoints = Vec::from_iter(endpoints.map(with_port)).join(",");
+    folder.write("endpoints", &format!("{endpoints}\n"))?;
+    let (dir, contract) = (folder.path.display(), cluster.release()?.contract);
+    let mut flags = format!(
+        "--node {endpoints} --chain-id {} --contract {contract} --policy {dir}/policy.toml",
+        spec.chain_id
+    );
+    if spec.nodes.len() == 1 {
+        flags += " --min-signers 1";
+    }
+    if spec.provider == Kind::Simulator && !spec.apps.is_empty() {
+        flags += &format!(" --dstack-socket {dir}/simulator/app1.sock");
+    }
+    folder.write("guard.flags", &format!("{flags}\n"))
+}

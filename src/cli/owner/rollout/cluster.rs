@@ -1,0 +1,307 @@
+//! One deployment, and the reads that find out how much of it exists.
+
+use super::file::Spec;
+use super::journal::{Cvm, Folder, Journal};
+use super::nodes;
+use super::plan::{Facts, NodeFacts, Root, hardware};
+use super::provider::{COMPOSE_JSON, COMPOSE_YAML, Provider};
+use super::release::{self, Kms, Release};
+use anyhow::{Context, Result, ensure};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use synod_api::types::Apps;
+use synod_chain::anchor::{AnchorContract, AnchorError};
+use synod_chain::operator::{self, Access};
+use synod_chain::pinned::{Entry, Pinned, created_address};
+use synod_chain::{Chain, ChainError, ChainSettings, Pace, Roots};
+use synod_wire::Address;
+
+pub(super) struct Cluster<'a> {
+    pub spec: &'a Spec,
+    pub folder: &'a Folder,
+    pub provider: Provider<'a>,
+    pub journal: Journal,
+    pub roots: Roots,
+    pub owner: Address,
+    pub kms: Kms,
+    pub api_token: String,
+    /// `None` until the membership contract exists.
+    pub chain: Option<Chain>,
+    /// `None` until the anchor contract exists.
+    pub release: Option<Release>,
+}
+
+impl Cluster<'_> {
+    pub(super) fn chain(&self) -> Result<Chain> {
+        self.chain
+            .clone()
+            .context("the membership contract is not deployed")
+    }
+
+    pub(super) fn release(&self) -> Result<&Release> {
+        self.release
+            .as_ref()
+            .context("the anchor contract is not deployed")
+    }
+
+    pub(super) fn app(&self) -> Option<Address> {
+        self.chain.as_ref().map(|it| it.domain().contract)
+    }
+
+    /// The record of the CVM that the file describes for this node.
+    pub(super) fn cvm(&mut self, node: u64) -> &mut Cvm {
+        let index = self
+            .journal
+            .assign(&self.spec.name, node, &self.spec.nodes[&node].host);
+        &mut self.journal.cvms[index]
+    }
+
+    pub(super) fn token_name(&self, node: u64) -> String {
+        format!("{}-{node}", self.spec.name)
+    }
+
+    /// What the contract has to allow.
+    pub(super) fn entries(&self) -> BTreeSet<Entry> {
+        let compose = self.release.iter().map(|it| Entry::Compose(it.hash));
+        compose.chain(hardware(self.spec)).collect()
+    }
+
+    pub(super) fn save(&self) -> Result<()> {
+        self.journal.save(self.folder)
+    }
+
+    pub(super) async fn connect(&self, contract: Address) -> Result<Chain, ChainError> {
+        Chain::connect(&ChainSettings {
+            rpc: release::rpc(self.spec),
+            agree: None,
+            roots: self.roots.clone(),
+            contract,
+            chain_id: self.spec.chain_id,
+            timeout: Duration::from_secs(10),
+            pace: Pace::default(),
+        })
+        .await
+    }
+
+    pub(super) fn write_release(&mut self, anchor: Address) -> Result<()> {
+        let release = Release::new(
+            self.spec,
+            &self.kms,
+            self.chain()?.domain().contract,
+            anchor,
+        )?;
+        self.folder.write(COMPOSE_YAML, &release.yaml)?;
+        self.folder.write(COMPOSE_JSON, &release.json)?;
+        self.release = Some(release);
+        Ok(())
+    }
+
+    pub(super) async fn observe(&mut self, at: &Pinned<'_>) -> Result<Facts> {
+        self.find_contracts(at).await?;
+        let served = self.journal.served.as_ref();
+        let mut facts = Facts {
+            has_contract: self.chain.is_some(),
+            has_anchor: self.release.is_some(),
+            served_delay_s: served.map(|it| it.delay_s),
+            kms_changed: served.is_some_and(|it| it.kms_id != hex::encode(&self.kms.id)),
+            ..Facts::default()
+        };
+        let mut tokens = Vec::new();
+        if let Some(chain) = &self.chain {
+            self.observe_contract(chain, at, &mut facts).await?;
+            tokens = operator::tokens(chain).await?;
+        }
+        for &node in self.spec.nodes.keys() {
+            let token = tokens.iter().find(|it| it.token.0 == node);
+            ensure!(
+                token.is_some() || node > facts.minted,
+                "token {node} is revoked. Remove [node.{node}] from the file"
+            );
+            facts
+                .nodes
+                .insert(node, self.observe_node(node, token).await?);
+        }
+        facts.retired = self.retired(&tokens)?;
+        if let Ok(leader) = nodes::leader(self.folder, &self.journal).await {
+            let apps = leader
+                .get::<Apps>("/apps")
+                .await
+                .into_iter()
+                .flat_map(|it| it.apps);
+            facts.decided_apps = apps.filter_map(|it| it.app.parse().ok()).collect();
+        }
+        Ok(facts)
+    }
+
+    /// A run may have ended between a deployment and its record. The address follows from the owner's nonce.
+    async fn find_contracts(&mut self, at: &Pinned<'_>) -> Result<()> {
+        if let Some(contract) = &self.journal.contract {
+            self.chain = Some(self.connect(contract.parse()?).await?);
+        }
+        let next = at.nonce(self.owner).await?;
+        for nonce in self.journal.first_nonce.unwrap_or(next)..next {
+            let address = created_address(self.owner, nonce);
+            if self.journal.anchor.is_none() && at.is_contract(address).await? {
+                self.recognise(address).await?;
+            }
+        }
+        if let Some(anchor) = &self.journal.anchor {
+            let anchor = AnchorContract::connect(&self.chain()?, anchor.parse()?).await?;
+            self.write_release(anchor.address())?;
+        }
+        Ok(())
+    }
+
+    /// The owner may have used the nonce for something else, even for another cluster.
+    async fn recognise(&mut self, address: Address) -> Result<()> {
+        if let Some(chain) = &self.chain {
+            match AnchorContract::connect(chain, address).await {
+                Err(
+                    AnchorError::NotAnchorContract { .. } | AnchorError::OtherMembership { .. },
+                ) => {}
+                anchor => self.journal.anchor = Some(anchor?.address().to_string()),
+            }
+            return Ok(());
+        }
+        let chain = match self.connect(address).await {
+            Err(ChainError::NotOurContract { .. }) => return Ok(()),
+            chain => chain?,
+        };
+        // This deployment mints only after it has recorded the address.
+        if operator::tokens(&chain).await?.is_empty() && chain.owner().await? == self.owner {
+            (self.journal.contract, self.chain) = (Some(address.to_string()), Some(chain));
+        }
+        Ok(())
+    }
+
+    /// Whatever decides on a transaction is read at the pinned block.
+    async fn observe_contract(
+        &self,
+        chain: &Chain,
+        at: &Pinned<'_>,
+        facts: &mut Facts,
+    ) -> Result<()> {
+        let (contract, rules) = (chain.domain().contract, operator::rules(chain).await?);
+        ensure!(
+            rules.owner == self.owner,
+            "the contract belongs to {}, but the key is that of {}",
+            rules.owner,
+            self.owner
+        );
+        facts.founders = rules.founders;
+        facts.has_data = chain.view().await?.term.0 > 0;
+        facts.minted = at.minted(contract).await?;
+        facts.delay_s = chain
+            .upgrade_delay(at.block())
+            .await?
+            .map_or(0, |it| it.delay_s);
+        if let Some(kms) = self.spec.kms_contract {
+            facts.is_registered = at.kms_has_app(kms, contract).await?;
+        }
+        if at.kms_root(contract).await? != self.kms.root {
+            let is_proposed = at.is_proposed(contract, self.owner, self.kms.root).await?;
+            facts.root = if is_proposed {
+                Root::Proposed
+            } else {
+                Root::Unknown
+            };
+        }
+        let needed = self.entries();
+        for &entry in needed.union(&self.journal.entries()?) {
+            if at.allowed_from(contract, entry).await?.is_some() {
+                let list = if needed.contains(&entry) {
+                    &mut facts.allowed
+                } else {
+                    &mut facts.outdated
+                };
+                list.insert(entry);
+            }
+        }
+        facts.allows_compose = facts
+            .allowed
+            .iter()
+            .any(|it| matches!(it, Entry::Compose(_)));
+        Ok(())
+    }
+
+    async fn observe_node(&mut self, node: u64, token: Option<&Access>) -> Result<NodeFacts> {
+        let cvm = self.cvm(node).clone();
+        let (vm, name) = (self.provider.find(&cvm, self.app())?, &cvm.name);
+        ensure!(
+            vm.is_some() || !self.provider.was_ordered(&cvm)?,
+            "CVM {name} was ordered, but the provider does not list it. Check your account. If it does not exist and \
+             is not being created, pass --absent {name} to order another"
+        );
+        let has_run = token.is_some_and(|it| it.incarnation.0 > 0);
+        let has_sibling = self
+            .journal
+            .cvms
+            .iter()
+            .any(|it| it.node == node && it.name != *name);
+        ensure!(
+            !has_run || has_sibling || vm.is_some(),
+            "token {node} belongs to a node that this deployment did not create. Give [node.{node}] a new number"
+        );
+        let url = vm.as_ref().and_then(|vm| self.provider.url(&cvm, vm));
+        let status = nodes::status(self.folder, url.as_deref()).await.ok();
+        let is_in = |phase: &str| status.as_ref().is_some_and(|it| it.phase == phase);
+        let wanted = self
+            .release
+            .as_ref()
+            .map(|it| it.fingerprint(self.spec, node, &self.api_token));
+        Ok(NodeFacts {
+            exists: vm.is_some(),
+            is_stopped: vm.as_ref().is_some_and(|it| it.is_stopped()),
+            is_current: vm.is_some() && cvm.runs == wanted,
+            is_adopted: cvm.is_adopted
+                && token.is_some_and(|it| it.active)
+                && !is_in("waiting_for_adoption"),
+            is_booting: cvm.booted_after.is_some(),
+            is_replacement: has_run && has_sibling && !cvm.is_adopted,
+            serves: is_in("serving"),
+            leads: status.as_ref().is_some_and(|it| it.is_leader),
+        })
+    }
+
+    fn retired(&self, tokens: &[Access]) -> Result<Vec<String>> {
+        let mut names = Vec::new();
+        for cvm in &self.journal.cvms {
+            let (node, wanted) = (cvm.node, self.spec.nodes.get(&cvm.node));
+            ensure!(
+                cvm.is_deleted
+                    || wanted.is_some()
+                    || !tokens.iter().any(|it| it.token.0 == node && it.active),
+                "node {node} is a member, but the file lacks it. Restore [node.{node}], or first end its membership \
+                 with `synod leave --refund` or `synod contract deactivate`"
+            );
+            let is_retired = match (cvm.is_deleted, wanted.is_some_and(|it| it.host == cvm.host)) {
+                (false, false) => self.provider.was_ordered(cvm)?,
+                // An order that the owner gave up may have been carried out after all.
+                (true, true) => self.provider.find(cvm, self.app())?.is_some(),
+                (false, true) | (true, false) => false,
+            };
+            names.extend(is_retired.then(|| cvm.name.clone()));
+        }
+        Ok(names)
+    }
+
+    /// `--absent`. A host that is gone cannot be asked.
+    pub(super) fn give_up(&mut self, name: &str) -> Result<()> {
+        let app = self
+            .journal
+            .contract
+            .as_ref()
+            .map(|it| it.parse())
+            .transpose()?;
+        let cvm = self.journal.cvms.iter_mut().find(|it| it.name == name);
+        let cvm =
+            cvm.with_context(|| format!("--absent: this deployment has no CVM named {name}"))?;
+        let is_listed = matches!(self.provider.find(cvm, app), Ok(Some(_)));
+        ensure!(
+            !is_listed,
+            "the provider lists {name}. Repeat the command without --absent"
+        );
+        cvm.is_deleted = true;
+        Ok(())
+    }
+}

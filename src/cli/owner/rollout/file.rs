@@ -1,0 +1,346 @@
+//! The deployment file, which describes the cluster that the owner wants.
+
+mod section;
+
+pub(super) use section::Setting;
+
+use crate::api::hash;
+use crate::owner::options::{address, positive, seconds, wei};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use section::{Section, Source};
+use serde_json::{Map, Value};
+use std::collections::{BTreeMap, BTreeSet};
+use synod_api::client::Url;
+use synod_wire::{Address, Hash};
+
+pub(super) const DEVELOPMENT_CHAIN: u64 = 31_337;
+/// Earlier images have known holes, and lose their disk when the KMS rotates its keys.
+pub(super) const OS_VERSION_MIN: [u64; 3] = [0, 6, 5];
+/// The contract's limit on tokens.
+pub(super) const NODES_MAX: u64 = 100;
+const DAY_S: u32 = 86_400;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Kind {
+    #[default]
+    Simulator,
+    Dstack,
+    Phala,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Spec {
+    pub name: String,
+    pub provider: Kind,
+    pub owner: Option<Address>,
+    pub image: String,
+    pub os_image: String,
+    pub os_image_hash: Hash,
+    pub chain_id: u64,
+    pub rpc: Vec<Url>,
+    /// `None` on the simulator.
+    pub kms_contract: Option<Address>,
+    pub kms_url: String,
+    pub webhook: String,
+    pub delay_s: u32,
+    pub fund_wei: u128,
+    pub apps: Vec<Address>,
+    /// The provider's options for a CVM's size.
+    pub size: Vec<String>,
+    pub nodes: BTreeMap<u64, Node>,
+    pub settings: Vec<Setting>,
+    /// Keys that replace those of `app-compose.json`. Null removes one.
+    pub compose_keys: Map<String, Value>,
+    pub simulator: Simulator,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Simulator {
+    pub port: u64,
+    #[cfg_attr(not(feature = "demo"), allow(dead_code))]
+    pub kms_epoch: u64,
+    /// The root of its quotes, once it runs.
+    pub root: Option<String>,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Node {
+    pub host: String,
+    pub device: Hash,
+    pub gateway: String,
+    pub owner: Option<Address>,
+}
+
+pub(super) fn kind(text: &str) -> Result<Kind> {
+    match synod_input::word(text).as_str() {
+        "simulator" => Ok(Kind::Simulator),
+        "dstack" => Ok(Kind::Dstack),
+        "phala" => Ok(Kind::Phala),
+        _ => bail!("write simulator, dstack or phala"),
+    }
+}
+
+pub(super) fn template(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Simulator => include_str!("templates/simulator.toml"),
+        Kind::Dstack => include_str!("templates/dstack.toml"),
+        Kind::Phala => include_str!("templates/phala.toml"),
+    }
+}
+
+pub(super) fn parse(bytes: &[u8]) -> Result<Spec> {
+    let text = synod_input::text(bytes)?;
+    let source = Source {
+        text: &text,
+        mistakes: Default::default(),
+    };
+    let table = toml::de::DeTable::parse(&text).map_err(|why| {
+        let line = source.line(why.span().map_or(0, |span| span.start));
+        anyhow!("line {line}: this is not valid TOML: {}", why.message())
+    })?;
+    let mut top = Section::new(&source, 1, table.get_ref());
+    // The provider decides which other keys exist.
+    let provider = top.required("provider", |it| kind(it).map(Some));
+    let spec = provider.map(|provider| read(top, provider));
+    let mut mistakes = source.mistakes.take();
+    mistakes.sort();
+    let lines = mistakes
+        .iter()
+        .map(|(line, why)| format!("line {line}: {}", crate::output::plain(why)));
+    spec.filter(|_| mistakes.is_empty())
+        .with_context(|| Vec::from_iter(lines).join("\n       "))
+}
+
+fn read(mut top: Section<'_>, provider: Kind) -> Spec {
+    let apps = |text: &str| {
+        synod_input::list(text)
+            .into_iter()
+            .map(address)
+            .collect::<Result<_, _>>()
+    };
+    let mut spec = Spec {
+        provider,
+        name: top.required("name", name),
+        owner: top.optional("owner", address),
+        webhook: top
+            .optional("webhook", https)
+            .map(String::from)
+            .unwrap_or_default(),
+        delay_s: top.optional("delay", delay).unwrap_or(DAY_S),
+        fund_wei: top.optional("fund", wei).unwrap_or(10_u128.pow(16)),
+        apps: top.optional("apps", apps).unwrap_or_default(),
+        settings: [top.settings("options"), top.settings("policy")].concat(),
+        ..Spec::default()
+    };
+    match provider {
+        Kind::Simulator => read_simulator(&mut top, &mut spec),
+        Kind::Dstack | Kind::Phala => read_hardware(&mut top, &mut spec),
+    }
+    if let Some(nodes) = top.table("node") {
+        spec.nodes = read_nodes(nodes, provider);
+    }
+    if matches!(spec.nodes.len(), 0 | 2) {
+        top.report(
+            "node",
+            "a cluster needs one node, or three and more. Write [node.1], [node.2] and [node.3]",
+        );
+    }
+    top.finish();
+    spec
+}
+
+fn read_simulator(top: &mut Section<'_>, spec: &mut Spec) {
+    spec.image = top
+        .optional("image", image)
+        .unwrap_or_else(|| format!("synod@sha256:{:064}", 0));
+    (spec.os_image, spec.kms_url) = ("simulated".to_owned(), "simulated".to_owned());
+    spec.chain_id = DEVELOPMENT_CHAIN;
+    spec.simulator.port = top
+        .optional("port", |it| within(it, 1_024, 65_500))
+        .unwrap_or(8_180);
+    spec.simulator.kms_epoch = top
+        .optional("kms-epoch", |it| within(it, 0, u32::MAX.into()))
+        .unwrap_or(0);
+}
+
+fn read_hardware(top: &mut Section<'_>, spec: &mut Spec) {
+    spec.image = top.required("image", image);
+    spec.os_image = top.required("os-image", os_image);
+    spec.os_image_hash = top.required("os-image-hash", hash);
+    spec.chain_id = top.required("chain-id", positive);
+    spec.rpc = top.required("rpc", |it| endpoints(it, spec.chain_id));
+    spec.kms_contract = Some(top.required("kms-contract", address));
+    let disk = top.optional("disk", gigabytes).unwrap_or(20);
+    let size = if spec.provider == Kind::Phala {
+        if ![0, 1, 8_453, DEVELOPMENT_CHAIN].contains(&spec.chain_id) {
+            top.report(
+                "chain-id",
+                "Phala has a KMS only on Ethereum (1) and Base (8453)",
+            );
+        }
+        spec.compose_keys = top
+            .optional("compose-keys", |it| serde_json::from_str(it))
+            .unwrap_or_default();
+        let instance = top.optional("instance-type", word);
+        format!(
+            "--instance-type {} --disk-size {disk}G",
+            instance.as_deref().unwrap_or("tdx.medium")
+        )
+    } else {
+        spec.kms_url = top.required("kms-url", |it| https(it).and(word(it)));
+        let vcpus = top.optional("vcpus", positive).unwrap_or(2);
+        let memory = top.optional("memory", gigabytes).unwrap_or(4);
+        format!("--vcpu {vcpus} --memory {memory}G --disk {disk}G")
+    };
+    spec.size = size.split(' ').map(str::to_owned).collect();
+}
+
+fn read_nodes(mut tables: Section<'_>, provider: Kind) -> BTreeMap<u64, Node> {
+    const SHARED: &str =
+        "another node has the same one, so one fault would hit both. Give each node its own";
+    let mut nodes = BTreeMap::<u64, Node>::new();
+    for key in tables.keys() {
+        let id = positive(&key).ok().filter(|id| !nodes.contains_key(id));
+        let Some(id) = id else {
+            tables.report(&key, "name each node by its own token id, as in [node.1]");
+            continue;
+        };
+        let Some(mut table) = tables.table(&key) else {
+            continue;
+        };
+        let mut node = Node {
+            host: table.required("host", |it| host(it, provider)),
+            owner: table.optional("owner", address),
+            ..Node::default()
+        };
+        if provider != Kind::Simulator {
+            node.device = table.required("device", hash);
+            node.gateway = table.required("gateway", gateway);
+        }
+        if !node.host.is_empty() && nodes.values().any(|it| it.host == node.host) {
+            table.report("host", SHARED);
+        }
+        if node.device != Hash::default() && nodes.values().any(|it| it.device == node.device) {
+            table.report("device", SHARED);
+        }
+        table.finish();
+        nodes.insert(id, node);
+    }
+    nodes
+}
+
+fn within(text: &str, min: u64, max: u64) -> Result<u64> {
+    let number = synod_input::integer(text)?;
+    ensure!(
+        (min..=max).contains(&number),
+        "write a number from {min} to {max}"
+    );
+    Ok(number)
+}
+
+/// Text that is safe as an argument of a command, and in a file of variables.
+fn word(text: &str) -> Result<String> {
+    let is_plain = |c: char| c.is_ascii_graphic() && !"\"'`$\\#".contains(c);
+    ensure!(
+        !text.is_empty() && !text.starts_with('-') && text.chars().all(is_plain),
+        "write it in ASCII, without spaces, quotes, $, # or a leading dash"
+    );
+    Ok(text.to_owned())
+}
+
+/// Phala requires the name of a CVM to be a DNS label of at least five characters.
+fn name(text: &str) -> Result<String> {
+    let name = synod_input::word(text);
+    let is_part = |part: &str| !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric());
+    ensure!(
+        (3..=40).contains(&name.len())
+            && name.starts_with(char::is_alphabetic)
+            && name.split('-').all(is_part),
+        "write 3 to 40 letters, digits and single dashes, starting with a letter"
+    );
+    Ok(name)
+}
+
+/// Another host means another CVM, so all spellings of one host must give the same text.
+fn host(text: &str, provider: Kind) -> Result<String> {
+    match provider {
+        Kind::Simulator => Ok(within(text, 1, 9)?.to_string()),
+        Kind::Phala => word(&text.to_lowercase()),
+        Kind::Dstack => {
+            let is_vmm = |url: &Url| {
+                ["http", "https", "unix"].contains(&url.scheme()) && url.password().is_none()
+            };
+            let url = Url::parse(text).ok().filter(is_vmm);
+            let url = url.context("write the URL of dstack-vmm without a password, such as https://host1.example:9080")?;
+            word(url.as_str().trim_end_matches('/'))
+        }
+    }
+}
+
+fn gateway(text: &str) -> Result<String> {
+    let is_domain = !text.contains(['/', ',', '@', '?', '*'])
+        && Url::parse(&format!("https://a.{text}")).is_ok();
+    ensure!(is_domain, "write DOMAIN or DOMAIN:PORT");
+    word(&text.to_lowercase())
+}
+
+fn image(text: &str) -> Result<String> {
+    let pinned = text
+        .split_once("@sha256:")
+        .and_then(|(name, digest)| Some((name, hash(digest).ok()?)));
+    let (name, digest) =
+        pinned.context("name the image by its digest: REGISTRY/synod@sha256:DIGEST")?;
+    Ok(format!("{}@sha256:{}", word(name)?, hex::encode(digest.0)))
+}
+
+fn os_image(text: &str) -> Result<String> {
+    for part in text.split('-') {
+        ensure!(
+            part != "dev",
+            "a development image lets its host log in. Use a production image"
+        );
+        let version: Vec<u64> = part.split('.').map_while(|it| it.parse().ok()).collect();
+        ensure!(
+            version.len() < 3 || version[..] >= OS_VERSION_MIN[..],
+            "this image is too old. Use dstack 0.6.5 or later"
+        );
+    }
+    word(text)
+}
+
+fn https(text: &str) -> Result<Url> {
+    let url = Url::parse(&word(text)?).ok();
+    url.filter(|url| url.scheme() == "https")
+        .context("write an https:// URL")
+}
+
+fn endpoints(text: &str, chain_id: u64) -> Result<Vec<Url>> {
+    let urls = synod_input::list(text);
+    if let (DEVELOPMENT_CHAIN, [only]) = (chain_id, &urls[..]) {
+        return Ok(vec![Url::parse(only)?]);
+    }
+    let urls = urls.into_iter().map(https).collect::<Result<Vec<_>>>()?;
+    let hosts = BTreeSet::from_iter(urls.iter().map(Url::host_str));
+    ensure!(
+        hosts.len() == urls.len() && (2..=8).contains(&urls.len()),
+        "list 2 to 8 endpoints on different hosts. With three, one may fail or lie"
+    );
+    Ok(urls)
+}
+
+fn delay(text: &str) -> Result<u32> {
+    let delay_s = u32::try_from(seconds(text)?).ok();
+    delay_s
+        .filter(|it| (1..=30 * DAY_S).contains(it))
+        .context("write a duration from 1s to 30d")
+}
+
+fn gigabytes(text: &str) -> Result<u64> {
+    let text = synod_input::word(text);
+    let number = ["gib", "gb", "g"]
+        .iter()
+        .find_map(|unit| text.strip_suffix(unit));
+    number
+        .and_then(|it| positive(it).ok())
+        .context("write whole gigabytes with their unit, such as \"20GB\"")
+}

@@ -1,0 +1,170 @@
+//! The directory beside the deployment file, and the record in it of what earlier runs have started.
+
+use crate::draft::Draft;
+use anyhow::{Context, Result};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::fs::{DirBuilder, File};
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
+use synod_chain::pinned::Entry;
+
+const JOURNAL: &str = "state.json";
+
+pub(super) struct Folder {
+    pub path: PathBuf,
+    /// The provider's CLI inherits the lock, so a run also waits for a call that a killed run has left behind.
+    pub lock: File,
+}
+
+impl Folder {
+    pub(super) fn open(path: PathBuf) -> Result<Self> {
+        let lock = DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(path.join("work"))
+            .and_then(|()| {
+                File::options()
+                    .read(true)
+                    .append(true)
+                    .create(true)
+                    .open(path.join("work/lock"))
+            });
+        let lock = lock.with_context(|| format!("cannot use directory {}", path.display()))?;
+        if lock.try_lock().is_err() {
+            crate::output::warn(
+                "Waiting for another `synod deploy`, or for its call to the provider.",
+            );
+            lock.lock()?;
+        }
+        Ok(Self { path, lock })
+    }
+
+    pub(super) fn read(&self, name: &str) -> Result<Option<String>> {
+        let path = self.path.join(name);
+        let failed = || format!("cannot read {}", path.display());
+        match std::fs::read(&path) {
+            Err(why) if why.kind() == ErrorKind::NotFound => Ok(None),
+            bytes => synod_input::text(&bytes.with_context(failed)?)
+                .map(Some)
+                .with_context(failed),
+        }
+    }
+
+    pub(super) fn write(&self, name: &str, text: &str) -> Result<()> {
+        let path = self.path.join(name);
+        let write = || {
+            let mut draft = Draft::create(&path)?;
+            draft.file.write_all(text.as_bytes())?;
+            draft.commit(&path).map(drop)
+        };
+        write().with_context(|| format!("cannot write {}", path.display()))
+    }
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Journal {
+    /// The name, chain and owner, which never change.
+    pub identity: String,
+    /// The owner's lowest nonce that may have deployed one of the contracts.
+    pub first_nonce: Option<u64>,
+    /// The nonce of the last transaction that may have been signed.
+    pub signed_nonce: Option<u64>,
+    pub contract: Option<String>,
+    pub anchor: Option<String>,
+    /// What this command has ever allowed. It removes nothing else from the contract's lists.
+    composes: BTreeSet<String>,
+    images: BTreeSet<String>,
+    devices: BTreeSet<String>,
+    pub cvms: Vec<Cvm>,
+    /// What the nodes ran when all of them last served.
+    pub served: Option<Served>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Served {
+    pub kms_id: String,
+    pub delay_s: u32,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Cvm {
+    pub name: String,
+    pub node: u64,
+    pub host: String,
+    /// Set once the provider has listed the CVM with an instance id.
+    pub url: Option<String>,
+    /// The fingerprint of what it runs. `None` during an update.
+    pub runs: Option<String>,
+    /// After a boot, until the node has caught up: the token's incarnation before that boot.
+    pub booted_after: Option<u64>,
+    pub is_adopted: bool,
+    pub is_deleted: bool,
+}
+
+impl Journal {
+    pub(super) fn load(folder: &Folder) -> Result<Self> {
+        let journal = folder
+            .read(JOURNAL)?
+            .map(|text| serde_json::from_str(&text))
+            .transpose();
+        let damaged = || {
+            format!(
+                "{} is damaged. Restore it from a copy",
+                folder.path.join(JOURNAL).display()
+            )
+        };
+        Ok(journal.with_context(damaged)?.unwrap_or_default())
+    }
+
+    pub(super) fn save(&self, folder: &Folder) -> Result<()> {
+        folder.write(JOURNAL, &serde_json::to_string_pretty(self)?)
+    }
+
+    /// The index of the node's CVM on this host.
+    pub(super) fn find(&self, node: u64, host: &str) -> Option<usize> {
+        self.cvms
+            .iter()
+            .position(|it| it.node == node && it.host == host && !it.is_deleted)
+    }
+
+    /// Adds a record unless there is one. No name is used twice.
+    pub(super) fn assign(&mut self, cluster: &str, node: u64, host: &str) -> usize {
+        self.find(node, host).unwrap_or_else(|| {
+            let name = match self.cvms.iter().filter(|it| it.node == node).count() {
+                0 => format!("{cluster}-{node}"),
+                earlier => format!("{cluster}-{node}-r{earlier}"),
+            };
+            self.cvms.push(Cvm {
+                name,
+                node,
+                host: host.to_owned(),
+                ..Cvm::default()
+            });
+            self.cvms.len() - 1
+        })
+    }
+
+    pub(super) fn remember(&mut self, entry: Entry) {
+        match entry {
+            Entry::Compose(hash) => self.composes.insert(hash.to_string()),
+            Entry::Image(hash) => self.images.insert(hash.to_string()),
+            Entry::Device(hash) => self.devices.insert(hash.to_string()),
+        };
+    }
+
+    pub(super) fn entries(&self) -> Result<BTreeSet<Entry>> {
+        let composes = self
+            .composes
+            .iter()
+            .map(|it| it.parse().map(Entry::Compose));
+        let images = self.images.iter().map(|it| it.parse().map(Entry::Image));
+        let devices = self.devices.iter().map(|it| it.parse().map(Entry::Device));
+        Ok(composes
+            .chain(images)
+            .chain(devices)
+            .collect::<Result<_, _>>()?)
+    }
+}

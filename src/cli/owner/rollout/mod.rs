@@ -1,0 +1,376 @@
+//! `synod deploy`: creates or changes a whole cluster from one file.
+//!
+//! Each run reads what exists (`cluster`), works out the missing steps (`plan`), shows their cost and takes them
+//! (`apply`). `payer` keeps a transaction from being paid twice, and `provider` a CVM from being ordered twice.
+
+mod apply;
+mod clients;
+mod cluster;
+mod file;
+mod journal;
+mod nodes;
+mod payer;
+mod plan;
+mod provider;
+mod release;
+#[cfg(test)]
+mod tests;
+mod wait;
+
+pub(crate) use wait::Paused;
+
+use super::{options, send, signer};
+use crate::args::{flag, switch};
+#[cfg(feature = "demo")]
+use crate::demo::cloud;
+use anyhow::{Context, Result, bail, ensure};
+use clap::{Arg, ArgAction, ArgMatches, Command};
+use cluster::Cluster;
+use file::{Kind, Spec};
+use journal::{Folder, Journal};
+use plan::{Restarts, Step};
+use rand_core::{OsRng, RngCore};
+use release::Kms;
+use std::io::Write;
+use std::path::Path;
+use synod_chain::operator::Ground;
+use synod_chain::pinned::Pinned;
+use synod_chain::{Wallet, in_ether};
+use synod_wire::Address;
+
+pub(crate) const EXIT_PAUSED: u8 = 3;
+const FILE_LEN_MAX: u64 = 1 << 20;
+
+pub(super) fn command() -> Command {
+    let file = Arg::new("file")
+        .value_name("FILE")
+        .default_value("deploy.toml");
+    let command = Command::new("deploy")
+        .about("Create or change a whole cluster from one file")
+        .args([
+            file.help("The deployment file. The directory of the same name holds its state and the clients' files"),
+            flag("init", "PROVIDER", "Write a new file for simulator, dstack or phala").value_parser(file::kind),
+            switch("plan", "Show the steps and their cost, and take none"),
+            options::yes_flag(),
+            switch("unsigned", "Write the transactions to a file for a cold wallet").conflicts_with("keystore"),
+            switch("restart-all", "Update all nodes at once, after a key rotation or without a quorum"),
+            flag("absent", "CVM", "Confirm that this CVM does not exist").action(ArgAction::Append),
+            flag("timeout", "DURATION", "How long each step may wait").default_value("45m").value_parser(synod_input::duration),
+            flag("rpc-ca", "FILE", "Root certificates (PEM) for this command's RPC requests"),
+            switch("stop", "Stop the simulator and its nodes, and keep their data").conflicts_with_all(["init", "plan"]),
+        ])
+        .args(options::key_options())
+        .after_help(signer::help(
+            "synod deploy --init simulator\n\
+             synod deploy\n\
+             synod deploy production.toml --keystore owner.json",
+        ) + "\n\nExit code 3 means that the plan waits for signatures or for the upgrade delay.");
+    #[cfg(feature = "demo")]
+    let command = command
+        .subcommand(cloud::command())
+        .disable_help_subcommand(true);
+    command
+}
+
+pub(super) async fn run(args: &ArgMatches) -> Result<()> {
+    #[cfg(feature = "demo")]
+    if let Some((_, args)) = args.subcommand() {
+        return cloud::run(args).await;
+    }
+    let path = options::path(args, "file")?.context("FILE is empty")?;
+    let (shown, dir) = (path.display(), path.with_extension(""));
+    ensure!(
+        dir != path,
+        "{shown} has no extension. Name the file {shown}.toml"
+    );
+    if let Some(kind) = args.get_one::<Kind>("init") {
+        let new = std::fs::File::create_new(&path)
+            .and_then(|mut new| new.write_all(file::template(*kind).as_bytes()));
+        new.with_context(|| format!("cannot create {shown}"))?;
+        say!("Wrote {shown}. Look it over, then run: synod deploy {shown}");
+        return Ok(());
+    }
+    if args.get_flag("stop") {
+        return stop_simulator(&dir);
+    }
+    ensure!(
+        path.exists(),
+        "{shown} does not exist. Write one with `synod deploy --init simulator`, dstack or phala"
+    );
+    let mut spec = read(&path).with_context(|| shown.to_string())?;
+    let folder = Folder::open(dir)?;
+    let (owner, wallet) = open_wallet(args, &spec)?;
+    let journal = open_journal(&folder, &spec, owner)?;
+    let simulated = match spec.provider {
+        Kind::Simulator => Some(start_simulator(&mut spec, &folder).await?),
+        Kind::Dstack | Kind::Phala => None,
+    };
+    let roots = options::roots(args)?;
+    let ground = Ground::find(&release::rpc(&spec), &roots).await?;
+    ensure!(
+        ground.chain_id == spec.chain_id,
+        "`rpc` serves another chain: expected chain id {}, found {}",
+        spec.chain_id,
+        ground.chain_id
+    );
+    let cluster = Cluster {
+        kms: match simulated {
+            Some(kms) => kms,
+            None => read_kms(&spec, &Pinned::newest(&ground).await?).await?,
+        },
+        provider: provider::Provider::open(&spec, &folder)?,
+        api_token: api_token(&folder)?,
+        spec: &spec,
+        folder: &folder,
+        journal,
+        roots,
+        owner,
+        chain: None,
+        release: None,
+    };
+    converge(args, cluster, &ground, wallet).await
+}
+
+async fn converge<'a>(
+    args: &ArgMatches,
+    mut cluster: Cluster<'a>,
+    ground: &'a Ground,
+    wallet: Option<Wallet>,
+) -> Result<()> {
+    let (spec, folder, owner) = (cluster.spec, cluster.folder, cluster.owner);
+    for name in args.get_many::<String>("absent").into_iter().flatten() {
+        cluster.give_up(name)?;
+    }
+    let at = Pinned::newest(ground).await?;
+    ensure!(
+        !at.is_contract(owner).await?,
+        "the owner {owner} is a contract, which sends no transactions of its own. Use an account with a key"
+    );
+    let (nonce, balance_wei) = (at.nonce(owner).await?, at.balance_wei(owner).await?);
+    let facts = cluster.observe(&at).await?;
+    let restarts = if args.get_flag("restart-all") {
+        Restarts::AllAtOnce
+    } else {
+        Restarts::OneAtATime
+    };
+    let steps = plan::plan(spec, &facts, restarts)?;
+    let budget_wei = show(&cluster, &steps, at.fee_wei().await?, balance_wei)?;
+    if args.get_flag("plan") {
+        return Ok(());
+    }
+    ensure!(
+        balance_wei >= budget_wei,
+        "the owner's balance does not cover the plan. Fund {owner} first"
+    );
+    let never_asks = args.get_flag("yes");
+    send::confirmed("Continue?", never_asks || steps == [Step::Publish])?;
+    if folder.read(payer::UNSIGNED)?.is_some() {
+        folder.write(payer::UNSIGNED, "")?;
+    }
+    let mut run = apply::Run {
+        cluster,
+        payer: payer::Payer {
+            ground,
+            folder,
+            owner,
+            wallet,
+            nonce,
+            budget_wei,
+            never_asks,
+            unsigned: Vec::new(),
+        },
+        outdated: facts.outdated,
+        timeout: *args.get_one("timeout").context("--timeout")?,
+    };
+    run.apply(&steps).await?;
+    let verdict = match spec.provider {
+        Kind::Simulator => "SIMULATED, and runs until `synod deploy --stop`",
+        Kind::Dstack | Kind::Phala => "VERIFIED",
+    };
+    send::report(&format!(
+        "\nThe cluster is {verdict}.\ncontract   {}\nendpoints  {}clients    policy.toml, ca.pem, guard.flags and api-token in {}/",
+        run.cluster.release()?.contract,
+        folder.read("endpoints")?.unwrap_or_default(),
+        folder.path.display()
+    ));
+    Ok(())
+}
+
+fn open_journal(folder: &Folder, spec: &Spec, owner: Address) -> Result<Journal> {
+    let mut journal = Journal::load(folder)?;
+    // Until the contract is recorded, only the first owner's nonces can find it.
+    let identity = format!(
+        "{} at {:?} on chain {}, owned by {owner}",
+        spec.name, spec.provider, spec.chain_id
+    );
+    let is_same = |known: &str| {
+        known == identity
+            || journal.anchor.is_some() && known.split(',').next() == identity.split(',').next()
+    };
+    ensure!(
+        journal.first_nonce.is_none() || is_same(&journal.identity),
+        "{} holds another cluster: expected {}, found {identity}. Undo the change, or rename the file for a new cluster",
+        folder.path.display(),
+        journal.identity
+    );
+    journal.identity = identity;
+    Ok(journal)
+}
+
+fn read(path: &Path) -> Result<Spec> {
+    let spec = file::parse(&options::read(path, FILE_LEN_MAX)?)?;
+    let warnings = release::validate(&spec)?;
+    // The simulator has one RPC endpoint, which would always give two warnings.
+    for warning in warnings.iter().filter(|_| spec.provider != Kind::Simulator) {
+        super::warn(&format!("warning: {warning}"));
+    }
+    Ok(spec)
+}
+
+/// Prints the plan, and returns its cost.
+fn show(cluster: &Cluster<'_>, steps: &[Step], fee_wei: u128, balance_wei: u128) -> Result<u128> {
+    let spec = cluster.spec;
+    say!("cluster    {} on chain id {}", spec.name, spec.chain_id);
+    say!(
+        "owner      {} (balance {} ether)",
+        cluster.owner,
+        in_ether(balance_wei)
+    );
+    say!("KMS root   {}", cluster.kms.root);
+    if let Some(release) = &cluster.release {
+        say!(
+            "contract   {}\ncompose    {}",
+            release.contract,
+            release.hash
+        );
+    }
+    for (number, step) in (1..).zip(steps) {
+        say!("{number:>4}. {}", step.describe(spec));
+    }
+    let is_ours = |node| spec.nodes[node].owner.is_none_or(|it| it == cluster.owner);
+    let funded = steps
+        .iter()
+        .filter(|it| matches!(it, Step::Adopt(node) if is_ours(node)))
+        .count();
+    let funds_wei = spec.fund_wei.saturating_mul(funded as u128);
+    let gas_wei = fee_wei.saturating_mul(steps.iter().map(Step::gas).sum());
+    say!(
+        "cost       up to {} ether for gas at the current fee, and {} ether for the nodes",
+        in_ether(gas_wei),
+        in_ether(funds_wei)
+    );
+    let created = steps
+        .iter()
+        .filter(|it| matches!(it, Step::Create(_)))
+        .count();
+    if spec.provider != Kind::Simulator {
+        say!(
+            "CVMs       {created} new, {} in all ({}), billed by the provider",
+            spec.nodes.len(),
+            spec.size.join(" ")
+        );
+    }
+    Ok(gas_wei.saturating_add(funds_wei))
+}
+
+fn open_wallet(args: &ArgMatches, spec: &Spec) -> Result<(Address, Option<Wallet>)> {
+    if args.get_flag("unsigned") || args.get_flag("plan") && spec.owner.is_some() {
+        return Ok((
+            spec.owner.context(
+                "--unsigned needs the address of the cold wallet. Set `owner` in the file",
+            )?,
+            None,
+        ));
+    }
+    let wallet = match spec.provider {
+        #[cfg(feature = "demo")]
+        Kind::Simulator if !args.contains_id("keystore") => {
+            Wallet::from_secret(&synod_devchain::DEV_KEYS[0])?
+        }
+        _ => signer::open(args, spec.chain_id)?,
+    };
+    let found = wallet.address();
+    if let Some(owner) = spec.owner.filter(|owner| *owner != found) {
+        bail!(
+            "this is not the key of `owner`: expected {owner}, found {found}. Pass its --keystore, or --unsigned"
+        );
+    }
+    Ok((found, Some(wallet)))
+}
+
+fn api_token(folder: &Folder) -> Result<String> {
+    const NAME: &str = "api-token";
+    let Some(text) = folder.read(NAME)? else {
+        let mut token = [0; 32];
+        OsRng.try_fill_bytes(&mut token)?;
+        folder.write(NAME, &hex::encode(token))?;
+        return Ok(hex::encode(token));
+    };
+    let token = text.trim();
+    ensure!(
+        (32..=512).contains(&token.len())
+            && token
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "+/=_-".contains(c)),
+        "{} must hold 32 to 512 characters of hex or base64. Delete it to get a new token",
+        folder.path.join(NAME).display()
+    );
+    Ok(token.to_owned())
+}
+
+async fn read_kms(spec: &Spec, at: &Pinned<'_>) -> Result<Kms> {
+    let contract = spec.kms_contract.context("no KMS contract")?;
+    let (key, id) = at
+        .kms_keys(contract)
+        .await
+        .context("cannot read `kms-contract`")?;
+    let root = crate::kms::root_address(&hex::encode(key))
+        .ok()
+        .filter(|_| !id.is_empty());
+    let root =
+        root.context("`kms-contract` has no keys. Ask the KMS's operator to publish them")?;
+    ensure!(
+        at.kms_allows_image(contract, spec.os_image_hash).await?,
+        "the KMS does not allow `os-image-hash`. Check the hash, or ask the KMS's operator to allow it"
+    );
+    Ok(Kms { root, id })
+}
+
+/// Starts the simulator unless it runs, and fills in what a real deployment has in its file.
+#[cfg(feature = "demo")]
+async fn start_simulator(spec: &mut Spec, folder: &Folder) -> Result<Kms> {
+    use synod_wire::Hash;
+    let settings = cloud::Settings {
+        port: spec.simulator.port.try_into()?,
+        kms_epoch: spec.simulator.kms_epoch.try_into()?,
+        apps: spec.apps.clone(),
+    };
+    let world = cloud::start(&folder.path, &settings).await?;
+    spec.rpc = vec![settings.rpc().parse()?];
+    spec.os_image_hash = Hash(world.os_image_hash());
+    spec.simulator.root = Some(hex::encode(world.root_certificate_sha256()));
+    for node in spec.nodes.values_mut() {
+        node.device = Hash(world.ppid_hash(&cloud::host_seed(node.host.parse()?)));
+    }
+    let id = world
+        .kms_root_public_key_info()
+        .context("the simulator has no KMS")?
+        .to_vec();
+    Ok(Kms {
+        root: Address(world.kms_root_address()),
+        id,
+    })
+}
+
+#[cfg(feature = "demo")]
+use cloud::stop as stop_simulator;
+
+#[cfg(not(feature = "demo"))]
+async fn start_simulator(_: &mut Spec, _: &Folder) -> Result<Kms> {
+    bail!(crate::NO_DEMO)
+}
+
+#[cfg(not(feature = "demo"))]
+fn stop_simulator(_: &Path) -> Result<()> {
+    bail!(crate::NO_DEMO)
+}

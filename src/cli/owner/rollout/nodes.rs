@@ -1,0 +1,106 @@
+//! Talks to the nodes: verifies them, and asks how they are.
+
+use super::journal::{Folder, Journal};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use serde_json::Value;
+use std::time::Duration;
+use synod_api::client::{Client, Url};
+use synod_api::types::{MemberVersion, Status};
+use synod_chain::Roots;
+
+/// The CA of the node that was verified last. Clients get it once the whole cluster has passed.
+pub(super) const CA: &str = "work/ca.pem";
+const NEW_CA: &str = "work/new-ca.pem";
+const POLICY: &str = "work/policy.toml";
+
+pub(super) fn client(folder: &Folder, url: Option<&str>) -> Result<Client> {
+    let url = Url::parse(url.context("the CVM has not booted")?)?;
+    let pem = folder.read(CA)?.context("no node is verified yet")?;
+    let roots = Roots::from_pem(&pem).map_err(|why| anyhow!(why))?;
+    let transport = roots.client().map_err(|why| anyhow!(why))?;
+    Ok(Client::with_transport(url, transport)?.with_timeout(Duration::from_secs(10)))
+}
+
+pub(super) async fn status(folder: &Folder, url: Option<&str>) -> Result<Status> {
+    Ok(client(folder, url)?.status().await?)
+}
+
+pub(super) async fn leader(folder: &Folder, journal: &Journal) -> Result<Client> {
+    for cvm in journal.cvms.iter().filter(|it| !it.is_deleted) {
+        let url = cvm.url.as_deref();
+        if status(folder, url)
+            .await
+            .is_ok_and(|it| it.is_leader && it.takes_writes)
+        {
+            return client(folder, url);
+        }
+    }
+    bail!("the cluster has no leader")
+}
+
+/// The voters, as the leader sees them.
+pub(super) async fn voters(folder: &Folder, journal: &Journal) -> Result<Vec<MemberVersion>> {
+    let members = leader(folder, journal)
+        .await?
+        .upgrade_status()
+        .await?
+        .members;
+    Ok(members.into_iter().filter(|it| it.voter).collect())
+}
+
+/// Fails while a node still runs with one of these wallets, whose key a reboot would destroy.
+pub(super) async fn have_left(
+    folder: &Folder,
+    journal: &Journal,
+    wallets: &[synod_wire::Address],
+) -> Result<()> {
+    for cvm in journal.cvms.iter().filter(|it| !it.is_deleted) {
+        let status = status(folder, cvm.url.as_deref()).await.ok();
+        let running = status.filter(|it| it.phase != "waiting_for_agent");
+        let wallet = running.and_then(|it| it.wallet_address.parse().ok());
+        ensure!(
+            wallet.is_none_or(|it| !wallets.contains(&it)),
+            "node {} still runs with its old wallet",
+            cvm.node
+        );
+    }
+    Ok(())
+}
+
+/// Runs `synod verify` with these further options, and saves the CA if the node passes.
+pub(super) async fn verify(
+    folder: &Folder,
+    url: &str,
+    policy: &str,
+    expected: &[String],
+) -> Result<()> {
+    folder.write(POLICY, policy)?;
+    let output = tokio::process::Command::new(std::env::current_exe()?)
+        .args([
+            "verify",
+            url,
+            "--json",
+            "--policy",
+            POLICY,
+            "--save-ca",
+            NEW_CA,
+        ])
+        .args(expected)
+        .current_dir(&folder.path)
+        .stdin(folder.lock.try_clone()?)
+        .output()
+        .await?;
+    let report: Value = serde_json::from_slice(&output.stdout)
+        .map_err(|_| anyhow!("{}", String::from_utf8_lossy(&output.stderr).trim()))?;
+    // Code 3 means simulated evidence, which passes only if the policy names the simulator's root.
+    ensure!(
+        matches!(output.status.code(), Some(0 | 3)),
+        "{}. For details, run: synod verify {url} --policy {}",
+        report["verdict"],
+        folder.path.join(POLICY).display()
+    );
+    Ok(std::fs::rename(
+        folder.path.join(NEW_CA),
+        folder.path.join(CA),
+    )?)
+}

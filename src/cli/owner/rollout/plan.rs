@@ -1,0 +1,289 @@
+//! Works out the steps from what exists to what the deployment file describes. It does no I/O.
+
+#[cfg(test)]
+mod tests;
+
+use super::file::{Kind, Spec};
+use anyhow::{Result, ensure};
+use std::collections::{BTreeMap, BTreeSet};
+use synod_chain::in_ether;
+use synod_chain::pinned::Entry;
+use synod_wire::Address;
+
+/// What the chain, the provider and the nodes show. The default is a cluster that does not exist.
+#[derive(Default)]
+pub(super) struct Facts {
+    pub has_contract: bool,
+    pub has_anchor: bool,
+    pub is_registered: bool,
+    pub minted: u64,
+    pub founders: u64,
+    /// The cluster has had a leader.
+    pub has_data: bool,
+    pub delay_s: u64,
+    /// The delay that the nodes apply, once all of them have served.
+    pub served_delay_s: Option<u32>,
+    pub allows_compose: bool,
+    /// The entries of the contract's lists that the file needs.
+    pub allowed: BTreeSet<Entry>,
+    /// Those that only an earlier file needed.
+    pub outdated: BTreeSet<Entry>,
+    pub root: Root,
+    /// The nodes last served under other keys of the KMS.
+    pub kms_changed: bool,
+    pub nodes: BTreeMap<u64, NodeFacts>,
+    /// CVMs that the file no longer describes.
+    pub retired: Vec<String>,
+    /// Applications that the owner has admitted or removed.
+    pub decided_apps: BTreeSet<Address>,
+}
+
+/// What the contract knows of the KMS's current root.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Root {
+    #[default]
+    Accepted,
+    Proposed,
+    Unknown,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct NodeFacts {
+    pub exists: bool,
+    pub is_stopped: bool,
+    pub is_current: bool,
+    pub is_adopted: bool,
+    /// It has not caught up since this command booted it.
+    pub is_booting: bool,
+    /// It takes over the token from another CVM, with an empty disk.
+    pub is_replacement: bool,
+    pub serves: bool,
+    pub leads: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    DeployContract,
+    DeployAnchor,
+    Register,
+    Mint(u64),
+    AllowCompose,
+    Allow(Entry),
+    AwaitDelay,
+    ProposeRoot,
+    AcceptRoot,
+    AwaitRefunds,
+    Create(u64),
+    Start(u64),
+    AwaitQuorum(u64),
+    Update(u64),
+    Adopt(u64),
+    Join(u64),
+    Publish,
+    Admit(Address),
+    Delete(String),
+    Remove(Entry),
+    SetDelay(u32),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Restarts {
+    OneAtATime,
+    AllAtOnce,
+}
+
+pub(super) fn plan(spec: &Spec, facts: &Facts, restarts: Restarts) -> Result<Vec<Step>> {
+    let rotates = facts.root != Root::Accepted || facts.kms_changed;
+    let is_rolling = facts.served_delay_s.is_some() && restarts == Restarts::OneAtATime;
+    check(spec, facts, rotates, is_rolling)?;
+    let mut steps = on_chain(spec, facts)?;
+    if facts.nodes.values().any(|it| !it.is_current) {
+        steps.push(Step::AwaitDelay);
+    }
+    steps.extend((facts.root == Root::Unknown).then_some(Step::ProposeRoot));
+    steps.extend((facts.root != Root::Accepted).then_some(Step::AcceptRoot));
+    steps.extend(rotates.then_some(Step::AwaitRefunds));
+    steps.extend(on_nodes(facts, rotates, is_rolling));
+    steps.push(Step::Publish);
+    let apps = BTreeSet::from_iter(spec.apps.iter().copied());
+    steps.extend(
+        apps.difference(&facts.decided_apps)
+            .copied()
+            .map(Step::Admit),
+    );
+    steps.extend(facts.retired.iter().cloned().map(Step::Delete));
+    steps.extend(facts.outdated.iter().copied().map(Step::Remove));
+    // The delay comes last, so that a mistake in the first deployment can be corrected at once.
+    let restored = steps.iter().find_map(|step| match step {
+        Step::SetDelay(delay_s) => Some(u64::from(*delay_s)),
+        _ => None,
+    });
+    if restored.unwrap_or(facts.delay_s) != u64::from(spec.delay_s) {
+        steps.push(Step::SetDelay(spec.delay_s));
+    }
+    Ok(steps)
+}
+
+fn check(spec: &Spec, facts: &Facts, rotates: bool, is_rolling: bool) -> Result<()> {
+    let count = |test: fn(&NodeFacts) -> bool| facts.nodes.values().filter(|it| test(it)).count();
+    ensure!(
+        !(rotates && spec.provider == Kind::Phala && count(|it| it.exists) > 0),
+        "the KMS has new keys, and Phala's CLI cannot change the KMS of a CVM. See docs/rotation.md"
+    );
+    ensure!(
+        !(rotates && is_rolling),
+        "the KMS has new keys. Moving to them stops the cluster until all nodes have restarted. Read \
+         docs/rotation.md, and pass --restart-all"
+    );
+    ensure!(
+        facts.has_data && !rotates || spec.nodes.len() as u64 >= facts.founders,
+        "the contract needs {} nodes for its first election. Add nodes to the file",
+        facts.founders
+    );
+    let emptied = count(|it| it.is_replacement).min(if is_rolling { 1 } else { usize::MAX });
+    let members = count(|it| it.is_replacement || it.exists);
+    ensure!(
+        !facts.has_data || emptied == 0 || 2 * emptied < members,
+        "a node on a new host starts with an empty disk, and too few other nodes would keep the data. Replace one \
+         node at a time, in a cluster of at least three"
+    );
+    Ok(())
+}
+
+fn on_chain(spec: &Spec, facts: &Facts) -> Result<Vec<Step>> {
+    let mut steps = Vec::new();
+    steps.extend((!facts.has_contract).then_some(Step::DeployContract));
+    steps.extend((!facts.has_anchor).then_some(Step::DeployAnchor));
+    steps.extend((spec.kms_contract.is_some() && !facts.is_registered).then_some(Step::Register));
+    for (next, (&node, _)) in (facts.minted + 1..).zip(spec.nodes.range(facts.minted + 1..)) {
+        ensure!(
+            node == next,
+            "the next token is {next}. Rename [node.{node}] to [node.{next}]"
+        );
+        steps.push(Step::Mint(node));
+    }
+    let image = Entry::Image(spec.os_image_hash);
+    if !(facts.allows_compose && facts.allowed.contains(&image)) {
+        // With a shorter delay in the contract, a node would restart before its peers admit it.
+        let longer = facts
+            .served_delay_s
+            .filter(|it| u64::from(*it) > facts.delay_s);
+        steps.extend(longer.map(Step::SetDelay));
+    }
+    steps.extend((!facts.allows_compose).then_some(Step::AllowCompose));
+    steps.extend(
+        hardware(spec)
+            .difference(&facts.allowed)
+            .copied()
+            .map(Step::Allow),
+    );
+    Ok(steps)
+}
+
+/// The OS image and the processors that the file names.
+pub(super) fn hardware(spec: &Spec) -> BTreeSet<Entry> {
+    let devices = spec.nodes.values().map(|it| Entry::Device(it.device));
+    devices.chain([Entry::Image(spec.os_image_hash)]).collect()
+}
+
+fn on_nodes(facts: &Facts, rotates: bool, is_rolling: bool) -> Vec<Step> {
+    let mut nodes = Vec::from_iter(&facts.nodes);
+    // Members that are down go first, and the leader is the last. New nodes then find peers that know their gateway.
+    nodes.sort_by_key(|(_, it)| {
+        (
+            !it.exists && !it.is_replacement,
+            !it.is_booting,
+            it.serves,
+            it.leads,
+        )
+    });
+    let mut steps = Vec::new();
+    for (&node, it) in nodes {
+        let before = steps.len();
+        let needs_quorum = is_rolling && !it.is_stopped;
+        if !it.exists {
+            steps.push(Step::Create(node));
+        } else if !it.is_current {
+            steps.extend(needs_quorum.then_some(Step::AwaitQuorum(node)));
+            steps.push(Step::Update(node));
+        } else if it.is_stopped {
+            steps.push(Step::Start(node));
+        }
+        steps.extend((is_rolling && it.is_replacement).then_some(Step::AwaitQuorum(node)));
+        steps.extend((rotates || !it.is_adopted).then_some(Step::Adopt(node)));
+        if it.is_booting || steps.len() > before {
+            steps.push(Step::Join(node));
+        }
+    }
+    // A node catches up only with a quorum, so whatever restores one comes before the first wait.
+    steps.sort_by_key(|step| match step {
+        Step::Start(node) | Step::Update(node) if facts.nodes[node].is_stopped => 0,
+        Step::Adopt(_) if !is_rolling => 2,
+        Step::Join(_) if !is_rolling => 3,
+        _ => 1,
+    });
+    steps
+}
+
+impl Step {
+    /// An upper estimate. It is zero for a step that sends no transaction.
+    pub(super) fn gas(&self) -> u128 {
+        match self {
+            Self::DeployContract => 12_000_000,
+            Self::DeployAnchor => 2_500_000,
+            Self::Mint(_) | Self::Adopt(_) => 250_000,
+            Self::Register | Self::AllowCompose | Self::Allow(_) | Self::Remove(_) => 100_000,
+            Self::ProposeRoot | Self::AcceptRoot | Self::SetDelay(_) => 100_000,
+            Self::Create(_)
+            | Self::Start(_)
+            | Self::Update(_)
+            | Self::Delete(_)
+            | Self::Admit(_) => 0,
+            Self::AwaitDelay
+            | Self::AwaitRefunds
+            | Self::AwaitQuorum(_)
+            | Self::Join(_)
+            | Self::Publish => 0,
+        }
+    }
+
+    pub(super) fn describe(&self, spec: &Spec) -> String {
+        let named = |entry: &Entry| match entry {
+            Entry::Compose(hash) => format!("compose hash {hash}"),
+            Entry::Image(hash) => format!("OS image {hash}"),
+            Entry::Device(hash) => format!("processor {hash}"),
+        };
+        match self {
+            Self::DeployContract => "deploy the membership contract".to_owned(),
+            Self::DeployAnchor => "deploy the anchor contract".to_owned(),
+            Self::Register => "register the app with the KMS".to_owned(),
+            Self::Mint(node) => match spec.nodes[node].owner {
+                Some(owner) => format!("mint token {node} to {owner}"),
+                None => format!("mint token {node}"),
+            },
+            Self::AllowCompose => "allow the compose file".to_owned(),
+            Self::Allow(entry) => format!("allow {}", named(entry)),
+            Self::AwaitDelay => "wait for the upgrade delay, if one applies".to_owned(),
+            Self::ProposeRoot => "propose the KMS's new root".to_owned(),
+            Self::AcceptRoot => "accept that root: ALL NODES STOP".to_owned(),
+            Self::Create(node) => format!(
+                "create a CVM for node {node} on host {}",
+                spec.nodes[node].host
+            ),
+            Self::AwaitRefunds => "wait until the nodes have returned their gas".to_owned(),
+            Self::Start(node) => format!("start node {node}"),
+            Self::AwaitQuorum(node) => format!("check that the cluster can spare node {node}"),
+            Self::Update(node) => format!("update and restart node {node}, with its disk"),
+            Self::Adopt(node) => format!(
+                "verify and adopt node {node}, and fund it up to {} ether",
+                in_ether(spec.fund_wei)
+            ),
+            Self::Join(node) => format!("wait until node {node} has caught up"),
+            Self::Publish => "verify the cluster, and write the clients' files".to_owned(),
+            Self::Admit(app) => format!("admit application {app}"),
+            Self::Delete(name) => format!("DELETE CVM {name} and its disk"),
+            Self::Remove(entry) => format!("stop allowing {}", named(entry)),
+            Self::SetDelay(delay_s) => format!("set the upgrade delay to {delay_s} s"),
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! The order of the steps for each kind of change.
+
+use super::Step::*;
+use super::*;
+use crate::owner::rollout::file;
+use synod_wire::Hash;
+
+const OLD: Entry = Entry::Compose(Hash([1; 32]));
+
+/// Three nodes that match the file. Node 1 leads.
+fn deployed() -> (Spec, Facts) {
+    let spec = file::parse(file::template(Kind::Simulator).as_bytes()).unwrap();
+    let node = |leads| NodeFacts {
+        exists: true,
+        is_current: true,
+        is_adopted: true,
+        serves: true,
+        leads,
+        ..NodeFacts::default()
+    };
+    let facts = Facts {
+        has_contract: true,
+        has_anchor: true,
+        has_data: true,
+        minted: 3,
+        founders: 3,
+        delay_s: 5,
+        served_delay_s: Some(5),
+        allows_compose: true,
+        allowed: hardware(&spec),
+        nodes: (1..=3).map(|id| (id, node(id == 1))).collect(),
+        decided_apps: spec.apps.iter().copied().collect(),
+        ..Facts::default()
+    };
+    (spec, facts)
+}
+
+fn upgrading() -> (Spec, Facts) {
+    let (spec, mut facts) = deployed();
+    (facts.allows_compose, facts.outdated) = (false, [OLD].into());
+    facts
+        .nodes
+        .values_mut()
+        .for_each(|it| it.is_current = false);
+    (spec, facts)
+}
+
+fn rolling(spec: &Spec, facts: &Facts) -> Vec<Step> {
+    plan(spec, facts, Restarts::OneAtATime).unwrap()
+}
+
+#[test]
+fn an_upgrade_restarts_the_leader_last_and_then_removes_the_old_hash() {
+    let (spec, mut facts) = upgrading();
+    let restarts = [2, 3, 1]
+        .map(|node| [AwaitQuorum(node), Update(node), Join(node)])
+        .concat();
+    assert_eq!(
+        rolling(&spec, &facts),
+        [
+            vec![AllowCompose, AwaitDelay],
+            restarts,
+            vec![Publish, Remove(OLD)]
+        ]
+        .concat()
+    );
+
+    facts.delay_s = 0;
+    let steps = rolling(&spec, &facts);
+    assert_eq!(
+        (&steps[..2], steps.last()),
+        (&[SetDelay(5), AllowCompose][..], Some(&Remove(OLD)))
+    );
+}
+
+#[test]
+fn a_resumed_upgrade_waits_for_the_node_that_it_restarted() {
+    let (spec, mut facts) = upgrading();
+    facts.allows_compose = true;
+    facts
+        .nodes
+        .entry(3)
+        .and_modify(|it| (it.is_current, it.is_booting) = (true, true));
+    assert_eq!(
+        rolling(&spec, &facts)[..3],
+        [AwaitDelay, Join(3), AwaitQuorum(2)]
+    );
+}
+
+#[test]
+fn stopped_nodes_all_start_before_any_is_awaited() {
+    let (spec, mut facts) = deployed();
+    assert_eq!(rolling(&spec, &facts), [Publish]);
+    facts.nodes.values_mut().for_each(|it| it.is_stopped = true);
+    assert_eq!(rolling(&spec, &facts)[..3], [Start(2), Start(3), Start(1)]);
+}
+
+#[test]
+fn a_replacement_keeps_a_majority_of_the_disks() {
+    let (spec, mut facts) = deployed();
+    let empty = NodeFacts {
+        is_replacement: true,
+        ..NodeFacts::default()
+    };
+    facts.nodes.extend([(2, empty), (3, empty)]);
+    facts.retired = vec!["old".to_owned()];
+    let moves = [2, 3]
+        .map(|node| [Create(node), AwaitQuorum(node), Adopt(node), Join(node)])
+        .concat();
+    assert_eq!(
+        rolling(&spec, &facts),
+        [
+            vec![AwaitDelay],
+            moves,
+            vec![Publish, Delete("old".to_owned())]
+        ]
+        .concat()
+    );
+    assert!(plan(&spec, &facts, Restarts::AllAtOnce).is_err());
+    facts.nodes = [
+        (1, empty),
+        (2, NodeFacts::default()),
+        (3, NodeFacts::default()),
+    ]
+    .into();
+    assert!(plan(&spec, &facts, Restarts::OneAtATime).is_err());
+}
+
+#[test]
+fn a_rotation_needs_consent_and_accepts_the_root_once() {
+    let (spec, mut facts) = upgrading();
+    facts.kms_changed = true;
+    for (root, next) in [
+        (Root::Unknown, ProposeRoot),
+        (Root::Proposed, AcceptRoot),
+        (Root::Accepted, AwaitRefunds),
+    ] {
+        facts.root = root;
+        assert!(plan(&spec, &facts, Restarts::OneAtATime).is_err());
+        let steps = plan(&spec, &facts, Restarts::AllAtOnce).unwrap();
+        assert_eq!(steps[..3], [AllowCompose, AwaitDelay, next]);
+        assert!(
+            steps
+                .windows(5)
+                .any(|it| it == [Update(1), Adopt(2), Adopt(3), Adopt(1), Join(2)])
+        );
+    }
+}

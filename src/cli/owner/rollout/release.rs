@@ -1,0 +1,286 @@
+//! What the nodes run: the compose file and the variables, and the policy that verifies them.
+
+use super::file::{Kind, OS_VERSION_MIN, Spec};
+use crate::operate::compose;
+use anyhow::{Result, bail, ensure};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use std::collections::{BTreeMap, BTreeSet};
+use synod_chain::pinned::Entry;
+use synod_wire::{Address, Hash};
+
+/// The options that the deployment depends on, besides those that the host may set.
+const RESERVED: &str = "chain-id contract anchor-contract rpc-hosts data-dir dstack-socket http-host http-port \
+    http-tls link-port transport insecure-simulator-root same-as-own contract-delay-s";
+
+/// In the order of `allowed_envs`. With another order, the providers' CLIs rewrite the compose file.
+const VARIABLES: [&str; 5] = [
+    "SYNOD_GATEWAY",
+    "SYNOD_HTTP_TOKEN",
+    "SYNOD_RPC",
+    "SYNOD_TOKEN",
+    "SYNOD_WEBHOOK",
+];
+
+const SERVICE: &str = r#"    restart: on-failure
+    stop_grace_period: 45s
+    network_mode: host
+    read_only: true
+    cap_drop: ["ALL"]
+    security_opt: ["no-new-privileges:true"]
+    logging: { driver: json-file, options: { max-size: "16m", max-file: "4" } }
+    volumes:
+      - /var/run/dstack.sock:/var/run/dstack.sock
+      - data:/data
+    environment:
+"#;
+
+#[derive(Clone)]
+pub(super) struct Kms {
+    pub root: Address,
+    /// The public key of its root CA.
+    pub id: Vec<u8>,
+}
+
+pub(super) struct Release {
+    pub contract: Address,
+    pub yaml: String,
+    pub json: String,
+    pub hash: Hash,
+    pub warnings: Vec<String>,
+}
+
+impl Release {
+    pub(super) fn new(spec: &Spec, kms: &Kms, contract: Address, anchor: Address) -> Result<Self> {
+        let mut yaml = format!(
+            "services:\n  synod:\n    image: \"{}\"\n{SERVICE}",
+            spec.image
+        );
+        for name in VARIABLES {
+            yaml += &format!("      {name}: \"${{{name}:-}}\"\n");
+        }
+        yaml += "      SYNOD_CONFIG: |\n";
+        for line in config(spec, kms, contract, anchor) {
+            yaml += &format!("        {}\n", line.replace('$', "$$"));
+        }
+        yaml += "volumes:\n  data:\n";
+        let kms_id = hex::encode(&kms.id);
+        let json = manifest(spec, &kms_id, &yaml)?;
+        let warnings = compose::audited(&json, &kms_id)?;
+        let hash = Hash(Sha256::digest(&json).into());
+        Ok(Self {
+            contract,
+            yaml,
+            json,
+            hash,
+            warnings,
+        })
+    }
+
+    /// Changes whenever the node needs a restart.
+    pub(super) fn fingerprint(&self, spec: &Spec, node: u64, api_token: &str) -> String {
+        let variables = variables(spec, node, api_token);
+        let all = json!([
+            self.json,
+            variables,
+            spec.os_image,
+            spec.os_image_hash.to_string(),
+            spec.kms_url,
+            spec.size
+        ]);
+        hex::encode(Sha256::digest(all.to_string()))
+    }
+}
+
+fn config(spec: &Spec, kms: &Kms, contract: Address, anchor: Address) -> Vec<String> {
+    let mut options = BTreeMap::from([
+        ("chain-id", json!(spec.chain_id)),
+        ("contract", json!(contract.to_string())),
+        ("anchor-contract", json!(anchor.to_string())),
+        ("app-kms-roots", json!(hex::encode(Sha256::digest(&kms.id)))),
+        ("app-ids", json!("none")),
+        ("trades", json!("ask")),
+        ("http-tls", json!("cluster")),
+        ("transport", json!("link")),
+        ("fast-elections", json!(true)),
+        ("election-timeout", json!(0.5)),
+        ("rollback-tolerance", json!(u8::from(spec.nodes.len() > 1))),
+    ]);
+    if spec.provider == Kind::Simulator {
+        options.insert("collateral", json!("agent"));
+        options.extend(
+            spec.simulator
+                .root
+                .iter()
+                .map(|root| ("insecure-simulator-root", json!(root))),
+        );
+    } else {
+        let hosts = BTreeSet::from_iter(spec.rpc.iter().filter_map(|url| url.host_str()));
+        options.extend([
+            ("rpc-hosts", json!(hosts)),
+            ("rpc-agree", json!(hosts.len() / 2 + 1)),
+            ("collateral", json!("https://api.trustedservices.intel.com")),
+            ("data-dir", json!("/data")),
+            ("dstack-socket", json!("/var/run/dstack.sock")),
+            ("host", json!("0.0.0.0")),
+            ("http-host", json!("0.0.0.0")),
+            ("http-port", json!(8081)),
+            ("link-port", json!(6001)),
+        ]);
+    }
+    let mut policy = BTreeMap::from([
+        ("same-as-own", json!(true)),
+        ("contract-delay-s", json!(spec.delay_s)),
+    ]);
+    for setting in &spec.settings {
+        let table = if setting.is_policy {
+            &mut policy
+        } else {
+            &mut options
+        };
+        table.insert(&setting.name, setting.value.clone());
+    }
+    let lines = |table: BTreeMap<&str, Value>| {
+        Vec::from_iter(
+            table
+                .iter()
+                .map(|(name, value)| format!("{name} = {value}")),
+        )
+    };
+    [lines(options), vec!["[policy]".to_owned()], lines(policy)].concat()
+}
+
+fn manifest(spec: &Spec, kms_id: &str, yaml: &str) -> Result<String> {
+    let mut keys: BTreeMap<String, Value> =
+        serde_json::from_str(&compose::app_compose(&spec.name, Some(kms_id), yaml)?)?;
+    let version = OS_VERSION_MIN.map(|it| it.to_string()).join(".");
+    let mut added = vec![
+        ("manifest_version", json!("3")),
+        (
+            "requirements",
+            json!({ "os_version": format!(">={version}"), "platforms": ["dstack-tdx"] }),
+        ),
+    ];
+    if spec.provider == Kind::Phala {
+        // The service fills in these keys before it takes the hash.
+        added.extend([
+            ("features", json!(["kms", "tproxy-net"])),
+            ("init_script", json!([keys["init_script"]])),
+            ("key_provider", json!("kms")),
+            ("local_key_provider_enabled", json!(false)),
+            ("no_instance_id", json!(false)),
+            ("storage_fs", json!("zfs")),
+            ("tproxy_enabled", json!(true)),
+        ]);
+    }
+    keys.extend(
+        added
+            .into_iter()
+            .map(|(name, value)| (name.to_owned(), value)),
+    );
+    keys.extend(spec.compose_keys.clone());
+    keys.retain(|_, value| !value.is_null());
+    Ok(serde_json::to_string(&keys)?)
+}
+
+/// Audits the compose file before the contracts exist, and returns its warnings.
+pub(super) fn validate(spec: &Spec) -> Result<Vec<String>> {
+    for it in &spec.settings {
+        let is_variable = VARIABLES
+            .contains(&format!("SYNOD_{}", it.name.to_uppercase().replace('-', "_")).as_str());
+        ensure!(
+            !is_variable && !RESERVED.split(' ').any(|name| name == it.name),
+            "line {}: {}: `synod deploy` sets this option. Remove the line",
+            it.line,
+            it.name
+        );
+    }
+    let kms = Kms {
+        root: Address([1; 20]),
+        id: vec![1],
+    };
+    let build = |spec: &Spec| {
+        Release::new(spec, &kms, Address([2; 20]), Address([3; 20]))
+            .map_err(|why| format!("{why:#}"))
+    };
+    let why = match build(spec) {
+        Ok(release) => return Ok(release.warnings),
+        Err(why) => why,
+    };
+    // The node reports no line of this file. Blame the setting that follows the longest valid list of settings.
+    let mut shorter = spec.clone();
+    while let Some(last) = shorter.settings.pop() {
+        ensure!(
+            build(&shorter).is_err(),
+            "line {}: {}: {why}",
+            last.line,
+            last.name
+        );
+    }
+    bail!(why)
+}
+
+pub(super) fn rpc(spec: &Spec) -> String {
+    Vec::from_iter(spec.rpc.iter().map(|url| url.as_str())).join(",")
+}
+
+pub(super) fn variables(spec: &Spec, node: u64, api_token: &str) -> String {
+    let own = spec.nodes[&node].gateway.as_str();
+    let others = BTreeSet::from_iter(
+        spec.nodes
+            .values()
+            .map(|it| it.gateway.as_str())
+            .filter(|it| *it != own),
+    );
+    let gateways = Vec::from_iter([own].into_iter().chain(others)).join(",");
+    let values = [
+        &gateways,
+        api_token,
+        &rpc(spec),
+        &node.to_string(),
+        &spec.webhook,
+    ];
+    VARIABLES
+        .iter()
+        .zip(values)
+        .map(|(name, value)| format!("{name}={value}\n"))
+        .collect()
+}
+
+/// A policy that accepts these hashes and processors under these KMSs.
+pub(super) fn policy(
+    spec: &Spec,
+    contract: Address,
+    entries: &BTreeSet<Entry>,
+    kms_ids: &BTreeSet<String>,
+) -> String {
+    let mut lists = BTreeMap::<&str, Vec<String>>::new();
+    for entry in entries {
+        let (name, hash) = match entry {
+            Entry::Compose(hash) => ("compose-hashes", hash),
+            Entry::Image(hash) => ("os-image-hashes", hash),
+            Entry::Device(hash) => ("ppid-hashes", hash),
+        };
+        lists.entry(name).or_default().push(hash.to_string());
+    }
+    lists.insert("app-ids", vec![contract.to_string()]);
+    lists.insert(
+        "key-providers",
+        kms_ids.iter().map(|id| compose::key_provider(id)).collect(),
+    );
+    let settings = spec
+        .settings
+        .iter()
+        .filter(|it| it.is_policy && it.name != "kms-root");
+    let mut keys = BTreeMap::from_iter(settings.map(|it| (it.name.as_str(), it.value.clone())));
+    keys.extend(lists.into_iter().map(|(name, list)| (name, json!(list))));
+    keys.extend(
+        spec.simulator
+            .root
+            .iter()
+            .map(|root| ("insecure-simulator-root", json!(root))),
+    );
+    keys.iter()
+        .map(|(name, value)| format!("{} = {value}\n", name.replace('-', "_")))
+        .collect()
+}
