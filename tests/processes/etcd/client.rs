@@ -258,6 +258,7 @@ impl Replies {
         let len = values.byte_offset();
         self.buffer.drain(..len);
         let (code, message) = match &value["error"] {
+            Value::Null if self.http_status != 200 => (&value["code"], &value["message"]),
             Value::Null
                 if self.method.name == WATCH.name || self.method.name == KEEP_ALIVE.name =>
             {
@@ -265,7 +266,10 @@ impl Replies {
             }
             Value::Null => return Ok(Some(Ok(value))),
             Value::String(_) => (&value["code"], &value["message"]),
-            in_stream => (&in_stream["grpc_code"], &in_stream["message"]),
+            in_stream => (
+                in_stream.get("grpc_code").unwrap_or(&in_stream["code"]),
+                &in_stream["message"],
+            ),
         };
         Ok(Some(Err(Refusal {
             code: tonic::Code::from_i32(number(code).try_into()?),

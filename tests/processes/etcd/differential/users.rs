@@ -145,7 +145,9 @@ impl Pair<'_> {
         loop {
             let (method, request) = self.generator.request();
             let is_comparable = match method.name {
-                "KV/Put" | "Lease/LeaseGrant" | "Lease/LeaseRevoke" => true,
+                // An oversized value takes long, and is refused whoever sends it.
+                "KV/Put" => request["value"].as_str().is_none_or(|it| it.len() < 100),
+                "Lease/LeaseGrant" | "Lease/LeaseRevoke" => true,
                 "KV/Range" | "KV/DeleteRange" => is_ordered(&request),
                 "KV/Txn" => is_checked_by_etcd(&request),
                 "Watch/Watch" => {
