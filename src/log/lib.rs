@@ -13,6 +13,7 @@ mod fencing;
 mod files;
 #[cfg(fuzzing)]
 pub mod fuzz;
+mod histogram;
 mod machines;
 mod merkle;
 mod operations;
@@ -58,6 +59,7 @@ pub use format::rpc::{REQUEST_LEN_MAX, decode_exact};
 pub use format::salt::SaltSecret;
 pub use format::stream::{Decoder, Encoder};
 pub use format::types::Payload;
+pub use histogram::{Histogram, Timings};
 pub use machines::{Responses, State, StateRef};
 pub use merkle::leaves::NoProof;
 pub use merkle::proof::Proof;

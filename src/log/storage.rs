@@ -112,6 +112,10 @@ impl LogStore {
         })))
     }
 
+    pub(crate) fn timings(&self) -> std::sync::MutexGuard<'_, crate::histogram::Timings> {
+        crate::util::lock(&self.0.disk.timings)
+    }
+
     pub(crate) fn commit_timer(&self) -> &CommitTimer {
         &self.0.commit_timer
     }

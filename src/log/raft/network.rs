@@ -216,6 +216,12 @@ impl Outbound {
         }
         if is_small {
             self.peers.sample(to.0, sent.elapsed(), Instant::now());
+            self.store
+                .timings()
+                .round_trips
+                .entry(to)
+                .or_default()
+                .record(sent.elapsed());
         }
         if let Some(raft_term) = raft_term.filter(|_| Barrier::is_acceptance(&answer))
             && !self.barrier.pass(to, office.0, raft_term, ttl).await
@@ -248,6 +254,9 @@ impl Outbound {
     ) -> Result<Response, CallError> {
         let request = self.request(office, prev_hash, rpc);
         let sent = self.transport.call(to, request, ttl).await;
+        if sent.is_err() {
+            *self.store.timings().failures.entry(to).or_default() += 1;
+        }
         let bytes = sent.map_err(|e| match e.left {
             true => CallError::Lost(e.why),
             false => CallError::Unsent(e.why),

@@ -2,6 +2,7 @@
 
 use super::Log;
 use crate::format::types::{LogId, Membership, log_index};
+use crate::histogram::Timings;
 use crate::storage::CommitLatency;
 use crate::util::{lock, millis};
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -84,6 +85,15 @@ impl Log {
     /// Samples of the time from the append of an entry on this node until it is applied here.
     pub fn commit_latency(&self) -> CommitLatency {
         self.0.out.store.commit_timer().totals()
+    }
+
+    /// Histograms of the disk, the peers and commits.
+    pub fn timings(&self) -> Timings {
+        let store = &self.0.out.store;
+        Timings {
+            commits: store.commit_timer().histogram(),
+            ..store.timings().clone()
+        }
     }
 
     /// [`Status::fault`] alone, which is cheap enough to check for each request.

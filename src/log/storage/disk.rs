@@ -12,6 +12,7 @@ use crate::format::LOG_FORMAT;
 use crate::format::level::FeatureLevel;
 use crate::format::record::Record;
 use crate::format::types::{LogId, Vote};
+use crate::histogram::Timings;
 use crate::util::lock;
 use journal::{EPOCH_KEY, Journal, Journaled};
 use marker::StoredLevels;
@@ -97,6 +98,7 @@ type Reader = Arc<RwLock<Option<Arc<Database>>>>;
 /// Handle on the file; the writer thread holds the other one.
 pub struct Disk {
     pub space: Arc<DiskSpace>,
+    pub timings: Arc<Mutex<Timings>>,
     reader: Reader,
     journaled: Journaled,
     orders: SyncSender<(WriteOp, Flushed)>,
@@ -146,7 +148,9 @@ impl Disk {
         let (orders, queue) = sync_channel(QUEUE_LEN_MAX);
         let committed = Arc::new(Mutex::new(found.committed));
         let reader = Arc::new(RwLock::new(Some(Arc::clone(&db))));
+        let timings = Arc::default();
         let writer = Writer {
+            timings: Arc::clone(&timings),
             db,
             reader: Arc::clone(&reader),
             space: Arc::clone(&space),
@@ -167,6 +171,7 @@ impl Disk {
             why: e.to_string(),
         })?;
         let disk = Self {
+            timings,
             space,
             reader,
             journaled,

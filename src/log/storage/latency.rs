@@ -1,6 +1,7 @@
 //! Samples the commit latency: the time from the append of an entry on this node until this node applies it. One entry
 //! is timed at a time, so a busy log pays for few clock readings.
 
+use crate::histogram::Histogram;
 use crate::util::lock;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -23,7 +24,7 @@ pub struct CommitTimer(Mutex<Timing>);
 struct Timing {
     /// The index of the entry that is being timed, and when it was appended.
     running: Option<(u64, Instant)>,
-    totals: CommitLatency,
+    histogram: Histogram,
 }
 
 impl CommitTimer {
@@ -40,13 +41,20 @@ impl CommitTimer {
         let ended = timing.running.take_if(|(timed, _)| *timed <= index);
         // A snapshot may have replaced the timed entry.
         if let Some((_, start)) = ended.filter(|(timed, _)| *timed == index) {
-            timing.totals.count += 1;
-            timing.totals.total += start.elapsed();
+            timing.histogram.record(start.elapsed());
         }
     }
 
     pub fn totals(&self) -> CommitLatency {
-        lock(&self.0).totals
+        let histogram = self.histogram();
+        CommitLatency {
+            count: histogram.count(),
+            total: histogram.sum(),
+        }
+    }
+
+    pub fn histogram(&self) -> Histogram {
+        lock(&self.0).histogram
     }
 }
 

@@ -8,6 +8,7 @@ use crate::format::extend;
 use crate::format::level::FeatureLevel;
 use crate::format::record::Record;
 use crate::format::types::{LogId, log_index};
+use crate::histogram::Timings;
 use crate::storage::space::DiskSpace;
 use crate::util::{lock, write};
 use redb::{Database, Durability, ReadableTable, Table, WriteTransaction};
@@ -29,6 +30,7 @@ pub struct Writer {
     pub reader: Reader,
     pub space: Arc<DiskSpace>,
     pub journal: Journal,
+    pub timings: Arc<Mutex<Timings>>,
     /// The last entry in the file.
     pub last: Option<LogId>,
     /// By Raft's word.
@@ -195,15 +197,19 @@ impl Writer {
         committed: Option<LogId>,
         is_last: bool,
     ) -> Result<(), redb::Error> {
+        let began = Instant::now();
         if committed.is_none()
             && !is_last
             && let Some(records) = self.plain_appends(batch)
             && self.journal.append(&records)?
         {
             self.last = records.last().map(|record| record.id).or(self.last);
-            return Ok(());
+        } else {
+            self.transact(batch, committed)?;
+            lock(&self.timings).transactions.record(began.elapsed());
         }
-        self.transact(batch, committed)
+        lock(&self.timings).syncs.record(began.elapsed());
+        Ok(())
     }
 
     /// The batch's records, if it only extends the log. Release 0.1.0 knows no journal, so level 1 has none.
