@@ -12,6 +12,7 @@ const NOT_FOUND: i32 = 5;
 const RESOURCE_EXHAUSTED: i32 = 8;
 const FAILED_PRECONDITION: i32 = 9;
 const OUT_OF_RANGE: i32 = 11;
+const UNAVAILABLE: i32 = 14;
 
 /// A refusal. The request has changed nothing, except that `NoSpace` raises the alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,6 +62,22 @@ pub enum Error {
     DecisionOutOfOrder,
     /// The caller lacks a permission, or a change of the users or roles is invalid.
     Auth(AuthError),
+    /// The alarm names as many members as it can.
+    TooManyAlarms,
+    /// The store serves no clients until its import is finished or aborted.
+    Importing,
+    /// An import would replace keys or leases.
+    ImportNotEmpty,
+    /// An import would use revisions again.
+    ImportBehind,
+    /// The unfinished import has another source.
+    ImportOfOtherSource,
+    /// The step is not the next one of the current session.
+    ImportTakenOver,
+    /// The step does not fit the copy.
+    ImportInconsistent,
+    /// The copy would exceed the quota.
+    ImportTooLarge,
 }
 
 impl Error {
@@ -78,6 +95,14 @@ impl Error {
             | Self::NotReadOnly => INVALID_ARGUMENT,
             Self::Auth(why) => why.status().0,
             Self::LeaseNotFound => NOT_FOUND,
+            Self::Importing => UNAVAILABLE,
+            Self::TooManyAlarms
+            | Self::ImportNotEmpty
+            | Self::ImportBehind
+            | Self::ImportOfOtherSource
+            | Self::ImportTakenOver
+            | Self::ImportInconsistent
+            | Self::ImportTooLarge => FAILED_PRECONDITION,
             Self::NoSpace
             | Self::TooManyLeases
             | Self::ResponseTooLarge
@@ -114,6 +139,28 @@ impl Error {
             }
             Self::TooMuchWork => {
                 "synod: the transaction scans too many keys, so nothing was changed; use fewer or smaller ranges"
+            }
+            Self::TooManyAlarms => "synod: too many members have an alarm; disarm them first",
+            Self::Importing => {
+                "synod: an import is in progress; end it with `synod kv import --switch` or `--abort`"
+            }
+            Self::ImportNotEmpty => {
+                "synod: the store has keys or leases, which an import never replaces; delete them, or use a new cluster"
+            }
+            Self::ImportBehind => {
+                "synod: the store has already used the source's revision; import into a new cluster"
+            }
+            Self::ImportOfOtherSource => {
+                "synod: an import from another etcd cluster is in progress; `synod kv import --abort` discards it"
+            }
+            Self::ImportTakenOver => {
+                "synod: another command has taken over, finished or aborted the import"
+            }
+            Self::ImportInconsistent => {
+                "synod: the source's data does not continue the copy; run `synod kv import --abort` and start again"
+            }
+            Self::ImportTooLarge => {
+                "synod: the source does not fit into the quota; raise --kv-quota on the nodes, and import again"
             }
             Self::NotReadOnly => "synod: the transaction writes; submit it as a command",
             Self::TooManyNamespaces => {

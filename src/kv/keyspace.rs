@@ -2,6 +2,7 @@
 
 mod changed;
 mod compaction;
+mod copy;
 mod hash;
 mod stored;
 
@@ -38,6 +39,8 @@ pub(crate) enum Change {
 pub(crate) struct Keyspace {
     revision: i64,
     compacted: i64,
+    /// The compacted revision was copied from another store, without its changes.
+    starts_from_copy: bool,
     /// The next change for compaction to process, while there is one.
     sweep_from: Option<Position>,
     /// The newest version of each key. A deleted one stays until it is compacted.
@@ -62,6 +65,7 @@ impl Default for Keyspace {
         Self {
             revision: 1,
             compacted: NEVER_COMPACTED,
+            starts_from_copy: false,
             sweep_from: None,
             latest: Index::default(),
             older: Index::default(),

@@ -8,6 +8,7 @@ mod auth;
 mod budget;
 mod check;
 mod error;
+mod import;
 mod index;
 mod keyspace;
 mod leases;
@@ -34,6 +35,7 @@ pub use admission::Admission;
 pub use auth::Auth;
 pub use check::{REQUEST_BYTES_MAX, TXN_OPS_MAX};
 pub use error::{AuthError, Error};
+pub use import::{ImportPhase, ImportStatus};
 pub use machine::{DEFAULT_QUOTA_BYTES, Kv};
 pub use namespaces::{
     DEFAULT_ALL_APPS_QUOTA_BYTES, DEFAULT_APP_QUOTA_BYTES, NamespaceCommand, Namespaces,
@@ -42,8 +44,8 @@ pub use namespaces::{
 pub use nesting::TXN_DEPTH_MAX;
 pub use request::auth::{AuthCommand, Identity, PasswordHash, Permission};
 pub use request::{
-    Command, Compare, CompareResult, CompareTarget, DeleteRequest, KeyRange, Op, PutRequest,
-    RangeRequest, SignedRange, SortOrder, SortTarget, Txn,
+    Command, Compare, CompareResult, CompareTarget, DeleteRequest, ImportStep, KeyRange, Op,
+    PutRequest, RangeRequest, SignedRange, SortOrder, SortTarget, Txn,
 };
 pub use response::{
     DeleteResponse, KeyValue, LeaseStatus, OpResponse, PutResponse, RangeResponse, Response,

@@ -1,5 +1,7 @@
 //! The state machine: it applies commands under the quota, and answers reads.
 
+mod alarm;
+mod importing;
 mod users;
 
 use crate::budget::Budget;
@@ -45,6 +47,8 @@ impl Default for Kv {
             quota_bytes: DEFAULT_QUOTA_BYTES,
             auth: Default::default(),
             alarm: false,
+            alarm_members: Default::default(),
+            import: None,
             keeps_history: false,
             admission: None,
         })
@@ -91,6 +95,8 @@ impl StateMachine for Kv {
             | Command::Auth(_)
             | Command::As(_)
             | Command::KeepHistory(_)
+            | Command::SetMemberAlarm { .. }
+            | Command::Import { .. }
             | Command::Defragment
             | Command::SignedRead(_) => FeatureLevel::V3,
             _ => Self::LEVEL,
@@ -98,7 +104,7 @@ impl StateMachine for Kv {
     }
 
     fn size_bytes(&self) -> u64 {
-        self.used_bytes()
+        self.used_bytes() + self.unfinished_import().map_or(0, |it| it.keyspace.bytes())
     }
 }
 
@@ -112,12 +118,17 @@ impl Kv {
         command: Command,
     ) -> Result<Response, Error> {
         if let Command::SignedRead(read) = &command {
+            self.check_not_importing()?;
             return signed_read::apply(&self.0.keyspace, context, app, read);
         }
         let before = self.revision();
         let response = self.execute(Moment::of(context), &command)?;
         if matches!(command, Command::Defragment) {
             context.erase_log();
+        }
+        if matches!(command, Command::Import { .. }) {
+            // Another store made these revisions, so they get no receipts.
+            return Ok(response);
         }
         for revision in before + 1..=self.revision() {
             context.record(&Operation::Kv(KvOperation {
@@ -158,6 +169,7 @@ impl Kv {
         command: &Command,
     ) -> Result<Response, Error> {
         command.check_fields()?;
+        self.check_import_allows(command)?;
         let (at, before) = (at.into(), self.revision());
         let response = self.dispatch(at, command);
         if self.revision() != before {
@@ -185,13 +197,15 @@ impl Kv {
                 let ttl = self.0.leases.renew(at, id).unwrap_or(0);
                 return Ok(Response::Lease { revision, id, ttl });
             }
-            Command::SetAlarm { active } => {
-                let was_active = std::mem::replace(&mut self.0.alarm, active);
-                return Ok(Response::Alarm {
-                    revision,
-                    was_active,
-                });
+            Command::SetAlarm { active } => return self.set_alarm(None, active),
+            Command::SetMemberAlarm { member, active } => {
+                return self.set_alarm(Some(member), active);
             }
+            Command::Import {
+                session,
+                number,
+                ref step,
+            } => self.import(at, session, number, step)?,
             Command::Expire => {
                 let due = self
                     .0
@@ -334,6 +348,7 @@ impl Kv {
         budget: &mut Budget,
     ) -> Result<RangeResponse, Error> {
         check_key(&request.range.key)?;
+        self.check_not_importing()?;
         crate::range::range(&self.0.keyspace, request, budget)
     }
 
@@ -355,6 +370,7 @@ impl Kv {
 
     fn read_txn_within(&self, txn: &Txn, budget: &mut Budget) -> Result<TxnResponse, Error> {
         check_txn(txn)?;
+        self.check_not_importing()?;
         Plan::new(&self.0.keyspace, txn, budget)?.read(&self.0.keyspace, budget)
     }
 

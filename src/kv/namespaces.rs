@@ -168,6 +168,9 @@ impl StateMachine for Namespaces {
             NamespaceCommand::App(_, Command::KeepHistory(_) | Command::Defragment) => {
                 Err("the command is not for a single namespace")
             }
+            NamespaceCommand::App(_, Command::Import { .. } | Command::SetMemberAlarm { .. }) => {
+                Err("the command is only for the shared keyspace")
+            }
             NamespaceCommand::App(_, command) => Kv::validate(command),
             NamespaceCommand::Decide(_, it)
                 if it.signature.len() > Admission::SIGNATURE_LEN_MAX =>

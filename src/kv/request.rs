@@ -3,6 +3,7 @@
 pub(crate) mod auth;
 
 use crate::nesting;
+use crate::response::KeyValue;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -415,4 +416,58 @@ pub enum Command {
     Auth(Box<auth::AuthCommand>),
     /// At feature level 3, and not in a namespace. Runs another command if the caller has the permissions for it.
     As(#[serde(deserialize_with = "nesting::once")] Box<(auth::Identity, Command)>),
+    /// At feature level 3. Like `SetAlarm`, for one member: `Alarm`.
+    SetMemberAlarm {
+        /// The member's id.
+        member: u64,
+        /// The new state.
+        active: bool,
+    },
+    /// At feature level 3. A step in copying another store: `Done`. A step that is sent twice takes effect once.
+    Import {
+        /// Identifies the importing process. Only the one that sent the latest `Open` may go on.
+        session: u64,
+        /// Counts the session's steps.
+        number: u64,
+        /// The step.
+        step: ImportStep,
+    },
+}
+
+/// The steps of an import, in their usual order. A key with version 0 is a deleted one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum ImportStep {
+    /// Begins an import into an empty store, or takes over an unfinished one.
+    Open {
+        /// The source's cluster id.
+        source: u64,
+        /// Its current revision.
+        revision: i64,
+    },
+    /// Keeps the copied keys and drops their history, so that `Load` can correct them.
+    Rebase {
+        /// The revision at which the source is read.
+        revision: i64,
+    },
+    /// Sets keys as the source had them at that revision.
+    Load {
+        /// The keys that differ.
+        kvs: Vec<KeyValue>,
+        /// Whether more keys differ.
+        more: bool,
+    },
+    /// Repeats the source's next changes.
+    Replay {
+        /// The changes, in order.
+        kvs: Vec<KeyValue>,
+        /// Whether the last revision has more changes.
+        more: bool,
+    },
+    /// Adds leases, each as its id and its time to live in seconds.
+    Leases(Vec<(i64, i64)>),
+    /// Makes the copy the store, and starts its leases.
+    Finish,
+    /// Discards an unfinished copy. It needs no session.
+    Abort,
 }

@@ -3,6 +3,7 @@
 
 use crate::admission::Admission;
 use crate::auth::Auth;
+use crate::import::{Import, ImportStatus};
 use crate::keyspace::{Keyspace, Loader, Record};
 use crate::leases::{Lease, Leases};
 use crate::timeline::{Sample, Timeline};
@@ -25,6 +26,8 @@ pub(crate) struct Contents {
     pub(crate) quota_bytes: u64,
     pub(crate) auth: Arc<Auth>,
     pub(crate) alarm: bool,
+    pub(crate) alarm_members: Arc<[u64]>,
+    pub(crate) import: Option<Arc<Import>>,
     pub(crate) keeps_history: bool,
     /// Only a namespace has one.
     pub(crate) admission: Option<Arc<Admission>>,
@@ -53,6 +56,10 @@ enum Item<B> {
     KeepsHistory,
     Admission(Admission),
     Auth(Auth),
+    AlarmMember(u64),
+    Import(ImportStatus),
+    ImportLease(i64, Lease),
+    ImportKeyspace(Record<B>),
 }
 
 impl Serialize for Snapshot {
@@ -68,11 +75,24 @@ impl Serialize for Snapshot {
         let auth = (!contents.auth.is_unused()).then(|| Item::Auth(Auth::clone(&contents.auth)));
         let keeps_history = contents.keeps_history.then_some(Item::KeepsHistory);
         let admission = contents.admission.as_deref().cloned().map(Item::Admission);
+        let import = || {
+            contents.import.iter().flat_map(|it| {
+                let leases = it
+                    .leases
+                    .by_id()
+                    .map(|(id, lease)| Item::ImportLease(id, lease));
+                std::iter::once(Item::Import(it.status))
+                    .chain(leases)
+                    .chain(it.keyspace.records().map(Item::ImportKeyspace))
+            })
+        };
         let mut out = out.serialize_seq(Some(
             1 + keeps_history.iter().len()
                 + admission.iter().len()
                 + leases.len()
                 + auth.iter().len()
+                + contents.alarm_members.len()
+                + import().count()
                 + keyspace.record_count(),
         ))?;
         std::iter::once(header)
@@ -84,6 +104,14 @@ impl Serialize for Snapshot {
                 index => Item::IndexedLease(id, lease, index),
             }))
             .chain(keyspace.records().map(Item::Keyspace))
+            .chain(
+                contents
+                    .alarm_members
+                    .iter()
+                    .copied()
+                    .map(Item::AlarmMember),
+            )
+            .chain(import())
             .try_for_each(|item| out.serialize_element(&item))?;
         out.end()
     }
@@ -103,6 +131,10 @@ struct Reader {
     admission: Option<Arc<Admission>>,
     leases: Leases,
     keyspace: Loader,
+    alarm_members: Vec<u64>,
+    import: Option<ImportStatus>,
+    import_leases: Leases,
+    import_keyspace: Loader,
 }
 
 impl<'de> Visitor<'de> for Reader {
@@ -132,6 +164,16 @@ impl Reader {
                 self.auth = Arc::new(auth);
                 Ok(())
             }
+            Item::AlarmMember(member) => {
+                self.alarm_members.push(member);
+                Ok(())
+            }
+            Item::Import(status) => {
+                self.import = Some(status);
+                Ok(())
+            }
+            Item::ImportLease(id, lease) => self.import_leases.load(id, lease),
+            Item::ImportKeyspace(record) => self.import_keyspace.add(record),
             Item::Lease(id, lease) => self.leases.load(id, lease),
             Item::Keyspace(record) => self.keyspace.add(record),
             Item::IndexedLease(id, lease, index) => self.leases.load(id, Lease { index, ..lease }),
@@ -156,7 +198,17 @@ impl Reader {
             return Err("the last lease id is out of range");
         }
         leases.last_generated_id = header.last_generated_id;
+        let import = match self.import {
+            Some(status) => Some(Arc::new(Import {
+                status,
+                keyspace: self.import_keyspace.finish()?,
+                leases: self.import_leases,
+            })),
+            None => None,
+        };
         Ok(Contents {
+            import,
+            alarm_members: self.alarm_members.into(),
             timeline: Timeline::load(header.samples, keyspace.revision())?,
             keyspace,
             leases,

@@ -2,6 +2,7 @@
 
 mod auth;
 mod history;
+mod import;
 mod index;
 mod keys;
 mod leases;

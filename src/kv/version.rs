@@ -53,6 +53,15 @@ pub(crate) struct Metadata {
     pub(crate) lease: i64,
 }
 
+impl Metadata {
+    /// Whether a store could have made such a version by this revision.
+    pub(crate) fn is_possible_at(&self, revision: i64) -> bool {
+        self.position.revision <= revision
+            && (2..=self.position.revision).contains(&self.create_revision)
+            && (1..=self.position.revision - self.create_revision + 1).contains(&self.version)
+    }
+}
+
 /// A header, the key and the value.
 #[derive(Clone)]
 pub(crate) struct Version(Arc<[u8]>);

@@ -76,7 +76,7 @@ pub(crate) fn pull(
     cursor: &mut WatchCursor,
     memory_bytes_max: usize,
 ) -> Result<Pulled, Error> {
-    if cursor.next_revision < keyspace.compacted() {
+    if cursor.next_revision < keyspace.oldest_watchable() {
         return Err(Error::Compacted);
     }
     if cursor.next_revision > keyspace.revision() {

@@ -29,7 +29,7 @@ impl Keyspace {
             return Err(Error::Compacted);
         }
         self.check_readable(revision)?;
-        self.compacted = revision;
+        (self.compacted, self.starts_from_copy) = (revision, false);
         self.sweep_from = Some(Position::default());
         Ok(())
     }
@@ -42,7 +42,12 @@ impl Keyspace {
             .cast_signed()
             .max(self.revision / REVISIONS_PER_TERM + 1);
         self.revision = epoch * REVISIONS_PER_TERM;
-        (self.compacted, self.sweep_from) = (self.revision, Some(Position::default()));
+        self.compact_fully(self.revision);
+    }
+
+    pub(super) fn compact_fully(&mut self, revision: i64) {
+        (self.compacted, self.starts_from_copy) = (revision, false);
+        self.sweep_from = Some(Position::default());
         while self.is_sweeping() {
             self.sweep();
         }

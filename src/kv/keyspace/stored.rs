@@ -24,6 +24,8 @@ pub(crate) enum Record<B> {
     Put(Metadata, B, B),
     Delete(Position, Vec<B>),
     Tombstones(Position, Vec<B>),
+    /// It needs feature level 3.
+    StartsFromCopy,
 }
 
 /// Serialises as bytes, where a slice would be a sequence.
@@ -37,7 +39,7 @@ impl Serialize for Raw<'_> {
 
 impl Keyspace {
     pub(crate) fn record_count(&self) -> usize {
-        1 + self.base().count() + self.changes.len()
+        1 + usize::from(self.starts_from_copy) + self.base().count() + self.changes.len()
     }
 
     pub(crate) fn records(&self) -> impl Iterator<Item = Record<Raw<'_>>> {
@@ -59,7 +61,10 @@ impl Keyspace {
                 Record::Tombstones(*at, keys.iter().map(|key| Raw(key)).collect())
             }
         });
-        std::iter::once(revisions).chain(base).chain(changes)
+        std::iter::once(revisions)
+            .chain(self.starts_from_copy.then_some(Record::StartsFromCopy))
+            .chain(base)
+            .chain(changes)
     }
 
     /// The versions that precede the first change, in key order. A key has at most one.
@@ -81,9 +86,10 @@ impl Keyspace {
             .map_or(Position::first_of(self.revision + 1), |(first, _)| *first)
     }
 
-    /// The compacted revision, if a recovery may have skipped to it. It then has no changes.
+    /// The compacted revision, if an import or a recovery may have skipped to it. It then has no changes.
     fn skipped_to(&self) -> Option<i64> {
-        Some(self.compacted).filter(|it| *it > 0 && it % REVISIONS_PER_TERM == 0)
+        Some(self.compacted)
+            .filter(|it| *it > 0 && (self.starts_from_copy || it % REVISIONS_PER_TERM == 0))
     }
 }
 
@@ -118,6 +124,10 @@ impl Loader {
                     && (NEVER_COMPACTED..=revision).contains(&compacted)
                     && sweep_from.is_none_or(|from| from.revision <= compacted);
                 ensure(is_valid, "a revision is out of range")
+            }
+            Record::StartsFromCopy => {
+                self.keyspace.starts_from_copy = true;
+                ensure(self.keyspace.compacted > 1, "a copy has no revision")
             }
             Record::Base(metadata, key, value) => {
                 let version = self.version(metadata, &key, &value)?;
@@ -157,9 +167,7 @@ impl Loader {
 
     fn version(&mut self, of: Metadata, key: &[u8], value: &[u8]) -> Result<Version, &'static str> {
         let is_valid = (1..=REQUEST_BYTES_MAX).contains(&key.len())
-            && of.position.revision <= self.keyspace.revision
-            && (2..=of.position.revision).contains(&of.create_revision)
-            && (1..=of.position.revision - of.create_revision + 1).contains(&of.version);
+            && of.is_possible_at(self.keyspace.revision);
         ensure(is_valid, "a version has an impossible key or revision")?;
         let latest = self.keyspace.latest_of(key);
         let id = self.keyspace.key_id_after(latest.as_ref());

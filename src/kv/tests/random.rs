@@ -208,6 +208,32 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
+    fn an_import_that_falls_behind_at_random_ends_equal(steps in vec(step(), 1..30), later in vec(step(), 0..10)) {
+        let (mut source, mut copy) = (Kv::default(), Kv::default());
+        copy.load_from(&source);
+        for step in steps {
+            match step {
+                Step::Command(command) => _ = source.run(command),
+                Step::Compact(behind, _) => _ = source.run(Command::Compact { revision: source.revision() - behind }),
+                Step::Sweep(_) => copy.load_from(&source),
+                Step::Read(_) | Step::Watch(_) | Step::Restore => copy.follow(&source),
+            }
+        }
+        copy.switch_from(&source);
+        for step in later {
+            match step {
+                Step::Command(command) => _ = copy.execute(1_000_000, &command),
+                Step::Compact(behind, keys) => {
+                    _ = copy.0.keyspace.compact(copy.revision() - behind);
+                    copy.0.keyspace.sweep_keys(keys + 1);
+                }
+                _ => continue,
+            }
+            assert_eq!(Kv::decode(&copy.encode()).unwrap().hash(0), copy.hash(0));
+        }
+    }
+
+    #[test]
     fn replicas_agree_with_the_model_and_with_each_other(steps in vec(step(), 1..90)) {
         let (mut model, mut replicas) = (Model::new(), [Kv::default(), Kv::default()]);
         for (step, now_ms) in steps.iter().zip((0..).step_by(400)) {
