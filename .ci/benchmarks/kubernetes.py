@@ -104,15 +104,15 @@ def content(name: str) -> dict[str, str]:
 class ApiServer:
     """kube-apiserver, and a connection to it for each thread."""
 
-    def __init__(self, folder: Path, proxy: Proxy) -> None:
-        self.folder, self.proxy, self.port = folder, proxy, clusters.free_ports(1)
+    def __init__(self, folder: Path, servers: str) -> None:
+        self.folder, self.servers, self.port = folder, servers, clusters.free_ports(1)
         self.tls = ssl.create_default_context(cafile=folder / "ca.pem")
         self.tls.load_cert_chain(folder / "client.pem", folder / "client.key")
         self.local = threading.local()
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
-        command = f"""kube-apiserver --etcd-servers={self.proxy.urls} --etcd-cafile=synod.pem --etcd-certfile=client.pem
+        command = f"""kube-apiserver --etcd-servers={self.servers} --etcd-cafile=synod.pem --etcd-certfile=client.pem
             --etcd-keyfile=client.key --bind-address=127.0.0.1 --secure-port={self.port} --advertise-address=127.0.0.1
             --endpoint-reconciler-type=none --tls-cert-file=client.pem --tls-private-key-file=client.key
             --client-ca-file=ca.pem --service-account-issuer=https://localhost --service-account-key-file=client.key
@@ -202,7 +202,7 @@ def scenario(folder: Path, synod: Cluster, objects: int, cut_every_s: float) -> 
     with urllib.request.urlopen(f"http://127.0.0.1:{synod.ports[0]}/ca.pem", timeout=30) as response:
         (folder / "synod.pem").write_bytes(response.read())
     proxy = Proxy(synod.ports, cut_every_s)
-    api, names = ApiServer(folder, proxy), [f"object-{number}" for number in range(objects)]
+    api, names = ApiServer(folder, proxy.urls), [f"object-{number}" for number in range(objects)]
     with bystanders(folder, proxy):
         with api.running():
             write(api, synod, names)

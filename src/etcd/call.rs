@@ -191,9 +191,13 @@ impl Call {
                 Ok(response) => return Ok(self.acknowledge(response?)),
                 Err(ProposeError::Unknown { why }) if !is_idempotent => {
                     tracing::debug!(why, "the outcome of an etcd write is unknown");
+                    self.shared.proposals_failed.add(1);
                     return Err(TIMED_OUT);
                 }
-                Err(why) => self.retry(&mut retries, why).await?,
+                Err(why) => self
+                    .retry(&mut retries, why)
+                    .await
+                    .inspect_err(|_| self.shared.proposals_failed.add(1))?,
             }
         }
     }

@@ -3,7 +3,7 @@
 use crate::call::Call;
 use crate::error::{Error, Result};
 use crate::pb::MemberListRequest;
-use crate::services::{admin, auth, concurrency, health, kv, lease, watch};
+use crate::services::{admin, auth, concurrency, health, import, kv, lease, snapshot, watch};
 use crate::transport::{self, Protocol, Reader};
 use axum::body::Body;
 use axum::http::request::Parts;
@@ -28,7 +28,7 @@ pub enum Needs {
 pub struct Method {
     /// The name in metrics.
     pub name: &'static str,
-    grpc_path: &'static str,
+    pub grpc_path: &'static str,
     /// The gateway's paths after `/v3/`.
     pub json_paths: &'static [&'static str],
     pub needs: Needs,
@@ -37,10 +37,20 @@ pub struct Method {
 
 impl Method {
     pub fn is_stream(&self) -> bool {
-        matches!(
-            self.name,
-            "Watch.Watch" | "Lease.LeaseKeepAlive" | "Election.Observe" | "Health.Watch"
-        )
+        self.grpc_type() != "unary"
+    }
+
+    pub fn grpc_type(&self) -> &'static str {
+        match self.name {
+            "Watch.Watch" | "Lease.LeaseKeepAlive" => "bidi_stream",
+            "Election.Observe" | "Health.Watch" | "Maintenance.Snapshot" => "server_stream",
+            _ => "unary",
+        }
+    }
+
+    /// Whether its duration says something about the node. A lock takes as long as its holder wants.
+    pub fn is_timed(&self) -> bool {
+        !self.is_stream() && !matches!(self.name, "Lock.Lock" | "Election.Campaign")
     }
 }
 
@@ -78,6 +88,20 @@ macro_rules! streaming {
                 };
                 Ok(transport::stream($ticket, protocol, timeout, produce).await)
             })
+        }
+    };
+}
+
+/// Refuses an application before its request is read.
+macro_rules! not_for_apps {
+    ($serve:expr) => {
+        |call, input, request| {
+            let serve: fn(Call, Reader, &Parts) -> Responding = $serve;
+            let denied = Error::new(Code::PermissionDenied, "etcdserver: permission denied");
+            match call.access.app() {
+                Some(_) => Box::pin(std::future::ready(Err(denied))),
+                None => serve(call, input, request),
+            }
         }
     };
 }
@@ -136,6 +160,9 @@ pub static METHODS: &[Method] = methods! {
     etcdserverpb.Maintenance/HashKV ["maintenance/hashkv", "maintenance/hash"] ROOT unary!(admin::hash_kv);
     etcdserverpb.Maintenance/Defragment ["maintenance/defragment"] ROOT unary!(admin::defragment);
     etcdserverpb.Maintenance/MoveLeader ["maintenance/transfer-leadership"] ROOT unary!(admin::move_leader);
+    etcdserverpb.Maintenance/Hash [] ROOT unary!(admin::hash);
+    etcdserverpb.Maintenance/Snapshot ["maintenance/snapshot"] ROOT not_for_apps!(streaming!(snapshot::snapshot));
+    synodpb.Import/Import ["synod/import"] ROOT not_for_apps!(unary!(import::import));
     etcdserverpb.Auth/Authenticate ["auth/authenticate"] PUBLIC unary!(auth::authenticate);
     etcdserverpb.Auth/AuthStatus ["auth/status"] PUBLIC unary!(auth::status);
     etcdserverpb.Auth/AuthEnable ["auth/enable"] ROOT unary!(auth::enable);
@@ -165,19 +192,9 @@ const UNSUPPORTED: &[(&str, &str, &str)] = &[
         "synod: the contract decides the membership; start a node to add it, and use `synod contract` to remove one",
     ),
     (
-        "/etcdserverpb.Maintenance/Snapshot",
-        "maintenance/snapshot",
-        "synod: etcd's snapshot format is not supported; use `synod snapshot save`",
-    ),
-    (
         "/etcdserverpb.Maintenance/Downgrade",
         "maintenance/downgrade",
         "synod: the feature level never goes down; see `synod upgrade`",
-    ),
-    (
-        "/etcdserverpb.Maintenance/Hash",
-        "maintenance/hash",
-        "synod: there is no database file to hash; use HashKV",
     ),
 ];
 

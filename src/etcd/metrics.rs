@@ -1,6 +1,31 @@
 //! The numbers that the node exports as metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+use synod_log::Histogram;
+use tokio::time::Instant;
+use tonic::Code;
+
+/// Go's names of the gRPC codes, by number.
+const CODES: [&str; 17] = [
+    "OK",
+    "Canceled",
+    "Unknown",
+    "InvalidArgument",
+    "DeadlineExceeded",
+    "NotFound",
+    "AlreadyExists",
+    "PermissionDenied",
+    "ResourceExhausted",
+    "FailedPrecondition",
+    "Aborted",
+    "OutOfRange",
+    "Unimplemented",
+    "Internal",
+    "Unavailable",
+    "DataLoss",
+    "Unauthenticated",
+];
 
 /// The counters and gauges of one node. Those that describe a store are of the shared keyspace. Namespaces appear only
 /// in totals.
@@ -49,6 +74,14 @@ pub struct Metrics {
     pub namespaces_size_bytes: u64,
     /// The quota of all namespaces together.
     pub namespaces_quota_bytes: u64,
+    /// The part of the store's size that automatic compaction cannot free.
+    pub retained_bytes: u64,
+    /// Whether clients are told of a leader.
+    pub has_leader: bool,
+    /// New leaders since the start.
+    pub leader_changes: u64,
+    /// Writes that were not replicated, or whose outcome is unknown.
+    pub proposals_failed: u64,
 }
 
 /// The calls of one method, in both protocols.
@@ -61,6 +94,72 @@ pub struct MethodCount {
     pub total: u64,
     /// Calls that got an error instead of a response or a stream.
     pub failed: u64,
+    /// The path in gRPC.
+    pub grpc_path: &'static str,
+    /// `unary`, `server_stream` or `bidi_stream`.
+    pub grpc_type: &'static str,
+    /// Answered and abandoned calls, by the name of their gRPC code.
+    pub codes: Vec<(&'static str, u64)>,
+    /// The time until the answer. It is empty for streams, and for calls that wait for other clients.
+    pub latency: Histogram,
+}
+
+/// The calls of one method.
+#[derive(Default)]
+pub(crate) struct Calls {
+    pub total: Counter,
+    pub failed: Counter,
+    codes: [Counter; CODES.len()],
+    latency: Mutex<Histogram>,
+}
+
+impl Calls {
+    pub fn codes(&self) -> Vec<(&'static str, u64)> {
+        CODES
+            .into_iter()
+            .zip(self.codes.iter().map(Counter::get))
+            .filter(|(_, count)| *count > 0)
+            .collect()
+    }
+
+    pub fn latency(&self) -> Histogram {
+        *self.latency.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Records a call when it is dropped, so that the slow calls which clients abandon count too.
+pub(crate) struct Outcome<'a> {
+    calls: &'a Calls,
+    began: Option<Instant>,
+    code: Code,
+}
+
+impl<'a> Outcome<'a> {
+    pub fn pending(calls: &'a Calls, began: Option<Instant>) -> Self {
+        Self {
+            calls,
+            began,
+            code: Code::Cancelled,
+        }
+    }
+
+    pub fn set(mut self, code: Code) {
+        self.calls.failed.add(u64::from(code != Code::Ok));
+        self.code = code;
+    }
+}
+
+impl Drop for Outcome<'_> {
+    fn drop(&mut self) {
+        self.calls.codes[self.code as usize].add(1);
+        if let Some(began) = self.began {
+            self.calls
+                .latency
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .record(began.elapsed());
+        }
+    }
 }
 
 #[derive(Default)]

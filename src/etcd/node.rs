@@ -1,5 +1,7 @@
 //! What the services need from the node that mounts them: the state of the cluster, and decisions about access.
 
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
 use synod_wire::{Address, Token};
 
 /// This node's view of the cluster.
@@ -19,6 +21,11 @@ pub trait Node: Send + Sync + 'static {
     /// Asks this leader to hand over to a voter. Returns `false` if the node does not support that.
     fn move_leader(&self, _to: Token) -> bool {
         false
+    }
+
+    /// The file for `etcdctl snapshot save`, if the node makes backups. An incomplete one ends with an error.
+    fn backup(&self) -> Option<BoxStream<'static, Result<Bytes, String>>> {
+        None
     }
 
     /// The members, or none while the node does not know them. `authority` is the host and port that the client has dialled.

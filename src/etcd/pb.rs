@@ -8,8 +8,11 @@ mod admin;
 mod auth;
 mod concurrency;
 pub(crate) mod health;
+#[doc(hidden)]
+pub mod import;
 pub(crate) mod json;
 mod kv;
+pub(crate) mod maintenance;
 
 pub use admin::*;
 pub use auth::*;

@@ -8,10 +8,10 @@ use crate::duties;
 use crate::error::{Error, Result};
 use crate::leases::Lessor;
 use crate::methods::{self, METHODS, Needs, Responding};
-use crate::metrics::{Counter, MethodCount, Metrics};
+use crate::metrics::{Calls, MethodCount, Metrics, Outcome};
 use crate::node::{Access, Denied, Node};
 use crate::services::admin::{CLUSTER_VERSION, SERVER_VERSION};
-use crate::settings::Settings;
+use crate::settings::{Retention, Settings};
 use crate::shared::Shared;
 use crate::store::Stores;
 use crate::transport::{self, Protocol, Reader};
@@ -32,8 +32,8 @@ pub struct Etcd(Arc<Server>);
 
 struct Server {
     shared: Arc<Shared>,
-    /// All calls and failed calls, in the order of [`METHODS`].
-    calls: Vec<(Counter, Counter)>,
+    /// In the order of [`METHODS`].
+    calls: Vec<Calls>,
 }
 
 impl Etcd {
@@ -117,12 +117,15 @@ impl Etcd {
     /// The current counters and gauges.
     pub fn metrics(&self) -> Metrics {
         let shared = &self.0.shared;
-        let count =
-            |(method, (total, failed)): (&methods::Method, &(Counter, Counter))| MethodCount {
-                method: method.name,
-                total: total.get(),
-                failed: failed.get(),
-            };
+        let count = |(method, calls): (&methods::Method, &Calls)| MethodCount {
+            method: method.name,
+            total: calls.total.get(),
+            failed: calls.failed.get(),
+            grpc_path: method.grpc_path,
+            grpc_type: method.grpc_type(),
+            codes: calls.codes(),
+            latency: calls.latency(),
+        };
         let mut metrics = Metrics {
             requests: METHODS.iter().zip(&self.0.calls).map(count).collect(),
             streams: shared.admission.streams.used(),
@@ -134,6 +137,9 @@ impl Etcd {
             slow_watchers: shared.admission.refused(Limit::SlowReader),
             leases_expired: shared.leases_expired.get(),
             compactions: shared.compactions.get(),
+            has_leader: shared.working_leader().is_some(),
+            leader_changes: shared.leader_changes.get(),
+            proposals_failed: shared.proposals_failed.get(),
             ..Metrics::default()
         };
         if let Some(stores) = shared.log.get() {
@@ -152,6 +158,10 @@ impl Etcd {
                 metrics.compacted_revision = u64::try_from(kv.compacted_revision()).unwrap_or(0);
                 (metrics.keys, metrics.leases) = (kv.key_count(), kv.lease_count());
                 (metrics.size_bytes, metrics.quota_bytes) = (kv.used_bytes(), kv.quota_bytes());
+                metrics.retained_bytes = match shared.settings.retention {
+                    Retention::Off => kv.used_bytes(),
+                    _ => kv.used_bytes() - kv.history_bytes(),
+                };
                 metrics.no_space = kv.alarm();
             });
         }
@@ -180,19 +190,17 @@ impl Server {
             Ok(index) => index,
             Err(why) => return at_once(transport::failure(protocol, why)),
         };
-        let (total, _) = &self.calls[index];
-        total.add(1);
+        self.calls[index].total.add(1);
         let started = start(&METHODS[index], call, request, body);
         Either::Right(async move {
+            let began = METHODS[index].is_timed().then(tokio::time::Instant::now);
+            let outcome = Outcome::pending(&self.calls[index], began);
             let served = match started {
                 Ok(serving) => within(deadline, serving).await,
                 Err(why) => Err(why),
             };
-            served.unwrap_or_else(|why| {
-                let (_, failed) = &self.calls[index];
-                failed.add(1);
-                transport::failure(protocol, why)
-            })
+            outcome.set(served.as_ref().map_or_else(|why| why.code, |_| Code::Ok));
+            served.unwrap_or_else(|why| transport::failure(protocol, why))
         })
     }
 }

@@ -5,6 +5,8 @@ pub mod auth;
 pub mod concurrency;
 mod convert;
 pub mod health;
+pub mod import;
 pub mod kv;
 pub mod lease;
+pub mod snapshot;
 pub mod watch;

@@ -38,6 +38,8 @@ pub struct Shared {
     pub admission: Arc<Admission>,
     pub leases_expired: Counter,
     pub compactions: Counter,
+    pub leader_changes: Counter,
+    pub proposals_failed: Counter,
 }
 
 /// The conditions that end streams and waiting calls.
@@ -67,6 +69,8 @@ impl Shared {
             admission: Arc::new(Admission::new(&settings)),
             leases_expired: Counter::default(),
             compactions: Counter::default(),
+            leader_changes: Counter::default(),
+            proposals_failed: Counter::default(),
             settings,
         }
     }
@@ -123,10 +127,19 @@ impl Shared {
         }
     }
 
-    /// Keeps [`Self::health`] and [`Self::auth`] up to date, and closes idle scopes, for ever.
+    /// Keeps [`Self::health`] and [`Self::auth`] up to date, counts leaders and closes idle scopes, for ever.
     pub async fn monitor(&self) {
-        let mut stalled_since = None;
+        let (mut stalled_since, mut leadership) = (None, None);
         loop {
+            let began_at = |it: &Stores| {
+                it.shared
+                    .with_state(|state| Some(state.log.term.as_ref()?.index))
+            };
+            if let Some(index) = self.readable_log().and_then(began_at)
+                && leadership.replace(index) != Some(index)
+            {
+                self.leader_changes.add(1);
+            }
             let is_readable = self.node.readable().is_ok();
             stalled_since = (is_readable && !self.node.sees_commits())
                 .then(|| stalled_since.unwrap_or_else(Instant::now));

@@ -1,9 +1,12 @@
 //! Encrypted backups. This file has the state that the routes share, and `format` has the file format.
 
 mod format;
+mod trailer;
 
 pub(crate) use format::{Decryptor, Encryptor, Key};
 pub use format::{Header, check_framing};
+pub(crate) use trailer::copy_with_trailer;
+pub use trailer::len_before_trailer;
 
 use crate::lock;
 use std::path::PathBuf;

@@ -12,6 +12,7 @@
 //! - `server`: connections, access control and rate limits.
 
 mod backend;
+mod etcd_backup;
 mod etcd_node;
 mod memory;
 mod node;

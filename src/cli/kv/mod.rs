@@ -1,6 +1,7 @@
 //! `synod kv`: reads, writes and watches keys through a node's JSON gateway.
 
 mod gateway;
+mod import;
 mod print;
 mod prove;
 mod range;
@@ -63,11 +64,11 @@ pub(crate) fn command() -> Command {
         .arg(prefix)
         .arg(revision.help("Start with the changes of this revision"));
     Command::new("kv")
-        .about("Get, put, delete and watch keys in the key-value store")
+        .about("Get, put, delete, watch and import keys in the key-value store")
         .after_help(HELP)
         .subcommand_required(true)
         .arg_required_else_help(true)
-        .subcommands([get, put, del, watch])
+        .subcommands([get, put, del, watch, import::command()])
 }
 
 fn bytes_argument(name: &'static str, value_name: &'static str) -> Arg {
@@ -88,6 +89,9 @@ fn subcommand(name: &'static str, about: &'static str) -> Command {
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let (name, args) = args.subcommand().context("See synod kv --help.")?;
+    if name == "import" {
+        return crate::runtime::block_on(import::run(args))?;
+    }
     let key = bytes(args, "key").unwrap_or_default();
     let is_prefix = name != "put" && args.get_flag("prefix");
     ensure!(

@@ -10,11 +10,11 @@ use anyhow::{Context, bail};
 use clap::{Arg, ArgMatches, Command};
 use serde_json::json;
 use std::fs::File;
-use std::io::{BufReader, Seek, Write};
+use std::io::{BufReader, Read, Seek, Write};
 use std::path::Path;
 use std::time::Duration;
 use synod_api::client::{Client, Method};
-use synod_node::backup::{Header, check_framing};
+use synod_node::backup::{Header, check_framing, len_before_trailer};
 
 /// An upload has this long, and a second for every `UPLOAD_RATE_MIN` bytes.
 const UPLOAD_BASE_S: u64 = 180;
@@ -36,7 +36,7 @@ pub(super) fn command() -> Command {
         ));
     let restore = node::signed_place(Command::new("restore"))
         .about("Upload a backup to one node after all disks are lost")
-        .arg(file().help("A file that synod snapshot save wrote"))
+        .arg(file().help("A file that synod snapshot save or etcdctl snapshot save wrote"))
         .arg(yes_flag())
         .after_help(signer::help(
             "synod snapshot restore synod.backup --data-dir DIR\n\
@@ -113,9 +113,22 @@ fn describe(header: &Header) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Opens a backup. A file from `etcdctl` is copied without its trailer.
+fn open(path: &Path) -> anyhow::Result<File> {
+    let mut file = File::open(path)?;
+    let Some(len) = len_before_trailer(&mut file)? else {
+        return Ok(file);
+    };
+    file.rewind()?;
+    let advice = "cannot make a temporary copy. Set TMPDIR to a directory with room for it";
+    let mut copy = tempfile::tempfile().context(advice)?;
+    std::io::copy(&mut file.take(len), &mut copy).context(advice)?;
+    Ok(copy)
+}
+
 async fn restore(args: &ArgMatches, path: &Path) -> anyhow::Result<()> {
     let unusable = || format!("cannot restore {}", path.display());
-    let mut file = File::open(path).with_context(unusable)?;
+    let mut file = open(path).with_context(unusable)?;
     let header = check(&mut file).with_context(unusable)?;
     describe(&header)?;
     let what =

@@ -3,7 +3,12 @@
 use crate::call::{Call, Consistency, wait_until};
 use crate::error::{Error, INTERNAL, NO_LEADER, NOT_READY, Result};
 use crate::node::{Encrypted, Member};
+use crate::pb::maintenance::{
+    DowngradeInfo, HashKvResponse, HashRequest, HashResponse, StatusResponse,
+};
 use crate::pb::{self, AlarmAction, AlarmType};
+use crate::store::Store;
+use std::collections::BTreeSet;
 use synod_kv::{Command, Response};
 use tonic::Code;
 
@@ -45,18 +50,18 @@ pub fn member_list(
     })
 }
 
-pub async fn status(call: &Call, _: pb::StatusRequest) -> Result<pb::StatusResponse> {
+pub async fn status(call: &Call, _: pb::StatusRequest) -> Result<StatusResponse> {
     let log = call.read(Consistency::Serializable).await?;
-    let (revision, used_bytes, has_alarm) =
-        log.read_local(|kv| (kv.revision(), kv.used_bytes(), kv.alarm()));
+    let (revision, used_bytes, quota_bytes) =
+        log.read_local(|kv| (kv.revision(), kv.used_bytes(), kv.quota_bytes()));
     let (raft, leader) = (log.status(), call.shared.working_leader());
     let token = call.shared.settings.token;
-    let errors = [
-        leader.is_none().then(|| NO_LEADER.message.into_owned()),
-        has_alarm.then(|| format!("memberID:{} alarm:NOSPACE ", token.0)),
-    ];
+    let no_leader = leader.is_none().then(|| NO_LEADER.message.into_owned());
+    let alarms = alarmed_members(call, log)
+        .into_iter()
+        .map(|id| format!("memberID:{id} alarm:NOSPACE "));
     let db_size = i64::try_from(used_bytes).unwrap_or(i64::MAX);
-    Ok(pb::StatusResponse {
+    Ok(StatusResponse {
         header: call.header(revision),
         version: SERVER_VERSION.to_owned(),
         db_size,
@@ -64,55 +69,77 @@ pub async fn status(call: &Call, _: pb::StatusRequest) -> Result<pb::StatusRespo
         raft_index: raft.committed.max(raft.applied),
         raft_term: call.shared.term(),
         raft_applied_index: raft.applied,
-        errors: errors.into_iter().flatten().collect(),
+        errors: no_leader.into_iter().chain(alarms).collect(),
         db_size_in_use: db_size,
         is_learner: !raft.voters.contains(&token),
+        storage_version: CLUSTER_VERSION.to_owned(),
+        db_size_quota: i64::try_from(quota_bytes).unwrap_or(i64::MAX),
+        downgrade_info: Some(DowngradeInfo::default()),
     })
 }
 
-/// The cluster has one NOSPACE alarm. Each node lists it under its own id, and any id disarms it.
+/// The members that have the NOSPACE alarm. All hold the same data, so a full store is an alarm of each.
+fn alarmed_members(call: &Call, log: Store<'_>) -> BTreeSet<u64> {
+    let (is_raised, named) = log.read_local(|kv| (kv.alarm(), kv.alarm_members().to_vec()));
+    if !is_raised || !named.is_empty() {
+        return named.into_iter().collect();
+    }
+    let members = call
+        .shared
+        .node
+        .members(None)
+        .into_iter()
+        .map(|it| it.token.0);
+    members.chain([call.shared.settings.token.0]).collect()
+}
+
+/// Member 0 stands for all. So does any other in a namespace, and below feature level 3.
 pub async fn alarm(call: &Call, request: pb::AlarmRequest) -> Result<pb::AlarmResponse> {
     let action = AlarmAction::from_number(request.action);
     let kind = AlarmType::from_number(request.alarm);
     let (Some(action), Some(kind)) = (action, kind) else {
         return Err(Error::invalid("the alarm or the action is unknown"));
     };
-    let (revision, member_id) = match (action, kind) {
+    let log = call.read(Consistency::Linearizable).await?;
+    let members = match (action, kind) {
         (AlarmAction::Activate | AlarmAction::Deactivate, AlarmType::NoSpace) => {
-            let active = action == AlarmAction::Activate;
-            let response = call.write(Command::SetAlarm { active }).await?;
-            let Response::Alarm {
-                revision,
-                was_active,
-            } = response
-            else {
+            let (member, active) = (request.member_id, action == AlarmAction::Activate);
+            let command = match member != 0
+                && log.is_shared()
+                && log.feature_level() >= synod_log::FeatureLevel::V3
+            {
+                true => Command::SetMemberAlarm { member, active },
+                false => Command::SetAlarm { active },
+            };
+            let Response::Alarm { was_active, .. } = call.write(command).await? else {
                 return Err(INTERNAL);
             };
-            (
-                revision,
-                (active || was_active).then_some(request.member_id),
-            )
+            BTreeSet::from_iter((active || was_active).then_some(member))
         }
         (AlarmAction::Activate, AlarmType::Corrupt) => {
             let why = "synod: there is no CORRUPT alarm; a node whose log differs stops by itself";
             return Err(Error::new(Code::Unimplemented, why));
         }
-        (_, AlarmType::None | AlarmType::NoSpace | AlarmType::Corrupt) => {
-            let log = call.read(Consistency::Linearizable).await?;
-            let (revision, is_active) = log.read_local(|kv| (kv.revision(), kv.alarm()));
-            let is_listed = is_active && action == AlarmAction::Get && kind != AlarmType::Corrupt;
-            (revision, is_listed.then_some(call.shared.settings.token.0))
-        }
+        (AlarmAction::Get, AlarmType::None | AlarmType::NoSpace) => alarmed_members(call, log),
+        (_, AlarmType::None | AlarmType::Corrupt) => BTreeSet::new(),
     };
     let alarm = AlarmType::NoSpace as i32;
-    let alarms = member_id.map(|member_id| pb::AlarmMember { member_id, alarm });
     Ok(pb::AlarmResponse {
-        header: call.header(revision),
-        alarms: alarms.into_iter().collect(),
+        header: call.header(log.read_local(|kv| kv.revision())),
+        alarms: members
+            .into_iter()
+            .map(|member_id| pb::AlarmMember { member_id, alarm })
+            .collect(),
     })
 }
 
-pub async fn hash_kv(call: &Call, request: pb::HashKvRequest) -> Result<pb::HashKvResponse> {
+/// There is no database file, so this is the hash of the whole history.
+pub async fn hash(call: &Call, _: HashRequest) -> Result<HashResponse> {
+    let HashKvResponse { header, hash, .. } = hash_kv(call, pb::HashKvRequest::default()).await?;
+    Ok(HashResponse { header, hash })
+}
+
+pub async fn hash_kv(call: &Call, request: pb::HashKvRequest) -> Result<HashKvResponse> {
     // Tools compare the nodes at a revision that they have just read from one of them.
     let log = call.read(Consistency::Linearizable).await?;
     let hashing = call.scan(log, move |kv| {
@@ -120,9 +147,14 @@ pub async fn hash_kv(call: &Call, request: pb::HashKvRequest) -> Result<pb::Hash
         (kv.revision(), hash, kv.compacted_revision())
     });
     let (revision, hash, compact_revision) = hashing.await?;
-    Ok(pb::HashKvResponse {
+    Ok(HashKvResponse {
         header: call.header(revision),
         hash: hash?,
+        hash_revision: if request.revision > 0 {
+            request.revision
+        } else {
+            revision
+        },
         compact_revision,
     })
 }

@@ -80,7 +80,7 @@ async fn renew(
 }
 
 async fn lessor(call: &Call) -> Result<&Lessor> {
-    call.log().await?;
+    call.log().await?.read_local(Kv::check_not_importing)?;
     Ok(call.shared.lessor.get().ok_or(INTERNAL)?)
 }
 
@@ -138,6 +138,7 @@ pub async fn time_to_live(
 /// A user sees the leases whose keys it may read.
 pub async fn leases(call: &Call, _: pb::LeaseLeasesRequest) -> Result<pb::LeaseLeasesResponse> {
     let log = call.read(Consistency::Linearizable).await?;
+    log.read_local(Kv::check_not_importing)?;
     let access = Arc::clone(&call.access);
     let listing = call.scan(log, move |kv| {
         let mut ids = kv.leases();

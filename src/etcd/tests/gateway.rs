@@ -175,9 +175,9 @@ async fn unsupported_methods_say_what_to_use() {
             "synod contract",
         ),
         (
-            "maintenance/snapshot",
-            "/etcdserverpb.Maintenance/Snapshot",
-            "synod snapshot save",
+            "maintenance/downgrade",
+            "/etcdserverpb.Maintenance/Downgrade",
+            "synod upgrade",
         ),
     ] {
         let status = node.grpc::<(), ()>(grpc_path, ()).await.unwrap_err();
@@ -218,13 +218,17 @@ async fn maintenance_reports_members_hashes_and_alarms() {
     assert!(hash.is_u64() && hash != empty);
     assert_eq!(leader.ok("maintenance/hashkv", "").await["hash"], hash);
 
+    let whole =
+        leader.grpc::<(), pb::maintenance::HashResponse>("/etcdserverpb.Maintenance/Hash", ());
+    assert_eq!(hash, whole.await.unwrap().hash);
+
     let alarm = |action| json!({"action": action, "memberID": "2", "alarm": "NOSPACE"});
     let listed = json!([{"memberID": "2", "alarm": "NOSPACE"}]);
     assert_eq!(
         leader.ok("maintenance/alarm", alarm("ACTIVATE")).await["alarms"],
         listed
     );
-    assert_eq!(follower.ok("maintenance/alarm", "").await["alarms"], listed);
+    assert_eq!(leader.ok("maintenance/alarm", "").await["alarms"], listed);
     assert_eq!(follower.post("kv/put", json!({"key": "YQ=="})).await.0, 429);
     let status = follower.ok("maintenance/status", "").await;
     assert_eq!(
@@ -232,6 +236,10 @@ async fn maintenance_reports_members_hashes_and_alarms() {
         (&json!("1"), &json!("1"))
     );
     assert_eq!(status["errors"], json!(["memberID:2 alarm:NOSPACE "]));
+    assert_eq!(
+        status["dbSizeQuota"],
+        *synod_kv::DEFAULT_QUOTA_BYTES.to_string()
+    );
     for expected in [listed, Value::Null] {
         let disarmed = follower.ok("maintenance/alarm", alarm("DEACTIVATE")).await;
         assert_eq!(disarmed["alarms"], expected);

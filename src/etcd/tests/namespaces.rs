@@ -143,6 +143,9 @@ async fn quotas_alarms_status_and_hashes_are_separate() {
             alarms["alarms"]
         ])
     };
+    for path in ["maintenance/snapshot", "synod/import"] {
+        assert_eq!(a.post(path, "").await.0, 403);
+    }
     let blank = view(&operator).await;
     a.put("a", &value).await;
     let refused = a.try_put("b", &value, 0).await.unwrap_err();

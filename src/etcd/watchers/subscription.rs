@@ -163,7 +163,7 @@ impl<'a> Subscription<'a> {
                 Err(_) => {
                     self.remove(id);
                     return Batch::Compacted {
-                        oldest_revision: kv.compacted_revision(),
+                        oldest_revision: kv.oldest_watchable_revision(),
                     };
                 }
             }

@@ -5,6 +5,8 @@ use crate::http::backend::Backend;
 use crate::http::memory;
 use crate::http::node::{NodeBackend, leader};
 use crate::observe::status::{SharedStatus, StatusSnapshot};
+use axum::body::Bytes;
+use futures_util::stream::BoxStream;
 use reqwest::Url;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Weak};
@@ -50,6 +52,10 @@ impl synod_etcd::Node for EtcdNode {
             .upgrade()
             .map(|node| *crate::lock(&node.commands.successor) = Some(to))
             .is_some()
+    }
+
+    fn backup(&self) -> Option<BoxStream<'static, Result<Bytes, String>>> {
+        self.0.upgrade().map(super::etcd_backup::backup)
     }
 
     fn sees_commits(&self) -> bool {

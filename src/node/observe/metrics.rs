@@ -1,12 +1,13 @@
 //! The node's metrics. `/metrics` and `/status` read the same numbers.
 //!
 //! Frames, attestation requests and renewals are counted here. Every other value belongs to another component, and is
-//! either reported with a `show` method or read from its source during a scrape. `export` lists all metrics.
+//! either reported with a `show` method or read from its source during a scrape. `export` and `standard` list them.
 
 mod counters;
 #[cfg(test)]
 mod docs_tests;
 mod export;
+mod standard;
 
 use crate::lock;
 use crate::observe::status::{Gas, StatusSnapshot};
@@ -19,7 +20,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock};
 use synod_api::types::{AnchorStatus, Tcb, TraceEvent};
 use synod_chain::Chain;
-use synod_log::{ArchiveStatus, CheckpointStats};
+use synod_log::{ArchiveStatus, CheckpointStats, Timings};
 use synod_net::links::{LinkStats, Links};
 use synod_net::paths::PeerPath;
 use synod_net::udp::{Tally, Udp, UdpStats};
@@ -111,6 +112,8 @@ pub struct Counted {
 pub struct Metrics {
     values: Arc<Values>,
     registry: Registry,
+    /// Its names get no prefix, and its lines must keep their order.
+    standard: Registry,
     pub(crate) trace: Trace,
 }
 
@@ -138,6 +141,7 @@ struct Values {
     kv: Mutex<synod_etcd::Metrics>,
     archive: Mutex<ArchiveStatus>,
     checkpoints: Mutex<CheckpointStats>,
+    timings: Mutex<Timings>,
     links: OnceLock<Links>,
     udp: OnceLock<Arc<Udp>>,
     chain: OnceLock<Chain>,
@@ -153,8 +157,11 @@ impl Default for Metrics {
         });
         let mut registry = Registry::with_prefix("synod");
         registry.register_collector(Box::new(Arc::clone(&values)));
+        let mut standard = Registry::default();
+        standard.register_collector(Box::new(standard::Standard(Arc::clone(&values))));
         Self {
             values,
+            standard,
             registry,
             trace: Trace::default(),
         }
@@ -249,6 +256,10 @@ impl Metrics {
         *lock(&self.values.kv) = kv;
     }
 
+    pub(crate) fn show_timings(&self, timings: Timings) {
+        *lock(&self.values.timings) = timings;
+    }
+
     pub(crate) fn show_archive(&self, status: ArchiveStatus) {
         *lock(&self.values.archive) = status;
     }
@@ -310,17 +321,19 @@ impl Metrics {
         }
     }
 
-    /// Encodes all metrics as OpenMetrics 1.0 text. The series of each metric are sorted by their labels.
+    /// Encodes all metrics as OpenMetrics 1.0 text. The series of each metric have a fixed order.
     pub fn render(&self) -> String {
         let mut text = String::new();
         // Writing to a String cannot fail.
-        prometheus_client::encoding::text::encode(&mut text, &self.registry).ok();
+        prometheus_client::encoding::text::encode_registry(&mut text, &self.registry).ok();
         // A family is a hash map. Each metric starts with comment lines, and each series is one line.
         let mut lines: Vec<&str> = text.split_inclusive('\n').collect();
         for series in lines.split_mut(|line| line.starts_with('#')) {
             series.sort_unstable();
         }
-        lines.concat()
+        let mut text = lines.concat();
+        prometheus_client::encoding::text::encode(&mut text, &self.standard).ok();
+        text
     }
 }
 

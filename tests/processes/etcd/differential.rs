@@ -97,7 +97,7 @@ async fn compare_with_etcd(default_steps: u32) -> Result<()> {
 }
 
 /// Starts an empty etcd of one member on ports of its own.
-async fn start_etcd(program: &Path, dir: &Path) -> Result<(Child, Endpoint)> {
+pub async fn start_etcd(program: &Path, dir: &Path) -> Result<(Child, Endpoint)> {
     let endpoint = Endpoint::local(free_port());
     let [client, peer] =
         [endpoint.port, free_port()].map(|port| format!("http://127.0.0.1:{port}"));

@@ -41,6 +41,7 @@ async fn etcdctl_works_unmodified() -> Result<()> {
         elections(&etcdctl).await?;
         members_and_status(&etcdctl).await?;
         alarms(&etcdctl).await?;
+        standard_metrics(world).await?;
         unimplemented_commands(&etcdctl).await
     })
     .await
@@ -221,6 +222,37 @@ async fn members_and_status(etcdctl: &Etcdctl<'_>) -> Result<()> {
     Ok(())
 }
 
+/// The earlier commands have moved each of these on some node.
+async fn standard_metrics(world: &World) -> Result<()> {
+    let mut text = String::new();
+    for node in &world.nodes {
+        text += &crate::client()
+            .get(format!("http://127.0.0.1:{}/metrics", node.http))
+            .send()
+            .await?
+            .text()
+            .await?;
+    }
+    for series in [
+        "etcd_server_has_leader",
+        "etcd_server_leader_changes_seen_total",
+        "etcd_mvcc_db_total_size_in_bytes",
+        "etcd_disk_wal_fsync_duration_seconds_count",
+        "etcd_disk_backend_commit_duration_seconds_count",
+        "etcd_network_peer_round_trip_time_seconds_count{To=",
+        "synod_commit_duration_seconds_count",
+        r#"grpc_server_handling_seconds_count{grpc_method="Put""#,
+        r#"grpc_server_handled_total{grpc_code="ResourceExhausted",grpc_method="Put""#,
+    ] {
+        ensure!(
+            text.lines()
+                .any(|it| it.starts_with(series) && !it.ends_with(" 0")),
+            "{series}"
+        );
+    }
+    Ok(())
+}
+
 async fn alarms(etcdctl: &Etcdctl<'_>) -> Result<()> {
     etcdctl.prints("alarm list", "").await?;
     // etcdctl has no command that raises an alarm.
@@ -235,7 +267,8 @@ async fn alarms(etcdctl: &Etcdctl<'_>) -> Result<()> {
         Ok(request.send().await?.error_for_status()?)
     })
     .await?;
-    ensure!(etcdctl.run("alarm list").await?.ends_with("alarm:NOSPACE"));
+    let each = [1, 2, 3].map(|id| format!("memberID:{id} alarm:NOSPACE"));
+    etcdctl.prints("alarm list", &each.join(" ")).await?;
     let node = format!("127.0.0.1:{}", etcdctl.world.node(1).http);
     for (args, code) in [(&["status"][..], 0), (&["check", "--read-only"], 1)] {
         eventually(TIMEOUT, "synod shows the alarm", async || {
@@ -267,7 +300,6 @@ async fn unimplemented_commands(etcdctl: &Etcdctl<'_>) -> Result<()> {
     for (command, advice) in [
         ("member remove 2", "synod contract"),
         ("member promote 2", "synod contract"),
-        ("snapshot save backup.db", "synod snapshot save"),
     ] {
         etcdctl.fails(command, "code = Unimplemented").await?;
         etcdctl.fails(command, advice).await?;

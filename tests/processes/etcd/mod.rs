@@ -6,6 +6,7 @@ mod etcdctl;
 mod hand_over;
 mod history;
 mod linearizability;
+mod moving;
 pub mod namespaces;
 mod requests;
 
@@ -51,7 +52,7 @@ async fn on_new_cluster(scenario: impl AsyncFn(&World) -> Result<()>) -> Result<
 }
 
 /// The path of a program. If it is missing, the test is reported as skipped.
-fn installed(program: &str, package: &str) -> Option<PathBuf> {
+pub fn installed(program: &str, package: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let mut candidates = std::env::split_paths(&path).map(|dir| dir.join(program));
     let found = candidates.find(|file| file.is_file());

@@ -66,6 +66,26 @@ async fn all_have_recovered(world: &World, value: &str) -> Result<()> {
     Ok(())
 }
 
+/// Returns the file that `etcdctl` has saved, or `fallback` if it is not installed.
+async fn save_with_etcdctl(world: &World, fallback: &str) -> Result<String> {
+    let Some(etcdctl) = crate::etcd::installed("etcdctl", "etcd-client") else {
+        return Ok(fallback.to_owned());
+    };
+    let (file, node) = (
+        format!("{fallback}.db"),
+        format!("--endpoints=127.0.0.1:{}", world.node(3).http),
+    );
+    eventually(SOON, "etcdctl saves a backup", async || {
+        let run = Command::new(&etcdctl)
+            .args([&node, "snapshot", "save", &file])
+            .output()
+            .await?;
+        ensure!(run.status.success(), "{run:?}");
+        Ok(file.clone())
+    })
+    .await
+}
+
 async fn lose_all_disks(world: &mut World) -> Result<()> {
     restart_all(world, |world| {
         (1..=3).try_for_each(|id| Ok(std::fs::remove_dir_all(home_of(world, id))?))
@@ -96,11 +116,10 @@ async fn a_backup_restores_a_cluster_that_lost_all_disks() -> Result<()> {
         Ok(())
     })
     .await?;
+    let db = save_with_etcdctl(&world, &file).await?;
     let mut bytes = std::fs::read(&file)?;
-    assert_eq!(
-        std::fs::metadata(&file)?.permissions().mode() & 0o777,
-        0o600
-    );
+    let mode = std::fs::metadata(&file)?.permissions().mode();
+    assert_eq!(mode & 0o777, 0o600);
     assert!(!bytes.windows(9).any(|window| window == b"ABCABCABC"));
     count(&world, world.leader(SOON).await?, 2).await?;
     sells(&world, 1, 2, 20, 200).await?;
@@ -118,7 +137,7 @@ async fn a_backup_restores_a_cluster_that_lost_all_disks() -> Result<()> {
     let (works, said) = snapshot(&world, 1, &["restore", "--yes", &edited]).await?;
     ensure!(!works && said.contains("changed or damaged"), "{said}");
     let url = format!("http://127.0.0.1:{}", world.node(1).http);
-    let words = ["snapshot", "restore", &file, "--node", &url, "--token", "1"];
+    let words = ["snapshot", "restore", &db, "--node", &url, "--token", "1"];
     let (works, said) = by_cold_wallet(&world, 0, &words).await?;
     ensure!(works && said.contains("synod recover"), "{said}");
 

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 const KEY_PURPOSE: &str = "synod-backup-v1";
 const BARRIER_WITHIN: Duration = Duration::from_secs(5);
 /// A transfer ends if the client sends or accepts nothing for this long.
-const IDLE_MAX: Duration = Duration::from_secs(30);
+pub(in crate::http) const IDLE_MAX: Duration = Duration::from_secs(30);
 /// An upload is anonymous until its header has arrived.
 const HEADER_WITHIN: Duration = Duration::from_secs(5);
 const HEADER_LEN_MAX: usize = 1_024;
@@ -72,7 +72,7 @@ async fn key(node: &NodeBackend) -> Result<Key, Problem> {
     Ok(Key::new(derived.secret.expose()))
 }
 
-pub(super) async fn save(Node(node): Node) -> Result<Response, Problem> {
+pub(in crate::http) async fn save(Node(node): Node) -> Result<Response, Problem> {
     let (log, backups) = parts(&node)?;
     let (turn, key) = (begin(backups)?, key(&node).await?);
     let later = |why: String| not_now(why, RETRY_AFTER_S);

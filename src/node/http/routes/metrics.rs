@@ -17,6 +17,7 @@ impl NodeBackend {
             self.metrics.show_gate(registered.gate.refusals());
             let level = registered.log.feature_level();
             self.metrics.show_feature_level(level.get());
+            self.metrics.show_timings(registered.log.timings());
             self.metrics.show_archive(registered.log.archive_status());
             self.metrics
                 .show_checkpoints(registered.log.checkpoint_stats());

@@ -12,7 +12,7 @@ const ALERTS: &str = include_str!("../../../../docs/alerts.yaml");
 
 /// Names and labels that Prometheus adds.
 const BUILTIN_METRICS: [&str; 1] = ["up"];
-const BUILTIN_LABELS: [&str; 2] = ["instance", "job"];
+const BUILTIN_LABELS: [&str; 3] = ["instance", "job", "le"];
 /// PromQL keywords that are followed by labels.
 const GROUPING: [&str; 6] = [
     "by",
@@ -37,6 +37,9 @@ fn exported() -> BTreeSet<String> {
         detail: String::new(),
     });
     metrics.evidence_until(1);
+    let mut kv = synod_etcd::Metrics::default();
+    kv.quota_bytes = 1;
+    metrics.show_kv(kv);
     metrics.show_anchor(AnchorStatus::default());
     metrics.show(|shown| shown.gas = Some(Gas::default()));
     metrics.frame_sent(Kind::Heartbeat);
@@ -52,13 +55,21 @@ fn exported() -> BTreeSet<String> {
         ..LinkStats::default()
     });
     assert!(links.get(&vec![("reason", "x".to_owned())]).is_some());
-    let text = metrics.render();
-    let labels = |name: &str| match name {
+    rows(&metrics.render())
+}
+
+fn rows(text: &str) -> BTreeSet<String> {
+    let labels = |name: &str| match name.trim_start_matches("synod_") {
         // These have no series without a chain, links and the etcd API.
         "kv_requests" | "kv_requests_failed" => "`method`".to_owned(),
         "rpc_requests" => "`endpoint`, `method`, `outcome`".to_owned(),
+        "grpc_server_handling_seconds" => "`grpc_method`, `grpc_service`, `grpc_type`".to_owned(),
+        "grpc_server_handled" => {
+            "`grpc_code`, `grpc_method`, `grpc_service`, `grpc_type`".to_owned()
+        }
+        _ if name.starts_with("etcd_network_peer_") => "`To`".to_owned(),
         "links_refused" => "`reason`".to_owned(),
-        _ => match text.split_once(&format!("\nsynod_{name}_total{{")) {
+        _ => match text.split_once(&format!("\n{name}_total{{")) {
             Some((_, series)) => {
                 let pairs = series.split_once('}').expect("the end of the labels").0;
                 let pairs = pairs.split(',').filter_map(|pair| pair.split_once('='));
@@ -70,7 +81,7 @@ fn exported() -> BTreeSet<String> {
     let mut lines = text.lines();
     let mut rows = BTreeSet::new();
     while let Some(line) = lines.next() {
-        let Some(described) = line.strip_prefix("# HELP synod_") else {
+        let Some(described) = line.strip_prefix("# HELP ") else {
             continue;
         };
         let (name, help) = described.split_once(' ').expect("a name and its help");
@@ -78,9 +89,7 @@ fn exported() -> BTreeSet<String> {
         let kind = typed.rsplit(' ').next().expect("a word");
         let total = if kind == "counter" { "_total" } else { "" };
         let labels = labels(name);
-        rows.insert(format!(
-            "| `synod_{name}{total}` | {kind} | {labels} | {help} |"
-        ));
+        rows.insert(format!("| `{name}{total}` | {kind} | {labels} | {help} |"));
     }
     assert!(rows.len() > 30, "{text}");
     rows
@@ -126,7 +135,15 @@ fn unknown(query: &str) -> Vec<String> {
     ];
     let [names, labels] = words(query);
     assert!(!names.is_empty(), "{query} asks for nothing");
-    let names = names.into_iter().filter(|name| !known[0].contains(&**name));
+    let is_histogram = |name: &str| {
+        rows.iter()
+            .any(|row| row.starts_with(&format!("| `{name}` | histogram")))
+    };
+    let names = names.into_iter().filter(|name| {
+        !name
+            .strip_suffix("_bucket")
+            .map_or(known[0].contains(&**name), is_histogram)
+    });
     let labels = labels
         .into_iter()
         .filter(|label| !known[1].contains(&**label));
@@ -135,7 +152,7 @@ fn unknown(query: &str) -> Vec<String> {
 
 #[test]
 fn every_metric_has_its_row_and_every_row_its_metric() {
-    let written = TABLE.lines().filter(|line| line.starts_with("| `synod_"));
+    let written = TABLE.lines().filter(|line| line.starts_with("| `"));
     let written: BTreeSet<String> = written.map(str::to_owned).collect();
     let exported = exported();
     let missing: Vec<_> = exported.difference(&written).collect();

@@ -185,7 +185,7 @@ impl Values {
 }
 
 /// Saturates, because the library encodes integer gauges as `i64`.
-fn gauge(value: impl Into<u64>) -> ConstGauge {
+pub(super) fn gauge(value: impl Into<u64>) -> ConstGauge {
     ConstGauge::new(i64::try_from(value.into()).unwrap_or(i64::MAX))
 }
 
