@@ -99,8 +99,12 @@ impl Fault {
                 }
                 world.start(victim, copy);
                 // A second stale disk would exceed the rollback tolerance.
+                let patient_until = crate::scheduler::now_ms() + 60_000;
                 let has_caught_up = async || {
-                    if lacks_snapshot_witnesses(world) {
+                    let is_overdue = crate::scheduler::now_ms() > patient_until;
+                    if lacks_snapshot_witnesses(world)
+                        || is_overdue && needs_an_owner(world, victim)
+                    {
                         stop();
                     }
                     world.has_caught_up(victim)
@@ -111,6 +115,20 @@ impl Fault {
             }
         }
     }
+}
+
+/// Whether a majority has restarted, and a node reports that the cold start lacks the vote of a disk that it knows to be
+/// stale. docs/how-it-works.md lists that among the faults that need an owner. A random run ends there.
+fn needs_an_owner(world: &World, victim: Token) -> bool {
+    world
+        .replicas()
+        .iter()
+        .any(|replica| match &*replica.stall.borrow() {
+            Some(synod_cluster::Stall::ColdStart {
+                stale, restarted, ..
+            }) => *stale == [victim] && 2 * restarted.len() > world.tokens().len(),
+            _ => false,
+        })
 }
 
 /// Whether a majority needs a snapshot that too few nodes can confirm. SECURITY.md lists that as a limit, and

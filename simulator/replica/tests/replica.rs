@@ -8,7 +8,7 @@ use crate::history::{self, Property};
 use crate::network::Links;
 use crate::scheduler::{Process, now_ms, spawn};
 use crate::world::world;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -30,6 +30,7 @@ pub struct Replica {
     pub etcd: Etcd,
     /// It cannot read the chain.
     pub is_blind: Cell<bool>,
+    pub stall: RefCell<Option<synod_cluster::Stall>>,
     links: Arc<Links>,
     status: Arc<Published>,
     inbox: mpsc::UnboundedSender<Input>,
@@ -168,6 +169,7 @@ pub async fn run(token: Token, process: Rc<Process>, disk: Arc<Disk>) {
         store,
         etcd,
         is_blind: false.into(),
+        stall: None.into(),
         links,
         status,
         inbox,

@@ -6,7 +6,7 @@ use crate::events::{Effect, Notice, Outbox};
 use crate::recovery::{Context, voting_after_restart::may_stand};
 use crate::{leadership::TermRole, view::View};
 use std::collections::BTreeSet;
-use synod_wire::{LogPosition, Message, Term, Token};
+use synod_wire::{Ballot, LogPosition, Message, Term, Token};
 
 /// This node's role in the election of the next term.
 #[derive(Default)]
@@ -31,6 +31,8 @@ pub(crate) struct Candidate {
     until: u64,
     /// The nodes that answered OK for this term. Each gets one turn, so one without gas or chain access blocks nobody.
     yielded_to: (Term, BTreeSet<Token>),
+    /// The last ballot whose collection timed out.
+    failed: Option<Ballot>,
     reported_gone: Option<Term>,
     /// Without a majority a node stands again and again. It reports this once per term and set of present voters.
     reported_candidacy: Option<(Term, BTreeSet<Token>)>,
@@ -76,7 +78,10 @@ impl Candidate {
             Phase::Idle => self.stand(cx, view.next_term()?, out),
             Phase::AwaitOk(term) => self.stand(cx, term, out),
             Phase::AwaitCoordinator(_) | Phase::Submitted(_) => self.reset(view),
-            Phase::Collecting(_) => self.enter(view, Phase::Idle, view.settings.heartbeat_ms),
+            Phase::Collecting(ref tally) => {
+                self.failed = Some(tally.ballot());
+                self.enter(view, Phase::Idle, view.settings.heartbeat_ms);
+            }
         }
         self.tally().filter(|tally| tally.is_due(view))
     }
@@ -118,7 +123,7 @@ impl Candidate {
         let view = cx.view;
         if view.next_term() != Some(term) || view.chain_silent {
             self.reset(view);
-        } else if let Some(tally) = Tally::open(cx, term) {
+        } else if let Some(tally) = Tally::open(cx, term, self.failed) {
             self.enter(view, Phase::Collecting(tally), view.settings.gather_ms);
             let mut present = view.seats();
             present.retain(|token| !view.peers.has_failed(*token));

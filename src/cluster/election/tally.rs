@@ -28,11 +28,17 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    /// Starts with the candidate's own ballot. `None` if this node may not stand now.
-    pub fn open(cx: Context, term: Term) -> Option<Self> {
+    /// Starts with the candidate's own ballot. `None` if this node may not stand now. `failed` is the last ballot that
+    /// got too few signatures.
+    pub fn open(cx: Context, term: Term, failed: Option<Ballot>) -> Option<Self> {
         let (view, me) = (cx.view, &cx.view.me);
         let cold = may_stand(cx)?;
-        let ballot = me.ballot(term, term_mark::to_propose(cx), voter::deadline(view)?);
+        let failed = failed.filter(|it| it.term == term).map(|it| it.anchor);
+        let ballot = me.ballot(
+            term,
+            term_mark::to_propose_after(cx, failed),
+            voter::deadline(view)?,
+        );
         let voice = match cold {
             _ if !cx.is_recovering() => Voice::Full,
             Cold::ByOwner => Voice::Owner,
@@ -46,6 +52,10 @@ impl Tally {
             cold,
             request_due: view.now,
         })
+    }
+
+    pub fn ballot(&self) -> Ballot {
+        self.ballot
     }
 
     pub fn is_due(&self, view: &View) -> bool {

@@ -34,3 +34,18 @@ pub(crate) fn to_propose(cx: Context) -> TermMark {
         && (!is_cold || cx.forecast.cold_start_could_finish_with(verifies));
     if suffice { newest } else { known }
 }
+
+/// A voter that has applied more than the candidate may have a newer mark, and then refuses the candidate's. Heartbeats
+/// do not show that, so after a failure the candidate tries the contract's mark, which every voter accepts.
+pub(crate) fn to_propose_after(cx: Context, failed: Option<TermMark>) -> TermMark {
+    let (view, preferred) = (cx.view, to_propose(cx));
+    let is_ahead = |token| {
+        view.peers
+            .heartbeat(token)
+            .is_some_and(|it| it.committed > view.raft.applied)
+    };
+    match failed == Some(preferred) && view.all_voters().into_iter().any(is_ahead) {
+        true => on_contract(view),
+        false => preferred,
+    }
+}

@@ -1,6 +1,6 @@
 //! Bootstraps the log, and starts and ends this node's Raft leadership. The contract decides who may do that.
 
-use super::error::{LogError, stopped};
+use super::error::{LogError, ProposeError, stopped};
 use super::peers::TIMEOUT_MAX;
 use super::types::RaftVote;
 use super::{Inner, Log};
@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 use openraft::errors::{InitializeError, RaftError};
 use openraft::raft::{AppendEntriesResponse, VoteRequest};
 use std::collections::BTreeSet;
+use std::time::Duration;
 use synod_wire::{Term, Token};
 use tokio::time::Instant;
 
@@ -27,6 +28,17 @@ impl Log {
     pub fn bootstrap(&self, members: &[Token]) -> BoxFuture<'_, Result<(), LogError>> {
         let voters = members.iter().map(|token| token.0).collect();
         Box::pin(self.0.bootstrap(voters))
+    }
+
+    /// Whether this leader must write `Genesis`. An old log looks new until it is applied, so this waits for that.
+    pub fn needs_genesis(&self, deadline: Duration) -> BoxFuture<'_, Result<bool, ProposeError>> {
+        Box::pin(async move {
+            let is_new = || self.0.log_state(|state| state.log_id.is_none());
+            if is_new() {
+                self.read_barrier(None, deadline).await?;
+            }
+            Ok(is_new())
+        })
     }
 
     /// Asks for votes once, with a pre-vote first. It reports no result: repeat it until this node leads or is replaced.

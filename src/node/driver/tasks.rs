@@ -188,7 +188,7 @@ impl BackgroundTasks {
                 let record = record?.ok_or_else(|| {
                     format!("block {elected_block} has no LeaderElected({term}) event")
                 })?;
-                if log.read_local(|state| state.log.log_id.is_none()) {
+                if log.needs_genesis(PROPOSE_DEADLINE).await? {
                     let genesis = Control::Genesis {
                         cluster,
                         block,

@@ -255,6 +255,7 @@ impl Driver {
         bridge::update_fence(&self.fence, cluster, &self.view, |fence| {
             fence.pen_down = !self.accepts_writes()
         });
+        self.replica.stall.replace(cluster.stall());
         round_reports::restrict(cluster, log);
         log.require_votes(cluster.highest_term(), cluster.required_votes());
         log.claim(
@@ -282,7 +283,7 @@ impl Driver {
             leader: cluster.leader().filter(is_alive),
             round: cluster.round(),
             can_elect_without_chain: cluster.can_elect_without_chain(),
-            sees_commits: cluster.stall().is_none(),
+            sees_commits: self.replica.stall.borrow().is_none(),
         };
     }
 
@@ -420,7 +421,7 @@ impl Driver {
             recovery: (!by.is_empty()).then_some(Recovery { by, let_go }),
         };
         self.background("term", async move {
-            if log.read_local(|state| state.log.log_id.is_none()) {
+            if log.needs_genesis(DEADLINE).await? {
                 log.propose(genesis, DEADLINE).await?;
             }
             if log.feature_level() == FeatureLevel::V1 {

@@ -4,7 +4,7 @@ use super::passes;
 use crate::client::Client;
 use crate::faults::power_cycle;
 use crate::scheduler::{now_ms, sleep_ms};
-use crate::world::Config;
+use crate::world::{Config, simulate};
 
 #[test]
 fn three_of_five_commit_after_the_leader_and_a_follower_fail() {
@@ -57,10 +57,25 @@ fn writes_survive_a_power_loss_right_after_their_acknowledgement() {
             Client::anywhere().put("key", len, 0).await.unwrap();
             power_cycle(world, &world.tokens(), 100).await;
             world.verify().await;
-            // Blackouts in quick succession can block a cold start, which SECURITY.md lists as a limit.
-            sleep_ms(2_000).await;
         }
     });
+}
+
+#[test]
+fn a_leader_is_elected_after_blackouts_that_leave_the_voters_with_different_term_marks() {
+    for (seed, ms) in [(0, 20), (2, 60)] {
+        let outcome = simulate(seed, Config::local, async move |world| {
+            for _ in 0..4 {
+                for token in world.tokens() {
+                    world.process(token).disk_latency_ms.set(ms);
+                }
+                Client::anywhere().put("key", 8, 0).await.unwrap();
+                power_cycle(world, &world.tokens(), 100).await;
+                world.verify().await;
+            }
+        });
+        assert_eq!(outcome.violation, None, "seed {seed}");
+    }
 }
 
 #[test]
