@@ -94,7 +94,7 @@ impl Client {
     ///
     /// Like [`Self::advance`], it may have taken effect after any error.
     pub async fn create(&self, name: &str, digest: Hash, note: &[u8]) -> Result<Counter, Error> {
-        self.write(name, None, digest, note).await
+        self.write(name, None, digest, note, None).await
     }
 
     /// Adds 1 to a counter and stores the digest and the note. It fails with [`Error::Forked`] unless the counter still
@@ -108,7 +108,25 @@ impl Client {
         digest: Hash,
         note: &[u8],
     ) -> Result<Counter, Error> {
-        self.write(&last.name, Some(last), digest, note).await
+        self.write(&last.name, Some(last), digest, note, None).await
+    }
+
+    /// Like [`Self::advance`], but the cluster refuses it with [`Error::Interrupted`] if it has had a cold start since
+    /// it returned `last`. Use it to commit keys that were written in between, which a cold start may lose.
+    pub async fn advance_unless_restarted(
+        &self,
+        last: &Counter,
+        digest: Hash,
+        note: &[u8],
+    ) -> Result<Counter, Error> {
+        self.write(
+            &last.name,
+            Some(last),
+            digest,
+            note,
+            Some(last.history.cold_starts),
+        )
+        .await
     }
 
     /// Accepts the loss that an [`Error::Interrupted`] has reported, for all counters, until the next such event.
@@ -135,6 +153,7 @@ impl Client {
         last: Option<&Counter>,
         digest: Hash,
         note: &[u8],
+        max_cold_starts: Option<u64>,
     ) -> Result<Counter, Error> {
         let mut request = self.request(name);
         request.action = last.map_or(CounterAction::Create, |_| CounterAction::Advance);
@@ -142,6 +161,7 @@ impl Client {
         request.expected_digest = last.map(|last| last.digest);
         (request.digest, request.note) = (digest, note.to_vec());
         self.trust().add_conditions(&mut request, last);
+        request.max_cold_starts = max_cold_starts.or(request.max_cold_starts);
         self.add_mac(&mut request, last).await?;
         let written = self.call(&request).await?.ok_or(Error::Forked(None))?;
         self.create_marker(&written).await?;

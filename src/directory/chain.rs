@@ -267,6 +267,16 @@ impl Chain {
 
     /// Stores the changes, and commits them with one advance that also drops the records below `first`.
     fn append(&mut self, changes: &[Change], first: u64) -> Result<(), Error> {
+        while !self.try_append(changes, first)? {
+            if std::mem::take(&mut self.has_reserve) {
+                self.reserve()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns `false` after a cold start, which may have lost the new records or the reserve.
+    fn try_append(&mut self, changes: &[Change], first: u64) -> Result<bool, Error> {
         let epoch = self.storage.epoch();
         let secret = self.storage.secret(epoch)?;
         let (mut head, mut ids, mut written) =
@@ -282,27 +292,17 @@ impl Chain {
                 hash: record::hash(&bytes),
             };
             ids.push(id);
-            match self.storage.put(id, bytes.clone()) {
-                Ok(revision) => written.push((id, revision, part, bytes)),
+            match self.storage.put(id, bytes) {
+                Ok(revision) => written.push((id, revision, part)),
                 Err(Error::Full) => return self.storage.discard(&ids).and(Err(Error::Full)),
                 Err(why) => return Err(why),
             }
             (head.next, head.hash) = (id.number + 1, id.hash);
         }
-        self.storage.advance(head)?;
-        // A cold start can lose a record and still accept the advance that names it.
-        if self.storage.take_cold_start() {
-            self.has_reserve = false;
-            for (id, _, _, bytes) in &written {
-                if !self.storage.get(&[*id])?.contains(bytes) {
-                    // The changes can be neither undone nor acknowledged.
-                    self.storage
-                        .put(*id, bytes.clone())
-                        .map_err(|_| Error::Stopped)?;
-                }
-            }
+        if !self.storage.advance(head)? {
+            return self.storage.discard(&ids).map(|()| false);
         }
-        for (id, revision, part, _) in written {
+        for (id, revision, part) in written {
             self.apply(id, Some(revision), part);
         }
         for (_, dropped) in self.records.extract_if(..first, |_, _| true) {
@@ -311,7 +311,7 @@ impl Chain {
         }
         self.head = head;
         self.residue_bytes = self.residue_bytes.min(self.stored_bytes - self.live_bytes);
-        Ok(())
+        Ok(true)
     }
 
     fn apply(&mut self, id: RecordId, revision: Option<i64>, changes: &[Change]) {

@@ -14,12 +14,11 @@ pub trait Storage: Send {
     fn head(&mut self) -> Result<Head, Error>;
     /// Fences every other copy, and returns the head at that moment.
     fn claim(&mut self) -> Result<Head, Error>;
-    /// Writes the counter, unless this copy is fenced.
-    fn advance(&mut self, head: Head) -> Result<(), Error>;
+    /// Writes the counter, unless this copy is fenced. Returns `false`, and writes nothing, if the cluster has had a
+    /// cold start since the last claim or advance.
+    fn advance(&mut self, head: Head) -> Result<bool, Error>;
     /// Fails if this copy is fenced.
     fn confirm(&mut self) -> Result<(), Error>;
-    /// Whether the cluster has restarted from its disks since the last call.
-    fn take_cold_start(&mut self) -> bool;
 
     /// Up to `limit` stored records from this number on, with the revision of each.
     fn list(&mut self, first: u64, limit: u64) -> Result<BTreeMap<RecordId, i64>, Error>;

@@ -91,22 +91,21 @@ impl Storage for Cluster {
         self.head()
     }
 
-    fn advance(&mut self, head: Head) -> Result<(), Error> {
+    fn advance(&mut self, head: Head) -> Result<bool, Error> {
         self.confirm()?;
+        if std::mem::take(&mut self.state().had_cold_start) {
+            return Ok(false);
+        }
         self.claimed += 1;
         self.state().value += 1;
         self.state().head = head;
-        self.step().map(drop)
+        self.step().map(|_| true)
     }
 
     fn confirm(&mut self) -> Result<(), Error> {
         (self.step()?.value == self.claimed)
             .then_some(())
             .ok_or(Error::Stopped)
-    }
-
-    fn take_cold_start(&mut self) -> bool {
-        std::mem::take(&mut self.state().had_cold_start)
     }
 
     fn list(&mut self, first: u64, _: u64) -> Result<BTreeMap<RecordId, i64>, Error> {

@@ -190,12 +190,19 @@ fn damage_stops_a_start_and_the_running_copy_repairs_it() {
 }
 
 #[test]
-fn a_record_that_a_cold_start_loses_is_stored_again_before_the_write_returns() {
-    let cluster = Cluster::default();
-    let mut directory = cluster.start().unwrap();
-    cluster.state().loses_put = true;
-    write(&mut directory, 1, b"kept").unwrap();
-    assert_eq!(files(&cluster.committed().unwrap())[&1], b"kept");
+fn a_record_that_a_cold_start_loses_is_never_committed() {
+    let finished = (0..30).find(|steps| {
+        let cluster = Cluster::default();
+        let mut directory = cluster.start().unwrap();
+        cluster.state().loses_put = true;
+        cluster.state().steps_left = Some(*steps);
+        let is_acknowledged = write(&mut directory, 1, b"kept").is_ok();
+        cluster.state().steps_left = None;
+        let found = files(&cluster.committed().unwrap());
+        assert!(!is_acknowledged || found[&1] == b"kept");
+        is_acknowledged
+    });
+    assert!(finished > Some(3));
 }
 
 #[test]

@@ -72,13 +72,20 @@ fn head_of(counter: Option<&Counter>) -> Result<Head, Failure> {
     })
 }
 
+/// Whether `found` is the same write as `last`, read after a further cold start.
+fn is_after_cold_start(found: Option<&Counter>, last: Option<&Counter>) -> bool {
+    found.zip(last).is_some_and(|(found, last)| {
+        (found.value, found.digest, &found.note) == (last.value, last.digest, &last.note)
+            && found.history.cold_starts > last.history.cold_starts
+    })
+}
+
 pub struct HeadCounter {
     session: Arc<Session>,
     /// Tells this run's writes from those of a clone.
     run: String,
     /// This run's last write.
     written: Option<Counter>,
-    pub has_cold_start: bool,
 }
 
 impl HeadCounter {
@@ -88,7 +95,6 @@ impl HeadCounter {
             session,
             run,
             written: None,
-            has_cold_start: false,
         }
     }
 
@@ -103,21 +109,31 @@ impl HeadCounter {
             let head = head_of(last.as_ref()).map_err(|why| self.session.stop(why))?;
             match self.write(last.as_ref(), head).await? {
                 Ok(()) => return Ok(head),
-                Err(found) if value(&found) > value(&last) => last = found,
+                Err(found)
+                    if value(&found) > value(&last)
+                        || is_after_cold_start(found.as_ref(), last.as_ref()) =>
+                {
+                    last = found
+                }
                 Err(found) => return Err(self.fenced(found.as_ref())),
             }
         }
         Err(self.fenced(last.as_ref()))
     }
 
-    pub async fn advance(&mut self, head: Head) -> Outcome<()> {
+    pub async fn advance(&mut self, head: Head) -> Outcome<bool> {
         let last = self
             .written
             .clone()
             .expect("a claim precedes every advance");
-        self.write(Some(&last), head)
-            .await?
-            .map_err(|found| self.fenced(found.as_ref()))
+        match self.write(Some(&last), head).await? {
+            Ok(()) => Ok(true),
+            Err(found) if is_after_cold_start(found.as_ref(), Some(&last)) => {
+                self.written = found;
+                Ok(false)
+            }
+            Err(found) => Err(self.fenced(found.as_ref())),
+        }
     }
 
     pub async fn confirm(&self) -> Outcome<()> {
@@ -139,7 +155,7 @@ impl HeadCounter {
         }
     }
 
-    /// The inner error is the counter as another copy has written it.
+    /// The inner error is the counter as it is now, if another copy or a cold start came first.
     async fn write(
         &mut self,
         last: Option<&Counter>,
@@ -154,23 +170,29 @@ impl HeadCounter {
         let (value, mut failures) = (last.map_or(0, |it| it.value + 1), 0);
         let written = loop {
             let result = match last {
-                Some(last) => client.advance(last, digest, &note).await,
+                Some(last) => client.advance_unless_restarted(last, digest, &note).await,
                 None => client.create(&self.session.counter, digest, &note).await,
             };
-            match result {
+            let found = match result {
                 Ok(written) => break written,
-                // An earlier attempt has succeeded, and its answer was lost.
-                Err(Error::Forked(Some(found)))
-                    if failures > 0
-                        && (found.value, found.digest, &found.note) == (value, digest, &note) =>
-                {
-                    break *found;
+                Err(Error::Forked(found)) => found.map(|it| *it),
+                // The read fails too if the loss needs an approval.
+                Err(Error::Interrupted(_)) => self.read().await?,
+                Err(why) => {
+                    self.pause(&mut failures, why).await?;
+                    continue;
                 }
-                Err(Error::Forked(found)) => return Ok(Err(found.map(|it| *it))),
-                Err(why) => self.pause(&mut failures, why).await?,
+            };
+            match found {
+                // An earlier attempt has succeeded, and its answer was lost.
+                Some(found)
+                    if (found.value, found.digest, &found.note) == (value, digest, &note) =>
+                {
+                    break found;
+                }
+                found => return Ok(Err(found)),
             }
         };
-        self.has_cold_start |= last.is_some_and(|last| last.history != written.history);
         self.written = Some(written);
         Ok(Ok(()))
     }

@@ -134,7 +134,12 @@ impl Run<'_> {
         }
         let storage = Box::new(Namespace::new(self.session));
         let tree = self.blocking(move || Directory::read(storage)).await?;
-        Ok(synod_mount::export(&tree, &self.options.dir)?)
+        synod_mount::export(&tree, &self.options.dir)?;
+        say(&format!(
+            "exported the files to {}, unencrypted",
+            self.options.dir.display()
+        ));
+        Ok(())
     }
 
     async fn take_over(&self) -> Result<Directory, Failure> {
@@ -236,8 +241,7 @@ impl Run<'_> {
             Ok(value) => Ok(value),
             Err(Error::Stopped) => {
                 // The session keeps an earlier reason.
-                let why = "the cluster has lost a record, and has no room to store it again";
-                self.session.stop(Exit::Failed.with(why));
+                self.session.stop(Exit::Failed.with(Error::Stopped.to_string()));
                 Err(self.session.stopped().await)
             }
             Err(why @ Error::Missing(_)) => Err(Exit::Mismatch.with(format!(

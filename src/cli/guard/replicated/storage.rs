@@ -116,16 +116,12 @@ impl Storage for Namespace {
         self.session.block_on(self.counter.claim())
     }
 
-    fn advance(&mut self, head: Head) -> Outcome<()> {
+    fn advance(&mut self, head: Head) -> Outcome<bool> {
         self.session.block_on(self.counter.advance(head))
     }
 
     fn confirm(&mut self) -> Outcome<()> {
         self.session.block_on(self.counter.confirm())
-    }
-
-    fn take_cold_start(&mut self) -> bool {
-        std::mem::take(&mut self.counter.has_cold_start)
     }
 
     fn list(&mut self, first: u64, limit: u64) -> Outcome<BTreeMap<RecordId, i64>> {
