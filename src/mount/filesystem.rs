@@ -110,7 +110,15 @@ impl fuser::Filesystem for Filesystem {
     }
 
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        match self.run(|it| it.lookup(Ino(parent.0), name.as_bytes())) {
+        let found = self.run(|it| match it.lookup(Ino(parent.0), name.as_bytes()) {
+            // Inode 0 lets the kernel cache the absence. SQLite looks for its journals before each transaction.
+            Err(Error::NotFound) => Ok(fuser::FileAttr {
+                ino: INodeNo(0),
+                ..stat(it.directory.tree()?, Ino(parent.0))?
+            }),
+            other => other,
+        });
+        match found {
             Ok(found) => reply.entry(&TTL, &found, Generation(0)),
             Err(why) => reply.error(why),
         }
