@@ -38,10 +38,10 @@ export function memberProblem(member) {
 export const liars = status => (status?.signing?.distrusted ?? []).filter(member => member.reason === "contradiction");
 
 /** Conditions that need an operator although writes commit. @param {Status} status */
-export function warnings({ chain, alarms, tcb, signing }) {
+export function warnings({ chain, alarms, tcb, signing, can_elect_without_chain: canElect }) {
   return [
     ...(signing?.distrusted ?? []).map(member => member.detail),
-    !chain.reachable && "The chain is unreachable, so no election can finish.",
+    !chain.reachable && `The chain is unreachable, so ${canElect ? "a node that restarts cannot rejoin" : "no election can finish"}.`,
     chain.gas?.low && "The wallet can pay for fewer than ten elections.",
     tcb && ["update_pending", "grace_period", "rejected"].includes(tcb.state) && tcb.detail,
     ...alarms,

@@ -16,6 +16,7 @@
  * @property {number} required_votes
  * @property {number} recoveries
  * @property {string[]} alarms
+ * @property {boolean} can_elect_without_chain
  * @property {{ distrusted: { token_id: number, reason: string, detail: string }[] } | null} signing
  * @property {{ remedy: string }[]} missing
  * @property {{ chain_id: number, block: number | null, reachable: boolean, gas: { low: boolean } | null }} chain
