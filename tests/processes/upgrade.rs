@@ -171,6 +171,20 @@ async fn roll_to_another_compose_hash() -> Result<()> {
 fn start_program(world: &mut World, id: u64, program: &str) -> Result<()> {
     let mut command = Command::new(program);
     command.args(&world.node(id).args).env_clear();
+    // Each release runs with the timing of its own compose file.
+    command.args(match program == SYNOD {
+        true => &[
+            "--heartbeat-interval=0.1",
+            "--heartbeat-timeout=0.4",
+            "--election-timeout=0.5",
+            "--fast-elections",
+        ][..],
+        false => &[
+            "--heartbeat-interval=1",
+            "--heartbeat-timeout=3",
+            "--election-timeout=2",
+        ],
+    });
     world.start_as(id, command)
 }
 

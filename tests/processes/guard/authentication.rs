@@ -14,6 +14,9 @@ pub async fn scenarios(up: &Up) -> Result<()> {
     let keyless = Client::connect(keyless, Credentials::Agent(socket(up, 1))).await?;
     tokio::try_join!(
         Box::pin(a_node_cannot_roll_guard_back(up, &keyless)),
+        Box::pin(a_read_closes_the_downgrade_that_a_writer_left_open(
+            up, &keyless
+        )),
         Box::pin(a_store_migrates_once_and_for_good(up, &keyless)),
         Box::pin(guard_follows_rotations_and_can_refuse_stolen_keys(
             up, &keyless
@@ -97,6 +100,20 @@ async fn a_store_migrates_once_and_for_good(up: &Up, keyless: &Client) -> Result
         Store::open(keyless, NAME, &yesterday).await?.state(),
         b"old"
     );
+    Ok(())
+}
+
+async fn a_read_closes_the_downgrade_that_a_writer_left_open(up: &Up, node: &Client) -> Result<()> {
+    // With a minimum epoch it creates no marker, like a writer that crashes before it can.
+    let mut writer = config(up)?;
+    writer.min_key_epoch = Some(KeyEpoch::V0);
+    let writer = Client::connect(writer, Credentials::Agent(socket(up, 1))).await?;
+    writer.create("unmarked", Hash([1; 32]), &[]).await?;
+    let reader = connect(up, 1).await?;
+    read(&reader, "unmarked").await?;
+    overwrite(node, "unmarked", Hash::ZERO, &[]).await?;
+    let found = reader.read("unmarked").await;
+    assert!(matches!(found, Err(Error::Unauthenticated(_))), "{found:?}");
     Ok(())
 }
 

@@ -106,7 +106,7 @@ async fn the_customer_states_requirements(dir: &Path, app: &App, nonce: Hash) ->
         &format!("one --app {app} --key o/1 --value paid --nonce {nonce} --nonce-time 1700000000"),
         "all --key o/ --prefix",
         "all --key o/3 --absent",
-        "names --key o/2",
+        "names --key o/2 --max-cold-starts 0",
         "shared --app shared --key o/1 --absent",
         "old --key o/2 --absent",
         "cut --key o/0 --absent",
@@ -150,7 +150,7 @@ pub(super) async fn a_restart_keeps_receipts_valid(world: &mut World) -> Result<
         Ok(())
     })
     .await?;
-    for node in [1, 2] {
+    for node in 1..=3 {
         world.kill(node)?;
         world.start(node)?;
     }
@@ -173,5 +173,15 @@ pub(super) async fn a_restart_keeps_receipts_valid(world: &mut World) -> Result<
     for option in ["", " --history", &at] {
         with(option, SIMULATED).await?;
     }
+    // All nodes have restarted, which is a cold start.
+    let read = client()
+        .post(url(world, 3, "/receipts/reads"))
+        .json(&json!({ "key": "0x6f" }));
+    fs::write(dir.join("cold"), settled(read).await?.to_string())?;
+    ensure!(
+        verify(dir, "cold --max-cold-starts 0", REFUSED)
+            .await?
+            .contains("cold starts")
+    );
     Ok(())
 }
