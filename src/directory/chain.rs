@@ -268,14 +268,15 @@ impl Chain {
     /// Stores the changes, and commits them with one advance that also drops the records below `first`.
     fn append(&mut self, changes: &[Change], first: u64) -> Result<(), Error> {
         while !self.try_append(changes, first)? {
-            if std::mem::take(&mut self.has_reserve) {
-                self.reserve()?;
+            match std::mem::take(&mut self.has_reserve) {
+                true => self.reserve()?,
+                false => self.release()?,
             }
         }
         Ok(())
     }
 
-    /// Returns `false` after a cold start, which may have lost the new records or the reserve.
+    /// Returns `false` after a cold start, which may have lost the new records, or a change of the reserve.
     fn try_append(&mut self, changes: &[Change], first: u64) -> Result<bool, Error> {
         let epoch = self.storage.epoch();
         let secret = self.storage.secret(epoch)?;

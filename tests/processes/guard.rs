@@ -346,6 +346,10 @@ async fn the_commit_outlasts_an_outage_and_cold_starts_can_be_refused(up: &Up) -
     let strict = Instance::new(up, 1, "strict")?.with(&["--max-cold-starts", &known]);
     strict.run(APPEND).await?.with(0);
     let mut running = app.start(SERVE).await?;
+    let writer = client::connect(up, 1).await?;
+    let before = writer
+        .create("restarted", synod_client::Hash::ZERO, &[])
+        .await?;
 
     kill_nodes(up).await?;
     strict
@@ -357,6 +361,14 @@ async fn the_commit_outlasts_an_outage_and_cold_starts_can_be_refused(up: &Up) -
     start_nodes(up)?;
     ended(running).await?.with(0);
     app.run(APPEND).await?.with(0);
+    let refused = writer
+        .advance_unless_restarted(&before, before.digest, &[])
+        .await;
+    ensure!(
+        matches!(refused, Err(synod_client::Error::Interrupted(_))),
+        "{refused:?}"
+    );
+    ensure!(writer.advance(&before, before.digest, &[]).await?.value == 1);
 
     let approval = strict
         .run(APPEND)

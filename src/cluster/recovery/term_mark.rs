@@ -40,9 +40,11 @@ pub(crate) fn to_propose(cx: Context) -> TermMark {
 pub(crate) fn to_propose_after(cx: Context, failed: Option<TermMark>) -> TermMark {
     let (view, preferred) = (cx.view, to_propose(cx));
     let is_ahead = |token| {
-        view.peers
-            .heartbeat(token)
-            .is_some_and(|it| it.committed > view.raft.applied)
+        !view.peers.has_failed(token)
+            && view
+                .peers
+                .heartbeat(token)
+                .is_some_and(|it| it.committed > view.raft.applied)
     };
     match failed == Some(preferred) && view.all_voters().into_iter().any(is_ahead) {
         true => on_contract(view),

@@ -175,6 +175,8 @@ impl HeadCounter {
             };
             let found = match result {
                 Ok(written) => break written,
+                // Without an earlier attempt, this run's own write in the error means that the log went back.
+                Err(Error::Forked(found)) if failures == 0 => return Ok(Err(found.map(|it| *it))),
                 Err(Error::Forked(found)) => found.map(|it| *it),
                 // The read fails too if the loss needs an approval.
                 Err(Error::Interrupted(_)) => self.read().await?,
