@@ -17,6 +17,7 @@ pub use own::Own;
 
 use crate::parse::report_data::Nonce;
 use crate::platform::TrustRoots;
+use crate::policy::config_id::Provider;
 use crate::policy::delay::ContractRule;
 use serde::{Deserialize, Deserializer, de::Error};
 
@@ -33,11 +34,11 @@ pub struct Policy {
     /// Firmware and image, by measurement.
     pub measurements: Vec<Measured>,
     /// Images by their hash (SHA-256 of the image's `sha256sum.txt`); needs the proof in `vm_config` that ties the hash to
-    /// MRTD, RTMR1 and RTMR2.
+    /// MRTD, RTMR1 and RTMR2. An entry may also be a [`Measured::hash`], which needs no proof.
     pub os_image_hashes: Vec<[u8; 32]>,
     /// Apps; empty allows none.
     pub app_ids: Vec<[u8; 20]>,
-    /// Who may keep the keys: the `key-provider` event's JSON, to the byte; empty allows none.
+    /// Who may keep the keys: the `key-provider` event's JSON, or a KMS's id in hex; empty allows none.
     pub key_providers: Vec<String>,
     /// Address of the KMS root at which the key chain has to end; none = shown as not configured.
     pub kms_root: Option<[u8; 20]>,
@@ -189,6 +190,13 @@ impl Default for Policy {
 }
 
 impl Policy {
+    /// Whether `key_providers` names the provider in this `key-provider` event, in any spelling.
+    pub fn allows_key_provider(&self, event: &str) -> bool {
+        let found = Provider::parse(event).ok();
+        let mut entries = self.key_providers.iter();
+        entries.any(|entry| entry == event || found.is_some() && Provider::listed(entry) == found)
+    }
+
     /// The trust roots of this policy.
     pub fn trust_roots(&self) -> TrustRoots {
         self.insecure_simulator_root

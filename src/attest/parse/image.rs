@@ -31,8 +31,34 @@ pub struct Measured {
     pub rtmr2: [u8; 48],
 }
 
+impl Measured {
+    /// Names MRTD, RTMR1 and RTMR2 in a list of image hashes.
+    pub fn hash(&self) -> [u8; 32] {
+        let hash = Sha256::new_with_prefix("synod-measurements-v1:");
+        hash.chain_update(self.mrtd)
+            .chain_update(self.rtmr1)
+            .chain_update(self.rtmr2)
+            .finalize()
+            .into()
+    }
+}
+
+impl Evidence<'_> {
+    /// Whether `vm_config` claims Google Cloud. Google supplies the firmware there, so no image hash covers it.
+    pub fn claims_google_cloud(&self) -> bool {
+        config(self).is_some_and(|config| {
+            config.gcp_measurement.is_some() && config.tdx_measurement.is_none()
+        })
+    }
+}
+
+fn config(evidence: &Evidence<'_>) -> Option<VmConfig> {
+    serde_json::from_str(evidence.vm_config.filter(|it| it.len() <= VM_CONFIG_MAX)?).ok()
+}
+
 #[derive(Deserialize)]
 struct VmConfig {
+    gcp_measurement: Option<serde::de::IgnoredAny>,
     os_image_hash: Option<String>,
     tdx_measurement: Option<Proof>,
 }
@@ -45,13 +71,11 @@ struct Proof {
 
 /// The image hash that `vm_config` names, if its proof ties that hash to the `booted` registers.
 pub(crate) fn proved_hash(evidence: &Evidence<'_>, booted: &Measured) -> Result<[u8; 32], String> {
-    let vm_config = evidence.vm_config.filter(|it| it.len() <= VM_CONFIG_MAX);
-    let config = vm_config.and_then(|text| serde_json::from_str::<VmConfig>(text).ok());
     let mut named = [0; 32];
-    let text = config.and_then(|config| config.os_image_hash);
+    let text = config(evidence).and_then(|config| config.os_image_hash);
     hex::decode_to_slice(text.unwrap_or_default(), &mut named)
         .map_err(|_| "vm_config names no image hash")?;
-    let (hash, image) = prove(vm_config, &[named])?;
+    let (hash, image) = prove(evidence.vm_config, &[named])?;
     image.check(booted, evidence.event_log).map(|()| hash)
 }
 

@@ -152,7 +152,7 @@ impl<'a> Verifier<'a> {
     }
 
     /// Checks the trust domain's settings and the TDX module's signer. No policy can relax these.
-    pub(crate) fn check_settings(checks: &mut Checklist, td: &Report) {
+    pub(crate) fn check_settings(checks: &mut Checklist, td: &Report, root: Option<RootClass>) {
         let xfam = u64::from_le_bytes(td.xfam);
         let line = Line::new(
             PART,
@@ -161,7 +161,12 @@ impl<'a> Verifier<'a> {
             format!("{xfam:#x}"),
         );
         let holds = xfam & XFAM_FIXED_1 == XFAM_FIXED_1 && xfam & !XFAM_FIXED_0 == 0;
-        checks.record(Trust::Proven, line, holds);
+        // dstack's development mode leaves the field empty in its mock quotes.
+        if xfam == 0 && root == Some(RootClass::Simulator) {
+            checks.unset(line);
+        } else {
+            checks.record(Trust::Proven, line, holds);
+        }
 
         let attributes = u64::from_le_bytes(td.td_attributes);
         let line = Line::new(
@@ -235,5 +240,31 @@ fn public_key(certificate: &[u8]) -> Option<&[u8]> {
             .get(at..at + 65)
             .filter(|key| key.first() == Some(&4)),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_xfam_passes_only_under_a_simulator_root() {
+        let mock = Report {
+            mr_signer_seam: [0; 48],
+            td_attributes: ATTRIBUTES_ON.to_le_bytes(),
+            xfam: [0; 8],
+            mr_td: [0; 48],
+            mr_config_id: [0; 48],
+            rtmr: [[0; 48]; 4],
+            report_data: [0; 64],
+        };
+        for (root, reason) in [
+            (RootClass::Simulator, None),
+            (RootClass::Hardware, Some(Reason::Check("XFAM"))),
+        ] {
+            let mut checks = Checklist::default();
+            Verifier::check_settings(&mut checks, &mock, Some(root));
+            assert_eq!(checks.reason, reason);
+        }
     }
 }

@@ -92,22 +92,40 @@ fn versioned(version: u8, hash: &[u8; 32]) -> [u8; 48] {
 }
 
 /// The payload of the `key-provider` event.
+#[derive(PartialEq)]
 pub(crate) struct Provider {
     number: u8,
     pub(crate) kind: &'static str,
     id: Vec<u8>,
 }
 
+#[derive(Deserialize)]
+struct Form {
+    name: String,
+    id: String,
+}
+
 impl Provider {
+    /// An entry of `key_providers`: the event's JSON in any layout, or the id of a KMS.
+    pub(crate) fn listed(entry: &str) -> Option<Self> {
+        let Form { name, id } = serde_json::from_str(entry).unwrap_or_else(|_| Form {
+            name: "kms".to_owned(),
+            id: entry.to_owned(),
+        });
+        let (name, id) = (synod_input::word(&name), synod_input::word(&id));
+        let id = id.strip_prefix("0x").unwrap_or(&id).to_owned();
+        let provider = Self::of(&Form { name, id }).ok();
+        provider.filter(|it| it.kind != "kms" || !it.id.is_empty())
+    }
+
     /// The error says what was expected.
     pub(crate) fn parse(json: &str) -> Result<Self, &'static str> {
-        #[derive(Deserialize)]
-        struct Form {
-            name: String,
-            id: String,
-        }
         let form: Form = serde_json::from_str(json)
             .map_err(|_| "a key-provider event that is JSON with name and id")?;
+        Self::of(&form)
+    }
+
+    fn of(form: &Form) -> Result<Self, &'static str> {
         let (number, (_, kind)) = (0..)
             .zip(PROVIDERS)
             .find(|(_, (name, _))| *name == form.name)
@@ -203,7 +221,7 @@ fn guesses(launch: &Launch<'_>, policy: &Policy) -> impl Iterator<Item = (&'stat
     let instance = launch.expected_instance.map(|id| ("instance_id", text(id)));
     let composes = policy.compose_hashes.iter();
     let providers = policy.key_providers.iter();
-    let providers = providers.filter_map(|json| Provider::parse(json).ok());
+    let providers = providers.filter_map(|entry| Provider::listed(entry));
     kinds
         .into_iter()
         .chain([no_scripts, no_gpu_policy])

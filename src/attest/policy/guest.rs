@@ -66,7 +66,7 @@ pub(crate) fn verify(
         one_of(list),
         printable(&identity.key_provider),
     );
-    let allowed = policy.key_providers.contains(&identity.key_provider);
+    let allowed = policy.allows_key_provider(&identity.key_provider);
     checks.record(trust, line, allowed);
     Some(Guest { trust, identity })
 }

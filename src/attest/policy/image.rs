@@ -31,7 +31,6 @@ pub(crate) fn verify(
         .filter(|measured| fits(measured, td));
     let by_measurement = by_measurement.max_by_key(|measured| measured.rtmr0.is_some());
     let proof = (!policy.os_image_hashes.is_empty()).then(|| {
-        let (hash, image) = prove(evidence.vm_config, &policy.os_image_hashes)?;
         let [_, rtmr1, rtmr2, _] = td.rtmr;
         let booted = Measured {
             mrtd: td.mr_td,
@@ -39,6 +38,10 @@ pub(crate) fn verify(
             rtmr1,
             rtmr2,
         };
+        if policy.os_image_hashes.contains(&booted.hash()) {
+            return Ok(booted.hash());
+        }
+        let (hash, image) = prove(evidence.vm_config, &policy.os_image_hashes)?;
         image.check(&booted, evidence.event_log).map(|()| hash)
     });
     let how = match (by_measurement, &proof) {

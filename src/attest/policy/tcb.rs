@@ -55,7 +55,7 @@ pub(crate) fn check_platform(
     let allowed =
         status(checks, &attested, policy, now) & advisories(checks, &attested.platform, policy);
     other_rules(checks, &attested, policy);
-    Verifier::check_settings(checks, &attested.td);
+    Verifier::check_settings(checks, &attested.td, class);
     let outdated = attested.outdated;
     PlatformResult {
         trust: Trust::Proven,

@@ -27,6 +27,7 @@ pub struct Software {
     pub compose_hash: [u8; 32],
     /// The hash that the evidence's measurements are proved to belong to. For an image that the policy lists by its
     /// measurements, it may instead be the hash that the KMS returned and the guest measured into RTMR3.
+    /// For an unlisted image on Google Cloud it is the [hash of the measurements](crate::Measured::hash).
     pub image_hash: Option<[u8; 32]>,
 }
 
@@ -126,13 +127,16 @@ impl Appraisal {
             assumed.compose_hashes.push(claimed.compose_hash);
             unlisted.push((ListedHash::Compose(claimed.compose_hash), check.clone()));
         }
-        let proof = image.map(|check| (proved_hash(evidence, &claimed.measured), check));
+        let proof = image.map(|check| match evidence.claims_google_cloud() {
+            true => (Ok(claimed.measured.hash()), check),
+            false => (proved_hash(evidence, &claimed.measured), check),
+        });
         if let Some((Ok(hash), check)) = &proof {
             assumed.os_image_hashes.push(*hash);
             unlisted.push((ListedHash::Image(*hash), (*check).clone()));
         }
         let verdict = with_policy(&assumed);
-        let Some(boot) = BootInfo::of(evidence, &verdict) else {
+        let Some(mut boot) = BootInfo::of(evidence, &verdict) else {
             let mut all = relabelled(&verdict, &unlisted, Outcome::NotReached);
             let image = all.iter_mut().find(|check| check.name == IMAGE_CHECK);
             if let (Some(check), Some((Err(why), _))) = (image, proof) {
@@ -141,6 +145,10 @@ impl Appraisal {
             appraisal.other_fault = Some(rebuilt(&verdict, verdict.class().clone(), all));
             return appraisal;
         };
+        // Unlisted firmware could write any image hash into RTMR3, so the contract is asked about the verified one.
+        if let Some((Ok(hash), _)) = proof {
+            boot.software.image_hash = Some(hash);
+        }
         appraisal.software = Some(boot.software);
         appraisal.candidate = Some(Candidate {
             boot,

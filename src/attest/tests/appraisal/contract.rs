@@ -207,3 +207,63 @@ fn a_ruling_about_other_software_admits_nobody() {
     assert!(one.verdict(&ruling).is_admissible());
     assert!(!other.verdict(&ruling).is_admissible());
 }
+
+#[test]
+fn new_firmware_on_google_cloud_is_allowed_only_by_the_hash_of_its_measurements() {
+    let on_google = |change: fn(&mut WorldSpec)| {
+        let mut peer = boot(HostVersion::V0_5, change);
+        peer.evidence.vm_config = r#"{"gcp_measurement":{}}"#.to_owned();
+        peer
+    };
+    let hash_of = |peer: &Peer| Own::of(&peer.evidence()).unwrap().measured.hash();
+    let (old, new) = (
+        on_google(upgrade),
+        on_google(|spec| spec.fault = Some(Fault::OtherFirmware)),
+    );
+    let candidate = new.appraised(|_| ()).candidate.unwrap();
+    assert_eq!(
+        candidate.boot_info().software.image_hash,
+        Some(hash_of(&new))
+    );
+    for (is_listed, added_at, passes) in
+        [(true, 900, true), (true, 901, false), (false, 900, false)]
+    {
+        let verdict = ruled(&candidate, is_listed, |it| {
+            it.added(ListedHash::Image(hash_of(&new)), added_at, 0)
+        });
+        assert_eq!(verdict.is_admissible(), passes, "{verdict}");
+    }
+    for (hash, passes) in [
+        (hash_of(&new), true),
+        (hash_of(&old), false),
+        (new.world.os_image_hash(), false),
+    ] {
+        let verdict = new.appraised(|it| it.os_image_hashes = vec![hash]).verdict;
+        assert_eq!(verdict.is_admissible(), passes, "{verdict}");
+    }
+    // An upgrade on unchanged firmware needs only the image hash that the KMS knows.
+    assert_eq!(
+        old.appraised(|_| ()).software.unwrap().image_hash,
+        Some(old.world.os_image_hash())
+    );
+}
+
+#[test]
+fn a_kms_matches_in_any_spelling() {
+    let peer = boot(HostVersion::V0_5, |_| ());
+    let id = hex::encode(peer.world.kms_root_public_key_info().unwrap());
+    for (entry, passes) in [
+        (id.clone(), true),
+        (format!(" 0x{id}\n").to_uppercase(), true),
+        (format!(r#"{{ "id": "0x{id}", "name": "KMS" }}"#), true),
+        (format!(r#"{{"name":"tpm","id":"{id}"}}"#), false),
+        (format!("{id}00"), false),
+        ("kms".to_owned(), false),
+        (String::new(), false),
+    ] {
+        let verdict = peer
+            .appraised(|it| it.key_providers = vec![entry.clone()])
+            .verdict;
+        assert_eq!(verdict.is_admissible(), passes, "{entry}");
+    }
+}

@@ -178,7 +178,7 @@ fn a_list_that_names_others_allows_nobody() {
         ("RTMR1", |it| it.measurements[0].rtmr1[47] ^= 1),
         ("RTMR2", |it| it.measurements[0].rtmr2[47] ^= 1),
         ("app", |it| it.app_ids[0][19] ^= 1),
-        ("key provider", |it| it.key_providers[0].push(' ')),
+        ("key provider", |it| it.key_providers[0].push('x')),
         ("KMS root", |it| it.kms_root = Some([9; 20])),
         ("PPID", |it| it.ppid_hashes = vec![[9; 32]]),
         ("evaluation number", |it| it.min_evaluation_number = 21),
