@@ -6,7 +6,7 @@ use crate::call::{Call, Consistency};
 use crate::error::Result;
 use crate::pb::{self, FilterType};
 use crate::store::Store;
-use crate::transport::{Reader, Sender};
+use crate::transport::{Protocol, Reader, Sender};
 use crate::watchers::{Batch, Subscription};
 use bytes::Bytes;
 use prost::Message as _;
@@ -19,6 +19,9 @@ const NO_WATCHER: i64 = -1;
 /// The size at which events are split into several responses. A revision is split only into fragments.
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
+/// dstack's gateway cuts a connection after ten idle minutes, and HTTP/1.1 has no pings. So a JSON stream reports
+/// progress after this many silent progress intervals. White space would break clients that parse each chunk.
+const SILENT_INTERVALS_MAX: u32 = 8;
 
 struct Stream<'a> {
     call: &'a Call,
@@ -29,6 +32,7 @@ struct Stream<'a> {
     next_id: i64,
     /// The compacted revision that the stream has dealt with.
     compacted: i64,
+    silent_intervals: u32,
 }
 
 struct Watcher {
@@ -52,6 +56,7 @@ pub async fn watch(call: &Call, mut input: Reader, output: Sender) -> Result<()>
         subscription: Subscription::new(&call.scope().hub, &call.ticket, log),
         watchers: BTreeMap::new(),
         next_id: 0,
+        silent_intervals: 0,
         compacted: log.read_local(|kv| kv.compacted_revision()),
     };
     let interval = call.shared.settings.progress_interval;
@@ -105,6 +110,7 @@ impl Stream<'_> {
     }
 
     async fn send(&mut self, response: pb::WatchResponse) -> Result<()> {
+        self.silent_intervals = 0;
         self.output.send(response).await
     }
 
@@ -308,14 +314,18 @@ impl Stream<'_> {
     }
 
     async fn notify_progress(&mut self) -> Result<()> {
-        if !self.watchers.values().any(|watcher| watcher.wants_progress) {
+        self.silent_intervals = self.silent_intervals.saturating_add(1);
+        let is_due =
+            self.call.protocol == Protocol::Json && self.silent_intervals >= SILENT_INTERVALS_MAX;
+        if !is_due && !self.watchers.values().any(|watcher| watcher.wants_progress) {
             return Ok(());
         }
         let revision = self.synchronize().await?;
         let mut idle = Vec::new();
         for (id, watcher) in &mut self.watchers {
             let had_events = std::mem::take(&mut watcher.had_events);
-            if watcher.wants_progress && !had_events && watcher.start_revision <= revision + 1 {
+            let is_wanted = watcher.wants_progress && !had_events || is_due && idle.is_empty();
+            if is_wanted && watcher.start_revision <= revision + 1 {
                 watcher.resumes_at = watcher.resumes_at.max(revision);
                 idle.push(*id);
             }

@@ -316,3 +316,24 @@ async fn python_etcd3_gets_no_progress_that_it_did_not_ask_for() {
     assert_eq!(next_id().await, "2");
     cluster.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_quiet_json_watch_keeps_its_connection_busy() {
+    let cluster = Cluster::with(|it| it.progress_interval = Duration::from_millis(5)).await;
+    let node = cluster.node(1);
+    let revision = node.put("other", "").await;
+    let mut grpc = node.watch().await;
+    grpc.create(json!({"key": "YQ=="})).await;
+    let request = json!({"create_request": {"key": "YQ=="}});
+    let mut body = node.open("watch", request.to_string()).await.into_body();
+    assert_eq!(line(&mut body).await["result"]["created"], true);
+    for _ in 0..2 {
+        assert_eq!(
+            line(&mut body).await["result"]["header"]["revision"],
+            revision.to_string()
+        );
+    }
+    let written = node.put("a", "").await;
+    assert_eq!(revisions(&grpc.next().await), [written]);
+    cluster.end().await;
+}
