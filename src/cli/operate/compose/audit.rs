@@ -4,6 +4,9 @@
 //! than `synod compose` would write. Each check removes the keys that it knows. Any key that is left is an error, because a later
 //! dstack may act on it.
 
+mod gateway;
+mod requirements;
+
 use super::unique::UniqueKeys;
 use super::{INIT, docker};
 use anyhow::{Context, ensure};
@@ -15,14 +18,6 @@ use synod_node::Faults;
 
 const BOM: char = '\u{feff}';
 const WHOLE_FILE: &str = "file";
-/// Keys of `requirements` that can only stop a boot.
-const BOOT_CONDITIONS: [&str; 5] = [
-    "gpu_policy",
-    "launch_token_hash",
-    "os_version",
-    "platforms",
-    "tdx_measure_acpi_tables",
-];
 
 type Object = Map<String, Value>;
 
@@ -63,6 +58,9 @@ pub(super) fn audit(text: &str, kms_id: Option<&str>) -> anyhow::Result<Report> 
         report: Report::default(),
     };
     audit.encoding(text);
+    // These two read keys that later checks remove.
+    audit.requirements();
+    audit.gateway();
     audit.format();
     audit.runner();
     audit.scripts();
@@ -70,8 +68,7 @@ pub(super) fn audit(text: &str, kms_id: Option<&str>) -> anyhow::Result<Report> 
     audit.containers();
     audit.keys(kms_id);
     audit.storage();
-    audit.requirements();
-    audit.network_and_time();
+    audit.visibility_and_time();
     for key in std::mem::take(&mut audit.unchecked).keys() {
         audit.error(
             key,
@@ -325,37 +322,11 @@ impl Audit {
         }
     }
 
-    fn requirements(&mut self) {
-        let key = "requirements";
-        let requirements = self.take::<Option<Object>>(key).flatten();
-        for (name, value) in requirements.unwrap_or_default() {
-            match name.as_str() {
-                "ephemeral_data_disk" if value == false => {}
-                "ephemeral_data_disk" => self.error(
-                    key,
-                    "ephemeral_data_disk erases the node's log and wallet salt at every boot. Remove it",
-                ),
-                name if BOOT_CONDITIONS.contains(&name) => {}
-                name => self.error(
-                    key,
-                    format!("unknown key {name:?}, so its effect cannot be audited. Remove it"),
-                ),
-            }
-        }
-    }
-
-    fn network_and_time(&mut self) {
-        // these decide who can reach the node and read its log; the node trusts neither the gateway nor the network
-        for key in [
-            "gateway_enabled",
-            "tproxy_enabled",
-            "public_logs",
-            "public_sysinfo",
-            "public_tcbinfo",
-        ] {
+    fn visibility_and_time(&mut self) {
+        // The node's log and its measurements hold no secret.
+        for key in ["public_logs", "public_sysinfo", "public_tcbinfo"] {
             self.take::<Option<bool>>(key);
         }
-        self.take::<Object>("port_policy");
         if self.take("secure_time") == Some(false) {
             self.warn(
                 "secure_time",

@@ -93,12 +93,7 @@ pub(super) fn check(text: &str) -> anyhow::Result<BTreeSet<String>> {
 pub(super) fn check_startup(text: &str) -> anyhow::Result<Vec<String>> {
     let (service, volumes) = parse(text)?;
     let mut unknown = service.check(&volumes)?;
-    let literals: BTreeMap<String, String> = service
-        .environment
-        .iter()
-        .filter(|(name, _)| !unknown.contains(*name))
-        .map(|(name, value)| (name.clone(), value.replace("$$", "$")))
-        .collect();
+    let literals = service.literals(&unknown);
     // Another image may set another directory, so a difference is only a warning.
     let (variable, directory) = IMAGE_DATA_DIR;
     unknown.insert(variable.to_owned());
@@ -115,6 +110,23 @@ pub(super) fn check_startup(text: &str) -> anyhow::Result<Vec<String>> {
         ));
     }
     Ok(warnings)
+}
+
+/// The options of a valid file that have a value, by name. A gateway that the host must name counts too.
+pub(super) fn options(text: &str) -> anyhow::Result<BTreeMap<String, String>> {
+    let (service, volumes) = parse(text)?;
+    let mut unknown = service.check(&volumes)?;
+    let literals = service.literals(&unknown);
+    unknown.insert(IMAGE_DATA_DIR.0.to_owned());
+    let values = synod_node::config::check_deployment(&literals, &unknown)?.into_iter();
+    let gateway = service
+        .environment
+        .get("SYNOD_GATEWAY")
+        .filter(|it| !it.ends_with(":-}"));
+    let all = values
+        .map(|(name, value, _)| (name, value))
+        .chain(gateway.map(|it| ("gateway".to_owned(), it.clone())));
+    Ok(all.filter(|(_, value)| !value.is_empty()).collect())
 }
 
 /// Warnings for sources of trust that a valid file leaves to the host.
@@ -165,10 +177,10 @@ fn parse(text: &str) -> anyhow::Result<(Service, Volumes)> {
     }
     let options = serde_saphyr::options! {
         merge_keys: serde_saphyr::options::MergeKeyPolicy::Error,
+        with_snippet: false,
     };
-    let parsed: File = serde_saphyr::from_str_with_options(text, options)
-        .map_err(|why| anyhow::anyhow!("{}", why.to_string().replace('\n', " ")))
-        .context("the compose file is malformed or uses a key that is not allowed")?;
+    let parsed: File =
+        serde_saphyr::from_str_with_options(text, options).map_err(|why| explain(&why))?;
     let count = parsed.services.len();
     let mut services = parsed.services.into_values();
     let (Some(service), None) = (services.next(), services.next()) else {
@@ -179,7 +191,36 @@ fn parse(text: &str) -> anyhow::Result<(Service, Volumes)> {
     Ok((service, parsed.volumes))
 }
 
+fn explain(why: &serde_saphyr::Error) -> anyhow::Error {
+    match why {
+        serde_saphyr::Error::SerdeUnknownField {
+            field,
+            expected,
+            location,
+            ..
+        } => {
+            let meant = synod_input::suggest(field, expected.iter().copied());
+            let or_rename = meant.map_or_else(String::new, |key| format!(" or write {key:?}"));
+            anyhow::anyhow!(
+                "line {}: the key {field:?} is not allowed, so remove it{or_rename}",
+                location.line()
+            )
+        }
+        _ => anyhow::anyhow!("the compose file is malformed: {why}"),
+    }
+}
+
 impl Service {
+    fn literals(&self, passed_on: &BTreeSet<String>) -> BTreeMap<String, String> {
+        let fixed = self
+            .environment
+            .iter()
+            .filter(|(name, _)| !passed_on.contains(*name));
+        fixed
+            .map(|(name, value)| (name.clone(), value.replace("$$", "$")))
+            .collect()
+    }
+
     fn check(&self, volumes: &Volumes) -> anyhow::Result<BTreeSet<String>> {
         let digest = self.image.split_once("@sha256:").map(|(_, digest)| digest);
         ensure!(

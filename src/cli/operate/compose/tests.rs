@@ -339,7 +339,6 @@ fn harmless_settings_pass() {
         json!({ "key_provider_id": "" }),
         json!({ "gateway_enabled": false, "tproxy_enabled": false }),
         json!({ "allowed_envs": ["SYNOD_TOKEN", "SYNOD_RPC", "SYNOD_ADVERTISE_URL"] }),
-        json!({ "requirements": { "os_version": ">=0.6.0", "ephemeral_data_disk": false } }),
         json!({ "swap_size": 0, "storage_discard": false, "event_log_version": 2 }),
         json!({ "docker_config": { "registry": null, "username": "" }, "verity_volumes": [] }),
         json!({ "port_policy": { "restrict_mode": false }, "salt": "x" }),
@@ -392,8 +391,7 @@ fn each_unsafe_setting_is_an_error_under_its_own_key() {
         ("snapshotter", json!("stargz")),
         ("verity_volumes", json!([{ "target": "/var/lib/docker" }])),
         ("docker_config", json!({ "registry": "example.com" })),
-        ("requirements", json!({ "ephemeral_data_disk": true })),
-        ("requirements", json!({ "debug": true })),
+        ("requirements", json!({})),
         ("public_logs", json!(1)),
         ("Runner", json!("bash")),
         ("post_launch_script", json!("")),
@@ -401,6 +399,82 @@ fn each_unsafe_setting_is_an_error_under_its_own_key() {
         let (errors, _) = flagged(&phala(&json!({ key: value })), None);
         assert_eq!(errors, [key], "{value}");
     }
+}
+
+/// The numbers of errors and of warnings.
+fn counted(mut changes: Value) -> (usize, usize) {
+    changes["init_script"] = INIT.into();
+    let (errors, warnings) = flagged(&phala(&changes), None);
+    (errors.len(), warnings.len())
+}
+
+#[test]
+fn requirements_must_select_tdx_and_a_safe_image() {
+    for (key, value, expected) in [
+        ("health_check", json!(true), (0, 0)),
+        ("ephemeral_data_disk", json!(false), (0, 0)),
+        ("ephemeral_data_disk", json!(true), (1, 0)),
+        ("debug", json!(true), (1, 0)),
+        ("os_version", json!("<0.8, >= 0.6.10"), (0, 0)),
+        ("os_version", json!(">=0.6"), (0, 1)),
+        ("os_version", json!("<=0.7.0"), (0, 1)),
+        (
+            "platforms",
+            json!(["dstack-tdx", "dstack-amd-sev-snp"]),
+            (0, 1),
+        ),
+        ("platforms", json!(["tdx"]), (1, 0)),
+        ("platforms", Value::Null, (0, 1)),
+    ] {
+        let mut all = json!({ "platforms": ["dstack-tdx"], "os_version": ">=0.6.5" });
+        all[key] = value;
+        assert_eq!(
+            counted(json!({ "manifest_version": "3", "requirements": all })),
+            expected,
+            "{all}"
+        );
+    }
+}
+
+#[test]
+fn the_gateway_must_forward_the_nodes_ports_unchanged() {
+    let lines = [
+        "gateway = \"gw.example\"",
+        "link-port = 7001",
+        "http-port = 8081",
+        "chain-id",
+    ];
+    let text = complete().replace("chain-id", &lines.join("\n        "));
+    let only = |ports| json!({ "port_policy": { "restrict_mode": true, "ports": ports } });
+    for (mut changes, expected) in [
+        (only(json!([{ "port": 7001 }, { "port": 8081 }])), (0, 0)),
+        (only(json!([{ "port": 7001 }])), (0, 1)),
+        (only(json!([{ "port": 6001 }, { "port": 8081 }])), (1, 0)),
+        (
+            only(json!([{ "port": 7001 }, { "port": 8081, "pp": true }])),
+            (1, 0),
+        ),
+        (
+            json!({ "gateway_enabled": false, "tproxy_enabled": null }),
+            (1, 0),
+        ),
+    ] {
+        changes["docker_compose_file"] = text.as_str().into();
+        assert_eq!(counted(changes.clone()), expected, "{changes}");
+    }
+}
+
+#[test]
+fn a_forbidden_key_is_named_with_its_line() {
+    let text = TEXT.replace(
+        "    environment:",
+        "    container_name: a\n    environment:",
+    );
+    let error = format!("{:#}", made(&text).unwrap_err());
+    assert!(
+        error.starts_with("line 4: the key \"container_name\"") && !error.contains('^'),
+        "{error}"
+    );
 }
 
 #[test]
