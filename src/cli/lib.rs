@@ -11,6 +11,7 @@ mod demo;
 mod draft;
 #[cfg(feature = "tls")]
 mod guard;
+mod images;
 mod keys;
 mod kms;
 #[cfg(feature = "operator")]

@@ -5,10 +5,12 @@
 mod apps;
 mod clients;
 mod cluster;
+mod extensions;
 
 pub use apps::{AppPolicy, NoApp, is_from_dstack};
 pub use clients::{BadClientCa, ClientCa};
 pub use cluster::ClusterCa;
+pub use extensions::{NoRaTls, RaTls};
 
 use crate::tls::{TlsFault, TlsIdentity, asking_for_certificate, spki_hash};
 use rustls::pki_types::pem::PemObject;
@@ -148,6 +150,14 @@ impl Certificates {
     pub fn identify(&self, session: &ServerConnection) -> Option<Result<Address, NoApp>> {
         let (apps, chain) = self.apps().zip(session.peer_certificates())?;
         Some(apps.identify(chain, UnixTime::now()))
+    }
+
+    /// The root epoch and the app epoch of the certificate that [`Self::holder`] has accepted as an app's. One without
+    /// readable epochs counts as the oldest. Only the leaf counts, because a client chooses which CA it sends along.
+    pub fn key_epoch(&self, session: &ServerConnection) -> (u32, u32) {
+        let leaf = session.peer_certificates().and_then(<[_]>::first);
+        leaf.and_then(|leaf| extensions::key_epoch(leaf))
+            .unwrap_or_default()
     }
 
     /// Accepts connections with the current certificate.

@@ -8,6 +8,7 @@ mod deployments;
 mod formats;
 pub mod node;
 mod pages;
+mod platforms;
 mod recorded;
 mod tls;
 

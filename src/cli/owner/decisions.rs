@@ -132,6 +132,11 @@ pub(super) async fn take(
     };
     let taken = async {
         let (decision, shown) = decision.context("the argument is missing")?;
+        if let Action::Decision(Decision::AllowImage(hash)) = &decision
+            && let Some(advisory) = crate::images::advisory(&hash.0)
+        {
+            super::warn(&format!("Warning: {advisory}"));
+        }
         let what = format!("{name} {shown}: {about}");
         if let Action::Decision(Decision::AllowCompose(_) | Decision::AllowImage(_)) = decision {
             let chain = owner.chain;

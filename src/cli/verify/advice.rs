@@ -104,13 +104,21 @@ fn mismatches(case: &Case<'_>, verdict: &Verdict) -> impl Iterator<Item = &'stat
         "The compose file has a byte order mark, CRLF line endings or a final newline. It is hashed byte for byte, so \
          check that an editor did not add them.",
     );
-    tls.into_iter().chain(compose)
+    let kms = has_failed(verdict, "key provider") && !case.policy.key_providers.is_empty();
+    let kms = kms.then_some(
+        "The guest has another key provider than the policy. A key rotation changes the KMS's id: compare it with \
+         caPubkey from kmsInfo() before you allow it.",
+    );
+    tls.into_iter().chain(compose).chain(kms)
 }
 
 fn age(case: &Case<'_>, reason: &Reason) -> Option<&'static str> {
     let nonce = case.evidence.statement.map(|statement| statement.nonce);
     match (case.expected.nonce_time, reason) {
         (None, _) if !case.policy.any_age => Some(match nonce {
+            _ if case.format == Format::Certificate => {
+                "A certificate's evidence has no nonce, so its age is unknown. To accept that, pass --any-age."
+            }
             Some(Nonce::Challenge(_)) => {
                 "The age of this evidence is unknown. Pass the node's URL to get a fresh quote, or state which nonce \
                  you sent and when (--nonce HEX --nonce-time UNIX). To skip this check, pass --any-age."
@@ -152,7 +160,8 @@ fn elsewhere(case: &Case<'_>, reason: &Reason) -> Option<&'static str> {
         Reason::Check("key chain") => {
             let found = kms_root(case, &own()?)?;
             (policy.kms_root? != found).then_some(
-                "This policy is for another cluster: its kms_root is not the KMS root that signed this node's keys.",
+                "This policy is for another cluster: its kms_root is not the KMS root that signed this node's keys. \
+                 After a key rotation, take the new root from the KMS (docs/rotation.md).",
             )
         }
         _ => None,
@@ -279,7 +288,7 @@ fn allow(policy: &mut Policy, own: &Own) {
     if !policy.app_ids.contains(&own.app_id) {
         policy.app_ids.push(own.app_id);
     }
-    if !policy.key_providers.contains(&own.key_provider) && is_plain(&own.key_provider) {
+    if !policy.allows_key_provider(&own.key_provider) && is_plain(&own.key_provider) {
         policy.key_providers.push(own.key_provider.clone());
     }
 }
@@ -320,7 +329,7 @@ fn allow_image(case: &Case<'_>, policy: &mut Policy, measured: &Measured) {
 }
 
 /// The host's unverified claim.
-fn claimed_image(case: &Case<'_>) -> Option<[u8; 32]> {
+pub(super) fn claimed_image(case: &Case<'_>) -> Option<[u8; 32]> {
     let config: serde_json::Value = serde_json::from_str(case.evidence.vm_config?).ok()?;
     hex::FromHex::from_hex(config["os_image_hash"].as_str()?).ok()
 }

@@ -49,6 +49,25 @@ fn unsupported(field: &str, found: impl ToString, supported: &str) -> Malformed 
     malformed(field, format!("is {found}; supported are {supported}"))
 }
 
+/// `kind` is the platform's number in version 0, or its name in version 1.
+fn other_platform(kind: &str) -> Malformed {
+    let name = match kind {
+        "2" | "nitro-enclave" => "AWS Nitro Enclaves",
+        "3" | "sev-snp" => "AMD SEV-SNP",
+        "4" | "aws-nitro-tpm" => "AWS NitroTPM",
+        unknown => unknown,
+    };
+    malformed(
+        "platform",
+        format!(
+            "is {}, which Synod does not support. It verifies only Intel TDX",
+            printable(name)
+        ),
+    )
+}
+
+/// A COSE_Sign1 with ES384 (RFC 9052), as AWS signs its attestation documents. It starts like a MessagePack map.
+const NITRO_DOCUMENT: [u8; 6] = [0x84, 0x44, 0xa1, 0x01, 0x38, 0x22];
 const VERSIONS: &str = "0 (SCALE) and 1 (MessagePack)";
 
 /// Whether the first byte is that of a known encoding.
@@ -60,6 +79,14 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Attestation, Malformed> {
     match bytes {
         [] => Err(malformed("attestation", "is empty")),
         [0, rest @ ..] => version_0(Reader(rest)),
+        _ if bytes.starts_with(&NITRO_DOCUMENT) => {
+            let is_tpm = bytes.windows(13).any(|it| it == b"nitrotpm_pcrs");
+            Err(other_platform(if is_tpm {
+                "aws-nitro-tpm"
+            } else {
+                "nitro-enclave"
+            }))
+        }
         _ if is_attestation(bytes) => version_1(Reader(bytes)),
         [other, ..] => Err(unsupported("version", other, VERSIONS)),
     }
@@ -80,7 +107,7 @@ fn version_0(mut from: Reader<'_>) -> Result<Attestation, Malformed> {
     let has_tpm_quote = match from.array("platform")? {
         [0] => false,
         [1] => true,
-        [other] => return Err(unsupported("platform", other, "0 (tdx) and 1 (gcp-tdx)")),
+        [other] => return Err(other_platform(&other.to_string())),
     };
     let quote = from.scale_bytes("quote")?.to_vec();
     let mut events = Vec::new();
@@ -126,7 +153,7 @@ fn version_1(mut from: Reader<'_>) -> Result<Attestation, Malformed> {
     let has_tpm_quote = match platform.get("kind")?.text()? {
         "tdx" => false,
         "gcp-tdx" => true,
-        other => return Err(unsupported("platform.kind", other, "tdx and gcp-tdx")),
+        other => return Err(other_platform(other)),
     };
     match stack.get("kind")?.text()? {
         "dstack" | "dstack-pod" => {}
@@ -355,7 +382,7 @@ mod tests {
             (vec![7], "version is 7; supported are 0 (SCALE) and 1"),
             (
                 with("/platform/kind", json!("sev-snp")),
-                "platform.kind is sev-snp; supported are tdx",
+                "platform is AMD SEV-SNP",
             ),
             (
                 with("/stack/kind", json!("x")),
@@ -386,7 +413,7 @@ mod tests {
                 "quote is truncated",
             ),
             (nested, "a is nested deeper"),
-            (vec![0, 3], "platform is 3; supported are 0 (tdx)"),
+            (vec![0, 3], "platform is AMD SEV-SNP"),
             (vec![0, 0, 0xfe, 0xff, 0xff, 0xff], "quote is truncated"),
             (
                 vec![0, 0, 0, 0xfe, 0xff, 0xff, 0xff],

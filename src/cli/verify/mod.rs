@@ -25,10 +25,11 @@ use std::io::{self, ErrorKind, Write};
 use std::process::ExitCode;
 use std::time::SystemTime;
 use subject::{Format, Subject};
+use synod_attest::contract::BootInfo;
 use synod_attest::document::DOCUMENT_MAX;
 use synod_attest::{
-    Class, DocumentRefused, Endorsements, Evidence, Expected, Outcome, Policy, Statement, Verdict,
-    appraise, bare_quote,
+    Class, DocumentRefused, Endorsements, Evidence, Expected, Outcome, Own, Policy, Statement,
+    Verdict, appraise, bare_quote,
 };
 
 /// What each exit code means; shown by `synod verify --help`.
@@ -83,6 +84,18 @@ struct Case<'a> {
 }
 
 impl Case<'_> {
+    fn image_warning(&self, verdict: &Verdict) -> Option<String> {
+        let verified = BootInfo::of(&self.evidence, verdict).and_then(|it| it.software.image_hash);
+        crate::images::advisory(&verified.or_else(|| advice::claimed_image(self))?)
+    }
+
+    fn measurement_hash(&self, verdict: &Verdict) -> Option<String> {
+        verdict
+            .platform()
+            .filter(|_| self.evidence.claims_google_cloud())?;
+        Some(hex::encode(Own::of(&self.evidence).ok()?.measured.hash()))
+    }
+
     fn judge(&self) -> Verdict {
         let Self {
             format,
@@ -97,7 +110,7 @@ impl Case<'_> {
             Format::BareQuote => {
                 bare_quote::appraise(evidence.quote, endorsements, expected, policy, &roots, now)
             }
-            Format::Document | Format::GetQuote | Format::Attest => {
+            Format::Document | Format::GetQuote | Format::Attest | Format::Certificate => {
                 appraise(&evidence, endorsements, expected, policy, &roots, now)
             }
         }
@@ -111,8 +124,12 @@ struct Report<'a> {
     origin: String,
     /// None if the evidence could not be read.
     format: Option<Format>,
-    /// A part of the evidence for which there is no check.
-    ignored: Option<&'static str>,
+    /// Parts of the evidence for which there is no check.
+    ignored: Vec<&'static str>,
+    /// A known flaw of the guest's image.
+    image_warning: Option<String>,
+    /// On Google Cloud, the hash by which a contract or a policy allows this firmware and image.
+    measurement_hash: Option<String>,
     /// SHA-256 of its bytes: what the contract keeps of a registered document.
     evidence_hash: [u8; 32],
     /// Where the collateral is from, in words.
@@ -130,7 +147,9 @@ impl Report<'_> {
         let checks = self.verdict.checks().iter();
         let open = checks
             .filter(|check| matches!(check.outcome, Outcome::NotConfigured | Outcome::NotReached));
-        open.map(|check| check.name).chain(self.ignored).collect()
+        open.map(|check| check.name)
+            .chain(self.ignored.iter().copied())
+            .collect()
     }
 }
 
@@ -221,7 +240,9 @@ async fn judged(
         options,
         origin: seen.origin.clone(),
         format: None,
-        ignored: None,
+        ignored: Vec::new(),
+        image_warning: None,
+        measurement_hash: None,
         evidence_hash,
         collateral: collateral.to_owned(),
         at: now,
@@ -244,12 +265,7 @@ async fn judged(
             return Ok(report("none", None, Verdict::unreadable(why), advice));
         }
     };
-    let mut expected = options.expected;
-    expected.tls_spki = seen.tls_spki;
-    if let Some(challenge) = seen.challenge {
-        expected.nonce = Some(synod_attest::report_data::Nonce::Challenge(challenge));
-        expected.nonce_time = Some(now);
-    }
+    let expected = expected(options, &seen, &subject, now)?;
     progress.step(1, PARTS, "fetching collateral");
     let brought = ask::collateral(options, subject.quote()).await?;
     let (endorsements, collateral) = match (&brought, subject.endorsements()) {
@@ -272,8 +288,31 @@ async fn judged(
     Ok(Report {
         format: Some(case.format),
         ignored: subject.ignored(),
+        image_warning: case.image_warning(&verdict),
+        measurement_hash: case.measurement_hash(&verdict),
         ..report(collateral, whom, verdict, advice)
     })
+}
+
+fn expected(
+    options: &Options,
+    seen: &Seen,
+    subject: &Subject,
+    now: u64,
+) -> anyhow::Result<Expected> {
+    let mut expected = options.expected;
+    expected.tls_spki = seen.tls_spki;
+    if let Some(challenge) = seen.challenge {
+        expected.nonce = Some(synod_attest::report_data::Nonce::Challenge(challenge));
+        expected.nonce_time = Some(now);
+    }
+    if let Subject::Certificate(_, of_key) = subject {
+        ensure!(
+            *expected.report_data.get_or_insert(*of_key) == *of_key,
+            "--report-data is not the hash of this certificate's key. Remove it"
+        );
+    }
+    Ok(expected)
 }
 
 /// Whether the bytes are those that were named, if any were.

@@ -42,8 +42,8 @@ pub(super) fn arguments(command: Command) -> Command {
     command
         .arg(Arg::new("what").value_name("URL|FILE").required(true).help(
             "A node (HOST:PORT or http(s)://HOST:PORT), which is asked for a fresh quote. Or a file: a receipt, \
-             an evidence document, a guest agent's GetQuote or Attest response, or a bare quote (binary or hex). A \
-             self-signed HTTPS certificate is accepted only if the evidence names its key",
+             an evidence document, a guest agent's GetQuote or Attest response, an RA-TLS certificate, or a bare \
+             quote (binary or hex). A self-signed HTTPS certificate is accepted only if the evidence names its key",
         ))
         .arg(value("policy", "FILE").help(
             "Policy file, as in docs/policy.toml [default: refuse every node, and suggest a policy]",

@@ -1,5 +1,5 @@
 //! Recognises the format of the evidence: a node's evidence document, a guest agent's `GetQuote` or `Attest` response,
-//! or a bare quote. Quotes and attestations may be binary or hex.
+//! an RA-TLS certificate, or a bare quote. Quotes and attestations may be binary or hex.
 
 use super::attestation::{self, Attestation, is_attestation};
 use serde::Deserialize;
@@ -9,6 +9,7 @@ use sha2::{Digest, Sha256};
 use synod_agent::printable;
 use synod_attest::document::{DOCUMENT_MAX, Document, DocumentRefused, VERSION};
 use synod_attest::{Endorsements, Evidence, quote};
+use synod_net::certificate::RaTls;
 
 /// Bytes of an unknown file that an error shows.
 const SHOWN_LEN: usize = 16;
@@ -18,6 +19,7 @@ pub(super) enum Format {
     Document,
     GetQuote,
     Attest,
+    Certificate,
     BareQuote,
 }
 
@@ -28,6 +30,7 @@ impl Format {
             Self::Document => "document",
             Self::GetQuote => "get_quote",
             Self::Attest => "attest",
+            Self::Certificate => "certificate",
             Self::BareQuote => "quote",
         }
     }
@@ -37,6 +40,7 @@ impl Format {
             Self::Document => "a node's evidence document",
             Self::GetQuote => "a guest agent's GetQuote response",
             Self::Attest => "a guest agent's Attest response",
+            Self::Certificate => "an RA-TLS certificate, whose key the quote must name",
             Self::BareQuote => "a bare quote: partial evidence, which is always refused",
         }
     }
@@ -47,6 +51,8 @@ pub(super) enum Subject {
     Document(Box<Document>),
     /// Evidence from a guest agent. Its copy of the report data is ignored: the quote has the signed one.
     Response(Format, Attestation),
+    /// With the report data that binds the certificate's key.
+    Certificate(Attestation, [u8; 64]),
 }
 
 /// The fields of both responses. Others are ignored.
@@ -82,7 +88,24 @@ impl Subject {
     }
 
     /// Like [`Self::read`], but a file that holds only a quote does not parse unless that quote does.
+    /// Only a file may be a certificate, because nothing ties one to the node that serves it.
     pub(super) fn read_file(bytes: &[u8]) -> anyhow::Result<Self> {
+        // Quotes and evidence documents contain PEM too.
+        let is_pem = |text: &String| {
+            text.contains("-----BEGIN CERTIFICATE-----")
+                && !text.contains('\0')
+                && !text.trim_start().starts_with('{')
+        };
+        let certificate = match synod_input::text(bytes).ok().filter(is_pem) {
+            Some(text) => Some(RaTls::from_pem(&text)),
+            None => matches!(bytes, [0x30, 0x81..=0x83, ..]).then(|| RaTls::from_der(bytes)),
+        };
+        if let Some(it) = certificate.transpose()? {
+            return Ok(Self::Certificate(
+                attestation::decode(&it.attestation)?,
+                it.report_data,
+            ));
+        }
         let subject = Self::read(bytes).map_err(|why| match why {
             DocumentRefused::Json(cause) => anyhow::anyhow!(cause),
             DocumentRefused::TooLong(_) | DocumentRefused::Hash { .. } => why.into(),
@@ -110,18 +133,27 @@ impl Subject {
         match self {
             Self::Document(_) => Format::Document,
             Self::Response(format, _) => *format,
+            Self::Certificate(..) => Format::Certificate,
         }
     }
 
     /// Parts of the evidence for which there is no check.
-    pub(super) fn ignored(&self) -> Option<&'static str> {
-        matches!(self, Self::Response(_, response) if response.has_tpm_quote).then_some("TPM quote")
+    pub(super) fn ignored(&self) -> Vec<&'static str> {
+        let has_tpm_quote =
+            matches!(self, Self::Response(_, it) | Self::Certificate(it, _) if it.has_tpm_quote);
+        let issuer =
+            (self.format() == Format::Certificate).then_some("certificate's issuer and fields");
+        has_tpm_quote
+            .then_some("TPM quote")
+            .into_iter()
+            .chain(issuer)
+            .collect()
     }
 
     pub(super) fn quote(&self) -> &[u8] {
         match self {
             Self::Document(document) => &document.quote,
-            Self::Response(_, response) => &response.quote,
+            Self::Response(_, response) | Self::Certificate(response, _) => &response.quote,
         }
     }
 
@@ -129,7 +161,7 @@ impl Subject {
     pub(super) fn endorsements(&self) -> Option<&Endorsements> {
         match self {
             Self::Document(document) => document.endorsements.as_ref(),
-            Self::Response(..) => None,
+            Self::Response(..) | Self::Certificate(..) => None,
         }
     }
 
@@ -137,7 +169,7 @@ impl Subject {
     pub(super) fn evidence<'a>(&'a self, compose: Option<&'a str>) -> Evidence<'a> {
         let shown = match self {
             Self::Document(document) => document.evidence(),
-            Self::Response(_, response) => Evidence {
+            Self::Response(_, response) | Self::Certificate(response, _) => Evidence {
                 quote: &response.quote,
                 event_log: &response.event_log,
                 compose: None,
@@ -213,7 +245,7 @@ fn unknown(bytes: &[u8]) -> DocumentRefused {
 fn unsupported(found: &str) -> DocumentRefused {
     DocumentRefused::Json(format!(
         "{found}. The supported formats are evidence documents (version {VERSION}), GetQuote responses, Attest \
-         responses (version 0 or 1) and TDX quotes (version 4 or 5)"
+         responses (version 0 or 1), RA-TLS certificates and TDX quotes (version 4 or 5)"
     ))
 }
 

@@ -58,6 +58,16 @@ pub(super) fn text(report: &Report<'_>) -> String {
     if verdict.is_admissible() && !verdict.is_of_unknown_age() {
         fact(&mut out, "valid until", &utc(verdict.valid_until()));
     }
+    if let Some(hash) = &report.measurement_hash {
+        fact(
+            &mut out,
+            "measurements",
+            &format!("{hash} (an image hash that includes Google Cloud's firmware)"),
+        );
+    }
+    if let Some(warning) = &report.image_warning {
+        fact(&mut out, "WARNING", warning);
+    }
     let not_checked = report.not_checked();
     if !not_checked.is_empty() {
         fact(&mut out, "not checked", &not_checked.join(", "));

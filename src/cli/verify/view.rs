@@ -28,6 +28,8 @@ pub(super) fn json(report: &Report<'_>) -> String {
         "collateral": report.collateral,
         "policy": report.options.policy_file,
         "platform": verdict.platform(),
+        "image_warning": report.image_warning,
+        "measurement_hash": report.measurement_hash,
         "checks": verdict.checks(),
         "not_checked": report.not_checked(),
         "advice": {

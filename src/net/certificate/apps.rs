@@ -4,6 +4,7 @@
 //! it has verified into the leaf and the app's CA. The app chooses the leaf's names, usages and dates, so none of these
 //! identifies it. A root is pinned by its key, because each instance of a KMS signs a root certificate of its own.
 
+use super::extensions::app_id;
 use crate::tls::spki_hash;
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -11,16 +12,10 @@ use rustls::server::WebPkiClientVerifier;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use synod_wire::{Address, Hash};
-use x509_cert::Certificate;
-use x509_cert::der::Decode;
 use x509_cert::der::oid::ObjectIdentifier;
 
 /// The prefix of all of dstack's extensions.
 const DSTACK: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.4.1.62397.1");
-/// dstack's extension for the app id.
-const APP_ID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.4.1.62397.1.3");
-/// The DER tag and length of an OCTET STRING of 20 bytes.
-const APP_ID_PREFIX: [u8; 2] = [4, 20];
 
 /// Which apps may call the API.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,13 +98,4 @@ impl AppPolicy {
 pub fn is_from_dstack(certificate: &CertificateDer<'_>) -> bool {
     let len = DSTACK.as_bytes().len();
     certificate.windows(len).any(|it| it == DSTACK.as_bytes())
-}
-
-fn app_id(certificate: &CertificateDer<'_>) -> Option<Address> {
-    let certificate = Certificate::from_der(certificate).ok()?;
-    let extensions = certificate.tbs_certificate().extensions()?;
-    let mut ids = extensions.iter().filter(|it| it.extn_id == APP_ID);
-    let only = ids.next().filter(|_| ids.next().is_none())?;
-    let id = only.extn_value.as_bytes().strip_prefix(&APP_ID_PREFIX)?;
-    id.try_into().ok().map(Address)
 }

@@ -179,7 +179,7 @@ async fn bad_evidence_gets_an_error_with_the_field_and_the_supported_versions() 
         (br#"{"attestation":"0g"}"#, "field attestation is not hex"),
         (
             br#"{"quote":"","attestation":"0003"}"#,
-            "platform is 3; supported are 0 (tdx)",
+            "platform is AMD SEV-SNP",
         ),
         (
             b"\x81\xa7version\x02",

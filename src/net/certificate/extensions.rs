@@ -1,0 +1,136 @@
+//! Reads dstack's certificate extensions. Each is an OCTET STRING. Nothing here verifies a certificate.
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use sha2::{Digest, Sha512};
+use synod_wire::Address;
+use x509_cert::Certificate;
+use x509_cert::der::asn1::OctetString;
+use x509_cert::der::oid::ObjectIdentifier;
+use x509_cert::der::{Decode, Encode};
+
+const APP_ID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.4.1.62397.1.3");
+const EVIDENCE: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.4.1.62397.1.8");
+const EPOCHS: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.4.1.62397.1.10");
+
+/// The evidence in an RA-TLS certificate.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct RaTls {
+    /// In the format of the guest agent's `Attest`.
+    pub attestation: Vec<u8>,
+    /// What the quote must contain to vouch for this certificate's key.
+    pub report_data: [u8; 64],
+}
+
+/// Why a file is no RA-TLS certificate.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum NoRaTls {
+    /// It does not parse.
+    #[error("the certificate is truncated or is not X.509. Save it again, as PEM or DER")]
+    Malformed,
+    /// It is an ordinary certificate.
+    #[error(
+        "the first certificate has no evidence (extension {EVIDENCE}). Pass the leaf that GetTlsKey returns with usage_ra_tls"
+    )]
+    NoEvidence,
+}
+
+impl RaTls {
+    /// Reads the first certificate of a chain.
+    pub fn from_pem(text: &str) -> Result<Self, NoRaTls> {
+        let lines = Vec::from_iter(text.lines().map(str::trim)).join("\n");
+        Self::from_der(
+            &CertificateDer::from_pem_slice(lines.as_bytes()).map_err(|_| NoRaTls::Malformed)?,
+        )
+    }
+
+    /// Reads one certificate.
+    pub fn from_der(der: &[u8]) -> Result<Self, NoRaTls> {
+        let certificate = Certificate::from_der(der).map_err(|_| NoRaTls::Malformed)?;
+        let key = certificate
+            .tbs_certificate()
+            .subject_public_key_info()
+            .to_der();
+        let hash = Sha512::new_with_prefix("ratls-cert:")
+            .chain_update(key.map_err(|_| NoRaTls::Malformed)?);
+        Ok(Self {
+            attestation: content(der, EVIDENCE).ok_or(NoRaTls::NoEvidence)?,
+            report_data: hash.finalize().into(),
+        })
+    }
+}
+
+pub(super) fn app_id(der: &[u8]) -> Option<Address> {
+    content(der, APP_ID)?.try_into().ok().map(Address)
+}
+
+/// The root epoch and the app epoch in which the KMS issued a certificate.
+pub(super) fn key_epoch(der: &[u8]) -> Option<(u32, u32)> {
+    decode_epochs(&content(der, EPOCHS)?)
+}
+
+/// `None` unless the extension appears exactly once.
+fn content(der: &[u8], id: ObjectIdentifier) -> Option<Vec<u8>> {
+    let certificate = Certificate::from_der(der).ok()?;
+    let extensions = certificate.tbs_certificate().extensions()?;
+    let mut found = extensions.iter().filter(|it| it.extn_id == id);
+    let only = found.next().filter(|_| found.next().is_none())?;
+    Some(
+        OctetString::from_der(only.extn_value.as_bytes())
+            .ok()?
+            .as_bytes()
+            .to_vec(),
+    )
+}
+
+/// Decodes a MessagePack fixmap from fixstr to unsigned integers.
+fn decode_epochs(mut bytes: &[u8]) -> Option<(u32, u32)> {
+    let mut take = |len: u8| bytes.split_off(..usize::from(len));
+    let (mut root, mut app) = (None, None);
+    for _ in 0..take(1)?[0].checked_sub(0x80).filter(|len| *len < 16)? {
+        let len = take(1)?[0].checked_sub(0xa0).filter(|len| *len < 32)?;
+        let name = take(len)?;
+        let digits = match take(1)? {
+            small @ [0..=0x7f] => small,
+            [marker @ 0xcc..=0xce] => take(1 << (marker - 0xcc))?,
+            _ => return None,
+        };
+        let number = digits
+            .iter()
+            .fold(0, |sum, byte| sum << 8 | u32::from(*byte));
+        match name {
+            b"root_epoch" => root = Some(number),
+            b"app_epoch" => app = Some(number),
+            _ => {}
+        }
+    }
+    root.zip(app)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn epochs_decode_in_any_order_and_width() {
+        for (bytes, epochs) in [
+            (
+                &b"\x82\xaaroot_epoch\x01\xa9app_epoch\xcc\x80"[..],
+                (1, 128),
+            ),
+            (
+                b"\x82\xa9app_epoch\xcd\x01\x00\xaaroot_epoch\xce\xff\xff\xff\xff",
+                (u32::MAX, 256),
+            ),
+        ] {
+            assert_eq!(decode_epochs(bytes), Some(epochs));
+            assert!((0..bytes.len()).all(|len| decode_epochs(&bytes[..len]).is_none()));
+        }
+        assert_eq!(
+            decode_epochs(b"\x82\xaaroot_epoch\x01\xa9app_epoch\xff"),
+            None
+        );
+    }
+}
