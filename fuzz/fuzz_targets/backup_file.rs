@@ -10,6 +10,7 @@ mod format;
 use format::{Decryptor, Encryptor, Header, Key, check_framing};
 use libfuzzer_sys::fuzz_target;
 use std::io::{self, ErrorKind, Read, Write};
+use synod_agent::KeyEpoch;
 use synod_fuzz::{memory::bounded, sample::CLUSTER, seed};
 use synod_wire::Hash;
 
@@ -18,14 +19,18 @@ const TEXT: &[u8] = b"the content of a backup";
 
 fn encrypt(text: &[u8]) -> io::Result<Vec<u8>> {
     let header = Header::new(2, CLUSTER, Hash([2; 32]), 77);
-    let mut file = Encryptor::new(&Key::new(&SECRET), header, Vec::new())?;
+    let mut file = Encryptor::new(
+        &Key::new(&SECRET, KeyEpoch::V1 { root: 1, app: 0 }),
+        header,
+        Vec::new(),
+    )?;
     file.write_all(text)?;
     file.finish()
 }
 
 fn decrypt(mut file: &[u8], text: &mut Vec<u8>) -> io::Result<Header> {
     let header = Header::read(&mut file)?;
-    Decryptor::new(&Key::new(&SECRET), &header, file)?.read_to_end(text)?;
+    Decryptor::new(&Key::new(&SECRET, header.key_epoch()), &header, file)?.read_to_end(text)?;
     Ok(header)
 }
 

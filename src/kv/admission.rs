@@ -13,6 +13,8 @@ pub struct Admission {
     pub is_admitted: bool,
     /// `None` is the quota that the leader has configured.
     pub quota_bytes: Option<u64>,
+    /// The lowest root epoch and app epoch that its certificates may have.
+    pub min_key_epoch: Option<(u32, u32)>,
     /// The owner's signature, for auditors.
     pub signature: Vec<u8>,
 }
@@ -20,6 +22,12 @@ pub struct Admission {
 impl Admission {
     /// It leaves room for the signature of a wallet that is a contract (EIP-1271).
     pub const SIGNATURE_LEN_MAX: usize = 4_096;
+
+    /// Whether it admits a certificate of this root epoch and app epoch.
+    pub fn admits(&self, (root, app): (u32, u32)) -> bool {
+        let (root_min, app_min) = self.min_key_epoch.unwrap_or_default();
+        self.is_admitted && root >= root_min && app >= app_min
+    }
 
     /// Whether this is the decision that comes after `last`.
     pub fn follows(&self, last: Option<&Self>) -> bool {

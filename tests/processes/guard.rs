@@ -2,6 +2,7 @@
 
 mod authentication;
 pub mod client;
+mod rotation;
 mod tickets;
 
 use crate::support::up::Up;

@@ -89,7 +89,7 @@ fn system_config(vm_config: String) -> String {
     serde_json::to_string(&config).expect("texts and empty lists are JSON")
 }
 
-fn message_pack<T: Serialize>(value: &T) -> Vec<u8> {
+pub(super) fn message_pack<T: Serialize>(value: &T) -> Vec<u8> {
     rmp_serde::to_vec_named(value).expect("a Vec takes every byte, and all lengths are known")
 }
 

@@ -8,6 +8,7 @@ use super::{
     messages::{GetTlsKeyArgs, GetTlsKeyResponse},
 };
 use crate::{
+    epoch::Epoch,
     instance::Instance,
     keys::KeyProvider,
     pki::{self, CertKey, der},
@@ -32,6 +33,8 @@ const USAGE: [u64; 9] = [1, 3, 6, 1, 4, 1, 62_397, 1, 4];
 const ATTESTATION: [u64; 9] = [1, 3, 6, 1, 4, 1, 62_397, 1, 8];
 /// What the event log says about the app.
 const APP_INFO: [u64; 9] = [1, 3, 6, 1, 4, 1, 62_397, 1, 9];
+/// The key epochs. Certificates from before the first rotation lack it, like those of an older KMS.
+const EPOCHS: [u64; 9] = [1, 3, 6, 1, 4, 1, 62_397, 1, 10];
 
 const DEFAULT_VALIDITY: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
 /// 9999-12-31T23:59:59Z: X.509 has no later time.
@@ -117,6 +120,11 @@ fn leaf(
     if wanted.usage_ra_tls {
         let attestation = attestation::stripped(instance, &report_data(key));
         extensions.push(octets(&ATTESTATION, &attestation));
+    }
+    let epoch = instance.world.epoch;
+    if epoch != Epoch::default() {
+        let epochs = serde_json::json!({"root_epoch": epoch.root, "app_epoch": epoch.app});
+        extensions.push(octets(&EPOCHS, &attestation::message_pack(&epochs)));
     }
     params.custom_extensions = extensions;
     Ok(params)

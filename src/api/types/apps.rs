@@ -29,6 +29,8 @@ pub struct AppDecision {
     pub admitted: bool,
     /// Null for the default quota.
     pub quota_bytes: Option<u64>,
+    /// Certificates from before this key epoch (`ROOT.APP`) are refused. Null accepts all.
+    pub min_key_epoch: Option<String>,
     /// The owner's signature (EIP-191), in hex.
     pub signature: String,
 }
@@ -41,8 +43,12 @@ impl AppDecision {
         let quota = self
             .quota_bytes
             .map_or("default".to_owned(), |it| it.to_string());
+        let epoch = self
+            .min_key_epoch
+            .as_ref()
+            .map_or_else(String::new, |it| format!(" min_key_epoch={it}"));
         format!(
-            "Synod: {verb} this application. chain={chain_id} contract={contract} app={app} quota_bytes={quota} number={number}"
+            "Synod: {verb} this application. chain={chain_id} contract={contract} app={app} quota_bytes={quota}{epoch} number={number}"
         )
     }
 }

@@ -152,6 +152,7 @@ impl<'a> Guard<'a> {
             digest: tree.digest(self.key.expose()),
             tree,
             last_key,
+            epoch: self.client.key_epoch().unwrap_or(KeyEpoch::V0),
         };
         let app = self.client.app().unwrap_or_default();
         let start = start::decide(self.options, app, &found, &disk)?;

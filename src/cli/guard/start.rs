@@ -6,10 +6,16 @@ use super::digest::Tree;
 use super::failure::{Exit, Failure};
 use super::note::Note;
 use super::options::Options;
-use synod_client::{Address, Counter, Hash, History, Interruption, SecretKey, Unauthenticated};
+use synod_client::{
+    Address, Counter, Hash, History, Interruption, KeyEpoch, SecretKey, Unauthenticated,
+};
 
 const REPLICATE: &str =
     "With --replicate, a program restarts without an approval (docs/directory.md).";
+const UNCHECKED: &str =
+    "Guard CANNOT CHECK the directory, so approve only a disk that you know to be the latest.";
+const KEY_LOST: &str = "the counter's digest has a key of guest API v0, which a key rotation replaces for good, and this \
+                        guest's keys have been rotated";
 
 /// A start that is allowed, if the counter is still `last`.
 pub struct Start {
@@ -45,9 +51,21 @@ pub struct Disk {
     pub digest: Hash,
     /// The key of the counter's digest.
     pub last_key: SecretKey,
+    /// The guest's current epoch.
+    pub epoch: KeyEpoch,
 }
 
 impl Disk {
+    /// Whether a rotation can explain why the digest differs. A valid MAC proves that the key is still the same, so this
+    /// concerns only counters of release 0.2.0.
+    fn may_lack_key_of(&self, last: &Counter) -> bool {
+        let has_rotated = !matches!(self.epoch, KeyEpoch::V0 | KeyEpoch::V1 { root: 0, app: 0 });
+        has_rotated
+            && last.key_epoch.is_none()
+            && !self.tree.is_empty()
+            && last.digest != self.digest_as_last()
+    }
+
     fn digest_as_last(&self) -> Hash {
         self.tree.digest(self.last_key.expose())
     }
@@ -67,17 +85,12 @@ pub fn decide(
             "counter {name} was not written by this version of guard. Pass another --counter."
         ))
     })?;
-    let state = compare(disk, last, &note);
+    let state = compare(disk, found, &note);
     let doubt: Option<(String, History)> = match found {
         Found::Unauthenticated(found) => {
             // The number of approvals is lost. It must never be understated, so every write counts as one.
             note.approvals = found.counter.value.saturating_add(1);
             last = Some(&found.counter);
-            let state = if disk.tree.is_empty() {
-                state
-            } else {
-                "The directory may be ANY older copy."
-            };
             Some((format!("{found}. {state}"), found.counter.history))
         }
         Found::Interrupted(found) if found.is_recovery && last.is_none() => {
@@ -88,6 +101,9 @@ pub fn decide(
             Some((reason, found.history))
         }
         Found::Interrupted(found) => Some((format!("{found}. {state}"), found.history)),
+        Found::Intact(Some(last)) if disk.may_lack_key_of(last) => {
+            Some((format!("{KEY_LOST}. {UNCHECKED}"), last.history))
+        }
         Found::Intact(Some(last)) if note.is_running => {
             let reason = "the last run did not stop cleanly, or another copy is still running";
             Some((format!("{reason}. {state} {REPLICATE}"), last.history))
@@ -138,6 +154,10 @@ fn mismatch(options: &Options, disk: &Disk, last: &Counter) -> String {
     }
     let fault = match disk.tree.is_empty() {
         true => "is empty, but the application has data",
+        // Such a guest cannot tell whether its keys have been rotated.
+        false if disk.epoch == KeyEpoch::V0 && last.key_epoch.is_none() => {
+            "was last used before a key rotation, or is not the copy that the counter names"
+        }
         false => "is an older copy, belongs to a fork, or was changed without guard",
     };
     format!(
@@ -150,10 +170,12 @@ fn mismatch(options: &Options, disk: &Disk, last: &Counter) -> String {
 }
 
 /// What the owner should know about the directory before approving it.
-fn compare(disk: &Disk, last: Option<&Counter>, note: &Note) -> &'static str {
+fn compare(disk: &Disk, found: &Found, note: &Note) -> &'static str {
+    let last = found.trusted();
     let is_same = last.map(|last| last.digest == disk.digest_as_last());
     match (is_same, note.is_running) {
         _ if disk.tree.is_empty() => "The directory is EMPTY.",
+        _ if matches!(found, Found::Unauthenticated(_)) => UNCHECKED,
         (Some(true), true) => "The directory is exactly as it was BEFORE that run.",
         (Some(true), false) => {
             "The directory is the one that the counter names, but a later run may be lost."

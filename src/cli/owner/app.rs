@@ -6,6 +6,7 @@ use crate::args::{fixed, flag, switch, typed_hex};
 use crate::{api, output};
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgMatches, Command};
+use synod_agent::KeyEpoch;
 use synod_api::client::Method;
 use synod_api::types::{AppDecision, Apps};
 use synod_wire::Address;
@@ -36,6 +37,8 @@ pub(super) fn command() -> Command {
         "Its quota, such as 64MiB or 1GiB [default: the nodes' --kv-app-quota]",
     )
     .value_parser(size_bytes);
+    let help = "Refuse its certificates from before this key epoch [default: unchanged]";
+    let epoch = flag("min-key-epoch", "ROOT.APP", help).value_parser(key_epoch);
     let node = flag("node", "URL", "Any node of the cluster").default_value("127.0.0.1:8081");
     Command::new("app")
         .about("Admit and remove applications, and set their quotas")
@@ -47,7 +50,7 @@ pub(super) fn command() -> Command {
                 "admit",
                 "Let an application use the cluster, or change its quota (contract owner)",
             )
-            .arg(quota),
+            .args([quota, epoch]),
             decision(
                 "remove",
                 "Lock an application out, and keep its data (contract owner)",
@@ -60,6 +63,13 @@ pub(super) fn command() -> Command {
             "synod app admit APP_ID --quota 64MiB --contract ADDRESS --keystore owner.json\n\
              synod app list --node https://node1.example --tls-ca ca.pem",
         ))
+}
+
+fn key_epoch(text: &str) -> anyhow::Result<String> {
+    match synod_input::value(text).parse() {
+        Ok(epoch @ KeyEpoch::V1 { .. }) => Ok(epoch.to_string()),
+        _ => anyhow::bail!("not a key epoch. Write the root epoch and the app epoch, as in 0.1"),
+    }
 }
 
 /// A bare number is in MiB, like the node's quotas.
@@ -91,7 +101,7 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
         };
         return Ok(output::write(&shown)?);
     }
-    // The node supplies only the number. Everything else that is signed comes from the command line.
+    // The node supplies only the number and the previous minimum epoch. The rest comes from the command line.
     let mut decision = AppDecision::default();
     decision.app = Address(*args.get_one("app").context("APP_ID")?).to_string();
     let last = apps.apps.iter().find(|it| it.app == decision.app);
@@ -99,7 +109,13 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
     if name == "remove" && last.is_none() {
         output::warn("warning: the owner has never admitted this application. Check its id.");
     }
+    let previous = last.and_then(|it| it.min_key_epoch.as_deref());
+    decision.min_key_epoch = previous.map(key_epoch).transpose()?;
     if name == "admit" {
+        decision.min_key_epoch = args
+            .get_one("min-key-epoch")
+            .cloned()
+            .or(decision.min_key_epoch);
         (decision.admitted, decision.quota_bytes) = (true, args.get_one("quota").copied());
         ensure!(
             decision.quota_bytes.is_some() || last.is_none_or(|it| it.quota_bytes.is_none()),
@@ -136,7 +152,11 @@ fn table(apps: &Apps) -> String {
             true => ("admitted", format!("{quota_mib} MiB")),
             false => ("removed", "-".to_owned()),
         };
-        [it.app.clone(), state.to_owned(), quota]
+        let state = match it.min_key_epoch.as_ref().filter(|_| it.admitted) {
+            Some(epoch) => format!("{state} from key epoch {}", output::plain(epoch)),
+            None => state.to_owned(),
+        };
+        [it.app.clone(), state, quota]
     };
     output::table(
         ["APP", "STATE", "QUOTA"],

@@ -19,6 +19,7 @@ mod node;
 mod options;
 mod past_voters;
 pub(crate) mod rollout;
+mod rotate;
 mod send;
 mod show;
 mod signer;
@@ -79,6 +80,7 @@ fn contract() -> Command {
         .subcommands([
             delay::command(),
             platform_command(),
+            rotate::command(),
             show::members_command(),
             vote_command(),
         ])
@@ -237,6 +239,7 @@ async fn on_the_contract(args: &ArgMatches) -> anyhow::Result<()> {
                 .await
                 .map(drop)
         }
+        "rotate-root" => rotate::run(&owner, args).await,
         "vote" => vote(&owner, args).await,
         other => match decisions::take(other, &owner, args).await {
             Some(taken) => taken,

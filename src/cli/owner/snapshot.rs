@@ -13,6 +13,7 @@ use std::fs::File;
 use std::io::{BufReader, Read, Seek, Write};
 use std::path::Path;
 use std::time::Duration;
+use synod_agent::KeyEpoch;
 use synod_api::client::{Client, Method};
 use synod_node::backup::{Header, check_framing, len_before_trailer};
 
@@ -110,6 +111,12 @@ fn describe(header: &Header) -> anyhow::Result<()> {
     say!("index      {}", header.index);
     say!("level      {}", header.level);
     say!("time       {time}");
+    match header.key_epoch() {
+        KeyEpoch::V0 => say!(
+            "key epoch  v0 (lost in a key rotation; surviving one needs feature level 3 and dstack 0.6.5)"
+        ),
+        epoch => say!("key epoch  {epoch}"),
+    }
     Ok(())
 }
 

@@ -74,7 +74,7 @@ impl Client {
             Err(why) => {
                 return Err(refusal(
                     counter,
-                    &format!("it needs a key of epoch {epoch}, but {why}"),
+                    &format!("after a key rotation it needs a key of epoch {epoch}, but {why}"),
                 ));
             }
         };
@@ -82,7 +82,7 @@ impl Client {
         if !scope.verify(key.expose(), &answer.operation.state) {
             let reason = match epoch {
                 KeyEpoch::V0 => {
-                    "its MAC is wrong, or a rotation has replaced its key of guest API v0"
+                    "a key rotation has replaced its key of guest API v0, or its MAC is wrong"
                 }
                 _ => "its MAC is wrong",
             };

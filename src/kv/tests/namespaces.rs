@@ -236,6 +236,7 @@ fn decision(number: u64, is_admitted: bool, quota_bytes: Option<u64>) -> Namespa
             number,
             is_admitted,
             quota_bytes,
+            min_key_epoch: Some((1, 2)),
             signature,
         },
     )

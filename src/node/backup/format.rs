@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! header   "SYNODBAK" version(1) level(1) cluster(32) log id(32) index(8) time in ms(8) salt(32) tag(16)
+//! salt     random(32) with a key of guest API v0, or else "KEYEPOC" key epoch(9) random(16)
 //! chunk    last(1) length(3) ciphertext tag(16)
 //! ```
 //! Numbers are big-endian. The file's key is HKDF-SHA256 of the secret and the header up to its tag. The nonce of a
@@ -12,11 +13,14 @@ use hkdf::Hkdf;
 use rand_core::{OsRng, RngCore};
 use sha2::Sha256;
 use std::io::{self, Read, Write};
+use synod_agent::KeyEpoch;
 use synod_wire::{ClusterId, Hash};
 use zeroize::Zeroizing;
 
 const MAGIC: [u8; 8] = *b"SYNODBAK";
 const VERSION: u8 = 1;
+/// The key epoch is inside the salt, so that `synod snapshot` of release 0.2.0 still saves and uploads such a file.
+const EPOCH_MARKER: &[u8] = b"KEYEPOC";
 const TAG_LEN: usize = 16;
 const CHUNK_LEN_MAX: usize = 64 << 10;
 
@@ -74,6 +78,17 @@ impl Header {
         })
     }
 
+    /// The epoch of the key that encrypts the file.
+    pub fn key_epoch(&self) -> KeyEpoch {
+        let named = self
+            .salt
+            .strip_prefix(EPOCH_MARKER)
+            .and_then(<[u8]>::first_chunk);
+        named
+            .and_then(|bytes| KeyEpoch::from_bytes(*bytes))
+            .unwrap_or(KeyEpoch::V0)
+    }
+
     /// The header as it is stored. It identifies the file, because the file's key depends on it.
     pub fn to_bytes(&self) -> Vec<u8> {
         [&self.fields()[..], &self.tag].concat()
@@ -93,17 +108,23 @@ impl Header {
     }
 }
 
-/// The secret of all backups of one cluster.
-pub(crate) struct Key(Zeroizing<[u8; 32]>);
+/// The secret of all backups of one cluster in one key epoch.
+pub(crate) struct Key {
+    secret: Zeroizing<[u8; 32]>,
+    epoch: KeyEpoch,
+}
 
 impl Key {
-    pub fn new(secret: &[u8; 32]) -> Self {
-        Self(Zeroizing::new(*secret))
+    pub fn new(secret: &[u8; 32], epoch: KeyEpoch) -> Self {
+        Self {
+            secret: Zeroizing::new(*secret),
+            epoch,
+        }
     }
 
     fn cipher(&self, header: &Header) -> Cipher {
         let mut key = Zeroizing::new([0; 32]);
-        Hkdf::<Sha256>::new(None, self.0.as_ref())
+        Hkdf::<Sha256>::new(None, self.secret.as_ref())
             .expand(&header.fields(), key.as_mut())
             .expect("32 bytes are one hash");
         let aead = ChaCha20Poly1305::new_from_slice(key.as_ref()).expect("the key has 32 bytes");
@@ -150,6 +171,10 @@ impl<W: Write> Encryptor<W> {
     pub fn new(key: &Key, mut header: Header, mut output: W) -> io::Result<Self> {
         let salted = OsRng.try_fill_bytes(&mut header.salt);
         salted.map_err(|why| io::Error::other(why.to_string()))?;
+        if key.epoch != KeyEpoch::V0 {
+            let named = [EPOCH_MARKER, &key.epoch.to_bytes()].concat();
+            header.salt[..named.len()].copy_from_slice(&named);
+        }
         let mut cipher = key.cipher(&header);
         header.tag = cipher.seal([0; 4], &mut []);
         output.write_all(&header.to_bytes())?;
@@ -204,9 +229,16 @@ impl<R: Read> Decryptor<R> {
     pub fn new(key: &Key, header: &Header, input: R) -> io::Result<Self> {
         let mut cipher = key.cipher(header);
         if !cipher.open([0; 4], &mut [], header.tag) {
-            return Err(invalid(
-                "the backup's header was changed, or the backup was saved by another app or under another KMS",
-            ));
+            return Err(invalid(match key.epoch {
+                KeyEpoch::V0 => {
+                    "this node's key does not open the backup. It has a key of guest API v0, which a key rotation \
+                     replaces for good, so restore it under the KMS root of its time. If there was no rotation, its \
+                     header was changed or another app saved it"
+                }
+                _ => {
+                    "the backup's header was changed, or the backup was saved by another app or under another KMS"
+                }
+            }));
         }
         Ok(Self {
             cipher,
@@ -299,19 +331,20 @@ fn invalid(why: impl Into<String>) -> io::Error {
 mod tests {
     use super::*;
 
+    const EPOCH: KeyEpoch = KeyEpoch::V1 { root: 1, app: 2 };
     const HEADER_LEN: usize = 138;
     const FULL_CHUNK: usize = 4 + CHUNK_LEN_MAX + TAG_LEN;
 
     fn encrypt(text: &[u8]) -> Vec<u8> {
         let header = Header::new(2, ClusterId(Hash([1; 32])), Hash([2; 32]), 77);
-        let mut file = Encryptor::new(&Key::new(&[7; 32]), header, Vec::new()).unwrap();
+        let mut file = Encryptor::new(&Key::new(&[7; 32], EPOCH), header, Vec::new()).unwrap();
         file.write_all(text).unwrap();
         file.finish().unwrap()
     }
 
     fn decrypt(secret: u8, mut file: &[u8]) -> io::Result<Vec<u8>> {
         let (header, mut text) = (Header::read(&mut file)?, Vec::new());
-        let mut input = Decryptor::new(&Key::new(&[secret; 32]), &header, file)?;
+        let mut input = Decryptor::new(&Key::new(&[secret; 32], EPOCH), &header, file)?;
         let read = input.read_to_end(&mut text);
         assert_eq!(input.read(&mut [0]).is_err(), read.is_err());
         read.map(|_| text)
@@ -331,7 +364,10 @@ mod tests {
             assert!(!file.windows(7).any(|window| window == b"secret!"));
             assert_ne!(file[HEADER_LEN..], encrypt(&text)[HEADER_LEN..]);
             let header = check_framing(&mut &file[..]).unwrap();
-            assert_eq!((header.level, header.index), (2, 77));
+            assert_eq!(
+                (header.level, header.index, header.key_epoch()),
+                (2, 77, EPOCH)
+            );
             assert_eq!(header.to_bytes(), file[..HEADER_LEN]);
         }
     }

@@ -5,6 +5,7 @@ mod agent;
 mod chain;
 mod clock_skew;
 mod error;
+mod key_chain;
 mod prerequisites;
 mod registration;
 
@@ -21,16 +22,16 @@ use crate::config::{self, Config};
 use crate::datadir::DataDir;
 use crate::identity::attester::{Attester, Subject};
 use crate::observe::status::SharedStatus;
+use key_chain::KeyLinks;
 use rand_core::{OsRng, RngCore};
 use std::sync::Arc;
 use std::time::Duration;
-use synod_agent::{Agent, DerivedKey};
+use synod_agent::Agent;
 use synod_attest::KeyChain;
-use synod_attest::keychain::{self, KmsRoot};
 use synod_attest::report_data::Binding;
 use synod_chain::{Budget, Chain, Wallet};
 use synod_net::tls::TlsIdentity;
-use synod_wire::{Address, GroupKey, SessionKey, SessionPublic};
+use synod_wire::{Address, GroupKey, SessionKey};
 
 const RETRY_MIN: Duration = Duration::from_millis(300);
 /// The purpose in the group key's signature chain. No registration accepts it.
@@ -62,12 +63,11 @@ pub struct Identity {
     links: KeyLinks,
 }
 
-/// The wallet key's signature chain, in the form that the contract takes.
-struct KeyLinks {
-    derived_public: [u8; 64],
-    app_public: [u8; 64],
-    app_signature: [u8; 65],
-    kms_signature: [u8; 65],
+impl Identity {
+    /// The KMS root under which the wallet was derived.
+    pub(crate) fn kms_root(&self) -> Address {
+        self.links.root
+    }
 }
 
 /// Derives the wallet, generates the session key and checks a trial quote. Every quote is bound to `tls`.
@@ -96,12 +96,9 @@ pub async fn identify(
     let purpose = format!("synod-v1:{chain_id}:{contract}:{instance}");
     let path = format!("synod/wallet/{instance}/{salt}");
     let derived = context.derive_key(&agent, &path, &purpose).await?;
-    let kms_root = context.read_chain(|| chain.kms_root()).await?;
-    let links = key_links(&derived, &purpose, &info.app_id, kms_root).map_err(|found| {
-        let remedy = "use a guest agent whose KMS root matches the contract's, and an app that the contract allows";
-        let expected = "a key chain that ends at the contract's KMS root";
-        unfit(&agent, expected, &format!("a different chain ({found})"), remedy)
-    })?;
+    let links = context
+        .link_to_root(chain, &agent, &derived, &purpose, app_id)
+        .await?;
     if !context.read_chain(|| chain.allowed(app_id)).await? {
         let expected = format!("an app that contract {contract} allows");
         let remedy = "run this node as an allowed app, or ask the contract's owner to run synod contract allow-app APP";
@@ -121,7 +118,7 @@ pub async fn identify(
             derived_public: derived.public_compressed(),
             signatures: derived.signature_chain.clone(),
         },
-        kms_root,
+        kms_root: links.root,
     };
     let attester = Attester::new(agent, subject, Arc::clone(config))?;
     let attester = attester.saving_collateral_in(&disk.collateral_dir());
@@ -192,31 +189,6 @@ fn binding(
         session_public: session.public().0,
         tls_spki: tls.spki_hash().0,
     }
-}
-
-fn key_links(
-    derived: &DerivedKey,
-    purpose: &str,
-    app_id: &[u8; 20],
-    root: Address,
-) -> Result<KeyLinks, String> {
-    let links = &derived.signature_chain;
-    let (public, root) = (derived.public_compressed(), KmsRoot::Address(root.0));
-    let chain = keychain::verify(&public, purpose, app_id, links, &root);
-    let chain = chain.map_err(|why| why.to_string())?;
-    let link = |n: usize| -> Result<[u8; 65], String> {
-        let bytes = links.get(n).ok_or("a link is missing")?;
-        let link = bytes.as_slice().try_into();
-        link.map_err(|_| format!("link {n} has {} bytes", bytes.len()))
-    };
-    Ok(KeyLinks {
-        derived_public: derived.public_uncompressed(),
-        app_public: SessionPublic(chain.app_public)
-            .uncompressed()
-            .map_err(|why| why.to_string())?,
-        app_signature: link(0)?,
-        kms_signature: link(1)?,
-    })
 }
 
 pub(crate) fn fresh_session() -> Result<SessionKey, BootError> {

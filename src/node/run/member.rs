@@ -2,6 +2,7 @@
 
 mod background;
 mod registrar;
+mod rotation;
 
 use super::NodeError;
 use super::listeners::PeerSockets;
@@ -149,7 +150,7 @@ impl<'a> Member<'a> {
         links.close_all();
         drain_webhook.await;
         self.set_diverged_log_aside(&log.replica)?;
-        Ok(ended)
+        Ok(self.finish_rotation(ended).await)
     }
 
     fn set_diverged_log_aside(&self, log: &Log) -> Result<(), BootError> {

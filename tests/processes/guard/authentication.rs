@@ -145,6 +145,23 @@ async fn guard_follows_rotations_and_can_refuse_stolen_keys(up: &Up, node: &Clie
     let mut released = Instance::new(up, 1, "released")?;
     released.dir = app.duplicate("released")?.dir;
     released.run(APPEND).await?.with(0);
+    node.create("stranded", digest, b"guard/1 stopped approvals=0")
+        .await?;
+    let mut stranded = Instance::new(up, 1, "stranded")?;
+    stranded.dir = app.duplicate("stranded")?.dir;
+    let (stranded, _agent) = reboot(up, &stranded, Some(2)).await?;
+    let refused = stranded
+        .run(APPEND)
+        .await?
+        .with(NEEDS_APPROVAL)
+        .saying("key rotation");
+    assert!(!refused.stderr.contains("older"), "{}", refused.stderr);
+    let approval = refused.approval(OWNER).await?;
+    stranded
+        .with(&["--approval", &approval])
+        .run(APPEND)
+        .await?
+        .with(0);
 
     app.run(APPEND).await?.with(0).saying("key epoch 0.0");
     let thief = connect(up, 1).await?;

@@ -6,6 +6,7 @@ use super::counter::sessions::failure;
 use super::prelude::*;
 use crate::http::node::read_failure;
 use crate::lock;
+use synod_agent::KeyEpoch;
 use synod_api::errors::{APP_DECISION_REFUSED, BAD_APP_DECISION, NOT_THE_OWNER, UPGRADE_NEEDED};
 use synod_api::types::{AppDecision, Apps};
 use synod_chain::ChainError;
@@ -40,6 +41,9 @@ fn describe(app: Address, admission: &Admission) -> AppDecision {
     decision.number = admission.number;
     decision.admitted = admission.is_admitted;
     decision.quota_bytes = admission.quota_bytes;
+    decision.min_key_epoch = admission
+        .min_key_epoch
+        .map(|(root, app)| KeyEpoch::V1 { root, app }.to_string());
     decision.signature = format!("0x{}", hex::encode(&admission.signature));
     decision
 }
@@ -143,7 +147,14 @@ fn parse(body: &[u8]) -> Result<(Address, Admission), String> {
     let text = decode(body)?;
     let body = Object::parse(
         &text,
-        &["app", "number", "admitted", "quota_bytes", "signature"],
+        &[
+            "app",
+            "number",
+            "admitted",
+            "quota_bytes",
+            "min_key_epoch",
+            "signature",
+        ],
     )?;
     let (app, signature) = (body.required("app")?, body.required("signature")?);
     let id = synod_input::word(&app.string()?).parse();
@@ -156,6 +167,12 @@ fn parse(body: &[u8]) -> Result<(Address, Admission), String> {
         .non_null("quota_bytes")
         .map(Field::integer)
         .transpose()?;
+    if let Some(epoch) = body.non_null("min_key_epoch") {
+        let Ok(KeyEpoch::V1 { root, app }) = epoch.string()?.parse() else {
+            return Err(epoch.invalid("not a key epoch such as \"1.0\""));
+        };
+        admission.min_key_epoch = Some((root, app));
+    }
     admission.signature = bytes.ok_or_else(|| signature.invalid("not a signature in hex"))?;
     Ok((
         id.map_err(|_| app.invalid("not 20 bytes in hex"))?,

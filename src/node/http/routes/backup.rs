@@ -8,7 +8,7 @@ use axum::body::Body;
 use futures_util::{StreamExt, stream};
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
-use synod_agent::Agent;
+use synod_agent::{Agent, AgentError, Family, KeyEpoch};
 use synod_api::errors::{BACKUP_REFUSED, BAD_BACKUP};
 use synod_cluster::Health;
 use synod_log::{FeatureLevel, Log};
@@ -16,8 +16,6 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-/// No registration accepts a key chain with this purpose.
-const KEY_PURPOSE: &str = "synod-backup-v1";
 const BARRIER_WITHIN: Duration = Duration::from_secs(5);
 /// A transfer ends if the client sends or accepts nothing for this long.
 pub(in crate::http) const IDLE_MAX: Duration = Duration::from_secs(30);
@@ -59,22 +57,53 @@ fn begin(backups: &Backups) -> Result<OwnedSemaphorePermit, Problem> {
     backups.begin().ok_or_else(busy)
 }
 
-/// A key depends only on the app and the path, so it is the same for every node and compose hash.
-async fn key(node: &NodeBackend) -> Result<Key, Problem> {
+fn agent(node: &NodeBackend) -> Result<Agent, Problem> {
     let starting = || not_now("this node is starting", RETRY_AFTER_S);
     let socket = node.attester.get().ok_or_else(starting)?.agent_socket();
+    Agent::new(socket).map_err(|why| no_key(&why))
+}
+
+fn no_key(why: &AgentError) -> Problem {
+    tracing::warn!("cannot derive the backup key: {why}");
+    not_now("the guest agent did not derive the key", RETRY_AFTER_S)
+}
+
+/// A key depends only on the app, the path and the epoch, so it is the same for every node and compose hash.
+async fn derive(node: &NodeBackend, agent: &Agent, epoch: KeyEpoch) -> Result<Key, AgentError> {
     let path = format!("synod/backup/{}", node.config.cluster());
-    let derived = async { Agent::new(socket)?.key(&path, KEY_PURPOSE).await };
-    let derived = derived.await.map_err(|why| {
-        tracing::warn!("cannot derive the backup key: {why}");
-        not_now("the guest agent did not derive the key", RETRY_AFTER_S)
-    })?;
-    Ok(Key::new(derived.secret.expose()))
+    Ok(Key::new(
+        agent.key_of_epoch(&path, epoch).await?.expose(),
+        epoch,
+    ))
+}
+
+/// Below feature level 3, a node of release 0.2.0 must be able to restore the backup. It knows only guest API v0.
+async fn current_key(node: &NodeBackend, level: FeatureLevel) -> Result<Key, Problem> {
+    let agent = agent(node)?;
+    let epoch = match level < FeatureLevel::V3 {
+        true => KeyEpoch::V0,
+        false => agent.key_epoch().await.map_err(|why| no_key(&why))?,
+    };
+    derive(node, &agent, epoch)
+        .await
+        .map_err(|why| no_key(&why))
+}
+
+async fn key_of(node: &NodeBackend, header: &Header) -> Result<Key, Problem> {
+    let epoch = header.key_epoch();
+    derive(node, &agent(node)?, epoch).await.map_err(|why| match why.family() {
+        Family::Refused if epoch != KeyEpoch::V0 => refused(format!(
+            "The backup has key epoch {epoch}, and the guest agent did not give that key: {why}. After a key \
+             rotation, the KMS must still allow this guest in that epoch. Reboot a guest that is in an earlier \
+             epoch, on dstack 0.6.5 or later."
+        )),
+        _ => no_key(&why),
+    })
 }
 
 pub(in crate::http) async fn save(Node(node): Node) -> Result<Response, Problem> {
     let (log, backups) = parts(&node)?;
-    let (turn, key) = (begin(backups)?, key(&node).await?);
+    let turn = begin(backups)?;
     let later = |why: String| not_now(why, RETRY_AFTER_S);
     if node.status.look(|status| status.muted) {
         return Err(later("this node is recovering".to_owned()));
@@ -100,6 +129,7 @@ pub(in crate::http) async fn save(Node(node): Node) -> Result<Response, Problem>
         let why = "this node is still fetching the log's Merkle leaves. Wait, or use another node";
         return Err(later(why.to_owned()));
     }
+    let key = current_key(&node, backup.level()).await?;
     let (level, cluster) = (backup.level().get(), node.config.cluster());
     let header = Header::new(level, cluster, backup.log_id(), backup.index());
     let (sender, chunks) = mpsc::channel(QUEUE_LEN);
@@ -144,7 +174,7 @@ pub(super) async fn approve(
             "the backup is from cluster {found}, but this node belongs to cluster {cluster}"
         )));
     }
-    Decryptor::new(&key(&node).await?, &header, io::empty()).map_err(bad)?;
+    Decryptor::new(&key_of(&node, &header).await?, &header, io::empty()).map_err(bad)?;
     let highest = log.with_state(synod_log::State::highest_level);
     if header.level > highest.get() {
         return Err(refused(format!(
@@ -229,7 +259,7 @@ pub(super) async fn upload(Node(node): Node, body: Body) -> Result<Json<Value>, 
     if !backups.take_approval(&header) {
         return Err(unapproved());
     }
-    let (turn, key) = (begin(&backups)?, key(&node).await?);
+    let (turn, key) = (begin(&backups)?, key_of(&node, &header).await?);
     let (sender, chunks) = mpsc::channel(QUEUE_LEN);
     let (index, runtime) = (header.index, tokio::runtime::Handle::current());
     let restoring = spawn_blocking(move || {

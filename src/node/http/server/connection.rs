@@ -173,6 +173,7 @@ async fn handshake<D: Listener>(
                                     .map(|(policy, app)| AppAccess {
                                         app,
                                         is_listed: policy.allows(app),
+                                        key_epoch: certificate.key_epoch(session),
                                         node: served.node.clone(),
                                     });
                         }

@@ -15,12 +15,15 @@ use synod_wire::Address;
 
 /// The streams of a removed application end within this time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const NOT_ADMITTED: &str = "This app is not in the node's --app-ids, or was removed. Ask the contract's owner to run synod app admit.";
+const NOT_ADMITTED: &str = "This app is not in the node's --app-ids, was removed, or has a certificate from before a key \
+    rotation. See synod app list. Ask the contract's owner to run synod app admit, or reboot the app's CVM after a rotation.";
 
 #[derive(Clone)]
 pub(in crate::http::server) struct AppAccess {
     pub app: Address,
     pub is_listed: bool,
+    /// The root epoch and the app epoch of its certificate.
+    pub key_epoch: (u32, u32),
     /// `None` if the server has another backend.
     pub node: Option<Arc<NodeBackend>>,
 }
@@ -30,7 +33,7 @@ impl AppAccess {
         let log = self.node.as_ref().and_then(|node| node.replica());
         let decided = log.and_then(|log| {
             log.handle::<Namespaces>()
-                .read_local(|all| Some(all.admission(self.app)?.is_admitted))
+                .read_local(|all| Some(all.admission(self.app)?.admits(self.key_epoch)))
         });
         decided.unwrap_or(self.is_listed)
     }
