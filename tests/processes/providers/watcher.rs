@@ -18,6 +18,8 @@ const BEFORE_A_ROUTINE_POLL: Duration = Duration::from_secs(20);
 const NOTICED_WITHIN: Duration = Duration::from_secs(30);
 /// 30,000 requests a day, in that time.
 const REQUESTS_MAX: u64 = 10;
+/// A node that has lost its registration reads the latest block and its KMS root, to tell a rotation from a sale.
+const EXIT_REQUESTS: u64 = 2;
 
 fn add_options(world: &mut World, options: &[&str]) {
     for node in &mut world.nodes {
@@ -63,7 +65,7 @@ async fn an_idle_node_makes_few_requests_and_still_notices_a_sale() -> Result<()
     ensure!(log.contains("no longer active on the contract"), "{log}");
     for (before, after) in before.iter().zip(asked()) {
         let made = after - before;
-        ensure!(made <= REQUESTS_MAX, "{made} requests");
+        ensure!(made <= REQUESTS_MAX + EXIT_REQUESTS, "{made} requests");
     }
     Ok(())
 }
