@@ -513,7 +513,7 @@ fn weaker_settings_are_warnings() {
 
 #[test]
 fn a_duplicate_key_is_an_error_even_if_the_last_value_is_safe() {
-    let file = phala(&json!({ "requirements": { "os_version": "1" } }));
+    let file = phala(&json!({ "manifest_version": "3", "requirements": { "os_version": "1" } }));
     for (from, to, key) in [
         ("{", r#"{"runner":"bash","#, "runner"),
         ("{", r#"{"\u0072unner":"bash","#, "runner"),
