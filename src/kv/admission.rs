@@ -29,8 +29,9 @@ impl Admission {
         self.is_admitted && root >= root_min && app >= app_min
     }
 
-    /// Whether this is the decision that comes after `last`.
+    /// Whether this is the decision that comes after `last`. A minimum epoch cannot be dropped by omission.
     pub fn follows(&self, last: Option<&Self>) -> bool {
         self.number.checked_sub(1) == Some(last.map_or(0, |it| it.number))
+            && (self.min_key_epoch.is_some() || last.is_none_or(|it| it.min_key_epoch.is_none()))
     }
 }

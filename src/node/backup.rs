@@ -18,11 +18,17 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// An upload must begin this soon after the owner's approval.
 const APPROVAL_LIFETIME: Duration = Duration::from_secs(60);
 
+/// The file that the owner has approved. Its header identifies it only while its key is secret.
+pub(crate) struct Approval {
+    pub header: Header,
+    pub sha256: Option<[u8; 32]>,
+}
+
 /// The backup or restore in progress.
 pub(crate) struct Backups {
     pub log_dir: PathBuf,
     turn: Arc<Semaphore>,
-    approved: Mutex<Option<(Header, Instant)>>,
+    approved: Mutex<Option<(Approval, Instant)>>,
     needs_restart: AtomicBool,
 }
 
@@ -41,8 +47,8 @@ impl Backups {
         Arc::clone(&self.turn).try_acquire_owned().ok()
     }
 
-    pub fn approve(&self, header: Header) {
-        *lock(&self.approved) = Some((header, Instant::now()));
+    pub fn approve(&self, approval: Approval) {
+        *lock(&self.approved) = Some((approval, Instant::now()));
     }
 
     pub fn has_approval(&self) -> bool {
@@ -51,9 +57,11 @@ impl Backups {
     }
 
     /// Uses up the approval, if it is for this file.
-    pub fn take_approval(&self, header: &Header) -> bool {
+    pub fn take_approval(&self, header: &Header) -> Option<Approval> {
         let mut approved = lock(&self.approved);
-        approved.take_if(|(known, _)| known == header).is_some()
+        approved
+            .take_if(|(known, _)| known.header == *header)
+            .map(|(approval, _)| approval)
     }
 
     /// A restored log is on disk, and the next start moves it into place.

@@ -15,7 +15,7 @@ const REPLICATE: &str =
 const UNCHECKED: &str =
     "Guard CANNOT CHECK the directory, so approve only a disk that you know to be the latest.";
 const KEY_LOST: &str = "the counter's digest has a key of guest API v0, which a key rotation replaces for good, and this \
-                        guest's keys have been rotated";
+                        guest's keys have been rotated. If that was before the program's last run, do NOT approve";
 
 /// A start that is allowed, if the counter is still `last`.
 pub struct Start {
@@ -64,6 +64,7 @@ impl Disk {
             && last.key_epoch.is_none()
             && !self.tree.is_empty()
             && last.digest != self.digest_as_last()
+            && added::find(&self.tree, self.last_key.expose(), last.digest).is_none()
     }
 
     fn digest_as_last(&self) -> Hash {

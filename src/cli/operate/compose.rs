@@ -126,6 +126,15 @@ fn check_json(text: &str, kms_id: Option<&str>) -> anyhow::Result<()> {
     let report = audit::audit(text, kms_id)?;
     writeln!(std::io::stdout(), "{}", hash(text))?;
     warn_of_weaknesses(text)?;
+    if audit::parse(text)?
+        .get("requirements")
+        .is_none_or(serde_json::Value::is_null)
+    {
+        crate::output::warn(
+            "warning: requirements: without this key, a guest on any platform that the KMS admits can get the keys. \
+             `synod deploy` writes it",
+        );
+    }
     for (level, findings) in [("warning", &report.warnings), ("error", &report.errors)] {
         for finding in findings {
             writeln!(std::io::stderr(), "{level}: {finding}")?;

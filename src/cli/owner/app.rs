@@ -37,7 +37,7 @@ pub(super) fn command() -> Command {
         "Its quota, such as 64MiB or 1GiB [default: the nodes' --kv-app-quota]",
     )
     .value_parser(size_bytes);
-    let help = "Refuse its certificates from before this key epoch [default: unchanged]";
+    let help = "Refuse its certificates from before this key epoch. Once set, it must be repeated";
     let epoch = flag("min-key-epoch", "ROOT.APP", help).value_parser(key_epoch);
     let node = flag("node", "URL", "Any node of the cluster").default_value("127.0.0.1:8081");
     Command::new("app")
@@ -101,7 +101,7 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
         };
         return Ok(output::write(&shown)?);
     }
-    // The node supplies only the number and the previous minimum epoch. The rest comes from the command line.
+    // The node supplies only the number, and the minimum epoch of a removal, which admits nobody.
     let mut decision = AppDecision::default();
     decision.app = Address(*args.get_one("app").context("APP_ID")?).to_string();
     let last = apps.apps.iter().find(|it| it.app == decision.app);
@@ -112,10 +112,7 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let previous = last.and_then(|it| it.min_key_epoch.as_deref());
     decision.min_key_epoch = previous.map(key_epoch).transpose()?;
     if name == "admit" {
-        decision.min_key_epoch = args
-            .get_one("min-key-epoch")
-            .cloned()
-            .or(decision.min_key_epoch);
+        decision.min_key_epoch = args.get_one("min-key-epoch").cloned();
         (decision.admitted, decision.quota_bytes) = (true, args.get_one("quota").copied());
         ensure!(
             decision.quota_bytes.is_some() || last.is_none_or(|it| it.quota_bytes.is_none()),

@@ -2,11 +2,12 @@
 //! be repeated after an interruption.
 
 use super::send::{self, Owner};
-use super::signer;
+use super::{signer, waiting};
+use crate::args::switch;
 use anyhow::Context;
 use clap::{Arg, ArgMatches, Command};
 use synod_chain::governance::{self, Decision};
-use synod_chain::{ChainError, operator};
+use synod_chain::{Bookmark, Chain, ChainError, News, operator};
 use synod_wire::Address;
 
 const NEXT: &str = "next       Wait until each running node has returned its gas and stopped. Then reboot every CVM with its \
@@ -23,6 +24,10 @@ pub(super) fn command() -> Command {
             "Move to a new KMS root, which stops every node until it has rebooted (contract owner)",
         )
         .arg(root)
+        .arg(switch(
+            "allow-earlier-root",
+            "Do not check whether the contract has left this root before",
+        ))
         .after_help(signer::help(
             "synod contract rotate-root KEY --keystore owner.json",
         ))
@@ -47,6 +52,19 @@ pub(super) async fn run(owner: &Owner<'_>, args: &ArgMatches) -> anyhow::Result<
         operator::rules(chain).await?,
         chain.view().await?.seated_count,
     );
+    if !args.get_flag("allow-earlier-root") {
+        let search = precedes(chain, rules.deploy_block, new, old);
+        anyhow::ensure!(
+            !waiting(
+                args,
+                "reading earlier roots (--allow-earlier-root skips this)",
+                search
+            )
+            .await?,
+            "the contract has left root {new} before, so it may be stolen. Read the current one from kmsInfo(). To \
+             undo a mistake, pass --allow-earlier-root"
+        );
+    }
     say!("KMS root   from {old} to {new}");
     say!(
         "warning    Every node stops. Save a backup first, and check that the nodes' compose file allows the new KMS."
@@ -78,4 +96,32 @@ pub(super) async fn run(owner: &Owner<'_>, args: &ArgMatches) -> anyhow::Result<
     }
     send::report(NEXT);
     Ok(())
+}
+
+/// Whether the contract had `root` before it first had `current`. A first rotation reads only one page of events.
+async fn precedes(
+    chain: &Chain,
+    deploy_block: u64,
+    root: Address,
+    current: Address,
+) -> anyhow::Result<bool> {
+    let mut mark = Bookmark::before(chain.deployment_block(deploy_block).await?);
+    loop {
+        let events = match chain.news(&mut mark, 0).await? {
+            News::Events(events) => events,
+            News::TakenBack(_) => continue,
+            News::Nothing => anyhow::bail!(
+                "the RPC endpoint lacks the contract's events. Use another, or pass --allow-earlier-root"
+            ),
+        };
+        let mut roots = events.iter().filter_map(|it| {
+            it.event["KmsRootChanged"]["kmsRoot"]
+                .as_str()?
+                .parse::<Address>()
+                .ok()
+        });
+        if let Some(first) = roots.find(|it| [root, current].contains(it)) {
+            return Ok(first == root);
+        }
+    }
 }

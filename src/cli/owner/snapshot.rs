@@ -9,6 +9,7 @@ use crate::output::plain;
 use anyhow::{Context, bail};
 use clap::{Arg, ArgMatches, Command};
 use serde_json::json;
+use sha2::{Digest as _, Sha256};
 use std::fs::File;
 use std::io::{BufReader, Read, Seek, Write};
 use std::path::Path;
@@ -104,6 +105,16 @@ fn check(file: &mut File) -> anyhow::Result<Header> {
     Ok(header)
 }
 
+/// Hashes the file, and rewinds it.
+fn sha256(file: &mut File) -> std::io::Result<String> {
+    let (mut hasher, mut chunk) = (Sha256::new(), vec![0_u8; 1 << 16]);
+    while let len @ 1.. = file.read(&mut chunk)? {
+        hasher.update(&chunk[..len]);
+    }
+    file.rewind()?;
+    Ok(hex::encode(hasher.finalize()))
+}
+
 fn describe(header: &Header) -> anyhow::Result<()> {
     let time = synod_attest::date::utc(header.time_ms / 1_000);
     say!("cluster    {}", header.cluster);
@@ -141,8 +152,15 @@ async fn restore(args: &ArgMatches, path: &Path) -> anyhow::Result<()> {
     let what =
         "The cluster goes back to this backup, and all later writes are discarded permanently";
     node::agreed(args, what, "Are all newer disks lost for good?")?;
-    let body = json!({ "header": hex::encode(header.to_bytes()) }).to_string();
-    if node::post(args, "/restore", &body).await?.is_none() {
+    let mut body = json!({ "header": hex::encode(header.to_bytes()) });
+    // Release 0.2.0 rejects this field, and a key of guest API v0 is never an earlier one.
+    if header.key_epoch() != KeyEpoch::V0 {
+        body["sha256"] = sha256(&mut file).with_context(unusable)?.into();
+    }
+    if node::post(args, "/restore", &body.to_string())
+        .await?
+        .is_none()
+    {
         return Ok(());
     }
     let limit = Duration::from_secs(UPLOAD_BASE_S + file.metadata()?.len() / UPLOAD_RATE_MIN);

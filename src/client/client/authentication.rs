@@ -68,23 +68,33 @@ impl Client {
         let Some(Trailer { epoch, .. }) = Trailer::parse(&counter.note) else {
             return self.allow_without_mac(counter).await;
         };
+        // A forger chooses the epoch, so a rotation is named only if this guest can have had one.
+        let is_first = keys.current == KeyEpoch::V1 { root: 0, app: 0 };
+        let is_earlier =
+            epoch == KeyEpoch::V0 || epoch != keys.current && keys.current.is_at_least(epoch);
+        let may_have_rotated = is_earlier && !is_first;
+        let when = if may_have_rotated {
+            " from before a key rotation"
+        } else {
+            ""
+        };
         let key = match keys.mac(epoch).await {
             Ok(key) => key,
             Err(why) if why.is_transient() => return Err(why),
             Err(why) => {
                 return Err(refusal(
                     counter,
-                    &format!("after a key rotation it needs a key of epoch {epoch}, but {why}"),
+                    &format!("it needs a key of epoch {epoch}{when}, but {why}"),
                 ));
             }
         };
         let scope = self.scope(&counter.name);
         if !scope.verify(key.expose(), &answer.operation.state) {
             let reason = match epoch {
-                KeyEpoch::V0 => {
+                KeyEpoch::V0 if may_have_rotated => {
                     "a key rotation has replaced its key of guest API v0, or its MAC is wrong"
                 }
-                _ => "its MAC is wrong",
+                _ => "its MAC is wrong, so a node may be compromised",
             };
             return Err(refusal(counter, reason));
         }

@@ -97,7 +97,7 @@ pub async fn identify(
     let path = format!("synod/wallet/{instance}/{salt}");
     let derived = context.derive_key(&agent, &path, &purpose).await?;
     let links = context
-        .link_to_root(chain, &agent, &derived, &purpose, app_id)
+        .link_to_root(chain, &agent, &derived, &purpose, app_id, instance_id)
         .await?;
     if !context.read_chain(|| chain.allowed(app_id)).await? {
         let expected = format!("an app that contract {contract} allows");

@@ -1,15 +1,15 @@
 //! The procedure of docs/rotation.md, on a cluster with anchors, backups and both kinds of guarded directory.
 
 use super::{APPEND, Instance, MISMATCH, NEEDS_APPROVAL, WITHIN};
-use crate::support::{SEED, SYNOD, World, eventually, skipped, turn};
+use crate::support::{SEED, SYNOD, World, client, eventually, skipped, turn};
 use anyhow::{Context, Result, ensure};
 use dstack_simulator::{
     Epoch, HostVersion, InstanceConfig, Running, WorldSpec, instance_seed, serve,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::path::{Path, PathBuf};
-use synod_devchain::{DEV_ADDRESSES, DEV_KEYS};
+use synod_devchain::DEV_KEYS;
 use synod_wire::{Address, Token};
 use tokio::process::Command;
 
@@ -154,13 +154,7 @@ impl Cluster {
     }
 
     async fn rotate(&mut self) -> Result<()> {
-        let (chain, owner) = (self.world.chain.clone(), Address(DEV_ADDRESSES[1]));
-        let wallet = chain
-            .view()
-            .await?
-            .member(Token(2))
-            .context("node 2")?
-            .wallet;
+        let chain = self.world.chain.clone();
         // The provider reboots one guest before the owner has acted.
         self.reboot(1)?;
         self.asks_for(1, "synod contract rotate-root").await?;
@@ -170,23 +164,44 @@ impl Cluster {
         );
         self.synod(&format!("{line} --unsigned"), 0, "step 1 of 2")
             .await?;
-        let refunded_wei =
-            chain.balance_wei(owner).await? + chain.balance_wei(wallet).await? / 10 * 9;
+        let mut refunds = Vec::new();
+        for member in chain
+            .view()
+            .await?
+            .members
+            .iter()
+            .filter(|it| it.token != Token(1))
+        {
+            let gas_wei = chain.balance_wei(member.wallet).await?;
+            refunds.push((
+                member.owner,
+                chain.balance_wei(member.owner).await? + gas_wei / 10 * 9,
+            ));
+        }
+        // Node 3 misses the rotation, and starts again with its old keys.
+        self.world.kill(3)?;
         self.synod(&line, 0, "step 2 of 2").await?;
-        for id in 2..=3 {
-            eventually(WITHIN, "its exit", async || {
-                self.world.ended(id)?.context("it runs")
-            })
-            .await?;
-            let log = std::fs::read_to_string(&self.world.node(id).log)?;
-            ensure!(
-                log.contains("stopped: a key rotation") && !log.contains("sold"),
-                "{}",
-                self.world.logs()
-            );
+        self.world.start(3)?;
+        self.asks_for(3, "whose wallet holds").await?;
+        eventually(WITHIN, "its exit", async || {
+            self.world.ended(2)?.context("it runs")
+        })
+        .await?;
+        let log = std::fs::read_to_string(&self.world.node(2).log)?;
+        ensure!(
+            log.contains("stopped: a key rotation") && !log.contains("sold"),
+            "{}",
+            self.world.logs()
+        );
+        for (id, (owner, least_wei)) in (2..).zip(refunds) {
+            assert!(chain.balance_wei(owner).await? > least_wei, "node {id}");
             self.reboot(id)?;
         }
-        assert!(chain.balance_wei(owner).await? > refunded_wei);
+        let back = format!(
+            "contract rotate-root {} --yes",
+            Address(kms(0, None)?.kms_root_address())
+        );
+        self.synod(&back, 1, "may be stolen").await?;
         for id in 1..=3 {
             self.world.adopt(id).await?;
         }
@@ -201,6 +216,25 @@ impl Cluster {
         self.save_policy().await
     }
 
+    async fn an_approval_names_the_content(&self) -> Result<()> {
+        let file = std::fs::read(self.path("0.0.backup"))?;
+        let header = hex::encode(synod_node::backup::Header::read(&mut &file[..])?.to_bytes());
+        let control = reqwest::Client::builder()
+            .tls_certs_only([])
+            .unix_socket(self.path("node1/control.sock"))
+            .build()?;
+        for (sha256, status) in [(None, 409), (Some("00".repeat(32)), 200)] {
+            let approval = control
+                .post("http://localhost/restore")
+                .json(&json!({ "header": header, "sha256": sha256 }));
+            assert_eq!(approval.send().await?.status(), status);
+        }
+        let url = format!("http://127.0.0.1:{}/restore/file", self.world.node(1).http);
+        let refusal = client().post(url).body(file).send().await?.text().await?;
+        ensure!(refusal.contains("SHA-256"), "{refusal}");
+        Ok(())
+    }
+
     async fn lose_disks_and_restore(&mut self) -> Result<()> {
         (1..=3).try_for_each(|id| self.world.kill(id))?;
         for id in 1..=3 {
@@ -209,6 +243,7 @@ impl Cluster {
             self.world.adopt(id).await?;
         }
         self.asks_for(1, "synod recover").await?;
+        self.an_approval_names_the_content().await?;
         self.synod(
             "snapshot restore v0.backup --yes --data-dir node1",
             1,
@@ -271,7 +306,7 @@ async fn the_log_a_backup_and_guarded_directories_survive_a_new_root() -> Result
     cluster.rotate().await?;
     assert_eq!(cluster.world.add(1).await?, 3);
     cluster.save_backup(3, "1.0").await?;
-    // The old certificate works until the owner withdraws it. A later decision keeps the minimum.
+    // The old certificate works until the owner withdraws it. A later decision cannot omit the minimum.
     plain.run(APPEND).await?.with(0);
     let admit = format!(
         "app admit {APP} --node 127.0.0.1:{}",
@@ -280,7 +315,7 @@ async fn the_log_a_backup_and_guarded_directories_survive_a_new_root() -> Result
     cluster
         .synod(&format!("{admit} --min-key-epoch 1.0"), 0, "epoch 1.0")
         .await?;
-    cluster.synod(&admit, 0, "epoch 1.0").await?;
+    cluster.synod(&admit, 1, "--min-key-epoch").await?;
     plain.run(APPEND).await?.with(125).saying("key rotation");
 
     let plain = cluster.guarded("plain", "app-1")?;

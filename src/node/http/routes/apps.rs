@@ -81,6 +81,13 @@ pub(super) async fn decide(
     if last.as_ref() == Some(&admission) {
         return Ok(Json(decision));
     }
+    if admission.min_key_epoch.is_none()
+        && last.as_ref().is_some_and(|it| it.min_key_epoch.is_some())
+    {
+        return Err(refused(
+            "This application has a minimum key epoch. Pass --min-key-epoch to keep or change it.",
+        ));
+    }
     if !admission.follows(last.as_ref()) {
         return Err(refused(synod_kv::Error::DecisionOutOfOrder.message()));
     }

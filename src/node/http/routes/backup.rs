@@ -3,9 +3,10 @@
 //! `POST /recovery`.
 
 use super::prelude::*;
-use crate::backup::{Backups, Decryptor, Encryptor, Header, Key};
+use crate::backup::{Approval, Backups, Decryptor, Encryptor, Header, Key};
 use axum::body::Body;
 use futures_util::{StreamExt, stream};
+use sha2::{Digest as _, Sha256};
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use synod_agent::{Agent, AgentError, Family, KeyEpoch};
@@ -164,7 +165,7 @@ pub(super) async fn approve(
     node: Result<Node, Problem>,
     body: Bytes,
 ) -> Result<Json<Value>, Problem> {
-    let header = read_header(&body).map_err(bad)?;
+    let Approval { header, sha256 } = read_approval(&body).map_err(bad)?;
     let Node(node) = node?;
     let (log, backups) = parts(&node)?;
     let cluster = node.config.cluster();
@@ -183,15 +184,32 @@ pub(super) async fn approve(
         )));
     }
     ensure_log_is_lost(&node, &header)?;
-    backups.approve(header);
+    // The thief of an earlier key could upload other content under the same header.
+    let current = agent(&node)?
+        .key_epoch()
+        .await
+        .map_err(|why| no_key(&why))?;
+    if sha256.is_none() && ![KeyEpoch::V0, current].contains(&header.key_epoch()) {
+        return Err(refused(
+            "The backup is from before a key rotation, so the approval must have its sha256. Use synod 0.3.0 or later.",
+        ));
+    }
+    backups.approve(Approval { header, sha256 });
     Ok(success("approved; send the file to POST /restore/file"))
 }
 
-fn read_header(body: &[u8]) -> Result<Header, String> {
+fn read_approval(body: &[u8]) -> Result<Approval, String> {
     let body = decode(body)?;
-    let field = Object::parse(&body, &["header"])?.required("header")?;
+    let body = Object::parse(&body, &["header", "sha256"])?;
+    let field = body.required("header")?;
     let bytes = hex::decode(field.string()?).map_err(|why| field.invalid(why))?;
-    Header::read(&mut &bytes[..]).map_err(|why| why.to_string())
+    let header = Header::read(&mut &bytes[..]).map_err(|why| why.to_string())?;
+    let mut sha256 = None;
+    if let Some(field) = body.non_null("sha256") {
+        hex::decode_to_slice(field.string()?, sha256.insert([0_u8; 32]))
+            .map_err(|why| field.invalid(why))?;
+    }
+    Ok(Approval { header, sha256 })
 }
 
 /// A restore must not replace a log, and is pointless while a better one exists.
@@ -256,15 +274,13 @@ pub(super) async fn upload(Node(node): Node, body: Body) -> Result<Json<Value>, 
     let _ = timeout(HEADER_WITHIN, arriving).await;
     let mut rest = io::Cursor::new(Bytes::from(start));
     let header = Header::read(&mut rest).map_err(bad)?;
-    if !backups.take_approval(&header) {
-        return Err(unapproved());
-    }
+    let approval = backups.take_approval(&header).ok_or_else(unapproved)?;
     let (turn, key) = (begin(&backups)?, key_of(&node, &header).await?);
     let (sender, chunks) = mpsc::channel(QUEUE_LEN);
     let (index, runtime) = (header.index, tokio::runtime::Handle::current());
     let restoring = spawn_blocking(move || {
         let _turn = turn;
-        restore(&node, &key, &header, ChannelReader { rest, chunks })?;
+        restore(&node, &key, &approval, ChannelReader { rest, chunks })?;
         // The node restarts even if the client has gone.
         backups.set_needs_restart();
         runtime.spawn(async move {
@@ -288,13 +304,22 @@ pub(super) async fn upload(Node(node): Node, body: Body) -> Result<Json<Value>, 
 fn restore(
     node: &NodeBackend,
     key: &Key,
-    header: &Header,
+    Approval { header, sha256 }: &Approval,
     input: ChannelReader,
 ) -> Result<(), Problem> {
     let (log, backups) = parts(node)?;
-    let mut input = Decryptor::new(key, header, input).map_err(bad)?;
+    let mut file = HashingReader(input, Sha256::new_with_prefix(header.to_bytes()));
+    let mut input = Decryptor::new(key, header, &mut file).map_err(bad)?;
     let restored = log.restore(&backups.log_dir, &mut input);
     let restored = restored.map_err(|why| restore_failed(&why))?;
+    io::copy(&mut input, &mut io::sink()).map_err(bad)?;
+    drop(input);
+    let found: [u8; 32] = file.1.finalize().into();
+    if sha256.is_some_and(|approved| approved != found) {
+        return Err(bad(
+            "the file does not have the SHA-256 that the owner approved",
+        ));
+    }
     ensure_voters_exist(node, restored.voters())?;
     ensure_log_is_lost(node, header)?;
     restored.commit().map_err(|why| restore_failed(&why))
@@ -331,5 +356,15 @@ impl Read for ChannelReader {
                 None => return Ok(0),
             }
         }
+    }
+}
+
+struct HashingReader(ChannelReader, Sha256);
+
+impl Read for HashingReader {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        let len = self.0.read(bytes)?;
+        self.1.update(&bytes[..len]);
+        Ok(len)
     }
 }

@@ -6,7 +6,7 @@ use super::{Context, error::BootError, unfit};
 use crate::observe::status::{Missing, Phase};
 use synod_agent::{Agent, DerivedKey, KeyEpoch};
 use synod_attest::keychain;
-use synod_chain::Chain;
+use synod_chain::{Chain, ChainError, Wallet, in_ether, transaction};
 use synod_wire::{Address, SessionPublic};
 
 /// The wallet key's signature chain, in the form that the contract takes.
@@ -27,6 +27,7 @@ impl Context<'_> {
         derived: &DerivedKey,
         purpose: &str,
         app_id: Address,
+        instance_id: Address,
     ) -> Result<KeyLinks, BootError> {
         let expected = "a key chain that ends at the contract's KMS root";
         let links = recover(derived, purpose, app_id).map_err(|found| {
@@ -38,7 +39,8 @@ impl Context<'_> {
                 remedy,
             )
         })?;
-        let backoff = backoff();
+        let wallet = Wallet::from_secret(derived.secret.expose()).map_err(BootError::keys)?;
+        let (backoff, mut left_wei) = (backoff(), None);
         loop {
             let root = self.read_chain(|| chain.kms_root()).await?;
             if root == links.root {
@@ -54,11 +56,21 @@ impl Context<'_> {
                     remedy,
                 ));
             }
+            if left_wei.is_none() {
+                let refund = self.refund(chain, &wallet, instance_id).await;
+                left_wei = refund
+                    .inspect_err(|why| tracing::warn!("cannot return the wallet's gas yet: {why}"))
+                    .ok();
+            }
+            let gas = match left_wei {
+                Some(wei) => format!("holds {} ether", in_ether(wei)),
+                None => "is NOT refunded yet".to_owned(),
+            };
             // The command leaves out this guest's root, which may be the stolen one.
             let missing = Missing {
                 what: "a key rotation",
                 expected: format!("keys under the contract's KMS root {root}"),
-                found: format!("keys under {}", links.root),
+                found: format!("keys under {}, whose wallet {gas}", links.root),
                 remedy: format!(
                     "If the contract has the KMS's current root, reboot this CVM under that KMS. Otherwise the \
                      contract's owner runs: synod contract rotate-root NEW_ROOT {}",
@@ -68,6 +80,23 @@ impl Context<'_> {
             self.status.wait(Phase::WaitingForAgent, missing);
             backoff.pause().await;
         }
+    }
+
+    /// Makes up for a refund that the previous process has missed, and returns the remaining balance. An adoption on
+    /// chain shows that the token still belongs to the account that paid.
+    async fn refund(
+        self,
+        chain: &Chain,
+        wallet: &Wallet,
+        instance_id: Address,
+    ) -> Result<u128, ChainError> {
+        let state = chain
+            .token(self.config.token, wallet.address(), instance_id)
+            .await?;
+        if let Some(owner) = state.owner.filter(|_| state.adopted) {
+            transaction::refund(chain, wallet, owner, &|_| {}).await?;
+        }
+        chain.balance_wei(wallet.address()).await
     }
 }
 

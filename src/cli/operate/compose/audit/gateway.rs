@@ -31,6 +31,7 @@ impl Audit {
             .unchecked
             .get("docker_compose_file")
             .and_then(|it| it.as_str());
+        let may_use_gateway = text.is_some_and(|it| it.contains("${SYNOD_GATEWAY:-}"));
         // An invalid compose file is reported under its own key.
         let Some(Ok(options)) = text.map(docker::options) else {
             return;
@@ -40,6 +41,12 @@ impl Audit {
             self.error(
                 "gateway_enabled",
                 "the node registers an address at the gateway, which is off. Set it to true",
+            );
+        }
+        if may_use_gateway && !switches.contains(&Some(true)) {
+            self.warn(
+                "gateway_enabled",
+                "a node with SYNOD_GATEWAY cannot be reached. Set it to true",
             );
         }
         for (option, is_needed) in [("link-port", needs_gateway), ("http-port", false)] {

@@ -524,7 +524,8 @@ pub(crate) fn leave() -> Value {
 pub(crate) fn restore() -> Value {
     let header = json!({ "type": "string", "description": "The first 138 bytes of the backup file, in hex." });
     let schema = json!({
-        "type": "object", "additionalProperties": false, "required": ["header"], "properties": { "header": header },
+        "type": "object", "additionalProperties": false, "required": ["header"],
+        "properties": { "sha256": { "type": "string", "description": "Of the whole file, in hex. Needed after a key rotation." }, "header": header },
     });
     let example = format!("{}0102{}", hex::encode("SYNODBAK"), "00".repeat(128));
     json!({ "schema": schema, "example": { "header": example } })
