@@ -142,7 +142,7 @@ impl Error {
             }
             Self::TooManyAlarms => "synod: too many members have an alarm; disarm them first",
             Self::Importing => {
-                "synod: an import is in progress; end it with `synod kv import --switch` or `--abort`"
+                "synod: an import is in progress; end it with `synod kv import --from URL --switch` or `--abort`"
             }
             Self::ImportNotEmpty => {
                 "synod: the store has keys or leases, which an import never replaces; delete them, or use a new cluster"

@@ -40,6 +40,12 @@ impl Call {
 
     /// Adds the caller to a command, so that every replica checks the permissions at the command's place in the log.
     pub(super) async fn attribute(&self, log: Store<'_>, command: Command) -> Result<Command> {
+        if matches!(self.access.identity(), Some(Identity::Certificate(_)))
+            && log.feature_level() < FeatureLevel::V3
+        {
+            // This node may have missed both the upgrade and `auth enable`.
+            Box::pin(self.barrier(log)).await?;
+        }
         match self.access.identity() {
             None => {}
             // Only a development node admits such a caller.

@@ -1,7 +1,7 @@
 //! The Auth service: logins, users and roles.
 
 use crate::call::{Call, Consistency};
-use crate::error::{Error, INTERNAL, NOT_READY, Result, TOO_MANY_REQUESTS};
+use crate::error::{Error, INTERNAL, NOT_READY, Result};
 use crate::node::Denied;
 use crate::pb::{self, PermissionType};
 use synod_kv::{Auth, AuthCommand, AuthError, Command, KeyRange, Kv, Permission, Response};
@@ -34,6 +34,12 @@ pub async fn authenticate(
     Ok(pb::AuthenticateResponse { header, token })
 }
 
+/// Go's client logs in for each stream, and gives up a watch after any other code.
+const BUSY: Error = Error::new(
+    Code::Unavailable,
+    "synod: too many logins are waiting. Try again",
+);
+
 /// `refusal` is the node's answer to this password. Even a client above the rate limit can log in, because all clients
 /// behind a gateway share one.
 async fn log_in(
@@ -44,8 +50,8 @@ async fn log_in(
     match call.shared.readable_log() {
         Some(log) if log.shared.feature_level() >= FeatureLevel::V3 => {}
         // Clients give up after a wrong password, so a node that cannot tell must not claim that.
-        None if refusal != Denied::TooManyRequests => return Err(NOT_READY),
-        Some(_) | None => return Err(refusal.into()),
+        None => return Err(NOT_READY),
+        Some(_) => return Err(refusal.into()),
     }
     // Above the rate limit, a client must not cause messages to the leader.
     let consistency = match refusal {
@@ -66,7 +72,7 @@ async fn log_in(
             .passwords
             .log_in(&request.name, request.password, stored);
         let checked = tokio::time::timeout(call.shared.settings.request_timeout, checking).await;
-        if let Some(token) = checked.map_err(|_| TOO_MANY_REQUESTS)?? {
+        if let Some(token) = checked.map_err(|_| BUSY)?? {
             return Ok((token, revision));
         }
     }

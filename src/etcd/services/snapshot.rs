@@ -10,6 +10,14 @@ use tonic::Code;
 
 pub async fn snapshot(call: &Call, mut input: Reader, mut output: Sender) -> Result<()> {
     input.only::<SnapshotRequest>().await?;
+    if call
+        .access
+        .identity()
+        .is_some_and(|it| *it != synod_kv::Identity::Anonymous)
+    {
+        let why = "synod: permission denied. A backup includes the namespaces, so use the API token as the password";
+        return Err(Error::new(Code::PermissionDenied, why));
+    }
     let header = call.header(call.log().await?.read_local(|kv| kv.revision()));
     let unsupported = Error::new(Code::Unimplemented, "synod: this server makes no backups");
     let mut chunks = call

@@ -173,3 +173,19 @@ async fn a_revocation_ends_watchers_and_observers_before_the_next_event() {
     assert_eq!(watch.next().await.events.len(), 1);
     cluster.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_root_role_gets_no_backup() {
+    let cluster = Cluster::start().await;
+    with_user(&cluster).await;
+    let root = certified(cluster.node(2), "root");
+    let body = root
+        .open("maintenance/snapshot", String::from("{}"))
+        .await
+        .into_body();
+    let answer = within(body.collect()).await.unwrap().to_bytes();
+    assert!(
+        String::from_utf8_lossy(&answer).contains("permission denied"),
+        "{answer:?}"
+    );
+}

@@ -229,7 +229,16 @@ async fn switch(import: &Tool<'_>, source: &Tool<'_>, target: &Tool<'_>, kept: &
     source.run(&format!("lease revoke {kept}")).await?;
     import.run("--switch").await?;
     source.run("put late 1").await?;
-    import.fails("--switch", "lacks those writes").await
+    import.fails("--switch", "lacks those writes").await?;
+
+    // That was a rehearsal.
+    target.run(&format!("lease revoke {kept}")).await?;
+    import.fails("--switch", "nothing was copied").await?;
+    target.run("del ! --from-key").await?;
+    source.run("put late 2").await?;
+    import.run("--switch").await?;
+    assert_eq!(target.dump().await?, source.dump().await?);
+    Ok(())
 }
 
 /// The command fails until it has them all.
@@ -276,9 +285,24 @@ async fn make_mirror_copies_to_etcd_under_writes() -> Result<()> {
         ensure!(response["header"].is_object(), "{response}");
         Ok(())
     };
-    source.run("put before 1").await?;
+    // The mirror reads pages of 1,000 keys at one revision.
+    for batch in 0..11 {
+        let put = |it| json!({"request_put": {"key": super::client::base64(format!("-{batch:02}{it:02}"))}});
+        post(
+            &node,
+            "kv/txn",
+            json!({"success": Vec::from_iter((0..100).map(put))}),
+        )
+        .await?;
+    }
     let _mirror = source.start(&format!("make-mirror {address}"), "mirror.log")?;
-    // The first round overlaps with the mirror's initial copy, and the second reaches it through its watch.
+    let mut numbers = 100..;
+    eventually(TIMEOUT, "the mirror has its second page", async || {
+        write(numbers.next().unwrap()).await?;
+        ensure!(target.run("get -- -1099").await?.contains("1099"));
+        Ok(())
+    })
+    .await?;
     for round in 0..2 {
         futures_util::future::try_join_all((0..40).map(|it| write(40 * round + it))).await?;
         let expected = source.run("get ! --from-key").await?;

@@ -11,7 +11,7 @@ use synod_etcd::pb::KeyValue;
 
 /// etcd limits a page only by its number of keys. That number doubles while the pages are small.
 const PAGE_LEN_MIN: i64 = 16;
-const PAGE_LEN_MAX: i64 = 8_192;
+const PAGE_LEN_MAX: i64 = 1_024;
 const PAGE_BYTES: usize = 4 << 20;
 
 pub(super) enum Key {
@@ -70,7 +70,7 @@ impl Merge {
             let page_len = if page.encoded_len() < PAGE_BYTES {
                 self.page_len * 2
             } else {
-                self.page_len / 2
+                self.page_len / (1 + page.encoded_len() / PAGE_BYTES) as i64
             };
             self.page_len = page_len.clamp(PAGE_LEN_MIN, PAGE_LEN_MAX);
             self.all = self.done + page.count.unsigned_abs();

@@ -84,22 +84,34 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
         })?);
     }
     let source = Source::connect(grpc::Endpoint::new(args)?, login(args)?).await?;
-    let own_id = status.header.unwrap_or_default().cluster_id;
+    let header = status.header.unwrap_or_default();
     ensure!(
-        source.cluster_id != own_id,
+        source.cluster_id != header.cluster_id,
         "--from names the Synod cluster itself. Give the address of etcd"
     );
-    let revision =
-        match status.phase == Phase::Finished as i32 && status.source == source.cluster_id {
-            true => status.revision,
-            false => {
-                let mut copier = Copier::open(&source, target, Report::new(args)).await?;
-                if !args.get_flag("switch") {
-                    follow(&mut copier).await?;
-                }
-                copier.switch().await?
+    let is_repeat = status.phase == Phase::Finished as i32 && status.source == source.cluster_id;
+    // A store that was emptied after a rehearsal takes the same etcd again.
+    let copier = match is_repeat && header.revision == status.revision {
+        true => None,
+        false => match Copier::open(&source, target, Report::new(args)).await {
+            Err(why) if is_repeat && is_not_empty(&why) => None,
+            opened => Some(opened?),
+        },
+    };
+    let revision = match copier {
+        Some(mut copier) => {
+            if !args.get_flag("switch") {
+                follow(&mut copier).await?;
             }
-        };
+            copier.switch().await?
+        }
+        None => {
+            report::note(
+                "An earlier import has finished, so nothing was copied. To import again, delete all keys and leases first.",
+            );
+            status.revision
+        }
+    };
     let switched = format!("Synod serves etcd's data of revision {revision}");
     let is_written = source.is_written_after(revision).await;
     ensure!(
@@ -112,6 +124,11 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
     Ok(output::write(&format!(
         "{switched}. Stop etcd, and point its clients at Synod.\n"
     ))?)
+}
+
+/// etcd's protocol tells errors with the same code apart by their text.
+fn is_not_empty(why: &anyhow::Error) -> bool {
+    format!("{why:#}").contains("the store has keys or leases")
 }
 
 /// Returns when the user presses Enter.

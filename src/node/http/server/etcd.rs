@@ -299,9 +299,10 @@ impl Access for Caller {
         let tokens = self.guard.tokens.as_ref();
         match tokens.and_then(|tokens| tokens.issue(password, unix_seconds())) {
             Some(token) => Ok(token),
+            None if tokens.is_none() && self.identity.is_ok() => Err(Denied::AuthNotEnabled),
+            None if !self.is_within_rate() => Err(Denied::TooManyRequests),
             None if tokens.is_none() => Err(Denied::AuthNotEnabled),
-            None if self.is_within_rate() => Err(Denied::BadPassword),
-            None => Err(Denied::TooManyRequests),
+            None => Err(Denied::BadPassword),
         }
     }
 

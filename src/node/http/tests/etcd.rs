@@ -142,7 +142,18 @@ async fn failures_are_rate_limited_without_locking_valid_clients_out() {
         ..with_token(PASSWORD)
     };
     let address = start(access).await;
-    let guess = async { while login(address, "wrong").await["code"] != RESOURCE_EXHAUSTED {} };
+    // A starting node lets a login be retried, and counts it. One request a second alone would stay within the limit.
+    let guess = async {
+        loop {
+            for _ in 0..20 {
+                assert_eq!(login(address, "wrong").await["code"], ADMITTED);
+            }
+            if range(address, "Token: x").await["code"] == RESOURCE_EXHAUSTED {
+                break;
+            }
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        }
+    };
     tokio::time::timeout(SOON, guess).await.expect("a limit");
     assert!(login(address, PASSWORD).await["token"].is_string());
     let mut sender = connect(address).await;
