@@ -143,6 +143,9 @@ async fn three_commands_lead_to_a_guarded_application() -> Result<()> {
     project.run("synod deploy", 1).await?;
     project.has_paid_for(0, 0).await?;
     project.run(&format!("{deploy} --timeout 90"), 0).await?;
+    project.edit("kms-epoch = 0", "kms-epoch = 1")?;
+    project.run("synod deploy --plan --restart-all", 0).await?;
+    project.edit("kms-epoch = 1", "kms-epoch = 0")?;
     ensure!(project.run(guard, 0).await?.contains("hello"));
     project.run("synod deploy --timeout 90", 0).await?;
     project.has_paid_for(FIRST_TRANSACTIONS, 3).await
@@ -188,6 +191,11 @@ async fn kills_during_every_kind_of_change_lose_nothing_and_pay_once() -> Result
             .await
             .context(new)?;
     }
+    project.edit("kms-epoch = 1", "kms-epoch = 0")?;
+    let refusal = project.run(&format!("{DEPLOY} --restart-all"), 1).await?;
+    ensure!(refusal.contains("--allow-earlier-root"), "{refusal}");
+    project.edit("kms-epoch = 0", "kms-epoch = 1")?;
+    project.run(DEPLOY, 0).await?;
     std::fs::remove_file(project.dir.path().join("deploy/simulator/app1/file"))?;
     project.run(&format!("{GUARD} true"), 120).await.map(drop)
 }
@@ -214,6 +222,58 @@ async fn a_cold_wallet_signs_each_transaction_once() -> Result<()> {
             owner.send(&serde_json::from_str(transaction)?).await?;
         }
     }
-    project.run(&line, 0).await?;
+    ensure!(project.run(&line, 3).await?.contains("synod app admit"));
     project.has_paid_for(FIRST_TRANSACTIONS, 3).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = ".ci/full soak"]
+async fn one_node_grows_to_three_and_the_owner_can_take_decisions_back() -> Result<()> {
+    let (_turn, project) = (turn().await, Project::new()?);
+    let others = "[node.2]\nhost = \"2\"\n\n[node.3]\nhost = \"3\"";
+    project.init("synod deploy --init simulator").await?;
+    project.edit(others, "# others")?;
+    project.run(DEPLOY, 0).await?;
+
+    // The running hash is younger than the new delay, so nothing may restart yet.
+    let compose = project.read("deploy/app-compose.json")?;
+    project.edit("# others", others)?;
+    project.edit("\"2s\"", "\"1h\"")?;
+    let plan = project.run("synod deploy --plan", 0).await?;
+    ensure!(project.read("deploy/app-compose.json")? == compose);
+    project.run(DEPLOY, 3).await?;
+    ensure!(
+        project
+            .read("deploy/policy.toml")?
+            .contains("signer_quorum = 1")
+    );
+
+    let field = |name| {
+        plan.lines()
+            .find_map(|it| it.strip_prefix(name))
+            .map(str::trim)
+            .context(name)
+    };
+    project.edit("\"1h\"", "\"3s\"")?;
+    let steps = project.run(DEPLOY, 0).await?;
+    let removal = format!(" 1. stop allowing compose hash {}", field("compose")?);
+    ensure!(steps.contains(&removal), "{steps}");
+    ensure!(
+        project
+            .read("deploy/policy.toml")?
+            .contains("signer_quorum = 2")
+    );
+
+    let deactivate = format!(
+        "env SYNOD_KEY={} synod contract deactivate 3 --yes --rpc http://127.0.0.1:{} --contract {}",
+        hex::encode(synod_devchain::DEV_KEYS[0]),
+        project.port,
+        field("contract")?
+    );
+    project.run(&deactivate, 0).await?;
+    ensure!(project.run(DEPLOY, 1).await?.contains("--readopt 3"));
+    project
+        .run(&format!("{DEPLOY} --readopt 3"), 0)
+        .await
+        .map(drop)
 }

@@ -24,10 +24,7 @@ pub(super) fn command() -> Command {
             "Move to a new KMS root, which stops every node until it has rebooted (contract owner)",
         )
         .arg(root)
-        .arg(switch(
-            "allow-earlier-root",
-            "Do not check whether the contract has left this root before",
-        ))
+        .arg(earlier_root_flag())
         .after_help(signer::help(
             "synod contract rotate-root KEY --keystore owner.json",
         ))
@@ -52,19 +49,7 @@ pub(super) async fn run(owner: &Owner<'_>, args: &ArgMatches) -> anyhow::Result<
         operator::rules(chain).await?,
         chain.view().await?.seated_count,
     );
-    if !args.get_flag("allow-earlier-root") {
-        let search = precedes(chain, rules.deploy_block, new, old);
-        anyhow::ensure!(
-            !waiting(
-                args,
-                "reading earlier roots (--allow-earlier-root skips this)",
-                search
-            )
-            .await?,
-            "the contract has left root {new} before, so it may be stolen. Read the current one from kmsInfo(). To \
-             undo a mistake, pass --allow-earlier-root"
-        );
-    }
+    refuse_earlier_root(args, chain, new, old).await?;
     say!("KMS root   from {old} to {new}");
     say!(
         "warning    Every node stops. Save a backup first, and check that the nodes' compose file allows the new KMS."
@@ -95,6 +80,35 @@ pub(super) async fn run(owner: &Owner<'_>, args: &ArgMatches) -> anyhow::Result<
         owner.take(&accept, &what).await?;
     }
     send::report(NEXT);
+    Ok(())
+}
+
+pub(super) fn earlier_root_flag() -> Arg {
+    switch(
+        "allow-earlier-root",
+        "Do not check whether the contract has left this root before",
+    )
+}
+
+pub(super) async fn refuse_earlier_root(
+    args: &ArgMatches,
+    chain: &Chain,
+    new: Address,
+    old: Address,
+) -> anyhow::Result<()> {
+    if !args.get_flag("allow-earlier-root") {
+        let search = precedes(chain, operator::rules(chain).await?.deploy_block, new, old);
+        anyhow::ensure!(
+            !waiting(
+                args,
+                "reading earlier roots (--allow-earlier-root skips this)",
+                search
+            )
+            .await?,
+            "the contract has left root {new} before, so it may be stolen. Read the current one from kmsInfo(). To \
+             undo a mistake, pass --allow-earlier-root"
+        );
+    }
     Ok(())
 }
 

@@ -12,6 +12,7 @@ const CLI: &str = r#"#!/bin/sh
 touch ../vms
 case "$*" in
   *--help) echo --app-compose; exit ;;
+  kms*) echo "$*" > ../pin; exit ;;
   *lsvm*) echo "[$(paste -sd, ../vms)]"; exit ;;
   api*) echo "{\"pages\": 1, \"items\": [$(paste -sd, ../vms)]}"; exit ;;
 esac
@@ -50,6 +51,14 @@ fn kms_contract() -> String {
     format!("0x61{:04x}80600a5f395ff3{code}", code.len() / 2)
 }
 
+async fn deploy_kms(operator: &Account) -> Result<String> {
+    let nonce = operator.nonce().await?;
+    operator
+        .send(&json!({ "chainId": 31_337, "nonce": nonce, "value": 0, "data": kms_contract() }))
+        .await?;
+    Ok(created_address(operator.wallet.address(), nonce).to_string())
+}
+
 async fn no_cvm_is_ordered_twice(provider: &str, program: &str) -> Result<()> {
     let project = Project::new()?;
     let bind = ([127, 0, 0, 1], project.port).into();
@@ -60,9 +69,7 @@ async fn no_cvm_is_ordered_twice(provider: &str, program: &str) -> Result<()> {
     })
     .await?;
     let (owner, operator) = (Account::new(project.port, 0), Account::new(project.port, 1));
-    operator
-        .send(&json!({ "chainId": 31_337, "nonce": 0, "value": 0, "data": kms_contract() }))
-        .await?;
+    let (kms, other) = (deploy_kms(&operator).await?, deploy_kms(&operator).await?);
     let program = project.dir.path().join(program);
     std::fs::write(&program, CLI)?;
     std::fs::set_permissions(program, PermissionsExt::from_mode(0o755))?;
@@ -78,10 +85,7 @@ async fn no_cvm_is_ordered_twice(provider: &str, program: &str) -> Result<()> {
     project.edit("8453\nrpc = []", &format!("31337\nrpc = \"http://{bind}\""))?;
     fill("image", format!("synod@sha256:{:064}", 7))?;
     fill("os-image-hash", format!("{:064}", 8))?;
-    fill(
-        "kms-contract",
-        created_address(operator.wallet.address(), 0).to_string(),
-    )?;
+    fill("kms-contract", kms.clone())?;
     if provider == "dstack" {
         fill("kms-url", "https://kms.invalid".to_owned())?;
     }
@@ -96,6 +100,7 @@ async fn no_cvm_is_ordered_twice(provider: &str, program: &str) -> Result<()> {
     );
     let absent = format!("{deploy} --absent synod-1");
     project.run(&deploy, 1).await?;
+    ensure!(provider == "phala" || project.read("pin")?.starts_with("kms add 0279be"));
     let refusal = project.run(&deploy, 1).await?;
     ensure!(refusal.contains("--absent synod-1"), "{refusal}");
     project.run(&absent, 1).await?;
@@ -107,6 +112,8 @@ async fn no_cvm_is_ordered_twice(provider: &str, program: &str) -> Result<()> {
     project
         .run(&format!("{deploy} --absent synod-2"), 1)
         .await?;
+    project.edit(&kms, &other)?;
+    ensure!(project.run(&deploy, 1).await?.contains("`kms-contract`"));
     std::fs::remove_dir_all(project.dir.path().join("deploy"))?;
     project.run(&deploy, 1).await?;
     assert_eq!(

@@ -126,6 +126,22 @@ pub(crate) async fn start(dir: &Path, settings: &Settings) -> Result<World> {
     Ok(world)
 }
 
+/// Like [`start`], but changes nothing in a simulator that has VMs.
+pub(crate) async fn preview(dir: &Path, settings: &Settings) -> Result<World> {
+    datadir::private_dir(&dir.join(VMS))?;
+    if fs::read_dir(dir.join(VMS))?.next().is_none() {
+        crate::output::warn("The simulated chain runs until `synod deploy --stop`.");
+        return start(dir, settings).await;
+    }
+    let applied = store::load::<Settings>(dir.join(APPLIED))?;
+    ensure!(
+        datadir::lock(dir, LOCK).is_err() && applied.is_some_and(|it| it.port == settings.port),
+        "the simulator does not run on port {}. Without --plan, the command starts it and shows the plan",
+        settings.port
+    );
+    settings.world(dir, Address([1; 20]), None)
+}
+
 /// Returns when the server and its nodes have exited.
 pub(crate) fn stop(dir: &Path) -> Result<()> {
     ensure!(

@@ -1,5 +1,7 @@
 //! Carries out the steps of a plan.
 
+mod before_restart;
+
 use super::cluster::Cluster;
 use super::file::NODES_MAX;
 use super::journal::Served;
@@ -16,17 +18,18 @@ use synod_api::client::Method;
 use synod_api::types::{AppDecision, Apps};
 use synod_chain::governance::{Action, Decision};
 use synod_chain::operator::{self, Access, DeployParams};
-use synod_chain::pinned::{Entry, Pinned};
+use synod_chain::pinned::Entry;
 use synod_wire::key::message_digest;
 use synod_wire::{Address, Token};
-
-/// A node sees a new KMS root within 30 s, and then sends one transaction. The cluster is down meanwhile.
-const REFUND_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) struct Run<'a> {
     pub cluster: Cluster<'a>,
     pub payer: Payer<'a>,
     pub outdated: BTreeSet<Entry>,
+    /// See `plan::raised_delay_s`.
+    pub raised_delay_s: Option<u32>,
+    /// The commands that admit applications with a cold wallet.
+    pub admissions: Vec<String>,
     /// For each wait.
     pub timeout: Duration,
 }
@@ -59,7 +62,15 @@ impl Run<'_> {
                 })?;
             self.cluster.save()?;
         }
-        Ok(self.payer.pause_for_signatures()?)
+        self.payer.pause_for_signatures()?;
+        ensure!(
+            self.admissions.is_empty(),
+            Paused(format!(
+                "The cluster serves, but its applications are not admitted. Sign with:\n{}",
+                self.admissions.join("\n")
+            ))
+        );
+        Ok(())
     }
 
     async fn take(&mut self, step: &Step) -> Result<()> {
@@ -137,52 +148,8 @@ impl Run<'_> {
         if self.payer.wallet.is_some() {
             self.cluster.journal.anchor = Some(address.to_string());
         }
-        self.cluster.write_release(address)
-    }
-
-    async fn await_delay(&self) -> Result<()> {
-        clients::write_policy(&self.cluster, &self.outdated)?;
-        let (at, contract) = (self.payer.pinned().await?, self.cluster.release()?.contract);
-        let mut end = 0;
-        for entry in self.cluster.entries() {
-            end = end.max(
-                at.allowed_from(contract, entry)
-                    .await?
-                    .context("the contract's lists have changed")?,
-            );
-        }
-        let left = Duration::from_secs(end.saturating_sub(at.block().time));
-        let (time, dir) = (
-            synod_attest::date::utc(end),
-            self.cluster.folder.path.display(),
-        );
-        ensure!(
-            left <= self.timeout,
-            Paused(format!(
-                "The upgrade delay ends at {time}. Publish {dir}/app-compose.json, give the clients \
-                 {dir}/policy.toml, and repeat this command then."
-            ))
-        );
-        until(left + self.timeout, async || {
-            let now = Pinned::newest(self.payer.ground).await?.block().time;
-            ensure!(now >= end, "the upgrade delay ends at {time}");
-            Ok(())
-        })
-        .await
-    }
-
-    async fn await_refunds(&self) -> Result<()> {
-        let tokens = operator::tokens(&self.cluster.chain()?).await?;
-        let ended = Vec::from_iter(tokens.iter().filter(|it| !it.active).map(|it| it.wallet));
-        let (folder, journal) = (self.cluster.folder, &self.cluster.journal);
-        if let Err(why) = until(REFUND_TIMEOUT, async || {
-            nodes::have_left(folder, journal, &ended).await
-        })
-        .await
-        {
-            crate::output::warn(&format!("warning: gas may be lost: {why:#}"));
-        }
-        Ok(())
+        self.cluster.set_release(address)?;
+        self.cluster.write_compose()
     }
 
     async fn token(&self, node: u64) -> Result<Access> {
@@ -197,6 +164,7 @@ impl Run<'_> {
     async fn before_boot(&mut self, node: u64) -> Result<String> {
         let incarnation = self.token(node).await?.incarnation.0;
         let cluster = &mut self.cluster;
+        cluster.journal.mark_used(&cluster.entries());
         // A repeated update may find that the provider has nothing left to restart.
         cluster.cvm(node).booted_after.get_or_insert(incarnation);
         cluster.folder.write(
@@ -339,6 +307,8 @@ impl Run<'_> {
             self.payer.pinned().await?,
             Token(node),
         );
+        let identity = (wallet.to_string(), instance_id.to_string());
+        self.cluster.cvm(node).identities.insert(identity);
         let member = self.token(node).await?;
         let is_registered = member.active && member.wallet == wallet;
         if !is_registered
@@ -420,12 +390,18 @@ impl Run<'_> {
         self.cluster.journal.served = Some(Served {
             kms_id,
             delay_s: spec.delay_s,
+            gateways: spec
+                .nodes
+                .iter()
+                .map(|(node, it)| (*node, it.gateway.clone()))
+                .collect(),
         });
+        self.cluster.journal.mark_used(&self.cluster.entries());
         clients::write_all(&mut self.cluster)
     }
 
     /// It never overrides a decision that the owner made with `synod app`.
-    async fn admit(&self, app: Address) -> Result<()> {
+    async fn admit(&mut self, app: Address) -> Result<()> {
         let leader = nodes::leader(self.cluster.folder, &self.cluster.journal).await?;
         let domain = self.cluster.chain()?.domain();
         let mut decision = AppDecision::default();
@@ -440,8 +416,8 @@ impl Run<'_> {
             return Ok(());
         }
         let Some(wallet) = &self.payer.wallet else {
-            report(&format!(
-                "        NOT DONE. Sign it with: synod app admit {app} --print --node {} --tls-ca {} --contract {} --chain-id {}",
+            self.admissions.push(format!(
+                "synod app admit {app} --print --node {} --tls-ca {} --contract {} --chain-id {}",
                 leader.url(),
                 self.cluster.folder.path.join("ca.pem").display(),
                 domain.contract,

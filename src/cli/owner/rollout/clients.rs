@@ -18,7 +18,14 @@ pub(super) fn write_policy(cluster: &Cluster<'_>, outdated: &BTreeSet<Entry>) ->
         &entries,
         &kms_ids,
     );
-    policy += &format!("signer_quorum = {}\n", cluster.spec.nodes.len() / 2 + 1);
+    // Nodes that do not exist yet cannot sign.
+    let serving = cluster
+        .journal
+        .served
+        .as_ref()
+        .map_or(usize::MAX, |it| it.gateways.len());
+    let signers = serving.min(cluster.spec.nodes.len());
+    policy += &format!("signer_quorum = {}\n", signers / 2 + 1);
     if kms_ids.len() == 1 {
         policy += &format!("kms_root = \"{}\"\n", cluster.kms.root);
     }

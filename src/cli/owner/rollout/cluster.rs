@@ -14,7 +14,7 @@ use synod_chain::anchor::{AnchorContract, AnchorError};
 use synod_chain::operator::{self, Access};
 use synod_chain::pinned::{Entry, Pinned, created_address};
 use synod_chain::{Chain, ChainError, ChainSettings, Pace, Roots};
-use synod_wire::Address;
+use synod_wire::{Address, Token};
 
 pub(super) struct Cluster<'a> {
     pub spec: &'a Spec,
@@ -83,17 +83,41 @@ impl Cluster<'_> {
         .await
     }
 
-    pub(super) fn write_release(&mut self, anchor: Address) -> Result<()> {
+    pub(super) fn set_release(&mut self, anchor: Address) -> Result<()> {
         let release = Release::new(
             self.spec,
             &self.kms,
             self.chain()?.domain().contract,
             anchor,
         )?;
-        self.folder.write(COMPOSE_YAML, &release.yaml)?;
-        self.folder.write(COMPOSE_JSON, &release.json)?;
         self.release = Some(release);
         Ok(())
+    }
+
+    pub(super) fn write_compose(&self) -> Result<()> {
+        if let Some(release) = &self.release {
+            self.folder.write(COMPOSE_YAML, &release.yaml)?;
+            self.folder.write(COMPOSE_JSON, &release.json)?;
+        }
+        Ok(())
+    }
+
+    fn has_other_kms(&self) -> bool {
+        self.journal.kms_contract != self.spec.kms_contract.map(|it| it.to_string())
+    }
+
+    /// Records the KMS, and makes the provider's CLI trust its current key instead of its earlier ones.
+    pub(super) fn pin_kms(&mut self) -> Result<()> {
+        if self.has_other_kms() {
+            self.journal.kms_contract = self.spec.kms_contract.map(|it| it.to_string());
+            self.journal.kms_keys.clear();
+        }
+        let Some(key) = self.kms.key.map(hex::encode) else {
+            return Ok(());
+        };
+        self.journal.kms_keys.insert(key.clone());
+        self.save()?;
+        self.provider.pin_kms(&key, &self.journal.kms_keys)
     }
 
     pub(super) async fn observe(&mut self, at: &Pinned<'_>) -> Result<Facts> {
@@ -104,6 +128,8 @@ impl Cluster<'_> {
             has_anchor: self.release.is_some(),
             served_delay_s: served.map(|it| it.delay_s),
             kms_changed: served.is_some_and(|it| it.kms_id != hex::encode(&self.kms.id)),
+            has_other_kms: self.has_other_kms(),
+            served_gateways: served.map(|it| it.gateways.clone()).unwrap_or_default(),
             ..Facts::default()
         };
         let mut tokens = Vec::new();
@@ -111,6 +137,14 @@ impl Cluster<'_> {
             self.observe_contract(chain, at, &mut facts).await?;
             tokens = operator::tokens(chain).await?;
         }
+        // Two deployments that wait for one cold wallet expect their contracts at the same address.
+        ensure!(
+            tokens
+                .iter()
+                .all(|it| it.token.0 != 1 || it.name == self.token_name(1)),
+            "another deployment has minted this contract's first token. Move {} away to get a contract of its own",
+            self.folder.path.display()
+        );
         for &node in self.spec.nodes.keys() {
             let token = tokens.iter().find(|it| it.token.0 == node);
             ensure!(
@@ -119,7 +153,7 @@ impl Cluster<'_> {
             );
             facts
                 .nodes
-                .insert(node, self.observe_node(node, token).await?);
+                .insert(node, self.observe_node(at, node, token).await?);
         }
         facts.retired = self.retired(&tokens)?;
         if let Ok(leader) = nodes::leader(self.folder, &self.journal).await {
@@ -147,7 +181,7 @@ impl Cluster<'_> {
         }
         if let Some(anchor) = &self.journal.anchor {
             let anchor = AnchorContract::connect(&self.chain()?, anchor.parse()?).await?;
-            self.write_release(anchor.address())?;
+            self.set_release(anchor.address())?;
         }
         Ok(())
     }
@@ -211,6 +245,8 @@ impl Cluster<'_> {
             if at.allowed_from(contract, entry).await?.is_some() {
                 let list = if needed.contains(&entry) {
                     &mut facts.allowed
+                } else if self.journal.is_unused(entry) {
+                    &mut facts.withdrawn
                 } else {
                     &mut facts.outdated
                 };
@@ -224,7 +260,12 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    async fn observe_node(&mut self, node: u64, token: Option<&Access>) -> Result<NodeFacts> {
+    async fn observe_node(
+        &mut self,
+        at: &Pinned<'_>,
+        node: u64,
+        token: Option<&Access>,
+    ) -> Result<NodeFacts> {
         let cvm = self.cvm(node).clone();
         let (vm, name) = (self.provider.find(&cvm, self.app())?, &cvm.name);
         ensure!(
@@ -249,18 +290,32 @@ impl Cluster<'_> {
             .release
             .as_ref()
             .map(|it| it.fingerprint(self.spec, node, &self.api_token));
+        let is_member = token.is_some_and(|it| it.active) && !is_in("waiting_for_adoption");
         Ok(NodeFacts {
             exists: vm.is_some(),
             is_stopped: vm.as_ref().is_some_and(|it| it.is_stopped()),
             is_current: vm.is_some() && cvm.runs == wanted,
-            is_adopted: cvm.is_adopted
-                && token.is_some_and(|it| it.active)
-                && !is_in("waiting_for_adoption"),
+            is_adopted: cvm.is_adopted && is_member,
+            is_deactivated: cvm.is_adopted && !is_member && !self.has_adoption(at, &cvm).await?,
             is_booting: cvm.booted_after.is_some(),
             is_replacement: has_run && has_sibling && !cvm.is_adopted,
             serves: is_in("serving"),
             leads: status.as_ref().is_some_and(|it| it.is_leader),
         })
+    }
+
+    /// An adoption outlasts an expiry and a rotation. Only an owner ends it.
+    async fn has_adoption(&self, at: &Pinned<'_>, cvm: &Cvm) -> Result<bool> {
+        let (contract, token) = (self.release()?.contract, Token(cvm.node));
+        for (wallet, instance) in &cvm.identities {
+            if at
+                .is_adopted(contract, token, wallet.parse()?, instance.parse()?)
+                .await?
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn retired(&self, tokens: &[Access]) -> Result<Vec<String>> {

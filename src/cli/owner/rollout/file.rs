@@ -166,7 +166,7 @@ fn read_simulator(top: &mut Section<'_>, spec: &mut Spec) {
 fn read_hardware(top: &mut Section<'_>, spec: &mut Spec) {
     spec.image = top.required("image", image);
     spec.os_image = top.required("os-image", os_image);
-    spec.os_image_hash = top.required("os-image-hash", hash);
+    spec.os_image_hash = top.required("os-image-hash", os_image_hash);
     spec.chain_id = top.required("chain-id", positive);
     spec.rpc = top.required("rpc", |it| endpoints(it, spec.chain_id));
     spec.kms_contract = Some(top.required("kms-contract", address));
@@ -306,6 +306,11 @@ fn os_image(text: &str) -> Result<String> {
         );
     }
     word(text)
+}
+
+fn os_image_hash(text: &str) -> Result<Hash> {
+    let hash = hash(text).map_err(|why| anyhow!("{why}"))?;
+    crate::images::advisory(&hash.0).map_or(Ok(hash), |flaw| Err(anyhow!(flaw)))
 }
 
 fn https(text: &str) -> Result<Url> {

@@ -3,7 +3,7 @@
 use crate::draft::Draft;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{DirBuilder, File};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::DirBuilderExt;
@@ -38,7 +38,12 @@ impl Folder {
             );
             lock.lock()?;
         }
-        Ok(Self { path, lock })
+        let folder = Self { path, lock };
+        // The directory holds the API token and the RPC keys.
+        if folder.read(".gitignore")?.is_none() {
+            folder.write(".gitignore", "*\n")?;
+        }
+        Ok(folder)
     }
 
     pub(super) fn read(&self, name: &str) -> Result<Option<String>> {
@@ -78,6 +83,11 @@ pub(super) struct Journal {
     composes: BTreeSet<String>,
     images: BTreeSet<String>,
     devices: BTreeSet<String>,
+    /// Those of them that no CVM was given since.
+    unused: BTreeSet<String>,
+    pub kms_contract: Option<String>,
+    /// The keys of that KMS that this command has pinned in the provider's CLI.
+    pub kms_keys: BTreeSet<String>,
     pub cvms: Vec<Cvm>,
     /// What the nodes ran when all of them last served.
     pub served: Option<Served>,
@@ -87,6 +97,8 @@ pub(super) struct Journal {
 pub(super) struct Served {
     pub kms_id: String,
     pub delay_s: u32,
+    /// Of every node. The simulator's are empty.
+    pub gateways: BTreeMap<u64, String>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -100,6 +112,8 @@ pub(super) struct Cvm {
     pub runs: Option<String>,
     /// After a boot, until the node has caught up: the token's incarnation before that boot.
     pub booted_after: Option<u64>,
+    /// Each wallet and instance id that may have been adopted.
+    pub identities: BTreeSet<(String, String)>,
     pub is_adopted: bool,
     pub is_deleted: bool,
 }
@@ -147,7 +161,18 @@ impl Journal {
         })
     }
 
+    pub(super) fn mark_used(&mut self, entries: &BTreeSet<Entry>) {
+        for entry in entries {
+            self.unused.remove(&hash_of(*entry));
+        }
+    }
+
+    pub(super) fn is_unused(&self, entry: Entry) -> bool {
+        self.unused.contains(&hash_of(entry))
+    }
+
     pub(super) fn remember(&mut self, entry: Entry) {
+        self.unused.insert(hash_of(entry));
         match entry {
             Entry::Compose(hash) => self.composes.insert(hash.to_string()),
             Entry::Image(hash) => self.images.insert(hash.to_string()),
@@ -167,4 +192,9 @@ impl Journal {
             .chain(devices)
             .collect::<Result<_, _>>()?)
     }
+}
+
+fn hash_of(entry: Entry) -> String {
+    let (Entry::Compose(hash) | Entry::Image(hash) | Entry::Device(hash)) = entry;
+    hash.to_string()
 }

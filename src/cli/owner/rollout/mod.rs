@@ -19,7 +19,7 @@ mod wait;
 
 pub(crate) use wait::Paused;
 
-use super::{options, send, signer};
+use super::{options, rotate, send, signer};
 use crate::args::{flag, switch};
 #[cfg(feature = "demo")]
 use crate::demo::cloud;
@@ -28,10 +28,11 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 use cluster::Cluster;
 use file::{Kind, Spec};
 use journal::{Folder, Journal};
-use plan::{Restarts, Step};
+use plan::{Facts, Restarts, Root, Step};
 use rand_core::{OsRng, RngCore};
 use release::Kms;
 use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use synod_chain::operator::Ground;
 use synod_chain::pinned::Pinned;
@@ -55,6 +56,8 @@ pub(super) fn command() -> Command {
             switch("unsigned", "Write the transactions to a file for a cold wallet").conflicts_with("keystore"),
             switch("restart-all", "Update all nodes at once, after a key rotation or without a quorum"),
             flag("absent", "CVM", "Confirm that this CVM does not exist").action(ArgAction::Append),
+            flag("readopt", "NODE", "Adopt this deactivated node's CVM again").action(ArgAction::Append).value_parser(synod_input::integer),
+            rotate::earlier_root_flag(),
             flag("timeout", "DURATION", "How long each step may wait").default_value("45m").value_parser(synod_input::duration),
             flag("rpc-ca", "FILE", "Root certificates (PEM) for this command's RPC requests"),
             switch("stop", "Stop the simulator and its nodes, and keep their data").conflicts_with_all(["init", "plan"]),
@@ -84,14 +87,21 @@ pub(super) async fn run(args: &ArgMatches) -> Result<()> {
         "{shown} has no extension. Name the file {shown}.toml"
     );
     if let Some(kind) = args.get_one::<Kind>("init") {
-        let new = std::fs::File::create_new(&path)
+        // The RPC URLs will hold keys.
+        let new = std::fs::File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&path)
             .and_then(|mut new| new.write_all(file::template(*kind).as_bytes()));
         new.with_context(|| format!("cannot create {shown}"))?;
         say!("Wrote {shown}. Look it over, then run: synod deploy {shown}");
         return Ok(());
     }
     if args.get_flag("stop") {
-        return stop_simulator(&dir);
+        stop_simulator(&dir)?;
+        say!("The simulator has stopped. Start it again with: synod deploy {shown}");
+        return Ok(());
     }
     ensure!(
         path.exists(),
@@ -102,7 +112,7 @@ pub(super) async fn run(args: &ArgMatches) -> Result<()> {
     let (owner, wallet) = open_wallet(args, &spec)?;
     let journal = open_journal(&folder, &spec, owner)?;
     let simulated = match spec.provider {
-        Kind::Simulator => Some(start_simulator(&mut spec, &folder).await?),
+        Kind::Simulator => Some(start_simulator(args, &mut spec, &folder).await?),
         Kind::Dstack | Kind::Phala => None,
     };
     let roots = options::roots(args)?;
@@ -138,16 +148,13 @@ async fn converge<'a>(
     wallet: Option<Wallet>,
 ) -> Result<()> {
     let (spec, folder, owner) = (cluster.spec, cluster.folder, cluster.owner);
-    for name in args.get_many::<String>("absent").into_iter().flatten() {
-        cluster.give_up(name)?;
-    }
     let at = Pinned::newest(ground).await?;
     ensure!(
         !at.is_contract(owner).await?,
         "the owner {owner} is a contract, which sends no transactions of its own. Use an account with a key"
     );
     let (nonce, balance_wei) = (at.nonce(owner).await?, at.balance_wei(owner).await?);
-    let facts = cluster.observe(&at).await?;
+    let facts = observe(args, &mut cluster, &at).await?;
     let restarts = if args.get_flag("restart-all") {
         Restarts::AllAtOnce
     } else {
@@ -164,6 +171,8 @@ async fn converge<'a>(
     );
     let never_asks = args.get_flag("yes");
     send::confirmed("Continue?", never_asks || steps == [Step::Publish])?;
+    cluster.pin_kms()?;
+    cluster.write_compose()?;
     if folder.read(payer::UNSIGNED)?.is_some() {
         folder.write(payer::UNSIGNED, "")?;
     }
@@ -179,6 +188,8 @@ async fn converge<'a>(
             never_asks,
             unsigned: Vec::new(),
         },
+        raised_delay_s: plan::raised_delay_s(spec, &facts, restarts),
+        admissions: Vec::new(),
         outdated: facts.outdated,
         timeout: *args.get_one("timeout").context("--timeout")?,
     };
@@ -194,6 +205,28 @@ async fn converge<'a>(
         folder.path.display()
     ));
     Ok(())
+}
+
+/// What exists, with the exceptions that the flags make.
+async fn observe(args: &ArgMatches, cluster: &mut Cluster<'_>, at: &Pinned<'_>) -> Result<Facts> {
+    for name in args.get_many::<String>("absent").into_iter().flatten() {
+        cluster.give_up(name)?;
+    }
+    let mut facts = cluster.observe(at).await?;
+    for node in args.get_many::<u64>("readopt").into_iter().flatten() {
+        let missing = || format!("--readopt: the file has no [node.{node}]");
+        facts
+            .nodes
+            .get_mut(node)
+            .with_context(missing)?
+            .is_deactivated = false;
+    }
+    if facts.root != Root::Accepted {
+        let chain = cluster.chain()?;
+        let old = at.kms_root(chain.domain().contract).await?;
+        rotate::refuse_earlier_root(args, &chain, cluster.kms.root, old).await?;
+    }
+    Ok(facts)
 }
 
 fn open_journal(folder: &Folder, spec: &Spec, owner: Address) -> Result<Journal> {
@@ -270,6 +303,11 @@ fn show(cluster: &Cluster<'_>, steps: &[Step], fee_wei: u128, balance_wei: u128)
             spec.size.join(" ")
         );
     }
+    if spec.provider == Kind::Phala && created > 0 {
+        say!(
+            "warning    If Phala rotates its KMS's keys, these CVMs cannot boot again (docs/deploy.md)."
+        );
+    }
     Ok(gas_wei.saturating_add(funds_wei))
 }
 
@@ -324,7 +362,7 @@ async fn read_kms(spec: &Spec, at: &Pinned<'_>) -> Result<Kms> {
         .kms_keys(contract)
         .await
         .context("cannot read `kms-contract`")?;
-    let root = crate::kms::root_address(&hex::encode(key))
+    let root = crate::kms::root_address(&hex::encode(&key))
         .ok()
         .filter(|_| !id.is_empty());
     let root =
@@ -333,19 +371,23 @@ async fn read_kms(spec: &Spec, at: &Pinned<'_>) -> Result<Kms> {
         at.kms_allows_image(contract, spec.os_image_hash).await?,
         "the KMS does not allow `os-image-hash`. Check the hash, or ask the KMS's operator to allow it"
     );
-    Ok(Kms { root, id })
+    let key = Some(crate::kms::compressed(&key).map_err(anyhow::Error::msg)?);
+    Ok(Kms { root, key, id })
 }
 
 /// Starts the simulator unless it runs, and fills in what a real deployment has in its file.
 #[cfg(feature = "demo")]
-async fn start_simulator(spec: &mut Spec, folder: &Folder) -> Result<Kms> {
+async fn start_simulator(args: &ArgMatches, spec: &mut Spec, folder: &Folder) -> Result<Kms> {
     use synod_wire::Hash;
     let settings = cloud::Settings {
         port: spec.simulator.port.try_into()?,
         kms_epoch: spec.simulator.kms_epoch.try_into()?,
         apps: spec.apps.clone(),
     };
-    let world = cloud::start(&folder.path, &settings).await?;
+    let world = match args.get_flag("plan") {
+        true => cloud::preview(&folder.path, &settings).await?,
+        false => cloud::start(&folder.path, &settings).await?,
+    };
     spec.rpc = vec![settings.rpc().parse()?];
     spec.os_image_hash = Hash(world.os_image_hash());
     spec.simulator.root = Some(hex::encode(world.root_certificate_sha256()));
@@ -358,6 +400,7 @@ async fn start_simulator(spec: &mut Spec, folder: &Folder) -> Result<Kms> {
         .to_vec();
     Ok(Kms {
         root: Address(world.kms_root_address()),
+        key: None,
         id,
     })
 }
@@ -366,7 +409,7 @@ async fn start_simulator(spec: &mut Spec, folder: &Folder) -> Result<Kms> {
 use cloud::stop as stop_simulator;
 
 #[cfg(not(feature = "demo"))]
-async fn start_simulator(_: &mut Spec, _: &Folder) -> Result<Kms> {
+async fn start_simulator(_: &ArgMatches, _: &mut Spec, _: &Folder) -> Result<Kms> {
     bail!(crate::NO_DEMO)
 }
 

@@ -48,25 +48,6 @@ pub(super) async fn voters(folder: &Folder, journal: &Journal) -> Result<Vec<Mem
     Ok(members.into_iter().filter(|it| it.voter).collect())
 }
 
-/// Fails while a node still runs with one of these wallets, whose key a reboot would destroy.
-pub(super) async fn have_left(
-    folder: &Folder,
-    journal: &Journal,
-    wallets: &[synod_wire::Address],
-) -> Result<()> {
-    for cvm in journal.cvms.iter().filter(|it| !it.is_deleted) {
-        let status = status(folder, cvm.url.as_deref()).await.ok();
-        let running = status.filter(|it| it.phase != "waiting_for_agent");
-        let wallet = running.and_then(|it| it.wallet_address.parse().ok());
-        ensure!(
-            wallet.is_none_or(|it| !wallets.contains(&it)),
-            "node {} still runs with its old wallet",
-            cvm.node
-        );
-    }
-    Ok(())
-}
-
 /// Runs `synod verify` with these further options, and saves the CA if the node passes.
 pub(super) async fn verify(
     folder: &Folder,

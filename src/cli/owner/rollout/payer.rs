@@ -90,7 +90,11 @@ impl<'a> Payer<'a> {
                 "This transaction costs up to {} ether, which exceeds the plan.",
                 in_ether(cost_wei)
             ));
-            confirmed("Send it?", self.never_asks)?;
+            ensure!(
+                !self.never_asks,
+                "--yes covers only the plan's cost. Repeat the command for a new plan, or confirm without --yes"
+            );
+            confirmed("Send it?", false)?;
         }
         self.budget_wei = self.budget_wei.saturating_sub(cost_wei);
         journal.signed_nonce = Some(nonce);

@@ -1,9 +1,10 @@
 //! Works out the steps from what exists to what the deployment file describes. It does no I/O.
 
+mod refusals;
 #[cfg(test)]
 mod tests;
 
-use super::file::{Kind, Spec};
+use super::file::Spec;
 use anyhow::{Result, ensure};
 use std::collections::{BTreeMap, BTreeSet};
 use synod_chain::in_ether;
@@ -28,6 +29,12 @@ pub(super) struct Facts {
     pub allowed: BTreeSet<Entry>,
     /// Those that only an earlier file needed.
     pub outdated: BTreeSet<Entry>,
+    /// Like `outdated`, but no CVM was given them.
+    pub withdrawn: BTreeSet<Entry>,
+    /// Each node's gateway when all of them last served.
+    pub served_gateways: BTreeMap<u64, String>,
+    /// The file names another KMS contract than at the last run.
+    pub has_other_kms: bool,
     pub root: Root,
     /// The nodes last served under other keys of the KMS.
     pub kms_changed: bool,
@@ -53,6 +60,8 @@ pub(super) struct NodeFacts {
     pub is_stopped: bool,
     pub is_current: bool,
     pub is_adopted: bool,
+    /// An owner has ended its adoption.
+    pub is_deactivated: bool,
     /// It has not caught up since this command booted it.
     pub is_booting: bool,
     /// It takes over the token from another CVM, with an empty disk.
@@ -95,8 +104,10 @@ pub(super) enum Restarts {
 pub(super) fn plan(spec: &Spec, facts: &Facts, restarts: Restarts) -> Result<Vec<Step>> {
     let rotates = facts.root != Root::Accepted || facts.kms_changed;
     let is_rolling = facts.served_delay_s.is_some() && restarts == Restarts::OneAtATime;
-    check(spec, facts, rotates, is_rolling)?;
-    let mut steps = on_chain(spec, facts)?;
+    refusals::check(spec, facts, rotates, is_rolling)?;
+    // A withdrawn hash would start to count while its successor still waits.
+    let mut steps = Vec::from_iter(facts.withdrawn.iter().copied().map(Step::Remove));
+    steps.extend(on_chain(spec, facts)?);
     if facts.nodes.values().any(|it| !it.is_current) {
         steps.push(Step::AwaitDelay);
     }
@@ -105,15 +116,8 @@ pub(super) fn plan(spec: &Spec, facts: &Facts, restarts: Restarts) -> Result<Vec
     steps.extend(rotates.then_some(Step::AwaitRefunds));
     steps.extend(on_nodes(facts, rotates, is_rolling));
     steps.push(Step::Publish);
-    let apps = BTreeSet::from_iter(spec.apps.iter().copied());
-    steps.extend(
-        apps.difference(&facts.decided_apps)
-            .copied()
-            .map(Step::Admit),
-    );
-    steps.extend(facts.retired.iter().cloned().map(Step::Delete));
     steps.extend(facts.outdated.iter().copied().map(Step::Remove));
-    // The delay comes last, so that a mistake in the first deployment can be corrected at once.
+    // The delay is the last transaction, so that a mistake in the first deployment can be corrected at once.
     let restored = steps.iter().find_map(|step| match step {
         Step::SetDelay(delay_s) => Some(u64::from(*delay_s)),
         _ => None,
@@ -121,33 +125,21 @@ pub(super) fn plan(spec: &Spec, facts: &Facts, restarts: Restarts) -> Result<Vec
     if restored.unwrap_or(facts.delay_s) != u64::from(spec.delay_s) {
         steps.push(Step::SetDelay(spec.delay_s));
     }
+    // A host can make these fail, so no transaction waits for them.
+    let apps = BTreeSet::from_iter(spec.apps.iter().copied());
+    steps.extend(
+        apps.difference(&facts.decided_apps)
+            .copied()
+            .map(Step::Admit),
+    );
+    steps.extend(facts.retired.iter().cloned().map(Step::Delete));
     Ok(steps)
 }
 
-fn check(spec: &Spec, facts: &Facts, rotates: bool, is_rolling: bool) -> Result<()> {
-    let count = |test: fn(&NodeFacts) -> bool| facts.nodes.values().filter(|it| test(it)).count();
-    ensure!(
-        !(rotates && spec.provider == Kind::Phala && count(|it| it.exists) > 0),
-        "the KMS has new keys, and Phala's CLI cannot change the KMS of a CVM. See docs/rotation.md"
-    );
-    ensure!(
-        !(rotates && is_rolling),
-        "the KMS has new keys. Moving to them stops the cluster until all nodes have restarted. Read \
-         docs/rotation.md, and pass --restart-all"
-    );
-    ensure!(
-        facts.has_data && !rotates || spec.nodes.len() as u64 >= facts.founders,
-        "the contract needs {} nodes for its first election. Add nodes to the file",
-        facts.founders
-    );
-    let emptied = count(|it| it.is_replacement).min(if is_rolling { 1 } else { usize::MAX });
-    let members = count(|it| it.is_replacement || it.exists);
-    ensure!(
-        !facts.has_data || emptied == 0 || 2 * emptied < members,
-        "a node on a new host starts with an empty disk, and too few other nodes would keep the data. Replace one \
-         node at a time, in a cluster of at least three"
-    );
-    Ok(())
+/// A restarted node applies its new delay to the hashes that its peers still run, so those must be this old first.
+pub(super) fn raised_delay_s(spec: &Spec, facts: &Facts, restarts: Restarts) -> Option<u32> {
+    let mixes_versions = restarts == Restarts::OneAtATime && spec.nodes.len() > 1;
+    (mixes_versions && spec.delay_s > facts.served_delay_s?).then_some(spec.delay_s)
 }
 
 fn on_chain(spec: &Spec, facts: &Facts) -> Result<Vec<Step>> {

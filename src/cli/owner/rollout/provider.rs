@@ -11,6 +11,7 @@ use super::journal::{Cvm, Folder};
 use super::release::Release;
 use anyhow::{Context, Result, ensure};
 use cli::Cli;
+use std::collections::BTreeSet;
 use synod_wire::Address;
 
 pub(super) struct Provider<'a> {
@@ -34,6 +35,18 @@ impl<'a> Provider<'a> {
             phala::check_version(&cli)?;
         }
         Ok(Self { spec, cli })
+    }
+
+    /// `vmm-cli.py` encrypts the nodes' secrets for a key that a pinned KMS key has signed. Without a pin, it fails or
+    /// accepts any signer.
+    pub(super) fn pin_kms(&self, key: &str, known: &BTreeSet<String>) -> Result<()> {
+        if self.spec.provider == Kind::Dstack {
+            self.cli.run(&["kms", "add", key])?;
+            for earlier in known.iter().filter(|it| *it != key) {
+                self.cli.run(&["kms", "remove", earlier])?;
+            }
+        }
+        Ok(())
     }
 
     /// Fails if the name does not identify one CVM of this app.

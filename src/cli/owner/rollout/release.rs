@@ -38,6 +38,8 @@ const SERVICE: &str = r#"    restart: on-failure
 #[derive(Clone)]
 pub(super) struct Kms {
     pub root: Address,
+    /// The compressed public key of `root`. `None` on the simulator.
+    pub key: Option<[u8; 33]>,
     /// The public key of its root CA.
     pub id: Vec<u8>,
 }
@@ -57,7 +59,10 @@ impl Release {
             spec.image
         );
         for name in VARIABLES {
-            yaml += &format!("      {name}: \"${{{name}:-}}\"\n");
+            // The audit insists on a working gateway only if the variable is required.
+            let is_required = name == "SYNOD_GATEWAY" && spec.provider != Kind::Simulator;
+            let rule = if is_required { "?required" } else { "-" };
+            yaml += &format!("      {name}: \"${{{name}:{rule}}}\"\n");
         }
         yaml += "      SYNOD_CONFIG: |\n";
         for line in config(spec, kms, contract, anchor) {
@@ -104,7 +109,6 @@ fn config(spec: &Spec, kms: &Kms, contract: Address, anchor: Address) -> Vec<Str
         ("transport", json!("link")),
         ("fast-elections", json!(true)),
         ("election-timeout", json!(0.5)),
-        ("rollback-tolerance", json!(u8::from(spec.nodes.len() > 1))),
     ]);
     if spec.provider == Kind::Simulator {
         options.insert("collateral", json!("agent"));
@@ -197,6 +201,7 @@ pub(super) fn validate(spec: &Spec) -> Result<Vec<String>> {
     }
     let kms = Kms {
         root: Address([1; 20]),
+        key: None,
         id: vec![1],
     };
     let build = |spec: &Spec| {
@@ -207,6 +212,14 @@ pub(super) fn validate(spec: &Spec) -> Result<Vec<String>> {
         Ok(release) => return Ok(release.warnings),
         Err(why) => why,
     };
+    // The owner has written none of these.
+    let places = [
+        "docker_compose_file: ",
+        "SYNOD_CONFIG: ",
+        "the measured configuration: ",
+        " in the measured configuration",
+    ];
+    let why = places.iter().fold(why, |why, it| why.replacen(it, "", 1));
     // The node reports no line of this file. Blame the setting that follows the longest valid list of settings.
     let mut shorter = spec.clone();
     while let Some(last) = shorter.settings.pop() {

@@ -32,6 +32,7 @@ fn load(bytes: &[u8]) -> Result<(Spec, Release)> {
     release::validate(&spec)?;
     let kms = Kms {
         root: Address([1; 20]),
+        key: None,
         id: vec![2; 91],
     };
     let release = Release::new(&spec, &kms, Address([3; 20]), Address([4; 20]))?;
@@ -107,6 +108,10 @@ fn a_mistake_is_reported_with_its_line() {
         ("\"synod\"", "synod"),
         ("0.6.6", "0.6.1"),
         ("dstack-0.6.6", "dstack-dev-0.6.6"),
+        (
+            format!("{:064}", 8).as_str(),
+            "8409e2a24ea8325f3ea45d7c50622c952a8a4a961ffc139f5d9a81c4e47bd744",
+        ),
         ("synod@sha256:0", "synod:0"),
         ("https://a.example", "http://a.example"),
         ("b.example", "a.example"),

@@ -2,7 +2,7 @@
 
 use super::Step::*;
 use super::*;
-use crate::owner::rollout::file;
+use crate::owner::rollout::file::{self, Kind};
 use synod_wire::Hash;
 
 const OLD: Entry = Entry::Compose(Hash([1; 32]));
@@ -145,4 +145,57 @@ fn a_rotation_needs_consent_and_accepts_the_root_once() {
                 .any(|it| it == [Update(1), Adopt(2), Adopt(3), Adopt(1), Join(2)])
         );
     }
+}
+
+fn refusal(spec: &Spec, facts: &Facts, restarts: Restarts) -> String {
+    plan(spec, facts, restarts).unwrap_err().to_string()
+}
+
+fn replacing() -> (Spec, Facts) {
+    let (spec, mut facts) = upgrading();
+    facts.nodes.insert(
+        3,
+        NodeFacts {
+            is_replacement: true,
+            ..NodeFacts::default()
+        },
+    );
+    (spec, facts)
+}
+
+#[test]
+fn a_cold_start_with_an_empty_disk_needs_five_nodes() {
+    let (spec, mut facts) = replacing();
+    assert!(refusal(&spec, &facts, Restarts::AllAtOnce).contains("`host`"));
+    facts
+        .nodes
+        .extend([(4, facts.nodes[&2]), (5, facts.nodes[&2])]);
+    plan(&spec, &facts, Restarts::AllAtOnce).unwrap();
+}
+
+#[test]
+fn a_node_moves_only_behind_a_gateway_that_its_peers_know() {
+    let (mut spec, mut facts) = replacing();
+    facts.served_gateways = [
+        (1, String::new()),
+        (2, String::new()),
+        (3, "old".to_owned()),
+    ]
+    .into();
+    assert!(rolling(&spec, &facts).contains(&Adopt(3)));
+    spec.nodes.get_mut(&3).unwrap().gateway = "new".to_owned();
+    assert!(refusal(&spec, &facts, Restarts::OneAtATime).contains("`gateway`"));
+    facts.nodes.insert(3, facts.nodes[&2]);
+    assert!(refusal(&spec, &facts, Restarts::OneAtATime).contains("--restart-all"));
+    plan(&spec, &facts, Restarts::AllAtOnce).unwrap();
+}
+
+#[test]
+fn a_withdrawn_hash_goes_first_and_a_deletion_last() {
+    let (spec, mut facts) = replacing();
+    let withdrawn = Entry::Compose(Hash([2; 32]));
+    (facts.withdrawn, facts.retired) = ([withdrawn].into(), vec!["old".to_owned()]);
+    let steps = rolling(&spec, &facts);
+    assert_eq!(steps[0], Remove(withdrawn));
+    assert!(steps.ends_with(&[Remove(OLD), Delete("old".to_owned())]));
 }

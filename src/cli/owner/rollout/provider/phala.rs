@@ -16,7 +16,8 @@ struct Page {
 
 #[derive(Deserialize)]
 struct PreparedUpdate {
-    /// False if the service has applied the update already.
+    /// False or absent if the service has applied the update already.
+    #[serde(default)]
     prepare_only: bool,
     compose_hash: Option<String>,
     commit_token: Option<String>,

@@ -1,0 +1,96 @@
+//! What the chain must show before a node restarts.
+
+use super::Run;
+use crate::owner::rollout::clients;
+use crate::owner::rollout::wait::{Paused, until};
+use crate::owner::send::confirmed;
+use anyhow::{Context, Result, ensure};
+use std::time::Duration;
+use synod_chain::pinned::Pinned;
+use synod_chain::{in_ether, operator};
+
+/// A node sees a new KMS root within 30 s, and then sends one transaction. The cluster is down meanwhile.
+const REFUND_TIMEOUT: Duration = Duration::from_secs(120);
+/// A refund leaves a margin for its own fee, which is worth less than this much gas.
+const DUST_GAS: u128 = 100_000;
+
+impl Run<'_> {
+    pub(super) async fn await_delay(&self) -> Result<()> {
+        clients::write_policy(&self.cluster, &self.outdated)?;
+        let (at, contract) = (self.payer.pinned().await?, self.cluster.release()?.contract);
+        let mut end = 0;
+        for entry in self.cluster.entries() {
+            end = end.max(
+                at.allowed_from(contract, entry)
+                    .await?
+                    .context("the contract's lists have changed")?,
+            );
+        }
+        if let Some(delay_s) = self.raised_delay_s {
+            for &entry in &self.outdated {
+                let from = at.allowed_from(contract, entry).await?;
+                end = end.max(from.map_or(0, |from| from + u64::from(delay_s)));
+            }
+        }
+        let left = Duration::from_secs(end.saturating_sub(at.block().time));
+        let (time, dir) = (
+            synod_attest::date::utc(end),
+            self.cluster.folder.path.display(),
+        );
+        ensure!(
+            left <= self.timeout,
+            Paused(format!(
+                "The upgrade delay ends at {time}. Publish {dir}/app-compose.json, give the clients \
+                 {dir}/policy.toml, and repeat this command then."
+            ))
+        );
+        until(left + self.timeout, async || {
+            let now = Pinned::newest(self.payer.ground).await?.block().time;
+            ensure!(now >= end, "the upgrade delay ends at {time}");
+            Ok(())
+        })
+        .await
+    }
+
+    /// A reboot destroys the old wallet's key. Only its balance proves a refund.
+    pub(super) async fn await_refunds(&self) -> Result<()> {
+        let (cluster, release) = (&self.cluster, self.cluster.release()?);
+        let has_rebooted = |node| {
+            let wanted = Some(release.fingerprint(cluster.spec, node, &cluster.api_token));
+            cluster
+                .journal
+                .cvms
+                .iter()
+                .any(|it| it.is_adopted && it.runs == wanted)
+        };
+        let mut ended = operator::tokens(&cluster.chain()?).await?;
+        ended.retain(|it| !it.active && it.incarnation.0 > 0);
+        ended
+            .retain(|it| cluster.spec.nodes.contains_key(&it.token.0) && !has_rebooted(it.token.0));
+        let refunds = until(REFUND_TIMEOUT, async || {
+            let at = Pinned::newest(self.payer.ground).await?;
+            let dust_wei = at.fee_wei().await?.saturating_mul(DUST_GAS);
+            let mut left = Vec::new();
+            for it in &ended {
+                let wei = at.balance_wei(it.wallet).await?;
+                if wei > dust_wei.max(cluster.spec.fund_wei / 100) {
+                    left.push(format!(
+                        "node {} still holds {} ether",
+                        it.token.0,
+                        in_ether(wei)
+                    ));
+                }
+            }
+            ensure!(left.is_empty(), "{}", left.join(", "));
+            Ok(())
+        });
+        if let Err(why) = refunds.await {
+            crate::output::warn(&format!("warning: the restart loses gas: {why:#}"));
+            confirmed(
+                "The cluster is down. Restart the nodes anyway?",
+                self.payer.never_asks,
+            )?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,105 @@
+//! Changes that cannot work, or that need the owner's consent. They are refused before the first step.
+
+use super::{Facts, NodeFacts};
+use crate::owner::rollout::file::{Kind, Spec};
+use anyhow::{Result, ensure};
+
+const RENUMBER: &str =
+    "give the new host a new node number instead (\"Replace a host\" in docs/deploy.md)";
+
+pub(super) fn check(spec: &Spec, facts: &Facts, rotates: bool, is_rolling: bool) -> Result<()> {
+    let has_cvms = count(facts, |it| it.exists) > 0;
+    ensure!(
+        !(facts.has_other_kms && (has_cvms || facts.has_data)),
+        "`kms-contract` has changed, and another KMS cannot open the disks or the backups. Undo the change, or \
+         create a new cluster from another file"
+    );
+    ensure!(
+        !(rotates && spec.provider == Kind::Phala && has_cvms),
+        "the KMS has new keys, and Phala's CLI cannot move a CVM to them. Restart no node: it would not boot. Copy the \
+         data to a new cluster (\"Phala Cloud\" in docs/deploy.md)"
+    );
+    ensure!(
+        !(rotates && is_rolling),
+        "the KMS has new keys. Moving to them stops the cluster until all nodes have restarted. Read \
+         docs/rotation.md, and pass --restart-all"
+    );
+    ensure!(
+        facts.has_data && !rotates || spec.nodes.len() as u64 >= facts.founders,
+        "the contract needs {} nodes for its first election. Add nodes to the file",
+        facts.founders
+    );
+    for (node, it) in &facts.nodes {
+        ensure!(
+            !it.is_deactivated,
+            "an owner has ended the adoption of node {node}. Change its `host`, or remove [node.{node}]. If you still \
+             trust its CVM, pass --readopt {node}"
+        );
+    }
+    if facts.has_data {
+        check_disks(spec, facts, is_rolling)?;
+    }
+    if is_rolling {
+        check_gateways(spec, facts)?;
+    }
+    Ok(())
+}
+
+fn count(facts: &Facts, test: fn(&NodeFacts) -> bool) -> u64 {
+    facts.nodes.values().filter(|it| test(it)).count() as u64
+}
+
+fn check_disks(spec: &Spec, facts: &Facts, is_rolling: bool) -> Result<()> {
+    let emptied = count(facts, |it| it.is_replacement).min(if is_rolling { 1 } else { u64::MAX });
+    let members = count(facts, |it| it.is_replacement || it.exists);
+    if emptied == 0 {
+        return Ok(());
+    }
+    ensure!(
+        2 * emptied < members,
+        "a node on a new host starts with an empty disk, and too few other nodes would keep the data. Replace one \
+         node at a time, in a cluster of at least three"
+    );
+    let setting = spec
+        .settings
+        .iter()
+        .find(|it| it.name == "rollback-tolerance");
+    // The only valid value that is no number is "all".
+    let stale = setting.map_or(1, |it| {
+        synod_input::integer(it.value.to_string().trim_matches('"')).unwrap_or(u64::MAX)
+    });
+    ensure!(
+        is_rolling || (members - emptied).saturating_sub(stale) >= members.div_ceil(2),
+        "after a restart of all nodes, too few would have a disk to elect a leader. Change `host` in a separate run, \
+         without --restart-all. If the old host is gone, {RENUMBER}"
+    );
+    Ok(())
+}
+
+/// A node dials only the gateways that it was started with.
+fn check_gateways(spec: &Spec, facts: &Facts) -> Result<()> {
+    let served = &facts.served_gateways;
+    let moving = Vec::from_iter(facts.nodes.iter().filter(|(node, it)| {
+        !it.is_current
+            && served
+                .get(*node)
+                .is_some_and(|old| *old != spec.nodes[*node].gateway)
+    }));
+    for &(node, it) in &moving {
+        ensure!(
+            it.is_replacement,
+            "node {node} has another `gateway`, which all nodes must learn at once. Pass --restart-all"
+        );
+        ensure!(
+            served
+                .values()
+                .any(|known| *known == spec.nodes[node].gateway),
+            "the other nodes could not reach node {node} behind its new `gateway`. Undo the change, and {RENUMBER}"
+        );
+    }
+    ensure!(
+        moving.len() < 2,
+        "several nodes move to another `gateway`. Move one in each run"
+    );
+    Ok(())
+}
