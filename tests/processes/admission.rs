@@ -106,8 +106,13 @@ async fn a_new_compose_hash_is_admitted_after_its_delay_and_dropped_on_removal()
     world.admitted(&[2], 1, SOON).await?;
     world.all_count(1, SOON).await?;
 
-    let findings = crate::doctor::examined(&world, 1, &[]).await?.to_string();
-    ensure!(findings.contains("voters 1, 2 share one"), "{findings}");
+    // Node 2 becomes a voter some time after its admission.
+    eventually(SOON, "doctor's warning", async || {
+        let findings = crate::doctor::examined(&world, 1, &[]).await?.to_string();
+        ensure!(findings.contains("voters 1, 2 share one"), "{findings}");
+        Ok(())
+    })
+    .await?;
 
     contract(&world, &["delay", "10m"]).await?;
     ensure!(contract(&world, &["delay"]).await?.contains("600 s"));
