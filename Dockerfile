@@ -11,7 +11,7 @@ WORKDIR /build
 COPY . .
 # static: glibc is in the program, so names are resolved without any library of the image; paths of the builder are not
 ENV RUSTFLAGS="-C target-feature=+crt-static --remap-path-prefix=/build=synod --remap-path-prefix=/usr/local/cargo=cargo"
-# The image may take 20 MB. Packed relocations save 0.7 MB, and smaller tables in libsecp256k1 save 1 MB.
+# Packed relocations save 0.7 MB, and smaller tables in libsecp256k1 save 1 MB.
 ENV RUSTFLAGS="$RUSTFLAGS -C link-arg=-Wl,-z,pack-relative-relocs" CFLAGS="-UECMULT_WINDOW_SIZE -DECMULT_WINDOW_SIZE=10"
 # not given, the profile holds; tests of the image do without optimisation (.ci/image --quick)
 ARG CARGO_PROFILE_DIST_LTO
