@@ -121,6 +121,8 @@ def scenario(stack: contextlib.ExitStack, folder: Path, synod: Cluster) -> None:
     primary.kill()
     killed = time.monotonic()
     wait_for("the failover", lambda: replica.has_role("primary"))
+    # Patroni reports the new role before PostgreSQL has finished the promotion.
+    wait_for("the end of recovery", lambda: replica.sql("select pg_is_in_recovery()") == "f")
     insert(replica)
     if replica.sql("select count(*) from writes") != str(writes + 1):
         sys.exit("The new primary has lost rows.")
