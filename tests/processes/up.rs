@@ -125,16 +125,20 @@ async fn a_script_meets_what_its_last_line_did(up: &Up, script: &mut ChildStdin)
 async fn what_was_kept_is_ready_when_it_takes_writes(up: &mut Up) -> Result<()> {
     up.again(3)?;
     up.ready().await?;
-    let mut leader = None;
     for node in 1..=3 {
         let status = up.status(node).await?;
         ensure!(status["phase"] == "serving", "node {node}: {status}");
-        leader = leader.or((status["takes_writes"] == true).then_some(node));
     }
-    let leader = leader.with_context(|| format!("nobody takes writes: {}", up.out()))?;
-    let url = format!("http://127.0.0.1:{}/increment", up.http + leader - 1);
-    let answer: Value = client().post(url).send().await?.json().await?;
-    ensure!(answer["new_value"] == 1, "{answer}");
+    // If a lower id has won, it may be handing over right now. The first write must succeed all the same.
+    let put = client()
+        .post(format!("http://127.0.0.1:{}/v3/kv/put", up.http))
+        .body(r#"{"key": "YQ=="}"#);
+    let answer: Value = put.send().await?.json().await?;
+    ensure!(
+        answer["header"]["revision"] == "2",
+        "{answer}: {}",
+        up.out()
+    );
     Ok(())
 }
 
