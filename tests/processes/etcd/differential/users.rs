@@ -145,7 +145,7 @@ impl Pair<'_> {
         loop {
             let (method, request) = self.generator.request();
             let is_comparable = match method.name {
-                // An oversized value takes long, and is refused whoever sends it.
+                // An oversized value is slow to send, and is refused for every user.
                 "KV/Put" => request["value"].as_str().is_none_or(|it| it.len() < 100),
                 "Lease/LeaseGrant" | "Lease/LeaseRevoke" => true,
                 "KV/Range" | "KV/DeleteRange" => is_ordered(&request),
