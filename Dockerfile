@@ -1,5 +1,5 @@
 # The measured image: one static program, one empty folder, nothing else. Who builds this commit again is meant to get the same
-# program (docs/deploy.md, "Audit an app-compose.json"):
+# program (docs/auditor.md, "Audit the code"):
 #   docker build --build-arg SOURCE_DATE_EPOCH=$(git log -1 --format=%ct) --build-arg REVISION=$(git rev-parse HEAD) -t synod .
 # RUST_IMAGE: Rust 1.95 and a C compiler on glibc 2.36 or later, by digest, so that nobody builds from a tag that moves.
 ARG RUST_IMAGE=rust:1.95-slim-bookworm@sha256:d7482085ff5b415f84dba5647ae71606650bdef00db7aeb69f4b3d170c3e4082

@@ -1,4 +1,4 @@
-# The guestbook on dstack (docs/directory.md). Replace the capitals in the image and the command with literals, because
+# The guestbook on dstack (docs/rollback.md). Replace the capitals in the image and the command with literals, because
 # they must be measured. COLD_STARTS is in the cluster's /status. A second CVM of the same application becomes a standby.
 services:
   guestbook:

@@ -1,4 +1,4 @@
-# The signer and its sidecar on dstack. Fill in each REPLACE placeholder; docs/signer.md is the guide.
+# The signer and its sidecar on dstack. Fill in each REPLACE placeholder; docs/sidecar.md is the guide.
 # Both listen on the CVM's loopback. Add the service that requests signatures here, also with `network_mode: host`.
 services:
   signer:

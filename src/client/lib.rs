@@ -1,4 +1,4 @@
-//! A client for rollback-proof counters. `docs/rollback.md` is the guide, and `examples/tickets.rs` is a whole program.
+//! A client for rollback-proof counters. `docs/sidecar.md` is the guide, and `examples/tickets.rs` is a whole program.
 //!
 //! [`Client`] creates, reads and advances counters. [`Store`] builds on it, and keeps a program's state in files that
 //! cannot be rolled back. [`Etcd`] reaches the application's keys through an attested node.

@@ -91,7 +91,7 @@ fn the_image_runs_the_binary_that_it_builds() {
 /// A name that no test begins with any more would find nothing, and nobody would notice.
 #[test]
 fn whatever_is_to_run_on_anvil_exists() {
-    let page = read("docs/developer.md");
+    let page = read("CONTRIBUTING.md");
     let commands = block(&page, "<!-- ci:anvil -->").join(" ");
     let (_, names) = commands.split_once(" -- ").expect("names of tests");
     let names: Vec<&str> = names.split_whitespace().collect();

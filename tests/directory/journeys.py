@@ -44,7 +44,7 @@ def encoded(text: str) -> str:
 
 def the_guide_runs_and_no_disk_or_backup_has_plain_text(cluster: Cluster, machines: Machines) -> None:
     port = clusters.free_ports(1)
-    page = (clusters.ROOT / "docs/directory.md").read_text().replace("8000", str(port))
+    page = (clusters.ROOT / "docs/rollback.md").read_text().replace("8000", str(port))
     serve, post = re.findall(r"<!-- run by \S+ -->\n```sh\n(.*?)\n```", page, re.DOTALL)
     programs = machines.empty("bin")
     (programs / "synod").symlink_to(clusters.synod_binary())

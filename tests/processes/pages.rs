@@ -1,5 +1,5 @@
 //! Runs the examples in the documentation against `synod up` and compares their exit codes and output.
-//! docs/developer.md describes the markers.
+//! CONTRIBUTING.md describes the markers.
 
 use crate::support::up::Up;
 use crate::support::{SYNOD, skipped, turn};
@@ -9,19 +9,18 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::process::Command;
 
-/// The pages share one cluster and one directory, so a page may use what an earlier page wrote.
-const PAGES: [(&str, &str); 8] = [
+/// The pages share one cluster. Each gets an empty directory, because a reader may start at any page.
+const PAGES: [(&str, &str); 7] = [
     (
         "docs/quick-start.md",
         include_str!("../../docs/quick-start.md"),
     ),
     ("docs/auditor.md", include_str!("../../docs/auditor.md")),
-    ("docs/watch.md", include_str!("../../docs/watch.md")),
+    ("docs/operate.md", include_str!("../../docs/operate.md")),
     ("docs/api.md", include_str!("../../docs/api.md")),
     ("docs/cli.md", include_str!("../../docs/cli.md")),
     ("docs/upgrade.md", include_str!("../../docs/upgrade.md")),
     ("docs/receipts.md", include_str!("../../docs/receipts.md")),
-    ("docs/reads.md", include_str!("../../docs/reads.md")),
 ];
 /// These pages also need `etcdctl`.
 const KV_PAGES: [(&str, &str); 2] = [
@@ -185,22 +184,9 @@ async fn mismatches(name: &str, page: &str, up: &Up, dir: &Path) -> Result<Vec<S
 
 /// This page needs a cluster of `synod up --apps`.
 pub async fn run_rollback_guide(up: &Up) -> Result<()> {
-    run_guide(
-        "docs/rollback.md",
-        include_str!("../../docs/rollback.md"),
-        up,
-    )
-    .await
-}
-
-pub async fn run_applications_guide(up: &Up) -> Result<()> {
-    let page = include_str!("../../docs/applications.md");
-    run_guide("docs/applications.md", page, up).await
-}
-
-async fn run_guide(name: &str, page: &str, up: &Up) -> Result<()> {
+    let page = include_str!("../../docs/rollback.md");
     let dir = tempfile::tempdir()?;
-    let reports = mismatches(name, page, up, dir.path()).await?;
+    let reports = mismatches("docs/rollback.md", page, up, dir.path()).await?;
     ensure!(reports.is_empty(), "{}", reports.join("\n\n"));
     Ok(())
 }
@@ -227,15 +213,15 @@ async fn documented_commands_print_the_documented_output() -> Result<()> {
         reports.push(format!("README.md\n--- actual output\n{printed}"));
     }
 
-    let dir = tempfile::tempdir()?;
-    // Without this option curl exits with 0 on an HTTP error.
-    std::fs::write(dir.path().join(".curlrc"), "fail-with-body\n")?;
     let mut pages = PAGES.to_vec();
     match Command::new("etcdctl").arg("version").output().await {
         Ok(_) => pages.extend(KV_PAGES),
         Err(_) => skipped("docs/kv.md", "etcdctl is not installed"),
     }
     for (name, page) in pages {
+        let dir = tempfile::tempdir()?;
+        // Without this option curl exits with 0 on an HTTP error.
+        std::fs::write(dir.path().join(".curlrc"), "fail-with-body\n")?;
         let found = mismatches(name, page, &up, dir.path()).await;
         reports.extend(found.unwrap_or_else(|error| vec![format!("{name}: {error:#}")]));
     }

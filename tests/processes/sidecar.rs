@@ -237,7 +237,6 @@ async fn an_admitted_application_uses_the_cluster_on_localhost() -> Result<()> {
     one_of_two_copies_advances_a_counter(&sidecar, &other).await?;
     drop(other);
     admission::removal_ends_streams_and_keeps_data(&up, &sidecar).await?;
-    crate::pages::run_applications_guide(&up).await?;
     trust::relayed_evidence_does_not_vouch_for_a_connection(&up).await?;
     trust::a_hash_counts_from_its_delay_until_its_removal(&up).await
 }

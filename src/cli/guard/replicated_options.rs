@@ -20,7 +20,7 @@ pub struct Replication {
 }
 
 pub fn args() -> impl Iterator<Item = Arg> {
-    let replicate = "Mount a directory at --dir that is stored in the cluster, and survives crashes. See docs/directory.md";
+    let replicate = "Mount a directory at --dir that is stored in the cluster, and survives crashes. See docs/rollback.md";
     let details = [
         flag("import", "DIR", "At the very first start, copy this plain directory in. It may be --dir").value_parser(value_parser!(PathBuf)),
         switch("export", "Run no program, but write the latest files into the empty --dir").conflicts_with_all(["program", "import"]),

@@ -11,7 +11,7 @@ use synod_client::{
 };
 
 const REPLICATE: &str =
-    "With --replicate, a program restarts without an approval (docs/directory.md).";
+    "With --replicate, a program restarts without an approval (docs/rollback.md).";
 const UNCHECKED: &str =
     "Guard CANNOT CHECK the directory, so approve only a disk that you know to be the latest.";
 const KEY_LOST: &str = "the counter's digest has a key of guest API v0, which a key rotation replaces for good, and this \

@@ -1,4 +1,4 @@
-//! `synod guard --replicate`: runs a program on a directory that is stored in the cluster. docs/directory.md is the guide.
+//! `synod guard --replicate`: runs a program on a directory that is stored in the cluster. docs/rollback.md is the guide.
 
 mod counter;
 mod lease;
