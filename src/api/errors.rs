@@ -49,7 +49,7 @@ faults! {
     BAD_AMOUNT "bad-amount" 400 "Bad amount":
         "An amount must be a positive number of credits with at most three decimals, or a whole number of \
          watt-hours. Nothing was offered.",
-        "Write the amount without a sign or exponent: \"amount\": 2.5, or \"amount_wh\": 2500.";
+        "Write the amount without a sign: \"amount\": 2.5, or \"amount_wh\": 2500.";
     BAD_KEY "bad-idempotency-key" 400 "Bad Idempotency-Key":
         "The idempotency key is empty, too long, or given more than once.",
         "Send one key of 1 to 200 characters, in the Idempotency-Key header or as \"key\" in the body. Use a new \

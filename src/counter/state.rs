@@ -163,6 +163,9 @@ impl StateMachine for Counter {
             Command::Increment { .. } | Command::Settle(_) | Command::Close { .. } => {
                 FeatureLevel::V1
             }
+            Command::SettleBatches(batches) if !batches.iter().all(Batch::fits_level_2) => {
+                FeatureLevel::V3
+            }
             Command::Requests { .. } | Command::SettleBatches(_) => FeatureLevel::V2,
         }
     }
@@ -214,8 +217,11 @@ impl StateMachine for Counter {
                 });
                 (!self.accounts.members(sessions)).then_some(AlarmKind::CreditFull)
             }
-            Event::LevelRaised(_) => {
+            Event::LevelRaised(level) => {
                 archive::update(&mut self.accounts, context);
+                if level >= FeatureLevel::V3 {
+                    self.accounts.allow_precise_prices();
+                }
                 None
             }
             Event::Rejected(violation) => AlarmKind::of(violation),

@@ -28,12 +28,14 @@ pub struct Settlement {
     pub answer: Option<Answer>,
 }
 
-/// The offer of a `Settle` entry. Release 0.1.0 cannot decode one with a wider note, so no node may.
+/// The offer of a `Settle` entry. Release 0.1.0 cannot decode one with a wider note or price, so no node may.
 fn level_1_offer<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Offer, D::Error> {
     let offer = Offer::deserialize(deserializer)?;
-    match offer.terms.note.fits_level_1() {
+    match offer.terms.fits_level_1() {
         true => Ok(offer),
-        false => Err(D::Error::custom("the note needs feature level 2")),
+        false => Err(D::Error::custom(
+            "the note or the price needs a later feature level",
+        )),
     }
 }
 

@@ -19,7 +19,8 @@ pub use inclusion::{EntryLeaf, Inclusion, ProvenOperation, operation_leaf};
 pub use note::{NoteKey, NoteSignature, SignedNote};
 pub use operation::{
     CounterAction, CounterOperation, CounterOutcome, CounterState, IncrementOperation,
-    IncrementRequest, KvChange, KvOperation, Operation, Series, TradeOperation, TradeOutcome,
+    IncrementRequest, KvChange, KvOperation, Operation, PreciseTradeOperation, Series,
+    TradeOperation, TradeOutcome,
 };
 pub use operation::{CounterBody, CounterRequest, ReadEntry, ReadOperation, ReadRequest};
 pub use signed_read::SignedRead;

@@ -18,7 +18,7 @@ pub use counter_request::{CounterBody, CounterRequest};
 pub use increment::{IncrementOperation, IncrementRequest};
 pub use kv::{KvChange, KvOperation};
 pub use read::{ReadEntry, ReadOperation, ReadRequest};
-pub use trade::{TradeOperation, TradeOutcome};
+pub use trade::{PreciseTradeOperation, TradeOperation, TradeOutcome};
 
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
@@ -30,6 +30,7 @@ const TRADE: u8 = 2;
 const KV: u8 = 3;
 const COUNTER: u8 = 4;
 const READ: u8 = 5;
+const PRECISE_TRADE: u8 = 6;
 
 /// A request with its result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +47,8 @@ pub enum Operation {
     Counter(CounterOperation),
     /// A signed read of a key-value store.
     Read(ReadOperation),
+    /// A decided trade whose price has more than two decimals.
+    PreciseTrade(PreciseTradeOperation),
 }
 
 /// Operations that share a rising serial number.
@@ -64,7 +67,7 @@ impl Operation {
     /// The application whose namespace it belongs to. `None` is the namespace that operators share.
     pub fn app(&self) -> Option<Address> {
         match self {
-            Self::Increment(_) | Self::Trade(_) => None,
+            Self::Increment(_) | Self::Trade(_) | Self::PreciseTrade(_) => None,
             Self::Kv(operation) => operation.app,
             Self::Counter(operation) => operation.app,
             Self::Read(operation) => operation.app,
@@ -81,7 +84,9 @@ impl Operation {
                     it.value.saturating_sub(skipped)..=it.value,
                 ))
             }
-            Self::Trade(it) => Some((Series::Trades, it.position..=it.position)),
+            Self::Trade(it) | Self::PreciseTrade(PreciseTradeOperation { trade: it, .. }) => {
+                Some((Series::Trades, it.position..=it.position))
+            }
             Self::Kv(it) => Some((Series::Revisions(it.app), it.revision..=it.revision)),
             Self::Counter(_) | Self::Read(_) => None,
         }
@@ -101,6 +106,7 @@ impl Operation {
             Self::Kv(operation) => operation.write(out.u8(KV)),
             Self::Counter(operation) => operation.write(out.u8(COUNTER)),
             Self::Read(operation) => operation.write(out.u8(READ)),
+            Self::PreciseTrade(operation) => operation.write(out.u8(PRECISE_TRADE)),
         };
         out.done()
     }
@@ -114,6 +120,7 @@ impl Operation {
             KV => Self::Kv(KvOperation::read(&mut input)?),
             COUNTER => Self::Counter(CounterOperation::read(&mut input)?),
             READ => Self::Read(ReadOperation::read(&mut input)?),
+            PRECISE_TRADE => Self::PreciseTrade(PreciseTradeOperation::read(&mut input)?),
             kind => return Err(fields::unknown("kind", kind)),
         };
         input.end().map(|()| operation)

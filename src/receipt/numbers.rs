@@ -6,7 +6,7 @@ use serde_json::{Map, Number, Value};
 use std::fmt;
 
 /// The fields of operations that hold a user's text, which may look like a number.
-const TEXT_FIELDS: [&str; 2] = ["name", "note"];
+const TEXT_FIELDS: [&str; 3] = ["name", "note", "price"];
 
 pub(crate) fn quote(value: &mut Value) {
     match value {

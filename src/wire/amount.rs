@@ -67,6 +67,11 @@ impl FromStr for Wh {
 /// Reads ASCII digits with up to `places` decimals, in units of the last place. Extra trailing zeros are allowed,
 /// except where they make three decimals: the price `4.200` could mean 4200. As in JSON, `.5` and `1.` are not numbers.
 pub(crate) fn decimal(text: &str, places: u32) -> Option<u64> {
+    wide_decimal(text, places)?.try_into().ok()
+}
+
+/// [`decimal`] in 128 bits.
+pub(crate) fn wide_decimal(text: &str, places: u32) -> Option<u128> {
     let (whole, decimals) = match text.split_once('.') {
         Some((_, "")) => return None,
         Some((whole, decimals)) if decimals.len() > 3 => (whole, decimals.trim_end_matches('0')),
@@ -80,8 +85,11 @@ pub(crate) fn decimal(text: &str, places: u32) -> Option<u64> {
     }
     let rest = match decimals {
         "" => 0,
-        some => some.parse::<u64>().ok()?.checked_mul(10_u64.pow(missing))?,
+        some => some
+            .parse::<u128>()
+            .ok()?
+            .checked_mul(10_u128.pow(missing))?,
     };
-    let whole: u64 = whole.parse().ok()?;
-    whole.checked_mul(10_u64.pow(places))?.checked_add(rest)
+    let whole: u128 = whole.parse().ok()?;
+    whole.checked_mul(10_u128.pow(places))?.checked_add(rest)
 }

@@ -2,16 +2,18 @@
 //! keeps it; no credit depends on it but that one name makes one trade.
 
 mod note;
+mod price;
 
 pub use note::{BadLine, BadNote, LINE_LEN_MAX, NOTE_LEN_MAX, Note, quoted};
+pub use price::{BadPrice, Price};
 
-use crate::amount::decimal;
 use crate::bytes::{BadBytes, Reader, Writer};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use std::fmt;
 use std::num::NonZeroU64;
-use std::str::FromStr;
+
+/// Precedes the part of a price that is below a hundredth. No note starts with this byte.
+const REMAINDER_MARKER: u8 = 0xfe;
 
 /// See the head of this file. Each may be left out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,55 +27,34 @@ pub struct Terms {
 }
 
 impl Terms {
-    pub(crate) fn write(&self, w: Writer) -> Writer {
-        let price = self.price.map_or(0, |price| price.0.get());
-        let name = self.name.map_or(0, |name| name.0.get());
-        self.note.write(w.u64(price).u64(name))
+    /// Whether the formats of feature level 1 can carry these terms.
+    pub fn fits_level_1(&self) -> bool {
+        self.fits_level_2() && self.note.fits_level_1()
     }
 
+    /// Whether the formats of feature level 2 can carry these terms, which needs a price in whole hundredths.
+    pub fn fits_level_2(&self) -> bool {
+        self.price.is_none_or(|price| price.remainder() == 0)
+    }
+
+    /// The bytes that are signed.
+    pub(crate) fn write(&self, w: Writer) -> Writer {
+        let name = self.name.map_or(0, |name| name.0.get());
+        let w = w.u64(self.price.map_or(0, Price::hundredths)).u64(name);
+        self.note
+            .write(match self.price.map_or(0, Price::remainder) {
+                0 => w,
+                remainder => w.u8(REMAINDER_MARKER).u32(remainder),
+            })
+    }
+
+    /// Reads terms that fit level 1.
     pub(crate) fn read(r: &mut Reader<'_>) -> Result<Self, BadBytes> {
         let (price, name) = (r.u64("price")?, r.u64("name of the wish")?);
         Ok(Self {
-            price: NonZeroU64::new(price).map(Price),
+            price: Price::new(price, 0),
             name: NonZeroU64::new(name).map(WishName),
             note: Note::read(r)?,
-        })
-    }
-}
-
-/// Hundredths of whatever money both sides mean. Synod moves none: it is what they agreed on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Price(NonZeroU64);
-
-impl Price {
-    /// 420 for the price 4.20.
-    pub fn hundredths(self) -> u64 {
-        self.0.get()
-    }
-}
-
-/// `4.20`.
-impl fmt::Display for Price {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{:02}", self.0.get() / 100, self.0.get() % 100)
-    }
-}
-
-/// Not a price.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{found:?} is not a price; write a number above 0 with at most two decimals, such as 4.20")]
-pub struct BadPrice {
-    /// What stood there (cut after 40 characters).
-    pub found: String,
-}
-
-impl FromStr for Price {
-    type Err = BadPrice;
-
-    fn from_str(text: &str) -> Result<Self, BadPrice> {
-        let price = decimal(text, 2).and_then(NonZeroU64::new);
-        price.map(Self).ok_or_else(|| BadPrice {
-            found: text.chars().take(40).collect(),
         })
     }
 }
@@ -100,34 +81,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_price_has_two_decimals_and_is_never_nothing() {
-        for (text, shown) in [
-            ("4.2", "4.20"),
-            ("4", "4.00"),
-            ("0.01", "0.01"),
-            ("007.50", "7.50"),
-        ] {
-            assert_eq!(text.parse::<Price>().expect(text).to_string(), shown);
-        }
-        for bad in [
-            "",
-            "0",
-            "0.00",
-            "-1",
-            "1.234",
-            "1e3",
-            ".5",
-            "1.",
-            "4,20",
-            "184467440737095516.16",
-        ] {
-            assert!(bad.parse::<Price>().is_err(), "{bad:?}");
-        }
-    }
-
-    #[test]
     fn one_key_is_one_name() {
         assert_eq!(WishName::of("a"), WishName::of("a"));
         assert_ne!(WishName::of("a"), WishName::of("b"));
+    }
+
+    #[test]
+    fn every_decimal_is_signed_and_level_1_rejects_the_extra_ones() {
+        let signed = |text| {
+            let terms = Terms {
+                price: Price::from_decimal(text),
+                ..Terms::default()
+            };
+            terms.write(Writer::new()).done()
+        };
+        let start = "00000000000000020000000000000000";
+        assert_eq!(hex::encode(signed("0.02")), format!("{start}00"));
+        assert_eq!(
+            hex::encode(signed("0.020000001")),
+            format!("{start}fe0000000100")
+        );
+        // Other fields follow the terms in a message.
+        let padded = [signed("0.020000001"), vec![b'x'; 300]].concat();
+        assert!(Terms::read(&mut Reader::new(&padded)).is_err());
     }
 }

@@ -123,7 +123,7 @@ pub enum BadOffer {
 
 impl Offer {
     /// The size of the longest offer as it is signed. An offer without a note has 82 bytes.
-    pub const LEN_MAX: usize = 84 + LINE_LEN_MAX;
+    pub const LEN_MAX: usize = 89 + LINE_LEN_MAX;
 
     /// Who gives.
     pub fn payer(&self) -> Token {
@@ -218,7 +218,7 @@ impl Offer {
         self.terms.write(w)
     }
 
-    /// Reads an offer whose note fits feature level 1.
+    /// Reads an offer whose terms fit feature level 1.
     pub(crate) fn read(r: &mut Reader<'_>) -> Result<Self, BadBytes> {
         let id = TradeId {
             proposer: Token(r.u64("proposer")?),

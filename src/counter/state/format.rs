@@ -27,7 +27,7 @@ fn encode(command: &Command) -> Option<Vec<u8>> {
     Some(match command {
         Command::Increment { leader, adds } => extend(vec![INCREMENT], (leader, adds)),
         // No node could decode this entry. Without a released encoding, the log refuses the command.
-        Command::Settle(settlement) if !settlement.offer.terms.note.fits_level_1() => return None,
+        Command::Settle(settlement) if !settlement.offer.terms.fits_level_1() => return None,
         Command::Settle(settlement) => extend(vec![SETTLE], settlement),
         Command::Close {
             token,
@@ -108,8 +108,10 @@ fn load(input: &mut Decoder) -> Result<(LogState, Counter), String> {
         accounts,
     };
     let mut trades = counter.accounts.trades().iter();
-    if !trades.all(|record| record.offer.terms.note.fits_level_1()) {
-        return Err("the snapshot has a note that needs feature level 2".to_owned());
+    if !trades.all(|record| record.offer.terms.fits_level_1()) {
+        return Err(
+            "the snapshot has a note or a price that needs feature level 2 or later".to_owned(),
+        );
     }
     Ok((log, counter.checked()?))
 }

@@ -3,7 +3,7 @@
 use serde::de::{Deserializer, Error as _, SeqAccess, Visitor};
 use std::fmt;
 use synod_ledger::{Decision, TradeRecord};
-use synod_proof::{Operation, TradeOperation, TradeOutcome};
+use synod_proof::{Operation, PreciseTradeOperation, TradeOperation, TradeOutcome};
 use synod_wire::batch::Batch;
 use synod_wire::trade::TradeRefusal;
 
@@ -38,7 +38,7 @@ pub fn decode_batches<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<
 
 pub fn operation(position: u64, record: &TradeRecord) -> Operation {
     let (offer, first) = (&record.offer, record.offer.wish());
-    Operation::Trade(TradeOperation {
+    let trade = TradeOperation {
         position,
         proposer: offer.id.proposer,
         incarnation: offer.id.incarnation,
@@ -51,7 +51,11 @@ pub fn operation(position: u64, record: &TradeRecord) -> Operation {
         price_hundredths: offer.terms.price.map_or(0, |price| price.hundredths()),
         outcome: outcome(record.decision),
         note: offer.terms.note.as_str().to_owned(),
-    })
+    };
+    match offer.terms.price.filter(|_| !offer.terms.fits_level_2()) {
+        Some(price) => Operation::PreciseTrade(PreciseTradeOperation::new(trade, price)),
+        None => Operation::Trade(trade),
+    }
 }
 
 fn outcome(decision: Decision) -> TradeOutcome {

@@ -94,7 +94,7 @@ impl Negotiation {
             let is_sane = wish.with != me
                 && wish.amount > Wh(0)
                 && earlier.is_none_or(|it| it.check().is_ok() && is_numbered(it.wish()));
-            // The counterparty, or the feature level that the note needs, may be those of a log that was lost.
+            // The counterparty, or the feature level that the terms need, may be those of a log that was lost.
             let lives = is_sane
                 && !intent.cancelled
                 && cx.accounts.balance(wish.with).is_some()
@@ -162,9 +162,12 @@ impl Negotiation {
     }
 }
 
-/// Whether the format of new offers can hold this request's note.
+/// Whether the format of new offers can hold this request's note and price.
 fn can_carry(cx: &Context, wish: &Wish) -> bool {
-    cx.sends_batches() || wish.terms.note.fits_level_1()
+    match cx.sends_batches() {
+        true => cx.accounts.takes_precise_prices || wish.terms.fits_level_2(),
+        false => wish.terms.fits_level_1(),
+    }
 }
 
 fn check(

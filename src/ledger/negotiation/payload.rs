@@ -24,7 +24,9 @@ impl Payload for TradeMessage {
 
     /// A batch waits for the entry that raises the feature level.
     fn is_readable(&self, accounts: &Accounts) -> bool {
-        self.batch.is_none() || accounts.takes_batches()
+        self.batch
+            .as_ref()
+            .is_none_or(|batch| accounts.takes(batch))
     }
 }
 

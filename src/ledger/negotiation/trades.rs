@@ -216,7 +216,7 @@ impl Trades {
             return Ok(false);
         };
         let known = self.overlapping(signed).map(|group| &group.offered);
-        if signed.is_batch() && !accounts.takes_batches()
+        if matches!(signed, Signed::Batch(batch) if !accounts.takes(batch))
             || known.is_some_and(|known| known.has_same_offers(signed))
             || offers.iter().all(|offer| accounts.is_decided(&offer.id))
         {

@@ -9,6 +9,7 @@ use super::history::{Archived, History, Window};
 use super::signatures::SignatureCache;
 use super::{Decision, Judgement, Session, Settlement, TradeRecord};
 use std::collections::BTreeMap;
+use synod_wire::batch::Batch;
 use synod_wire::terms::WishName;
 use synod_wire::trade::{Offer, TradeRefusal};
 use synod_wire::{ClusterId, Hash, Incarnation, Token, TradeId, Wh};
@@ -24,6 +25,8 @@ pub struct Accounts {
     pub(crate) history: History,
     /// Messages of this incarnation beyond the number are void.
     closed: BTreeMap<(Token, Incarnation), u64>,
+    /// Whether the log is at feature level 3.
+    pub(crate) takes_precise_prices: bool,
     /// Not replicated. It saves time and changes no result.
     pub(crate) signatures: SignatureCache,
 }
@@ -137,6 +140,16 @@ impl Accounts {
     /// Whether the log is at feature level 2, which starts both archiving and batches.
     pub(crate) fn takes_batches(&self) -> bool {
         self.history.summary.is_some()
+    }
+
+    /// Allows prices with more than two decimals. Call it at feature level 3, after [`Self::start_archiving`].
+    pub fn allow_precise_prices(&mut self) {
+        self.takes_precise_prices = self.takes_batches();
+    }
+
+    /// Whether the log's feature level can settle this batch.
+    pub(crate) fn takes(&self, batch: &Batch) -> bool {
+        self.takes_precise_prices || self.takes_batches() && batch.fits_level_2()
     }
 
     /// Whether the log is done with this id, even if its record has left the memory. For an incarnation that has ended,

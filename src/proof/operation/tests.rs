@@ -29,6 +29,14 @@ fn trade(outcome: TradeOutcome) -> Operation {
     })
 }
 
+fn precise_trade() -> Operation {
+    let Operation::Trade(trade) = trade(TradeOutcome::Settled) else {
+        unreachable!()
+    };
+    let price = "0.095".to_owned();
+    Operation::PreciseTrade(PreciseTradeOperation { trade, price })
+}
+
 fn kv(app: Option<Address>) -> Operation {
     let put = KvChange::Put {
         value_hash: Hash([0xbb; 32]),
@@ -76,6 +84,7 @@ fn samples() -> Vec<Operation> {
         kv(None),
         kv(Some(Address::default())),
         counter(),
+        precise_trade(),
     ];
     samples.extend([Settled, Expired, InsufficientCredits, BalanceTooLarge].map(trade));
     samples.extend([Busy, Duplicate, Declined, Cancelled].map(trade));
@@ -87,6 +96,13 @@ fn the_bytes_never_change() {
     let words = |numbers: &[u64]| String::from_iter(numbers.iter().map(|n| format!("{n:016x}")));
     let (hash, sequence) = ([0xaa; 16], 4);
     let cases = [
+        (
+            precise_trade(),
+            format!(
+                "06 {} 01 00000002 6869 00000005 302e303935",
+                words(&[1, 2, 4, 5, 3, 6, 2, 7, 8, 9])
+            ),
+        ),
         (
             increment(IncrementRequest::Session { hash, sequence }),
             format!(

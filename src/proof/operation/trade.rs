@@ -3,6 +3,7 @@
 use super::fields::{read_text, unknown, write_bytes};
 use serde::{Deserialize, Serialize};
 use synod_wire::bytes::{BadBytes, Reader, Writer};
+use synod_wire::terms::Price;
 use synod_wire::{Incarnation, Token, TradeId};
 
 /// How a trade ended. Only `Settled` moves credits.
@@ -118,6 +119,36 @@ impl TradeOperation {
                 other => return Err(unknown("outcome", other)),
             },
             note: read_text(input, "note")?,
+        })
+    }
+}
+
+/// A decided trade whose price has more than two decimals, from feature level 3 on.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct PreciseTradeOperation {
+    /// The trade. Its `price_hundredths` is rounded down.
+    pub trade: TradeOperation,
+    /// The signed price, such as `0.0275`.
+    pub price: String,
+}
+
+impl PreciseTradeOperation {
+    /// Adds the exact price to a trade.
+    pub fn new(trade: TradeOperation, price: Price) -> Self {
+        let price = price.to_string();
+        Self { trade, price }
+    }
+
+    pub(super) fn write(&self, out: Writer) -> Writer {
+        write_bytes(self.trade.write(out), self.price.as_bytes())
+    }
+
+    pub(super) fn read(input: &mut Reader) -> Result<Self, BadBytes> {
+        Ok(Self {
+            trade: TradeOperation::read(input)?,
+            price: read_text(input, "price")?,
         })
     }
 }

@@ -189,6 +189,11 @@ impl Batch {
         })
     }
 
+    /// Whether every price is in whole hundredths. Any other batch needs feature level 3.
+    pub fn fits_level_2(&self) -> bool {
+        self.offers().iter().all(|offer| offer.terms.fits_level_2())
+    }
+
     /// An estimate of the memory that the batch occupies.
     pub fn size_bytes(&self) -> usize {
         let per_offer = size_of::<Offer>() + size_of::<Hash>() + 1;

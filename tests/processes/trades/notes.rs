@@ -1,4 +1,4 @@
-//! The notes of feature level 2, from a request through a crash to the log line, the statement and the receipt.
+//! Long notes and precise prices, from a request through a crash to the log line, the statement and the receipt.
 
 use crate::support::{World, build, client, eventually, turn};
 use anyhow::{Context, Result, ensure};
@@ -57,9 +57,10 @@ async fn any_line_survives_a_crash_and_is_escaped_wherever_it_is_written() -> Re
         ("\u{202e}שלום", "\u{202e}שלום"),
         (longest.as_str(), longest.as_str()),
     ];
+    let price = |note: &str| (note == longest).then_some("0.0275");
     let count = notes_and_cells.len();
     let requests = (0..).zip(notes_and_cells).map(|(key, (note, _))| {
-        json!({ "type": "sell", "with": 2, "amount": 1, "note": note, "wait": false, "key": format!("{key}") })
+        json!({ "type": "sell", "with": 2, "amount": 1, "price": price(note), "note": note, "wait": false, "key": format!("{key}") })
     });
     let requests = Value::from_iter(requests);
     eventually(SOON, "all are offered", async || {
@@ -84,7 +85,11 @@ async fn any_line_survives_a_crash_and_is_escaped_wherever_it_is_written() -> Re
     let trades = accept_all(&world, count).await?;
     let csv = statement(&world, &["--csv"], count).await?;
     for (note, cell) in notes_and_cells {
-        ensure!(csv.contains(&format!(",,{cell},")), "{note} in {csv}");
+        let price = price(note).unwrap_or_default();
+        ensure!(
+            csv.contains(&format!(",{price},{cell},")),
+            "{note} in {csv}"
+        );
         let trade = trades.iter().find(|trade| trade["note"] == note);
         let id = trade.context(note.to_owned())?["id"].as_str();
         let path = format!("/receipts/trades/{}", id.context("an id")?);
@@ -94,7 +99,12 @@ async fn any_line_survives_a_crash_and_is_escaped_wherever_it_is_written() -> Re
         })
         .await?;
         proof.verify()?;
-        ensure!(matches!(&proof.operation, Operation::Trade(it) if it.note == note));
+        match &proof.operation {
+            Operation::PreciseTrade(it) => ensure!(it.trade.note == note && it.price == price),
+            other => ensure!(
+                price.is_empty() && matches!(other, Operation::Trade(it) if it.note == note)
+            ),
+        }
     }
     let log = std::fs::read_to_string(&world.node(2).log)?;
     ensure!(log.contains(r#"note "say \"hi\"": accept"#), "{log}");

@@ -3,7 +3,9 @@
 use crate::output::plain;
 use serde::Serialize;
 use serde_json::json;
-use synod_proof::{IncrementRequest, KvChange, Operation, ReadEntry, ReadOperation};
+use synod_proof::{
+    IncrementRequest, KvChange, Operation, ReadEntry, ReadOperation, TradeOperation,
+};
 use synod_wire::{Address, Wh};
 
 /// Bytes of a key, value, name or note that the text shows.
@@ -55,17 +57,13 @@ pub(super) fn describe(operation: &Operation, kvs: &[ReadEntry]) -> Vec<String> 
             )]
         }
         Operation::Trade(it) => {
-            let (id, outcome, credits) = (it.id(), name(it.outcome), Wh(it.amount_wh).credits());
-            let (payer, payee) = (it.payer, it.payee);
-            let mut lines = vec![format!(
-                "trade {id}: {outcome}, {credits} credits from node {payer} to node {payee}"
-            )];
             let (whole, cents) = (it.price_hundredths / 100, it.price_hundredths % 100);
-            lines.extend((it.price_hundredths > 0).then(|| format!("price {whole}.{cents:02}")));
-            let note = it.note.as_bytes();
-            lines.extend((!note.is_empty()).then(|| format!("note {}", quoted(note))));
-            lines
+            describe_trade(
+                it,
+                (it.price_hundredths > 0).then(|| format!("{whole}.{cents:02}")),
+            )
         }
+        Operation::PreciseTrade(it) => describe_trade(&it.trade, Some(plain(&it.price))),
         Operation::Kv(it) => {
             let mut lines = vec![format!("key-value write at revision {}", it.revision)];
             lines.extend(it.changes.iter().map(describe_change));
@@ -89,6 +87,17 @@ pub(super) fn describe(operation: &Operation, kvs: &[ReadEntry]) -> Vec<String> 
         }
         other => vec![plain(&json!(other).to_string())],
     }
+}
+
+fn describe_trade(trade: &TradeOperation, price: Option<String>) -> Vec<String> {
+    let (id, outcome, credits) = (trade.id(), name(trade.outcome), Wh(trade.amount_wh));
+    let (payer, payee, note) = (trade.payer, trade.payee, trade.note.as_bytes());
+    let mut lines = vec![format!(
+        "trade {id}: {outcome}, {credits} credits from node {payer} to node {payee}"
+    )];
+    lines.extend(price.map(|price| format!("price {price}")));
+    lines.extend((!note.is_empty()).then(|| format!("note {}", quoted(note))));
+    lines
 }
 
 fn describe_read(read: &ReadOperation, kvs: &[ReadEntry]) -> Vec<String> {

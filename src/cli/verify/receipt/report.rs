@@ -169,7 +169,7 @@ impl Report<'_> {
         }
         if !matches!(
             proof.operation,
-            Operation::Increment(_) | Operation::Trade(_)
+            Operation::Increment(_) | Operation::Trade(_) | Operation::PreciseTrade(_)
         ) {
             fact(out, "namespace", &namespace(proof.operation.app()));
         }

@@ -3,19 +3,24 @@
 use crate::trades::trade;
 use crate::world::*;
 use std::ops::Range;
-use synod_counter::{AlarmKind, Command, Replica, Response, SETTLE_BATCHES_MAX};
-use synod_ledger::WrongTrade;
-use synod_log::{Outcome, Proposal};
+use synod_counter::{AlarmKind, Command, Counter, Replica, Response, SETTLE_BATCHES_MAX};
+use synod_ledger::{Accounts, Settlement, Window, WrongTrade};
+use synod_log::{FeatureLevel, Outcome, Proposal, StateMachine};
 use synod_proof::{Operation, Series};
 use synod_wire::batch::Batch;
 use synod_wire::seal::Sealer;
-use synod_wire::terms::Note;
+use synod_wire::terms::{Note, Price};
 use synod_wire::trade::Reply;
 use synod_wire::{Clock, Incarnation, Offer, Token, Wh};
 
 /// Node 1 sells node 2 one Wh for each sequence. `signer` signs the offers.
 fn agreed(sequences: Range<u64>, signer: u64) -> Batch {
+    agreed_at(None, sequences, signer)
+}
+
+fn agreed_at(price: Option<Price>, sequences: Range<u64>, signer: u64) -> Batch {
     let mut template = trade(1).offer;
+    template.terms.price = price;
     template.amount = Wh(1);
     template.terms.note = Note::from_line("say \"hi\"").unwrap();
     let number = |sequence| {
@@ -89,4 +94,31 @@ async fn an_entry_of_batches_needs_level_2_settles_once_and_proves_each_trade() 
         assert_ne!(accounts.trades()[0].root, synod_wire::Hash::ZERO);
     }
     world.end().await;
+}
+
+#[test]
+fn only_level_3_carries_a_precise_price_and_a_snapshot_remembers_that() {
+    let level = |text| {
+        let priced = agreed_at(Price::from_decimal(text), 2..3, 1);
+        Counter::level(&Command::SettleBatches(vec![agreed(1..2, 1), priced]))
+    };
+    assert_eq!(
+        ["0.03", "0.0275"].map(level),
+        [FeatureLevel::V2, FeatureLevel::V3]
+    );
+
+    let mut single = trade(1);
+    single.offer.terms.price = Price::from_decimal("0.0275");
+    let bytes = postcard::to_stdvec(&single).unwrap();
+    assert!(postcard::from_bytes::<Settlement>(&bytes).is_err());
+
+    let mut before = Accounts::default();
+    before.start_archiving(Window::new(1.try_into().unwrap(), 1));
+    let mut after = before.clone();
+    after.allow_precise_prices();
+    assert_ne!(before, after);
+    for accounts in [before, after] {
+        let bytes = postcard::to_stdvec(&accounts).unwrap();
+        assert_eq!(postcard::from_bytes(&bytes), Ok(accounts));
+    }
 }

@@ -11,6 +11,7 @@ enum Head<S> {
     BeforeGenesis,
     InMemory(ClusterId),
     Archiving(Option<ClusterId>, S),
+    PrecisePrices(Option<ClusterId>, S),
 }
 
 impl Serialize for Accounts {
@@ -23,11 +24,15 @@ impl Serialize for Accounts {
             sessions,
             history,
             closed,
+            takes_precise_prices,
             signatures: _,
         } = self;
         let head = match (*cluster, &history.summary) {
             (None, None) => Head::BeforeGenesis,
             (Some(cluster), None) => Head::InMemory(cluster),
+            (cluster, Some(summary)) if *takes_precise_prices => {
+                Head::PrecisePrices(cluster, summary)
+            }
             (cluster, Some(summary)) => Head::Archiving(cluster, summary),
         };
         let credits = (initial_credit, issued, balances);
@@ -39,11 +44,14 @@ impl<'de> Deserialize<'de> for Accounts {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (head, (initial_credit, issued, balances), sessions, mut history, closed) =
             <(Head<Summary>, _, _, History, _)>::deserialize(deserializer)?;
+        let takes_precise_prices = matches!(head, Head::PrecisePrices(..));
         let cluster;
         (cluster, history.summary) = match head {
             Head::BeforeGenesis => (None, None),
             Head::InMemory(cluster) => (Some(cluster), None),
-            Head::Archiving(cluster, summary) => (cluster, Some(summary)),
+            Head::Archiving(cluster, summary) | Head::PrecisePrices(cluster, summary) => {
+                (cluster, Some(summary))
+            }
         };
         Ok(Self {
             cluster,
@@ -53,6 +61,7 @@ impl<'de> Deserialize<'de> for Accounts {
             sessions,
             history,
             closed,
+            takes_precise_prices,
             signatures: SignatureCache::default(),
         })
     }

@@ -91,7 +91,7 @@ impl Accounts {
     }
 
     fn admit_batch(&self, log_time_ms: u64, batch: &Batch) -> Result<bool, Judgement> {
-        if !self.takes_batches() || batch.ids().all(|id| self.is_decided(&id)) {
+        if !self.takes(batch) || batch.ids().all(|id| self.is_decided(&id)) {
             return Err(Judgement::Void);
         }
         let statements = |cluster| {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use synod_ledger::{Decision, Event, Output, Query, Settings, TradeRecord, Wish, Word};
 use synod_wire::batch::BatchFrame;
 use synod_wire::seal::Opener;
-use synod_wire::terms::{Note, WishName};
+use synod_wire::terms::{Note, Price, WishName};
 use synod_wire::trade::{Side, TradeRefusal};
 use synod_wire::{Terms, Token, Wh};
 
@@ -335,4 +335,23 @@ fn an_outbox_line_with_an_impossible_id_is_void_and_the_others_are_offered() {
     world.start(ONE);
     assert!(all_settled(&world.rest(), 1));
     assert_eq!(world.lines_with("is void"), 2);
+}
+
+#[test]
+fn a_precise_price_needs_level_3_and_waits_for_a_node_that_lags() {
+    let mut world = world(Mode::Batches);
+    let (plain, mut priced) = (wish(Side::Sell, TWO, 1), wish(Side::Sell, TWO, 250));
+    priced.terms.price = Price::from_decimal("0.0275");
+    world.ask_all(ONE, &[priced, plain]);
+    assert!(all_settled(&world.rest(), 1));
+    world.node(TWO).log_paused = true;
+    world.log.write(0, Entry::PrecisePrices);
+    world.advance(200);
+    world.ask_all(ONE, &[priced]);
+    world.advance(200);
+    assert_eq!([ONE, TWO].map(|it| world.messages_of(it)), [2, 1]);
+    world.node(TWO).log_paused = false;
+    let history = world.rest();
+    assert!(all_settled(&history, 2));
+    assert_eq!(history[1].offer.terms, priced.terms);
 }

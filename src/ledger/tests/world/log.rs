@@ -16,6 +16,8 @@ pub enum Entry {
     Close(Token, Incarnation, u64),
     /// Feature level 2 begins.
     Raise(Window),
+    /// Feature level 3 begins.
+    PrecisePrices,
 }
 
 #[derive(Default)]
@@ -44,6 +46,7 @@ impl Log {
         let (time, entry) = &self.entries[place];
         match entry {
             Entry::Term => {}
+            Entry::PrecisePrices => accounts.allow_precise_prices(),
             Entry::Raise(window) => accounts.start_archiving(*window),
             Entry::Members(sessions) => {
                 assert!(accounts.members(sessions.iter().map(|(t, s)| (*t, *s))));

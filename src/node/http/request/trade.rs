@@ -9,7 +9,7 @@ use std::fmt::Display;
 use synod_api::errors::{BAD_AMOUNT, BAD_TRADE, BODY_REFUSED};
 use synod_api::problem::Problem;
 use synod_api::types::TradeWish;
-use synod_wire::terms::{BadNote, Note, Price, WishName};
+use synod_wire::terms::{Note, Price, WishName};
 use synod_wire::trade::Side;
 use synod_wire::{Terms, Wh};
 
@@ -43,9 +43,12 @@ pub(crate) enum TradeRequests {
 }
 
 impl TradeRequests {
-    /// The error for the first note that feature level 1 cannot carry, with its position if it is in an array.
-    pub(crate) fn beyond_level_1(&self) -> Option<(BadNote, Option<usize>)> {
-        let error = |wish: &TradeWish| wish.terms.note.as_str().parse::<Note>().err();
+    /// The first error that `check` finds in a request's terms, with its position if it is in an array.
+    pub(crate) fn first_error<E>(
+        &self,
+        check: impl Fn(&Terms) -> Option<E>,
+    ) -> Option<(E, Option<usize>)> {
+        let error = |wish: &TradeWish| check(&wish.terms);
         match self {
             Self::One(wish) => Some((error(wish)?, None)),
             Self::Many(wishes) => (1..)
@@ -97,8 +100,7 @@ fn one(text: &str, headers: &HeaderMap) -> Result<TradeWish, Problem> {
     let amount = amount(&fields)?;
     let key = fields.non_null("key").map(Field::string).transpose();
     let key = idempotency::key(headers, key.map_err(bad)?)?;
-    let price = fields.non_null("price");
-    let price = price.map(|price| price.text().parse::<Price>()).transpose();
+    let price = fields.non_null("price").map(price).transpose();
     let note = fields.non_null("note").map(Field::string).transpose();
     let note = Note::from_line(&note.map_err(bad)?.unwrap_or_default());
     let wait = fields.non_null("wait").map_or(Ok(true), Field::boolean);
@@ -123,6 +125,11 @@ fn side(field: Field<'_>) -> Result<Side, String> {
     }
 }
 
+fn price(field: Field<'_>) -> Result<Price, String> {
+    let remedy = "write a number above 0 with at most nine decimals, such as 4.20";
+    Price::from_decimal(&field.text()).ok_or_else(|| field.invalid(remedy))
+}
+
 fn amount(fields: &Object<'_>) -> Result<Wh, Problem> {
     let amount = match (fields.non_null("amount"), fields.non_null("amount_wh")) {
         (Some(credits), None) => credits.text().parse::<Wh>().map_err(|why| why.to_string()),
@@ -136,9 +143,9 @@ fn amount(fields: &Object<'_>) -> Result<Wh, Problem> {
     match amount {
         Ok(Wh(0)) => Err(not_positive()),
         Ok(amount) => Ok(amount),
-        Err(why) => Err(Problem::of(&BAD_AMOUNT).error(&why).detail(format!(
-            "{why}. Write a positive amount without a sign or exponent."
-        ))),
+        Err(why) => Err(Problem::of(&BAD_AMOUNT)
+            .error(&why)
+            .detail(format!("{why}. Write a positive amount without a sign."))),
     }
 }
 

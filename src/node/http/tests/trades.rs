@@ -228,7 +228,7 @@ async fn what_is_no_amount_is_refused_and_says_what_was_expected() {
         (r#""amount":"+5""#, "three decimals"),
         (r#""amount":1.2345"#, "three decimals"),
         (r#""amount":2.5000000000000000000001"#, "three decimals"),
-        (r#""amount":1e3"#, "three decimals"),
+        (r#""amount":1e-4"#, "three decimals"),
         (r#""amount":"1e3""#, "three decimals"),
         (r#""amount":"ten""#, "three decimals"),
         (r#""amount":"""#, "three decimals"),
@@ -264,7 +264,7 @@ async fn a_body_that_is_no_wish_is_refused() {
         r#"[{"type":"sell","with":2,"amount":1},{"type":"sell","with":2}]"#,
         "null",
         r#"{"type":"sell","with":2,"amount":1,"price":0}"#,
-        r#"{"type":"sell","with":2,"amount":1,"price":"4.205"}"#,
+        r#"{"type":"sell","with":2,"amount":1,"price":"4.2000000005"}"#,
         r#"{"type":"sell","with":2,"amount":1,"note":5}"#,
         r#"{"type":"sell","with":2}"#,
         r#"{"type":"sell","with":2,"amount":null}"#,
@@ -380,4 +380,14 @@ async fn terms_and_a_key_belong_to_the_wish_and_a_repeated_one_says_so() {
     api.memory.trade_is_refused(TradeRefused::OtherWish { id });
     let refused = trade(&api, SELL).await.problem(422);
     assert!(refused["detail"].as_str().unwrap().contains("1-1-3"));
+}
+
+#[tokio::test]
+async fn a_precise_price_is_refused_below_level_3_and_never_rounded() {
+    let api = api().await;
+    let body = format!(r#"[{SELL},{{"type":"sell","with":2,"amount":1,"price":0.0275}}]"#);
+    let problem = trade(&api, &body).await.problem(400);
+    assert_eq!(problem["wish"], 2);
+    assert!(problem["detail"].as_str().unwrap().contains("level 3"));
+    assert_eq!(api.memory.wishes(), []);
 }

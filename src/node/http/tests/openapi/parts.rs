@@ -19,8 +19,11 @@ pub(super) const ABOUT: &str = "Errors are RFC 9457 problem documents, and /erro
 /// Amounts as text: above 0, with at most three decimals before any trailing zeros.
 const CREDITS: &str =
     r"^([1-9][0-9]{0,11}(\.[0-9]{1,3}0{0,6})?|0\.([1-9][0-9]{0,2}|0[1-9][0-9]?|00[1-9])0{0,6})$";
-/// Prices as text: above 0, with at most two decimals before any trailing zeros.
-const PRICE: &str = r"^([1-9][0-9]{0,11}(\.[0-9]{1,2}0{0,6})?|0\.([1-9][0-9]?|0[1-9])0{0,6})$";
+/// Prices as text: above 0, with at most nine decimals before any trailing zeros.
+const PRICE: &str = concat!(
+    r"^([1-9][0-9]{0,11}(\.[0-9]{1,9}0{0,6})?|0\.([1-9][0-9]{0,8}|0[1-9][0-9]{0,7}|00[1-9][0-9]{0,6}|",
+    r"0{3}[1-9][0-9]{0,5}|0{4}[1-9][0-9]{0,4}|0{5}[1-9][0-9]{0,3}|0{6}[1-9][0-9]{0,2}|0{7}[1-9][0-9]?|0{8}[1-9])0{0,6})$"
+);
 const SESSION: &str = "^[0-9a-fA-F]{32}$";
 const SESSION_EXAMPLE: &str = "0000000000000001a1b2c3d4e5f60718";
 /// Nobody has more.
@@ -351,7 +354,7 @@ fn key() -> Value {
 
 /// `POST /trades`: a wish, or several.
 pub(super) fn wish() -> Value {
-    let mut price = decimal(0.01, PRICE);
+    let mut price = decimal(1e-9, PRICE);
     price
         .as_array_mut()
         .unwrap()
@@ -369,7 +372,7 @@ pub(super) fn wish() -> Value {
                     "description": "Token id of the counterparty.",
                 },
                 amount: schema,
-                "price": { "anyOf": price, "description": "Total price, in a currency that both parties agree on." },
+                "price": { "anyOf": price, "description": "Total price, in a currency that both parties agree on. More than two decimals need feature level 3." },
                 "note": {
                     "type": ["string", "null"],
                     "maxLength": LINE_LEN_MAX,
