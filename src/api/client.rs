@@ -8,6 +8,7 @@ mod backup;
 mod error;
 mod routes;
 mod stream;
+mod writing;
 
 pub use backup::Download;
 pub use error::{Error, ErrorKind, escape};

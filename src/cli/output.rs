@@ -160,4 +160,25 @@ mod tests {
             value
         );
     }
+
+    #[test]
+    fn ordinary_writing_is_shown_as_written() {
+        for text in [
+            "Dach ☀\u{fe0f}",
+            "❤\u{fe0f}\u{200d}🔥",
+            "1\u{fe0f}\u{20e3}",
+            "नमस्ते",
+            "שָׁלוֹם",
+            "น้ำ",
+            "می\u{200c}خواهم",
+            "Ju\u{308}rgen",
+            "5\u{a0}€",
+        ] {
+            assert_eq!(plain(text), text);
+        }
+        for hidden in "\u{fe0f}\u{200d}\u{200b}\u{34f}\u{2067}\u{2028}\u{e0041}".chars() {
+            assert!(plain(&format!("key{hidden}")).is_ascii(), "{hidden:?}");
+        }
+        assert_eq!(plain("☀\u{fe0f}\u{fe01}"), "☀\u{fe0f}\\u{fe01}");
+    }
 }

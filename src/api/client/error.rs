@@ -1,5 +1,6 @@
 //! The errors of the client. Their messages are the ones that the `synod` command prints.
 
+use super::writing::is_writing;
 use crate::types::ProblemDetails;
 use reqwest::StatusCode;
 use std::time::Duration;
@@ -152,13 +153,16 @@ impl fmt::Display for ProblemDetails {
     }
 }
 
-/// Makes untrusted text safe for a terminal: one line of at most `len_max` characters, with control characters escaped.
+/// Makes untrusted text safe for a terminal: one line of at most `len_max` characters. Writing in any script stays as it
+/// is. Control characters, direction overrides and stray invisible characters are escaped.
 pub fn escape(text: &str, len_max: usize) -> String {
-    let mut shown = String::new();
-    for letter in text.chars().take(len_max) {
-        match letter {
-            '"' | '\'' | '\\' => shown.push(letter),
-            _ => shown.extend(letter.escape_debug()),
+    let (mut shown, mut before) = (String::new(), None);
+    let mut letters = text.chars().take(len_max).peekable();
+    while let Some(letter) = letters.next() {
+        before = is_writing(before, letter, letters.peek().copied()).then_some(letter);
+        match before {
+            Some(_) => shown.push(letter),
+            None => shown.extend(letter.escape_debug()),
         }
     }
     if text.chars().nth(len_max).is_some() {

@@ -247,12 +247,6 @@ pub(crate) fn pending(balances: &Balances, open: &[Trade]) -> String {
     let mut text = format!("Reserved: {} credits", Wh(balances.reserved_wh));
     for trade in ours {
         let (id, what) = (&trade.id, deal(node, trade));
-        let price = trade.price.iter().map(|price| format!(" at {price}"));
-        let note = trade
-            .note
-            .iter()
-            .map(|note| format!(", note {}", quoted(note)));
-        let terms: String = price.chain(note).collect();
         let next = match (trade.asks_you, &trade.reason) {
             (true, _) => format!("needs your answer: accept {id}, or reject {id}"),
             (false, Some(why)) => format!("{why}; waiting for the commit"),
@@ -264,7 +258,7 @@ pub(crate) fn pending(balances: &Balances, open: &[Trade]) -> String {
             }
             (false, None) => "no answer yet".to_owned(),
         };
-        line(&mut text, &format!("  {id}  {what}{terms} ({next})"));
+        line(&mut text, &format!("  {id}  {what} ({next})"));
     }
     text
 }
@@ -272,9 +266,15 @@ pub(crate) fn pending(balances: &Balances, open: &[Trade]) -> String {
 /// Describes a trade from the side of `node`.
 fn deal(node: u64, trade: &Trade) -> String {
     let amount = Wh(trade.amount_wh);
+    let price = trade.price.iter().map(|price| format!(" at {price}"));
+    let note = trade
+        .note
+        .iter()
+        .map(|note| format!(", note {}", quoted(note)));
+    let terms: String = price.chain(note).collect();
     match trade.payer == node {
-        true => format!("SELL {amount} credits to Node {}", trade.payee),
-        false => format!("BUY {amount} credits from Node {}", trade.payer),
+        true => format!("SELL {amount} credits to Node {}{terms}", trade.payee),
+        false => format!("BUY {amount} credits from Node {}{terms}", trade.payer),
     }
 }
 

@@ -1,9 +1,11 @@
 //! Parses a line typed at the prompt into a command. Messages that the prototype had keep its wording.
 
 mod experiment;
+mod money;
 
 pub(crate) use experiment::Experiment;
 use experiment::one_node;
+use money::{has_decimals, resembles_price};
 use synod_api::client::Decision;
 use synod_input::value;
 use synod_wire::terms::{BadLine, Note, Price};
@@ -97,7 +99,7 @@ pub(crate) enum Misunderstood {
     #[error("Error: {0:?} is not a trade id. Write an id such as 1-1-3; 'pending' lists them.")]
     NoTrade(String),
     #[error(
-        "Error: {0:?} is not a price. Write a number above 0 with at most two decimals and no currency, such as: \
+        "Error: {0:?} is not a price. Write a number above 0 with at most nine decimals and no currency, such as: \
          at 4.20"
     )]
     NoPrice(String),
@@ -113,6 +115,15 @@ pub(crate) enum Misunderstood {
          the note in quotes."
     )]
     PriceInNote(String),
+    #[error(
+        "Error: {0:?} looks like a price, but \"for\" starts a note. Write the price after \"at\" (sell 2 10 at 4.20), \
+         or put the note in quotes."
+    )]
+    PriceAsNote(String),
+    #[error(
+        "Error: the point in {0} could mark decimals or thousands. Write {0}0 for decimals, or leave the point out."
+    )]
+    Point(String),
     #[error("Error: cannot trade {0} credits. The amount must be above 0.")]
     NotPositive(String),
     #[error("Error: the line is longer than {LINE_LEN_MAX} bytes. Shorten it.")]
@@ -245,6 +256,9 @@ fn terms(usage: &'static str, line: &str, words: &[&str]) -> Result<Terms, Misun
             if let Some(number) = inside.filter(|_| price.is_none() && !quoted) {
                 return Err(Misunderstood::PriceInNote(shown(number)));
             }
+            if let Some(number) = money::find(note).filter(|_| price.is_none() && !quoted) {
+                return Err(Misunderstood::PriceAsNote(shown(number)));
+            }
             // Quotes keep the spaces between the words.
             let typed = span(line, note).filter(|_| quoted);
             Note::from_line(value(typed.unwrap_or(&text)))?
@@ -278,23 +292,12 @@ fn amount(word: &str) -> Result<Wh, Misunderstood> {
 }
 
 fn price(word: &str) -> Result<Price, Misunderstood> {
-    let price = decimal(value(word))?.parse();
-    price.map_err(|_| Misunderstood::NoPrice(shown(word)))
-}
-
-/// True for `4.20` and also for a faulty price such as `$4.20`, but not for `noon`, `10:30` or `5pm`.
-fn resembles_price(word: &str) -> bool {
-    let word = synod_input::word(word);
-    let currency = ["eur", "usd", "gbp", "chf"];
-    let number = currency.iter().find_map(|code| word.strip_suffix(code));
-    let number = number.unwrap_or(&word);
-    let allowed = |c: char| c.is_ascii_digit() || ".,-$€£¥".contains(c);
-    number.contains(|c: char| c.is_ascii_digit()) && number.chars().all(allowed)
-}
-
-fn has_decimals(word: &str) -> bool {
-    let mut triples = word.as_bytes().windows(3);
-    triples.any(|it| matches!(it, [b'0'..=b'9', b'.' | b',', b'0'..=b'9']))
+    let number = decimal(value(word))?;
+    let price = Price::from_decimal(&number).ok_or_else(|| Misunderstood::NoPrice(shown(word)))?;
+    match money::may_be_thousands(&number) {
+        true => Err(Misunderstood::Point(number)),
+        false => Ok(price),
+    }
 }
 
 /// Rewrites `2,5` and `.5` in the strict form that amounts and prices parse.
@@ -377,7 +380,7 @@ mod tests {
 
     fn terms(price: &str, note: &str) -> Terms {
         Terms {
-            price: price.parse().ok(),
+            price: Price::from_decimal(price),
             note: Note::from_line(note).expect("a note"),
             name: None,
         }
@@ -471,6 +474,9 @@ mod tests {
         for (rest, price, note) in [
             ("for January at 4.20", "4.20", "January"),
             ("FOR \"tea at 5 pm\" AT 4,2", "4.20", "tea at 5 pm"),
+            ("at 0,0275 for 4.20", "0.0275", "4.20"),
+            ("at 1.3750", "1.375", ""),
+            ("for '4.20'", "", "4.20"),
             ("for lunch at noon", "", "lunch at noon"),
             ("for lunch at 12:30", "", "lunch at 12:30"),
             ("for \"dinner at 7\"", "", "dinner at 7"),
@@ -524,7 +530,14 @@ mod tests {
             ("sell 2 3 at nothing", NoPrice("nothing".into())),
             ("sell 2 3 at $4.20", NoPrice("$4.20".into())),
             ("sell 2 3 for May at 4.20€", NoPrice("4.20€".into())),
-            ("sell 2 3 for May at 4.205", NoPrice("4.205".into())),
+            (
+                "sell 2 3 for May at 4.205",
+                Misunderstood::Point("4.205".into()),
+            ),
+            (
+                "sell 2 10 for 4.20",
+                Misunderstood::PriceAsNote("4.20".into()),
+            ),
             ("sell 2 3 for May at 4.20 EUR", PriceInNote("4.20".into())),
             ("sell 2 3 for May at EUR 4.20", PriceInNote("4.20".into())),
             ("sell 2 3 for May at 4.2/kWh", PriceInNote("4.2/kWh".into())),

@@ -37,7 +37,7 @@ pub(super) async fn look(options: &Options) -> anyhow::Result<Seen> {
     let url = match &options.target {
         Target::Node(url) => url,
         Target::File(path) => {
-            let origin = format!("file {}", printable(&path.display().to_string()));
+            let origin = format!("file {}", crate::output::plain(&path.display().to_string()));
             ensure!(
                 !path.is_dir(),
                 "{} is a directory. Pass the evidence file in it",

@@ -46,7 +46,7 @@ pub(super) fn text(report: &Report<'_>) -> String {
     }
     fact(&mut out, "collateral", &report.collateral);
     let policy = match &options.policy_file {
-        Some(file) => format!("file {}", printable(file)),
+        Some(file) => format!("file {}", crate::output::plain(file)),
         None => "none given, so every node is refused".to_owned(),
     };
     fact(&mut out, "policy", &policy);

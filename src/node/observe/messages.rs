@@ -202,17 +202,24 @@ pub fn of_ledger(me: Token, news: &News) -> Option<(Severity, String)> {
 
 fn decided(me: Token, record: &TradeRecord) -> (Severity, String) {
     let (offer, amount) = (&record.offer, record.offer.amount);
+    let has_terms = offer.terms.price.is_some() || !offer.terms.note.as_str().is_empty();
+    let terms = if has_terms {
+        terms(offer)
+    } else {
+        String::new()
+    };
     let failure = match record.decision {
         Decision::Settled if offer.payer() == me => {
             let (to, after) = (offer.payee(), record.payer_after);
             let before = Wh(after.0.saturating_add(amount.0));
-            let text = format!("SELL {amount} credits to Node {to} [{before} -> {after}]");
+            let text = format!("SELL {amount} credits to Node {to} [{before} -> {after}]{terms}");
             return (Severity::Info, text);
         }
         Decision::Settled => {
             let (from, after) = (offer.payer(), record.payee_after);
             let before = Wh(after.0.saturating_sub(amount.0));
-            let text = format!("BUY {amount} credits from Node {from} [{before} -> {after}]");
+            let text =
+                format!("BUY {amount} credits from Node {from} [{before} -> {after}]{terms}");
             return (Severity::Info, text);
         }
         Decision::Refused(why) => format!("refused: {}", why.reason()),
@@ -247,19 +254,25 @@ pub fn waits(me: Token, offer: &Offer, now_unix_ms: u64) -> (Severity, String) {
     (Severity::Warn, text)
 }
 
+/// ` at 4.20, note "January"`, or `, no price`.
+fn terms(offer: &Offer) -> String {
+    let price = offer.terms.price;
+    let price = price.map_or(", no price".to_owned(), |price| format!(" at {price}"));
+    // `Debug` escapes quotes and invisible characters, so a note cannot pass for a price or an instruction.
+    let note = Some(offer.terms.note).filter(|note| !note.as_str().is_empty());
+    let note = note.map_or(String::new(), |note| format!(", note {note:?}"));
+    price + &note
+}
+
 fn asks(offer: &Offer) -> String {
     let (id, amount, from) = (offer.id, offer.amount, offer.id.proposer);
     let what = match offer.side {
         Side::Sell => format!("wants to sell you {amount} credits"),
         Side::Buy => format!("wants to buy {amount} credits from you"),
     };
-    let price = offer.terms.price;
-    let price = price.map_or(", no price".to_owned(), |price| format!(" at {price}"));
-    // `Debug` escapes quotes and invisible characters, so a note cannot pass for a price or an instruction.
-    let note = Some(offer.terms.note).filter(|note| !note.as_str().is_empty());
-    let note = note.map_or(String::new(), |note| format!(", note {note:?}"));
+    let terms = terms(offer);
     format!(
-        "Node {from} {what}{price}{note}: accept {id}, or reject {id}, until {} UTC",
+        "Node {from} {what}{terms}: accept {id}, or reject {id}, until {} UTC",
         time_of_day(offer.expires_ms)
     )
 }

@@ -73,15 +73,25 @@ async fn a_script_saved_on_windows_settles_trades_with_price_and_note() -> Resul
     let mut script = up.child.stdin.take().context("stdin is a pipe")?;
     let lines = "\u{feff}sell 2 1 for January at 4.20\r\nSELL node2 2,5 kWh AT 3,5 FOR \"May\"\r\n";
     script.write_all(lines.as_bytes())?;
-    eventually(Duration::from_secs(30), "both trades", async || {
+    script
+        .write_all("sell 2 10 for 4.20\nsell 2 0.25 at 0.0275 for Dach ☀️\nhistory\n".as_bytes())?;
+    eventually(Duration::from_secs(30), "the trades", async || {
         let page = up.get(1, "trades").await?;
         let trades = page["trades"].as_array().context("trades")?.iter();
         let terms = trades.map(|it| json!([it["amount_wh"], it["price"], it["note"]]));
         let expected = [
             json!([1_000, "4.20", "January"]),
             json!([2_500, "3.50", "May"]),
+            json!([250, "0.0275", "Dach ☀️"]),
         ];
         ensure!(terms.eq(expected), "{page}\n{}", up.out());
+        let out = up.out();
+        for start in ["[96.5 -> 96.25]", "SELL 0.25 credits to Node 2"] {
+            ensure!(
+                out.contains(&format!("{start} at 0.0275, note \"Dach ☀️\"")),
+                "{out}"
+            );
+        }
         Ok(())
     })
     .await

@@ -4,6 +4,7 @@ use super::merge::{Key, Merge};
 use super::report::{Report, note};
 use super::source::{Compacted, Source};
 use super::target::{BATCH_LEN, Batch, Target};
+use crate::kv::print::escaped;
 use anyhow::{Result, bail, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use std::collections::BTreeSet;
@@ -180,7 +181,7 @@ impl<'a> Copier<'a> {
                 Key::Different(kv) => bail!(
                     "the key \"{}\" differs between etcd and the copy at revision {revision}, so nothing was switched. \
                      Check --from and `etcdctl endpoint hashkv --cluster`, run `synod kv import --abort`, and start again",
-                    kv.key.escape_ascii()
+                    escaped(&kv.key)
                 ),
             }
             self.report.step(merge.done, merge.all, "keys compared");

@@ -2,6 +2,7 @@
 
 use super::report::Backoff;
 use crate::kv::gateway::{Error, Gateway};
+use crate::kv::print::escaped;
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use prost::Message as _;
@@ -111,7 +112,7 @@ impl Target {
                 },
             )
             .await;
-        sent.with_context(|| format!("the copy stopped at the key \"{}\"", first.escape_ascii()))
+        sent.with_context(|| format!("the copy stopped at the key \"{}\"", escaped(&first)))
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::output::plain;
 use serde::Serialize;
 use serde_json::json;
+use synod_api::client::escape;
 use synod_proof::{
     IncrementRequest, KvChange, Operation, ReadEntry, ReadOperation, TradeOperation,
 };
@@ -16,7 +17,8 @@ pub(super) fn quoted(bytes: &[u8]) -> String {
     let shown = bytes.get(..QUOTED_LEN_MAX).unwrap_or(bytes);
     let mut text = String::new();
     for chunk in shown.utf8_chunks() {
-        text.extend(chunk.valid().escape_debug());
+        let inner = chunk.valid().replace('\\', "\\\\").replace('"', "\\\"");
+        text.push_str(&escape(&inner, usize::MAX));
         text.extend(chunk.invalid().escape_ascii().map(char::from));
     }
     let more = if shown.len() < bytes.len() { "…" } else { "" };
