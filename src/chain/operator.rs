@@ -251,17 +251,8 @@ pub fn account(text: &str) -> Result<Address, String> {
     let address: Address = text
         .parse()
         .map_err(|_| "not an address. Write 40 hex digits, with or without 0x")?;
-    let digits = text.trim_start_matches("0x");
-    let mixed = digits.contains(|c: char| c.is_ascii_uppercase())
-        && digits.contains(|c: char| c.is_ascii_lowercase());
-    let checked = convert::to_address(address).to_checksum(None);
-    match !mixed || checked.ends_with(digits) {
-        true => Ok(address),
-        false => Err(format!(
-            "the checksum (EIP-55) of {text} is wrong, so a digit may be mistyped. Copy the address again. If the \
-             digits are right, write {checked}"
-        )),
-    }
+    synod_input::checksum(text).map_err(|why| why.to_string())?;
+    Ok(address)
 }
 
 /// What the contract was made with, and where its first block is.

@@ -43,6 +43,17 @@ pub(crate) fn fixed<const N: usize>(text: &str) -> Result<[u8; N], String> {
     })
 }
 
+/// An address that a command only compares. Earlier releases accepted a wrong checksum, also in measured command lines.
+pub(crate) fn address_or_warn(text: &str) -> Result<[u8; 20], String> {
+    fixed(text).inspect(|_| warn_of_checksums(text))
+}
+
+pub(crate) fn warn_of_checksums(text: &str) {
+    for why in synod_input::wrong_checksums(text) {
+        crate::output::warn(&format!("warning: {why}"));
+    }
+}
+
 /// Reads a file, but at most one byte more than `len_max`, so that the caller can tell a file that is too long.
 pub(crate) fn read_file(path: &Path, len_max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();

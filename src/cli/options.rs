@@ -103,10 +103,20 @@ pub(crate) fn print(said: &Said) -> anyhow::Result<()> {
         let value = spec.map_or(value.as_str(), |spec| spec.shown_default);
         writeln!(out, "{name:<27} {value:<46} {origin}")?;
     }
-    if faults.0.is_empty() {
-        return Ok(());
+    if !faults.0.is_empty() {
+        return Err(faults.into());
     }
-    Err(faults.into())
+    if let Ok(options) = config::Options::resolve(said, &crate::variable) {
+        warn(&options);
+    }
+    Ok(())
+}
+
+/// Prints the warnings about a valid configuration.
+pub(crate) fn warn(options: &config::Options) {
+    for warning in options.warnings() {
+        output::warn(&format!("warning: {}", output::plain(warning)));
+    }
 }
 
 #[cfg(test)]

@@ -3,12 +3,16 @@
 //!
 //! Do not use it on bytes that are signed or hashed. Use [`secret`], and nothing else, on passwords and tokens.
 
+mod checksum;
 mod encoding;
 mod number;
+mod size;
 mod words;
 
+pub use checksum::{WrongChecksum, checksum, wrong_checksums};
 pub use encoding::{secret, text};
-pub use number::{duration, integer};
+pub use number::{duration, integer, without_exponent};
+pub use size::{SizeUnit, size};
 pub use words::{boolean, key, list, path, suggest, value, word};
 
 /// Why the input cannot be read. The message never repeats the input, so the caller decides whether to show it.
@@ -49,4 +53,12 @@ pub enum Error {
     /// The path starts with `~name`.
     #[error("~name is not expanded; write the full path, or ./~name for a file with that name")]
     OtherHome,
+    /// Not a size, or negative. A bare number would have this unit.
+    #[error(
+        "not a size; write a whole number of {0}, or a number with a unit, such as 64MiB or 2GiB"
+    )]
+    Size(&'static str),
+    /// The size is not a multiple of this unit.
+    #[error("not a whole number of {0}; round the size to whole {0}")]
+    SizeStep(&'static str),
 }

@@ -22,6 +22,27 @@ pub fn integer(text: &str) -> Result<u64, Error> {
     u64::from_str_radix(digits, radix).map_err(|_| Error::TooLarge)
 }
 
+/// Rewrites a JSON number such as `2.5e-1` as `0.25`, digit by digit. `None` if the text is no such number, is negative,
+/// or has an exponent that no field could hold.
+pub fn without_exponent(text: &str) -> Option<String> {
+    let (mantissa, exponent) = text.split_once(['e', 'E'])?;
+    let exponent: i8 = exponent.parse().ok()?;
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let zeros = "0".repeat(exponent.unsigned_abs().into());
+    let digits = format!("{zeros}{whole}{fraction}{zeros}");
+    if whole.is_empty() || !digits.bytes().all(|it| it.is_ascii_digit()) {
+        return None;
+    }
+    let point = (zeros.len() + whole.len()).checked_add_signed(exponent.into())?;
+    let (whole, fraction) = digits.split_at(point);
+    let (whole, fraction) = (
+        whole.trim_start_matches('0'),
+        fraction.trim_end_matches('0'),
+    );
+    let point = if fraction.is_empty() { "" } else { "." };
+    Some(format!("{whole:0>1}{point}{fraction}"))
+}
+
 /// Reads a duration: seconds such as `2.5`, or numbers with units such as `250ms`, `10 s` or `1h30m`.
 pub fn duration(text: &str) -> Result<Duration, Error> {
     let text = word(text).replace('_', "");
@@ -113,5 +134,22 @@ mod tests {
         }
         assert_eq!(duration("2,5"), Err(Error::Separator));
         assert_eq!(duration("1e300"), Err(Error::TooLarge));
+    }
+
+    #[test]
+    fn an_exponent_moves_the_point_exactly() {
+        for (text, plain) in [
+            ("2.5e-1", "0.25"),
+            ("1E+3", "1000"),
+            ("1e-07", "0.0000001"),
+            ("1.000e0", "1"),
+            ("0e5", "0"),
+            ("1.8446744073709551615e19", "18446744073709551615"),
+        ] {
+            assert_eq!(without_exponent(text).as_deref(), Some(plain));
+        }
+        for text in ["25", "true", "-1e3", "e3", "1e999999999", "[1e3]", "ée1"] {
+            assert_eq!(without_exponent(text), None, "{text}");
+        }
     }
 }

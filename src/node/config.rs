@@ -341,6 +341,7 @@ impl Resolver<'_> {
             apps,
             client_ca,
             contract_rule,
+            warnings: std::mem::take(&mut self.warnings),
             ..Options::new(config, rollback_tolerance)
         })
     }

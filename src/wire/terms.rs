@@ -44,7 +44,7 @@ impl Terms {
         self.note
             .write(match self.price.map_or(0, Price::remainder) {
                 0 => w,
-                remainder => w.u8(REMAINDER_MARKER).u32(remainder),
+                remainder => w.u8(REMAINDER_MARKER).fixed(&remainder.to_be_bytes()),
             })
     }
 

@@ -45,7 +45,7 @@ def wishes(body):
 
 
 def whole(value):
-    """JSON Schema treats 1e16 as an integer; the node does not read exponents."""
+    """JSON Schema treats 1e16 as an integer; its shortest digits may name another one."""
     if isinstance(value, dict):
         return {name: whole(part) for name, part in value.items()}
     if isinstance(value, list):
@@ -88,6 +88,11 @@ def map_case(context, case):
         case.query["min_index"] = index % 4
     if isinstance(case.body, (dict, list)):
         case.body = whole(case.body)
+    # a multiple of 1e-9 in floating point may have more than nine decimals
+    if case.meta is not None and case.meta.generation.mode.is_positive:
+        for wish in wishes(case.body):
+            if isinstance(wish.get("price"), float):
+                wish["price"] = round(wish["price"], 9)
     return case
 
 

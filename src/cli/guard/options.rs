@@ -4,7 +4,7 @@
 //! all verified, can come from a variable. For the same reason `~` is not expanded in paths.
 
 use super::failure::{EXIT_CODES, say};
-use crate::args::{fixed, flag, read_file, switch};
+use crate::args::{address_or_warn, fixed, flag, read_file, switch, warn_of_checksums};
 use anyhow::{Context, anyhow, ensure};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use rustix::fs::{Access, access};
@@ -103,7 +103,7 @@ pub(crate) fn command() -> Command {
                 "ADDRESS",
                 "Who may approve a start after an unclean stop or a recovery",
             )
-            .value_parser(fixed::<20>),
+            .value_parser(address_or_warn),
             flag("approval", "SIGNATURE", "The owner's signature").env("SYNOD_GUARD_APPROVAL"),
             path(
                 "approval-file",
@@ -132,7 +132,7 @@ pub(crate) fn cluster_options() -> impl Iterator<Item = Arg> {
         .required(true),
         number("chain-id", "Chain id of the membership contract").required(true),
         flag("contract", "ADDRESS", "The membership contract")
-            .value_parser(fixed::<20>)
+            .value_parser(address_or_warn)
             .required(true),
         path(
             "policy",
@@ -279,6 +279,7 @@ pub(crate) fn config(args: &ArgMatches) -> anyhow::Result<Config> {
         .map(|node| crate::api::with_scheme(node, "https"))
         .collect();
     let policy = text(&required::<PathBuf>(args, "policy")?).context("--policy")?;
+    warn_of_checksums(&policy);
     let (policy, rule) = ClientPolicy::with_contract_rule(&policy)
         .map_err(|why| anyhow!("--policy: {why}. See docs/policy.toml"))?;
     let contract = Address(required(args, "contract")?);

@@ -90,7 +90,7 @@ pub(crate) fn run(args: &ArgMatches, extension: Extension) -> anyhow::Result<()>
     if args.get_flag("print-config") {
         return print(&said);
     }
-    let options = Options::resolve(&said, &crate::variable)?;
+    let options = Options::resolve(&said, &crate::variable).inspect(crate::options::warn)?;
     let config = &options.config;
     keep_memory_inside()?;
     allow_more_files();

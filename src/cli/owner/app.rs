@@ -2,7 +2,7 @@
 
 use super::options::{self, text};
 use super::signer;
-use crate::args::{fixed, flag, switch, typed_hex};
+use crate::args::{flag, switch, typed_hex};
 use crate::{api, output};
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgMatches, Command};
@@ -18,7 +18,7 @@ pub(super) fn command() -> Command {
         let app = Arg::new("app").value_name("APP_ID").required(true);
         Command::new(name)
             .about(about)
-            .arg(app.value_parser(fixed::<20>).help("The dstack app id"))
+            .arg(app.value_parser(options::address).help("The dstack app id"))
             .args(options::contract_options())
             .args(options::key_options())
             .arg(switch(
@@ -73,18 +73,10 @@ fn key_epoch(text: &str) -> anyhow::Result<String> {
 }
 
 /// A bare number is in MiB, like the node's quotas.
-fn size_bytes(text: &str) -> Result<u64, &'static str> {
-    let text = synod_input::word(text);
-    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
-    let unit_bytes = match unit {
-        "" | "m" | "mb" | "mib" => Some(1 << 20),
-        "g" | "gb" | "gib" => Some(1 << 30),
-        _ => None,
-    };
-    let bytes = options::positive(number)
-        .ok()
-        .and_then(|it| it.checked_mul(unit_bytes?));
-    bytes.ok_or("not a size. Write a whole number of MiB or GiB, such as 64MiB")
+fn size_bytes(text: &str) -> anyhow::Result<u64> {
+    let mib = synod_input::size(text, synod_input::SizeUnit::MiB)?;
+    ensure!(mib > 0, "the smallest quota is 1MiB");
+    mib.checked_mul(1 << 20).context("the size is too large")
 }
 
 pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
@@ -103,7 +95,10 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
     }
     // The node supplies only the number, and the minimum epoch of a removal, which admits nobody.
     let mut decision = AppDecision::default();
-    decision.app = Address(*args.get_one("app").context("APP_ID")?).to_string();
+    decision.app = args
+        .get_one::<Address>("app")
+        .context("APP_ID")?
+        .to_string();
     let last = apps.apps.iter().find(|it| it.app == decision.app);
     decision.number = last.map_or(0, |it| it.number).saturating_add(1);
     if name == "remove" && last.is_none() {
@@ -168,9 +163,9 @@ mod tests {
     #[test]
     fn a_quota_takes_units() {
         for text in ["1024", "1024MiB", " 1 GiB ", "1g"] {
-            assert_eq!(size_bytes(text), Ok(1 << 30), "{text}");
+            assert_eq!(size_bytes(text).ok(), Some(1 << 30), "{text}");
         }
-        for text in ["", "0", "-1", "1.5GiB", "1kB", "GiB", "99999999999999GiB"] {
+        for text in ["", "0", "-1", "1.5MiB", "1kB", "GiB", "99999999999999GiB"] {
             assert!(size_bytes(text).is_err(), "{text}");
         }
     }

@@ -1,7 +1,9 @@
 //! The options of `synod verify`. They are validated, and their files are read, before anything is contacted.
 
 use super::tls;
-use crate::args::{fixed, read_file, switch, typed_path, value};
+use crate::args::{
+    address_or_warn, fixed, read_file, switch, typed_path, value, warn_of_checksums,
+};
 use crate::operate::agent::report_data;
 use anyhow::{Context, anyhow, ensure};
 use clap::{Arg, ArgMatches, Command, builder::ValueParser};
@@ -58,10 +60,10 @@ pub(super) fn arguments(command: Command) -> Command {
         .arg(switch("json", "Print JSON, with every value at full length"))
         .next_help_heading("Expected values")
         .arg(typed("chain-id", "NUMBER", integer.into()).help("Require this chain id"))
-        .arg(typed("contract", "ADDRESS", fixed::<20>.into()).help("Require this membership contract"))
+        .arg(typed("contract", "ADDRESS", address_or_warn.into()).help("Require this membership contract"))
         .arg(typed("token", "NUMBER", integer.into()).help("Require this membership token (node id)"))
-        .arg(typed("wallet", "ADDRESS", fixed::<20>.into()).help("Require this node wallet"))
-        .arg(typed("instance", "HEX", fixed::<20>.into()).help("Require this dstack instance id (20 bytes)"))
+        .arg(typed("wallet", "ADDRESS", address_or_warn.into()).help("Require this node wallet"))
+        .arg(typed("instance", "HEX", address_or_warn.into()).help("Require this dstack instance id (20 bytes)"))
         .arg(typed("evidence-hash", "HEX", fixed::<32>.into()).help(
             "Require this SHA-256 of the evidence, as recorded in the contract (with a file or --stored)",
         ))
@@ -174,6 +176,7 @@ fn age(args: &ArgMatches, fresh: bool) -> anyhow::Result<(bool, Option<u64>)> {
 fn policy(path: &str) -> anyhow::Result<ClientPolicy> {
     let bytes = file("--policy", path, POLICY_LEN_MAX)?;
     let text = synod_input::text(&bytes).with_context(|| format!("--policy {path}"))?;
+    warn_of_checksums(&text);
     let policy = ClientPolicy::from_toml(&text)
         .map_err(|why| anyhow!("--policy {path}: {why}. See docs/policy.toml"))?;
     ensure!(

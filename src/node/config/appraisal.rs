@@ -95,6 +95,7 @@ impl Resolver<'_> {
             return None;
         }
         let read = measured::file(&value.text, synod_input::text)
+            .inspect(|text| self.check_addresses(&value.text, text))
             .and_then(|text| NodePolicy::from_toml(&text).map_err(|why| why.to_string()));
         if let Err(why) = &read {
             let problem = format!("cannot use the policy file {}: {why}", value.text);

@@ -1,11 +1,13 @@
 //! Converts each option's text to one canonical form, so that `10s` and `10.0` are parsed and compared as equal.
 
-use synod_input::{Error, boolean, duration, integer, list, path, value, word};
+use synod_input::{Error, SizeUnit, boolean, duration, integer, list, path, size, value, word};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
     Integer,
     Duration,
+    /// Counted in this unit, which a bare number has too.
+    Size(SizeUnit),
     Boolean,
     /// Letter case does not matter.
     Word,
@@ -39,6 +41,7 @@ impl Form {
             },
             _ if value(text).is_empty() => String::new(),
             Self::Integer => integer(text)?.to_string(),
+            Self::Size(unit) => size(text, unit)?.to_string(),
             Self::Duration => duration(text)?.as_secs_f64().to_string(),
             Self::Boolean => boolean(text)?.to_string(),
             Self::Word | Self::Hex => word(text),

@@ -110,7 +110,11 @@ mod tests {
             (apps.app_quota_bytes, apps.all_apps_quota_bytes),
             (3 << 20, 4 << 20)
         );
-        for text in ["0", "8193", "536870912"] {
+        assert_eq!(
+            resolve(&[("kv-quota", "2GiB")]).unwrap().quota_bytes,
+            2 << 30
+        );
+        for text in ["0", "9GiB", "1KiB", "8193", "536870912"] {
             assert!(resolve(&[("kv-quota", text)]).is_err(), "{text}");
         }
         assert!(Config::resolve(&said(&[("kv-quota", "2")]), &none).is_err());

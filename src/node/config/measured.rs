@@ -32,6 +32,8 @@ pub(super) struct Measured {
     pub values: BTreeMap<&'static str, String>,
     /// The `[policy]` table.
     pub policy: Option<NodePolicy>,
+    /// The strings of that table, in their own letter case.
+    pub policy_strings: Vec<String>,
     /// The text was given directly, as a compose file does.
     inline: bool,
 }
@@ -88,6 +90,14 @@ impl Measured {
                 let policy = NodePolicy::read(&table)
                     .map_err(|why| (format!("[policy]: {why}"), remedy.to_owned()))?;
                 self.policy = Some(policy);
+                let values = table.values().flat_map(|value| match value {
+                    Value::Array(items) => items.as_slice(),
+                    single => std::slice::from_ref(single),
+                });
+                self.policy_strings = values
+                    .filter_map(Value::as_str)
+                    .map(str::to_owned)
+                    .collect();
                 return Ok(());
             }
             Value::Array(items) if [Form::Words, Form::Urls].contains(&form) => {

@@ -35,6 +35,7 @@ pub struct Options {
     pub(crate) client_ca: Option<ClientCa>,
     /// The policy's `contract_delay_s`.
     pub contract_rule: Option<ContractRule>,
+    pub(crate) warnings: Vec<String>,
 }
 
 impl Options {
@@ -44,6 +45,11 @@ impl Options {
         let mut resolver = Resolver::new(args, env);
         let options = resolver.options().filter(|_| resolver.faults.is_empty());
         options.ok_or(Faults(resolver.faults))
+    }
+
+    /// Likely mistakes that do not stop the node, such as an address with a wrong checksum.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
     }
 
     /// The longest time by which a hand-over and a last anchor delay a clean shutdown.
@@ -69,6 +75,7 @@ impl Options {
             apps: None,
             client_ca: None,
             contract_rule: None,
+            warnings: Vec::new(),
         }
     }
 }

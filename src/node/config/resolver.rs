@@ -1,6 +1,7 @@
 //! Reads options and converts them to typed values. Each option is read once and recorded with its origin. An error
 //! never stops the others from being read.
 
+use super::forms::Form;
 use super::measured::Measured;
 use super::table::spec;
 use super::{Fault, Origin, Said};
@@ -18,6 +19,7 @@ pub(super) struct Resolver<'a> {
     pub(super) passed_on: Option<&'a BTreeSet<String>>,
     pub(super) measured: Measured,
     pub(super) notices: Vec<String>,
+    pub(super) warnings: Vec<String>,
     pub faults: Vec<Fault>,
     pub origins: Vec<Origin>,
 }
@@ -36,6 +38,7 @@ impl<'a> Resolver<'a> {
             passed_on: None,
             measured: Measured::default(),
             notices: Vec::new(),
+            warnings: Vec::new(),
             faults: Vec::new(),
             origins: Vec::new(),
         }
@@ -57,8 +60,17 @@ impl<'a> Resolver<'a> {
             return self.reject(&file.origin, problem, remedy);
         }
         let (measured, faults) = Measured::read(&file.text);
+        let origin = format!("[policy] in {}", measured.path);
+        self.check_addresses(&origin, &measured.policy_strings.join("\n"));
         self.measured = measured;
         self.faults.extend(faults);
+    }
+
+    /// Only warns: earlier releases ignored checksums, and a measured configuration cannot be corrected at boot.
+    pub(super) fn check_addresses(&mut self, origin: &str, text: &str) {
+        let wrong = synod_input::wrong_checksums(text);
+        self.warnings
+            .extend(wrong.map(|why| format!("{origin}: {why}")));
     }
 
     /// Reports a value of the wrong form.
@@ -106,7 +118,11 @@ impl<'a> Resolver<'a> {
         name: &'static str,
         range: RangeInclusive<u64>,
     ) -> Option<T> {
-        let expected = format!("a number from {} to {}", range.start(), range.end());
+        let (least, most) = (range.start(), range.end());
+        let expected = match spec(name).form {
+            Form::Size(unit) => format!("a size from {least} to {most} {}", unit.name()),
+            _ => format!("a number from {least} to {most}"),
+        };
         self.convert(name, (&expected, "choose one in that range"), |text| {
             let number = text.parse::<u64>().ok().filter(|it| range.contains(it))?;
             T::try_from(number).ok()

@@ -6,6 +6,9 @@ use super::resolver::{Resolver, Value};
 use super::table::{OptionSpec, Secret, option_specs, spec};
 use std::path::Path;
 
+/// The options that hold addresses.
+const ADDRESSES: [&str; 4] = ["contract", "anchor-contract", "http-keys", "app-ids"];
+
 type Env<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// The canonical value that the environment gives an option. It is an error if the value cannot be read, or if the
@@ -88,6 +91,9 @@ impl Resolver<'_> {
     /// The canonical value and its origin. `None` after a fault, and for a value that only the host will know.
     pub(super) fn value(&mut self, name: &'static str) -> Option<Value> {
         let option = spec(name);
+        if ADDRESSES.contains(&name) {
+            self.check_typed_addresses(option);
+        }
         let given = match self.given(option) {
             Ok(given) => given,
             Err(fault) => {
@@ -115,6 +121,22 @@ impl Resolver<'_> {
         self.origins
             .push((name.to_owned(), text, value.origin.clone()));
         Some(value)
+    }
+
+    /// The canonical form is in lower case, so this reads the sources again.
+    fn check_typed_addresses(&mut self, option: &OptionSpec) {
+        let name = option.name;
+        let outside = match self.args.0.get(name) {
+            Some(text) => (flag(name), Some(text.clone())),
+            None => (option.variable.to_owned(), (self.env)(option.variable)),
+        };
+        let fixed = (
+            format!("{name} in {}", self.measured.path),
+            self.measured.values.get(name).cloned(),
+        );
+        for (origin, text) in [outside, fixed] {
+            self.check_addresses(&origin, &text.unwrap_or_default());
+        }
     }
 
     pub(super) fn optional(&mut self, name: &'static str) -> Option<Value> {

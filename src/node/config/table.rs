@@ -1,6 +1,7 @@
 //! The table of node options. `--help`, docs/configuration.md, the resolver and `synod compose` all read it.
 
 use super::forms::Form::{self, *};
+use synod_input::SizeUnit::{KiB, MiB};
 
 /// The options under their `--help` headings.
 #[rustfmt::skip]
@@ -137,18 +138,18 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
             .described_default("0.3"),
         option("initial-credits", "DS_INITIAL_CREDITS", Text, "CREDITS",
             "Each member's first balance; fixed at bootstrap").described_default("100"),
-        option("snapshot-after", "SYNOD_SNAPSHOT_AFTER", Integer, "KIB",
-            "Log growth between snapshots; fixed at bootstrap").described_default("8192"),
+        option("snapshot-after", "SYNOD_SNAPSHOT_AFTER", Size(KiB), "KIB",
+            "Log growth between snapshots (KiB, or a unit); fixed at bootstrap").described_default("8192"),
         option("max-feature-level", "SYNOD_MAX_FEATURE_LEVEL", Integer, "LEVEL",
             "Behave like an older node that supports only this feature level").described_default("the highest"),
         option("gossip-interval", "DS_GOSSIP_INTERVAL", Duration, "SECONDS", "No effect; accepted for compatibility"),
     ]),
     ("Key-value store", &[
-        option("kv-quota", "SYNOD_KV_QUOTA", Integer, "MIB",
-            "Size in MiB at which the store raises NOSPACE and refuses puts").described_default("512"),
-        option("kv-app-quota", "SYNOD_KV_APP_QUOTA", Integer, "MIB",
+        option("kv-quota", "SYNOD_KV_QUOTA", Size(MiB), "MIB",
+            "Size (MiB, or a unit as in 2GiB) at which the store raises NOSPACE and refuses puts").described_default("512"),
+        option("kv-app-quota", "SYNOD_KV_APP_QUOTA", Size(MiB), "MIB",
             "The same for the namespace of each attested application").described_default("16"),
-        option("kv-all-apps-quota", "SYNOD_KV_ALL_APPS_QUOTA", Integer, "MIB",
+        option("kv-all-apps-quota", "SYNOD_KV_ALL_APPS_QUOTA", Size(MiB), "MIB",
             "Size in MiB at which all applications' namespaces together refuse puts").described_default("256"),
         option("kv-retention", "SYNOD_KV_RETENTION", Word, "HISTORY",
             "History that automatic compaction keeps: space (all that fits), an age, a count such as 10000rev, or off")

@@ -2,7 +2,7 @@
 //! The private key is printed only with `--show-private-key`.
 
 use super::{hex_0x, line};
-use crate::args::{fixed, switch, typed_hex, value};
+use crate::args::{address_or_warn, fixed, switch, typed_hex, value};
 use clap::{Arg, ArgMatches, Command};
 use std::io::Write;
 use synod_agent::{Agent, DerivedKey};
@@ -26,7 +26,7 @@ pub(super) fn command() -> Command {
         )
         .arg(
             value("app-id", "HEX")
-                .value_parser(fixed::<20>)
+                .value_parser(address_or_warn)
                 .requires("kms-root")
                 .help("App id that the chain must name [default: the one that the agent reports]"),
         )
@@ -110,7 +110,7 @@ fn signer(number: usize, link: &[u8]) -> &'static str {
 fn kms_root(text: &str) -> Result<KmsRoot, String> {
     let bytes = typed_hex(text)?;
     match bytes.len() {
-        20 => fixed(text).map(KmsRoot::Address),
+        20 => address_or_warn(text).map(KmsRoot::Address),
         33 => fixed(text).map(KmsRoot::Public),
         _ => crate::kms::compressed(&bytes).map(KmsRoot::Public),
     }

@@ -101,6 +101,7 @@ pub(super) fn check_startup(text: &str) -> anyhow::Result<Vec<String>> {
     let mut warnings: Vec<String> = literals
         .keys()
         .filter_map(|name| crate::options::unknown_variable(name))
+        .chain(synod_input::wrong_checksums(text).map(|why| why.to_string()))
         .collect();
     let differs = |(name, value, _): &Origin| name == "data-dir" && value != directory;
     if !literals.contains_key(variable) && values.iter().any(differs) {

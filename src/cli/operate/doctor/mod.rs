@@ -46,7 +46,9 @@ pub(crate) fn command() -> Command {
 }
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
-    let found = match synod_node::Options::resolve(&options::said(args), &crate::variable) {
+    let found = match synod_node::Options::resolve(&options::said(args), &crate::variable)
+        .inspect(options::warn)
+    {
         Err(Faults(faults)) => faults.iter().map(misconfigured).collect(),
         Ok(synod_node::Options { config, .. }) => {
             crate::runtime::block_on(examine(&config, Progress::start(args)))?

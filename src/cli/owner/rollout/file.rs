@@ -340,12 +340,9 @@ fn delay(text: &str) -> Result<u32> {
         .context("write a duration from 1s to 30d")
 }
 
+/// A bare number is refused, because providers count memory in different units.
 fn gigabytes(text: &str) -> Result<u64> {
-    let text = synod_input::word(text);
-    let number = ["gib", "gb", "g"]
-        .iter()
-        .find_map(|unit| text.strip_suffix(unit));
-    number
-        .and_then(|it| positive(it).ok())
+    let size = synod_input::size(text, synod_input::SizeUnit::GiB).ok();
+    size.filter(|it| *it > 0 && synod_input::integer(text).is_err())
         .context("write whole gigabytes with their unit, such as \"20GB\"")
 }

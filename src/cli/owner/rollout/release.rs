@@ -66,6 +66,7 @@ impl Release {
         }
         yaml += "      SYNOD_CONFIG: |\n";
         for line in config(spec, kms, contract, anchor) {
+            synod_input::checksum(&line)?;
             yaml += &format!("        {}\n", line.replace('$', "$$"));
         }
         yaml += "volumes:\n  data:\n";

@@ -137,3 +137,15 @@ fn a_mistake_is_reported_with_its_line() {
         );
     }
 }
+
+#[test]
+fn a_mistyped_address_in_an_option_or_the_policy_is_refused() {
+    for setting in ["[options]\nhttp-keys", "[policy]\napp_ids"] {
+        let text = format!(
+            "{}{setting} = ['0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92267']",
+            filled(Kind::Dstack)
+        );
+        let why = load(text.as_bytes()).map(drop).unwrap_err().to_string();
+        assert!(why.contains("line ") && why.contains("EIP-55"), "{why}");
+    }
+}

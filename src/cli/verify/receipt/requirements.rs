@@ -1,7 +1,7 @@
 //! What the user requires a receipt to be about: its application, key, value and nonce.
 
 use super::describe::{namespace, quoted, summary};
-use crate::args::{fixed, flag, switch};
+use crate::args::{address_or_warn, flag, switch};
 use crate::keys::Keys;
 use crate::verify::{options, subject};
 use anyhow::ensure;
@@ -19,7 +19,7 @@ const VALUE_LEN_MAX: u64 = 3 << 19;
 pub(super) fn options() -> [Arg; 6] {
     let app = |text: &str| match synod_input::word(text).as_str() {
         "shared" => Ok(Namespace(None)),
-        id => fixed(id).map(|id| Namespace(Some(Address(id)))),
+        _ => address_or_warn(text).map(|id| Namespace(Some(Address(id)))),
     };
     [
         flag(

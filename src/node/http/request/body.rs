@@ -75,12 +75,15 @@ impl<'a> Field<'a> {
         serde_json::from_str(self.raw.get()).map_err(|_| self.invalid("not a string"))
     }
 
-    /// The content of a string without surrounding spaces, or the JSON text of any other value.
+    /// The content of a string without surrounding spaces, a number without its exponent, or the JSON text
+    /// of any other value.
     pub(crate) fn text(self) -> Cow<'a, str> {
         let raw = self.raw.get();
         match raw.starts_with('"').then(|| self.string()) {
             Some(Ok(text)) => Cow::Owned(synod_input::value(&text).to_owned()),
-            Some(Err(_)) | None => Cow::Borrowed(raw),
+            Some(Err(_)) | None => {
+                synod_input::without_exponent(raw).map_or(Cow::Borrowed(raw), Cow::Owned)
+            }
         }
     }
 

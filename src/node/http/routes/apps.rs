@@ -164,6 +164,7 @@ fn parse(body: &[u8]) -> Result<(Address, Admission), String> {
         ],
     )?;
     let (app, signature) = (body.required("app")?, body.required("signature")?);
+    synod_input::checksum(&app.string()?).map_err(|why| app.invalid(why))?;
     let id = synod_input::word(&app.string()?).parse();
     let bytes = hex::decode(synod_input::word(&signature.string()?).trim_start_matches("0x")).ok();
     let bytes = bytes.filter(|it| it.len() <= Admission::SIGNATURE_LEN_MAX);

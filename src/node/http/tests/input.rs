@@ -33,6 +33,8 @@ async fn every_spelling_of_a_trade_is_the_same_request() {
         r#"{"type":"sell","with":2,"amount":0.1000}"#,
         r#"{"type":" Sell ","with":"2","amount":" 0.1 ","wait":"true"}"#,
         r#"{"Type":"sell","WITH":2.0,"amount-wh":"100","wait":1}"#,
+        r#"{"type":"sell","with":2e0,"amount":1e-1}"#,
+        r#"{"type":"sell","with":2,"amount_wh":1E+2}"#,
         r#"{"type":"sell","with":2,"amount":null,"amount_wh":100,"price":null,"note":null,"key":null,"wait":null}"#,
     ] {
         let answer = post(&api, "/trades", body).await;
