@@ -6,6 +6,7 @@ use crate::{connection, output};
 use anyhow::{Context, anyhow, bail};
 use clap::{Arg, ArgMatches, Command};
 use serde_json::value::RawValue;
+use serde_json::{Value, json};
 use std::fs::File;
 use std::io::{ErrorKind, Write};
 use std::path::Path;
@@ -87,7 +88,22 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let mut receipt = crate::runtime::block_on(fetching)??;
     // Converting it here also works with nodes that know only format 1.
     receipt.format = args.get_one("format").copied().unwrap_or_default();
+    if receipt.format == Format::V1 && has_large_number(&json!(receipt.proof.operation)) {
+        output::warn(
+            "warning: JavaScript and jq would round a number in this receipt, which breaks it. Use --format 2.",
+        );
+    }
     write(args, &receipt)
+}
+
+/// Whether a double cannot hold one of the numbers.
+fn has_large_number(value: &Value) -> bool {
+    match value {
+        Value::Number(number) => number.as_i64().is_none_or(|it| it.unsigned_abs() > 1 << 53),
+        Value::Array(items) => items.iter().any(has_large_number),
+        Value::Object(fields) => fields.values().any(has_large_number),
+        Value::Null | Value::Bool(_) | Value::String(_) => false,
+    }
 }
 
 /// `path` follows `/receipts/`.
@@ -151,5 +167,14 @@ mod tests {
         assert!(why.contains("already exists"), "{why}");
         assert_eq!(std::fs::read_to_string(&target).unwrap(), "first");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_lease_id_beyond_a_double_is_found() {
+        let found = |lease: i64| has_large_number(&json!({ "changes": [{ "lease": lease }] }));
+        assert_eq!(
+            [1 << 53, (1 << 53) + 1, i64::MIN].map(found),
+            [false, true, true]
+        );
     }
 }

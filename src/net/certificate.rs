@@ -70,9 +70,7 @@ pub struct Holder {
 #[non_exhaustive]
 pub enum Rejected {
     /// It claims to be an app's.
-    #[error(
-        "{0}. Check the node's clock, or send the whole chain of a new certificate from GetTlsKey with usage_client_auth"
-    )]
+    #[error("{0}. {remedy}", remedy = .0.remedy())]
     App(NoApp),
     /// It is not valid under the operator's CAs.
     #[error("{0}. Use a current client certificate under the node's --http-client-ca, or none")]

@@ -50,6 +50,26 @@ pub enum NoApp {
     NoPolicy,
 }
 
+impl NoApp {
+    /// What to do, without a final period.
+    pub(super) fn remedy(&self) -> &'static str {
+        use rustls::CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
+        match self {
+            Self::UnknownRoot(_) => {
+                "After a key rotation of the KMS, the cluster's owner must list the new root, and an application with \
+                 the old one must reboot its CVM. Otherwise check that the application uses the cluster's KMS"
+            }
+            Self::NoPolicy => "Set --app-kms-roots on the nodes",
+            Self::Invalid(rustls::Error::InvalidCertificate(
+                Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. },
+            )) => "Check the node's clock, or get a new certificate from GetTlsKey",
+            Self::Shape | Self::AppId | Self::Invalid(_) => {
+                "Send the whole chain of a new certificate from GetTlsKey with usage_client_auth"
+            }
+        }
+    }
+}
+
 impl AppPolicy {
     /// Allows every app of these KMSs.
     pub fn new(kms_roots: BTreeSet<Hash>, rate: u32) -> Self {

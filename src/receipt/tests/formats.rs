@@ -18,6 +18,10 @@ fn fits_doubles(value: &Value) -> bool {
 fn format_2_has_no_large_number_and_keeps_text_as_text() {
     let (mut cluster, hash, large) = (Cluster::new(), Hash::ZERO.to_string(), u64::MAX - 2);
     let state = json!({ "value": large, "digest": hash, "cold_starts": 0, "recovery_term": 0, "note": "0x12" });
+    let trade = json!({
+        "position": 1, "proposer": 1, "incarnation": 1, "sequence": 1, "first_incarnation": 1, "first_sequence": 1,
+        "payer": 1, "payee": 2, "amount_wh": large, "price_hundredths": 0, "outcome": "settled", "note": "420",
+    });
     for operation in [
         json!({ "increment": { "value": large, "count": 1, "request": "anonymous" } }),
         json!({ "kv": { "app": null, "revision": large, "changes": [
@@ -28,10 +32,8 @@ fn format_2_has_no_large_number_and_keeps_text_as_text() {
             "app": null, "action": "read", "nonce": hash, "outcome": "ok", "state": state, "request_hash": hash,
             "name": "17",
         } }),
-        json!({ "trade": {
-            "position": 1, "proposer": 1, "incarnation": 1, "sequence": 1, "first_incarnation": 1, "first_sequence": 1,
-            "payer": 1, "payee": 2, "amount_wh": large, "price_hundredths": 0, "outcome": "settled", "note": "420",
-        } }),
+        json!({ "trade": trade }),
+        json!({ "precise_trade": { "trade": trade, "price": "0.005" } }),
     ] {
         cluster.operation = serde_json::from_value(operation).unwrap();
         let mut receipt = cluster.receipt();

@@ -11,6 +11,7 @@ use axum::http::request::Parts;
 use std::str::FromStr;
 use synod_api::errors::{BAD_QUERY, NO_OPERATION, NOT_APPLIED, NOT_KEPT, UPGRADE_NEEDED};
 use synod_counter::Replica;
+use synod_kv::{ImportPhase, Kv, Namespaces};
 use synod_log::{CheckpointError, FeatureLevel, OperationError, OperationId};
 use synod_proof::{Operation, ProvenOperation, Series};
 use synod_receipt::{Format, Receipt};
@@ -103,7 +104,7 @@ pub(super) async fn trade(request: Request, id: Segment) -> Result<Response, Pro
 }
 
 pub(super) async fn revision(request: Request, revision: Segment) -> Result<Response, Problem> {
-    let revision = parse(&segment(revision), "a revision")?;
+    let revision: u64 = parse(&segment(revision), "a revision")?;
     if !request.may_see_keys {
         return Err(
             Problem::of(&NO_OPERATION).detail(format!("Receipts for keys need {KEYS_NEED}."))
@@ -111,6 +112,18 @@ pub(super) async fn revision(request: Request, revision: Segment) -> Result<Resp
     }
     let series = Series::Revisions(request.app);
     let id = request.log.find_operation(series, revision).await;
+    if matches!(
+        id,
+        Err(OperationError::NotKept | OperationError::NoSuchOperation)
+    ) && let Some(last) = request
+        .last_imported_revision()
+        .filter(|last| revision <= *last)
+    {
+        return Err(Problem::of(&NO_OPERATION).detail(format!(
+            "The store was imported from etcd at revision {last}, and imported writes have no receipts. To prove a \
+             key's value, run synod kv get KEY --prove."
+        )));
+    }
     request.respond(id.map_err(failure)?).await
 }
 
@@ -125,6 +138,14 @@ pub(super) async fn operation(
 }
 
 impl Request {
+    fn last_imported_revision(&self) -> Option<u64> {
+        let import = self.log.with_state(|state| match self.app {
+            None => state.get::<Kv>().import_status(),
+            Some(app) => state.get::<Namespaces>().get(app).import_status(),
+        })?;
+        (import.phase == ImportPhase::Finished).then_some(import.revision.unsigned_abs())
+    }
+
     /// The counter and the ledger are in no app's namespace.
     fn require_operator(&self) -> Result<(), Problem> {
         match self.app {
