@@ -89,8 +89,6 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     };
     let name = args.get_one::<String>("name").map_or("", String::as_str);
     let measured = app_compose(name, kms, &text).with_context(shown)?;
-    // An audit only warns of this, because its file may be deployed already.
-    synod_input::checksum(&text).with_context(shown)?;
     for warning in docker::check_startup(&text).with_context(shown)? {
         writeln!(std::io::stderr(), "warning: docker_compose_file: {warning}")?;
     }

@@ -161,13 +161,18 @@ impl Default for Notifier {
 impl Notifier {
     /// Logs a message of node `me`, and publishes it unless it is for debugging.
     pub(crate) fn report(&self, me: Token, severity: Severity, text: &str) {
+        self.report_with(me, severity, text, "");
+    }
+
+    /// Like [`Self::report`], with a suffix that only subscribers see, because the host and others can read the log.
+    pub(crate) fn report_with(&self, me: Token, severity: Severity, text: &str, private: &str) {
         let line = format!("Node {me}: {text}");
         match severity {
             Severity::Warn => tracing::warn!("{line}"),
             Severity::Info => tracing::info!("{line}"),
             Severity::Debug => return tracing::debug!("{line}"),
         }
-        self.say(line);
+        self.say(line + private);
     }
 
     /// Publishes a message that already has its `Node N:` prefix.

@@ -202,24 +202,17 @@ pub fn of_ledger(me: Token, news: &News) -> Option<(Severity, String)> {
 
 fn decided(me: Token, record: &TradeRecord) -> (Severity, String) {
     let (offer, amount) = (&record.offer, record.offer.amount);
-    let has_terms = offer.terms.price.is_some() || !offer.terms.note.as_str().is_empty();
-    let terms = if has_terms {
-        terms(offer)
-    } else {
-        String::new()
-    };
     let failure = match record.decision {
         Decision::Settled if offer.payer() == me => {
             let (to, after) = (offer.payee(), record.payer_after);
             let before = Wh(after.0.saturating_add(amount.0));
-            let text = format!("SELL {amount} credits to Node {to} [{before} -> {after}]{terms}");
+            let text = format!("SELL {amount} credits to Node {to} [{before} -> {after}]");
             return (Severity::Info, text);
         }
         Decision::Settled => {
             let (from, after) = (offer.payer(), record.payee_after);
             let before = Wh(after.0.saturating_sub(amount.0));
-            let text =
-                format!("BUY {amount} credits from Node {from} [{before} -> {after}]{terms}");
+            let text = format!("BUY {amount} credits from Node {from} [{before} -> {after}]");
             return (Severity::Info, text);
         }
         Decision::Refused(why) => format!("refused: {}", why.reason()),
@@ -252,6 +245,16 @@ pub fn waits(me: Token, offer: &Offer, now_unix_ms: u64) -> (Severity, String) {
         time_of_day(offer.expires_ms)
     );
     (Severity::Warn, text)
+}
+
+/// What the confirmation of a settled trade adds about its price and note. Empty if it has neither.
+pub(crate) fn settled_terms(record: &TradeRecord) -> String {
+    let offer = &record.offer;
+    let has_terms = offer.terms.price.is_some() || !offer.terms.note.as_str().is_empty();
+    match has_terms && record.decision == Decision::Settled {
+        true => terms(offer),
+        false => String::new(),
+    }
 }
 
 /// ` at 4.20, note "January"`, or `, no price`.

@@ -225,6 +225,11 @@ async fn switch(import: &Tool<'_>, source: &Tool<'_>, target: &Tool<'_>, kept: &
             .await?
             .contains("TTL(600)")
     );
+    let node = import.options.split(' ').nth(3).unwrap_or_default();
+    let options = format!("receipt revision 4 --node {node}");
+    Tool { options, ..*import }
+        .fails("", "imported writes have no receipts")
+        .await?;
     import.fails("--abort", "Nothing was discarded").await?;
     source.run(&format!("lease revoke {kept}")).await?;
     import.run("--switch").await?;

@@ -68,13 +68,12 @@ fn commands_report_flags_and_policies() -> Result<()> {
 }
 
 #[test]
-fn compose_refuses_a_new_file_but_still_hashes_it() -> Result<()> {
+fn compose_warns_and_still_converts_a_file_that_may_be_deployed() -> Result<()> {
     let image = format!("synod@sha256:{}", "ab".repeat(32));
     let file = format!(
         "services:\n  synod:\n    image: {image}\n    environment:\n      SYNOD_TOKEN: '1'\n      SYNOD_CONFIG: |\n        contract = '@'\n"
     );
     assert_eq!(run("compose file", &file, GOOD)?, (true, 0));
-    assert_eq!(run("compose file", &file, MISTYPED)?, (false, 1));
-    assert!(run("compose-hash file", &file, MISTYPED)?.0);
+    assert_eq!(run("compose file", &file, MISTYPED)?, (true, 1));
     Ok(())
 }

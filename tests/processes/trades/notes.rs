@@ -108,6 +108,11 @@ async fn any_line_survives_a_crash_and_is_escaped_wherever_it_is_written() -> Re
     }
     let log = std::fs::read_to_string(&world.node(2).log)?;
     ensure!(log.contains(r#"note "say \"hi\"": accept"#), "{log}");
+    let sellers = std::fs::read_to_string(&world.node(1).log)?;
+    ensure!(
+        !sellers.contains("degrees"),
+        "a confirmation logs no note: {sellers}"
+    );
     for text in [log, statement(&world, &[], count).await?] {
         let is_escaped = text.contains(r"\u{202e}שלום") && !text.contains('\u{202e}');
         ensure!(is_escaped, "{text}");

@@ -136,7 +136,7 @@ impl<'a> Copier<'a> {
         self.target.send(Action::Load, &mut batch, false).await?;
         self.is_complete = true;
         note(&format!(
-            "Copied a snapshot of {} keys ({sent} sent). Catching up with later changes.",
+            "Copied a snapshot: {} keys, {sent} sent. Catching up with later changes.",
             merge.done
         ));
         Ok(())

@@ -48,7 +48,18 @@ impl Logger {
             | News::AskedBefore { .. }
             | News::Heard(_)
             | News::Answered(..) => self.debug(line),
-            News::Decided { .. } | News::HeldBack { .. } => self.routine(now, line),
+            News::Decided { record, .. } => {
+                if !self.count_line(now) {
+                    self.debug(line);
+                } else if let Some((severity, text)) = line() {
+                    let terms = messages::settled_terms(record);
+                    self.cx
+                        .commands
+                        .notifier
+                        .report_with(me, severity, &text, &terms);
+                }
+            }
+            News::HeldBack { .. } => self.routine(now, line),
             News::Refused { from, why } => {
                 // The ledger counts them all.
                 let due = self.refusals.entry((*from, why.label())).or_default();
@@ -65,12 +76,17 @@ impl Logger {
 
     /// Logs a line that any trade may cause.
     pub fn routine(&mut self, now: u64, line: impl FnOnce() -> Option<(Severity, String)>) {
-        self.advance(now);
-        self.lines = self.lines.saturating_add(1);
-        match self.lines <= LINES_PER_S {
+        match self.count_line(now) {
             true => self.say(line),
             false => self.debug(line),
         }
+    }
+
+    /// Counts a routine line, and returns whether it is within the limit.
+    fn count_line(&mut self, now: u64) -> bool {
+        self.advance(now);
+        self.lines = self.lines.saturating_add(1);
+        self.lines <= LINES_PER_S
     }
 
     /// Reports the lines that the previous second has left out.

@@ -126,8 +126,18 @@ fn side(field: Field<'_>) -> Result<Side, String> {
 }
 
 fn price(field: Field<'_>) -> Result<Price, String> {
+    // A spreadsheet's "4.200" may mean 4200. No price that the API returns has this form.
+    let text = field.text();
+    let may_be_thousands = text.split_once('.').is_some_and(|(whole, fraction)| {
+        whole != "0" && fraction.len() == 3 && fraction.ends_with('0')
+    });
+    if may_be_thousands && field.string().is_ok() {
+        return Err(
+            field.invalid("the point could mark thousands; leave out the point or the last 0")
+        );
+    }
     let remedy = "write a number above 0 with at most nine decimals, such as 4.20";
-    Price::from_decimal(&field.text()).ok_or_else(|| field.invalid(remedy))
+    Price::from_decimal(&text).ok_or_else(|| field.invalid(remedy))
 }
 
 fn amount(fields: &Object<'_>) -> Result<Wh, Problem> {

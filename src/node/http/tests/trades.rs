@@ -264,6 +264,7 @@ async fn a_body_that_is_no_wish_is_refused() {
         r#"[{"type":"sell","with":2,"amount":1},{"type":"sell","with":2}]"#,
         "null",
         r#"{"type":"sell","with":2,"amount":1,"price":0}"#,
+        r#"{"type":"sell","with":2,"amount":1,"price":"4.200"}"#,
         r#"{"type":"sell","with":2,"amount":1,"price":"4.2000000005"}"#,
         r#"{"type":"sell","with":2,"amount":1,"note":5}"#,
         r#"{"type":"sell","with":2}"#,
