@@ -2,7 +2,7 @@
 
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgAction};
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 pub(crate) fn switch(name: &'static str, help: &'static str) -> Arg {
@@ -50,7 +50,7 @@ pub(crate) fn address_or_warn(text: &str) -> Result<[u8; 20], String> {
 
 pub(crate) fn warn_of_checksums(text: &str) {
     for why in synod_input::wrong_checksums(text) {
-        crate::output::warn(&format!("warning: {why}"));
+        writeln!(io::stderr(), "warning: {why}").ok();
     }
 }
 
