@@ -185,7 +185,7 @@ const LESSON_OUTPUTS: [(&str, &str); 4] = [
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lesson_goes_as_its_page_says() -> Result<()> {
     let _turn = turn().await;
-    let mut up = Up::start(3)?;
+    let mut up = Up::with(3, &[("SYNOD_FAST_ELECTIONS", "false")])?;
     up.ready().await?;
     let mut prompt = up.child.stdin.take().context("stdin is a pipe")?;
     let lesson = typed(include_str!("../../docs/teacher.md"));
