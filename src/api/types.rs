@@ -12,6 +12,7 @@ mod signing;
 mod trace;
 mod trades;
 mod upgrade;
+mod usage;
 mod verdict;
 mod views;
 
@@ -27,6 +28,7 @@ pub use signing::*;
 pub use trace::*;
 pub use trades::*;
 pub use upgrade::*;
+pub use usage::*;
 pub use verdict::*;
 pub use views::*;
 

@@ -4,7 +4,7 @@ use crate::format::salt::SaltSecret;
 use crate::merkle::tree::Tree;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use synod_proof::{EntryLeaf, Operation, Series, operation_leaf};
+use synod_proof::{CounterAction, CounterOutcome, EntryLeaf, Operation, Series, operation_leaf};
 use synod_wire::Hash;
 
 /// Where an operation is in the log.
@@ -57,12 +57,14 @@ pub struct Recorded {
     pub before: Tree,
 }
 
-/// Does nothing at feature level 1, where no entry is opened.
+/// Only counts writes at feature level 1, where no entry is opened.
 #[derive(Default)]
 pub struct Recorder {
     /// The entry that has no leaf yet, and the tree of its operations so far.
     open: Option<(Recorded, Tree)>,
     sealed: Option<Recorded>,
+    /// Operations other than reads and refused counter requests. It is not replicated.
+    pub writes: u64,
 }
 
 impl Recorder {
@@ -86,6 +88,13 @@ impl Recorder {
 
     /// Returns the operation's position, or 0 if no entry is open.
     pub fn record(&mut self, operation: &Operation) -> u64 {
+        self.writes += u64::from(match operation {
+            Operation::Read(_) => false,
+            Operation::Counter(it) => {
+                it.action != CounterAction::Read && it.outcome == CounterOutcome::Ok
+            }
+            _ => true,
+        });
         let Some((entry, tree)) = &mut self.open else {
             return 0;
         };

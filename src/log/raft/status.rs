@@ -87,6 +87,11 @@ impl Log {
         self.0.out.store.commit_timer().totals()
     }
 
+    /// The writes that this node has applied since it started or last loaded a snapshot.
+    pub fn writes_applied(&self) -> u64 {
+        self.with_state(|state| state.recorder.writes)
+    }
+
     /// Histograms of the disk, the peers and commits.
     pub fn timings(&self) -> Timings {
         let store = &self.0.out.store;

@@ -25,6 +25,8 @@ pub(super) struct Body {
     can_elect_without_chain: bool,
     /// Signed answers and compromised nodes. Null until the log is open.
     signing: Option<types::SigningStatus>,
+    /// Null until the log is open, and unless the credentials of this request allow writes.
+    usage: Option<types::Usage>,
 }
 
 /// The tag is weak. It ignores counts of frames, blocks and heartbeats, which change on an idle node.
@@ -41,6 +43,10 @@ pub(super) async fn status(
         .as_ref()
         .is_some_and(|it| it.status.can_elect_without_chain());
     let signing = registered.map(|it| crate::observe::confidence::status(&it.log));
+    let usage = node
+        .as_ref()
+        .filter(|_| reader == Reader::Own)
+        .and_then(|it| it.usage());
     let mut anchor = node.as_ref().and_then(|node| node.metrics.anchor());
     // It may quote an RPC endpoint.
     if let Some(anchor) = anchor.as_mut().filter(|_| reader != Reader::Own) {
@@ -68,6 +74,7 @@ pub(super) async fn status(
         full,
         can_elect_without_chain,
         signing: signing.clone(),
+        usage: usage.clone(),
     });
     etag::json_weak(&full, &stable)
 }
@@ -140,6 +147,19 @@ impl NodeBackend {
         }
         status.log.skipped = counted.alarms.values().sum();
         status
+    }
+
+    fn usage(&self) -> Option<types::Usage> {
+        let (log, kv) = (self.replica()?, self.etcd.get()?.metrics());
+        let mut usage = types::Usage::default();
+        usage.writes = log.writes_applied();
+        (usage.keys, usage.revision) = (kv.keys, kv.revision);
+        (usage.size_bytes, usage.quota_bytes) = (kv.retained_bytes, kv.quota_bytes);
+        (usage.leases, usage.watchers) = (kv.leases, kv.watchers);
+        usage.apps = kv.namespaces;
+        usage.apps_size_bytes = kv.namespaces_size_bytes;
+        usage.apps_quota_bytes = kv.namespaces_quota_bytes;
+        Some(usage)
     }
 
     fn chain(&self, snapshot: &StatusSnapshot) -> types::Chain {
