@@ -23,6 +23,7 @@ pub const FILES: &[(&str, &str)] = &files![
     "bytes.js",
     "diagram.js",
     "dom.js",
+    "editor.js",
     "events.js",
     "format.js",
     "frame.css",
@@ -42,6 +43,8 @@ pub const FILES: &[(&str, &str)] = &files![
     "timeline.css",
     "timeline.js",
     "trace.js",
+    "tree.js",
+    "usage.js",
 ];
 
 /// The page may load files from its own server only, and has no inline script or style. Trusted Types without a policy

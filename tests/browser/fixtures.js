@@ -13,13 +13,15 @@ const CONTRAST_MIN = 4.5;
 export const test = base.extend({
   /** Variables for `synod up`. */
   env: [{}, { option: true }],
+  /** Its flags. */
+  args: [[], { option: true }],
   /** HTTP statuses that the test provokes, which Chromium logs as errors. 0 stands for no response. */
   failedRequests: [[], { option: true }],
 
-  cluster: async ({ env }, use, info) => {
+  cluster: async ({ env, args }, use, info) => {
     const cluster = new Cluster();
     try {
-      await cluster.start({ env });
+      await cluster.start({ env, args });
       await cluster.settled();
       await use(cluster);
     } finally {

@@ -44,7 +44,7 @@ test("the overview shows a healthy cluster, and writes made through another node
   await cluster.post(2, "/trades", { type: "sell", with: 3, amount: 2.5, price: "4.20", note: "January" });
   const { new_value: value } = await cluster.post(2, "/increment?forward=true", { count: 41 });
   await expect(page.locator("#count")).toHaveText(String(value));
-  await expect(page.locator("#recent-trades")).toContainText("Node 2 sold 2.5 credits to node 3 for 4.20.");
+  await expect(page.locator("#recent-trades")).toContainText("Node 2 sold 2.5 credits to node 3 at 4.20.");
   await expect(page.locator("#writes rect").first()).toBeVisible();
   await expect(page.locator("#latency b")).toHaveText(/^[\d.]+ m?s$/);
   expect(await page.evaluate(() => window.shift)).toBeLessThan(LAYOUT_SHIFT_MAX);
@@ -116,7 +116,7 @@ test("the trade form takes what people type, and a note stays text", async ({ pa
   await page.getByLabel("Total price").fill(",5");
   await page.getByLabel("Note").fill(note);
   await page.keyboard.press("Enter");
-  await expect(page.locator("#traded")).toHaveText("Node 1 sold 1.5 credits to node 2 for 0.50.");
+  await expect(page.locator("#traded")).toHaveText(`Node 1 sold 1.5 credits to node 2 at 0.50. Note: ${note}`);
   await expect(page.locator("#history tr").first()).toContainText(`1.5 credits0.50${note}settled`);
   await expect(page.locator("#balances .own")).toContainText("98.5");
   await expect(page.locator("img")).toHaveCount(0);
@@ -186,7 +186,10 @@ test("amounts, prices and partners are parsed leniently, or refused with a reaso
       [" ", /^undefined$/],
       ["4,2", /^4\.2$/],
       ["4.200", /ambiguous\. Enter 4200 or 4\.2\.$/],
-      ["4.205", /Enter 4205, or the price with at most 2 decimals/],
+      ["4.205", /ambiguous\. Enter 4205 or 4\.2050\.$/],
+      ["4.2050", /^4\.2050$/],
+      ["0,0275", /^0\.0275$/],
+      ["0.0000000001", /at most 9 decimals/],
       ["$4", /without a currency/],
     ],
     parsePartner: [

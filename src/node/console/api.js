@@ -62,16 +62,17 @@ export async function get(url, headers = {}) {
   return response.json().catch(noResponse);
 }
 
-/** @param {string} url @param {object} [body] @param {Record<string, string>} headers @returns {Promise<any>} */
-export async function post(url, body, headers = {}) {
-  const response = await request(url, {
+/** @param {string} url @param {object} [body] @param {Record<string, string>} headers */
+export const send = (url, body, headers = {}) =>
+  request(url, {
     method: "POST",
     headers: { "Content-Type": "application/json", ...headers },
     body: JSON.stringify(body),
     signal: AbortSignal.timeout(WRITE_TIMEOUT_MS),
   });
-  return response.json().catch(noResponse);
-}
+
+/** @param {string} url @param {object} [body] @param {Record<string, string>} headers @returns {Promise<any>} */
+export const post = async (url, body, headers = {}) => (await send(url, body, headers)).json().catch(noResponse);
 
 /** True if a failed write may still take effect. @param {ApiError} error */
 export const isUndecided = error => [0, 502, 504].includes(error.status);

@@ -5,8 +5,8 @@ const HEX_BYTES_MAX = 1024;
 /** Fits a phone. */
 const HEX_BYTES_PER_LINE = 8;
 
-/** Control characters, and others that are invisible or reorder the text around them. */
-const INVISIBLE = /[\p{C}\p{Zl}\p{Zp}]/gu;
+/** Control characters, and others that are invisible or reorder the text around them. Joiners are writing. */
+const INVISIBLE = /(?!\p{Join_Control})[\p{C}\p{Zl}\p{Zp}]/gu;
 
 /** @param {string} text */
 export const utf8 = text => Array.from(new TextEncoder().encode(text), byte => String.fromCharCode(byte)).join("");
@@ -54,4 +54,28 @@ export function preview(bytes) {
   }
   const visible = text.replaceAll("\r\n", "\n").replaceAll(/[^\t\n]+/g, escaped);
   return { binary: false, shown: Math.min(bytes.length, TEXT_BYTES_MAX), text: visible };
+}
+
+/** @param {string} bytes */
+export const toHex = (bytes, separator = " ") => Array.from(bytes, hex).join(separator);
+
+/** Returns null unless the text has only whole bytes. @param {string} text */
+export function fromHex(text) {
+  const groups = text.split(/\s+/).map(group => group.replace(/^0x/i, ""));
+  if (groups.some(group => group.length % 2 || /[^\da-f]/i.test(group))) return null;
+  return groups.join("").replaceAll(/../g, pair => String.fromCharCode(parseInt(pair, 16)));
+}
+
+/** @param {string} text @param {string} newline */
+export const fromText = (text, newline) => utf8(text.replaceAll("\n", newline));
+
+/**
+ * The value for a text area, which turns every line ending into LF. Returns null unless `fromText` restores each byte.
+ * @param {string} bytes
+ */
+export function toText(bytes) {
+  const newline = bytes.includes("\r\n") ? "\r\n" : "\n";
+  const text = decode(bytes, bytes.length)?.replaceAll(newline, "\n");
+  const isText = text !== undefined && !/(?![\t\n])\p{Cc}/u.test(text) && fromText(text, newline) === bytes;
+  return isText ? { text, newline } : null;
 }

@@ -122,3 +122,10 @@ export function onClick(parent, selector, handler) {
     if (found) handler(found.dataset);
   });
 }
+
+/** @param {string} name @param {Blob} content */
+export function saveFile(name, content) {
+  const url = URL.createObjectURL(content);
+  html("a", { href: url, download: name }).click();
+  setTimeout(() => URL.revokeObjectURL(url));
+}

@@ -3,11 +3,22 @@
 /** @import { ClockEntry, Trade } from "./types.js" */
 
 const NUMBER = new Intl.NumberFormat("en", { maximumFractionDigits: 3 });
+const COMPACT = new Intl.NumberFormat("en", { notation: "compact" });
 const TIME = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 const LIST = new Intl.ListFormat("en-GB");
 
 /** Groups digits with a narrow space, because many readers take a comma for the decimal mark. @param {number} value */
 export const number = value => NUMBER.format(value).replaceAll(",", "\u202f");
+
+/** @param {number} value */
+export const compact = value => (value < 100_000 ? number(value) : COMPACT.format(value));
+
+/** @param {number} bytes */
+export function size(bytes) {
+  const power = [3, 2, 1].find(candidate => bytes >= 1024 ** candidate) ?? 0;
+  const value = bytes / 1024 ** power;
+  return `${Number(value.toFixed(value < 10 ? 1 : 0))} ${["B", "KiB", "MiB", "GiB"][power]}`;
+}
 
 /** @param {number} unixMs */
 export const time = unixMs => TIME.format(unixMs);
@@ -31,6 +42,9 @@ export function duration(ms) {
   return ms < 7_200_000 ? `${Math.round(ms / 60_000)} min` : `${Math.round(ms / 3_600_000)} h`;
 }
 
+/** @param {number} seconds */
+export const age = seconds => (seconds < 60 ? `${Math.max(0, Math.floor(seconds))} s` : duration(seconds * 1000));
+
 /** Shortens every long hex value in a text. @param {string} text */
 export const shortHex = text => text.replaceAll(/\b((?:0x)?[0-9a-f]{8})[0-9a-f]{24,}\b/gi, "$1…");
 
@@ -51,7 +65,7 @@ export function outcome({ status, reason }) {
 export function tradeSentence(trade) {
   const { proposer, payer, payee, amount, price, status } = trade;
   const what = `${plural(amount, "credit")}`;
-  const cost = price ? ` for ${price}` : "";
+  const cost = price ? ` at ${price}` : "";
   if (status === "settled") return `Node ${payer} sold ${what} to node ${payee}${cost}.`;
   if (status === "open" || status === "confirmed") {
     return proposer === payer

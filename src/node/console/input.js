@@ -13,11 +13,9 @@ function decimal(text, places, what, example) {
   const [, whole = "", mark, digits = ""] = /^\+?(\d*)(?:([.,])(\d*))?$/.exec(text) ?? [];
   if (!whole && !digits) throw new Error(`Enter ${what} as a positive number, such as ${example}.`);
   // Three digits after the mark may be a group of thousands. Only an amount with a point is taken as decimals.
-  if (digits.length === 3 && Number(whole) > 0 && (mark === "," || places < 3)) {
-    const small = String(Number(`${whole}.${digits}`));
-    const fits = places >= 3 || digits.endsWith("0");
-    const other = fits ? ` or ${small}` : `, or ${what} with at most ${places} decimals`;
-    throw new Error(`"${text}" is ambiguous. Enter ${whole}${digits}${other}.`);
+  if (digits.length === 3 && Number(whole) > 0 && (mark === "," || (places > 3 && whole.length <= 3))) {
+    const small = places > 3 && !digits.endsWith("0") ? `${whole}.${digits}0` : Number(`${whole}.${digits}`);
+    throw new Error(`"${text}" is ambiguous. Enter ${whole}${digits} or ${small}.`);
   }
   const fraction = digits.slice(0, places) + digits.slice(places).replace(/0+$/, "");
   if (fraction.length > places) throw new Error(`Enter ${what} with at most ${places} decimals.`);
@@ -33,7 +31,7 @@ export function parsePrice(text) {
   if (/[$€£¥]|eur|usd|gbp|chf/.test(clean(text))) {
     throw new Error("Enter the price without a currency, because none is stored. The note can name one.");
   }
-  return clean(text) ? decimal(clean(text), 2, "the price", "4.20") : undefined;
+  return clean(text) ? decimal(clean(text), 9, "the price", "4.20") : undefined;
 }
 
 const NOTE_BYTES_MAX = 256;

@@ -1,29 +1,34 @@
-// The Keys view: a read-only browser for the key-value store. It polls etcd's JSON gateway only while it is visible.
+// The Keys view: a tree of the shared keyspace, and the selected key. It polls etcd's JSON gateway while it is visible.
 
-import { ApiError, at, ignoreFailure, post, repeat } from "./api.js";
-import { keyText, preview, utf8 } from "./bytes.js";
-import { byId, field, html, onClick, report, show } from "./dom.js";
-import { duration, number, plural } from "./format.js";
+import { ApiError, at, ignoreFailure, noResponse, post, repeat, request, send } from "./api.js";
+import { keyText, preview, toHex, utf8 } from "./bytes.js";
+import { byId, field, html, onClick, report, saveFile, show } from "./dom.js";
+import { initEditor, openEditor } from "./editor.js";
+import { age, plural } from "./format.js";
 import { changed, state } from "./state.js";
+import { PAGE_ROWS, foldersOf, readFolder } from "./tree.js";
 
 /** @import { Child } from "./dom.js" */
+/** @import { Folder, Row } from "./tree.js" */
 /** @import { KeyValue, Range } from "./types.js" */
 
 const POLL_MS = 1000;
-const PAGE_KEYS = 50;
+/** Reading a tree makes the node count its keys, so the next read waits this many times as long as the last one took. */
+const TREE_REST_FACTOR = 10;
+const TREE_REST_MAX_MS = 20_000;
 const LISTED_KEY_BYTES_MAX = 120;
 const SELECTED_KEY_BYTES_MAX = 1024;
 
-/** What the user asked for. Keys are in base64. Each change replaces the object, so a response can be matched to it. */
-let listing = { prefix: "", /** The first key of each page after the first. */ starts: /** @type {string[]} */ ([]) };
-/** A `revision` of 0 follows the latest version. */
+/** What the user asked for. Each change replaces the object, so a response can be matched to it. */
+let listing = { prefix: "", open: /** @type {Map<string, number>} */ (new Map()) };
+/** The key is in base64. A `revision` of 0 follows the latest version. */
 let selection = { key: "", revision: 0 };
 
-let page = /** @type {{ of: typeof listing, range: Range } | null} */ (null);
+let tree = /** @type {{ of: typeof listing, root: Folder, revision: string, restsUntil: number } | null} */ (null);
 /**
  * @typedef {object} Detail
  * @property {typeof selection} of
- * @property {KeyValue} [entry] Without its value, because only the preview is kept.
+ * @property {KeyValue} [entry]
  * @property {number} [size]
  * @property {ReturnType<typeof preview>} [value]
  * @property {string} [absence] Why there is no entry.
@@ -36,21 +41,17 @@ let wake = () => {};
 
 const isVisible = () => !document.hidden && !byId("view-keys").hidden && state.home > 0;
 
-/** Reads the node's own state, which also works without a quorum. @param {object} request @returns {Promise<Range>} */
-const range = request => post(at(state.home, "/v3/kv/range"), { ...request, serializable: true });
+/** Reads the node's own state, which also works without a quorum. @param {object} query @returns {Promise<Range>} */
+const range = query => post(at(state.home, "/v3/kv/range"), { ...query, serializable: true });
 
-async function pollPage() {
+async function pollTree() {
   const of = listing;
-  if (page?.of === of) {
-    // A page counts all keys with its prefix, so it is read again only after the store has changed.
-    const { header } = await range({ key: btoa("\0"), count_only: true });
-    if (header.revision === page.range.header.revision) return;
-  }
-  const prefix = utf8(of.prefix);
-  // UTF-8 has no byte 0xff, so the increment cannot overflow. A zero byte means the first key, or no end.
-  const end = prefix && prefix.slice(0, -1) + String.fromCharCode(prefix.charCodeAt(prefix.length - 1) + 1);
-  const key = of.starts.at(-1) ?? btoa(prefix || "\0");
-  page = { of, range: await range({ key, range_end: btoa(end || "\0"), limit: PAGE_KEYS, keys_only: true }) };
+  const { revision } = (await range({ key: btoa("\0"), count_only: true })).header;
+  const started = performance.now();
+  if (tree?.of === of && (tree.revision === revision || started < tree.restsUntil)) return;
+  const root = await readFolder(range, utf8(of.prefix), of.open);
+  const restMs = Math.min(TREE_REST_FACTOR * (performance.now() - started), TREE_REST_MAX_MS);
+  tree = { of, root, revision, restsUntil: performance.now() + restMs };
 }
 
 async function pollDetail() {
@@ -64,7 +65,7 @@ async function pollDetail() {
     const [found] = (await range(of)).kvs ?? [];
     const bytes = atob(found?.value ?? "");
     detail = found
-      ? { of, entry: { ...found, value: "" }, size: bytes.length, value: preview(bytes) }
+      ? { of, entry: found, size: bytes.length, value: preview(bytes) }
       : { of, absence: "This key has been deleted." };
   } catch (error) {
     if (!(error instanceof ApiError && error.message.includes("has been compacted"))) throw error;
@@ -75,7 +76,7 @@ async function pollDetail() {
 async function poll() {
   if (!isVisible()) return;
   try {
-    await pollPage();
+    await pollTree();
     await pollDetail();
     failure = null;
   } catch (error) {
@@ -96,33 +97,76 @@ async function pollLease() {
 
 /** @param {{ list?: typeof listing, select?: typeof selection }} change */
 function ask({ list = listing, select = selection }) {
+  if (select !== selection) show("key-result");
   [listing, selection] = [list, select];
   wake();
   changed();
 }
 
-function nextPage() {
-  const last = page?.of === listing && page.range.more && page.range.kvs?.at(-1);
-  if (last) ask({ list: { ...listing, starts: [...listing.starts, btoa(`${atob(last.key)}\0`)] } });
+/** @param {string} path @param {number} rows 0 closes the folder. */
+function setRows(path, rows) {
+  const open = new Map(listing.open).set(path, rows);
+  if (!rows) open.delete(path);
+  ask({ list: { ...listing, open } });
 }
 
-function olderVersion() {
-  const entry = detail?.of === selection && detail.entry;
-  if (entry) ask({ select: { key: entry.key, revision: Number(entry.mod_revision) - 1 } });
+/** Selects a key that the editor has written, and opens its folders. @param {string} key @param {string} message */
+function reveal(key, message) {
+  const open = new Map(listing.open);
+  for (const path of foldersOf(atob(key))) open.set(path, open.get(path) ?? PAGE_ROWS);
+  ask({ list: { ...listing, open }, select: { key, revision: 0 } });
+  report("key-result", "ok", message);
 }
+
+/** A signed read exists for a key of any age. Below feature level 3, only its write has a receipt. @param {KeyValue} entry */
+async function saveReceipt({ key, mod_revision: written }) {
+  const nonce = String.fromCharCode(...crypto.getRandomValues(new Uint8Array(32)));
+  const read = { key: `0x${toHex(atob(key), "")}`, nonce: `0x${toHex(nonce, "")}`, revision: selection.revision };
+  report("key-result", "neutral", "Waiting for a majority to sign…");
+  try {
+    const response = await send(at(state.home, "/receipts/reads"), read).catch(error => {
+      if (error.code !== "upgrade-needed") throw error;
+      return request(at(state.home, `/receipts/revisions/${written}`), {});
+    });
+    const text = await response.text().catch(noResponse);
+    const { kvs } = JSON.parse(text);
+    if (kvs && String(kvs[0]?.mod_revision) !== written) {
+      return report("key-result", "warn", "No receipt: the key has just changed. Check its value, and try again.");
+    }
+    saveFile("receipt.json", new Blob([text], { type: "application/json" }));
+    report("key-result", "ok", "Downloaded. Check it with “synod verify receipt.json --policy FILE”.");
+  } catch (error) {
+    if (!(error instanceof ApiError)) throw error;
+    report("key-result", "bad", `No receipt: ${error.message}`);
+  }
+}
+
+/** The entry on display, unless the user has selected another since. */
+const shownEntry = () => (detail?.of === selection ? detail.entry : undefined);
+
+/** @param {string} id @param {(entry: KeyValue) => unknown} action */
+const onEntryButton = (id, action) =>
+  byId(id).addEventListener("click", () => {
+    const entry = shownEntry();
+    if (entry) action(entry);
+  });
 
 export function init() {
   wake = repeat(POLL_MS, poll);
   repeat(POLL_MS, pollLease);
+  initEditor(reveal);
   addEventListener("hashchange", () => setTimeout(wake));
   byId("key-filter").addEventListener("submit", event => event.preventDefault());
-  byId("prefix").addEventListener("input", () => ask({ list: { prefix: field("prefix").value, starts: [] } }));
-  byId("keys-next").addEventListener("click", nextPage);
-  byId("keys-back").addEventListener("click", () => ask({ list: { ...listing, starts: listing.starts.slice(0, -1) } }));
-  byId("key-older").addEventListener("click", olderVersion);
+  byId("prefix").addEventListener("input", () => ask({ list: { ...listing, prefix: field("prefix").value } }));
+  byId("key-new").addEventListener("click", () => openEditor("create", undefined, listing.prefix));
   byId("key-latest").addEventListener("click", () => ask({ select: { ...selection, revision: 0 } }));
-  onClick(byId("keys"), "li", ({ key = "" }) => {
-    ask({ select: { key, revision: 0 } });
+  onEntryButton("key-older", ({ key, mod_revision }) => ask({ select: { key, revision: Number(mod_revision) - 1 } }));
+  onEntryButton("key-edit", entry => openEditor("edit", entry));
+  onEntryButton("key-delete", entry => openEditor("delete", entry));
+  onEntryButton("key-receipt", saveReceipt);
+  onClick(byId("keys"), "[data-folder]", ({ folder = "", rows }) => setRows(atob(folder), Number(rows)));
+  onClick(byId("keys"), "[data-entry]", ({ entry = "" }) => {
+    ask({ select: { key: entry, revision: 0 } });
     byId("key-detail").scrollIntoView({ block: "nearest" });
   });
 }
@@ -136,45 +180,47 @@ function explain({ status, message }) {
   if (status === 403 && message.includes("needs TLS")) {
     return "The node serves keys only over TLS that ends inside it. Run it with --http-tls cluster, and use https://.";
   }
-  return `The keys cannot be read${page ? ", so this list may be out of date" : ""}: ${message}`;
+  return `The keys cannot be read${tree ? ", so this list may be out of date" : ""}: ${message}`;
 }
 
-/** @param {KeyValue} entry */
-const keyRow = ({ key, mod_revision, lease: id }) =>
-  html(
+/** @param {Row} row @param {number} parentLength The bytes of its path that the folder above it shows. */
+function treeRow({ path, entry, content }, parentLength) {
+  const name = html("code", {}, keyText(path.slice(parentLength) || path, LISTED_KEY_BYTES_MAX));
+  const isOpen = listing.open.has(path);
+  const role = entry
+    ? { "data-entry": entry.key, "aria-current": entry.key === selection.key && "true" }
+    : { "data-folder": btoa(path), "data-rows": isOpen ? 0 : PAGE_ROWS, "aria-expanded": String(isOpen) };
+  const note = entry ? `rev ${entry.mod_revision}` : content && plural(content.count, "key");
+  const pill = entry?.lease && html("span", { class: "pill info" }, "lease");
+  return html(
     "li",
-    { "data-key": key },
-    html(
-      "button",
-      { type: "button", "aria-current": key === selection.key && "true" },
-      html("code", {}, keyText(atob(key), LISTED_KEY_BYTES_MAX)),
-      id && html("span", { class: "pill info" }, "lease"),
-      html("small", {}, `rev ${mod_revision}`),
-    ),
+    { "data-key": btoa(path) },
+    html("button", { type: "button", ...role }, name, pill, html("small", {}, note)),
+    isOpen && content && html("ol", {}, ...folderRows(content, path.length)),
   );
+}
 
-/** @param {typeof listing} of */
-function whyEmpty({ prefix, starts }) {
-  if (starts.length) return "The keys of this page have been deleted.";
-  return prefix ? "No key starts with this prefix." : "The store is empty. Add a key with “synod kv put KEY VALUE”.";
+/** @param {Folder} folder @param {number} parentLength @returns {Child[]} */
+function folderRows({ path, rows, more }, parentLength) {
+  const button = { type: "button", class: "more", "data-folder": btoa(path), "data-rows": rows.length + PAGE_ROWS };
+  return [
+    ...rows.map(row => treeRow(row, parentLength)),
+    more && html("li", { "data-key": "-" }, html("button", button, "Show more")),
+  ];
 }
 
 function renderList() {
-  const { header, kvs = [], count = 0, more = false } = page?.range ?? {};
+  const empty = tree?.of.prefix ? "No key starts with this prefix." : "The store is empty. Choose New key to add one.";
   if (failure) report("keys-note", "warn", explain(failure));
-  else report("keys-note", "neutral", !page ? "Loading…" : kvs.length ? "" : whyEmpty(page.of));
-  show("keys-source", header && `node ${state.home} at revision ${header.revision}`);
-  show("keys", ...kvs.map(keyRow));
-  const before = PAGE_KEYS * (page?.of.starts.length ?? 0);
-  const place = `${number(before + 1)}–${number(before + kvs.length)} of ${number(before + Number(count))}`;
-  show("keys-place", kvs.length > 0 && place);
-  field("keys-back").disabled = listing.starts.length === 0;
-  field("keys-next").disabled = !more;
+  else report("keys-note", "neutral", !tree ? "Loading…" : tree.root.count ? "" : empty);
+  show("keys-source", tree && `${plural(tree.root.count, "key")} · node ${state.home} at revision ${tree.revision}`);
+  show("keys", ...(tree ? folderRows(tree.root, 0) : []));
+  field("key-new").disabled = !tree;
 }
 
 /** The id is in hex, as etcdctl writes it. @param {string} id */
 function leaseText(id) {
-  const left = lease.secondsLeft < 0 ? "expired" : `${duration(lease.secondsLeft * 1000).replace(".0", "")} left`;
+  const left = lease.secondsLeft < 0 ? "expired" : `${age(lease.secondsLeft)} left`;
   return BigInt(id).toString(16) + (lease.id === id ? `, ${left}` : "");
 }
 
@@ -185,6 +231,8 @@ function renderDetail() {
   const { of, entry, size = 0, value, absence } = detail ?? {};
   field("key-older").disabled = Number(entry?.version ?? 0) < 2;
   field("key-latest").disabled = selection.revision === 0;
+  field("key-receipt").disabled = !shownEntry();
+  for (const id of ["key-edit", "key-delete"]) field(id).disabled = !shownEntry() || selection.revision > 0;
   const name = of && html("code", { id: "key-name" }, keyText(atob(of.key), SELECTED_KEY_BYTES_MAX));
   if (!entry || !value) return show("key-value", name, html("p", { class: "hint" }, absence ?? "Select a key."));
   const facts = [

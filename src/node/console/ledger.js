@@ -210,7 +210,8 @@ export function render() {
   show("history", ...writes.slice(0, ROWS_MAX).map(write => ("id" in write ? tradeRow(write) : incrementRow(write))));
   const decided = state.trades.find(trade => trade.id === awaited);
   if (decided) {
-    report("traded", decided.status === "settled" ? "ok" : "bad", tradeSentence(decided));
+    const note = decided.note ? ` Note: ${decided.note}` : "";
+    report("traded", decided.status === "settled" ? "ok" : "bad", tradeSentence(decided) + note);
     awaited = "";
   }
 }

@@ -1,4 +1,4 @@
-// The Overview: the cluster diagram, the counter, two charts, and recent elections, failures and trades.
+// The Overview: the cluster diagram, the counter, two charts, usage, and recent elections, failures and trades.
 
 import { Writer, at } from "./api.js";
 import { diagram } from "./diagram.js";
@@ -8,6 +8,7 @@ import { warnings } from "./health.js";
 import { refresh } from "./poll.js";
 import { reportFailure } from "./session.js";
 import { CHART_WINDOW_MS, state } from "./state.js";
+import { usageFigures } from "./usage.js";
 
 /** @import { Child } from "./dom.js" */
 /** @import { Sample, Status, Tone } from "./types.js" */
@@ -68,6 +69,9 @@ const row = (tone, when, ...content) =>
 /** @param {Status} status */
 function elections({ term, log_terms: terms }) {
   const rows = terms.flatMap((entry, index) => {
+    if (entry.term === terms[index - 1]?.term) {
+      return row("neutral", "off chain", `Node ${entry.leader} took over in a fast election`);
+    }
     const first = index > 0 ? terms[index - 1].term + 1 : entry.term;
     const skipped = first === entry.term - 1 ? `Term ${first}` : `Terms ${first} to ${entry.term - 1}`;
     return [
@@ -108,7 +112,9 @@ export function render() {
   show("count", own && !own.muted ? number(own.counter_value) : "–");
   show("count-source", `at node ${home}`);
   show("latency-source", `at node ${status.token_id}`);
+  show("writes-source", status.can_write ? "last minute" : "sign in to see");
   renderCharts();
+  show("usage", ...usageFigures(status));
   show("chain", `chain ${status.chain.chain_id}`);
   show("elections", ...elections(status));
   show("failures", ...failures(status));

@@ -153,6 +153,10 @@ function observe(status, members) {
   const { count, total_us } = status.commit_latency;
   const delta = commits.advance(status.token_id, [count, total_us]);
   if (delta?.values[0]) state.latencies = addSample(state.latencies, delta.values[1] / delta.values[0] / 1000);
+  // A node that is catching up applies old writes, so its totals count as those of no node.
+  const isCurrent = status.usage && !status.muted;
+  const written = writes.advance(isCurrent ? status.token_id : 0, [status.usage?.writes ?? 0]);
+  if (isCurrent && written) state.writeRates = addSample(state.writeRates, (written.values[0] * 1000) / written.ms);
 }
 
 /** Turns running totals into differences between samples. */
@@ -219,8 +223,6 @@ async function pollLedger() {
     trades: trades.next ?? trades.total_trades,
     increments: log.next ?? log.total_operations,
   });
-  const delta = writes.advance(node, [trades.total_trades + log.total_operations]);
-  if (delta) state.writeRates = addSample(state.writeRates, (delta.values[0] * 1000) / delta.ms);
 }
 
 /**

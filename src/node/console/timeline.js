@@ -2,7 +2,7 @@
 
 import { IN_LAB } from "./api.js";
 import { roleOf } from "./diagram.js";
-import { byId, html, icon, onClick, show } from "./dom.js";
+import { byId, html, icon, onClick, saveFile, show } from "./dom.js";
 import { duration, time, tradeSentence } from "./format.js";
 import { FAMILIES, draw, familyOf } from "./spacetime.js";
 import { ROWS_MAX, state } from "./state.js";
@@ -62,11 +62,7 @@ function navigate(press) {
   selectEvent(events[target]);
 }
 
-function download() {
-  const url = URL.createObjectURL(new Blob([toShiViz(allEvents())], { type: "text/plain" }));
-  html("a", { href: url, download: "synod-shiviz.log" }).click();
-  setTimeout(() => URL.revokeObjectURL(url));
-}
+const download = () => saveFile("synod-shiviz.log", new Blob([toShiViz(allEvents())], { type: "text/plain" }));
 
 export function init() {
   for (const [family, label] of FAMILIES) {

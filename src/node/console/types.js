@@ -19,12 +19,33 @@
  * @property {boolean} can_elect_without_chain
  * @property {{ distrusted: { token_id: number, reason: string, detail: string }[] } | null} signing
  * @property {{ remedy: string }[]} missing
- * @property {{ chain_id: number, block: number | null, reachable: boolean, gas: { low: boolean } | null }} chain
+ * @property {{ chain_id: number, block: number | null, reachable: boolean, gas: Gas | null }} chain
+ * @property {Usage | null} usage
+ * @property {Anchor | null} anchor
  * @property {{ log_id: string | null, applied: number }} log
  * @property {{ term: number, leader: number, tx: string, block: number, voted_muted: number[] }[]} log_terms
  * @property {{ token_id: number, check: string, expected: string, found: string }[]} rejected_by
  * @property {{ state: string, detail: string } | null} tcb
  * @property {{ count: number, total_us: number }} commit_latency
+ */
+
+/** @typedef {{ balance: string, elections_left: number, low: boolean }} Gas */
+
+/**
+ * @typedef {{ size: number, interval_s: number, block_time: number | null, overdue: boolean, conflict: boolean }} Anchor
+ */
+
+/**
+ * @typedef {object} Usage
+ * @property {number} writes
+ * @property {number} keys
+ * @property {number} size_bytes
+ * @property {number} quota_bytes
+ * @property {number} leases
+ * @property {number} watchers
+ * @property {number} apps
+ * @property {number} apps_size_bytes
+ * @property {number} apps_quota_bytes
  */
 
 /** @typedef {{ standing: string, verdict: string, until: number }} Evidence */

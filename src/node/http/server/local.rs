@@ -32,7 +32,12 @@ async fn guard(Extension(client): Extension<Client>, request: Request, next: Nex
     let checked = async move {
         origin::check(&request, &client, &[])?;
         let (parts, body) = request.into_parts();
-        let request = Request::from_parts(parts, Body::from(read_body(body).await?));
+        // A transaction may hold a large value. The proxy streams it to a node, which applies its own limit.
+        let body = match parts.uri.path().ends_with("/v3/kv/txn") {
+            true => body,
+            false => Body::from(read_body(body).await?),
+        };
+        let request = Request::from_parts(parts, body);
         Ok::<_, Problem>(with_timeout(ANSWER_MAX, next.run(request)).await)
     };
     with_common_headers(checked.await.into_response())
