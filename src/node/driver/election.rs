@@ -252,6 +252,8 @@ impl Election {
     pub fn report(&mut self, notice: &Notice) {
         self.cx.metrics.trace.notice(notice);
         let (severity, text) = messages::of_cluster(self.cluster.leader(), notice);
+        let in_round = messages::of_round(notice).filter(|_| self.cluster.round() > 0);
+        let text = in_round.map_or(text, str::to_owned);
         match notice {
             Notice::Suspected(token) => self.cx.alert(Alert::Suspected(*token), &text),
             Notice::OlderDisk { token, .. } => self.cx.alert(Alert::OlderDisk(*token), &text),

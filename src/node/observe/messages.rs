@@ -316,6 +316,17 @@ fn describe(me: Token, offer: &Offer) -> String {
     }
 }
 
+/// Replaces the lines that would name an earlier leader's term during a fast election.
+pub(crate) fn of_round(notice: &Notice) -> Option<&'static str> {
+    match notice {
+        Notice::Candidate(_) => Some("No higher-priority nodes, declaring self as coordinator"),
+        Notice::Leading(_) => {
+            Some("COORDINATOR by a fast election, which the contract records next")
+        }
+        _ => None,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -41,6 +41,10 @@ pub(super) async fn monitor(
             match supervisor.lock().await.look(node)? {
                 Liveness::Runs => running += 1,
                 Liveness::Down => continue,
+                Liveness::Stopped => {
+                    say(&stopped(plan, node));
+                    continue;
+                }
                 Liveness::Died(how) => {
                     let led = led_since.is_some();
                     anyhow::ensure!(led, "Node {node} exited before the first election: {how}");
@@ -87,6 +91,13 @@ pub(super) async fn monitor(
             said = line;
         }
         tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+fn stopped(plan: &Plan, node: u64) -> String {
+    match plan.prompt {
+        true => format!("node {node}      stopped cleanly. Restart it with: start {node}"),
+        false => format!("node {node}      stopped cleanly. The web console can restart it."),
     }
 }
 
@@ -153,11 +164,15 @@ async fn members_heard(client: &Client) -> usize {
 }
 
 fn leader(found: &[Status]) -> String {
-    let leader = found.iter().rfind(|node| node.is_leader);
+    // A leader that is cut off does not know of its successor at once.
+    let leaders = found.iter().filter(|node| node.is_leader);
+    let leader = leaders.max_by_key(|node| node.log.position.raft_term);
     leader.map_or("no leader".to_owned(), |node| {
         format!(
-            "term {}: node {} is the leader, counter {}",
-            node.term, node.token_id, node.counter_value
+            "{}: node {} is the leader, counter {}",
+            crate::status::term(node, node.token_id),
+            node.token_id,
+            node.counter_value
         )
     })
 }

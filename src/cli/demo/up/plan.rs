@@ -9,8 +9,8 @@ use clap::{ArgMatches, Command};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Duration;
-use synod_node::Said;
 use synod_node::config::TokenHash;
+use synod_node::{Config, Faults, Said};
 
 /// Flags of `up` that every node gets unchanged. Their defaults are the node's own.
 const NODE_FLAGS: [&str; 6] = [
@@ -184,12 +184,8 @@ impl Plan {
             true => Some("--no-nodes starts no node. Set node variables for synod node"),
             false => unusable(option),
         });
-        // The contract does not exist yet, and the other anchor options need one.
-        let mut checked = node_flags.clone();
-        checked
-            .0
-            .insert("anchor-contract", format!("0x{}", "22".repeat(20)));
-        let config = match variables.validate(&checked) {
+        let apps = args.get_one("apps").copied().unwrap_or(0);
+        let config = match validate(&variables, &mut node_flags, apps) {
             Ok(config) => config,
             Err(invalid) => {
                 faults.push(invalid.to_string());
@@ -209,10 +205,6 @@ impl Plan {
             if variables.get(option).is_none() {
                 node_flags.0.insert(option, default);
             }
-        }
-        let apps = args.get_one("apps").copied().unwrap_or(0);
-        if apps > 0 && config.http_tls.is_none() {
-            node_flags.0.insert("http-tls", "cluster".to_owned());
         }
         let strict_signing = args.get_flag("strict-signing");
         node_flags
@@ -259,6 +251,27 @@ impl Plan {
     }
 }
 
+/// Checks the nodes' options, and turns TLS on if applications need it. The anchor contract and the applications' KMS do
+/// not exist yet, so placeholders stand in for them.
+fn validate(variables: &Variables, flags: &mut Said, apps: u64) -> Result<Config, Faults> {
+    if apps > 0
+        && variables
+            .get("http-tls")
+            .or(variables.get("http-tls-cert"))
+            .is_none()
+    {
+        flags.0.insert("http-tls", "cluster".to_owned());
+    }
+    let mut flags = flags.clone();
+    flags
+        .0
+        .insert("anchor-contract", format!("0x{}", "22".repeat(20)));
+    flags
+        .0
+        .extend((apps > 0).then(|| ("app-kms-roots", "22".repeat(32))));
+    variables.validate(&flags)
+}
+
 /// An error message if the port ranges of this many nodes overlap or exceed 65535.
 fn port_conflict(http_base: u16, udp_base: u16, rpc_port: u16, nodes: u64) -> Option<String> {
     let http = u64::from(http_base)..u64::from(http_base) + nodes;
@@ -287,7 +300,6 @@ fn port_conflict(http_base: u16, udp_base: u16, rpc_port: u16, nodes: u64) -> Op
 #[cfg(test)]
 mod tests {
     use super::*;
-    use synod_node::Config;
     use synod_node::config::option_specs;
     use synod_wire::Wh;
 
@@ -303,6 +315,15 @@ mod tests {
     fn node_config(words: &[&str], set: &[(&str, &str)]) -> Config {
         let plan = plan(words, set).unwrap();
         plan.variables.validate(&plan.node_flags).unwrap()
+    }
+
+    #[test]
+    fn options_for_applications_need_only_the_apps_flag() {
+        let id = "01".repeat(20);
+        for variable in [("SYNOD_APP_IDS", id.as_str()), ("SYNOD_APP_RATE", "7")] {
+            assert_eq!(plan(&["--apps", "1"], &[variable]).err(), None);
+            assert!(plan(&[], &[variable]).is_err());
+        }
     }
 
     #[test]

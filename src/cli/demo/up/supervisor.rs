@@ -45,7 +45,9 @@ pub(crate) enum Liveness {
     Runs,
     /// It is paused, or its exit is known.
     Down,
-    /// It has ended since the last look: how, and what to do.
+    /// It has exited with code 0 since the last look.
+    Stopped,
+    /// It has failed since the last look: how, and what to do.
     Died(String),
 }
 
@@ -95,6 +97,9 @@ impl Supervisor {
             });
         };
         node.state = State::Ended;
+        if status.success() {
+            return Ok(Liveness::Stopped);
+        }
         let tail = node.log.end(TAIL_LINES);
         let again = child::arguments(&node.flags).join(" ");
         let log = node.log.path().display();
