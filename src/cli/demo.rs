@@ -2,7 +2,6 @@
 
 pub(crate) mod bench;
 pub(crate) mod class;
-#[cfg(feature = "operator")]
 pub(crate) mod cloud;
 pub(crate) mod devnet;
 pub(crate) mod join;

@@ -1,6 +1,7 @@
 //! The keys that a command line selects.
 
 /// One key, or all keys that start with it.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Keys {
     pub key: Vec<u8>,
     pub is_prefix: bool,

@@ -1,5 +1,6 @@
 //! Calls to etcd's JSON gateway, and its errors with advice for the user.
 
+use crate::keys::Keys;
 use crate::output::plain;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -54,7 +55,7 @@ const ADVICE: [(&str, &str); 9] = [
 ];
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Error {
+pub(crate) enum Error {
     /// A gRPC status.
     #[error("{}", with_advice(.message))]
     Status { code: i64, message: String },
@@ -126,10 +127,10 @@ impl From<client::Error> for Error {
     }
 }
 
-pub(super) struct Gateway(Client);
+pub(crate) struct Gateway(Client);
 
 impl Gateway {
-    pub(super) fn new(client: Client) -> Self {
+    pub(crate) fn new(client: Client) -> Self {
         Self(client.with_timeout(TIMEOUT).with_body_limit(BODY_LEN_MAX))
     }
 
@@ -141,7 +142,42 @@ impl Gateway {
         message(self.0.call(Method::POST, path, &body(request)).await?)
     }
 
-    pub(super) async fn range(
+    /// Returns the response, and a line that describes it.
+    pub(crate) async fn put(
+        &self,
+        key: Vec<u8>,
+        value: Vec<u8>,
+    ) -> Result<(pb::PutResponse, String), Error> {
+        let request = pb::PutRequest {
+            key: key.into(),
+            value: value.into(),
+            ..Default::default()
+        };
+        let response: pb::PutResponse = self.write("/v3/kv/put", &request).await?;
+        let revision = response.header.as_ref().map_or(0, |header| header.revision);
+        Ok((response, format!("Stored at revision {revision}")))
+    }
+
+    /// Returns the response, and a line that describes it.
+    pub(crate) async fn delete(
+        &self,
+        keys: &Keys,
+    ) -> Result<(pb::DeleteRangeResponse, String), Error> {
+        let (key, range_end) = keys.bounds();
+        let request = pb::DeleteRangeRequest {
+            key: key.into(),
+            range_end: range_end.into(),
+            ..Default::default()
+        };
+        let response: pb::DeleteRangeResponse = self.write("/v3/kv/deleterange", &request).await?;
+        let summary = match response.deleted {
+            1 => "Deleted 1 key".to_owned(),
+            count => format!("Deleted {count} keys"),
+        };
+        Ok((response, summary))
+    }
+
+    pub(crate) async fn range(
         &self,
         request: &pb::RangeRequest,
     ) -> Result<pb::RangeResponse, Error> {

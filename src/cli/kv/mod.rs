@@ -1,8 +1,8 @@
 //! `synod kv`: reads, writes and watches keys through a node's JSON gateway.
 
-mod gateway;
+pub(crate) mod gateway;
 mod import;
-mod print;
+pub(crate) mod print;
 mod prove;
 mod range;
 mod watch;
@@ -175,14 +175,7 @@ async fn put(
     value: Vec<u8>,
     out: &mut Printer,
 ) -> anyhow::Result<()> {
-    let request = pb::PutRequest {
-        key: key.into(),
-        value: value.into(),
-        ..Default::default()
-    };
-    let response: pb::PutResponse = gateway.write("/v3/kv/put", &request).await?;
-    let revision = response.header.as_ref().map_or(0, |header| header.revision);
-    let summary = format!("Stored at revision {revision}");
+    let (response, summary) = gateway.put(key, value).await?;
     out.record(&response, &[summary.as_bytes()])?;
     Ok(out.flush()?)
 }
@@ -193,18 +186,8 @@ async fn delete(gateway: &Gateway, keys: &Keys, out: &mut Printer) -> anyhow::Re
         !keys.key.is_empty(),
         "an empty prefix would delete every key. If you mean that, run: etcdctl del '' --from-key"
     );
-    let (key, range_end) = keys.bounds();
-    let request = pb::DeleteRangeRequest {
-        key: key.into(),
-        range_end: range_end.into(),
-        ..Default::default()
-    };
-    let response: pb::DeleteRangeResponse = gateway.write("/v3/kv/deleterange", &request).await?;
+    let (response, summary) = gateway.delete(keys).await?;
     ensure!(response.deleted > 0 || keys.is_prefix, no_such_key(keys));
-    let summary = match response.deleted {
-        1 => "Deleted 1 key".to_owned(),
-        count => format!("Deleted {count} keys"),
-    };
     out.record(&response, &[summary.as_bytes()])?;
     Ok(out.flush()?)
 }

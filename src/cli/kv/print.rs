@@ -62,7 +62,7 @@ impl<W: Write> Printer<W> {
 }
 
 /// One line of text, with control characters and invalid UTF-8 as escapes.
-pub(super) fn escaped(bytes: &[u8]) -> String {
+pub(crate) fn escaped(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
         text.push_str(&escape(chunk.valid(), usize::MAX));

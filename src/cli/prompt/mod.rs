@@ -8,6 +8,8 @@ mod processes;
 mod run;
 mod screen;
 mod show;
+mod store;
+mod usage;
 mod words;
 
 pub(crate) use processes::{Process, Processes};

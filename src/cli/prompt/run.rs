@@ -5,12 +5,13 @@ use super::client::{Node, describe, is_away};
 use super::keys::{Keys, Typed};
 use super::screen::{answer, say};
 use super::show::{self, StatusBlock};
+use super::usage::Report;
 use super::words::{Command, Place, parse};
 use super::{Process, Processes};
 use crate::output::plain;
 use anyhow::Context;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 use synod_api::client::{Error, Method};
 use synod_api::types::{Incremented, Trade};
 use tokio::task::{JoinSet, spawn_blocking};
@@ -214,6 +215,7 @@ impl<'a> Prompt<'a> {
                 Ok(String::new())
             }
             Command::Increment(count) => self.increment(count).await,
+            Command::Store(command) => super::store::run(api, command).await,
             Command::Counter => self.counter().await,
             Command::Experiment(experiment) => {
                 let lab = self.lab;
@@ -275,14 +277,15 @@ impl<'a> Prompt<'a> {
     }
 
     async fn status(&self) -> anyhow::Result<String> {
-        let status = self.here.api.status().await?;
+        let report: Report = self.here.api.get("/status").await?;
         let members = self.here.api.members().await?;
         // a muted node shows neither, and its reason stands in their place
         let balances = readable(self.here.api.balances().await)?;
         let clock = readable(self.here.api.clock().await)?;
         Ok(show::status(&StatusBlock {
             node: self.here.id,
-            status: &status,
+            status: &report.status,
+            details: &report.lines(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()),
             members: &members,
             balances: balances.as_ref().map_err(String::as_str),
             clock: clock.as_ref().map_err(String::as_str),

@@ -31,8 +31,11 @@ pub(crate) fn help(several: bool) -> String {
         ("help", "Show this list"),
         (
             "status",
-            "Show role, leader, balance, active nodes and vector clock",
+            "Show role, leader, balance, nodes, store, gas and anchor",
         ),
+        ("put", "Set a key: put <key> <value>"),
+        ("get", "Read keys: get <key> [--prefix]"),
+        ("del", "Delete keys: del <key> [--prefix]"),
         ("balance", "Show this node's balance"),
         (
             "sell",
@@ -96,6 +99,8 @@ pub(crate) fn help(several: bool) -> String {
 pub(crate) struct StatusBlock<'a> {
     pub node: u64,
     pub status: &'a Status,
+    /// Further lines.
+    pub details: &'a [String],
     pub members: &'a Members,
     pub balances: Result<&'a Balances, &'a str>,
     pub clock: Result<&'a ClockView, &'a str>,
@@ -132,7 +137,9 @@ pub(crate) fn status(block: &StatusBlock<'_>) -> String {
     line(&mut text, &format!("  Active Nodes: {active:?}"));
     line(&mut text, &format!("  Vector Clock: {clock}"));
     line(&mut text, &format!("  Buffered Messages: {buffered}"));
-    // ours, and only while something is wrong: the prototype's block has six lines
+    for detail in block.details {
+        line(&mut text, &format!("  {detail}"));
+    }
     if status.phase != "serving" || coordinator.starts_with("none") {
         let (phase, why) = (status.phase.replace('_', " "), &status.summary);
         line(&mut text, &format!("  Phase: {phase} ({why})"));
@@ -346,7 +353,10 @@ mod tests {
         let alone = "\
 Available Commands:
   help       - Show this list
-  status     - Show role, leader, balance, active nodes and vector clock
+  status     - Show role, leader, balance, nodes, store, gas and anchor
+  put        - Set a key: put <key> <value>
+  get        - Read keys: get <key> [--prefix]
+  del        - Delete keys: del <key> [--prefix]
   balance    - Show this node's balance
   sell       - Sell credits: sell <node_id> <amount> [at <price>] [for <note>]
   buy        - Buy credits: buy <node_id> <amount> [at <price>] [for <note>]
@@ -421,6 +431,7 @@ Available Commands:
             super::status(&StatusBlock {
                 node: 1,
                 status,
+                details: &[],
                 members: &members(),
                 balances: if readable {
                     Ok(&balances)

@@ -2,10 +2,12 @@
 
 mod experiment;
 mod money;
+mod store;
 
 pub(crate) use experiment::Experiment;
 use experiment::one_node;
 use money::{has_decimals, resembles_price};
+pub(crate) use store::StoreCommand;
 use synod_api::client::Decision;
 use synod_input::value;
 use synod_wire::terms::{BadLine, Note, Price};
@@ -45,6 +47,7 @@ pub(crate) enum Command {
     /// Add this much to the counter.
     Increment(u64),
     Counter,
+    Store(StoreCommand),
     Quit,
     /// Talk to this node from now on.
     Use(u64),
@@ -86,6 +89,8 @@ pub(crate) enum Misunderstood {
     SameNode,
     #[error("Error: {0:?} is not a count. Write a whole number above 0, such as 5.")]
     NoCount(String),
+    #[error("Error: the line is not valid UTF-8. Use synod kv for binary keys and values.")]
+    NotText,
     #[error("Usage: {0}")]
     Usage(&'static str),
     #[error("Cannot trade with yourself")]
@@ -176,6 +181,7 @@ pub(crate) fn parse(line: &str, place: Place) -> Result<Command, Misunderstood> 
         "quit" | "exit" | "q" => alone("quit", Command::Quit),
         "increment" => count(&rest).map(Command::Increment),
         "counter" => alone("counter", Command::Counter),
+        "put" | "get" | "del" => store::parse(&name, value(line)).map(Command::Store),
         "use" => needs_up("use").and(one_node("use <node_id>", &rest).map(Command::Use)),
         name => Err(Misunderstood::Unknown(shown(name))),
     }
