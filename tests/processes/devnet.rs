@@ -505,7 +505,7 @@ async fn plain_nodes_find_the_local_devnet_and_form_a_cluster() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_plain_node_needs_exactly_one_running_devnet() -> Result<()> {
+async fn a_node_does_not_choose_between_devnets_or_join_a_dead_one() -> Result<()> {
     let _turn = support::turn().await;
     let mut class = Class::start(&[]).await?;
     let port = free_port().to_string();
@@ -524,7 +524,7 @@ async fn a_plain_node_needs_exactly_one_running_devnet() -> Result<()> {
     assert_eq!(std::fs::read_dir(&files)?.count(), 1);
     class.devnet.child.kill()?;
     class.devnet.ended().await?;
-    let said = class.refused(&["node", "1"]).await?;
+    let said = class.refused(&["node", "1", "--data-dir", "d"]).await?;
     for part in ["synod devnet", "synod up", "--contract"] {
         assert!(said.contains(part), "{part} is missing in: {said}");
     }

@@ -49,6 +49,7 @@ mod sidecar;
 mod support;
 mod switch;
 mod tcb_updates;
+mod terminals;
 mod trades;
 mod up;
 mod upgrade;

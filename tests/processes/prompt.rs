@@ -28,7 +28,7 @@ fn up(lan: &Lan, dir: &Path) -> Result<(Pty, Option<Anvil>)> {
 }
 
 /// Types a line; the next words that are expected come from the program.
-fn ask(pty: &mut Pty, line: &str, answers: &[&str]) -> Result<()> {
+pub fn ask(pty: &mut Pty, line: &str, answers: &[&str]) -> Result<()> {
     pty.type_line(line)?;
     for words in answers {
         pty.expect(words, SOON)

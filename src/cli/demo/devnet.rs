@@ -183,7 +183,7 @@ async fn devnet(mut plan: Plan, dir: &Path, progress: Progress) -> anyhow::Resul
     let class = datadir::class(&class_file, plan.class.take())?;
     let mut chain = simulation::chain(dir, plan.rpc_port, plan.other_chain)
         .await
-        .context("cannot start the chain (if its port is in use, change it with --rpc-port)")?;
+        .context("cannot start the chain (if its port is in use, stop the local cluster or change it with --rpc-port)")?;
     let ended = tokio::select! {
         open = open(&plan, &class, host, dir, &mut chain, progress) => open,
         _ = stop.recv() => {

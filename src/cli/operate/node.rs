@@ -1,5 +1,5 @@
-//! `synod node N`: runs one node in this process, until a signal arrives or the user quits the prompt. A node on a
-//! devnet runs as a child process instead; see `join`.
+//! `synod node N`: runs one node in this process, until a signal arrives or the user quits the prompt. A simulated
+//! node runs as a child process instead; see `join`.
 
 use crate::args::{switch, value};
 use crate::log_file::{self, LogFile};
@@ -30,7 +30,7 @@ const STOP_WITHIN: Duration = Duration::from_secs(3);
 
 const EXAMPLES: &str = "\
 Examples:
-  synod node 1                                         Join the `synod devnet` that runs on this machine
+  synod node 1                                         Form a simulated cluster with `synod node 2` and 3
   synod node 2 --join 192.168.1.10:8545 --class WORDS  Join a devnet on another machine
   synod node 1 --config node.toml --data-dir /data     Run a node of a deployed cluster
   synod node 1 --config node.toml --print-config       Check a configuration without starting";
@@ -58,7 +58,7 @@ pub(crate) fn command() -> Command {
                 .conflicts_with_all(["print-config", "supervised-by"])
                 .help(
                     "Join the `synod devnet` at this address. Without --join and --contract, the node joins a devnet \
-                     that runs on this machine"),
+                     that runs on this machine, or else forms a simulated cluster with the other nodes here"),
         )
         .arg(
             value("class", "WORDS")

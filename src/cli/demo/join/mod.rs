@@ -1,5 +1,5 @@
-//! Runs one node of a `synod devnet`, which `--join` names or `simulation::discovery` finds. Like `up`, this process
-//! simulates the guest agent and supervises the node as a child process.
+//! Runs one simulated node: of a `synod devnet`, which `--join` names or `simulation::discovery` finds, or else of the
+//! `local` cluster. Like `up`, this process simulates the guest agent and supervises the node as a child process.
 //!
 //! The class code seeds the simulator, so its KMS is the one that the contract names. The instance's seed also depends on
 //! a salt in the data directory. Two machines that both run node 2 are therefore two instances: the later registration
@@ -8,7 +8,9 @@
 //! The child's `--rpc` argument contains the devnet's access key, so other local users can read it, as they can read
 //! `--class`. The key opens only a development chain.
 
+mod cluster;
 mod endpoint;
+mod local;
 mod plan;
 
 pub(crate) use plan::is_wanted;
@@ -16,18 +18,19 @@ pub(crate) use plan::is_wanted;
 use crate::api::STATUS_TIMEOUT;
 use crate::demo::simulation::log::Log;
 use crate::demo::simulation::{self, Adoption, OWNERS, Simulated, child, datadir};
+use crate::progress::Progress;
 use crate::prompt::{Ended, at_terminal, say};
 use crate::status::line;
 use anyhow::Context;
 use clap::ArgMatches;
+use cluster::Cluster;
 use dstack_simulator::InstanceConfig;
-use endpoint::{DevnetInfo, Endpoint};
-use plan::{Plan, default_data_dir, instance_seed};
+use plan::{Plan, instance_seed};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use synod_api::Client;
 use synod_api::types::Status;
-use synod_chain::{Chain, ChainError};
+use synod_chain::Chain;
 use synod_devchain::DEV_CHAIN_ID;
 use synod_node::Config;
 use synod_wire::{Address, Token};
@@ -39,13 +42,13 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let plan = Plan::from(args, &crate::variable)?;
     plan.variables.warn();
     // the child is told to die with the thread that made it: this one, which lives as long as the process
-    crate::runtime::serve(join(plan))?
+    crate::runtime::serve(join(plan, args))?
 }
 
-async fn join(plan: Plan) -> anyhow::Result<()> {
+async fn join(plan: Plan, args: &ArgMatches) -> anyhow::Result<()> {
     let mut stop = simulation::stop_asked()?;
     let mut joined = tokio::select! {
-        joined = Joined::start(plan) => joined?,
+        joined = Joined::start(plan, args) => joined?,
         _ = stop.recv() => return Ok(()),
     };
     let (node, socket) = (joined.node, joined.control.clone());
@@ -85,30 +88,29 @@ struct Joined {
 }
 
 impl Joined {
-    async fn start(plan: Plan) -> anyhow::Result<Self> {
+    async fn start(plan: Plan, args: &ArgMatches) -> anyhow::Result<Self> {
         let Plan {
             node,
-            endpoint,
-            class,
+            devnet,
             mut flags,
             variables,
             data_dir,
         } = plan;
-        let info = endpoint.info(&class.door_key()).await?;
-        let seed = class.world_seed();
-        let simulated = Simulated::new(&seed, info.host)?;
-        anyhow::ensure!(
-            info.kms_root == simulated.authority.kms_root,
-            "This class code gives KMS root {}, but the devnet uses {}. Use the devnet's class code and the same \
-             version of synod.",
-            simulated.authority.kms_root,
-            info.kms_root
-        );
-        let rpc = endpoint.rpc(&class.door_key());
-        let chain = simulation::connect(&rpc, info.contract).await?;
-        minted(&chain, node, info.contract).await?;
-        let dir =
-            data_dir.map_or_else(|| default_data_dir(node, info.contract, info.kms_root), Ok)?;
+        let cluster = match devnet {
+            Some((endpoint, class)) => {
+                Cluster::of_devnet(&endpoint, &class, node, data_dir).await?
+            }
+            None => local::join(node, Progress::start(args)).await?,
+        };
+        let Cluster {
+            seed,
+            simulated,
+            chain,
+            dir,
+            ..
+        } = cluster;
+        let contract = chain.domain().contract;
+        minted(&chain, node, contract).await?;
         datadir::private_dir(&dir)?;
         let lock = datadir::lock(&dir, "join.lock")?;
         // a data directory's path may be too long for a socket
@@ -119,17 +121,17 @@ impl Joined {
             instance_seed(&seed, node, &datadir::secret(&dir.join("instance.salt"))?),
         );
         let agent = simulated.serve(vec![agent]).await?;
+        flags.0.extend(cluster.flags);
         flags.0.extend([
             ("data-dir", dir.display().to_string()),
-            ("rpc", rpc),
-            ("contract", info.contract.to_string()),
+            ("contract", contract.to_string()),
             ("chain-id", DEV_CHAIN_ID.to_string()),
             ("dstack-socket", socket.display().to_string()),
             ("insecure-simulator-root", simulated.root()),
         ]);
         let config = variables.resolve(&flags)?;
         let api = Client::new(format!("http://{}", config.http).parse()?)?;
-        tell(&endpoint, &info, &simulated, &dir, &config);
+        tell(&cluster.banner, &simulated, &dir, &config);
         variables.announce();
         let (program, log) = (child::program()?, dir.join("node.log"));
         let (child, log) = child::spawn(&program, &flags, &[], &variables, &log)?;
@@ -153,6 +155,9 @@ impl Joined {
         let node = self.node;
         loop {
             if let Some(status) = self.child.try_wait()? {
+                if status.success() {
+                    return Ok(());
+                }
                 let (log, tail) = (self.log.path().display(), self.log.end(TAIL_LINES));
                 anyhow::bail!("Node {node} exited: {status}. Last lines of {log}:\n  {tail}");
             }
@@ -189,7 +194,7 @@ impl Joined {
         };
         match given {
             // the node rides out an endpoint that is away, and so do we
-            Err(why) if is_away(&why) => {
+            Err(why) if simulation::is_chain_away(&why) => {
                 tracing::debug!("{why:#}");
                 Ok(())
             }
@@ -233,13 +238,6 @@ impl Joined {
     }
 }
 
-fn is_away(why: &anyhow::Error) -> bool {
-    matches!(
-        why.downcast_ref(),
-        Some(ChainError::Unavailable { .. } | ChainError::Unmined { .. })
-    )
-}
-
 /// The token is there and its owner is the development account that we can sign for.
 async fn minted(chain: &Chain, node: u64, contract: Address) -> anyhow::Result<()> {
     let expected = simulation::owner_address(node)?;
@@ -257,21 +255,8 @@ async fn minted(chain: &Chain, node: u64, contract: Address) -> anyhow::Result<(
     }
 }
 
-fn tell(
-    endpoint: &Endpoint,
-    info: &DevnetInfo,
-    simulated: &Simulated,
-    dir: &Path,
-    config: &Config,
-) {
-    say(&format!(
-        "devnet      joined the synod devnet at {} (development chain, id {DEV_CHAIN_ID}, no consensus)",
-        endpoint.address
-    ));
-    say(&format!(
-        "contract    {} (the first election needs {} node(s))",
-        info.contract, info.founders
-    ));
+fn tell(banner: &str, simulated: &Simulated, dir: &Path, config: &Config) {
+    say(banner);
     say(&simulated.shown());
     say(&format!("data        {}", dir.display()));
     say(&format!(

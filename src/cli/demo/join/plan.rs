@@ -1,18 +1,17 @@
-//! Chooses the devnet to join, and checks the node's options before anything starts. The devnet supplies the chain,
+//! Chooses the cluster to join, and checks the node's options before anything starts. The cluster supplies the chain,
 //! the contract and the guest agent. All other options pass through to the node.
 
 use super::endpoint::Endpoint;
 use crate::demo::class::ClassCode;
 use crate::demo::devnet::route_to;
 use crate::demo::simulation::variables::{Environment, NO_GOSSIP, Variables};
-use crate::demo::simulation::{OWNERS, datadir, discovery, flags};
+use crate::demo::simulation::{OWNERS, discovery, flags};
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::ArgMatches;
 use dstack_simulator::SharedSecret;
+use std::net::UdpSocket;
 use std::path::PathBuf;
-use synod_devchain::DEV_CHAIN_ID;
-use synod_node::Said;
-use synod_wire::{Address, ClusterId};
+use synod_node::{Config, Said};
 
 /// Options that point a node at a deployment. If a variable sets one, the node does not look for a devnet.
 const DEPLOYMENT: [&str; 4] = ["contract", "config", "rpc", "chain-id"];
@@ -28,22 +27,21 @@ const OWN: &[&str] = &[
     "dstack-socket",
     "insecure-simulator-root",
 ];
-/// Digits of the cluster id that name its folder: a whole id makes paths too long for sockets, and the node checks
-/// the whole id in its directory.
-const CLUSTER_DIGITS: usize = 16;
+/// Further options that rule out the local cluster. Every deployed node has a data directory.
+const NOT_LOCAL: [&str; 4] = ["data-dir", "gateway", "policy", "anchor-contract"];
 
 pub(crate) struct Plan {
     pub node: u64,
-    pub endpoint: Endpoint,
-    pub class: ClassCode,
+    /// `None` selects the local cluster.
+    pub devnet: Option<(Endpoint, ClassCode)>,
     /// The node's flags, without those that depend on the devnet's response.
     pub flags: Said,
     pub variables: Variables,
-    /// `None` selects [`default_data_dir`].
+    /// `None` selects the cluster's default.
     pub data_dir: Option<PathBuf>,
 }
 
-/// Whether this `synod node` runs on a devnet: it has `--join`, or nothing points it at another deployment.
+/// Whether this `synod node` is simulated: it has `--join`, or nothing points it at another deployment.
 pub(crate) fn is_wanted(args: &ArgMatches, env: Environment<'_>) -> bool {
     let variables = Variables::read(env, &Said::default(), |_| None);
     let flags = crate::options::said(args);
@@ -55,11 +53,13 @@ pub(crate) fn is_wanted(args: &ArgMatches, env: Environment<'_>) -> bool {
 
 impl Plan {
     pub(crate) fn from(args: &ArgMatches, env: Environment<'_>) -> anyhow::Result<Self> {
-        let (endpoint, class) = match args.get_one::<String>("join") {
-            Some(target) => named(target, args.get_one("class"))?,
+        let mut flags = crate::options::said(args);
+        let devnet = match args.get_one::<String>("join") {
+            Some(target) => Some(named(target, args.get_one("class"))?),
+            // A node that restarts returns to its cluster, even if a devnet has started meanwhile.
+            None if super::local::is_running() && check_not_deployed(&flags, env).is_ok() => None,
             None => discovered()?,
         };
-        let mut flags = crate::options::said(args);
         let own = OWN.iter().filter(|name| flags.0.contains_key(**name));
         let own: Vec<String> = own.map(|name| format!("--{name}")).collect();
         ensure!(
@@ -77,22 +77,29 @@ impl Plan {
                 .contains(&option)
                 .then_some("the devnet supplies the chain, contract and guest agent"),
         });
+        if devnet.is_none() {
+            check_not_deployed(&flags, env)?;
+            add_local_defaults(&mut flags, &variables);
+        }
         let given = |option: &str| {
             let flag = flags.0.get(option).map(String::as_str);
             flag.or_else(|| Some(variables.get(option)?.1))
         };
         let token = given("token").context("No node number. Pass one, such as `synod node 1`.")?;
         let node = flags::up_to(OWNERS, token).map_err(|_| {
-            anyhow!("A devnet has no node {token:?}. Use a number from 1 to {OWNERS}.")
+            anyhow!("A simulated cluster has no node {token:?}. Use a number from 1 to {OWNERS}.")
         })?;
         let config = variables.validate(&flags)?;
         ensure!(
             config.http.port() != 0,
-            "--http-port 0 does not work on a devnet, because synod must poll the node's API. Choose a port."
+            "--http-port 0 does not work in a simulated cluster, because synod must poll the node's API. Choose a port."
         );
-        let host = match given("host") {
-            Some(_) => *config.link.ip(),
-            None => route_to(endpoint.address).map_err(|why| {
+        if devnet.is_none() {
+            check_peers_are_local(node, &config)?;
+        }
+        let host = match (given("host"), &devnet) {
+            (Some(_), _) | (None, None) => *config.link.ip(),
+            (None, Some((endpoint, _))) => route_to(endpoint.address).map_err(|why| {
                 anyhow!(
                     "No route to the devnet at {}: {why}. Check the network, or pass --host.",
                     endpoint.address
@@ -107,12 +114,22 @@ impl Plan {
             .extend(unset.map(|option| (option, host.to_string())));
         Ok(Self {
             node,
-            endpoint,
-            class,
+            devnet,
             flags,
             variables,
             data_dir,
         })
+    }
+}
+
+fn add_local_defaults(flags: &mut Said, variables: &Variables) {
+    // A placeholder, because the other anchor options are checked before the contract exists.
+    flags
+        .0
+        .insert("anchor-contract", format!("0x{}", "22".repeat(20)));
+    // The chain may be moving to another node just when the leader stops.
+    if variables.get("fast-elections").is_none() {
+        flags.0.entry("fast-elections").or_insert("true".to_owned());
     }
 }
 
@@ -124,7 +141,7 @@ fn named(target: &str, class: Option<&String>) -> anyhow::Result<(Endpoint, Clas
     Ok((Endpoint::find(target)?, class))
 }
 
-fn discovered() -> anyhow::Result<(Endpoint, ClassCode)> {
+fn discovered() -> anyhow::Result<Option<(Endpoint, ClassCode)>> {
     let found = discovery::directory().map(|dir| discovery::find(&dir));
     let found = found.transpose();
     let found = found.context("no contract address, and the search for a local devnet failed")?;
@@ -137,11 +154,40 @@ fn discovered() -> anyhow::Result<(Endpoint, ClassCode)> {
             addresses.join(", ")
         );
     }
-    let devnet = found.pop().context(
-        "No contract address, and no devnet is running on this machine. Start `synod devnet` in another terminal, run \
-         `synod up` for a complete local cluster, or pass --contract (SYNOD_CONTRACT).",
-    )?;
-    Ok((Endpoint::at(devnet.address), devnet.class))
+    Ok(found
+        .pop()
+        .map(|devnet| (Endpoint::at(devnet.address), devnet.class)))
+}
+
+/// A real node whose contract was left out must fail, and not become a simulated one.
+fn check_not_deployed(flags: &Said, env: Environment<'_>) -> anyhow::Result<()> {
+    let variables = Variables::read(env, flags, |_| None);
+    for option in OWN.iter().chain(&NOT_LOCAL) {
+        let flag = flags.0.contains_key(option).then(|| format!("--{option}"));
+        if let Some(name) = flag.or_else(|| Some(variables.get(option)?.0.to_owned())) {
+            bail!(
+                "No contract address. Pass --contract (SYNOD_CONTRACT). For a simulated cluster, leave out {name}, or \
+                 run `synod devnet` or `synod up`."
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Each machine would form a cluster of its own.
+fn check_peers_are_local(node: u64, config: &Config) -> anyhow::Result<()> {
+    // Only an address of this machine can be bound.
+    let mut hosts = config.peers.values().map(|peer| *peer.ip());
+    let Some(host) = hosts.find(|host| UdpSocket::bind((*host, 0)).is_err()) else {
+        return Ok(());
+    };
+    bail!(
+        "--peers names another machine ({host}), but nodes on several machines must share a chain.\n\
+         Stop the nodes that already run. On one machine, run:\n  synod devnet --lan\n\
+         Then start each node with the address and the class code that it prints:\n  \
+         synod node {node} --join HOST:8545 --class WORDS\n\
+         Add --peers to that command only if the network blocks multicast."
+    )
 }
 
 /// This machine's own: the plain seed of the number, and a salt that only this directory has.
@@ -153,24 +199,6 @@ pub(crate) fn instance_seed(world_seed: &[u8; 32], node: u64, salt: &[u8; 32]) -
     left.copy_from_slice(&plain);
     right.copy_from_slice(salt);
     *SharedSecret::new(both).derive("synod/join/v1/instance")
-}
-
-/// One directory per class, cluster and node, so that a restart finds its data. The contract has the same address on
-/// every new development chain, so the KMS root, which depends on the class code, tells devnets apart.
-pub(crate) fn default_data_dir(
-    node: u64,
-    contract: Address,
-    kms_root: Address,
-) -> anyhow::Result<PathBuf> {
-    let digits = |id: String| -> String {
-        let digits = id.trim_start_matches("0x").chars();
-        digits.take(CLUSTER_DIGITS).collect()
-    };
-    let cluster = digits(ClusterId::of(DEV_CHAIN_ID, contract).to_string());
-    let class = digits(kms_root.to_string());
-    Ok(datadir::data_home()?
-        .join(format!("{cluster}-{class}"))
-        .join(format!("node{node}")))
 }
 
 #[cfg(test)]

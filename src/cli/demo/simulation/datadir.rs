@@ -79,11 +79,16 @@ pub(crate) fn host_version(seed: &Path, asked: Option<HostVersion>) -> anyhow::R
     Ok(kept)
 }
 
-/// A directory for one process at a time; the lock ends with the process, however it ends.
-pub(crate) fn lock(dir: &Path, name: &str) -> anyhow::Result<File> {
+/// Opens a file that exists only to be locked.
+pub(crate) fn lock_file(dir: &Path, name: &str) -> anyhow::Result<File> {
     let path = dir.join(name);
     let file = private().truncate(false).open(&path);
-    let file = file.with_context(|| path.display().to_string())?;
+    file.with_context(|| path.display().to_string())
+}
+
+/// A directory for one process at a time; the lock ends with the process, however it ends.
+pub(crate) fn lock(dir: &Path, name: &str) -> anyhow::Result<File> {
+    let file = lock_file(dir, name)?;
     file.try_lock().map_err(|_| {
         anyhow::anyhow!(
             "Data directory {} is in use by another process. Stop that process, or use another --data-dir.",

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use synod_chain::anchor::{self, AnchorContract};
 use synod_chain::operator::{self, DeployParams};
-use synod_chain::{Chain, ChainSettings, Pace, Roots, Wallet};
+use synod_chain::{Chain, ChainError, ChainSettings, Pace, Roots, Wallet};
 use synod_devchain::{DEV_ADDRESSES, DEV_CHAIN_ID, DEV_KEYS};
 use synod_wire::{Address, Token};
 use tokio::signal::unix::{SignalKind, signal};
@@ -132,6 +132,13 @@ pub(crate) async fn connect(rpc: &str, contract: Address) -> anyhow::Result<Chai
         pace: Pace::default(),
     };
     Ok(Chain::connect(&settings).await?)
+}
+
+pub(crate) fn is_chain_away(why: &anyhow::Error) -> bool {
+    matches!(
+        why.downcast_ref(),
+        Some(ChainError::Unavailable { .. } | ChainError::Unmined { .. })
+    )
 }
 
 pub(crate) struct Deployment {

@@ -1,0 +1,73 @@
+//! What a simulated node needs to know about its cluster, and how it learns that from a `synod devnet`.
+
+use super::endpoint::Endpoint;
+use crate::demo::class::ClassCode;
+use crate::demo::simulation::{self, Simulated, datadir};
+use std::path::PathBuf;
+use synod_chain::Chain;
+use synod_devchain::DEV_CHAIN_ID;
+use synod_wire::{Address, ClusterId};
+
+/// Digits of the cluster id that name its folder: a whole id makes paths too long for sockets, and the node checks
+/// the whole id in its directory.
+const CLUSTER_DIGITS: usize = 16;
+
+pub(super) struct Cluster {
+    pub seed: [u8; 32],
+    pub simulated: Simulated,
+    pub chain: Chain,
+    /// The node's flags that depend on the kind of cluster.
+    pub flags: Vec<(&'static str, String)>,
+    /// The node's data directory.
+    pub dir: PathBuf,
+    /// The first lines for the user.
+    pub banner: String,
+}
+
+impl Cluster {
+    pub(super) async fn of_devnet(
+        endpoint: &Endpoint,
+        class: &ClassCode,
+        node: u64,
+        data_dir: Option<PathBuf>,
+    ) -> anyhow::Result<Self> {
+        let info = endpoint.info(&class.door_key()).await?;
+        let seed = class.world_seed();
+        let simulated = Simulated::new(&seed, info.host)?;
+        anyhow::ensure!(
+            info.kms_root == simulated.authority.kms_root,
+            "This class code gives KMS root {}, but the devnet uses {}. Use the devnet's class code and the same \
+             version of synod.",
+            simulated.authority.kms_root,
+            info.kms_root
+        );
+        let rpc = endpoint.rpc(&class.door_key());
+        Ok(Self {
+            seed,
+            simulated,
+            chain: simulation::connect(&rpc, info.contract).await?,
+            flags: vec![("rpc", rpc)],
+            dir: data_dir
+                .map_or_else(|| default_data_dir(node, info.contract, info.kms_root), Ok)?,
+            banner: format!(
+                "devnet      joined the synod devnet at {} (development chain, id {DEV_CHAIN_ID}, no consensus)\n\
+                 contract    {} (the first election needs {} node(s))",
+                endpoint.address, info.contract, info.founders
+            ),
+        })
+    }
+}
+
+/// One directory per class, cluster and node, so that a restart finds its data. The contract has the same address on
+/// every new development chain, so the KMS root, which depends on the class code, tells devnets apart.
+fn default_data_dir(node: u64, contract: Address, kms_root: Address) -> anyhow::Result<PathBuf> {
+    let digits = |id: String| -> String {
+        let digits = id.trim_start_matches("0x").chars();
+        digits.take(CLUSTER_DIGITS).collect()
+    };
+    let cluster = digits(ClusterId::of(DEV_CHAIN_ID, contract).to_string());
+    let class = digits(kms_root.to_string());
+    Ok(datadir::data_home()?
+        .join(format!("{cluster}-{class}"))
+        .join(format!("node{node}")))
+}
