@@ -9,6 +9,8 @@ mod connection;
 mod demo;
 #[cfg(feature = "operator")]
 mod draft;
+#[cfg(feature = "operator")]
+mod gateway;
 #[cfg(feature = "tls")]
 mod guard;
 mod images;

@@ -79,6 +79,17 @@ pub(crate) fn table<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> 
     text
 }
 
+/// One line of text, with control characters and invalid UTF-8 as escapes.
+#[cfg(feature = "operator")]
+pub(crate) fn escaped(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        text.push_str(&escape(chunk.valid(), usize::MAX));
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text
+}
+
 /// An error with its causes, for people: its lines stay lines, and whoever's words are in it, they steer no terminal.
 pub(crate) fn told(why: &anyhow::Error) -> String {
     let text = format!("{why:#}");

@@ -1,18 +1,17 @@
 //! `synod kv`: reads, writes and watches keys through a node's JSON gateway.
 
-pub(crate) mod gateway;
 mod import;
-pub(crate) mod print;
+mod print;
 mod prove;
 mod range;
 mod watch;
 
 use crate::args::{switch, value};
+use crate::gateway::Gateway;
 use crate::keys::Keys;
 use crate::{connection, output};
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgMatches, Command, value_parser};
-use gateway::Gateway;
 use print::Printer;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Read};
@@ -142,7 +141,7 @@ fn put_value(args: &ArgMatches) -> anyhow::Result<Vec<u8>> {
 }
 
 fn no_such_key(keys: &Keys) -> NoSuchKey {
-    NoSuchKey(output::plain(&print::escaped(&keys.key)))
+    NoSuchKey(output::plain(&output::escaped(&keys.key)))
 }
 
 async fn get(

@@ -1,8 +1,8 @@
 //! Prints keys and values: unchanged to a pipe, escaped to a terminal, or as one JSON object a line.
 
+use crate::output::escaped;
 use serde::Serialize;
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
-use synod_api::client::escape;
 use synod_etcd::pb;
 
 #[derive(Clone, Copy)]
@@ -59,16 +59,6 @@ impl<W: Write> Printer<W> {
     pub(super) fn flush(&mut self) -> io::Result<()> {
         self.out.flush()
     }
-}
-
-/// One line of text, with control characters and invalid UTF-8 as escapes.
-pub(crate) fn escaped(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    for chunk in bytes.utf8_chunks() {
-        text.push_str(&escape(chunk.valid(), usize::MAX));
-        text.extend(chunk.invalid().escape_ascii().map(char::from));
-    }
-    text
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Reads any number of keys in pages at one revision.
 
-use super::gateway::Gateway;
+use crate::gateway::Gateway;
 use crate::keys::Keys;
 use std::io;
 use synod_etcd::pb;

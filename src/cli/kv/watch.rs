@@ -1,7 +1,7 @@
 //! `synod kv watch`: prints each change once and in order, and resumes after a lost connection.
 
-use super::gateway::{self, Error, Gateway};
 use super::print::Printer;
+use crate::gateway::{self, Error, Gateway};
 use crate::keys::Keys;
 use crate::output;
 use anyhow::ensure;

@@ -1,9 +1,9 @@
 //! Runs the prompt's `put`, `get` and `del` on the shared keyspace.
 
 use super::words::StoreCommand;
+use crate::gateway::{Error, Gateway};
 use crate::keys::Keys;
-use crate::kv::gateway::{Error, Gateway};
-use crate::kv::print::escaped;
+use crate::output::escaped;
 use synod_api::client::{Client, ErrorKind};
 use synod_etcd::pb;
 

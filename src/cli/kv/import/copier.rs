@@ -4,7 +4,7 @@ use super::merge::{Key, Merge};
 use super::report::{Report, note};
 use super::source::{Compacted, Source};
 use super::target::{BATCH_LEN, Batch, Target};
-use crate::kv::print::escaped;
+use crate::output::escaped;
 use anyhow::{Result, bail, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use std::collections::BTreeSet;

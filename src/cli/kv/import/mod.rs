@@ -8,8 +8,8 @@ mod report;
 mod source;
 mod target;
 
-use super::gateway::Gateway;
 use crate::args::{flag, read_file, switch, typed_path};
+use crate::gateway::Gateway;
 use crate::{connection, output};
 use anyhow::{Context, ensure};
 use clap::{ArgMatches, Command};

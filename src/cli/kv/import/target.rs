@@ -1,8 +1,8 @@
 //! Sends the steps of an import to a node. They are numbered, so one whose outcome is unknown can be sent again.
 
 use super::report::Backoff;
-use crate::kv::gateway::{Error, Gateway};
-use crate::kv::print::escaped;
+use crate::gateway::{Error, Gateway};
+use crate::output::escaped;
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use prost::Message as _;

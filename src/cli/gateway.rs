@@ -91,7 +91,7 @@ impl Error {
     }
 
     /// Whether a smaller page may succeed.
-    pub(super) fn is_too_large(&self) -> bool {
+    pub(crate) fn is_too_large(&self) -> bool {
         match self {
             Self::Status { code, .. } => *code == RESOURCE_EXHAUSTED,
             Self::Transport(why) => matches!(why.kind, ErrorKind::TooLarge(_)),
@@ -100,7 +100,7 @@ impl Error {
     }
 
     /// Whether the same request may succeed later.
-    pub(super) fn is_transient(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::Status { code, .. } => [UNAVAILABLE, RESOURCE_EXHAUSTED].contains(code),
             Self::Transport(why) => match &why.kind {
@@ -134,7 +134,7 @@ impl Gateway {
         Self(client.with_timeout(TIMEOUT).with_body_limit(BODY_LEN_MAX))
     }
 
-    pub(super) async fn write<T: DeserializeOwned>(
+    pub(crate) async fn write<T: DeserializeOwned>(
         &self,
         path: &str,
         request: &impl Serialize,
@@ -192,7 +192,7 @@ impl Gateway {
         response
     }
 
-    pub(super) async fn watch(&self, create: pb::WatchCreateRequest) -> Result<Lines, Error> {
+    pub(crate) async fn watch(&self, create: pb::WatchCreateRequest) -> Result<Lines, Error> {
         let request = body(&pb::WatchRequest {
             create_request: Some(create),
             ..Default::default()
@@ -215,7 +215,7 @@ fn message<T: DeserializeOwned>(json: Value) -> Result<T, Error> {
 }
 
 /// Parses one line of a watch stream.
-pub(super) fn watch_response(line: &str) -> Result<pb::WatchResponse, Error> {
+pub(crate) fn watch_response(line: &str) -> Result<pb::WatchResponse, Error> {
     let mut json: Value = serde_json::from_str(line).map_err(|_| Error::NoGateway)?;
     match json.get_mut("result") {
         Some(result) => message(result.take()),
