@@ -155,9 +155,6 @@ impl Joined {
         let node = self.node;
         loop {
             if let Some(status) = self.child.try_wait()? {
-                if status.success() {
-                    return Ok(());
-                }
                 let (log, tail) = (self.log.path().display(), self.log.end(TAIL_LINES));
                 anyhow::bail!("Node {node} exited: {status}. Last lines of {log}:\n  {tail}");
             }

@@ -95,9 +95,11 @@ pub(super) async fn monitor(
 }
 
 fn stopped(plan: &Plan, node: u64) -> String {
+    // A node that was removed or replaced also exits with 0.
+    let line = format!("node {node}      stopped cleanly; node{node}/node.log gives the reason.");
     match plan.prompt {
-        true => format!("node {node}      stopped cleanly. Restart it with: start {node}"),
-        false => format!("node {node}      stopped cleanly. The web console can restart it."),
+        true => format!("{line} Restart it with: start {node}"),
+        false => line,
     }
 }
 
