@@ -47,21 +47,24 @@ impl Files {
     #[cfg(feature = "simulation")]
     #[doc(hidden)]
     pub fn simulated(
-        file: impl redb::StorageBackend,
         folder: Arc<dyn crate::storage::folder::Folder>,
         settings: &Settings,
         application: Application,
     ) -> Result<Self, OpenError> {
-        use crate::storage::{disk::Disk, space};
+        use crate::storage::disk::{Disk, Options};
         let (dir, owner) = (
             &settings.dir,
             owner(settings.cluster, settings.token, &application),
         );
-        let store = || {
-            let (db, space) = space::on(file, space::CACHE_BYTES).map_err(|why| told(dir, why))?;
-            LogStore::with(|durable| Disk::on(db, space, dir.join(FILE), &owner, durable))
+        let snapshots = Snapshots::within(Arc::clone(&folder), dir);
+        // Short runs must reach the end of a segment too.
+        let options = Options {
+            segment_bytes: 32 << 10,
+            ..Options::DEFAULT
         };
-        Self::of(dir, Snapshots::within(folder, dir), store, application)
+        let store =
+            || LogStore::with(|durable| Disk::within(folder, dir, &owner, options, durable));
+        Self::of(dir, snapshots, store, application)
     }
 
     /// Restores the snapshot, applies the entries up to the saved commit index, and starts Raft as a follower.

@@ -16,8 +16,10 @@ use serde::Serialize;
 
 /// The version of the log's database file at feature level 1.
 pub const LOG_FORMAT: u8 = 4;
-/// Its version at any higher level. The level and the program's own state machines follow it.
+/// Its version from level 2 on. The level and the program's own state machines follow it.
 pub const LOG_FORMAT_WITH_LEVEL: u8 = 5;
+/// Its version once the entries are in segments, from level 3 on. The same fields follow it.
+pub const LOG_FORMAT_WITH_SEGMENTS: u8 = 6;
 
 /// Appends the encoding of `value` to `out`.
 pub fn extend(out: Vec<u8>, value: &impl Serialize) -> Vec<u8> {

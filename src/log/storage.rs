@@ -94,7 +94,7 @@ impl LogStore {
         {
             let mut s = lock(&shared);
             // all that is left is behind what is gone
-            let newest = found.newest();
+            let newest = found.newest;
             (s.last, s.last_hash) =
                 newest.map_or((None, Hash::ZERO), |(id, hash)| (Some(id), hash));
             (s.vote, s.committed, s.purged) =
@@ -223,7 +223,7 @@ impl LogStore {
         Ok(own.map(|own| (own.id == entry.log_id, same_bytes(&own))))
     }
 
-    /// Replaces the file by a copy that has no trace of removed entries.
+    /// Erases removed entries from the files.
     pub(crate) async fn rewrite(&self) -> io::Result<()> {
         self.0.disk.write(WriteOp::Rewrite).await
     }
@@ -370,6 +370,9 @@ impl LogStore {
 
     /// The end of the first part of `indexes` that one short transaction can delete.
     pub async fn purge_step(&self, indexes: Range<u64>) -> io::Result<u64> {
+        if self.0.disk.has_segments() {
+            return Ok(indexes.end);
+        }
         let end = indexes.end.min(indexes.start.saturating_add(PURGE_LEN_MAX));
         let records = self.fetch(indexes.start, end, PURGE_BYTES_MAX).await?;
         Ok(records.last().map_or(end, |last| last.id.index + 1))

@@ -126,7 +126,7 @@ struct Call {
 }
 
 impl Call {
-    /// `1797825657.158547 fdatasync(6</…/log.redb>) = 0 <0.003445>`; none: a signal, or a call that strace did not see from its beginning to its end.
+    /// `1797825657.158547 fdatasync(6</…/log/segment.00000002>) = 0 <0.003445>`; none: a signal, or a call that strace did not see from its beginning to its end.
     fn read(line: &str) -> Option<Self> {
         let micros = |seconds: &str| seconds.replace('.', "").parse::<u64>().ok();
         let (begun, rest) = line.split_once(' ')?;
@@ -142,7 +142,7 @@ impl Call {
     /// Of the log: other files are synced, too.
     fn is_sync(&self) -> bool {
         let syncs = self.text.starts_with("fsync(") || self.text.starts_with("fdatasync(");
-        syncs && self.text.contains("/log.redb>") && self.text.ends_with("= 0")
+        syncs && self.text.contains("/log/segment.") && self.text.ends_with("= 0")
     }
 
     fn file(&self) -> Option<&str> {

@@ -107,6 +107,10 @@ impl Folder for Disk {
         Ok(Box::new(self.file(name)))
     }
 
+    fn names(&self) -> io::Result<Vec<String>> {
+        Ok(self.names.lock().unwrap().keys().cloned().collect())
+    }
+
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut names = self.names.lock().unwrap();
         let file = names.remove(from).ok_or(io::ErrorKind::NotFound)?;
@@ -139,8 +143,8 @@ impl Page for File {
             .read_exact(bytes)
     }
 
-    fn clear(&self) -> io::Result<()> {
-        self.change(Change::Resize(0))
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.change(Change::Resize(len as usize))
     }
 
     fn put(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
@@ -153,27 +157,5 @@ impl Page for File {
         } = &mut *self.0.lock().unwrap();
         unsynced.drain(..).for_each(|change| change.apply(synced));
         Ok(())
-    }
-}
-
-impl redb::StorageBackend for File {
-    fn len(&self) -> io::Result<u64> {
-        self.size()
-    }
-
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.get(offset, out)
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.change(Change::Resize(len as usize))
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        self.sync()
-    }
-
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.put(offset, data)
     }
 }

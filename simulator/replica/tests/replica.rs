@@ -16,7 +16,6 @@ use synod_cluster::Identity;
 use synod_etcd::{Etcd, Member, Node};
 use synod_kv::{Kv, Namespaces};
 use synod_log::runtime::simulated::Host as _;
-use synod_log::storage::folder::Folder as _;
 use synod_log::{Application, Fence, Files, Handle, Peer, Settings};
 use synod_wire::{Address, Authentic, ClusterId, LogPosition, Message, SessionKey, Term, Token};
 use tokio::sync::mpsc;
@@ -120,10 +119,8 @@ pub async fn run(token: Token, process: Rc<Process>, disk: Arc<Disk>) {
         Arc::new(SessionKey::from_bytes(&process.random_bytes()).unwrap()),
     );
     let settings = log_settings(token);
-    let file = disk.file("log.redb");
-    disk.sync().unwrap();
     let application = Application::default().with::<Kv>().with::<Namespaces>();
-    let files = match Files::simulated(file, disk, &settings, application) {
+    let files = match Files::simulated(disk, &settings, application) {
         Ok(files) => files,
         Err(why) => return world.history.fail(Property::Durability, why.to_string()),
     };

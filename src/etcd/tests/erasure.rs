@@ -46,7 +46,9 @@ async fn after_a_defragmentation_no_file_has_a_deleted_value() {
     })
     .await;
     let copy = world::copy(cluster.world.nodes[&2].dir.path());
-    std::fs::write(copy.path().join("log.redb.new"), SECRET).unwrap();
+    for leftover in ["log.redb.new", "segment.00000099"] {
+        std::fs::write(copy.path().join(leftover), SECRET).unwrap();
+    }
     cluster.world.stop(2).await;
     cluster.world.links.cut.lock().unwrap().insert(2);
     cluster.world.restart(2, copy).await;

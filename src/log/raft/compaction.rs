@@ -1,7 +1,7 @@
 //! Compacts the log up to the second-newest snapshot, so that a member that lags only a little receives entries instead
-//! of a snapshot. Raft appends nothing during a purge, so a long one is split into steps.
+//! of a snapshot. Raft appends nothing during a purge, so below feature level 3 a long one is split into steps.
 //!
-//! An erasure compacts up to the newest snapshot, and then rewrites the file, whose free pages still hold old entries.
+//! An erasure compacts up to the newest snapshot, and then rewrites the segments that still hold old entries.
 
 use super::membership::matched;
 use super::types::Types;

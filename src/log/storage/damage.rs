@@ -1,8 +1,9 @@
 //! Errors of opening a log, and detection of damaged pages. redb verifies its checksums only after a crash, and panics
 //! on inconsistent pages. So every page is verified at each start, and the error names the file.
 
-use crate::format::{LOG_FORMAT, LOG_FORMAT_WITH_LEVEL};
+use crate::format::{LOG_FORMAT, LOG_FORMAT_WITH_SEGMENTS};
 use redb::{Database, Error};
+use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use synod_wire::{ClusterId, Token};
@@ -28,7 +29,7 @@ pub enum OpenError {
     },
     /// Another format.
     #[error(
-        "{path} was written by another version of Synod: expected log format {LOG_FORMAT} or {LOG_FORMAT_WITH_LEVEL}, found {found:?}. Run the version that wrote it"
+        "{path} was written by another version of Synod: expected log format {LOG_FORMAT} to {LOG_FORMAT_WITH_SEGMENTS}, found {found:?}. Run the version that wrote it"
     )]
     Format {
         /// The file.
@@ -59,11 +60,20 @@ pub enum OpenError {
     Engine(String),
 }
 
+/// Damage as an I/O error, because a read can find it at any time. [`told`] unwraps it.
+pub fn damaged(path: PathBuf, what: String) -> io::Error {
+    io::Error::other(OpenError::Damaged { path, what })
+}
+
 /// What redb says of this file.
 pub fn told(path: &Path, why: Error) -> OpenError {
     let path = path.to_owned();
     match why {
         Error::Corrupted(what) => OpenError::Damaged { path, what },
+        Error::Io(why) => why.downcast().unwrap_or_else(|why| OpenError::Disk {
+            path,
+            why: Error::Io(why).to_string(),
+        }),
         other => OpenError::Disk {
             path,
             why: other.to_string(),
@@ -81,9 +91,9 @@ pub fn named<T>(path: &Path, open: impl FnOnce() -> Result<T, OpenError>) -> Res
 }
 
 /// Compares every page with its checksum.
-pub fn check_pages(db: &mut Database, path: &Path) -> Result<(), OpenError> {
+pub fn check_pages(db: &mut Database) -> Result<(), Error> {
     // false: which pages are free was wrong, and is right again
-    db.check_integrity().map_err(|why| told(path, why.into()))?;
+    db.check_integrity()?;
     Ok(())
 }
 

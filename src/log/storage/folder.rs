@@ -1,14 +1,18 @@
-//! The file operations that snapshots and Merkle leaves need. Tests substitute a disk that loses unsynced data and
-//! names when the power fails.
+//! The file operations that the log, snapshots and Merkle leaves need. Tests substitute a disk that loses unsynced data
+//! and names when the power fails.
 
+use redb::StorageBackend;
+use redb::backends::FileBackend;
+use std::fmt;
 use std::fs::{File, OpenOptions};
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, IoSlice, Read, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A deleted file shrinks by this much at a time, with a pause after each step.
-const RELEASE_BYTES: u64 = 8 << 20;
+pub(super) const RELEASE_BYTES: u64 = 8 << 20;
 const RELEASE_PAUSE: Duration = Duration::from_millis(10);
 
 /// Files by their names.
@@ -23,6 +27,14 @@ pub trait Folder: Send + Sync {
     fn remove(&self, name: &str) -> io::Result<()>;
     /// Every name is durable.
     fn sync(&self) -> io::Result<()>;
+    /// The names of all files.
+    fn names(&self) -> io::Result<Vec<String>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// As [`Self::open`], for a database.
+    fn backend(&self, name: &str) -> Result<Arc<dyn StorageBackend>, redb::Error> {
+        Ok(Arc::new(PageBackend(self.open(name)?)))
+    }
     /// The free disk space, if it is known.
     fn free_bytes(&self) -> Option<u64> {
         None
@@ -40,15 +52,35 @@ pub trait Page: Send + Sync {
         Ok(())
     }
     /// Nothing is in it any more.
-    fn clear(&self) -> io::Result<()>;
+    fn clear(&self) -> io::Result<()> {
+        self.set_len(0)
+    }
+    /// Truncates the file, or extends it with zeros.
+    fn set_len(&self, len: u64) -> io::Result<()>;
     /// Bytes at a place, all of them.
     fn put(&self, at: u64, bytes: &[u8]) -> io::Result<()>;
+    /// As [`Self::put`], for several buffers in a row.
+    fn put_all(&self, at: u64, parts: &[IoSlice]) -> io::Result<()> {
+        self.put(at, &Vec::from_iter(parts.iter().map(|it| &**it)).concat())
+    }
     /// Every byte is durable.
     fn sync(&self) -> io::Result<()>;
+    /// As [`Self::sync`], without the file's timestamps.
+    fn sync_data(&self) -> io::Result<()> {
+        self.sync()
+    }
 }
 
 /// A directory.
 pub struct Directory(pub PathBuf);
+
+impl Directory {
+    fn file(&self, name: &str) -> io::Result<File> {
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create(true).truncate(false);
+        options.open(self.0.join(name))
+    }
+}
 
 impl Folder for Directory {
     fn read(&self, name: &str, from: u64) -> io::Result<Option<Box<dyn Read>>> {
@@ -61,9 +93,19 @@ impl Folder for Directory {
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn Page>> {
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false);
-        Ok(Box::new(options.open(self.0.join(name))?))
+        Ok(Box::new(self.file(name)?))
+    }
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        let files = std::fs::read_dir(&self.0)?;
+        files
+            .map(|file| Ok(file?.file_name().to_string_lossy().into_owned()))
+            .collect()
+    }
+
+    /// redb's own backend locks the file.
+    fn backend(&self, name: &str) -> Result<Arc<dyn StorageBackend>, redb::Error> {
+        Ok(Arc::new(FileBackend::new(self.file(name)?)?))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -110,8 +152,26 @@ impl Page for File {
         Ok(())
     }
 
-    fn clear(&self) -> io::Result<()> {
-        self.set_len(0)
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        File::set_len(self, len)
+    }
+
+    fn put_all(&self, mut at: u64, parts: &[IoSlice]) -> io::Result<()> {
+        let mut rest = &mut parts.to_vec()[..];
+        IoSlice::advance_slices(&mut rest, 0);
+        while !rest.is_empty() {
+            let written = rustix::io::retry_on_intr(|| rustix::io::pwritev(self, rest, at))?;
+            if written == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+            at += written as u64;
+            IoSlice::advance_slices(&mut rest, written);
+        }
+        Ok(())
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        File::sync_data(self)
     }
 
     fn put(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
@@ -120,5 +180,35 @@ impl Page for File {
 
     fn sync(&self) -> io::Result<()> {
         self.sync_all()
+    }
+}
+
+struct PageBackend(Box<dyn Page>);
+
+impl fmt::Debug for PageBackend {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("PageBackend")
+    }
+}
+
+impl StorageBackend for PageBackend {
+    fn len(&self) -> io::Result<u64> {
+        self.0.size()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.0.get(offset, out)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.0.set_len(len)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.0.sync_data()
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.0.put(offset, data)
     }
 }

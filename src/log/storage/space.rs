@@ -1,14 +1,11 @@
 //! Handles a full disk. A write that finds no space is retried until it succeeds, so nothing is acknowledged or lost.
 //! Meanwhile the node is read-only and does not lead. Other disk errors are not retried.
 
-use redb::backends::FileBackend;
 use redb::{BackendError, Database, StorageBackend};
-use std::fs::OpenOptions;
 use std::io::{self, ErrorKind};
-use std::ops::{Bound, Range};
-use std::path::{Path, PathBuf};
+use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -18,10 +15,7 @@ mod tests;
 /// Between two tries.
 const AGAIN: Duration = Duration::from_millis(250);
 /// Of the file, in memory; half of it at most waits to be written. The newest entries are in memory anyway (`Store`).
-pub(crate) const CACHE_BYTES: usize = 1 << 20;
-
-/// These bytes of the file only pad redb's header to a page, and hold the journal. redb is not allowed to write them.
-pub(crate) const PADDING: Range<u64> = 480..4_096;
+const CACHE_BYTES: usize = 1 << 20;
 
 /// On one disk.
 #[derive(Debug, Default)]
@@ -30,35 +24,18 @@ pub struct DiskSpace {
     full: watch::Sender<Option<String>>,
     /// Who opens a log or closes it does not wait: he is told.
     patient: AtomicBool,
-    file: Option<Weak<dyn StorageBackend>>,
-    /// Unset on a simulated disk.
-    pub(super) path: OnceLock<PathBuf>,
 }
 
 impl DiskSpace {
-    /// Opens the successor of the first file.
-    pub(super) fn reopen(
-        self: &Arc<Self>,
-        path: &Path,
-    ) -> Result<(Database, Arc<dyn StorageBackend>), redb::Error> {
-        let file: Arc<dyn StorageBackend> = Arc::new(open_file(path)?);
-        Ok((self.database(Arc::clone(&file), CACHE_BYTES)?, file))
-    }
-
-    fn database(
+    /// Opens or creates a database whose writes wait for space.
+    pub(crate) fn database(
         self: &Arc<Self>,
         file: Arc<dyn StorageBackend>,
-        cache_bytes: usize,
     ) -> Result<Database, redb::Error> {
         let (mut builder, space) = (Database::builder(), Arc::clone(self));
         Ok(builder
-            .set_cache_size(cache_bytes)
+            .set_cache_size(CACHE_BYTES)
             .create_with_backend(Patient { file, space })?)
-    }
-
-    /// The file under the database, for writes to its [`PADDING`].
-    pub(super) fn file(&self) -> Option<Arc<dyn StorageBackend>> {
-        self.file.as_ref()?.upgrade()
     }
 
     /// Why nothing is written now; none = there is room, as far as we know.
@@ -90,7 +67,7 @@ impl DiskSpace {
     }
 
     /// Writes as soon as there is room; blocks this thread until then.
-    pub fn patiently(&self, mut write: impl FnMut() -> io::Result<()>) -> io::Result<()> {
+    pub fn patiently<T>(&self, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         loop {
             let done = write();
             match &done {
@@ -101,7 +78,7 @@ impl DiskSpace {
                 }
                 // without hope: the reason stays
                 Err(_) => {}
-                Ok(()) => self.say(None),
+                Ok(_) => self.say(None),
             }
             return done;
         }
@@ -127,31 +104,6 @@ fn is_full(why: &io::Error) -> bool {
         why.kind(),
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded
     )
-}
-
-/// Opens or makes the file; it is written as soon as there is room for it.
-pub fn open(path: &Path) -> Result<(Database, Arc<DiskSpace>), redb::Error> {
-    let (db, space) = on(open_file(path)?, CACHE_BYTES)?;
-    space.path.get_or_init(|| path.to_owned());
-    Ok((db, space))
-}
-
-fn open_file(path: &Path) -> Result<FileBackend, redb::Error> {
-    let mut options = OpenOptions::new();
-    let file = options.read(true).write(true).create(true).truncate(false);
-    Ok(FileBackend::new(file.open(path)?)?)
-}
-
-pub(crate) fn on(
-    file: impl StorageBackend,
-    cache_bytes: usize,
-) -> Result<(Database, Arc<DiskSpace>), redb::Error> {
-    let file: Arc<dyn StorageBackend> = Arc::new(file);
-    let space = Arc::new(DiskSpace {
-        file: Some(Arc::downgrade(&file)),
-        ..DiskSpace::default()
-    });
-    Ok((space.database(file, cache_bytes)?, space))
 }
 
 #[derive(Debug)]
@@ -184,9 +136,6 @@ impl StorageBackend for Patient {
     /// The header, too: it has had its room since the file was made, but a file system that writes beside what it replaces wants it again (ZFS, where dstack keeps
     /// volumes). Whoever reads meanwhile may have to wait as well (`Store::fetch`).
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        if offset < PADDING.end && offset + data.len() as u64 > PADDING.start {
-            return Err(io::Error::other("redb tried to overwrite the journal"));
-        }
         self.space.patiently(|| self.file.write(offset, data))
     }
 

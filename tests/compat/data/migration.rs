@@ -1,4 +1,4 @@
-//! The data directory of release 0.1.0 migrates to the latest feature level, even if every node is killed on the way.
+//! The data directory of each release migrates to the latest feature level, even if every node is killed on the way.
 //! strace kills each node at a given call that changes its disk.
 
 use super::{NODES, SOON, all_show, holds_and_accepts_writes, open};
@@ -12,8 +12,8 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use synod_log::FeatureLevel;
 
-const ARCHIVE: &str = "data-9bb57b5.tar.gz";
-const CALLS: [&str; 6] = [
+const CALLS: [&str; 7] = [
+    "pwritev",
     "pwrite64",
     "fdatasync",
     "fsync",
@@ -50,7 +50,12 @@ async fn migrate(up: &Up) -> bool {
         .await;
     (1..=NODES).all(|node| {
         let log = up.dir.path().join(format!("node{node}/log"));
-        log.join("snapshot.v3").exists() && !log.join("snapshot").exists()
+        let files = std::fs::read_dir(&log).into_iter().flatten().flatten();
+        let mut names = files.map(|it| it.file_name().to_string_lossy().into_owned());
+        names.any(|it| it.starts_with("segment."))
+            && !log.join("log.redb.new").exists()
+            && log.join("snapshot.v3").exists()
+            && !log.join("snapshot").exists()
     })
 }
 
@@ -91,10 +96,20 @@ async fn survives(archive: &Path, call: &str, count: u32) -> Result<bool> {
     Ok(was_killed)
 }
 
-/// The nodes die as they rename the first new snapshot. `.ci/full upgrade` sets `SYNOD_EVERY_CALL`, which takes minutes.
+/// The nodes die as they rename their first new file. `.ci/full upgrade` sets `SYNOD_EVERY_CALL`, which takes minutes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn released_data_migrates_after_a_kill() -> Result<()> {
-    let Some(archive) = crate::released("migration", ARCHIVE) else {
+    migrates_after_kills("data-9bb57b5.tar.gz").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/full upgrade"]
+async fn released_data_migrates_after_a_kill_at_level_2() -> Result<()> {
+    migrates_after_kills("data-47a92c3.tar.gz").await
+}
+
+async fn migrates_after_kills(archive: &str) -> Result<()> {
+    let Some(archive) = crate::released("migration", archive) else {
         return Ok(());
     };
     let has_strace = Command::new("strace").arg("-V").output().is_ok();

@@ -1,4 +1,4 @@
-//! Runs a test at the oldest and the newest feature level. Level 1 has neither pipelined appends nor the journal.
+//! Runs a test at the oldest and the newest feature level. Level 1 has neither pipelined appends nor segments.
 
 use std::thread;
 use synod_log::FeatureLevel;

@@ -247,8 +247,8 @@ fn a_snapshot_beside_the_log_of_another_history_is_refused() {
             dirs.push(world.stop(3).await);
             world.end().await;
         }
-        let (ours, other) = (dirs[0].path(), dirs[1].path());
-        std::fs::copy(other.join("log.redb"), ours.join("log.redb")).unwrap();
+        let (ours, other, name) = (dirs[0].path(), dirs[1].path(), snapshot_name(level));
+        std::fs::copy(other.join(name), ours.join(name)).unwrap();
         let opened = Files::open(ours.to_owned(), CLUSTER, Token(3), application()).await;
         let why = opened.err().expect("they were opened").to_string();
         assert!(why.contains("different disks"), "{why}");

@@ -2,30 +2,40 @@
 //! revert, whatever its file holds by then.
 
 mod copies;
+mod damage;
+mod formats;
 mod hung;
-mod journal;
 mod log;
 mod migration;
+mod model;
 mod newcomer;
 mod partial;
 mod whole;
 
+use crate::FeatureLevel;
 use crate::files::Files;
 use crate::snapshot::Snapshots;
-use crate::storage::disk::Disk;
+use crate::storage::disk::{Disk, FILE, Options};
 use crate::storage::folder::{Folder, Page};
-use crate::storage::{LogStore, OpenError, space};
+use crate::storage::{LogStore, OpenError};
 use crate::tests::{app::application, owner};
 use crate::util::lock;
-use redb::StorageBackend;
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, Read};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use synod_wire::Token;
 
-/// The file of the log; the others come after it.
-const LOG: usize = 0;
+/// Short segments at every level.
+const SEGMENTS: Options = Options {
+    segments_from: FeatureLevel::V1,
+    segment_bytes: 4_096,
+};
+/// The table, and short segments from level 3 on.
+const TABLE: Options = Options {
+    segments_from: FeatureLevel::V3,
+    ..SEGMENTS
+};
 
 /// One file's bytes.
 #[derive(Clone, Debug, Default)]
@@ -152,24 +162,31 @@ struct Platter {
 
 /// All files of one node. Clones are one disk.
 #[derive(Clone, Debug)]
-pub struct Drive(Arc<Mutex<Platter>>);
+pub struct Drive(Arc<Mutex<Platter>>, Options);
 
 impl Default for Drive {
     fn default() -> Self {
-        Self::of(vec![Bytes::default()], Names::new())
+        Self::new(SEGMENTS)
     }
 }
 
 impl Drive {
-    fn of(files: Vec<Bytes>, names: Names) -> Self {
-        Self(Arc::new(Mutex::new(Platter {
-            files,
-            flushed: names.clone(),
-            seen: names,
-            cached: Vec::new(),
-            left: None,
-            steps: 0,
-        })))
+    fn new(options: Options) -> Self {
+        Self::of(Vec::new(), Names::new(), options)
+    }
+
+    fn of(files: Vec<Bytes>, names: Names, options: Options) -> Self {
+        Self(
+            Arc::new(Mutex::new(Platter {
+                files,
+                flushed: names.clone(),
+                seen: names,
+                cached: Vec::new(),
+                left: None,
+                steps: 0,
+            })),
+            options,
+        )
     }
 
     /// The power fails after so many writes and flushes.
@@ -202,7 +219,7 @@ impl Drive {
                 naming.apply(&mut names);
             }
         }
-        Self::of(files, names)
+        Self::of(files, names, self.1)
     }
 
     /// A copy that its host makes of the running machine's disk: what is flushed at this moment.
@@ -210,28 +227,42 @@ impl Drive {
         let platter = lock(&self.0);
         let flushed = platter.files.iter();
         let flushed = flushed.map(|bytes| Bytes::of(bytes.flushed.clone()));
-        Self::of(flushed.collect(), platter.flushed.clone())
+        Self::of(flushed.collect(), platter.flushed.clone(), self.1)
     }
 
     /// The same, with the log of an earlier copy.
     pub fn with_the_log_of(&self, earlier: &Self) -> Self {
         let copy = self.copy();
-        let log = lock(&earlier.0).files[LOG].flushed.clone();
-        lock(&copy.0).files[LOG] = Bytes::of(log);
+        for name in copy.segments() {
+            copy.remove(&name).unwrap();
+        }
+        for name in earlier.segments().iter().map(String::as_str).chain([FILE]) {
+            copy.replace(name, &earlier.content(name));
+        }
         copy
     }
 
+    fn segments(&self) -> Vec<String> {
+        let names = self.names().unwrap().into_iter();
+        names.filter(|it| it.starts_with("segment.")).collect()
+    }
+
+    fn content(&self, name: &str) -> Vec<u8> {
+        let platter = lock(&self.0);
+        platter.files[platter.seen[name]].seen.clone()
+    }
+
+    fn replace(&self, name: &str, bytes: &[u8]) {
+        let file = self.open(name).unwrap();
+        file.clear().unwrap();
+        file.put(0, bytes).unwrap();
+        file.sync().unwrap();
+        self.sync().unwrap();
+    }
+
     pub fn log(&self, token: Token) -> Result<LogStore, OpenError> {
-        let path = Path::new("a drive").to_owned();
-        let log = Sheet {
-            drive: self.clone(),
-            file: LOG,
-        };
-        let (db, space) = space::on(log, 1 << 20).map_err(|why| OpenError::Disk {
-            path: path.clone(),
-            why: why.to_string(),
-        })?;
-        LogStore::with(|durable| Disk::on(db, space, path, &owner(token), durable))
+        let (folder, dir) = (Arc::new(self.clone()), Path::new("a drive"));
+        LogStore::with(|durable| Disk::within(folder, dir, &owner(token), self.1, durable))
     }
 
     /// All that an engine needs.
@@ -276,6 +307,10 @@ impl Folder for Drive {
             file
         })?;
         Ok(Box::new(Sheet { drive, file }))
+    }
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        Ok(lock(&self.0).seen.keys().cloned().collect())
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -329,32 +364,10 @@ fn place(at: u64) -> usize {
 
 impl Page for Sheet {
     fn size(&self) -> io::Result<u64> {
-        StorageBackend::len(self)
-    }
-
-    fn get(&self, at: u64, bytes: &mut [u8]) -> io::Result<()> {
-        StorageBackend::read(self, at, bytes)
-    }
-
-    fn clear(&self) -> io::Result<()> {
-        self.change(Write::Len(0))
-    }
-
-    fn put(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
-        self.change(Write::Put(place(at), bytes.to_vec()))
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        self.flush()
-    }
-}
-
-impl StorageBackend for Sheet {
-    fn len(&self) -> io::Result<u64> {
         Ok(lock(&self.drive.0).files[self.file].seen.len() as u64)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn get(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let platter = lock(&self.drive.0);
         let seen = &platter.files[self.file].seen;
         let found = seen.get(place(offset)..place(offset) + out.len());
@@ -366,11 +379,11 @@ impl StorageBackend for Sheet {
         self.change(Write::Len(place(len)))
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync(&self) -> io::Result<()> {
         self.flush()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn put(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.change(Write::Put(place(offset), data.to_vec()))
     }
 }

@@ -2,28 +2,42 @@
 
 mod transfer;
 
-use crate::OpenError;
 use crate::format::types::LogEntry;
 use crate::raft::apply::Applier;
 use crate::raft::log_store::RaftStore;
 use crate::raft::types::Types;
 use crate::snapshot::Snapshots;
 use crate::storage::LogStore;
-use crate::storage::disk::{Disk, Owner};
+use crate::storage::disk::{Disk, Options, Owner};
+use crate::storage::folder::Directory;
 use crate::tests::world::CLUSTER;
-use crate::tests::{app, append, id, large, normal, open_store as open, owner, vote};
+use crate::tests::{app, append, id, large, normal, open_store as open_table, owner, vote};
+use crate::{FeatureLevel, OpenError};
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
+use std::path::Path;
 use std::sync::Arc;
 use synod_wire::{ClusterId, Hash, Token};
 use tempfile::TempDir;
 
-struct Fresh;
+/// A log on segments.
+fn open(dir: &Path) -> LogStore {
+    let options = Options {
+        segments_from: FeatureLevel::V1,
+        ..Options::DEFAULT
+    };
+    let folder = Arc::new(Directory(dir.to_owned()));
+    LogStore::with(|durable| Disk::within(folder, dir, &owner(Token(1)), options, durable)).unwrap()
+}
+
+type Open = fn(&Path) -> LogStore;
+
+struct Fresh(Open);
 
 impl StoreBuilder<Types, RaftStore, Applier, TempDir> for Fresh {
     async fn build(&self) -> Result<(TempDir, RaftStore, Applier), StorageError<Types>> {
         let dir = TempDir::new().unwrap();
-        let store = open(dir.path());
+        let store = self.0(dir.path());
         let snapshots = Arc::new(Snapshots::open(dir.path()));
         let machine = Applier::new(app::application().state, store.clone(), snapshots);
         Ok((dir, RaftStore(store), machine))
@@ -36,8 +50,10 @@ macro_rules! suite {
     ($($name:ident),* $(,)?) => { $(
         #[tokio::test(flavor = "multi_thread")]
         async fn $name() {
-            let (_dir, store, machine) = Fresh.build().await.unwrap();
-            Theirs::$name(store, machine).await.unwrap();
+            for open in [open, open_table] {
+                let (_dir, store, machine) = Fresh(open).build().await.unwrap();
+                Theirs::$name(store, machine).await.unwrap();
+            }
         }
     )* };
 }
@@ -173,8 +189,7 @@ async fn equal_ids_with_other_content_have_another_chain_hash_from_there_on() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_comes_while_the_disk_is_busy_shares_the_next_flush() {
     let dir = TempDir::new().unwrap();
-    let path = dir.path().join("log.redb");
-    let db = redb::Database::create(&path).unwrap();
+    open(dir.path()).close().await;
     let (busy, done) = std::sync::mpsc::channel::<()>();
     let opened = LogStore::with(|durable| {
         let flushed = move |last| {
@@ -182,7 +197,7 @@ async fn what_comes_while_the_disk_is_busy_shares_the_next_flush() {
             // ends when the test lets go of the other end, and from then on at once
             let _ = done.recv();
         };
-        Disk::on(db, Arc::default(), path, &owner(Token(1)), flushed)
+        Disk::open(dir.path(), &owner(Token(1)), flushed)
     });
     // `busy` goes first if this test fails: the store waits for its writer
     let (store, busy) = (opened.unwrap(), busy);
@@ -220,8 +235,12 @@ async fn a_log_that_lets_old_entries_go_does_not_grow_with_what_is_written() {
         if round > 0 {
             store.purge(id(1, first - 1)).await.unwrap();
         }
-        let file = std::fs::metadata(dir.path().join("log.redb"));
-        lens.push(file.unwrap().len());
+        let files = std::fs::read_dir(dir.path()).unwrap();
+        lens.push(
+            files
+                .map(|it| it.unwrap().metadata().unwrap().len())
+                .sum::<u64>(),
+        );
     }
     assert!(lens[29] <= 2 * lens[4], "{lens:?}");
     store.close().await;
@@ -230,6 +249,11 @@ async fn a_log_that_lets_old_entries_go_does_not_grow_with_what_is_written() {
 /// The file is closed in order, so redb looks at no checksum of its own.
 #[tokio::test]
 async fn one_other_bit_in_the_middle_of_the_log_is_refused_with_file_offset_and_entry() {
+    refuses_one_other_bit(open, "segment.00000001").await;
+    refuses_one_other_bit(open_table, "log.redb").await;
+}
+
+async fn refuses_one_other_bit(open: Open, file: &str) {
     let dir = TempDir::new().unwrap();
     let store = open(dir.path());
     let author = |i| if i == 7 { 0xa7 } else { 1 };
@@ -238,7 +262,7 @@ async fn one_other_bit_in_the_middle_of_the_log_is_refused_with_file_offset_and_
         .unwrap();
     store.close().await;
     drop(store);
-    let path = dir.path().join("log.redb");
+    let path = dir.path().join(file);
     let mut bytes = std::fs::read(&path).unwrap();
     let marks = bytes.windows(20).enumerate();
     let marks = marks.filter(|(_, window)| window.iter().all(|byte| *byte == 0xa7));
@@ -251,10 +275,7 @@ async fn one_other_bit_in_the_middle_of_the_log_is_refused_with_file_offset_and_
     };
     let said = why.to_string();
     assert!(matches!(why, OpenError::Damaged { .. }), "{said}");
-    assert!(
-        said.contains("log.redb") && said.contains("entry 8"),
-        "{said}"
-    );
+    assert!(said.contains(file) && said.contains("entry 8"), "{said}");
     let (_, rest) = said.split_once("bytes ").expect("an offset");
     let (from, to) = rest.split(':').next().unwrap().split_once(" to ").unwrap();
     let named = from.parse().unwrap()..=to.parse::<usize>().unwrap();
@@ -265,6 +286,11 @@ async fn one_other_bit_in_the_middle_of_the_log_is_refused_with_file_offset_and_
 /// Neither a vote has a chain hash, nor what holds the file together: its first byte says what a page is.
 #[tokio::test]
 async fn no_other_bit_in_the_vote_or_at_the_head_of_a_page_is_believed() {
+    believes_no_other_bit(open).await;
+    believes_no_other_bit(open_table).await;
+}
+
+async fn believes_no_other_bit(open: Open) {
     const PAGE_LEN: usize = 4_096;
     let dir = TempDir::new().unwrap();
     let store = open(dir.path());
@@ -415,7 +441,7 @@ async fn a_log_of_the_format_before_is_refused_by_its_number() {
 #[tokio::test]
 async fn a_step_of_compaction_is_bounded_in_entries_and_in_bytes() {
     let dir = TempDir::new().unwrap();
-    let store = open(dir.path());
+    let store = open_table(dir.path());
     let small = (0..3_000).map(|index| up(1, index, 1));
     let big = (3_000..3_100).map(|index| normal(id(1, index), index, large(60_000)));
     append(&store, small.chain(big).collect()).await.unwrap();
@@ -423,4 +449,19 @@ async fn a_step_of_compaction_is_bounded_in_entries_and_in_bytes() {
     assert_eq!(store.purge_step(10..20).await.unwrap(), 20);
     let end = store.purge_step(3_000..3_100).await.unwrap();
     assert!((3_001..3_050).contains(&end), "{end}");
+}
+
+/// The write also has more buffers than one system call takes.
+#[tokio::test]
+async fn segments_are_compacted_in_one_step() {
+    let dir = TempDir::new().unwrap();
+    let store = open(dir.path());
+    append(&store, (0..3_000).map(|index| up(1, index, 1)).collect())
+        .await
+        .unwrap();
+    store.close().await;
+    let store = open(dir.path());
+    assert_eq!(store.purge_step(0..3_000).await.unwrap(), 3_000);
+    store.purge(id(1, 2_999)).await.unwrap();
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
 }

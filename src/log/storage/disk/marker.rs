@@ -1,17 +1,20 @@
 //! The format marker of the log file. At feature level 1 it is the one of release 0.1.0. The transaction that stores
 //! a level entry changes it, so an older program refuses the file. Truncating that entry changes it back.
 
-use super::{META, read_meta};
 use crate::format::level::FeatureLevel;
-use crate::format::types::LogId;
-use crate::format::{LOG_FORMAT, LOG_FORMAT_WITH_LEVEL, extend};
+use crate::format::types::{LogId, log_index};
+use crate::format::{LOG_FORMAT, LOG_FORMAT_WITH_LEVEL, LOG_FORMAT_WITH_SEGMENTS};
 use crate::storage::damage::OpenError;
-use redb::{ReadableTable, WriteTransaction};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-const KEY: &str = "levels";
+/// Where a log keeps its entries.
+#[derive(Clone, Copy)]
+pub enum Entries {
+    InTable,
+    InSegments,
+}
 
 /// The feature levels that the directory holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,20 +26,26 @@ pub struct StoredLevels {
 }
 
 impl StoredLevels {
-    pub fn read(
-        meta: &impl ReadableTable<&'static str, &'static [u8]>,
-    ) -> Result<Self, redb::Error> {
-        Ok(read_meta(meta, KEY, "feature level")?.unwrap_or_default())
-    }
-
     pub fn level(&self) -> FeatureLevel {
         let levels = self.entries.values().copied();
         levels.fold(self.floor, Ord::max)
     }
 
-    pub fn appended(&mut self, id: LogId, level: FeatureLevel) {
-        if level > self.level() {
-            self.entries.insert(id.index, level);
+    /// The level that no truncation can undo.
+    pub fn committed(&self, upto: Option<LogId>) -> FeatureLevel {
+        let entries = self.entries.range(..log_index(upto));
+        entries.map(|(_, level)| *level).fold(self.floor, Ord::max)
+    }
+
+    pub fn has_entry_up_to(&self, index: u64) -> bool {
+        self.entries.range(..=index).next().is_some()
+    }
+
+    pub fn appended(&mut self, raised: &[(LogId, FeatureLevel)]) {
+        for (id, level) in raised {
+            if *level > self.level() {
+                self.entries.insert(id.index, *level);
+            }
         }
     }
 
@@ -58,17 +67,13 @@ impl StoredLevels {
     }
 
     /// `layout` is recorded from level 2 on, where a program's own state machines begin.
-    pub fn write(&self, txn: &WriteTransaction, layout: &str) -> Result<(), redb::Error> {
-        let mut meta = txn.open_table(META)?;
-        if self.level() == FeatureLevel::V1 {
-            meta.insert("format", [LOG_FORMAT].as_slice())?;
-            meta.remove(KEY)?;
-        } else {
-            let head = [LOG_FORMAT_WITH_LEVEL, self.level().get()];
-            meta.insert("format", [&head, layout.as_bytes()].concat().as_slice())?;
-            meta.insert(KEY, extend(Vec::new(), self).as_slice())?;
-        }
-        Ok(())
+    pub fn marker(&self, entries: Entries, layout: &str) -> Vec<u8> {
+        let format = match entries {
+            Entries::InTable if self.level() == FeatureLevel::V1 => return vec![LOG_FORMAT],
+            Entries::InTable => LOG_FORMAT_WITH_LEVEL,
+            Entries::InSegments => LOG_FORMAT_WITH_SEGMENTS,
+        };
+        [&[format, self.level().get()], layout.as_bytes()].concat()
     }
 }
 
@@ -78,14 +83,19 @@ pub fn check(
     marker: &[u8],
     highest: FeatureLevel,
     layout: &str,
-) -> Result<(), OpenError> {
+) -> Result<Entries, OpenError> {
     let path = path.to_owned();
     let parsed = match marker {
-        [LOG_FORMAT] => return Ok(()),
-        [LOG_FORMAT_WITH_LEVEL, level, rest @ ..] => FeatureLevel::new(*level).zip(Some(rest)),
+        [LOG_FORMAT] => return Ok(Entries::InTable),
+        [LOG_FORMAT_WITH_LEVEL, level, rest @ ..] => {
+            Some((Entries::InTable, FeatureLevel::new(*level), rest))
+        }
+        [LOG_FORMAT_WITH_SEGMENTS, level, rest @ ..] => {
+            Some((Entries::InSegments, FeatureLevel::new(*level), rest))
+        }
         _ => None,
     };
-    let Some((level, recorded)) = parsed else {
+    let Some((entries, Some(level), recorded)) = parsed else {
         let found = marker.to_vec();
         return Err(OpenError::Format { path, found });
     };
@@ -94,7 +104,7 @@ pub fn check(
         return Err(OpenError::Disk { path, why });
     }
     if recorded == layout.as_bytes() {
-        return Ok(());
+        return Ok(entries);
     }
     let describe = |layout: &str| match layout {
         "" => "only the built-in application".to_owned(),

@@ -1,17 +1,10 @@
-//! The writer thread. It drains its queue into the journal or into one transaction, syncs once, and then completes
-//! every operation.
+//! The writer thread. It drains its queue, stores the batch, and then completes every operation.
 
-use super::journal::{EPOCH_KEY, Journal};
-use super::marker::StoredLevels;
-use super::{Flushed, LOG, META, Reader, WriteOp, rewrite};
-use crate::format::extend;
-use crate::format::level::FeatureLevel;
-use crate::format::record::Record;
-use crate::format::types::{LogId, log_index};
+use super::store::Store;
+use super::{Flushed, WriteOp};
+use crate::format::types::LogId;
 use crate::histogram::Timings;
-use crate::storage::space::DiskSpace;
-use crate::util::{lock, write};
-use redb::{Database, Durability, ReadableTable, Table, WriteTransaction};
+use crate::util::lock;
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
@@ -19,47 +12,21 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Orders in one transaction.
+/// Orders in one batch.
 const BATCH_LEN_MAX: usize = 512;
-/// A commit index that nothing follows is written after this, and one of a busy log this often.
+/// A commit index that nothing follows is written after this.
 const IDLE: Duration = Duration::from_millis(200);
 
 /// Ends with its queue.
 pub struct Writer {
-    pub db: Arc<Database>,
-    pub reader: Reader,
-    pub space: Arc<DiskSpace>,
-    pub journal: Journal,
+    pub store: Store,
     pub timings: Arc<Mutex<Timings>>,
-    /// The last entry in the file.
-    pub last: Option<LogId>,
-    /// By Raft's word.
+    /// Raft's commit index.
     pub committed: Arc<Mutex<Option<LogId>>>,
-    pub noted: Noted,
     /// Told of the last entry after each flush.
     pub durable: Box<dyn Fn(Option<LogId>) + Send>,
-    pub levels: StoredLevels,
-    /// As [`crate::State::layout`].
-    pub layout: String,
     /// Why a write has failed. Nothing is written after that.
     pub broken: Option<String>,
-}
-
-/// The commit index in the file, and since when it stands there.
-pub struct Noted {
-    pub id: Option<LogId>,
-    pub at: Instant,
-}
-
-impl Noted {
-    /// What is written now, if anything. A restart needs it for what it applies before anybody leads, as old as it may be; in the file it takes a page of its
-    /// own. So appends, for which somebody waits, have it with them now and then. A vote always has: whoever stands next may have to show that
-    /// the office before him is in what he has applied.
-    fn due(&self, committed: Option<LogId>, batch: &[WriteOp], at_rest: bool) -> Option<LogId> {
-        let appends = |order: &WriteOp| matches!(order, WriteOp::Append(..));
-        let is_due = at_rest || !batch.iter().all(appends) || self.at.elapsed() >= IDLE;
-        committed.filter(|_| is_due && committed > self.id)
-    }
 }
 
 /// The writer's thread. Whoever drops this waits for its end: until then it holds the lock on the file.
@@ -97,7 +64,8 @@ impl Writer {
 
     fn run(mut self, queue: &Receiver<Order>) -> Option<()> {
         loop {
-            let first = match queue.recv_timeout(IDLE) {
+            let has_work = self.broken.is_none() && self.store.is_migrating();
+            let first = match queue.recv_timeout(if has_work { Duration::ZERO } else { IDLE }) {
                 Ok(order) => Some(order),
                 Err(RecvTimeoutError::Timeout) => None,
                 Err(RecvTimeoutError::Disconnected) => return None,
@@ -130,9 +98,8 @@ impl Writer {
         }
     }
 
-    /// Stores the orders with one sync, and completes them. Returns `None` once the file is closed.
+    /// Stores the orders, and completes them. Returns `None` once the file is closed.
     fn step(mut self, orders: Vec<Order>) -> Option<Self> {
-        let at_rest = orders.is_empty();
         let (mut batch, mut waiting, mut closing) = (Vec::new(), Vec::new(), None);
         for (operation, done) in orders {
             if matches!(operation, WriteOp::Close) {
@@ -142,206 +109,41 @@ impl Writer {
                 waiting.push(done);
             }
         }
-        let at_rest = at_rest || closing.is_some();
-        let committed = *lock(&self.committed);
-        let committed = self.noted.due(committed, &batch, at_rest);
-        // After a shutdown, the checksums of the tables cover even the last entry.
-        let drain = closing.is_some() && !self.journal.is_empty();
-        let flush = !batch.is_empty() || committed.is_some() || drain;
-        if flush
-            && self.broken.is_none()
-            && let Err(why) = self.write(&batch, committed, closing.is_some())
-        {
-            tracing::error!(%why, "cannot write the log; this node has stopped replicating. Restart it with a working disk");
-            self.broken = Some(why.to_string());
-        }
-        if flush && self.broken.is_none() {
-            (self.durable)(self.last);
+        let (committed, began) = (*lock(&self.committed), Instant::now());
+        let written = self.attempt(|store| store.write(&batch, committed));
+        if written == Ok(true) {
+            lock(&self.timings).syncs.record(began.elapsed());
+            (self.durable)(self.store.last());
         }
         for (operation, done) in batch.iter().zip(waiting) {
-            done(match (self.broken.as_deref(), operation) {
-                (Some(why), _) => Err(io::Error::other(why)),
-                // The batch's transaction has emptied the journal.
-                (None, WriteOp::Rewrite) => self.rewrite().map_err(io::Error::other),
-                (None, _) => Ok(()),
-            });
+            let result = match operation {
+                WriteOp::Rewrite => self.attempt(Store::erase),
+                _ => written.clone().map(|_| Ok(())),
+            };
+            done(result.unwrap_or_else(|why| Err(io::Error::other(why))));
         }
         if let Some(done) = closing {
+            // After a shutdown, damage to the last write does not pass for a torn write.
+            let stored = self.attempt(|store| store.write(&[], committed));
             drop(self);
-            done(Ok(()));
+            done(stored.map(drop).map_err(io::Error::other));
             return None;
         }
+        // The next operation reports a failure.
+        let _ = self.attempt(|store| store.maintain(&batch, committed));
         Some(self)
     }
 
-    fn rewrite(&mut self) -> Result<(), redb::Error> {
-        let Some(path) = self.space.path.get() else {
-            return Ok(());
-        };
-        let dir = std::fs::File::open(path.with_file_name("."))?;
-        let (db, file) = rewrite::replace(&self.db, path, &self.space)?;
-        let old = std::mem::replace(&mut self.db, Arc::new(db));
-        self.journal.move_to(file);
-        *write(&self.reader) = Some(Arc::clone(&self.db));
-        // If the name is not durable, a power loss would undo all later writes.
-        dir.sync_all()
-            .inspect_err(|why| self.broken = Some(why.to_string()))?;
-        drop(old);
-        Ok(())
-    }
-
-    /// One fsync.
-    fn write(
+    fn attempt<T>(
         &mut self,
-        batch: &[WriteOp],
-        committed: Option<LogId>,
-        is_last: bool,
-    ) -> Result<(), redb::Error> {
-        let began = Instant::now();
-        if committed.is_none()
-            && !is_last
-            && let Some(records) = self.plain_appends(batch)
-            && self.journal.append(&records)?
-        {
-            self.last = records.last().map(|record| record.id).or(self.last);
-        } else {
-            self.transact(batch, committed)?;
-            lock(&self.timings).transactions.record(began.elapsed());
+        write: impl FnOnce(&mut Store) -> Result<T, redb::Error>,
+    ) -> Result<T, String> {
+        if let Some(why) = &self.broken {
+            return Err(why.clone());
         }
-        lock(&self.timings).syncs.record(began.elapsed());
-        Ok(())
-    }
-
-    /// The batch's records, if it only extends the log. Release 0.1.0 knows no journal, so level 1 has none.
-    fn plain_appends<'a>(&self, batch: &'a [WriteOp]) -> Option<Vec<&'a Record>> {
-        let mut all = Vec::new();
-        for operation in batch {
-            match operation {
-                WriteOp::Append(records, raised) if raised.is_empty() => all.extend(records),
-                _ => return None,
-            }
-        }
-        let mut indexes = all.iter().zip(log_index(self.last)..);
-        let extends = indexes.all(|(record, index)| record.id.index == index);
-        (extends && self.levels.level() > FeatureLevel::V1).then_some(all)
-    }
-
-    /// Stores the journal's entries and then the batch.
-    fn transact(&mut self, batch: &[WriteOp], committed: Option<LogId>) -> Result<(), redb::Error> {
-        let journaled = lock(&self.journal.records).clone();
-        let (mut last, mut levels) = (self.last, self.levels.clone());
-        let mut txn = self.db.begin_write()?;
-        txn.set_durability(Durability::Immediate)?;
-        let noted = {
-            let mut log = txn.open_table(LOG)?;
-            insert(&mut log, &journaled)?;
-            for order in batch {
-                match order {
-                    WriteOp::Append(records, raised) => {
-                        for (id, level) in raised {
-                            levels.appended(*id, *level);
-                        }
-                        insert(&mut log, records)?;
-                        last = records.last().map(|record| record.id).or(last);
-                    }
-                    WriteOp::Level(level) => levels.raise_floor(*level),
-                    WriteOp::Vote(vote) => note(&txn, "vote", vote)?,
-                    WriteOp::Truncate(after) => {
-                        log.retain_in(log_index(*after).., |_, _| false)?;
-                        levels.truncated(log_index(*after));
-                        last = *after;
-                    }
-                    WriteOp::Purge(upto, hash) => {
-                        let held = log.get(upto.index)?.map(|it| Record::parse(it.value()));
-                        let is_own = matches!(held, Some(Ok(record)) if record.id == *upto);
-                        levels.purged(upto.index, is_own);
-                        log.retain_in(..=upto.index, |_, _| false)?;
-                        note(&txn, "purged", &(upto, hash))?;
-                        if last.is_none_or(|last| last.index <= upto.index) {
-                            last = Some(*upto);
-                        }
-                    }
-                    WriteOp::Rewrite | WriteOp::Close => {}
-                }
-            }
-            // never newer than the log in this same file
-            let noted = committed.min(last);
-            if let Some(id) = noted {
-                note(&txn, "committed", &id)?;
-            }
-            noted
-        };
-        if levels != self.levels {
-            levels.write(&txn, &self.layout)?;
-        }
-        let has_journal = levels.level().max(self.levels.level()) > FeatureLevel::V1;
-        let epoch = self.journal.epoch() + u64::from(has_journal);
-        if has_journal {
-            note(&txn, EPOCH_KEY, &epoch)?;
-        }
-        txn.commit()?;
-        self.journal.restart(epoch);
-        (self.last, self.levels) = (last, levels);
-        if noted.is_some() {
-            let at = Instant::now();
-            self.noted = Noted { id: noted, at };
-        }
-        Ok(())
-    }
-}
-
-fn insert(log: &mut Table<u64, &[u8]>, records: &[Record]) -> Result<(), redb::Error> {
-    for record in records {
-        let value = [&record.hash.0[..], &record.bytes].concat();
-        log.insert(record.id.index, value.as_slice())?;
-    }
-    Ok(())
-}
-
-/// Beside the entries.
-fn note(
-    txn: &WriteTransaction,
-    key: &str,
-    value: &impl serde::Serialize,
-) -> Result<(), redb::Error> {
-    let text = extend(Vec::new(), value);
-    let mut meta = txn.open_table(META)?;
-    meta.insert(key, text.as_slice())?;
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{IDLE, Noted, WriteOp};
-    use crate::format::types::LogId;
-    use std::time::Duration;
-    use synod_wire::Hash;
-    use tokio::time::Instant;
-
-    fn id(index: u64) -> LogId {
-        LogId { term: 1, index }
-    }
-
-    fn append() -> WriteOp {
-        WriteOp::Append(vec![], vec![])
-    }
-
-    fn purge() -> WriteOp {
-        WriteOp::Purge(id(1), Hash::ZERO)
-    }
-
-    #[test]
-    fn appends_have_the_commit_index_with_them_now_and_then_and_all_else_has_it_always() {
-        let (noted, now) = (Some(id(3)), Instant::now());
-        // nothing has passed since an instant that is still to come
-        let at = now + Duration::from_secs(3_600);
-        let (new, at) = (Noted { id: noted, at }, now.checked_sub(IDLE).unwrap());
-        let old = Noted { id: noted, at };
-        let next = Some(id(4));
-        assert_eq!(new.due(next, &[append()], false), None);
-        assert_eq!(old.due(next, &[append()], false), next);
-        assert_eq!(new.due(next, &[append(), purge()], false), next);
-        assert_eq!(new.due(next, &[], true), next);
-        assert_eq!(old.due(noted, &[], true), None, "it stands there");
+        write(&mut self.store).map_err(|why| {
+            tracing::error!(%why, "cannot write the log; this node has stopped replicating. Restart it with a working disk");
+            self.broken.insert(why.to_string()).clone()
+        })
     }
 }

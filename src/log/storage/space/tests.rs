@@ -1,15 +1,15 @@
 //! A disk that the test can make full or slow.
 
 use super::*;
+use crate::FeatureLevel;
 use crate::format::types::Vote;
 use crate::storage::LogStore;
-use crate::storage::disk::{Disk, WriteOp};
+use crate::storage::disk::{Disk, Options, WriteOp};
+use crate::storage::folder::{Directory, Folder, Page};
 use crate::tests::alone::{ME, SOON};
-use crate::tests::{app::up, append, id, normal, owner};
-use crate::util::to_usize;
-use crate::{FeatureLevel, Proposal};
-use redb::backends::InMemoryBackend;
+use crate::tests::{app::up, append, id, normal, open_store, owner};
 use std::time::Instant;
+use tempfile::TempDir;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -18,65 +18,98 @@ fn full() -> io::Error {
     ErrorKind::StorageFull.into()
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Moods {
-    /// There is no room for a header, not even in place of the old one.
+    /// No write finds room, not even in place of old bytes.
     full: AtomicBool,
-    /// Whoever reads waits.
+    /// There is no room for a new file.
+    no_inodes: AtomicBool,
+    /// Reads wait.
     slow: AtomicBool,
-    closed: AtomicBool,
 }
 
-#[derive(Debug, Default)]
-struct Moody {
-    bytes: InMemoryBackend,
-    moods: Arc<Moods>,
-}
+/// A directory, or one of its files.
+struct Moody<T>(T, Arc<Moods>);
 
-impl StorageBackend for Moody {
-    fn len(&self) -> io::Result<u64> {
-        self.bytes.len()
+impl Folder for Moody<Directory> {
+    fn open(&self, name: &str) -> io::Result<Box<dyn Page>> {
+        if self.1.no_inodes.load(Ordering::Acquire) && !self.0.0.join(name).exists() {
+            return Err(full());
+        }
+        Ok(Box::new(Moody(self.0.open(name)?, Arc::clone(&self.1))))
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, name: &str, from: u64) -> io::Result<Option<Box<dyn io::Read>>> {
+        self.0.read(name, from)
+    }
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        self.0.names()
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.0.rename(from, to)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.0.remove(name)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.0.sync()
+    }
+}
+
+impl Page for Moody<Box<dyn Page>> {
+    fn size(&self) -> io::Result<u64> {
+        self.0.size()
+    }
+
+    fn get(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let asked = Instant::now();
-        while self.moods.slow.load(Ordering::Acquire) && asked.elapsed() < SOON {
+        while self.1.slow.load(Ordering::Acquire) && asked.elapsed() < SOON {
             std::thread::sleep(Duration::from_millis(1));
         }
-        StorageBackend::read(&self.bytes, offset, out)
+        self.0.get(offset, out)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.bytes.set_len(len)
+        self.0.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.bytes.sync_data()
+    fn sync(&self) -> io::Result<()> {
+        self.0.sync()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        if offset < PADDING.end && self.moods.full.load(Ordering::Acquire) {
+    fn put(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        if self.1.full.load(Ordering::Acquire) {
             return Err(full());
         }
-        StorageBackend::write(&self.bytes, offset, data)
-    }
-
-    fn close(&self) -> io::Result<()> {
-        self.moods.closed.store(true, Ordering::Release);
-        Ok(())
+        self.0.put(offset, data)
     }
 }
 
+fn moody() -> (TempDir, Arc<dyn Folder>, Arc<Moods>) {
+    let (dir, moods) = (TempDir::new().unwrap(), Arc::default());
+    let folder = Moody(Directory(dir.path().to_owned()), Arc::clone(&moods));
+    (dir, Arc::new(folder), moods)
+}
+
 /// A log that waits for room, and what its disk is like.
-fn log(cache_bytes: usize) -> (LogStore, Arc<Moods>) {
-    let disk = Moody::default();
-    let moods = Arc::clone(&disk.moods);
-    let (db, room) = on(disk, cache_bytes).unwrap();
-    let path = Path::new("a moody disk").to_owned();
-    let patient = Arc::clone(&room);
-    let store = LogStore::with(|durable| Disk::on(db, room, path, &owner(ME), durable));
-    patient.be_patient();
-    (store.unwrap(), moods)
+fn log(segments_from: FeatureLevel) -> (TempDir, LogStore, Arc<Moods>) {
+    let (dir, folder, moods) = moody();
+    let options = Options {
+        segments_from,
+        ..Options::DEFAULT
+    };
+    let store = LogStore::with(|it| Disk::within(folder, dir.path(), &owner(ME), options, it));
+    let store = store.unwrap();
+    store.space().be_patient();
+    (dir, store, moods)
+}
+
+async fn append_at(store: LogStore, index: u64) -> io::Result<()> {
+    append(&store, vec![normal(id(1, index), 0, up(1))]).await
 }
 
 fn vote() -> Vote {
@@ -85,7 +118,7 @@ fn vote() -> Vote {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_header_that_finds_no_room_in_its_own_place_waits_too() {
-    let (store, moods) = log(1 << 20);
+    let (_dir, store, moods) = log(FeatureLevel::V1);
     moods.full.store(true, Ordering::Release);
     let voter = store.clone();
     let voting = tokio::spawn(async move { voter.save_vote(vote()).await });
@@ -100,12 +133,9 @@ async fn a_header_that_finds_no_room_in_its_own_place_waits_too() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_that_is_dropped_while_it_waits_for_room_lets_go_of_its_file() {
-    let disk = Moody::default();
-    let moods = Arc::clone(&disk.moods);
-    let (db, room) = on(disk, 1 << 20).unwrap();
-    let path = Path::new("a moody disk").to_owned();
-    let opened = Disk::on(db, Arc::clone(&room), path, &owner(ME), |_| {});
-    let (disk, _) = opened.unwrap();
+    let (dir, folder, moods) = moody();
+    let (disk, _) = Disk::within(folder, dir.path(), &owner(ME), Options::DEFAULT, |_| {}).unwrap();
+    let room = Arc::clone(&disk.space);
     room.be_patient();
     moods.full.store(true, Ordering::Release);
     let (done, answer) = oneshot::channel();
@@ -115,7 +145,7 @@ async fn a_log_that_is_dropped_while_it_waits_for_room_lets_go_of_its_file() {
     waits.expect("it does not wait");
     drop(disk);
     // at once: whoever opens it next must not find it locked
-    let is_closed = moods.closed.load(Ordering::Acquire);
+    let is_closed = Arc::strong_count(&moods) == 1;
     assert!(is_closed, "the file is still open");
     assert!(answer.await.unwrap().is_err(), "nothing was written");
 }
@@ -123,8 +153,7 @@ async fn a_log_that_is_dropped_while_it_waits_for_room_lets_go_of_its_file() {
 /// The test has one thread, as Raft may have one that is free.
 #[tokio::test]
 async fn whoever_reads_old_entries_from_a_slow_disk_keeps_nobody_else_waiting() {
-    // nothing is cached
-    let (store, moods) = log(0);
+    let (_dir, store, moods) = log(FeatureLevel::V1);
     // more than stay in memory
     let entries = (0..1_100).map(|index| normal(id(1, index), 1, up(1)));
     append(&store, entries.collect()).await.unwrap();
@@ -185,42 +214,39 @@ fn what_waiting_does_not_mend_is_told_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_to_the_journal_waits_for_space_and_a_shutdown_does_not() {
-    let (store, moods) = log(1 << 20);
-    let raise = normal(id(1, 0), 0, Proposal::raise(FeatureLevel::V2));
-    append(&store, vec![raise]).await.unwrap();
-    moods.full.store(true, Ordering::Release);
-    let writer = store.clone();
-    let entries = vec![normal(id(1, 1), 0, up(1))];
-    let writing = tokio::spawn(async move { append(&writer, entries).await });
-    timeout(SOON, store.space().ends()).await.unwrap();
-    assert!(!writing.is_finished());
-    assert_eq!(*store.durable().borrow(), Some(id(1, 0)));
-    moods.full.store(false, Ordering::Release);
-    writing.await.unwrap().unwrap();
-    assert_eq!(store.space().full(), None);
-
-    // The shutdown cannot move the entry into the tables, so it has to stay in the journal.
-    let file = store.space().file().unwrap();
+async fn a_new_segment_and_an_append_wait_for_space_and_a_shutdown_does_not() {
+    let (dir, store, moods) = log(FeatureLevel::V1);
+    for (index, lack) in [(0, &moods.no_inodes), (1, &moods.full)] {
+        let before = store.last();
+        lack.store(true, Ordering::Release);
+        let writing = tokio::spawn(append_at(store.clone(), index));
+        timeout(SOON, store.space().ends()).await.unwrap();
+        assert!(!writing.is_finished());
+        assert_eq!(*store.durable().borrow(), before);
+        lack.store(false, Ordering::Release);
+        writing.await.unwrap().unwrap();
+        assert_eq!(store.space().full(), None);
+    }
     moods.full.store(true, Ordering::Release);
     store.space().give_up();
     store.close().await;
-    let (disk, mut bytes) = (Moody::default(), vec![0; to_usize(file.len().unwrap())]);
-    file.read(0, &mut bytes).unwrap();
-    disk.bytes.set_len(bytes.len() as u64).unwrap();
-    StorageBackend::write(&disk.bytes, 0, &bytes).unwrap();
-    let (db, space) = on(disk, 1 << 20).unwrap();
-    let path = Path::new("a copy").to_owned();
-    let store = LogStore::with(|durable| Disk::on(db, space, path, &owner(ME), durable));
-    assert_eq!(store.unwrap().last(), Some(id(1, 1)));
+    assert_eq!(open_store(dir.path()).last(), Some(id(1, 1)));
 }
 
-#[test]
-fn redb_cannot_write_to_the_journal() {
-    let (file, space) = (Arc::new(InMemoryBackend::new()), Arc::default());
-    let backend = Patient { file, space };
-    backend.set_len(2 * PADDING.end).unwrap();
-    let writes = |offset| backend.write(offset, &[1, 1]).is_ok();
-    assert!(writes(PADDING.start - 2) && writes(PADDING.end));
-    assert!(!writes(PADDING.start - 1) && !writes(PADDING.end - 1));
+#[tokio::test]
+async fn the_log_goes_on_if_an_erasure_or_the_migration_finds_no_space() {
+    for segments_from in [FeatureLevel::V1, FeatureLevel::V3] {
+        let (dir, store, moods) = log(segments_from);
+        append_at(store.clone(), 0).await.unwrap();
+        append_at(store.clone(), 1).await.unwrap();
+        moods.no_inodes.store(true, Ordering::Release);
+        store.record_level(FeatureLevel::V3).await.unwrap();
+        store.purge(id(1, 0)).await.unwrap();
+        assert!(store.rewrite().await.is_err());
+        append_at(store.clone(), 2).await.unwrap();
+        store.close().await;
+        let store = open_store(dir.path());
+        store.rewrite().await.unwrap();
+        assert_eq!(store.entries(0..9).await.unwrap().len(), 2);
+    }
 }

@@ -35,7 +35,7 @@ async fn note(log: &Handle<Notes>, number: u64) -> Result<(), Failure> {
 
 /// A disk at level 1.
 async fn before() -> Drive {
-    let drive = Drive::default();
+    let drive = Drive::new(super::TABLE);
     let log = boot(&drive).await.unwrap();
     log.bootstrap(&[ME]).await.unwrap();
     leads(&log).await.unwrap();

@@ -19,14 +19,20 @@ fn records(lens: &[usize]) -> Vec<Record> {
     (0..).zip(lens).map(record).collect()
 }
 
-/// The padding after these writes, if it held `old`.
-fn written(old: &[u8], epoch: u64, writes: &[&[Record]]) -> Vec<u8> {
-    let (mut image, mut bytes) = (Image::new(), old.to_vec());
+/// The padding after release 0.2.0 has made these writes, if it held `old`.
+pub fn written(old: &[u8], epoch: u64, writes: &[&[Record]]) -> Vec<u8> {
+    let (mut image, mut bytes) = (vec![0; HEAD_ROOM], old.to_vec());
     for write in writes {
-        assert!(image.push(epoch, &Vec::from_iter(*write)));
+        let head = head(epoch, image.len().try_into().unwrap());
+        image[..head.len()].copy_from_slice(&head);
+        for record in *write {
+            image.extend(u16::try_from(record.bytes.len()).unwrap().to_be_bytes());
+            image.extend_from_slice(&record.bytes);
+            image.extend(check(record, epoch));
+        }
     }
     bytes.resize(room(), 0);
-    bytes[..image.0.len()].copy_from_slice(&image.0);
+    bytes[..image.len()].copy_from_slice(&image);
     bytes
 }
 
@@ -105,13 +111,8 @@ fn a_journal_that_is_newer_than_the_tables_is_refused() {
 }
 
 #[test]
-fn a_write_fits_to_the_last_byte_or_changes_nothing() {
+fn a_full_journal_is_read_to_the_last_byte() {
     let overhead = records(&[1_000])[0].bytes.len() - 1_000 + OVERHEAD + HEAD_ROOM;
     let exact = records(&[room() - overhead]);
     assert_eq!(found(&written(&[], EPOCH, &[&exact]), &exact), Ok(1));
-    for lens in [&[room() - overhead + 1][..], &[5, room()], &[70_000]] {
-        let mut image = Image::new();
-        assert!(!image.push(EPOCH, &Vec::from_iter(&records(lens))));
-        assert_eq!(image.0, Image::new().0);
-    }
 }

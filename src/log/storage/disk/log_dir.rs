@@ -1,0 +1,156 @@
+//! The names of a log's files, and how they are created and removed.
+
+use super::{FILE, LOG, META, Options, Owner, marker};
+use crate::format::LOG_FORMAT;
+use crate::histogram::Timings;
+use crate::runtime::spawn_background;
+use crate::storage::damage::{self, OpenError};
+use crate::storage::folder::{Folder, Page, RELEASE_BYTES};
+use crate::storage::space::DiskSpace;
+use crate::util::lock;
+use redb::Error::Corrupted;
+use redb::{Database, ReadableTable, StorageBackend, WriteTransaction};
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use synod_wire::{ClusterId, Hash, Token};
+use tokio::time::Instant;
+
+/// A database has this name until it is complete.
+const DRAFT: &str = "log.redb.new";
+const SEGMENT_PREFIX: &str = "segment.";
+
+pub struct LogDir {
+    pub folder: Arc<dyn Folder>,
+    /// For messages.
+    pub path: PathBuf,
+    pub owner: Owner,
+    pub options: Options,
+    pub space: Arc<DiskSpace>,
+    pub timings: Arc<Mutex<Timings>>,
+}
+
+pub fn segment_name(number: u64) -> String {
+    format!("{SEGMENT_PREFIX}{number:08}")
+}
+
+impl LogDir {
+    /// The numbers of the segment files that exist.
+    pub fn segment_numbers(&self) -> io::Result<Vec<u64>> {
+        let number = |name: &String| {
+            let number = name.strip_prefix(SEGMENT_PREFIX)?.parse().ok()?;
+            (segment_name(number) == *name).then_some(number)
+        };
+        Ok(self.folder.names()?.iter().filter_map(number).collect())
+    }
+
+    /// Opens and locks the database, which it creates for a new log. Also returns the file under it.
+    pub fn open_database(&self) -> Result<(Database, Arc<dyn StorageBackend>), redb::Error> {
+        let exists = self.folder.names()?.iter().any(|name| name == FILE);
+        let is_empty = !exists || self.folder.open(FILE)?.size()? == 0;
+        if is_empty && !self.segment_numbers()?.is_empty() {
+            let what = "the log file is missing or empty, although there are segments";
+            return Err(Corrupted(what.to_owned()));
+        }
+        if !exists {
+            let created = self.create_draft()?;
+            self.publish_draft()?;
+            return Ok(created);
+        }
+        let file = self.folder.backend(FILE)?;
+        let db = self.space.database(Arc::clone(&file))?;
+        self.remove_draft()?;
+        // A process that was killed may have left a rename that is not durable.
+        self.folder.sync()?;
+        Ok((db, file))
+    }
+
+    /// An empty database that has its owner.
+    pub fn create_draft(&self) -> Result<(Database, Arc<dyn StorageBackend>), redb::Error> {
+        self.remove_draft()?;
+        let file = self.folder.backend(DRAFT)?;
+        let db = self.space.database(Arc::clone(&file))?;
+        self.claim(&db)?;
+        Ok((db, file))
+    }
+
+    /// After an error, either file may be the log's database at the next start.
+    pub fn publish_draft(&self) -> io::Result<()> {
+        self.space.patiently(|| self.folder.rename(DRAFT, FILE))?;
+        self.folder.sync()
+    }
+
+    pub fn remove_draft(&self) -> io::Result<()> {
+        self.folder.remove(DRAFT)
+    }
+
+    /// Makes a change to the database atomically, with one sync.
+    pub fn transact(
+        &self,
+        db: &Database,
+        change: impl FnOnce(&WriteTransaction) -> Result<(), redb::Error>,
+    ) -> Result<(), redb::Error> {
+        let (began, txn) = (Instant::now(), db.begin_write()?);
+        change(&txn)?;
+        txn.commit()?;
+        lock(&self.timings).transactions.record(began.elapsed());
+        Ok(())
+    }
+
+    /// Refuses the database of another node, program or version.
+    pub fn check_owner(&self, db: &Database) -> Result<marker::Entries, OpenError> {
+        let (path, owner) = (self.path.join(FILE), &self.owner);
+        let (format, found) = self.claim(db).map_err(|why| damage::told(&path, why))?;
+        let entries = marker::check(&path, &format, owner.highest, &owner.layout)?;
+        if found == owner.id() {
+            return Ok(entries);
+        }
+        let damaged = || damage::told(&path, Corrupted("no owner".to_owned()));
+        let (found_cluster, found_token) = found.split_first_chunk::<32>().ok_or_else(damaged)?;
+        let found_token = u64::from_be_bytes(found_token.try_into().map_err(|_| damaged())?);
+        Err(OpenError::Foreign {
+            path,
+            cluster: owner.cluster,
+            token: owner.token,
+            found_cluster: ClusterId(Hash(*found_cluster)),
+            found_token: Token(found_token),
+        })
+    }
+
+    /// Returns the database's format and owner. A new one gets ours first.
+    fn claim(&self, db: &Database) -> Result<(Vec<u8>, Vec<u8>), redb::Error> {
+        let txn = db.begin_write()?;
+        let found = {
+            let mut meta = txn.open_table(META)?;
+            txn.open_table(LOG)?;
+            let format = meta.get("format")?.map(|v| v.value().to_vec());
+            let old = meta.get("owner")?.map(|v| v.value().to_vec());
+            if format.is_none() && old.is_none() {
+                meta.insert("format", [LOG_FORMAT].as_slice())?;
+                meta.insert("owner", self.owner.id().as_slice())?;
+                (vec![LOG_FORMAT], self.owner.id())
+            } else {
+                (format.unwrap_or_default(), old.unwrap_or_default())
+            }
+        };
+        txn.commit()?;
+        Ok(found)
+    }
+}
+
+/// Closes deleted files on another thread, because the file system frees their blocks then.
+pub fn free(files: Vec<Arc<dyn Page>>) {
+    if files.is_empty() {
+        return;
+    }
+    // If the thread cannot start, the files are closed here.
+    let _ = spawn_background("log-free", move || {
+        for file in files {
+            let has_reader = Arc::strong_count(&file) > 1;
+            if !has_reader && file.size().is_ok_and(|size| size > RELEASE_BYTES) {
+                // After a failure, closing the file still frees it.
+                let _ = file.release();
+            }
+        }
+    });
+}

@@ -1,0 +1,312 @@
+//! Log format 6: the entries are in segments, and the database is their manifest. An append writes only to the newest
+//! segment. Every other change is one transaction of the manifest.
+//!
+//! A segment's name is durable before the manifest lists it. The manifest lists it before it takes new entries, and
+//! drops it before its file is removed. So a listed segment is never missing, and an unlisted one is never needed.
+
+use super::WriteOp;
+use super::log_dir::{self, LogDir, segment_name};
+use super::marker::Entries;
+use super::meta::{Meta, unreadable};
+use super::segment::{Segment, Stamp};
+use super::segments::Segments;
+use crate::format::extend;
+use crate::format::record::Record;
+use crate::format::types::{LogId, log_index};
+use crate::storage::damage::{self, damaged};
+use crate::storage::space::DiskSpace;
+use crate::util::lock;
+use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use synod_wire::Hash;
+use tokio::time::Instant;
+
+/// The rows of the segments, by number.
+const SEGMENTS: TableDefinition<u64, &[u8]> = TableDefinition::new("segments");
+/// A busy log records its length in the manifest this often. Up to that length, damage never passes for a torn write.
+const MANIFEST_INTERVAL: Duration = Duration::from_secs(1);
+/// A start verifies the bytes of this many full segments. Older entries are verified when they are read.
+const VERIFIED_SEGMENTS: u64 = 8;
+/// A segment that holds purged entries ends at this size, so that the files of a short log stay small.
+const PURGED_SEGMENT_BYTES: u64 = 256 << 10;
+
+/// After an error from a method that writes, it must not be used any more.
+pub struct SegmentLog {
+    dir: Arc<LogDir>,
+    db: Database,
+    pub meta: Meta,
+    /// The last entry and its chain hash, even if it has been purged.
+    pub newest: Option<(LogId, Hash)>,
+    segments: Segments,
+    /// What readers see.
+    pub published: Arc<Mutex<Segments>>,
+    last_number: u64,
+    stored: Stored,
+}
+
+/// The content of the manifest.
+struct Stored {
+    meta: Meta,
+    segments: BTreeMap<u64, Arc<Segment>>,
+    at: Instant,
+}
+
+impl Stored {
+    fn new(meta: &Meta, segments: &Segments) -> Self {
+        let segments = segments.list.iter().map(|it| (it.number, Arc::clone(it)));
+        Self {
+            meta: meta.clone(),
+            segments: segments.collect(),
+            at: Instant::now(),
+        }
+    }
+
+    /// Segments are copied on write, so a changed one has another address.
+    fn has(&self, segment: &Arc<Segment>) -> bool {
+        let stored = self.segments.get(&segment.number);
+        stored.is_some_and(|it| Arc::ptr_eq(it, segment))
+    }
+}
+
+impl SegmentLog {
+    pub fn open(dir: Arc<LogDir>, mut db: Database) -> Result<Self, redb::Error> {
+        damage::check_pages(&mut db)?;
+        let mut meta = Meta::read(&db)?;
+        let (list, first) = (open_listed(&dir, &db)?, meta.first());
+        let mut segments = Segments { list, first };
+        segments.verify(VERIFIED_SEGMENTS * dir.options.segment_bytes)?;
+        if let Some(newest) = segments.newest_mut() {
+            meta.committed = meta.committed.max(newest.recover(meta.epoch)?);
+        }
+        segments.remove_unlisted(&dir, meta.epoch)?;
+        Self::new(dir, db, meta, segments)
+    }
+
+    /// Makes `db` the manifest of these synced segments. It must list no others.
+    pub fn new(
+        dir: Arc<LogDir>,
+        db: Database,
+        mut meta: Meta,
+        segments: Segments,
+    ) -> Result<Self, redb::Error> {
+        let newest = segments.last_record()?.map(|it| (it.id, it.hash));
+        let newest = newest.or(meta.purged);
+        // A level is recorded before its entry, which a crash may have prevented.
+        meta.levels.truncated(log_index(newest.map(|(id, _)| id)));
+        let mut log = Self {
+            last_number: segments.list.iter().map(|it| it.number).max().unwrap_or(0),
+            stored: Stored::new(&meta, &Segments::default()),
+            published: Arc::default(),
+            dir,
+            db,
+            meta,
+            newest,
+            segments,
+        };
+        log.store_manifest()?;
+        Ok(log)
+    }
+
+    pub fn last(&self) -> Option<LogId> {
+        self.newest.map(|(id, _)| id)
+    }
+
+    /// Stores the batch in order. An empty one brings the manifest up to date. Returns whether anything was written.
+    pub fn write(
+        &mut self,
+        batch: &[WriteOp],
+        committed: Option<LogId>,
+    ) -> Result<bool, redb::Error> {
+        let mut pending = Vec::new();
+        for operation in batch {
+            if !matches!(operation, WriteOp::Append(..)) {
+                self.append(&std::mem::take(&mut pending), committed)?;
+            }
+            match operation {
+                WriteOp::Append(records, raised) => {
+                    pending.extend(records);
+                    if raised.is_empty() {
+                        continue;
+                    }
+                    self.meta.levels.appended(raised);
+                }
+                WriteOp::Level(level) => self.meta.levels.raise_floor(*level),
+                WriteOp::Vote(vote) => self.meta.vote = Some(*vote),
+                WriteOp::Truncate(after) => self.truncate(*after)?,
+                WriteOp::Purge(upto, hash) => self.purge(*upto, *hash)?,
+                WriteOp::Rewrite | WriteOp::Close => {}
+            }
+            self.update_manifest(committed)?;
+        }
+        self.append(&pending, committed)?;
+        Ok(!batch.is_empty() || self.update_manifest(committed)?)
+    }
+
+    pub fn is_manifest_due(&self) -> bool {
+        self.stored.at.elapsed() >= MANIFEST_INTERVAL
+    }
+
+    fn append(&mut self, records: &[&Record], committed: Option<LogId>) -> Result<(), redb::Error> {
+        // Raft's storage interface allows a jump in the indexes.
+        for run in records.chunk_by(|a, b| a.id.index + 1 == b.id.index) {
+            let next = (
+                run[0].id.index,
+                self.newest.map_or(Hash::ZERO, |(_, hash)| hash),
+            );
+            if !self
+                .segments
+                .list
+                .last()
+                .is_some_and(|it| self.continues(it, next))
+            {
+                self.segments.truncate(next.0)?;
+                self.last_number += 1;
+                let segment = Segment::create(&self.dir, self.last_number, next, &self.dir.space)?;
+                self.segments.list.push(Arc::new(segment));
+                self.store_manifest()?;
+            }
+            let epoch = self.meta.epoch;
+            let segment = self.segments.newest_mut().expect("there is one by now");
+            segment.append(run, Stamp { epoch, committed }, &self.dir.space)?;
+            self.newest = run.last().map(|it| (it.id, it.hash));
+            lock(&self.published).clone_from(&self.segments);
+        }
+        Ok(())
+    }
+
+    fn continues(&self, segment: &Segment, next: (u64, Hash)) -> bool {
+        let has_purged = segment.indexes().start < self.segments.first;
+        segment.accepts(next) && !(has_purged && segment.bytes() >= PURGED_SEGMENT_BYTES)
+    }
+
+    fn truncate(&mut self, after: Option<LogId>) -> io::Result<()> {
+        self.segments.truncate(log_index(after))?;
+        self.meta.levels.truncated(log_index(after));
+        let last = self.segments.last_record()?.map(|it| (it.id, it.hash));
+        let last = last.or(self.meta.purged);
+        self.newest = after.map(|after| {
+            let held = last.filter(|(id, _)| id.index == after.index);
+            (after, held.map_or(Hash::ZERO, |(_, hash)| hash))
+        });
+        Ok(())
+    }
+
+    fn purge(&mut self, upto: LogId, hash: Hash) -> io::Result<()> {
+        if self.meta.levels.has_entry_up_to(upto.index) {
+            let is_own = self
+                .segments
+                .get(upto.index)?
+                .is_some_and(|it| it.id == upto);
+            self.meta.levels.purged(upto.index, is_own);
+        }
+        self.meta.purged = self.meta.purged.max(Some((upto, hash)));
+        self.segments.purge(self.meta.first());
+        if self.last().is_none_or(|last| last.index <= upto.index) {
+            self.newest = Some((upto, hash));
+        }
+        Ok(())
+    }
+
+    /// Replaces each segment that may hold purged or truncated entries by a copy without them. After the inner error,
+    /// such as a full disk, the log is unchanged and still usable.
+    pub fn erase(&mut self) -> Result<io::Result<()>, redb::Error> {
+        let mut erased = self.segments.clone();
+        let first = erased.first;
+        erased.purge(first);
+        let copied = erased.list.iter_mut().try_for_each(|segment| {
+            if segment.is_closed() || segment.indexes().start < first {
+                *segment = Arc::new(self.copy(segment)?);
+            }
+            Ok(())
+        });
+        if copied.is_ok() {
+            self.segments = erased;
+            self.store_manifest()?;
+        }
+        self.segments.remove_unlisted(&self.dir, self.meta.epoch)?;
+        self.dir.folder.sync()?;
+        Ok(copied)
+    }
+
+    fn copy(&mut self, old: &Segment) -> io::Result<Segment> {
+        let first = old.indexes().start.max(self.segments.first);
+        let (start, no_wait) = ((first, old.hash_before(first)?), DiskSpace::default());
+        self.last_number += 1;
+        let mut new = Segment::create(&self.dir, self.last_number, start, &no_wait)?;
+        while new.indexes().end < old.indexes().end {
+            let rest = new.indexes().end..old.indexes().end;
+            let records = self.segments.read(rest, self.dir.options.copy_bytes())?;
+            let stamp = Stamp {
+                epoch: self.meta.epoch,
+                committed: None,
+            };
+            new.append(&Vec::from_iter(&records), stamp, &no_wait)?;
+        }
+        Ok(new)
+    }
+
+    /// Returns whether the manifest was out of date.
+    fn update_manifest(&mut self, committed: Option<LogId>) -> Result<bool, redb::Error> {
+        self.meta.commit(committed, self.last());
+        let (stored, list) = (&self.stored, &self.segments.list);
+        let is_current = stored.meta == self.meta
+            && stored.segments.len() == list.len()
+            && list.iter().all(|it| stored.has(it));
+        if is_current {
+            self.stored.at = Instant::now();
+        } else {
+            self.store_manifest()?;
+        }
+        Ok(!is_current)
+    }
+
+    fn store_manifest(&mut self) -> Result<(), redb::Error> {
+        self.meta.epoch += 1;
+        let mut old = std::mem::replace(&mut self.stored, Stored::new(&self.meta, &self.segments));
+        let changed = Vec::from_iter(self.segments.list.iter().filter(|it| !old.has(it)));
+        old.segments
+            .retain(|number, _| !self.stored.segments.contains_key(number));
+        let (dir, dropped) = (&self.dir, old.segments);
+        dir.transact(&self.db, |txn| {
+            let mut rows = txn.open_table(SEGMENTS)?;
+            for segment in changed {
+                rows.insert(segment.number, extend(Vec::new(), &segment.row).as_slice())?;
+            }
+            for number in dropped.keys() {
+                rows.remove(number)?;
+            }
+            self.meta.write(txn, Entries::InSegments, &dir.owner.layout)
+        })?;
+        self.stored.at = Instant::now();
+        lock(&self.published).clone_from(&self.segments);
+        // The files are still open, so this only removes their names.
+        for number in dropped.keys() {
+            dir.space
+                .patiently(|| dir.folder.remove(&segment_name(*number)))?;
+        }
+        // A segment that a reader shares is left to that reader.
+        let unshared = dropped.into_values().filter_map(Arc::into_inner);
+        log_dir::free(unshared.map(|it| it.file).collect());
+        Ok(())
+    }
+}
+
+fn open_listed(dir: &Arc<LogDir>, db: &Database) -> Result<Vec<Arc<Segment>>, redb::Error> {
+    let (present, mut list) = (dir.segment_numbers()?, Vec::new());
+    let rows = db.begin_read()?.open_table(SEGMENTS)?;
+    for item in rows.iter()? {
+        let (number, row) = item?;
+        let row = postcard::from_bytes(row.value()).map_err(|_| unreadable("list of segments"))?;
+        if !present.contains(&number.value()) {
+            let path = dir.path.join(segment_name(number.value()));
+            return Err(damaged(path, "the segment is missing".to_owned()).into());
+        }
+        list.push(Arc::new(Segment::open(dir, number.value(), row)?));
+    }
+    // An erasure gives old entries a new number.
+    list.sort_by_key(|it| it.indexes().start);
+    Ok(list)
+}

@@ -1,0 +1,95 @@
+//! The ordered list of a log's segments. Readers work on a clone of it.
+
+use super::log_dir::{LogDir, segment_name};
+use super::segment::{self, Segment};
+use crate::format::record::Record;
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+#[derive(Clone, Default)]
+pub struct Segments {
+    pub list: Vec<Arc<Segment>>,
+    /// The entries below this index are purged, even if a segment still holds them.
+    pub first: u64,
+}
+
+impl Segments {
+    /// Stops after more than `bytes_max`.
+    pub fn read(&self, indexes: Range<u64>, bytes_max: usize) -> io::Result<Vec<Record>> {
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        for segment in &self.list {
+            for record in segment.records(indexes.start.max(self.first)..indexes.end)? {
+                let record = record?;
+                bytes += record.bytes.len();
+                records.push(record);
+                if bytes > bytes_max {
+                    return Ok(records);
+                }
+            }
+        }
+        Ok(records)
+    }
+
+    pub fn get(&self, index: u64) -> io::Result<Option<Record>> {
+        Ok(self.read(index..index.saturating_add(1), 0)?.pop())
+    }
+
+    pub fn last_record(&self) -> io::Result<Option<Record>> {
+        let last = self
+            .list
+            .iter()
+            .rev()
+            .find_map(|it| it.indexes().next_back());
+        last.map_or(Ok(None), |index| self.get(index))
+    }
+
+    pub fn newest_mut(&mut self) -> Option<&mut Segment> {
+        self.list.last_mut().map(Arc::make_mut)
+    }
+
+    /// Drops the entries from this index on, and any empty segment.
+    pub fn truncate(&mut self, from: u64) -> io::Result<()> {
+        self.list
+            .retain(|it| it.indexes().start < from.min(it.indexes().end));
+        let cut = self.newest_mut().filter(|it| it.indexes().end > from);
+        cut.map_or(Ok(()), |segment| segment.close_at(from))
+    }
+
+    /// Drops the entries below this index.
+    pub fn purge(&mut self, first: u64) {
+        self.first = first;
+        self.list.retain(|it| it.indexes().end > first);
+    }
+
+    /// Verifies the newest segments up to about `bytes_max`, and the last record of each older one.
+    pub fn verify(&self, bytes_max: u64) -> io::Result<()> {
+        let mut bytes = 0;
+        for segment in self.list.iter().rev() {
+            let Range { start, end } = segment.indexes();
+            let start = if bytes < bytes_max {
+                start
+            } else {
+                end.saturating_sub(1)
+            };
+            segment
+                .records(start.max(self.first)..end)?
+                .try_for_each(|it| it.map(drop))?;
+            bytes += segment.bytes();
+        }
+        Ok(())
+    }
+
+    /// Removes the files that an interrupted operation has left. It removes nothing, and fails, if one of them was
+    /// written after the manifest's transaction `epoch`.
+    pub fn remove_unlisted(&self, dir: &LogDir, epoch: u64) -> io::Result<()> {
+        let mut unlisted = dir.segment_numbers()?;
+        unlisted.retain(|number| self.list.iter().all(|it| it.number != *number));
+        for number in &unlisted {
+            segment::check_unlisted(dir, *number, epoch)?;
+        }
+        unlisted
+            .into_iter()
+            .try_for_each(|number| dir.folder.remove(&segment_name(number)))
+    }
+}
