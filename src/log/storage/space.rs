@@ -1,11 +1,14 @@
 //! Handles a full disk. A write that finds no space is retried until it succeeds, so nothing is acknowledged or lost.
 //! Meanwhile the node is read-only and does not lead. Other disk errors are not retried.
 
+use super::folder::Page;
+use crate::util::lock;
 use redb::{BackendError, Database, StorageBackend};
+use rustix::io::Errno;
 use std::io::{self, ErrorKind};
 use std::ops::Bound;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -18,15 +21,44 @@ const AGAIN: Duration = Duration::from_millis(250);
 const CACHE_BYTES: usize = 1 << 20;
 
 /// On one disk.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct DiskSpace {
     /// Why nothing is written now.
     full: watch::Sender<Option<String>>,
     /// Who opens a log or closes it does not wait: he is told.
     patient: AtomicBool,
+    expendable: Mutex<Vec<Arc<dyn Page>>>,
+}
+
+impl std::fmt::Debug for DiskSpace {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("DiskSpace").field(&self.full()).finish()
+    }
 }
 
 impl DiskSpace {
+    /// A write that finds the disk full during `work` empties these files before it waits. Also returns whether they
+    /// are intact.
+    pub(super) fn with_expendable<T>(
+        &self,
+        files: Vec<Arc<dyn Page>>,
+        work: impl FnOnce() -> T,
+    ) -> (T, bool) {
+        let count = files.len();
+        *lock(&self.expendable) = files;
+        let result = work();
+        (
+            result,
+            std::mem::take(&mut *lock(&self.expendable)).len() == count,
+        )
+    }
+
+    /// Returns whether there was a file left to empty.
+    fn expend(&self) -> bool {
+        let mut files = lock(&self.expendable);
+        files.pop().map(|file| file.clear()).is_some()
+    }
+
     /// Opens or creates a database whose writes wait for space.
     pub(crate) fn database(
         self: &Arc<Self>,
@@ -71,6 +103,7 @@ impl DiskSpace {
         loop {
             let done = write();
             match &done {
+                Err(why) if is_full(why) && self.expend() => continue,
                 Err(why) if is_full(why) && self.patient.load(Ordering::Acquire) => {
                     self.say(Some(why.to_string()));
                     std::thread::sleep(AGAIN);
@@ -103,7 +136,12 @@ fn is_full(why: &io::Error) -> bool {
     matches!(
         why.kind(),
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded
-    )
+    ) || lacks_descriptor(why)
+}
+
+/// A write also waits for a file descriptor, because clients may hold the others.
+pub(super) fn lacks_descriptor(why: &io::Error) -> bool {
+    matches!(Errno::from_io_error(why), Some(Errno::MFILE | Errno::NFILE))
 }
 
 #[derive(Debug)]

@@ -6,7 +6,7 @@ use crate::histogram::Timings;
 use crate::runtime::spawn_background;
 use crate::storage::damage::{self, OpenError};
 use crate::storage::folder::{Folder, Page, RELEASE_BYTES};
-use crate::storage::space::DiskSpace;
+use crate::storage::space::{DiskSpace, lacks_descriptor};
 use crate::util::lock;
 use redb::Error::Corrupted;
 use redb::{Database, ReadableTable, StorageBackend, WriteTransaction};
@@ -19,6 +19,7 @@ use tokio::time::Instant;
 /// A database has this name until it is complete.
 const DRAFT: &str = "log.redb.new";
 const SEGMENT_PREFIX: &str = "segment.";
+const RESERVE_BYTES: u64 = 1 << 20;
 
 pub struct LogDir {
     pub folder: Arc<dyn Folder>,
@@ -77,7 +78,26 @@ impl LogDir {
     /// After an error, either file may be the log's database at the next start.
     pub fn publish_draft(&self) -> io::Result<()> {
         self.space.patiently(|| self.folder.rename(DRAFT, FILE))?;
-        self.folder.sync()
+        self.sync_names(&self.space)
+    }
+
+    /// It may wait to open the directory, but never repeats a sync that has failed.
+    pub fn sync_names(&self, space: &DiskSpace) -> io::Result<()> {
+        space.patiently(|| match self.folder.sync() {
+            Err(why) if lacks_descriptor(&why) => Err(why),
+            synced => Ok(synced),
+        })?
+    }
+
+    /// Fails unless a copy of this size leaves room for the manifest.
+    pub fn check_space(&self, bytes: u64) -> io::Result<()> {
+        let needed = bytes + RESERVE_BYTES;
+        match self.folder.free_bytes() {
+            Some(free) if free < needed => Err(io::Error::other(format!(
+                "the copy needs {needed} bytes of disk space, and {free} are free"
+            ))),
+            Some(_) | None => Ok(()),
+        }
     }
 
     pub fn remove_draft(&self) -> io::Result<()> {

@@ -1,13 +1,14 @@
 //! Copies a table's entries into segments, in steps between the log's writes. The table stays the log until one rename
 //! replaces its file by the manifest. A crash before that leaves only unlisted files, and the next start begins again.
 
+use super::WriteOp;
 use super::log_dir::LogDir;
-use super::segment::{Segment, Stamp};
+use super::segment::{HEADER_LEN, Segment, Stamp};
 use super::segment_log::SegmentLog;
 use super::segments::Segments;
 use super::table::{self, TableLog};
-use super::{FILE, WriteOp};
-use crate::format::types::log_index;
+use crate::format::types::{LogId, log_index};
+use crate::storage::folder::Page;
 use crate::storage::space::DiskSpace;
 use redb::Error::Corrupted;
 use std::io;
@@ -45,13 +46,36 @@ impl Migration {
             return None;
         }
         self.try_step(table, batch).unwrap_or_else(|why| {
-            tracing::warn!(%why, "cannot move the log into segments; writes are slower until a later attempt succeeds");
-            (self.copied, self.failed_at) = (Segments::default(), Some(Instant::now()));
-            // The next attempt or start removes what is left.
-            let _ = self.copied.remove_unlisted(&self.dir, 0);
-            let _ = self.dir.remove_draft();
+            self.abandon(&why);
             None
         })
+    }
+
+    /// As [`TableLog::write`]. It gives up the copy rather than wait for the space that the copy takes.
+    pub fn write(
+        &mut self,
+        table: &mut TableLog,
+        batch: &[WriteOp],
+        committed: Option<LogId>,
+    ) -> Result<bool, redb::Error> {
+        let write = || table.write(batch, committed);
+        let (written, is_intact) = self.dir.space.with_expendable(self.files(), write);
+        if !is_intact {
+            self.abandon(&disk_full());
+        }
+        written
+    }
+
+    fn files(&self) -> Vec<Arc<dyn Page>> {
+        Vec::from_iter(self.copied.list.iter().map(|it| Arc::clone(&it.file)))
+    }
+
+    fn abandon(&mut self, why: &redb::Error) {
+        tracing::warn!(%why, "cannot move the log into segments; writes are slower until a later attempt succeeds");
+        (self.copied, self.failed_at) = (Segments::default(), Some(Instant::now()));
+        // The next attempt or start removes what is left.
+        let _ = self.copied.remove_unlisted(&self.dir, 0);
+        let _ = self.dir.remove_draft();
     }
 
     fn try_step(
@@ -71,7 +95,9 @@ impl Migration {
         self.copied.purge(table.meta.first());
         self.copied.remove_unlisted(&self.dir, 0)?;
         if self.copied.list.is_empty() {
-            self.check_space()?;
+            let count = log_index(table.last).saturating_sub(table.meta.first());
+            self.dir
+                .check_space(table.bytes + count * HEADER_LEN as u64)?;
         }
         if !self.copy(table, bytes_max)? {
             return Ok(None);
@@ -80,8 +106,15 @@ impl Migration {
         if let Some(newest) = self.copied.newest_mut() {
             newest.close_at(newest.indexes().end)?;
         }
-        let ((db, _), segments) = (self.dir.create_draft()?, std::mem::take(&mut self.copied));
-        let log = SegmentLog::new(Arc::clone(&self.dir), db, table.meta.clone(), segments)?;
+        let (files, segments) = (self.files(), std::mem::take(&mut self.copied));
+        let (log, is_intact) = self.dir.space.with_expendable(files, || {
+            let (db, _) = self.dir.create_draft()?;
+            SegmentLog::new(Arc::clone(&self.dir), db, table.meta.clone(), segments)
+        });
+        if !is_intact {
+            return Err(disk_full());
+        }
+        let log = log?;
         if log.newest != table.newest()? {
             return Err(Corrupted("the copy ends with another entry".to_owned()));
         }
@@ -108,15 +141,8 @@ impl Migration {
         segment.append(&Vec::from_iter(&records), Stamp::default(), &no_wait)?;
         Ok(segment.indexes().end == log_index(table.last))
     }
+}
 
-    /// A copy that filled the disk would stop the log's own writes.
-    fn check_space(&self) -> io::Result<()> {
-        let needed = self.dir.folder.open(FILE)?.size()?;
-        match self.dir.folder.free_bytes() {
-            Some(free) if free < needed => Err(io::Error::other(format!(
-                "the copy needs {needed} bytes of disk space, and {free} are free"
-            ))),
-            Some(_) | None => Ok(()),
-        }
-    }
+fn disk_full() -> redb::Error {
+    io::Error::from(io::ErrorKind::StorageFull).into()
 }

@@ -1,4 +1,4 @@
-//! One append-only file of consecutive entries. A synced record is never overwritten, so readers take no lock.
+//! One append-only file of consecutive entries. A synced record never changes, so readers take no lock.
 
 mod cursor;
 mod header;
@@ -14,7 +14,8 @@ use crate::storage::folder::Page;
 use crate::storage::space::DiskSpace;
 use crate::util::to_usize;
 use cursor::{Cursor, Position};
-use header::{HEADER_LEN, Header};
+pub use header::HEADER_LEN;
+use header::Header;
 use serde::{Deserialize, Serialize};
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -73,7 +74,7 @@ impl Segment {
             file.clear()?;
         }
         file.sync()?;
-        dir.folder.sync()?;
+        dir.sync_names(space)?;
         let start = Position {
             index,
             offset: 0,
@@ -190,9 +191,10 @@ impl Segment {
         Ok(indexes.map(move |_| Ok(cursor.record()?.map_err(|why| self.damaged(why))?.1)))
     }
 
-    /// The chain hash before the entry at `index`.
-    pub fn hash_before(&self, index: u64) -> io::Result<Hash> {
-        Ok(self.seek(index)?.position.before)
+    /// The chain hash before the entry at `index`, and the size of the records from there on.
+    pub fn suffix(&self, index: u64) -> io::Result<(Hash, u64)> {
+        let position = self.seek(index)?.position;
+        Ok((position.before, self.bytes() - position.offset))
     }
 
     /// Ends the segment for good before `index`. Only its row changes.
@@ -226,12 +228,13 @@ impl Segment {
             return Ok(None);
         }
         let mut cursor = Cursor::new(&*self.file, self.row.salt, self.row.end, self.size);
-        let mut committed = None;
+        let (mut committed, mut synced) = (None, self.bytes());
         let invalid = loop {
             match cursor.record()? {
                 Ok((header, _)) => {
                     check_epoch(&self.dir, self.number, &header, epoch)?;
                     committed = committed.max(header.committed);
+                    synced = header.synced.min(self.bytes());
                     self.row.push(&header);
                 }
                 Err(why) => break why,
@@ -242,7 +245,10 @@ impl Segment {
         }
         self.size = self.bytes();
         self.file.set_len(self.size)?;
-        // After a kill, the adopted records may be only in the page cache.
+        // The last write may be only in the page cache. If its sync has failed, those pages even count as clean.
+        let mut last_write = vec![0; to_usize(self.size - synced)];
+        self.file.get(synced, &mut last_write)?;
+        self.file.put(synced, &last_write)?;
         self.file.sync()?;
         Ok(committed)
     }

@@ -211,7 +211,7 @@ impl SegmentLog {
     }
 
     /// Replaces each segment that may hold purged or truncated entries by a copy without them. After the inner error,
-    /// such as a full disk, the log is unchanged and still usable.
+    /// such as a full disk, the log is still usable.
     pub fn erase(&mut self) -> Result<io::Result<()>, redb::Error> {
         let mut erased = self.segments.clone();
         let first = erased.first;
@@ -226,14 +226,15 @@ impl SegmentLog {
             self.segments = erased;
             self.store_manifest()?;
         }
-        self.segments.remove_unlisted(&self.dir, self.meta.epoch)?;
-        self.dir.folder.sync()?;
-        Ok(copied)
+        let removed = self.segments.remove_unlisted(&self.dir, self.meta.epoch);
+        Ok(copied.and(removed).and_then(|()| self.dir.folder.sync()))
     }
 
     fn copy(&mut self, old: &Segment) -> io::Result<Segment> {
         let first = old.indexes().start.max(self.segments.first);
-        let (start, no_wait) = ((first, old.hash_before(first)?), DiskSpace::default());
+        let (before, bytes) = old.suffix(first)?;
+        self.dir.check_space(bytes)?;
+        let (start, no_wait) = ((first, before), DiskSpace::default());
         self.last_number += 1;
         let mut new = Segment::create(&self.dir, self.last_number, start, &no_wait)?;
         while new.indexes().end < old.indexes().end {

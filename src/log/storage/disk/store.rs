@@ -112,7 +112,7 @@ impl Store {
         committed: Option<LogId>,
     ) -> Result<bool, redb::Error> {
         match &mut self.log {
-            Log::Table(table, _) => table.write(batch, committed),
+            Log::Table(table, migration) => migration.write(table, batch, committed),
             Log::Segments(log) => log.write(batch, committed),
         }
     }

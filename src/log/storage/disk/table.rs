@@ -23,6 +23,8 @@ pub struct TableLog {
     pub db: Arc<Database>,
     pub meta: Meta,
     pub last: Option<LogId>,
+    /// The size of the rows. The file can be much larger.
+    pub bytes: u64,
 }
 
 impl TableLog {
@@ -33,7 +35,7 @@ impl TableLog {
         file: &dyn StorageBackend,
     ) -> Result<Self, redb::Error> {
         let meta = Meta::read(&db)?;
-        check_chain(&db, meta.first_hash(), &dir.path.join(FILE))?;
+        let bytes = check_chain(&db, meta.first_hash(), &dir.path.join(FILE))?;
         damage::check_pages(&mut db)?;
         let (db, last) = (Arc::new(db), None);
         let mut log = Self {
@@ -41,6 +43,7 @@ impl TableLog {
             db,
             meta,
             last,
+            bytes,
         };
         let (last, hash) = log.newest()?.unzip();
         log.last = last;
@@ -69,6 +72,11 @@ impl TableLog {
             return Ok(false);
         }
         let (meta, last) = (&mut self.meta, &mut self.last);
+        let (mut added, mut removed) = (0, 0);
+        let mut remove = |row: &[u8]| {
+            removed += row.len() as u64;
+            false
+        };
         self.dir.transact(&self.db, |txn| {
             let mut log = txn.open_table(LOG)?;
             for operation in batch {
@@ -79,12 +87,13 @@ impl TableLog {
                             let row = [&record.hash.0[..], &record.bytes[..]].concat();
                             log.insert(record.id.index, row.as_slice())?;
                             *last = Some(record.id);
+                            added += row.len() as u64;
                         }
                     }
                     WriteOp::Level(level) => meta.levels.raise_floor(*level),
                     WriteOp::Vote(vote) => meta.vote = Some(*vote),
                     WriteOp::Truncate(after) => {
-                        log.retain_in(log_index(*after).., |_, _| false)?;
+                        log.retain_in(log_index(*after).., |_, row| remove(row))?;
                         meta.levels.truncated(log_index(*after));
                         *last = *after;
                     }
@@ -92,7 +101,7 @@ impl TableLog {
                         let held = log.get(upto.index)?.map(|it| Record::parse(it.value()));
                         let is_own = matches!(held, Some(Ok(record)) if record.id == *upto);
                         meta.levels.purged(upto.index, is_own);
-                        log.retain_in(..=upto.index, |_, _| false)?;
+                        log.retain_in(..=upto.index, |_, row| remove(row))?;
                         meta.purged = Some((*upto, *hash));
                         if last.is_none_or(|last| last.index <= upto.index) {
                             *last = Some(*upto);
@@ -106,6 +115,7 @@ impl TableLog {
             meta.epoch += u64::from(meta.epoch > 0 || meta.levels.level() > FeatureLevel::V1);
             meta.write(txn, Entries::InTable, &self.dir.owner.layout)
         })?;
+        self.bytes = (self.bytes + added).saturating_sub(removed);
         Ok(true)
     }
 }
@@ -134,11 +144,13 @@ pub fn read(
     Ok(records)
 }
 
-/// Verifies the chain hash of every record.
-fn check_chain(db: &Database, mut before: Hash, path: &Path) -> Result<(), redb::Error> {
+/// Verifies the chain hash of every record, and returns their size.
+fn check_chain(db: &Database, mut before: Hash, path: &Path) -> Result<u64, redb::Error> {
+    let mut bytes = 0;
     let log = db.begin_read()?.open_table(LOG)?;
     for item in log.iter()? {
         let (index, value) = item?;
+        bytes += value.value().len() as u64;
         let record = Record::parse(value.value());
         match record.and_then(|record| record.check(before).map(|()| record.hash)) {
             Ok(hash) => before = hash,
@@ -149,5 +161,5 @@ fn check_chain(db: &Database, mut before: Hash, path: &Path) -> Result<(), redb:
             }
         }
     }
-    Ok(())
+    Ok(bytes)
 }

@@ -24,6 +24,8 @@ struct Moods {
     full: AtomicBool,
     /// There is no room for a new file.
     no_inodes: AtomicBool,
+    /// The disk is full while this file has more than so many bytes.
+    hog: Mutex<Option<(std::path::PathBuf, u64)>>,
     /// Reads wait.
     slow: AtomicBool,
 }
@@ -82,7 +84,10 @@ impl Page for Moody<Box<dyn Page>> {
     }
 
     fn put(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        if self.1.full.load(Ordering::Acquire) {
+        let hog = lock(&self.1.hog).clone();
+        let is_hogged =
+            hog.is_some_and(|(file, max)| file.metadata().is_ok_and(|it| it.len() > max));
+        if is_hogged || self.1.full.load(Ordering::Acquire) {
             return Err(full());
         }
         self.0.put(offset, data)
@@ -193,7 +198,7 @@ async fn whoever_closes_the_log_does_not_wait_for_room() {
     let room = Arc::<DiskSpace>::default();
     room.be_patient();
     let waiting = Arc::clone(&room);
-    let writing = spawn_blocking(move || waiting.patiently(|| Err(full())));
+    let writing = spawn_blocking(move || waiting.patiently::<()>(|| Err(full())));
     room.ends().await;
     room.give_up();
     let why = writing.await.unwrap().unwrap_err();
@@ -205,7 +210,7 @@ async fn whoever_closes_the_log_does_not_wait_for_room() {
 fn what_waiting_does_not_mend_is_told_at_once() {
     let (room, mut tries) = (DiskSpace::default(), 0);
     room.be_patient();
-    let done = room.patiently(|| {
+    let done = room.patiently::<()>(|| {
         tries += 1;
         Err(io::Error::other("a broken sector"))
     });
@@ -248,5 +253,46 @@ async fn the_log_goes_on_if_an_erasure_or_the_migration_finds_no_space() {
         let store = open_store(dir.path());
         store.rewrite().await.unwrap();
         assert_eq!(store.entries(0..9).await.unwrap().len(), 2);
+    }
+}
+
+#[tokio::test]
+async fn a_migration_that_fills_the_disk_gives_its_space_back() {
+    // The copy of one entry ends at once, so the manifest finds no space. With more, a write of the table does.
+    for count in [1, 9] {
+        let (dir, folder, moods) = moody();
+        let options = Options {
+            segment_bytes: 16,
+            ..Options::DEFAULT
+        };
+        let store = LogStore::with(|it| Disk::within(folder, dir.path(), &owner(ME), options, it));
+        let (store, copy) = (store.unwrap(), dir.path().join("segment.00000001"));
+        store.space().be_patient();
+        *lock(&moods.hog) = Some((copy.clone(), 0));
+        let entries = (0..count).map(|index| normal(id(1, index), 0, up(1)));
+        append(&store, entries.collect()).await.unwrap();
+        // The writer finds a new commit index to store right after the first step of the migration.
+        let committer = store.clone();
+        let (done, raised) = oneshot::channel();
+        let commit = Box::new(move |result: io::Result<()>| {
+            committer.save_committed(Some(id(1, 0)));
+            drop(committer);
+            drop(done.send(result));
+        });
+        store
+            .0
+            .disk
+            .order(WriteOp::Level(FeatureLevel::V3), commit)
+            .await
+            .unwrap();
+        raised.await.unwrap().unwrap();
+        timeout(SOON, append_at(store.clone(), count))
+            .await
+            .unwrap()
+            .unwrap();
+        assert!(!copy.exists() && !store.0.disk.has_segments());
+        store.close().await;
+        let found = open_store(dir.path()).entries(0..99).await.unwrap();
+        assert_eq!(found.len() as u64, count + 1);
     }
 }

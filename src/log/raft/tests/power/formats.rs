@@ -122,3 +122,12 @@ async fn the_table_is_refused_beside_segments_that_have_gone_on() {
     assert!(matches!(drive.log(ME), Err(OpenError::Damaged { .. })));
     assert_eq!(drive.segments().len(), 3);
 }
+
+#[tokio::test]
+async fn a_journal_with_a_torn_head_opens_at_every_start() {
+    let (drive, mut model) = format_5().await;
+    drive.open(FILE).unwrap().put(490, &[7; 8]).unwrap();
+    for when in ["the first start", "the second start"] {
+        model.restart(&drive, when).await.close().await;
+    }
+}

@@ -247,3 +247,18 @@ async fn a_commit_beyond_the_log_commits_only_entries_of_its_own_term() {
         assert_eq!(drive.log(ME).unwrap().committed(), expected);
     }
 }
+
+/// Linux keeps the pages of a failed sync readable, and never writes them.
+#[tokio::test]
+async fn entries_that_a_start_finds_after_a_failed_sync_are_durable() {
+    let (drive, store, mut model) = running(&[&[5]]).await;
+    lock(&drive.0).left = Some(1);
+    model.append(&store, 1, &[5]).await.unwrap_err();
+    drop(store);
+    let file = drive.segments().remove(0);
+    let file = lock(&drive.0).seen[&file];
+    lock(&drive.0).files[file].cached.clear();
+    lock(&drive.0).left = None;
+    let _store = model.restart(&drive, "after the failed sync").await;
+    model.restart(&drive.copy(), "after a power loss").await;
+}

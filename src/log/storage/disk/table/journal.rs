@@ -37,7 +37,13 @@ pub fn read(
 ) -> Result<Vec<Record>, redb::Error> {
     let mut bytes = vec![0; room()];
     file.read(PADDING.start, &mut bytes)?;
-    parse(&bytes, epoch, before).map_err(Corrupted)
+    let records = parse(&bytes, epoch, before).map_err(Corrupted)?;
+    // Once the records are in the table, an invalid head would count as damage.
+    if !records.is_empty() && parse_head(&bytes).is_none() {
+        file.write(PADDING.start, &[0; HEAD_ROOM])?;
+        file.sync_data()?;
+    }
+    Ok(records)
 }
 
 fn room() -> usize {
