@@ -103,7 +103,7 @@ async fn released_data_migrates_after_a_kill() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full upgrade"]
+#[ignore = ".ci/full soak"]
 async fn released_data_migrates_after_a_kill_at_level_2() -> Result<()> {
     migrates_after_kills("data-47a92c3.tar.gz").await
 }
