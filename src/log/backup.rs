@@ -7,8 +7,10 @@ use crate::format::level::FeatureLevel;
 use crate::format::snapshot::{Decoded, SnapshotError};
 use crate::format::types::Vote;
 use crate::machines::{State, View};
+use crate::merkle::file::{header, read_header};
 use crate::merkle::leaves::PIECE_LEN;
 use crate::merkle::tree::Tree;
+use crate::merkle::view::LeafView;
 use crate::snapshot::Snapshots;
 use crate::storage::disk::Owner;
 use crate::storage::{LogStore, OpenError};
@@ -28,6 +30,8 @@ const DRAFT: &str = "restoring";
 const STAGED: &str = "restored";
 /// Restored blocks are written to disk in groups of this many.
 const UNSYNCED_BLOCKS_MAX: usize = 32;
+/// In place of the first count of leaves, it announces the header of a pruned file.
+const PRUNED: u64 = u64::MAX;
 const TRUNCATED: &str = "the backup is truncated";
 
 /// The state of a log at one index.
@@ -52,7 +56,8 @@ impl Backup {
         self.view.log.level
     }
 
-    /// Whether this node has all Merkle leaves. A log that is restored without them cannot be compared with an anchor.
+    /// Whether this node has all Merkle leaves that are not pruned. A log that is restored without them cannot be
+    /// compared with an anchor.
     pub fn has_leaves(&self) -> bool {
         *self.snapshots.leaves.missing().borrow() == 0
     }
@@ -61,6 +66,7 @@ impl Backup {
     pub fn write_to(self, output: &mut dyn Write) -> io::Result<()> {
         let (index, manifest) = (self.index(), self.view.log.archive.clone());
         let Self { view, snapshots } = self;
+        let leaves = snapshots.leaves.complete_view()?;
         // The length and hash come first, and encoding twice needs neither memory nor a temporary file.
         let id = view.write_to(&mut io::sink())?;
         output.write_all(&id.len.to_be_bytes())?;
@@ -73,16 +79,32 @@ impl Backup {
             output.write_all(&snapshots.archive.read(block).map_err(io::Error::other)?)?;
         }
         // Only proofs and anchors need the leaves, so the caller decides whether to do without them.
-        let mut written = 0;
-        loop {
-            let leaves = snapshots.leaves.give(written + 1, index - written)?;
-            output.write_all(&(leaves.len() as u64).to_be_bytes())?;
-            if leaves.is_empty() {
-                return Ok(());
-            }
-            (leaves.iter()).try_for_each(|leaf| output.write_all(&leaf.0))?;
-            written += leaves.len() as u64;
+        if let Some(leaves) = leaves {
+            write_leaves(&leaves, index, output)?;
         }
+        output.write_all(&0_u64.to_be_bytes())
+    }
+}
+
+fn write_leaves(view: &LeafView, size: u64, output: &mut dyn Write) -> io::Result<()> {
+    let mut written = view.pruned();
+    if written > size {
+        return Err(io::Error::other(
+            "the log has been pruned beyond this backup. Take a new one",
+        ));
+    }
+    if written > 0 {
+        output.write_all(&PRUNED.to_be_bytes())?;
+        output.write_all(&header(&view.base()))?;
+    }
+    loop {
+        let leaves = view.read(written + 1, size - written)?;
+        if leaves.is_empty() {
+            return Ok(());
+        }
+        output.write_all(&(leaves.len() as u64).to_be_bytes())?;
+        (leaves.iter()).try_for_each(|leaf| output.write_all(&leaf.0))?;
+        written += leaves.len() as u64;
     }
 }
 
@@ -109,7 +131,7 @@ impl RestoredLog {
         let snapshots = Snapshots::open(&restored.dir);
         let Decoded { header, state, .. } = read_snapshot(&snapshots, schema, input)?;
         read_blocks(&snapshots, &state, input)?;
-        read_leaves(&snapshots, &state.log.tree, input)?;
+        read_leaves(&snapshots, &state, input)?;
         if input.read(&mut [0])? > 0 {
             return Err(invalid("the backup has trailing bytes"));
         }
@@ -199,12 +221,18 @@ fn read_blocks(snapshots: &Snapshots, state: &State, input: &mut dyn Read) -> io
     archive.flush()
 }
 
-fn read_leaves(snapshots: &Snapshots, expected: &Tree, input: &mut dyn Read) -> io::Result<()> {
-    let mut tree = Tree::default();
+fn read_leaves(snapshots: &Snapshots, state: &State, input: &mut dyn Read) -> io::Result<()> {
+    let (expected, mut tree) = (&state.log.tree, Tree::default());
     loop {
         let count = u64::from_be_bytes(array(input)?);
         if count == 0 {
             break;
+        }
+        if count == PRUNED && tree.size() == 0 && state.log.level >= FeatureLevel::V3 {
+            let base = read_header(input)?.filter(|base| base.size() <= expected.size());
+            tree = base.ok_or_else(|| invalid("the backup's pruned Merkle tree is damaged"))?;
+            snapshots.leaves.rebase(tree.clone(), tree.size())?;
+            continue;
         }
         if count > PIECE_LEN.min(expected.size() - tree.size()) {
             return Err(invalid("the backup has too many Merkle leaves"));
@@ -214,7 +242,7 @@ fn read_leaves(snapshots: &Snapshots, expected: &Tree, input: &mut dyn Read) -> 
         snapshots.leaves.write(tree.size() + 1, &leaves)?;
         leaves.into_iter().for_each(|leaf| tree.push_leaf(leaf));
     }
-    if tree.root() == expected.root() {
+    if (tree.size(), tree.root()) == (expected.size(), expected.root()) {
         return snapshots.leaves.complete(tree.size()).map(drop);
     }
     tracing::warn!("the backup lacks valid Merkle leaves, so inclusion proofs are unavailable");

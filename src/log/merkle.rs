@@ -1,7 +1,9 @@
 //! The Merkle tree over all applied entries, with inclusion proofs and divergence detection.
 
-mod blocks;
+pub mod file;
 pub mod leaves;
 pub mod proof;
 pub mod roots;
+mod subtrees;
 pub mod tree;
+pub mod view;

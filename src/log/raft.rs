@@ -36,6 +36,7 @@ mod past_root;
 mod peers;
 mod pins;
 mod propose;
+mod pruning;
 mod reads;
 mod restriction;
 mod rounds;
@@ -150,6 +151,7 @@ pub(crate) struct Inner {
     strict: Mutex<Option<strict::Strict>>,
     oversight: no_confidence::Oversight,
     divergence: Mutex<divergence::Divergence>,
+    pruning: pruning::Pruning,
     /// The snapshot that is being received.
     incoming: Arc<tokio::sync::Mutex<install::Incoming>>,
     closed: watch::Sender<bool>,
@@ -216,6 +218,7 @@ impl Log {
             strict: Mutex::default(),
             oversight: no_confidence::Oversight::default(),
             divergence: Mutex::default(),
+            pruning: pruning::Pruning::default(),
             incoming: Arc::default(),
             closed: watch::Sender::default(),
         });
@@ -276,7 +279,7 @@ impl Log {
         self.with_state(|state| (state.log.applied_index, state.log.tree.root()))
     }
 
-    /// Proves that an entry is included under [`Log::root`]. The first proof of a process reads all leaves.
+    /// Proves that an entry is included under [`Log::root`]. A process's first proof reads all unpruned leaves.
     pub async fn prove(&self, index: u64) -> Result<Proof, NoProof> {
         let ((size, root), snapshots) = (self.root(), Arc::clone(&self.0.out.snapshots));
         let proving = runtime::spawn_blocking(move || snapshots.leaves.prove(index, size, root));
@@ -290,6 +293,7 @@ impl Log {
         if !voters.contains(&from) || self.fault().is_some() {
             return None;
         }
+        self.0.pruning.hear(from, index, &voters);
         let difference = lock(&self.0.out.applied.roots).hear(from, index, root, &voters);
         if let Some(Difference::Ours(index) | Difference::Theirs(_, index)) = difference {
             self.0.suspect_fork(index);

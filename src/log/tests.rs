@@ -5,6 +5,7 @@ mod applications;
 mod checkpoints;
 mod levels;
 mod pipeline;
+mod pruning;
 pub mod world;
 
 use crate::format::extend;

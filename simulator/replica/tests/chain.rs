@@ -12,6 +12,8 @@ pub struct Chain {
     /// Every block that a node has read.
     pub blocks: RefCell<BTreeMap<u64, ChainView>>,
     pub anchor: Cell<Option<Anchored>>,
+    /// No anchor transaction is mined.
+    pub drops_anchors: Cell<bool>,
     /// It still answers, but makes no blocks.
     pub is_halted: Cell<bool>,
     /// Running nodes whose new registrations are not mined yet.
@@ -29,6 +31,7 @@ pub struct Chain {
 pub struct Anchored {
     pub size: u64,
     pub root: Hash,
+    pub recovery_term: Term,
     pub mined_in: Term,
 }
 
@@ -39,6 +42,7 @@ impl Chain {
             block_ms,
             blocks: RefCell::default(),
             anchor: None.into(),
+            drops_anchors: false.into(),
             is_halted: false.into(),
             withheld: RefCell::default(),
             reorganisations: 0.into(),

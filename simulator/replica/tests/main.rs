@@ -21,6 +21,8 @@ mod bridge;
 #[allow(dead_code)]
 #[path = "../../../src/cluster/tests/world/contract.rs"]
 mod contract;
+#[path = "../../../src/node/driver/anchors/horizon.rs"]
+mod horizon;
 #[path = "../../../src/node/driver/probes.rs"]
 mod probes;
 #[path = "../../../src/node/driver/round_reports.rs"]

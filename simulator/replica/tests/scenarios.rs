@@ -6,6 +6,7 @@ mod hand_over;
 mod history;
 mod leases;
 mod limits;
+mod pruning;
 mod replication;
 mod require_leader;
 mod rounds;

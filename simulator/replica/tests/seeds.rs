@@ -17,6 +17,7 @@ fn config() -> Config {
         delay_ms: pick(&[1, 5, 25]),
         anchor_interval_ms: pick(&[None, Some(5_000)]),
         snapshot_after_bytes: pick(&[8 << 10, 64 << 10, 8 << 20]),
+        leaf_window: Some(4),
         retention: pick(&[
             None,
             Some(Retention::Revisions(20)),

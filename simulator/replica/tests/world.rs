@@ -37,6 +37,8 @@ pub struct Config {
     pub tolerance: RollbackTolerance,
     pub anchor_interval_ms: Option<u64>,
     pub snapshot_after_bytes: u64,
+    /// The entries whose Merkle leaves are always kept, or `None` for the default.
+    pub leaf_window: Option<u64>,
     pub quota_bytes: u64,
     /// `None` for the default.
     pub retention: Option<Retention>,
@@ -63,6 +65,7 @@ impl Config {
             tolerance: RollbackTolerance::Default,
             anchor_interval_ms: None,
             snapshot_after_bytes: 8 << 20,
+            leaf_window: None,
             quota_bytes: 256 << 10,
             retention: None,
             app: None,

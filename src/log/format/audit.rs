@@ -22,6 +22,13 @@ pub enum Audit {
     Complain(Term, Token),
     /// Asks the leader to write this entry.
     CountColdStart(CountColdStart),
+    /// Asks for the tree over the Merkle leaves that the peer has pruned.
+    Base,
+    /// Asks for the inclusion proof of an entry, in the tree of `size` entries or in the peer's if that is smaller.
+    Inclusion {
+        index: u64,
+        size: u64,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -29,6 +36,15 @@ pub enum Finding {
     Checkpoint(Box<Checkpoint>, Memory),
     Entry(Option<(LogId, Hash)>),
     Done,
+    /// A size, and the roots of the perfect subtrees.
+    Base(u64, Vec<Hash>),
+    Inclusion {
+        size: u64,
+        leaf: Hash,
+        path: Vec<Hash>,
+    },
+    /// The peer has pruned the leaves, or is fetching them.
+    NoLeaves,
 }
 
 /// Whether a voter can tell that its log contains every checkpoint that it has helped to sign.

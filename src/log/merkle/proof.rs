@@ -1,11 +1,28 @@
 //! Inclusion proofs, tested against the log's tree.
 
+use super::tree::Tree;
+
 pub use synod_proof::merkle::Proof;
+
+/// The tree over the leaves before the proved one, whose left siblings are its perfect subtrees. Verify the proof first.
+pub fn tree_before(proof: &Proof) -> Tree {
+    let (mut from, mut to, mut left) = (0, proof.size, Vec::new());
+    for sibling in proof.path.iter().rev() {
+        let middle = from + (1_u64 << (to - from - 1).ilog2());
+        if proof.index <= middle {
+            to = middle;
+        } else {
+            left.push(*sibling);
+            from = middle;
+        }
+    }
+    Tree::from_edge(from, left)
+}
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::merkle::tree::{Tree, above};
+    use crate::merkle::tree::above;
     use std::convert::Infallible;
     use std::ops::Range;
     use synod_wire::Hash;

@@ -74,6 +74,12 @@ impl Tree {
         self.size += 1;
     }
 
+    /// The inverse of [`Self::edge`]. The newest leaf is unknown.
+    pub(crate) fn from_edge(size: u64, edge: Vec<Hash>) -> Self {
+        let last = Hash::ZERO;
+        Self { size, edge, last }
+    }
+
     /// The roots of its perfect subtrees, largest first.
     pub(crate) fn edge(&self) -> &[Hash] {
         &self.edge

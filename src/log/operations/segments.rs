@@ -150,6 +150,12 @@ impl Segments {
         Ok(())
     }
 
+    /// The index of the oldest stored entry.
+    pub fn oldest(&mut self) -> Option<u64> {
+        self.load();
+        Some(self.segments.front()?.chunks.first()?.1.first)
+    }
+
     /// The body of the newest chunk that covers the query. It reads no other body.
     pub fn read(&mut self, query: Query) -> io::Result<Option<Vec<u8>>> {
         self.load();

@@ -40,7 +40,10 @@ impl Trusted<'_> {
         if !(1..=self.size).contains(&leaf.index) {
             return Err(OperationError::Damaged);
         }
-        let proof = self.leaves.prove(leaf.index, self.size, self.root)?;
+        let proof = match self.leaves.prove(leaf.index, self.size, self.root) {
+            _ if leaf.index <= self.leaves.pruned() => return Err(OperationError::NotKept),
+            proof => proof?,
+        };
         if proof.root(leaf.hash()) != Some(self.root) {
             return Err(OperationError::Damaged);
         }
@@ -115,6 +118,11 @@ impl Operations {
         let mut is_writing = self.is_writing.subscribe();
         // The sender lives as long as `self`.
         let _ = is_writing.wait_for(|is_writing| !is_writing).await;
+    }
+
+    /// The index of the oldest entry in the files. It blocks this thread.
+    pub fn oldest_stored(&self) -> Option<u64> {
+        lock(&self.segments).oldest()
     }
 
     fn write_queue(&self) {

@@ -21,6 +21,8 @@ impl Log {
         }
         match audit {
             Audit::Checkpoint(size) => return self.serve_checkpoint(size).await,
+            Audit::Base => return log.give_base().await,
+            Audit::Inclusion { index, size } => return self.give_inclusion(index, size).await,
             Audit::Entry(index) => {
                 return out
                     .store

@@ -1,10 +1,14 @@
 //! Fetches the Merkle leaves that precede an installed snapshot, while the node serves. It asks one member after
 //! another, and keeps the leaves only if they give its own root. After a crash it starts again.
+//!
+//! The same task prunes the leaves while none are missing, so the two never overlap.
 
 use super::Inner;
 use super::network::CallError;
 use super::pacing::Pacer;
 use crate::fencing::Refusal;
+use crate::format::audit::{Audit, Finding};
+use crate::format::level::FeatureLevel;
 use crate::format::rpc::{Response, Rpc};
 use crate::merkle::leaves::{Leaves, PIECE_LEN};
 use crate::merkle::tree::Tree;
@@ -24,7 +28,7 @@ const SHORT_PIECES_MAX: u64 = 16;
 const AGAIN_MIN: Duration = Duration::from_millis(100);
 const AGAIN_MAX: Duration = Duration::from_secs(60);
 
-/// Upon missing leaves gets them, until the log is closed or dropped.
+/// Fetches missing leaves and prunes old ones, until the log is closed or dropped.
 pub async fn serve(log: Weak<Inner>) {
     let Some(mut closed) = log.upgrade().map(|e| e.closed.subscribe()) else {
         return;
@@ -37,26 +41,83 @@ pub async fn serve(log: Weak<Inner>) {
 }
 
 async fn fill(log: Weak<Inner>) {
-    let Some(mut missing) = log.upgrade().map(|e| e.out.snapshots.leaves.missing()) else {
-        return;
-    };
-    let mut again = AGAIN_MIN;
-    while missing.wait_for(|index| *index > 0).await.is_ok() {
-        let Some(log) = log.upgrade() else {
-            return;
-        };
-        let is_whole = log.ask_for_leaves().await;
-        drop(log);
-        if is_whole {
-            again = AGAIN_MIN;
-        } else {
+    let Some(inner) = log.upgrade() else { return };
+    let (mut missing, mut snapshots) = (
+        inner.out.snapshots.leaves.missing(),
+        inner.out.snapshots.subscribe(),
+    );
+    let mut allowed = inner.pruning.allowed.subscribe();
+    drop(inner);
+    let (mut again, mut since) = (AGAIN_MIN, None);
+    while let Some(log) = log.upgrade() {
+        let is_missing = *missing.borrow_and_update() > 0;
+        if is_missing
+            && !log.ask_for_leaves().await
+            && !log.outgrow_missing_leaves(&mut since).await
+        {
+            drop(log);
             tokio::time::sleep(again).await;
             again = AGAIN_MAX.min(again * 2);
+            continue;
+        }
+        (again, since) = (AGAIN_MIN, None);
+        let pruned = log.prune_leaves().await;
+        drop(log);
+        if let Err(why) = pruned {
+            tracing::warn!(%why, "cannot prune the Merkle leaves; trying again in a minute");
+            let _ = tokio::time::timeout(AGAIN_MAX, missing.changed()).await;
+            continue;
+        }
+        let changed = tokio::select! {
+            biased;
+            changed = missing.changed() => changed,
+            changed = snapshots.changed() => changed,
+            changed = allowed.changed() => changed,
+        };
+        if changed.is_err() {
+            return;
         }
     }
 }
 
 impl Inner {
+    pub(super) async fn give_base(&self) -> Result<Finding, Refusal> {
+        let snapshots = Arc::clone(&self.out.snapshots);
+        let reading =
+            spawn_blocking(move || Ok(snapshots.leaves.complete_view()?.map(|view| view.base())));
+        let base = reading.await.map_err(io::Error::other).flatten();
+        let base = base.map_err(|why| Refusal::NotDone(why.to_string()))?;
+        Ok(base.map_or(Finding::NoLeaves, |base| {
+            Finding::Base(base.size(), base.edge().to_vec())
+        }))
+    }
+
+    /// The members that can supply leaves, with the unverified trees over those that they have pruned.
+    async fn bases(&self, members: Vec<Token>) -> Vec<(Token, Tree)> {
+        if self.out.level() < FeatureLevel::V3 {
+            return members
+                .into_iter()
+                .map(|it| (it, Tree::default()))
+                .collect();
+        }
+        let mut bases = Vec::new();
+        for (from, finding) in self.audit(members, &Audit::Base).await {
+            if let Finding::Base(size, edge) = finding {
+                bases.push((from, Tree::from_edge(size, edge)));
+            }
+        }
+        // A node that lags behind a base has to catch up first.
+        let limit = self
+            .snapshot_index()
+            .min(self.log_state(|state| state.applied_index));
+        bases.retain(|(_, base)| base.holds_together() && base.size() <= limit);
+        // The median comes first, so that one liar among three can neither withhold leaves nor fill the disk.
+        let mut sizes = Vec::from_iter(bases.iter().map(|(_, base)| base.size()));
+        sizes.sort_unstable();
+        bases.sort_by_key(|(_, base)| base.size().abs_diff(sizes[(sizes.len() - 1) / 2]));
+        bases
+    }
+
     /// For another member: at most `count` leaves from `first` on.
     pub async fn give_leaves(&self, first: u64, count: u64) -> Result<Response, Refusal> {
         let snapshots = Arc::clone(&self.out.snapshots);
@@ -75,8 +136,8 @@ impl Inner {
         others.retain(|token| *token != self.token);
         // who leads has enough to do
         others.sort_by_key(|token| leader == Some(*token));
-        for from in others {
-            match self.leaves_of(from).await {
+        for (from, base) in self.bases(others).await {
+            match self.leaves_of(from, base).await {
                 Ok(size) => {
                     tracing::info!(size, %from, "all Merkle leaves of the log are restored");
                     return true;
@@ -89,10 +150,11 @@ impl Inner {
         false
     }
 
-    /// From the first entry to the newest that is applied here; how many.
-    async fn leaves_of(&self, from: Token) -> Result<u64, String> {
+    /// Fetches the leaves from the base up to the applied index, and returns that index.
+    async fn leaves_of(&self, from: Token, base: Tree) -> Result<u64, String> {
         let (size, root) = self.log_state(|state| (state.applied_index, state.tree.root()));
-        let (mut tree, mut short, mut pacer) = (Tree::default(), 0, Pacer::default());
+        let (mut tree, mut short, mut pacer) = (base.clone(), 0, Pacer::default());
+        self.on_disk(move |file| file.rebase(base, size)).await?;
         while tree.size() < size {
             if short == SHORT_PIECES_MAX {
                 return Err(format!(
@@ -113,7 +175,7 @@ impl Inner {
                 })
                 .await?;
         }
-        if tree.root() != root {
+        if (tree.size(), tree.root()) != (size, root) {
             let found = tree.root();
             return Err(format!(
                 "the peer's leaves have the Merkle root {found}, not {root}"
@@ -145,7 +207,7 @@ impl Inner {
     }
 
     /// One writes at a time, and nobody any more once the log is closed: another may have the directory then.
-    async fn on_disk<T: Send + 'static>(
+    pub(super) async fn on_disk<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Leaves) -> io::Result<T> + Send + 'static,
     ) -> Result<T, String> {

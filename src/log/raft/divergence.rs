@@ -77,7 +77,11 @@ impl Inner {
                 Finding::Entry(entry) => {
                     entry.filter(|it| *it != own && (is_committed || it.0 == own.0))
                 }
-                Finding::Checkpoint(..) | Finding::Done => None,
+                Finding::Checkpoint(..)
+                | Finding::Done
+                | Finding::Base(..)
+                | Finding::Inclusion { .. }
+                | Finding::NoLeaves => None,
             });
         let others: Vec<_> = others.collect();
         others

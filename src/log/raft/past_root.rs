@@ -1,12 +1,13 @@
 //! Computes the Merkle root that this node's log has at a given size, whether or not it has applied that much.
 
 use super::Log;
+use crate::fencing::Refusal;
+use crate::format::audit::{Audit, Finding};
 use crate::format::types::log_index;
 use crate::machines::Fork;
 use crate::merkle::leaves::NoProof;
-use crate::merkle::proof::Proof;
-use crate::merkle::tree::{Tree, above};
-use crate::runtime::spawn_blocking;
+use crate::merkle::proof::{Proof, tree_before};
+use crate::runtime::{spawn, spawn_blocking};
 use crate::storage::LogStore;
 use crate::util::lock;
 use futures_util::future::BoxFuture;
@@ -19,7 +20,68 @@ impl Log {
     /// An earlier root is proved against the current one, so an edited leaves file causes an error and never a wrong
     /// root. A later root depends on the results of entries that may not be committed. They are applied to a copy of the
     /// state, which is expensive, and the root holds only as long as they are not truncated.
+    ///
+    /// If this node has pruned the leaves at that size, it asks the other voters for the proof.
     pub fn root_at(&self, size: u64) -> BoxFuture<'static, Result<Hash, NoProof>> {
+        let log = self.clone();
+        Box::pin(async move {
+            match log.own_root_at(size).await {
+                Err(NoProof::Missing) if size < log.0.out.snapshots.leaves.pruned() => {
+                    // A task makes progress even if the caller polls only now and then.
+                    let asking = spawn(async move { log.ask_for_root(size).await });
+                    asking.await.map_err(failed)?.map_err(|_| NoProof::Missing)
+                }
+                found => found,
+            }
+        })
+    }
+
+    /// An earlier root of this node's own log, by another voter's proof. The error is the number of voters that have
+    /// answered without one.
+    pub(super) async fn ask_for_root(&self, earlier: u64) -> Result<Hash, usize> {
+        let (index, applied) = (earlier + 1, self.root().0);
+        let request = Audit::Inclusion {
+            index,
+            size: applied,
+        };
+        let answers = self.0.audit(self.0.chain_voters(), &request).await;
+        let lacking = answers
+            .iter()
+            .filter(|(_, it)| matches!(it, Finding::NoLeaves))
+            .count();
+        for (_, finding) in answers {
+            if let Finding::Inclusion { size, leaf, path } = finding
+                && size <= applied
+                && let Ok(root) = self.own_root_at(size).await
+            {
+                let proof = Proof { index, size, path };
+                if proof.root(leaf) == Some(root) {
+                    return Ok(tree_before(&proof).root());
+                }
+            }
+        }
+        Err(lacking)
+    }
+
+    pub(super) async fn give_inclusion(&self, index: u64, size: u64) -> Result<Finding, Refusal> {
+        let (snapshots, (applied, root)) = (Arc::clone(&self.0.out.snapshots), self.root());
+        // Peers share the limit on threads with the readers of receipts.
+        let permit = Arc::clone(&snapshots.operations.readers)
+            .acquire_owned()
+            .await;
+        let proving = spawn_blocking(move || {
+            let (_permit, leaves, size) = (permit, &snapshots.leaves, size.min(applied));
+            leaves.checked_path(index, size, leaves.root_at(size, applied, root)?)
+        });
+        match proving.await.map_err(failed).flatten() {
+            Ok((leaf, Proof { size, path, .. })) => Ok(Finding::Inclusion { size, leaf, path }),
+            Err(NoProof::Missing) => Ok(Finding::NoLeaves),
+            Err(why) => Err(Refusal::NotDone(why.to_string())),
+        }
+    }
+
+    /// As [`Self::root_at`], without asking other nodes.
+    pub(super) fn own_root_at(&self, size: u64) -> BoxFuture<'static, Result<Hash, NoProof>> {
         let out = Arc::clone(&self.0.out);
         let log = self.clone();
         let compute = move || {
@@ -31,14 +93,7 @@ impl Log {
                 return replay(&out.store, fork, size);
             }
             let recent = lock(&out.applied.roots).at(size);
-            match recent.or((size == applied).then_some(root)) {
-                Some(root) => Ok(root),
-                None => Ok(root_before(&out.snapshots.leaves.prove(
-                    size + 1,
-                    applied,
-                    root,
-                )?)),
-            }
+            recent.map_or_else(|| out.snapshots.leaves.root_at(size, applied, root), Ok)
         };
         Box::pin(async { spawn_blocking(compute).await.map_err(failed)? })
     }
@@ -73,29 +128,11 @@ fn replay(store: &LogStore, fork: Fork, size: u64) -> Result<Hash, NoProof> {
     Ok(state.log.tree.root())
 }
 
-/// The root over the leaves before the proved one. The left siblings on its path are their perfect subtrees.
-fn root_before(proof: &Proof) -> Hash {
-    let (mut from, mut to, mut left) = (0, proof.size, Vec::new());
-    for sibling in proof.path.iter().rev() {
-        let middle = from + (1_u64 << (to - from - 1).ilog2());
-        if proof.index <= middle {
-            to = middle;
-        } else {
-            left.push(*sibling);
-            from = middle;
-        }
-    }
-    let root = left
-        .into_iter()
-        .rev()
-        .reduce(|right, left| above(left, right));
-    root.unwrap_or_else(|| Tree::default().root())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::Mute;
+    use crate::merkle::tree::Tree;
     use crate::tests::world::{PATIENCE, World, eventually, up};
     use std::convert::Infallible;
     use std::ops::Range;
@@ -110,7 +147,11 @@ mod tests {
         for applied in 1..=34 {
             for size in 0..applied {
                 let Ok(proof) = Proof::make(size + 1, applied, |it| Ok::<_, Infallible>(tree(it)));
-                assert_eq!(root_before(&proof), tree(0..size), "{size} of {applied}");
+                assert_eq!(
+                    tree_before(&proof).root(),
+                    tree(0..size),
+                    "{size} of {applied}"
+                );
             }
         }
     }

@@ -157,7 +157,7 @@ impl Log {
         };
         let voters: Vec<Token> = entry.epoch.voters.iter().map(|it| it.token).collect();
         let others = voters.len() - 1;
-        let needed = others.min(voters.len() / 2 + 1);
+        let needed = confirmations_needed(voters.len());
         let answers = log.audit(voters, &Audit::Checkpoint(size)).await;
         let [intact, lost] = [Memory::Intact, Memory::Lost].map(|wanted| {
             let agrees = |it: &Finding| matches!(it, Finding::Checkpoint(found, memory) if **found == own && *memory == wanted);
@@ -183,16 +183,36 @@ impl Log {
         Some(())
     }
 
-    /// Checks that the log still has the root that it had before a snapshot. The proof needs the fetched leaves.
+    /// Checks that the log still has the root that it had before a snapshot.
     async fn prove_snapshot(&self) -> Option<()> {
         let recent = &self.0.out.applied.checkpoints;
         let (installs, (size, root)) = {
             let recent = lock(recent);
             (recent.installs, recent.newest().and(recent.unproved)?)
         };
-        let extends = self.root_at(size).await == Ok(root);
-        (extends && lock(recent).accept(installs)).then_some(())
+        let found = match self.own_root_at(size).await {
+            Ok(found) => Ok(found),
+            Err(_) if self.feature_level() >= FeatureLevel::V3 => self.ask_for_root(size).await,
+            Err(_) => return None,
+        };
+        // A quorum can replace the proof, as after a restart. The new checkpoints are larger than all signed ones.
+        let needed = confirmations_needed(self.0.chain_voters().len());
+        if found.is_err_and(|lacking| lacking >= needed)
+            && size < self.0.out.snapshots.leaves.pruned()
+        {
+            tracing::info!(
+                size,
+                "the leaves at this node's earlier root are pruned, so the other voters have to confirm its log"
+            );
+            lock(&self.0.strict).as_mut()?.signs_from = None;
+        }
+        (found == Ok(root) && lock(recent).accept(installs)).then_some(())
     }
+}
+
+/// As many other voters as a majority has, or all of them.
+fn confirmations_needed(voters: usize) -> usize {
+    voters.saturating_sub(1).min(voters / 2 + 1)
 }
 
 /// Runs until the log is closed or dropped.

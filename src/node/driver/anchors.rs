@@ -1,6 +1,7 @@
 //! The node's side of the anchor contract. Every node compares its log with the anchor and watches the anchor's age.
 //! The leader also sends anchors. `synod_cluster` has the rule for cold starts.
 
+mod horizon;
 mod report;
 mod schedule;
 mod sender;
@@ -10,6 +11,7 @@ pub(super) use report::{missing_anchor, missing_log};
 
 use crate::config::{AnchorOptions, LAST_ANCHOR_TIMEOUT};
 use crate::driver::context::Context;
+use horizon::{Horizon, Sighting};
 use report::Alerts;
 use schedule::{Attempt, Facts, Position, Schedule};
 use sender::Sender;
@@ -28,6 +30,8 @@ use verifier::{Question, Verifier};
 const SIGN_TIMEOUT: Duration = Duration::from_secs(5);
 /// At a shutdown, the leader collects signatures for this long at most, and a follower offers its own for this long.
 const LAST_SIGN_TIMEOUT: Duration = Duration::from_secs(2);
+/// A reorganisation is not expected to remove an anchor of this age.
+const FINAL_AFTER_S: u64 = 3_600;
 const NEEDS_UPGRADE: &str = "anchors need feature level 2. Run `synod upgrade`";
 
 pub(super) struct Anchors {
@@ -37,6 +41,7 @@ pub(super) struct Anchors {
     /// The last block at which the driver had both the view and the anchor.
     read: Option<(Hash, Option<Anchored>)>,
     verifier: Verifier,
+    horizon: Horizon,
     schedule: Schedule,
     alerts: Alerts,
     /// At most one attempt, with its error.
@@ -54,13 +59,16 @@ pub(super) struct Stopping {
 }
 
 impl Anchors {
-    /// `None` without an anchor contract.
+    /// `None` without an anchor contract. No anchor limits the pruning of Merkle leaves then.
     pub fn new(
         cx: &Arc<Context>,
         options: Option<AnchorOptions>,
         log: &Log,
         wallet: &Arc<Wallet>,
     ) -> Option<Self> {
+        if options.is_none() {
+            log.allow_pruning(u64::MAX);
+        }
         let (options, contract) = options.zip(cx.polls.anchors.contract.clone())?;
         let (log, wallet) = (log.clone(), Arc::clone(wallet));
         Some(Self {
@@ -73,6 +81,7 @@ impl Anchors {
             },
             read: None,
             verifier: Verifier::default(),
+            horizon: Horizon::new(FINAL_AFTER_S),
             schedule: Schedule::new(options.interval_ms, options.overdue_ms),
             alerts: Alerts::default(),
             sending: JoinSet::new(),
@@ -97,6 +106,9 @@ impl Anchors {
                 .check(now, asked, raft, |size| self.sender.log.root_at(size))
         });
         cluster.set_anchor_check(check);
+        if may_replace(check) {
+            self.allow_pruning(now, anchor);
+        }
         self.alerts.warn_if_unproven(&self.cx, now, check);
         let conflict = match check {
             AnchorCheck::Forked(_) => true,
@@ -106,6 +118,22 @@ impl Anchors {
         };
         self.send_if_due(now, view, cluster.in_office(), check);
         self.publish(now, anchor, conflict);
+    }
+
+    fn allow_pruning(&mut self, now: u64, anchor: Option<Anchored>) {
+        let Facts {
+            applied, block_s, ..
+        } = self.facts;
+        let seen = anchor.map(|anchor| Sighting {
+            recovery_term: anchor.recovery_term,
+            size: anchor.size,
+            local_ms: now,
+            block_s,
+        });
+        let limit = self
+            .horizon
+            .observe(seen, (applied.recovery_term, applied.size));
+        self.sender.log.allow_pruning(limit);
     }
 
     /// The contract's anchor, if any, at the view's block. `None` if it has not been read there.
@@ -122,6 +150,8 @@ impl Anchors {
             root: anchor.root,
             mined_in: anchor.term,
             recovery_term: self.facts.applied.recovery_term,
+            lacks_recovery: self.facts.applied.size >= anchor.size
+                && self.facts.applied.recovery_term < anchor.recovery_term,
             may_replay: cluster.needs_anchor_check(),
         }
     }

@@ -1,22 +1,24 @@
 //! A model of the node's event loop, without trading, sockets and gas. The rules that it connects are the real ones.
 
+mod anchors;
 mod registration;
 
 use super::{Input, Replica, Status, cluster_id};
 use crate::bridge;
 use crate::chain::Anchored;
 use crate::history::Property;
+use crate::horizon::Horizon;
 use crate::probes::Probes;
 use crate::round_reports::{self, RoundReports};
 use crate::scheduler::{now_ms, sleep_ms, spawn};
-use crate::verifier::{Question, Verifier};
+use crate::verifier::Verifier;
 use crate::world::{World, world};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use synod_cluster::{AnchorCheck, Cluster, Effect, Event, Health, Identity, Lifecycle};
+use synod_cluster::{Cluster, Effect, Event, Health, Identity, Lifecycle};
 use synod_log::{Control, FeatureLevel, Fence, Peer, Proposal, ProposeError, Recovery};
 use synod_wire::seal::{Opener, Sealer, Sessions, Windows};
 use synod_wire::{
@@ -40,6 +42,7 @@ pub struct Driver {
     probes: Probes,
     reports: RoundReports,
     verifier: Verifier,
+    horizon: Horizon,
     view: ChainView,
     anchor: Option<Anchored>,
     reorganisations: u64,
@@ -61,6 +64,9 @@ impl Driver {
         let (world, session) = (world(), identity.session.clone());
         let mut cluster = Cluster::new(world.config.timing.clone(), identity, now_ms() - began_ms);
         cluster.set_rollback_tolerance(world.config.tolerance);
+        if let Some(entries) = world.config.leaf_window {
+            replica.store.set_leaf_window(entries);
+        }
         if world.config.fast_elections {
             cluster.enable_fast_elections();
         }
@@ -78,6 +84,7 @@ impl Driver {
             probes: Probes::default(),
             reports: RoundReports::default(),
             verifier: Verifier::default(),
+            horizon: Horizon::new(2),
             anchor: None,
             poll_due: 0,
             last_frame: None,
@@ -285,51 +292,6 @@ impl Driver {
             can_elect_without_chain: cluster.can_elect_without_chain(),
             sees_commits: self.replica.stall.borrow().is_none(),
         };
-    }
-
-    fn check_anchor(&mut self, raft: &synod_log::Status) {
-        let Some(interval_ms) = self.world.config.anchor_interval_ms else {
-            return;
-        };
-        let (log, world) = (self.replica.store.clone(), self.world.clone());
-        let check = self.anchor.map_or(
-            AnchorCheck::Passed,
-            |Anchored {
-                 size,
-                 root,
-                 mined_in,
-             }| {
-                let recovery_term = log.read_local(|state| state.log.recovery_term());
-                let may_replay = self.cluster.needs_anchor_check();
-                let asked = Question {
-                    size,
-                    root,
-                    mined_in,
-                    recovery_term,
-                    may_replay,
-                };
-                self.verifier
-                    .check(self.now(), asked, raft, |size| log.root_at(size))
-            },
-        );
-        self.cluster.set_anchor_check(check);
-        if !self.cluster.in_office() || check != AnchorCheck::Passed {
-            return;
-        }
-        self.background("anchor", async move {
-            if let Ok(signed) = log.checkpoint(log.root().0, DEADLINE).await {
-                let (size, root) = (signed.checkpoint.size, signed.checkpoint.root);
-                let mined_in = world.chain.mine().await.view.term;
-                if world.chain.anchor.get().is_none_or(|old| old.size < size) {
-                    world.chain.anchor.set(Some(Anchored {
-                        size,
-                        root,
-                        mined_in,
-                    }));
-                }
-            }
-            sleep_ms(interval_ms).await;
-        });
     }
 
     fn background(&self, kind: &'static str, task: impl Future + 'static) {

@@ -10,6 +10,7 @@ mod migration;
 mod model;
 mod newcomer;
 mod partial;
+mod pruning;
 mod whole;
 
 use crate::FeatureLevel;

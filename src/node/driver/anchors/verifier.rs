@@ -21,6 +21,8 @@ pub(super) struct Question {
     pub mined_in: Term,
     /// The last recovery in this node's applied log.
     pub recovery_term: Term,
+    /// This node has applied the anchored size, but not the anchor's last recovery.
+    pub lacks_recovery: bool,
     /// Whether it is worth applying entries to a copy of the state.
     pub may_replay: bool,
 }
@@ -61,6 +63,10 @@ impl Verifier {
         }
         if log.appended.max(log.position.index).max(log.applied) < size {
             return AnchorCheck::Short(size);
+        }
+        // The anchor of a restored log can be older than the leaves that this node keeps.
+        if asked.lacks_recovery {
+            return AnchorCheck::Forked(size);
         }
         // A leader installs no snapshot, so within its term only compaction moves `begins`, and that changes no root.
         let leads = (log.role == Role::Leader).then_some(log.raft_term);
@@ -147,6 +153,7 @@ mod tests {
         root: ROOT,
         mined_in: Term(5),
         recovery_term: Term(0),
+        lacks_recovery: false,
         may_replay: false,
     };
     const COLD: Question = Question {
@@ -183,6 +190,18 @@ mod tests {
         assert_eq!(
             [0, 4, 5, 6].map(check),
             [Short(10), Short(10), Short(10), Passed]
+        );
+    }
+
+    #[test]
+    fn an_anchor_from_an_unknown_recovery_is_a_fork_without_any_leaves() {
+        let asked = Question {
+            lacks_recovery: true,
+            ..ASKED
+        };
+        assert_eq!(
+            Verifier::default().check(0, asked, &log(20, 20, 0), unused),
+            Forked(10)
         );
     }
 
