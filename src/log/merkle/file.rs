@@ -11,7 +11,7 @@ use std::io::{self, Read};
 use synod_wire::Hash;
 
 pub const FILE: &str = "leaves";
-const DRAFT: &str = "leaves.new";
+pub const DRAFT: &str = "leaves.new";
 pub const LEAF_LEN: u64 = 32;
 /// A rewrite copies and syncs this many leaves at a time, so that it does not delay the log's syncs.
 const COPY_LEN: u64 = 1 << 16;

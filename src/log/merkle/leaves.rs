@@ -4,9 +4,9 @@
 //! A node that installed a snapshot lacks the earlier leaves. A marker file records that until they are fetched, and
 //! the node gives no proofs meanwhile.
 
-use super::file::{FILE, LeafFile, header};
+use super::file::{DRAFT, FILE, LEAF_LEN, LeafFile, header};
 use super::proof::{Proof, tree_before};
-use super::subtrees::{NoRoot, Subtrees};
+use super::subtrees::{CACHED_LEN_MIN, NoRoot, Subtrees};
 use super::tree::Tree;
 use super::view::{LeafView, Newest};
 use crate::runtime::spawn_background;
@@ -250,8 +250,32 @@ impl Leaves {
         let mut subtrees = lock(&self.subtrees);
         let view = self.view().map_err(NoRoot::Disk)?;
         let leaf = subtrees.root(&view, index - 1..index)?;
+        // This also caches the leaf's own ancestors, which other proofs need.
+        let whole_blocks = size - size % CACHED_LEN_MIN;
+        if whole_blocks > view.pruned() {
+            subtrees.root(&view, 0..whole_blocks)?;
+        }
         let proof = Proof::make(index, size, |range| subtrees.root(&view, range))?;
         Ok((leaf, proof))
+    }
+
+    /// Removes a draft that a crash has left, and a file that is pruned beyond the snapshot and so is not this log's.
+    pub fn check_at_start(&self, snapshot_index: u64) -> io::Result<()> {
+        if self.folder.read(DRAFT, 0)?.is_some() {
+            self.folder.remove(DRAFT)?;
+        }
+        if self.view()?.pruned() > snapshot_index {
+            self.miss(snapshot_index.max(1))?;
+            self.folder.remove(FILE)?;
+        }
+        Ok(())
+    }
+
+    /// Whether so many leaves take at most half of the free disk space.
+    pub fn has_room(&self, count: u64) -> bool {
+        self.folder
+            .free_bytes()
+            .is_none_or(|free| count <= free / 2 / LEAF_LEN)
     }
 
     /// Caches the roots over the first `size` leaves. The next proof checks them.

@@ -8,7 +8,7 @@ use std::ops::Range;
 use synod_wire::Hash;
 
 /// The smallest subtree that is cached. It doubles whenever the cache is full.
-const CACHED_LEN_MIN: u64 = 1 << 10;
+pub const CACHED_LEN_MIN: u64 = 1 << 10;
 const CACHED_MAX: usize = 1 << 13;
 
 /// Roots by the start and the end of their ranges.
@@ -16,7 +16,7 @@ type Roots = BTreeMap<(u64, u64), Hash>;
 
 pub enum NoRoot {
     Pruned,
-    /// The file ends too early.
+    /// The file ends too early, or has a hole.
     Truncated,
     Disk(io::Error),
 }
@@ -110,7 +110,7 @@ fn hash_leaves(view: &LeafView, mut range: Range<u64>) -> Result<Hash, NoRoot> {
         let leaves = view
             .read(range.start + 1, range.end - range.start)
             .map_err(NoRoot::Disk)?;
-        if leaves.is_empty() {
+        if leaves.is_empty() || leaves.contains(&Hash::ZERO) {
             return Err(NoRoot::Truncated);
         }
         range.start += leaves.len() as u64;

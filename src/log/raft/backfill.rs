@@ -47,20 +47,24 @@ async fn fill(log: Weak<Inner>) {
         inner.out.snapshots.subscribe(),
     );
     let mut allowed = inner.pruning.allowed.subscribe();
+    let snapshot_index = inner.snapshot_index();
+    if let Err(why) = inner
+        .on_disk(move |leaves| leaves.check_at_start(snapshot_index))
+        .await
+    {
+        tracing::debug!(%why, "cannot check the file of Merkle leaves");
+    }
     drop(inner);
-    let (mut again, mut since) = (AGAIN_MIN, None);
+    let (mut again, mut target) = (AGAIN_MIN, None);
     while let Some(log) = log.upgrade() {
-        let is_missing = *missing.borrow_and_update() > 0;
-        if is_missing
-            && !log.ask_for_leaves().await
-            && !log.outgrow_missing_leaves(&mut since).await
-        {
+        let last_missing = *missing.borrow_and_update();
+        if last_missing > 0 && !log.restore_leaves(last_missing, &mut target).await {
             drop(log);
             tokio::time::sleep(again).await;
             again = AGAIN_MAX.min(again * 2);
             continue;
         }
-        (again, since) = (AGAIN_MIN, None);
+        (again, target) = (AGAIN_MIN, None);
         let pruned = log.prune_leaves().await;
         drop(log);
         if let Err(why) = pruned {
@@ -81,6 +85,13 @@ async fn fill(log: Weak<Inner>) {
 }
 
 impl Inner {
+    /// Makes one attempt. All attempts have the same target, so no peer can overwrite the leaves that follow it.
+    async fn restore_leaves(&self, last_missing: u64, target: &mut Option<Tree>) -> bool {
+        target.take_if(|tree| tree.size() < last_missing);
+        let target = target.get_or_insert_with(|| self.log_state(|state| state.tree.clone()));
+        self.ask_for_leaves(target).await || self.outgrow_missing_leaves(target.clone()).await
+    }
+
     pub(super) async fn give_base(&self) -> Result<Finding, Refusal> {
         let snapshots = Arc::clone(&self.out.snapshots);
         let reading =
@@ -107,11 +118,9 @@ impl Inner {
             }
         }
         // A node that lags behind a base has to catch up first.
-        let limit = self
-            .snapshot_index()
-            .min(self.log_state(|state| state.applied_index));
+        let limit = self.snapshot_index().saturating_sub(self.pruning.window());
         bases.retain(|(_, base)| base.holds_together() && base.size() <= limit);
-        // The median comes first, so that one liar among three can neither withhold leaves nor fill the disk.
+        // The median comes first, because a liar could offer too few leaves or too many.
         let mut sizes = Vec::from_iter(bases.iter().map(|(_, base)| base.size()));
         sizes.sort_unstable();
         bases.sort_by_key(|(_, base)| base.size().abs_diff(sizes[(sizes.len() - 1) / 2]));
@@ -128,7 +137,7 @@ impl Inner {
     }
 
     /// True: somebody had all of them.
-    async fn ask_for_leaves(&self) -> bool {
+    async fn ask_for_leaves(&self, target: &Tree) -> bool {
         let (mut others, leader) = self.out.fence.read(|s| {
             let members: Vec<Token> = s.incarnations.keys().copied().collect();
             (members, s.leader)
@@ -137,7 +146,7 @@ impl Inner {
         // who leads has enough to do
         others.sort_by_key(|token| leader == Some(*token));
         for (from, base) in self.bases(others).await {
-            match self.leaves_of(from, base).await {
+            match self.leaves_of(from, base, target).await {
                 Ok(size) => {
                     tracing::info!(size, %from, "all Merkle leaves of the log are restored");
                     return true;
@@ -150,9 +159,22 @@ impl Inner {
         false
     }
 
-    /// Fetches the leaves from the base up to the applied index, and returns that index.
-    async fn leaves_of(&self, from: Token, base: Tree) -> Result<u64, String> {
-        let (size, root) = self.log_state(|state| (state.applied_index, state.tree.root()));
+    /// Fetches the leaves from the base up to the target, and returns its size.
+    async fn leaves_of(&self, from: Token, base: Tree, target: &Tree) -> Result<u64, String> {
+        let (size, root) = (target.size(), target.root());
+        let base = if base.size() < size {
+            base
+        } else {
+            target.clone()
+        };
+        let count = size - base.size();
+        if self.out.level() >= FeatureLevel::V3
+            && !self.on_disk(move |file| Ok(file.has_room(count))).await?
+        {
+            return Err(format!(
+                "its {count} leaves would take more than half of the free disk space"
+            ));
+        }
         let (mut tree, mut short, mut pacer) = (base.clone(), 0, Pacer::default());
         self.on_disk(move |file| file.rebase(base, size)).await?;
         while tree.size() < size {

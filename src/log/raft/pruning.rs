@@ -7,7 +7,6 @@ use crate::merkle::tree::Tree;
 use crate::runtime::spawn_blocking;
 use crate::util::lock;
 use std::collections::BTreeMap;
-use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use synod_wire::Token;
@@ -38,7 +37,7 @@ impl Pruning {
         heard.insert(from, applied);
     }
 
-    fn window(&self) -> u64 {
+    pub fn window(&self) -> u64 {
         lock(&self.window).unwrap_or(WINDOW)
     }
 }
@@ -123,25 +122,17 @@ impl Inner {
         Ok(())
     }
 
-    /// Stops waiting for missing leaves once they would be pruned, because no node may have them. `since` holds the
-    /// last missing index and a later tree between calls. Returns whether the leaves are complete now.
-    pub(super) async fn outgrow_missing_leaves(&self, since: &mut Option<(u64, Tree)>) -> bool {
-        let missing = *self.out.snapshots.leaves.missing().borrow();
-        since.take_if(|(known, _)| *known != missing);
-        let now = self.log_state(|state| state.tree.clone());
-        let (size, root) = (now.size(), now.root());
-        since.get_or_insert((missing, now));
-        let prunable = self.prunable().await;
-        let Some((_, base)) = since.take_if(|(_, base)| Some(base.size()) <= prunable) else {
+    /// Stops waiting for the leaves of this tree once they would be pruned, because no node may have them. Returns
+    /// whether the leaves are complete now.
+    pub(super) async fn outgrow_missing_leaves(&self, missing: Tree) -> bool {
+        let size = missing.size();
+        if self.prunable().await < Some(size) {
             return false;
-        };
+        }
         let rebased = self.on_disk(move |leaves| {
-            let pruned = base.size();
-            leaves.rebase(base, pruned)?;
-            leaves.complete(pruned)?;
-            // A failed backfill may have overwritten later leaves. This marks them as missing again.
-            leaves.prove(size, size, root).map_err(io::Error::other)
+            leaves.rebase(missing, size)?;
+            leaves.complete(size)
         });
-        rebased.await.is_ok()
+        rebased.await == Ok(true)
     }
 }

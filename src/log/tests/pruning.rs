@@ -46,6 +46,7 @@ async fn pruning_begins_at_level_3_and_a_new_member_fetches_only_the_rest() {
     world.raise().await;
     grow_until_pruned(&world, &[1, 2, 3], 500).await;
     world.join(4).await;
+    world.engine(4).set_leaf_window(16);
     world.adopt(&[1, 2, 3, 4]).await;
     world.follow(MembersStep::Promoted(Token(4))).await;
     eventually("the backfill", || world.engine(4).pruned_leaves() > 500).await;

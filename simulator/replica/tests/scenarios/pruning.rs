@@ -16,6 +16,8 @@ const WINDOW: u64 = 4;
 fn pruning() -> Config {
     Config {
         leaf_window: Some(WINDOW),
+        // A small store keeps snapshots frequent.
+        quota_bytes: 32 << 10,
         snapshot_after_bytes: 8 << 10,
         ..Config::local()
     }
@@ -67,8 +69,11 @@ fn a_cold_start_checks_an_old_anchor_and_one_that_was_mined_late() {
                 log(world, world.leader()).root(),
             );
             sleep_ms(6_000).await;
-            write(world, 250).await;
-            assert!(log(world, world.leader()).status().begins > size);
+            let is_compacted = async || {
+                write(world, 10).await;
+                log(world, world.leader()).status().begins > size
+            };
+            world.until("the log is compacted", is_compacted).await;
             for anchor in [old, Anchored { size, root, ..old }] {
                 chain.anchor.set(Some(anchor));
                 power_cycle(world, &all, 100).await;
@@ -88,9 +93,10 @@ fn stored_operations_keep_their_leaves_for_eight_windows() {
         world.start(node, disk.clone());
         world.verify().await;
         write_until_pruned(world, &[node], 30).await;
-        // Only the process ends, so the operations are in their files and no longer in memory.
-        world.process(node).kill();
-        world.start(node, disk);
+        // After a restart, the operations are only in their file.
+        disk.open("operations.0").unwrap().sync().unwrap();
+        disk.sync().unwrap();
+        power_cycle(world, &[node], 100).await;
         world.verify().await;
         let (log, pruned) = (log(world, node), log(world, node).pruned_leaves());
         assert!(pruned + 8 * WINDOW <= log.root().0);
@@ -125,7 +131,7 @@ async fn long_absence(world: &World, nodes: [Token; 4]) -> u64 {
     sleep_ms(1_000).await;
     world.network.isolate(&nodes[3..]);
     let size = log(world, nodes[3]).root().0;
-    write_until_pruned(world, &nodes[..3], size + 100).await;
+    write_until_pruned(world, &nodes[..3], size + 5 * WINDOW).await;
     size
 }
 
@@ -199,7 +205,12 @@ fn a_voter_that_is_moved_to_a_pruned_fork_does_not_sign_it() {
             .cuts
             .borrow_mut()
             .retain(|(from, to)| ![*from, *to].contains(&moved));
-        forks.move_by_snapshot(moved).await;
+        for _ in 0..5 {
+            if forks.on(0).contains(&moved) {
+                forks.move_by_snapshot(moved).await;
+            }
+        }
+        assert!(forks.on(1).contains(&moved));
         world
             .until("the backfill", async || {
                 log(world, moved).pruned_leaves() > size

@@ -1,7 +1,6 @@
 //! Proofs from stored leaves, also after damage and after pruning.
 
 use super::*;
-use crate::merkle::file::LEAF_LEN;
 use crate::storage::folder::{Directory, Page};
 use std::io::Read;
 use tempfile::TempDir;
@@ -235,4 +234,18 @@ fn damage_is_detected_before_pruning_and_anywhere_in_a_pruned_file() {
         assert_eq!(std::fs::read(&file).unwrap(), damaged);
         std::fs::remove_file(dir.path().join(MARK)).unwrap();
     }
+}
+
+#[test]
+fn a_start_removes_a_draft_and_a_file_of_a_longer_log() {
+    let dir = TempDir::new().unwrap();
+    let (leaves, root) = stored(dir.path(), 8);
+    leaves.prune(5, 8, root(8), &[]).unwrap();
+    std::fs::write(dir.path().join(DRAFT), [1]).unwrap();
+    let exist = || [DRAFT, FILE, MARK].map(|name| dir.path().join(name).exists());
+    leaves.check_at_start(5).unwrap();
+    assert_eq!(exist(), [false, true, false]);
+    leaves.check_at_start(4).unwrap();
+    assert_eq!(exist(), [false, false, true]);
+    assert!(leaves.has_room(1) && !leaves.has_room(1 << 58));
 }
