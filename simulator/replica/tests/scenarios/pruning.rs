@@ -109,6 +109,7 @@ fn stored_operations_keep_their_leaves_for_eight_windows() {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn leaves_that_every_node_has_lost_are_outgrown() {
     passes(pruning(), async |world| {
         let all = world.tokens();
@@ -154,6 +155,7 @@ fn a_long_absent_voter_signs_again_although_another_is_down() {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn a_voter_whose_root_nobody_can_prove_needs_all_three_others() {
     passes(strict(), async |world| {
         let nodes: [Token; 4] = world.by_role().try_into().unwrap();
@@ -183,6 +185,7 @@ fn a_voter_whose_root_nobody_can_prove_needs_all_three_others() {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn a_voter_that_is_moved_to_a_pruned_fork_does_not_sign_it() {
     passes(strict(), async |world| {
         let [leader, alone, moved, _] = world.by_role().try_into().unwrap();
