@@ -117,8 +117,8 @@ impl Page for Counted {
         self.0.get(at, bytes)
     }
 
-    fn clear(&self) -> io::Result<()> {
-        self.0.clear()
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.0.set_len(len)
     }
 
     fn put(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
