@@ -19,6 +19,7 @@ NODES = 3
 POLL_S = 0.2
 WAIT_S = 120
 STOP_WITHIN_S = 30
+PROFILED_FUNCTIONS = 15
 
 T = TypeVar("T")
 
@@ -135,6 +136,29 @@ def synod(*options: object, binary: str | None = None) -> Iterator[Cluster]:
         with running(command, stdout=log, stderr=log) as up:
             wait_for("Synod", lambda: all(request(port, "/counter?consistency=linearizable") for port in ports))
             yield Cluster(ports, children(up.pid), folder / "up.log")
+
+
+@contextlib.contextmanager
+def settled_synod(*options: object) -> Iterator[Cluster]:
+    """The last node takes over soon after the start, which no timed run should include."""
+    with synod(*options) as cluster:
+        wait_for("the last node to lead", lambda: request(cluster.ports[-1], "/status")["is_leader"])
+        wait_for("a first increment", lambda: request(cluster.ports[-1], "/increment", {}))
+        yield cluster
+
+
+@contextlib.contextmanager
+def profile(pids: Sequence[int], seconds: float) -> Iterator[None]:
+    """Samples the processes with perf, and prints where they spent their CPU time."""
+    with scratch("perf-") as folder:
+        samples = str(folder / "perf.data")
+        record = ["perf", "record", "-q", "-e", "cpu-clock", "-F", "999", "-o", samples, "-p", ",".join(map(str, pids))]
+        with subprocess.Popen([*record, "--", "sleep", str(seconds)]):
+            yield
+        for key in ("dso", "comm", "sym"):
+            report = ["perf", "report", "-i", samples, "--stdio", "--no-children", "--sort", key, "-t", "|"]
+            shares = re.findall(r"^ *([\d.]+%) *\|(.+?) *$", subprocess.check_output(report, text=True), re.MULTILINE)
+            say("".join(f"    {share:>7} {name[:110]}\n" for share, name in shares[:PROFILED_FUNCTIONS]))
 
 
 def etcd_command(folder: Path, ports: range, port: int) -> list[str]:

@@ -21,7 +21,6 @@ import kv
 LOAD = os.environ.get("COUNTER_LOAD", str(clusters.ROOT / "target/benches/release/counter_load"))
 # The number of connections that a node accepts grows with this.
 OPTIONS = ("--http-rate", 1_000_000)
-KEYS = range(1_024)
 SPEED_RUNS, SPEED_SECONDS = 3, 5
 COST_RUNS, COST_SECONDS = 4, 3
 WRITES = ("put", "increment")
@@ -43,8 +42,8 @@ def signed(cluster: Cluster, mode: str, seconds: float) -> Result:
 
 
 def put(cluster: Cluster, seconds: float) -> Result:
-    kv.load(cluster, "fill", KEYS, 0)
-    return kv.load(cluster, "put", KEYS, seconds)
+    kv.load(cluster, kv.Work("fill"))
+    return kv.load(cluster, kv.Work("put", is_at_leader=True), seconds)
 
 
 def listed(rates: list[float]) -> str:
@@ -81,7 +80,7 @@ def speed(scale: float) -> None:
 
 def write_rate(cluster: Cluster, write: str, seconds: float) -> float:
     if write == "put":
-        return kv.load(cluster, "put", KEYS, seconds)["per_s"]
+        return kv.load(cluster, kv.Work("put", is_at_leader=True), seconds)["per_s"]
     options = ["--url", f"127.0.0.1:{cluster.leader()}", "--clients", kv.CLIENTS, "--seconds", seconds]
     return run(clusters.synod_binary(), "bench", "counter", "--json", *options)["per_s"]
 
@@ -104,7 +103,7 @@ def cost(scale: float) -> None:
     receipts: dict[str, list[float]] = defaultdict(list)
     for number in range(max(1, round(COST_RUNS * scale))):
         with clusters.synod(*OPTIONS) as cluster:
-            kv.load(cluster, "fill", KEYS, 0)
+            kv.load(cluster, kv.Work("fill"))
             for write in WRITES:
                 # The order alternates, because a cluster changes as its log grows.
                 for mode in (ALONE, RECEIPTS) if number % 2 == 0 else (RECEIPTS, ALONE):
@@ -116,7 +115,7 @@ def cost(scale: float) -> None:
                     rates[write, mode].append(rate)
         if baseline:
             with clusters.synod(*OPTIONS, binary=baseline) as cluster:
-                kv.load(cluster, "fill", KEYS, 0)
+                kv.load(cluster, kv.Work("fill"))
                 for write in WRITES:
                     rates[write, BASELINE].append(write_rate(cluster, write, seconds))
     say(f"\n| write | case | per second | runs | against {ALONE} | receipts per second |")

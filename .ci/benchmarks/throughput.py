@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Measures trades, increments and puts beside their peers, and prints one table.
+"""Measures trades and increments beside their peers, and prints one table.
 
-SYNOD_BINARY and KV_LOAD name the programs. Each run starts new servers, and the two sides of a row take turns.
+SYNOD_BINARY names the program. Each run starts new servers, and the two sides of a row take turns.
 """
 
 import argparse
@@ -22,16 +22,13 @@ import clusters
 import postgres
 from clusters import Cluster, say
 
-import kv
-
 RUNS = 3
-SECONDS = 8
+SECONDS = 5
 LIST_LEN = 64
 ROUND_TRIP_MS = 50
 # The number of connections that a node accepts grows with this.
 HTTP_RATE = 1_000_000
 WRK_SCRIPT = Path(__file__).with_name("load.lua")
-PROFILED_FUNCTIONS = 15
 
 
 @dataclass
@@ -59,7 +56,7 @@ def client_cpu_s() -> float:
 
 def measure(cluster: Cluster, load: Load, run: Callable[[], dict[str, float]]) -> Result:
     """`run` makes the load, and returns its `operations`, `per_s`, `p50_ms` and `p99_ms`."""
-    with profile(cluster.pids, load.seconds) if load.is_profiled else contextlib.nullcontext():
+    with clusters.profile(cluster.pids, load.seconds) if load.is_profiled else contextlib.nullcontext():
         servers_s, client_s = sum(map(clusters.cpu_s, cluster.pids)), client_cpu_s()
         found = run()
         servers_s, client_s = sum(map(clusters.cpu_s, cluster.pids)) - servers_s, client_cpu_s() - client_s
@@ -69,27 +66,10 @@ def measure(cluster: Cluster, load: Load, run: Callable[[], dict[str, float]]) -
 
 
 @contextlib.contextmanager
-def profile(pids: Sequence[int], seconds: int) -> Iterator[None]:
-    """Samples the processes with perf, and prints where they spent their CPU time."""
-    with clusters.scratch("perf-") as folder:
-        samples = str(folder / "perf.data")
-        record = ["perf", "record", "-q", "-e", "cpu-clock", "-F", "999", "-o", samples, "-p", ",".join(map(str, pids))]
-        with subprocess.Popen([*record, "--", "sleep", str(seconds)]):
-            yield
-        for key in ("dso", "comm", "sym"):
-            report = ["perf", "report", "-i", samples, "--stdio", "--no-children", "--sort", key, "-t", "|"]
-            shares = re.findall(r"^ *([\d.]+%) *\|(.+?) *$", subprocess.check_output(report, text=True), re.MULTILINE)
-            say("".join(f"    {share:>7} {name[:110]}\n" for share, name in shares[:PROFILED_FUNCTIONS]))
-
-
-@contextlib.contextmanager
 def synod() -> Iterator[tuple[Cluster, int]]:
-    """Also yields the leader's port. The last node takes over soon after the start, which no run should include."""
-    with clusters.synod("--http-rate", HTTP_RATE) as cluster:
-        port = cluster.ports[-1]
-        clusters.wait_for("the last node to lead", lambda: clusters.request(port, "/status")["is_leader"])
-        clusters.wait_for("a first increment", lambda: clusters.request(port, "/increment", {}))
-        yield cluster, port
+    """Also yields the leader's port."""
+    with clusters.settled_synod("--http-rate", HTTP_RATE) as cluster:
+        yield cluster, cluster.ports[-1]
 
 
 def wrk(port: int, path: str, clients: int, seconds: int, *arguments: object) -> dict[str, float]:
@@ -154,38 +134,11 @@ def livez(load: Load) -> Result:
         return measure(cluster, load, lambda: wrk(port, "/livez", 256, load.seconds, "GET"))
 
 
-def puts(system: str, clients: int, library: str, load: Load) -> Result:
-    def run() -> dict[str, float]:
-        found = kv.load(cluster, "put", range(kv.KEYS), load.seconds, clients, library)
-        return found | {"operations": found["requests"]}
-
-    with contextlib.ExitStack() as stack:
-        cluster = stack.enter_context(synod())[0] if system == "Synod" else stack.enter_context(clusters.etcd())
-        kv.load(cluster, "fill", range(kv.KEYS), 0)
-        return measure(cluster, load, run)
-
-
-def ceiling(library: str, load: Load) -> Result:
-    """The client against a responder that does no work. Both are one process, whose time counts as the client's."""
-    command, before_s = [kv.LOAD, "-", "ceiling", 256, 0, kv.KEYS, load.seconds, library], client_cpu_s()
-    found = json.loads(subprocess.check_output([str(word) for word in command]))
-    client_us = (client_cpu_s() - before_s) * 1e6 / found["requests"]
-    return Result(found["per_s"], found["p50_ms"], found["p99_ms"], 0, client_us, 0)
-
-
 @dataclass
 class Row:
-    """The goal applies to the first peer. A row without peers has a goal for its latency, in round trips."""
-
     work: str
-    goal: float
     ours: Side
     peers: dict[str, Side]
-
-
-def grpc_row(library: str) -> Row:
-    peers: dict[str, Side] = {"etcd": partial(puts, "etcd", 256, library), "ceiling": partial(ceiling, library)}
-    return Row(f"gRPC puts, 256 clients on `{library}`", 3, partial(puts, "Synod", 256, library), peers)
 
 
 TRANSFERS: dict[str, Side] = {
@@ -193,21 +146,17 @@ TRANSFERS: dict[str, Side] = {
     "PostgreSQL, one function call": partial(transfers, postgres.FUNCTION_CALL),
 }
 ROWS = {
-    "trades": Row("trades, 64 clients", 2, partial(trades, 1), TRANSFERS),
-    "lists": Row(f"trades, 64 clients, lists of {LIST_LEN}", 5, partial(trades, LIST_LEN), TRANSFERS),
-    "lone": Row("increments, 1 client", 1.5, partial(increments, 1, 0), {"etcd": partial(puts, "etcd", 1, "h2")}),
-    "http": Row("increments, 256 connections", 0.8, partial(increments, 256, 0), {"`GET /livez`": livez}),
-    "puts": grpc_row("h2"),
-    "stock-puts": grpc_row("etcd-client"),
-    "distant": Row(
-        f"increments, 256 clients, {ROUND_TRIP_MS} ms round trip", 1.3, partial(increments, 256, ROUND_TRIP_MS), {}
-    ),
+    "trades": Row("trades, 64 clients", partial(trades, 1), TRANSFERS),
+    "lists": Row(f"trades, 64 clients, lists of {LIST_LEN}", partial(trades, LIST_LEN), TRANSFERS),
+    "lone": Row("increments, 1 client", partial(increments, 1, 0), {}),
+    "http": Row("increments, 256 connections", partial(increments, 256, 0), {"`GET /livez`": livez}),
+    "distant": Row(f"the same, {ROUND_TRIP_MS} ms round trip", partial(increments, 256, ROUND_TRIP_MS), {}),
 }
 
 
 def show(rows: Sequence[Row], results: dict[Side, list[Result]]) -> None:
-    say("| work | system | per second | range | p50 | p99 | servers' CPU | client's CPU | memory | ratio | goal |")
-    say("|---|---|---|---|---|---|---|---|---|---|---|")
+    say("| work | system | per second | range | p50 | p99 | servers' CPU | client's CPU | memory | ratio |")
+    say("|---|---|---|---|---|---|---|---|---|---|")
     medians = {
         side: Result(*map(statistics.median, zip(*map(astuple, runs), strict=True))) for side, runs in results.items()
     }
@@ -223,12 +172,10 @@ def show(rows: Sequence[Row], results: dict[Side, list[Result]]) -> None:
 
     for row in rows:
         ours = medians[row.ours]
-        verdict = "|" if row.peers else f"p50 {ours.p50_ms / ROUND_TRIP_MS:.2f} round trips | at most {row.goal}"
-        say(f"| {row.work} | Synod | {cells(row.ours)} | {verdict} |")
-        for number, (name, peer) in enumerate(row.peers.items()):
+        say(f"| {row.work} | Synod | {cells(row.ours)} | |")
+        for name, peer in row.peers.items():
             if peer in medians:
-                goal = row.goal if number == 0 else ""
-                say(f"| | {name} | {cells(peer)} | {ours.per_s / medians[peer].per_s:.2f} | {goal} |")
+                say(f"| | {name} | {cells(peer)} | {ours.per_s / medians[peer].per_s:.2f} |")
 
 
 def main() -> None:
@@ -247,8 +194,7 @@ def main() -> None:
     for _ in range(runs):
         for side, found in results.items():
             found.append(side(Load(seconds)))
-    etcd = subprocess.check_output(["etcd", "--version"], text=True).splitlines()[0]
-    say(f"{etcd}, {postgres.version()}. Medians of {runs} × {seconds} s. CPU time is for each operation.\n")
+    say(f"{postgres.version()}. Medians of {runs} × {seconds} s. CPU time is for each operation.\n")
     show(rows, results)
     for row in rows if arguments.profile else []:
         say(f"\nCPU time of the nodes by library, thread and function: {row.work}\n")

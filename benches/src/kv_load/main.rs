@@ -1,105 +1,134 @@
-//! Loads a server of etcd's API and prints its rate and latencies as JSON. See [`USAGE`].
+//! Loads servers of etcd's API and prints the rate and latencies as JSON. See [`USAGE`].
 //!
-//! Each client has one request in flight. `fill` puts each key once. `put` and `get` (linearizable) cycle through the keys
-//! for the given time. Any error ends the run. `ceiling` measures the client: it is `put` against a responder that does no
-//! work, on a second thread of this process, and ignores ENDPOINT.
+//! Each client has its own keys and one request in flight. A refused request is counted apart, and a wrong answer ends
+//! the run.
 
+mod data;
 mod grpc;
+mod pb;
+mod responder;
+mod watchers;
 
 use anyhow::{Result, bail, ensure};
 use hdrhistogram::Histogram;
+use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+use watchers::{WATCHERS, Watchers};
 
-const USAGE: &str = "usage: kv_load ENDPOINT fill|put|get|ceiling CLIENTS FIRST_KEY END_KEY SECONDS \
-    [h2|etcd-client [CONNECTIONS]]";
+const USAGE: &str = "usage: kv_load ENDPOINTS OPERATION CLIENTS FIRST_KEY END_KEY SECONDS VALUE_BYTES
+
+ENDPOINTS is a list with commas, or - for a responder in this process that does no work. The operations are:
+  fill       puts each key once
+  put        puts the keys in turn
+  stock-put  the same with the etcd-client crate
+  get        linearizable reads of filled keys
+  swap       compares a key's revision and puts it; the keys must not exist at first
+  watch      puts a key, and waits until 1,000 watchers have the event; it counts events";
 /// etcd's own benchmark shares connections too.
 const CLIENTS_PER_CONNECTION: usize = 16;
-const VALUE_LEN: usize = 256;
 const LATENCY_MAX_US: u64 = 60_000_000;
 
-#[derive(Clone, Copy, PartialEq)]
-enum Operation {
-    Fill,
-    Put,
-    Get,
-}
-
 #[derive(Clone)]
-enum Connection {
-    H2(Box<grpc::Client>),
-    /// The unmodified `etcd-client` crate, as an application would use it.
-    EtcdClient(Box<etcd_client::KvClient>),
+enum Client {
+    Put(grpc::Client),
+    StockPut(Box<etcd_client::KvClient>),
+    Get(grpc::Client),
+    /// With the revision of each key.
+    Swap(grpc::Client, HashMap<u64, i64>),
+    Watch(grpc::Client, Arc<Watchers>),
 }
 
-impl Connection {
-    async fn open(library: &str, endpoint: &str) -> Result<Self> {
-        Ok(match library {
-            "h2" => Self::H2(grpc::Client::connect(endpoint).await?.into()),
-            "etcd-client" => {
-                let client = etcd_client::Client::connect([endpoint], None).await?;
-                Self::EtcdClient(client.kv_client().into())
-            }
-            other => bail!("unknown library {other}; use h2 or etcd-client"),
+impl Client {
+    async fn connect(
+        operation: &str,
+        endpoint: &str,
+        watchers: Option<Arc<Watchers>>,
+    ) -> Result<Self> {
+        let connecting = grpc::Client::connect(endpoint);
+        Ok(match (operation, watchers) {
+            (_, Some(watchers)) => Self::Watch(connecting.await?, watchers),
+            ("fill" | "put", _) => Self::Put(connecting.await?),
+            ("get", _) => Self::Get(connecting.await?),
+            ("swap", _) => Self::Swap(connecting.await?, HashMap::new()),
+            ("stock-put", _) => Self::StockPut(
+                etcd_client::Client::connect([endpoint], None)
+                    .await?
+                    .kv_client()
+                    .into(),
+            ),
+            _ => bail!(USAGE),
         })
     }
 
-    async fn put(&mut self, key: Vec<u8>, value: Vec<u8>) -> Result<()> {
+    /// Returns whether the server did it.
+    async fn request(&mut self, number: u64, value_len: usize) -> Result<bool> {
+        let key = data::key(number);
+        let mut put = pb::KeyRequest {
+            value: data::value_of(&key, value_len),
+            key,
+        };
         match self {
-            Self::H2(client) => client.put(key, value).await,
-            Self::EtcdClient(client) => Ok(client.put(key, value, None).await.map(drop)?),
-        }
-    }
-
-    async fn get(&mut self, key: Vec<u8>) -> Result<Option<Vec<u8>>> {
-        match self {
-            Self::H2(client) => client.get(key).await,
-            Self::EtcdClient(client) => {
-                let response = client.get(key, None).await?;
-                Ok(response.kvs().first().map(|kv| kv.value().to_vec()))
+            Self::Put(client) => return Ok(client.call::<()>(pb::PUT, &put).await?.is_some()),
+            Self::StockPut(client) => {
+                return Ok(client.put(put.key, put.value, None).await.is_ok());
+            }
+            Self::Get(client) => {
+                let value = std::mem::take(&mut put.value);
+                let Some(pb::KeyResponse { kvs }) = client.call(pb::RANGE, &put).await? else {
+                    return Ok(false);
+                };
+                ensure!(
+                    matches!(&kvs[..], [kv] if kv.value == value),
+                    "key {number} has the wrong value"
+                );
+            }
+            Self::Swap(client, revisions) => {
+                let revision = revisions.entry(number).or_default();
+                let compare = pb::Compare {
+                    target: pb::MOD_REVISION,
+                    key: put.key.clone(),
+                    mod_revision: *revision,
+                };
+                let txn = pb::TxnRequest {
+                    compare,
+                    success: pb::RequestOp { put },
+                };
+                let Some(pb::TxnResponse { header, succeeded }) =
+                    client.call(pb::TXN, &txn).await?
+                else {
+                    return Ok(false);
+                };
+                ensure!(succeeded, "key {number} has the wrong revision");
+                *revision = header.revision;
+            }
+            Self::Watch(client, watchers) => {
+                let Some(()) = client.call(pb::PUT, &put).await? else {
+                    return Ok(false);
+                };
+                watchers.delivered(&put.key).await?;
             }
         }
+        Ok(true)
     }
-}
 
-/// Scatters consecutive numbers over the keyspace. The factor is odd, so no two collide.
-fn key(number: u64) -> Vec<u8> {
-    format!("key/{:016x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15)).into_bytes()
-}
-
-/// Returns the latency of each request in microseconds.
-async fn client(
-    mut connection: Connection,
-    operation: Operation,
-    numbers: impl Iterator<Item = u64>,
-    until: Instant,
-) -> Result<Vec<u64>> {
-    let mut latencies = Vec::new();
-    for number in numbers {
-        let (started, key) = (Instant::now(), key(number));
-        if operation != Operation::Fill && started >= until {
-            break;
+    /// Returns the latency of each request, or `None` if it was refused.
+    async fn run(
+        mut self,
+        numbers: impl Iterator<Item = u64>,
+        value_len: usize,
+    ) -> Result<Vec<Option<Duration>>> {
+        let mut latencies = Vec::new();
+        for number in numbers {
+            let started = Instant::now();
+            latencies.push(
+                self.request(number, value_len)
+                    .await?
+                    .then(|| started.elapsed()),
+            );
         }
-        let mut value = key.repeat(VALUE_LEN.div_ceil(key.len()));
-        value.truncate(VALUE_LEN);
-        if operation == Operation::Get {
-            let found = connection.get(key).await?;
-            ensure!(found == Some(value), "key {number} has the wrong value");
-        } else {
-            connection.put(key, value).await?;
-        }
-        latencies.push(u64::try_from(started.elapsed().as_micros())?);
+        Ok(latencies)
     }
-    Ok(latencies)
-}
-
-/// Returns the responder's endpoint.
-fn start_responder() -> Result<String> {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
-    let endpoint = format!("http://{}", listener.local_addr()?);
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    let runtime = runtime.enable_io().build()?;
-    std::thread::spawn(move || runtime.block_on(grpc::respond(listener)));
-    Ok(endpoint)
 }
 
 /// One thread leaves the most CPU time to the servers.
@@ -107,57 +136,73 @@ fn start_responder() -> Result<String> {
 async fn main() -> Result<()> {
     let words: Vec<String> = std::env::args().skip(1).collect();
     let [
-        endpoint,
+        endpoints,
         operation,
         clients,
         first,
         end,
         seconds,
-        options @ ..,
+        value_len,
     ] = &words[..]
     else {
         bail!(USAGE);
     };
-    let (clients, first, end): (usize, u64, u64) = (clients.parse()?, first.parse()?, end.parse()?);
-    let library = options.first().map_or("h2", String::as_str);
-    let connection_count = match options {
-        [] | [_] => clients.div_ceil(CLIENTS_PER_CONNECTION),
-        [_, count] => count.parse()?,
-        _ => bail!(USAGE),
+    let (clients, value_len): (usize, usize) = (clients.parse()?, value_len.parse()?);
+    let (first, end): (u64, u64) = (first.parse()?, end.parse()?);
+    let endpoints = match endpoints.as_str() {
+        "-" => &responder::start(value_len)?,
+        _ => endpoints,
     };
-    ensure!(connection_count > 0, "use at least one connection");
-    let (operation, endpoint) = match operation.as_str() {
-        "fill" => (Operation::Fill, endpoint.clone()),
-        "put" => (Operation::Put, endpoint.clone()),
-        "get" => (Operation::Get, endpoint.clone()),
-        "ceiling" => (Operation::Put, start_responder()?),
-        other => bail!("unknown operation {other}; use fill, put, get or ceiling"),
+    let endpoints = Vec::from_iter(endpoints.split(','));
+    let (watchers, per_request) = match operation.as_str() {
+        "watch" => (
+            Some(Watchers::start(&endpoints, first..end).await?),
+            WATCHERS,
+        ),
+        _ => (None, 1),
     };
     let mut connections = Vec::new();
-    for _ in 0..connection_count {
-        connections.push(Connection::open(library, &endpoint).await?);
+    for endpoint in endpoints.repeat(clients.div_ceil(CLIENTS_PER_CONNECTION * endpoints.len())) {
+        connections.push(Client::connect(operation, endpoint, watchers.clone()).await?);
     }
-    let started = Instant::now();
+    let (started, is_fill) = (Instant::now(), operation == "fill");
     let until = started + Duration::try_from_secs_f64(seconds.parse()?)?;
     let spawn = |n: usize| {
         let own = (first + n as u64..end).step_by(clients);
-        let len = match operation {
-            Operation::Fill => own.clone().count(),
-            Operation::Put | Operation::Get => usize::MAX,
+        let len = if is_fill {
+            own.clone().count()
+        } else {
+            usize::MAX
         };
-        let connection = connections[n % connections.len()].clone();
-        tokio::spawn(client(connection, operation, own.cycle().take(len), until))
+        let numbers = own
+            .cycle()
+            .take(len)
+            .take_while(move |_| is_fill || Instant::now() < until);
+        tokio::spawn(
+            connections[n % connections.len()]
+                .clone()
+                .run(numbers, value_len),
+        )
     };
-    let mut all = Histogram::<u64>::new_with_max(LATENCY_MAX_US, 3)?;
+    let (mut served, mut refused) = (Histogram::<u64>::new_with_max(LATENCY_MAX_US, 3)?, 0);
     for client in (0..clients).map(spawn).collect::<Vec<_>>() {
         for latency in client.await?? {
-            all.saturating_record(latency);
+            match latency {
+                Some(latency) => served.saturating_record(u64::try_from(latency.as_micros())?),
+                None => refused += 1,
+            }
         }
     }
-    let per_s = all.len() as f64 / started.elapsed().as_secs_f64();
-    let ms = |quantile| all.value_at_quantile(quantile) as f64 / 1_000.0;
+    ensure!(
+        !served.is_empty() && !(is_fill && refused > 0),
+        "{refused} requests were refused"
+    );
+    let requests = served.len() * u64::from(per_request);
+    let per_s = requests as f64 / started.elapsed().as_secs_f64();
+    let ms = |quantile| served.value_at_quantile(quantile) as f64 / 1_000.0;
     let report = serde_json::json!({
-        "requests": all.len(), "per_s": per_s, "p50_ms": ms(0.5), "p99_ms": ms(0.99), "max_ms": ms(1.0),
+        "requests": requests, "refused": refused, "per_s": per_s,
+        "p50_ms": ms(0.5), "p99_ms": ms(0.99), "max_ms": ms(1.0),
     });
     println!("{report}");
     Ok(())

@@ -1,0 +1,22 @@
+//! The keys and values of every load.
+
+use bytes::Bytes;
+
+/// All keys are in this range.
+pub const RANGE: (&str, &str) = ("key/", "key0");
+
+/// Scatters consecutive numbers over the keyspace. The factor is odd, so no two collide.
+pub fn key(number: u64) -> Bytes {
+    format!(
+        "{}{:016x}",
+        RANGE.0,
+        number.wrapping_mul(0x9e37_79b9_7f4a_7c15)
+    )
+    .into()
+}
+
+pub fn value_of(key: &[u8], len: usize) -> Bytes {
+    let mut value = key.repeat(len.div_ceil(key.len()));
+    value.truncate(len);
+    value.into()
+}
