@@ -37,6 +37,7 @@ class Cluster:
         self.binary, self.port, self.folder = binary, first_port, folder
         self.children: dict[str, subprocess.Popen[bytes]] = {}
         self.code = ""
+        self.node_options: list[object] = []
 
     def spawn(self, name: str, *words: object) -> None:
         with (self.folder / f"{name}.log").open("ab") as log:
@@ -88,7 +89,7 @@ class Cluster:
             "--multicast-port": self.port + 1,
             "--interface": "127.0.0.1",
         }
-        self.spawn(f"node{node}", "node", node, *itertools.chain(*options.items()))
+        self.spawn(f"node{node}", "node", node, *itertools.chain(*options.items()), *self.node_options)
 
     def ask(self, node: int, path: str, body: object = None) -> bytes | None:
         """The body of a 200 response."""
