@@ -97,7 +97,12 @@ impl Reader {
                 return Err(self.discard().await);
             }
             if self.buffer.len() > CALL_BYTES {
-                self.reserve(self.expected_len()).await?;
+                let len = self.expected_len();
+                self.reserve(len).await?;
+                if self.protocol == Protocol::Grpc {
+                    self.buffer
+                        .reserve(GRPC_PREFIX_LEN + len - self.buffer.len());
+                }
             }
             match self.chunk().await? {
                 Some(chunk) => self.buffer.extend_from_slice(&chunk),

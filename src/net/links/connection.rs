@@ -29,8 +29,10 @@ pub(super) const ANSWERING_MAX: usize = IN_FLIGHT_MAX;
 const BYTES_PER_PERMIT: usize = 256 << 10;
 /// Messages that wait for the writer.
 const OUT_LEN_MAX: usize = 64;
-/// Queued messages share a write until it has this many bytes. A body's buffer also starts at no more than this.
+/// Queued messages share a write until it has this many bytes. A larger body is written without a copy.
 const BUFFER_LEN: usize = 64 << 10;
+/// The most that one TLS record holds.
+const RECORD_LEN: usize = 16 << 10;
 /// A link is closed if the peer stays silent this long while requests are pending.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// A peer cannot answer while a large request is in transit, so that time is added, at 128 kbit/s.
@@ -289,22 +291,27 @@ impl Connection {
         mut queue: mpsc::Receiver<Message>,
     ) -> String {
         while let Some(message) = queue.recv().await {
-            let mut bytes = Vec::new();
-            encode(&message, &mut bytes);
-            while bytes.len() < BUFFER_LEN
+            let mut head = Vec::new();
+            let mut body = encode_header(message, &mut head);
+            while head.len() + body.len() < BUFFER_LEN
                 && let Ok(message) = queue.try_recv()
             {
-                encode(&message, &mut bytes);
+                head.extend_from_slice(&body);
+                body = encode_header(message, &mut head);
             }
+            let len = head.len() + body.len();
+            let first_len = body.len().min(RECORD_LEN.saturating_sub(head.len()));
+            head.extend_from_slice(&body[..first_len]);
             let sending = async {
-                write.write_all(&bytes).await?;
+                write.write_all(&head).await?;
+                write.write_all(&body[first_len..]).await?;
                 write.flush().await
             };
             match tokio::time::timeout(MESSAGE_MAX, sending).await {
                 Ok(Ok(())) => shared
                     .counters
                     .bytes_out
-                    .fetch_add(bytes.len() as u64, Ordering::Relaxed),
+                    .fetch_add(len as u64, Ordering::Relaxed),
                 Ok(Err(why)) => return format!("write failed: {why}"),
                 Err(_) => return "write timed out".to_owned(),
             };
@@ -350,13 +357,14 @@ impl ReadError {
     }
 }
 
-fn encode(message: &Message, bytes: &mut Vec<u8>) {
+/// Returns the body.
+fn encode_header(message: Message, bytes: &mut Vec<u8>) -> Vec<u8> {
     let len = u32::try_from(message.body.len()).expect("send has checked the length");
-    bytes.reserve(HEADER_LEN + message.body.len());
+    bytes.reserve(RECORD_LEN.min(HEADER_LEN + message.body.len()));
     bytes.extend_from_slice(&len.to_be_bytes());
     bytes.extend_from_slice(&message.id.to_be_bytes());
     bytes.push(message.kind as u8);
-    bytes.extend_from_slice(&message.body);
+    message.body
 }
 
 async fn read_message<R: AsyncRead + Unpin>(read: &mut R) -> Result<Message, ReadError> {
@@ -381,8 +389,8 @@ async fn read_rest<R: AsyncRead + Unpin>(first: u8, read: &mut R) -> Result<Mess
     let id = read.read_u64().await?;
     let number = read.read_u8().await?;
     let kind = Kind::from_number(number).ok_or(ReadError::Kind(number))?;
-    // grows with what arrives, not with what was announced
-    let mut body = Vec::with_capacity(len.min(BUFFER_LEN));
+    // The peer is attested, and a link reads one message at a time.
+    let mut body = Vec::with_capacity(len);
     let read_len = read.take(len as u64).read_to_end(&mut body).await?;
     if read_len != len {
         return Err(ReadError::Closed);

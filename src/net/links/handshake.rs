@@ -10,12 +10,14 @@ use crate::tls::{self, PinDiffers};
 use rustls::pki_types::ServerName;
 use synod_wire::hello::{Expected, HELLO_LEN, Hello, HelloRefused};
 use synod_wire::{Hash, Token};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 /// RFC 8446 section 7.5. A relay has a different exporter value on each of its two sessions.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-synod-hello-v1";
+/// rustls would read 4 KiB with each system call.
+const READ_BYTES: usize = 32 << 10;
 const HELLO_VERSION: u8 = 1;
 /// The first byte of a refusal. The second is the reason's code.
 const REFUSED: u8 = 0;
@@ -25,9 +27,9 @@ const WANTS_FRESH: u8 = 3;
 const BRINGS_NOTICE: u8 = 4;
 
 #[cfg(not(feature = "demo"))]
-pub(super) type Stream = TlsStream<TcpStream>;
+pub(super) type Stream = TlsStream<BufReader<TcpStream>>;
 #[cfg(feature = "demo")]
-pub(super) type Stream = TlsStream<FaultyStream<TcpStream>>;
+pub(super) type Stream = TlsStream<FaultyStream<BufReader<TcpStream>>>;
 
 /// Why the dialler connects. It follows the dialler's hello.
 pub(super) enum Purpose {
@@ -142,6 +144,7 @@ pub(super) async fn dial(
     let name = ServerName::try_from(name.to_owned()).map_err(Refusal::tls)?;
     let config = shared.tls.dialling(shared.pin(to), send_name);
     let connector = TlsConnector::from(config.map_err(Refusal::tls)?);
+    let tcp = BufReader::with_capacity(READ_BYTES, tcp);
     #[cfg(feature = "demo")]
     let tcp = FaultyStream::new(tcp, &FAULTS, Some(to.token));
     let stream = connector.connect(name, tcp).await?;
@@ -164,6 +167,7 @@ pub(super) async fn accept(
     acceptor: &TlsAcceptor,
     tcp: TcpStream,
 ) -> Result<(Stream, LinkPeer, Purpose), Refusal> {
+    let tcp = BufReader::with_capacity(READ_BYTES, tcp);
     #[cfg(feature = "demo")]
     let tcp = FaultyStream::new(tcp, &FAULTS, None);
     let stream = acceptor.accept(tcp).await?;

@@ -3,6 +3,7 @@
 
 mod apps;
 mod authority;
+mod cork;
 mod protocols;
 mod socket;
 mod streams;

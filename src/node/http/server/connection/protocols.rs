@@ -3,6 +3,7 @@
 
 use super::apps::AppAccess;
 use super::authority::SingleAuthority;
+use super::cork::corked;
 use super::socket::{Socket, Writes};
 use super::streams::Streams;
 use crate::http::node::NodeBackend;
@@ -27,6 +28,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use std::convert::Infallible;
+use std::io;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -104,8 +106,14 @@ pub(super) async fn serve(
     };
     // The futures are boxed, so that a connection takes only the memory of its own protocol.
     let serving = match is_http2 {
-        true => serve_http2(SingleAuthority::new(Box::pin(stream)), dispatcher).boxed(),
-        false => serve_http1(Box::pin(stream), dispatcher).boxed(),
+        true => corked(Box::pin(stream), |stream| {
+            serve_http2(SingleAuthority::new(stream), dispatcher)
+        })
+        .map(|ended| ended?.map_err(io::Error::other))
+        .boxed(),
+        false => serve_http1(Box::pin(stream), dispatcher)
+            .map(|ended| ended.map_err(io::Error::other))
+            .boxed(),
     };
     let ended = tokio::select! {
         ended = serving => ended,
