@@ -269,10 +269,17 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
     }
 }
 
-/// The number of leading items whose key satisfies `is_before`. A scan takes about half the time of a binary search,
-/// which waits for each cache miss before it can cause the next.
+/// The number of leading items whose key satisfies `is_before`. It scans in strides and then in steps, because a
+/// binary search waits for each cache miss before it can cause the next.
 fn count<K, T>(items: &[(K, T)], is_before: impl Fn(&K) -> bool) -> usize {
-    items.iter().take_while(|(key, _)| is_before(key)).count()
+    const STRIDE: usize = 5;
+    let strides = items.as_chunks::<STRIDE>().0.iter();
+    let skipped = STRIDE
+        * strides
+            .take_while(|[.., (last, _)]| is_before(last))
+            .count();
+    let rest = items[skipped..].iter().take(STRIDE - 1);
+    skipped + rest.take_while(|(key, _)| is_before(key)).count()
 }
 
 /// `Vec::insert` would double the capacity, which a node never needs.
