@@ -12,7 +12,7 @@ use crate::store::Stores;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use synod_log::{Log, LogState};
+use synod_log::LogState;
 use synod_wire::Token;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -83,13 +83,9 @@ impl Shared {
     /// The contract's term as the log has recorded it, which never goes down. It is 0, and so absent from responses,
     /// until the node has caught up.
     pub fn term(&self) -> u64 {
-        let term = |log: &Log| log.with_state(|state| Some(state.log.term.as_ref()?.term.0));
-        self.readable_log()
-            .and_then(|it| term(&it.shared))
-            .unwrap_or(0)
+        self.readable_log().map_or(0, |it| it.shared.applied_term())
     }
 
-    /// It takes the state lock, so the caller must not hold it.
     pub fn header(&self, revision: i64) -> Option<ResponseHeader> {
         let [a, b, c, d, e, f, g, h, ..] = self.settings.cluster.0.0;
         Some(ResponseHeader {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::Bound;
+use synod_log::format::shared;
 use synod_proof::ReadRequest;
 use synod_wire::Hash;
 
@@ -181,8 +182,10 @@ impl SignedRange {
 #[non_exhaustive]
 pub struct PutRequest {
     /// The key, which must not be empty.
+    #[serde(deserialize_with = "shared::deserialize")]
     pub key: Bytes,
     /// The value.
+    #[serde(deserialize_with = "shared::deserialize")]
     pub value: Bytes,
     /// The lease whose end deletes the key, or 0.
     pub lease: i64,

@@ -8,6 +8,7 @@ pub mod record;
 pub(crate) mod round;
 pub mod rpc;
 pub mod salt;
+pub mod shared;
 pub mod snapshot;
 pub mod stream;
 pub mod types;
@@ -23,7 +24,42 @@ pub const LOG_FORMAT_WITH_SEGMENTS: u8 = 6;
 
 /// Appends the encoding of `value` to `out`.
 pub fn extend(out: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(value, out).expect("writing to memory does not fail")
+    // `to_extend` would copy a byte at a time.
+    postcard::to_io(value, out).expect("writing to memory does not fail")
+}
+
+/// The encoding of `value`, in one allocation.
+pub(crate) fn encoded(value: &impl Serialize) -> Vec<u8> {
+    extend(Vec::with_capacity(encoded_len(value)), value)
+}
+
+/// Whether `bytes` are the encoding of `value`. It copies nothing.
+pub(crate) fn encodes_as(value: &impl Serialize, bytes: &[u8]) -> bool {
+    postcard::serialize_with_flavor(value, Expected(bytes)).unwrap_or(false)
+}
+
+/// The bytes that an encoder has still to produce.
+struct Expected<'a>(&'a [u8]);
+
+impl postcard::ser_flavors::Flavor for Expected<'_> {
+    type Output = bool;
+
+    #[inline]
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.try_extend(&[byte])
+    }
+
+    #[inline]
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        match self.0.split_off(..bytes.len()) {
+            Some(expected) if std::ptr::eq(expected, bytes) || expected == bytes => Ok(()),
+            _ => Err(postcard::Error::SerializeBufferFull),
+        }
+    }
+
+    fn finalize(self) -> postcard::Result<bool> {
+        Ok(self.0.is_empty())
+    }
 }
 
 /// The length of the encoding of `value`.

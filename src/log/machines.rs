@@ -11,9 +11,11 @@ use crate::format::level::{FeatureLevel, LOG_TAG};
 use crate::format::round::RoundStart;
 use crate::format::stream::{Decoder, Encoder};
 use crate::format::types::Payload;
+use crate::format::{encodes_as, shared};
 use crate::operations::recorder::Recorder;
 use crate::state::{LogState, Outcome, Violation};
 use crate::state_machine::{Context, Event, StateMachine};
+use bytes::Bytes;
 use postcard::ser_flavors::Size;
 use std::any::Any;
 use std::io;
@@ -186,7 +188,9 @@ impl State {
             (None, None) if CountColdStart::decode(entry.body()).is_some() => {
                 self.check_supported(FeatureLevel::V3)
             }
-            (None, None) => self.machines[self.owner(entry.tag())?].check(entry.body()),
+            (None, None) => {
+                entry.decode_body(|body| self.machines[self.owner(entry.tag())?].check(body))
+            }
         }
     }
 
@@ -273,9 +277,9 @@ pub fn encode_commands<M: StateMachine>(commands: &[M::Command]) -> Result<Vec<u
     let len = postcard::serialize_with_flavor(commands, Size::default())?;
     let mut body = Vec::with_capacity(1 + len);
     body.push(M::TAG);
-    let body = postcard::to_extend(commands, body)?;
+    let body = Bytes::from(postcard::to_io(commands, body)?);
     // An entry that the followers refuse would block the log.
-    check_commands::<M>(&body).map(|()| body)
+    shared::within(&body, check_commands::<M>).map(|()| body.into())
 }
 
 fn decode_commands<M: StateMachine>(body: &[u8]) -> Result<Vec<M::Command>, BadEntry> {
@@ -308,14 +312,11 @@ fn check_commands<M: StateMachine>(body: &[u8]) -> Result<(), BadEntry> {
 /// Returns whether the encoding is canonical. It holds one command at a time, which keeps its memory in the cache.
 fn check_batch<M: StateMachine>(body: &[u8]) -> Result<bool, BadEntry> {
     let (len, mut rest) = split_batch(body)?;
-    let mut encoded = postcard::to_extend(&len, vec![M::TAG])?;
-    let mut is_canonical = encoded == body[..body.len() - rest.len()];
+    let mut is_canonical = encodes_as(&(M::TAG, len), &body[..body.len() - rest.len()]);
     for _ in 0..len {
         let (command, after) = postcard::take_from_bytes::<M::Command>(rest)?;
         M::validate(&command).map_err(|why| BadEntry::Postcard(why.to_owned()))?;
-        encoded.clear();
-        encoded = postcard::to_extend(&command, encoded)?;
-        is_canonical &= encoded == rest[..rest.len() - after.len()];
+        is_canonical &= encodes_as(&command, &rest[..rest.len() - after.len()]);
         rest = after;
     }
     Ok(is_canonical && rest.is_empty())
@@ -381,7 +382,7 @@ impl<M: StateMachine> Machine for M {
     }
 
     fn apply_entry(&mut self, context: &mut Context) -> Result<Option<Responses>, BadEntry> {
-        let commands = decode_commands::<M>(context.entry.body())?;
+        let commands = context.entry.decode_body(decode_commands::<M>)?;
         let level = context.log().level;
         if M::LEVEL > level || commands.iter().any(|command| M::level(command) > level) {
             return Ok(None);

@@ -139,6 +139,7 @@ pub(crate) struct Inner {
     batchers: BTreeMap<Option<u8>, Box<dyn batcher::Queue>>,
     /// Permits for writes that are on their way to the leader.
     forwarding: Semaphore,
+    unsent_results: batcher::UnsentResults,
     levels: features::Levels,
     confirmations: reads::Confirmations,
     keys: Mutex<Option<Arc<signer::Keys>>>,
@@ -208,6 +209,7 @@ impl Log {
             stamp: tokio::sync::Mutex::default(),
             batchers: batcher::start_all(batchers, weak, settings.wallet),
             forwarding: Semaphore::new(batcher::FORWARDED_MAX),
+            unsent_results: batcher::UnsentResults::default(),
             levels: features::Levels::default(),
             confirmations: reads::Confirmations::default(),
             keys: Mutex::default(),
@@ -234,6 +236,11 @@ impl Log {
     /// The cluster's feature level, as far as this node has applied the log.
     pub fn feature_level(&self) -> FeatureLevel {
         self.0.out.level()
+    }
+
+    /// The contract's term as far as this node has applied the log, or 0. It takes no lock.
+    pub fn applied_term(&self) -> u64 {
+        self.0.out.applied.term.load(Ordering::Acquire)
     }
 
     pub(crate) fn ensure_level(&self, needed: FeatureLevel) -> Result<(), String> {
@@ -426,6 +433,10 @@ impl Inner {
         runtime::spawn(lease::send_heartbeats(weak(), self.out.heartbeat));
         runtime::spawn(install::expire_partials(weak()));
         runtime::spawn(backfill::serve(weak()));
+        runtime::spawn(reads::confirm_all(
+            weak(),
+            self.confirmations.wake.subscribe(),
+        ));
         runtime::spawn(cosign::collect(weak()));
         runtime::spawn(no_confidence::run(weak()));
         runtime::spawn(snapshot_signatures::collect(weak()));

@@ -11,10 +11,10 @@ mod tail;
 pub use damage::{OpenError, told};
 pub use latency::CommitLatency;
 
-use crate::format::extend;
 use crate::format::level::FeatureLevel;
 use crate::format::record::Record;
 use crate::format::types::{LogEntry, LogId, Payload, Vote, log_index};
+use crate::format::{encoded, encodes_as, shared};
 use crate::runtime::spawn_blocking;
 use crate::util::lock;
 use disk::{Disk, Flushed, Owner, Recovered, WriteOp};
@@ -219,7 +219,7 @@ impl LogStore {
     /// Whether the stored entry at this index has (the same id, the same bytes). `None` if there is none.
     pub async fn holds(&self, entry: &LogEntry) -> io::Result<Option<(bool, bool)>> {
         let own = self.record(entry.log_id.index).await?;
-        let same_bytes = |own: &Record| *own.bytes == *extend(Vec::new(), entry);
+        let same_bytes = |own: &Record| encodes_as(entry, &own.bytes);
         Ok(own.map(|own| (own.id == entry.log_id, same_bytes(&own))))
     }
 
@@ -325,7 +325,7 @@ impl LogStore {
         let records = {
             let mut s = lock(&self.0.shared);
             let chain = |entry: LogEntry| {
-                let bytes = extend(Vec::new(), &entry).into();
+                let bytes = encoded(&entry).into();
                 let record = Record::new(s.last_hash, entry.log_id, bytes);
                 (s.last, s.last_hash) = (Some(record.id), record.hash);
                 s.tail.insert(record.clone());
@@ -401,7 +401,8 @@ fn decode(records: Vec<Record>) -> io::Result<Vec<LogEntry>> {
     let one = |r: Record| {
         let index = r.id.index;
         let why = |e| format!("cannot read entry {index} from this node's disk: {e}");
-        postcard::from_bytes(&r.bytes).map_err(|e| io::Error::other(why(e)))
+        shared::within(&r.bytes, |bytes| postcard::from_bytes(bytes))
+            .map_err(|e| io::Error::other(why(e)))
     };
     records.into_iter().map(one).collect()
 }

@@ -110,7 +110,9 @@ impl Liar {
             Rpc::Append(_) if from == self.token && self.forks.get() => success,
             _ if to != self.token || self.replica.process.is_dead() => return None,
             Rpc::Append(_) if chance(self.false_acks.get()) => success,
-            Rpc::Write { .. } if self.starves.get() => std::future::pending().await,
+            Rpc::Write { .. } | Rpc::Writes { .. } if self.starves.get() => {
+                std::future::pending().await
+            }
             Rpc::Audit(Audit::Checkpoint(size)) => {
                 let echo = self.checkpoint_of(from, size).await?;
                 Response::Audit(Finding::Checkpoint(Box::new(echo), Memory::Intact))

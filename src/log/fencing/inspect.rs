@@ -41,6 +41,8 @@ impl Request {
             | Rpc::Report(_)
             | Rpc::ReadTraced(_)
             | Rpc::Write { .. }
+            | Rpc::Writes { .. }
+            | Rpc::MoreResults(_)
             | Rpc::LegacyWrite(_)
             | Rpc::LegacyWriteTraced(_)
             | Rpc::Message(_)

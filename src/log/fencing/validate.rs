@@ -26,7 +26,11 @@ impl Request {
                 ensure(*first > 0, "the first leaf is number 1")
             }
             // The batcher validates a write when it decodes it.
-            Rpc::Write { .. } | Rpc::LegacyWrite(_) | Rpc::LegacyWriteTraced(_) => Ok(()),
+            Rpc::Write { .. }
+            | Rpc::Writes { .. }
+            | Rpc::MoreResults(_)
+            | Rpc::LegacyWrite(_)
+            | Rpc::LegacyWriteTraced(_) => Ok(()),
             Rpc::Features | Rpc::RaiseLevel(_) | Rpc::Sign { .. } => Ok(()),
             Rpc::SnapshotSignatures(_) | Rpc::Audit(_) => Ok(()),
             Rpc::Message(_) => Ok(()),

@@ -4,12 +4,12 @@
 //! An entry has exactly one encoding, so that its hash identifies it. Bytes that decode but would encode differently
 //! are rejected.
 
-use super::extend;
 use super::level::{FeatureLevel, RaiseLevel};
+use super::{encoded_len, encodes_as, extend, shared};
+use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 use sha2::{Digest, Sha256};
 use std::fmt;
-use std::sync::Arc;
 use synod_wire::{Anchor, BlockRef, ClusterId, Hash, Incarnation, SessionPublic, Term, Token, Wh};
 
 /// The largest encoded entry at feature level 1, in bytes.
@@ -143,7 +143,7 @@ impl From<postcard::Error> for BadEntry {
 #[derive(Clone, PartialEq, Eq)]
 pub struct Entry {
     /// Shared, because Raft clones an entry for the disk, for each follower and for apply.
-    bytes: Arc<Vec<u8>>,
+    bytes: Bytes,
     time_ms: u64,
     body_start: usize,
     control: Option<Box<Control>>,
@@ -155,12 +155,17 @@ impl Entry {
         let mut bytes = extend(Vec::with_capacity(16 + body.len()), &(VERSION, time_ms));
         let body_start = bytes.len();
         bytes.extend_from_slice(body);
+        Self::from_parts(bytes.into(), time_ms, body_start)
+    }
+
+    fn from_parts(bytes: Bytes, time_ms: u64, body_start: usize) -> Self {
+        let body = &bytes[body_start..];
         let is_control = body.first().is_some_and(|tag| *tag < FIRST_MACHINE_TAG);
         let control = is_control
             .then(|| postcard::from_bytes(body).ok())
             .flatten();
         Self {
-            bytes: Arc::new(bytes),
+            bytes,
             time_ms,
             body_start,
             control,
@@ -169,6 +174,10 @@ impl Entry {
 
     /// Parses untrusted bytes. The body of a state machine's entry is checked by [`crate::State::validate`].
     pub fn parse(bytes: &[u8]) -> Result<Self, BadEntry> {
+        Self::parse_shared(Bytes::copy_from_slice(bytes))
+    }
+
+    fn parse_shared(bytes: Bytes) -> Result<Self, BadEntry> {
         if bytes.len() > LARGE_ENTRY_LEN_MAX {
             return Err(BadEntry::TooLong { found: bytes.len() });
         }
@@ -178,13 +187,14 @@ impl Entry {
         };
         let (time_ms, body) = postcard::take_from_bytes(rest)?;
         let is_canonical = postcard::from_bytes::<u8>(body)? >= FIRST_MACHINE_TAG
-            || extend(Vec::new(), &postcard::from_bytes::<Control>(body)?) == body;
-        let entry = Self::new(time_ms, body);
-        if bytes.len() > entry.len_max(FeatureLevel::LATEST) {
-            return Err(BadEntry::TooLong { found: bytes.len() });
+            || encodes_as(&postcard::from_bytes::<Control>(body)?, body);
+        let (found, body_start) = (bytes.len(), bytes.len() - body.len());
+        let entry = Self::from_parts(bytes, time_ms, body_start);
+        if found > entry.len_max(FeatureLevel::LATEST) {
+            return Err(BadEntry::TooLong { found });
         }
         // The time can be encoded with redundant bytes.
-        match is_canonical && entry.bytes.len() == bytes.len() {
+        match is_canonical && body_start == encoded_len(&(VERSION, time_ms)) {
             true => Ok(entry),
             false => Err(BadEntry::NotCanonical),
         }
@@ -211,6 +221,11 @@ impl Entry {
     /// The tag and what follows it.
     pub fn body(&self) -> &[u8] {
         &self.bytes[self.body_start..]
+    }
+
+    /// Decodes the body without copying its values.
+    pub(crate) fn decode_body<T>(&self, decode: impl FnOnce(&[u8]) -> T) -> T {
+        shared::within(&self.bytes, |_| decode(self.body()))
     }
 
     /// The first byte of the body.
@@ -260,6 +275,6 @@ impl Serialize for Entry {
 
 impl<'de> Deserialize<'de> for Entry {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::parse(<&[u8]>::deserialize(deserializer)?).map_err(D::Error::custom)
+        Self::parse_shared(shared::deserialize(deserializer)?).map_err(D::Error::custom)
     }
 }

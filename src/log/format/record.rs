@@ -5,21 +5,21 @@
 //! read is checked against this hash.
 
 use super::types::{LogId, log_index};
+use bytes::Bytes;
 use sha2::{Digest, Sha256};
-use std::sync::Arc;
 use synod_wire::Hash;
 
 /// Its id, Raft's canonical bytes, the chain hash up to and including it.
 #[derive(Clone)]
 pub struct Record {
     pub id: LogId,
-    pub bytes: Arc<[u8]>,
+    pub bytes: Bytes,
     pub hash: Hash,
 }
 
 impl Record {
     /// The entry after the one with that hash.
-    pub fn new(before: Hash, id: LogId, bytes: Arc<[u8]>) -> Self {
+    pub fn new(before: Hash, id: LogId, bytes: Bytes) -> Self {
         let hash = chain(before, &bytes);
         Self { id, bytes, hash }
     }
@@ -32,7 +32,7 @@ impl Record {
         let (id, _) = postcard::take_from_bytes::<LogId>(bytes).map_err(|e| e.to_string())?;
         Ok(Self {
             id,
-            bytes: bytes.into(),
+            bytes: Bytes::copy_from_slice(bytes),
             hash: Hash(*hash),
         })
     }

@@ -1,10 +1,10 @@
 //! Requests and responses between nodes: a version byte, then postcard. New variants go at the end.
 
 use super::audit::{Audit, Finding};
-use super::extend;
 use super::level::{FeatureLevel, Features};
 use super::snapshot::SnapshotId;
 use super::types::{LogEntry, LogId, Vote};
+use super::{encoded_len, extend};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::BTreeMap;
@@ -90,6 +90,13 @@ pub enum Rpc {
     Report(Vec<u8>),
     /// Older nodes reject it as malformed.
     Audit(Audit),
+    /// Forwards a list of writes of one kind, at feature level 3. The response is `Written`, with their results.
+    Writes {
+        tag: Option<u8>,
+        body: Rest,
+    },
+    /// Asks for the results that did not fit into the previous response.
+    MoreResults(u64),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -234,6 +241,7 @@ impl Framed for Request {
     fn rest(&self) -> Option<&Rest> {
         match &self.rpc {
             Rpc::Write { body, .. }
+            | Rpc::Writes { body, .. }
             | Rpc::LegacyWrite(body)
             | Rpc::LegacyWriteTraced(body)
             | Rpc::Message(body) => Some(body),
@@ -244,6 +252,7 @@ impl Framed for Request {
     fn rest_mut(&mut self) -> Option<&mut Rest> {
         match &mut self.rpc {
             Rpc::Write { body, .. }
+            | Rpc::Writes { body, .. }
             | Rpc::LegacyWrite(body)
             | Rpc::LegacyWriteTraced(body)
             | Rpc::Message(body) => Some(body),
@@ -269,8 +278,10 @@ impl Framed for Response {
 }
 
 pub fn encode(message: &impl Framed) -> Vec<u8> {
-    let mut bytes = extend(vec![VERSION], message);
-    bytes.extend_from_slice(message.rest().map_or(&[], |rest| &rest.0));
+    let rest = message.rest().map_or(&[][..], |rest| &rest.0);
+    let head = (VERSION, message);
+    let mut bytes = extend(Vec::with_capacity(encoded_len(&head) + rest.len()), &head);
+    bytes.extend_from_slice(rest);
     bytes
 }
 

@@ -22,6 +22,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StoredMembership};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 use synod_wire::Hash;
 use tokio::sync::watch;
@@ -41,6 +42,15 @@ pub struct Applied {
     pub events: watch::Sender<()>,
     /// A copy of the state's log id, which can be read while entries are applied.
     pub log_id: OnceLock<Hash>,
+    /// The same for the contract's term.
+    pub term: AtomicU64,
+}
+
+impl Applied {
+    fn copy_term(&self, state: &State) {
+        let term = state.log.term.as_ref().map_or(0, |it| it.term.0);
+        self.term.store(term, Ordering::Release);
+    }
 }
 
 /// openraft's state machine.
@@ -75,6 +85,7 @@ impl Applier {
             index: index.subscribe(),
             events: watch::Sender::default(),
             log_id: OnceLock::new(),
+            term: AtomicU64::new(0),
         });
         Self {
             shared,
@@ -111,6 +122,7 @@ impl Applier {
         let (root, log_id) = (state.log.tree.root(), state.log.log_id);
         let is_control = matches!(&entry.payload, Payload::Normal(it) if it.control().is_some() || it.tag() == LOG_TAG);
         lock(&self.shared.checkpoints).applied(&state.log, root, is_control);
+        self.shared.copy_term(&state);
         drop(state);
         lock(&self.shared.roots).applied(index, root);
         self.header.last = id;
@@ -140,6 +152,7 @@ impl Applier {
         let old = std::mem::replace(&mut *live, state);
         self.snapshots.archive.follow(&mut live.log.archive);
         lock(&self.shared.checkpoints).installed(&live.log);
+        self.shared.copy_term(&live);
         drop(live);
         self.snapshots.operations.flush();
         spawn_blocking(move || drop(old));

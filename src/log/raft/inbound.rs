@@ -12,10 +12,12 @@ use super::error::refuse_stopped;
 use super::{Inner, Log};
 use crate::fencing::{Before, CLOCK_AHEAD_MAX_MS, Peer, Refusal, RequestKind};
 use crate::format::rpc::{AppendRequest, Request, Response, Rpc, decode, encode};
+use crate::format::shared;
 use crate::format::types::{LogEntry, LogId, Membership, Payload, log_index, tokens};
 use crate::runtime::{system_ms, wall_ms};
 use crate::state::MembersRecord;
 use crate::util::lock;
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use std::collections::BTreeSet;
@@ -37,6 +39,11 @@ type Turn<'a> = Option<MutexGuard<'a, Option<Appending>>>;
 impl Log {
     /// Serves an encoded request from an authenticated peer, and returns the encoded response, which may be a refusal.
     pub fn serve<'a>(&'a self, from: Peer, request: &'a [u8]) -> BoxFuture<'a, Vec<u8>> {
+        self.serve_owned(from, request.to_vec())
+    }
+
+    /// As [`Self::serve`], without copying the request.
+    pub fn serve_owned(&self, from: Peer, request: Vec<u8>) -> BoxFuture<'_, Vec<u8>> {
         Box::pin(async move {
             let served = async {
                 let (request, turn) = admit(&self.0, from, request).await?;
@@ -57,9 +64,10 @@ impl Log {
 async fn admit<'a>(
     log: &'a Inner,
     from: Peer,
-    bytes: &[u8],
+    bytes: Vec<u8>,
 ) -> Result<(Request, Turn<'a>), Refusal> {
-    let request: Request = decode(bytes).map_err(Refusal::Malformed)?;
+    let request: Request =
+        shared::within(&Bytes::from(bytes), decode).map_err(Refusal::Malformed)?;
     // `signer`, `rounds` and `audit` say why these need no fencing.
     if matches!(
         request.rpc,
@@ -182,6 +190,8 @@ async fn dispatch(
             is_traced,
             body,
         } => write(Some(tag), is_traced, body).await,
+        Rpc::Writes { tag, body } => handle.serve_writes(from.token, tag, body).await,
+        Rpc::MoreResults(id) => log.unsent_results.resume(from.token, id),
         Rpc::LegacyWrite(body) => write(None, false, body).await,
         Rpc::LegacyWriteTraced(body) => write(None, true, body).await,
         Rpc::Snapshot(chunk) => {

@@ -113,7 +113,7 @@ pub struct Outbound {
     pub is_at_latest_level: AtomicBool,
     /// How often this node has begun to confirm its leadership for reads.
     pub reads_begun: AtomicU64,
-    /// [`crate::Batchable::DELAYS_COMMIT_NOTICE`] of the newest entry.
+    /// The newest entry's commit notice may wait. See [`crate::Batchable::DELAYS_COMMIT_NOTICE`].
     pub delays_notice: AtomicBool,
 }
 

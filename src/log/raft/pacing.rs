@@ -1,5 +1,6 @@
-//! Sizes bulk transfers by the delay that they cause. At most one chunk's bytes are in flight, and heartbeats queue
-//! behind them, so a chunk should occupy the link only briefly.
+//! Sizes bulk transfers by the delay that they cause. Heartbeats queue behind the bytes in flight, so the window grows
+//! only while they arrive almost as soon as a small message does. It settles at what the link carries in a round trip and
+//! [`DELAY_TARGET`].
 
 use std::time::Duration;
 use tokio::time::Instant;
@@ -8,6 +9,8 @@ use tokio::time::Instant;
 const CHUNK_LEN_MIN: usize = 8 << 10;
 /// A quarter of what a link message can hold.
 const CHUNK_LEN_MAX: usize = 1 << 20;
+/// 80 MB/s at a round trip of 50 ms.
+const WINDOW_LEN_MAX: usize = 4 << 20;
 /// How much longer than the fastest recent chunk a chunk should take.
 const DELAY_TARGET: Duration = Duration::from_millis(100);
 /// A size that no transfer has confirmed for this long is discarded.
@@ -16,7 +19,7 @@ const STALE_AFTER: Duration = Duration::from_secs(10);
 /// The state of one transfer, or of one replication stream.
 #[derive(Default)]
 pub struct Pacer {
-    /// The chunk size, and when it was measured.
+    /// The window, and when it was measured.
     measured: Option<(usize, Instant)>,
     /// The part of a transfer's time that does not depend on its size: distance and fsync.
     latency: Option<Duration>,
@@ -25,6 +28,11 @@ pub struct Pacer {
 impl Pacer {
     /// The size of the next chunk in bytes.
     pub fn chunk_len(&self, now: Instant) -> usize {
+        self.window_len(now).min(CHUNK_LEN_MAX)
+    }
+
+    /// The bytes that may be in flight.
+    pub fn window_len(&self, now: Instant) -> usize {
         let fresh = |(_, at): &(usize, Instant)| now.duration_since(*at) < STALE_AFTER;
         let measured = self.measured.filter(fresh);
         measured.map_or(CHUNK_LEN_MIN, |(len, _)| len)
@@ -32,7 +40,7 @@ impl Pacer {
 
     /// A chunk of `len` bytes, sent at `sent`, was acknowledged at `now`.
     pub fn delivered(&mut self, len: usize, sent: Instant, now: Instant) {
-        let (took, allowed) = (now.duration_since(sent), self.chunk_len(sent));
+        let (took, allowed) = (now.duration_since(sent), self.window_len(sent));
         // The smallest chunks measure the latency anew, because the route may have changed.
         let latency = match len <= CHUNK_LEN_MIN {
             true => took,
@@ -40,12 +48,20 @@ impl Pacer {
         };
         self.latency = Some(latency);
         let delay = took.saturating_sub(latency);
-        if len < allowed / 2 && delay <= DELAY_TARGET {
+        if len < self.chunk_len(sent) / 2 && delay <= DELAY_TARGET {
             return;
         }
-        let fits = len as u128 * DELAY_TARGET.as_micros() / delay.as_micros().max(1);
-        let fits = usize::try_from(fits).unwrap_or(usize::MAX).min(2 * allowed);
-        self.measured = Some((fits.clamp(CHUNK_LEN_MIN, CHUNK_LEN_MAX), now));
+        let fits = len as u128 * (latency + DELAY_TARGET).as_micros() / took.as_micros().max(1);
+        let fits = usize::try_from(fits)
+            .unwrap_or(usize::MAX)
+            .min(2 * allowed)
+            .min(4 * len);
+        self.measured = Some((fits.clamp(CHUNK_LEN_MIN, WINDOW_LEN_MAX), now));
+    }
+
+    /// Sets the latency, for a sender that may never have a small chunk to measure it with.
+    pub fn set_latency(&mut self, latency: Option<Duration>) {
+        self.latency = latency;
     }
 
     /// A chunk got no answer.
@@ -74,6 +90,22 @@ mod tests {
         for latency_ms in [0, 400] {
             let lens = run(&mut Pacer::default(), &mut Instant::now(), latency_ms, 1);
             assert!(lens.iter().all(|len| *len <= 25_000), "{lens:?}");
+        }
+    }
+
+    #[test]
+    fn the_window_follows_bandwidth_and_delay() {
+        for (latency_ms, bytes_per_ms) in [(1, 1_250), (200, 1_250), (50, 12_500), (50, 125_000)] {
+            let (mut pacer, mut now) = (Pacer::default(), Instant::now());
+            for _ in 0..30 {
+                // In a steady stream, only the bytes beyond the bandwidth-delay product wait.
+                let (len, sent) = (pacer.window_len(now), now);
+                now += Duration::from_millis(usize::max(latency_ms, len / bytes_per_ms) as u64);
+                pacer.delivered(len, sent, now);
+            }
+            let (len, product) = (pacer.window_len(now), latency_ms * bytes_per_ms);
+            let expected = product.min(WINDOW_LEN_MAX)..=product + 110 * bytes_per_ms;
+            assert!(expected.contains(&len), "{len} is not in {expected:?}");
         }
     }
 

@@ -10,9 +10,10 @@ use futures_util::future::BoxFuture;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::{LinearizerOption, ReadPolicy};
 use std::sync::atomic::Ordering;
+use std::sync::{Mutex, Weak};
 use std::time::Duration;
 use synod_wire::TraceContext;
-use tokio::sync::Mutex;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// A follower stops waiting for a leader that has sent no append for this long.
@@ -23,8 +24,11 @@ const LEADER_POLL: Duration = Duration::from_millis(100);
 /// The newest confirmation, and the next one.
 #[derive(Default)]
 pub(crate) struct Confirmations {
-    next: std::sync::Mutex<Next>,
-    last: Mutex<Option<(u64, Result<u64, ProposeError>)>>,
+    next: Mutex<Next>,
+    /// Its number and result. Each waiting reader has a receiver.
+    last: watch::Sender<Option<(u64, Result<u64, ProposeError>)>>,
+    /// Wakes [`confirm_all`].
+    pub wake: watch::Sender<()>,
 }
 
 /// What serves whoever comes now.
@@ -34,24 +38,59 @@ struct Next {
     begun: u64,
     /// What those who wait for it call their requests, at most [`TRACED_MAX`].
     traced: Vec<TraceContext>,
+    /// The longest timeout of its readers.
+    timeout: Option<Duration>,
 }
 
 impl Confirmations {
     /// How many have begun: a later one serves this reader.
-    fn ask(&self, traced: Option<TraceContext>) -> u64 {
+    fn ask(&self, traced: Option<TraceContext>, timeout: Duration) -> u64 {
         let mut next = lock(&self.next);
+        if next.timeout.is_none() {
+            self.wake.send_replace(());
+        }
+        next.timeout = next.timeout.max(Some(timeout));
         if next.traced.len() < TRACED_MAX {
             next.traced.extend(traced);
         }
         next.begun
     }
 
-    /// Its number, and the names that go with it.
-    fn begin(&self) -> (u64, Vec<TraceContext>) {
+    /// Its number, and the trace contexts and the timeout of its readers.
+    fn begin(&self) -> (u64, Vec<TraceContext>, Option<Duration>) {
         let mut next = lock(&self.next);
         next.begun += 1;
-        (next.begun, std::mem::take(&mut next.traced))
+        (
+            next.begun,
+            std::mem::take(&mut next.traced),
+            next.timeout.take(),
+        )
     }
+}
+
+/// Runs one confirmation at a time, and wakes all of its readers together. It ends when the log is dropped.
+pub async fn confirm_all(log: Weak<Inner>, mut wake: watch::Receiver<()>) {
+    while wake.changed().await.is_ok() {
+        // The other tasks that are ready add their reads first.
+        tokio::task::yield_now().await;
+        let Some(log) = log.upgrade() else { return };
+        let (number, traced, Some(deadline)) = log.confirmations.begin() else {
+            continue;
+        };
+        let last = &log.confirmations.last;
+        tokio::select! {
+            biased;
+            () = last.closed() => {}
+            confirmed = timeout(deadline, log.confirm(traced, deadline)) => {
+                last.send_replace(Some((number, confirmed.unwrap_or_else(|_| Err(late(deadline))))));
+            }
+        }
+    }
+}
+
+fn late(deadline: Duration) -> ProposeError {
+    let ms = deadline.as_millis();
+    unavailable(format!("no quorum confirmed the leader within {ms} ms"))
 }
 
 impl Log {
@@ -89,24 +128,17 @@ impl Inner {
         traced: Option<TraceContext>,
         deadline: Duration,
     ) -> BoxFuture<'_, Result<u64, ProposeError>> {
-        let late = move |_| {
-            let ms = deadline.as_millis();
-            unavailable(format!("no quorum confirmed the leader within {ms} ms"))
-        };
-        let confirming = async move {
-            let asked = self.confirmations.ask(traced);
-            let mut last = self.confirmations.last.lock().await;
-            if let Some((number, confirmed)) = &*last
-                && *number > asked
-            {
-                return confirmed.clone();
-            }
-            let (number, traced) = self.confirmations.begin();
-            let confirmed = self.confirm(traced, deadline).await;
-            *last = Some((number, confirmed.clone()));
-            confirmed
-        };
-        Box::pin(async move { timeout(deadline, confirming).await.map_err(late)? })
+        Box::pin(async move {
+            let mut last = self.confirmations.last.subscribe();
+            let asked = self.confirmations.ask(traced, deadline);
+            let confirming =
+                last.wait_for(|last| matches!(last, Some((number, _)) if *number > asked));
+            let last = timeout(deadline, confirming)
+                .await
+                .ok()
+                .and_then(|it| it.ok()?.clone());
+            last.ok_or_else(|| late(deadline))?.1
+        })
     }
 
     async fn confirm(
@@ -184,15 +216,19 @@ mod tests {
             text.parse().unwrap()
         };
         let confirmations = Confirmations::default();
-        assert_eq!(confirmations.ask(Some(name(1))), 0);
-        assert_eq!(confirmations.ask(None), 0);
-        assert_eq!(confirmations.begin(), (1, vec![name(1)]));
-        assert_eq!(confirmations.ask(Some(name(2))), 1, "too late for that one");
-        assert_eq!(confirmations.begin(), (2, vec![name(2)]));
+        assert_eq!(confirmations.ask(Some(name(1)), LEADER_POLL), 0);
+        assert_eq!(confirmations.ask(None, LEADER_POLL), 0);
+        assert_eq!(confirmations.begin(), (1, vec![name(1)], Some(LEADER_POLL)));
+        assert_eq!(
+            confirmations.ask(Some(name(2)), LEADER_POLL),
+            1,
+            "too late for that one"
+        );
+        assert_eq!(confirmations.begin(), (2, vec![name(2)], Some(LEADER_POLL)));
         for number in 1..=2 * TRACED_MAX {
-            confirmations.ask(Some(name(number)));
+            confirmations.ask(Some(name(number)), LEADER_POLL);
         }
         assert_eq!(confirmations.begin().1.len(), TRACED_MAX);
-        assert_eq!(confirmations.begin(), (4, Vec::new()));
+        assert_eq!(confirmations.begin(), (4, Vec::new(), None));
     }
 }

@@ -6,8 +6,8 @@ use std::ops::{Range, RangeBounds};
 
 /// Durable records that stay in memory for replication.
 pub const TAIL_LEN: u64 = 1024;
-/// Their entries' bytes together.
-const TAIL_BYTES_MAX: usize = 2 << 20;
+/// Their entries' bytes together: twice the replication window.
+const TAIL_BYTES_MAX: usize = 8 << 20;
 /// So many records stay whatever their size, or a large entry would be read back from the disk to be applied.
 const TAIL_LEN_MIN: usize = 2;
 
@@ -61,7 +61,7 @@ mod tests {
     use super::Tail;
     use crate::format::record::Record;
     use crate::format::types::{LogId, log_index};
-    use std::sync::Arc;
+    use bytes::Bytes;
     use synod_wire::Hash;
 
     fn id(index: u64) -> LogId {
@@ -70,10 +70,10 @@ mod tests {
 
     /// How many of 3,000 records stay in memory, if each has so many bytes and the disk has those up to `durable`.
     fn kept(len: usize, durable: Option<u64>) -> usize {
-        let (bytes, hash): (Arc<[u8]>, _) = (vec![0; len].into(), Hash::ZERO);
+        let (bytes, hash): (Bytes, _) = (vec![0; len].into(), Hash::ZERO);
         let mut tail = Tail::default();
         for index in 0..3_100 {
-            let (id, bytes) = (id(index), Arc::clone(&bytes));
+            let (id, bytes) = (id(index), bytes.clone());
             tail.insert(Record { id, bytes, hash });
         }
         tail.keep(..3_000);
@@ -84,8 +84,8 @@ mod tests {
     #[test]
     fn what_stays_in_memory_is_bounded_in_number_and_bytes() {
         assert_eq!(kept(100, Some(2_999)), 1_024);
-        assert_eq!(kept(64 * 1024, Some(2_999)), 32);
-        assert_eq!(kept(2 << 20, Some(2_999)), 2);
+        assert_eq!(kept(64 * 1024, Some(2_999)), 128);
+        assert_eq!(kept(8 << 20, Some(2_999)), 2);
     }
 
     #[test]

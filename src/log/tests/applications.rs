@@ -117,7 +117,11 @@ async fn an_invalid_command_is_never_written() {
 async fn a_forwarded_write_whose_response_is_lost_has_an_unknown_outcome() {
     let world = World::born().await;
     world.tap(|_, _, request, response| {
-        response.is_none() || !matches!(decode::<Request>(request).unwrap().rpc, Rpc::Write { .. })
+        response.is_none()
+            || !matches!(
+                decode::<Request>(request).unwrap().rpc,
+                Rpc::Write { .. } | Rpc::Writes { .. }
+            )
     });
     let written = notes(&world, 2).submit((1, "lost".to_owned())).await;
     assert!(matches!(written, Err(ProposeError::Unknown { .. })));

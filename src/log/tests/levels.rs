@@ -1,6 +1,7 @@
 //! Feature levels in a running cluster: what a level allows, who may raise it, and what an older node does.
 
 mod disk;
+mod forwarding;
 mod large;
 
 use super::app::application;

@@ -160,7 +160,7 @@ pub(crate) fn serve(log: Log, from: LinkPeer, request: Vec<u8>) -> BoxFuture<'st
         token: from.token,
         incarnation: from.incarnation,
     };
-    async move { log.serve(peer, &request).await }.boxed()
+    async move { log.serve_owned(peer, request).await }.boxed()
 }
 
 impl LinkService for PeerService {

@@ -73,6 +73,10 @@ pub struct WriteQueue<W, R> {
     bytes: usize,
     /// The batcher is woken when so many writes wait.
     wanted: usize,
+    /// So many bytes count as enough writes too.
+    pub wanted_bytes: usize,
+    /// A follower has sent a write since the batcher last cleared this.
+    pub has_forwarded: bool,
     /// No unanswered client has an earlier deadline, whether its write is here or in flight.
     expiry: Option<Instant>,
     is_closed: bool,
@@ -88,6 +92,8 @@ impl<W, R> WriteQueue<W, R> {
             writes: VecDeque::new(),
             bytes: 0,
             wanted: 1,
+            wanted_bytes: usize::MAX,
+            has_forwarded: false,
             expiry: None,
             is_closed: false,
         }
@@ -130,14 +136,14 @@ impl<W, R> WriteQueue<W, R> {
             Priority::Normal => self.writes.push_back(waiting),
             Priority::First => self.writes.push_front(waiting),
         }
-        Ok(is_earliest || self.writes.len() == self.wanted)
+        Ok(is_earliest || self.writes.len() == self.wanted || self.bytes >= self.wanted_bytes)
     }
 
     /// The oldest writes, if `wanted` are waiting. Otherwise [`Self::push`] reports when they are. A write that is
     /// larger than `len_max` gets a batch of its own, and one whose client has gone is dropped.
     pub fn take(&mut self, wanted: usize, len_max: usize) -> Option<Batch<W, R>> {
         self.wanted = wanted;
-        if self.writes.len() < wanted {
+        if self.writes.len() < wanted && self.bytes < self.wanted_bytes {
             return None;
         }
         let capacity = self.writes.len().min(BATCH_LEN_MAX);

@@ -1,8 +1,8 @@
 //! The task that turns the queued writes of one kind into entries.
 //!
-//! An entry costs far more CPU time than a write. While the quorum is near, one entry is in flight and the next one
-//! fills, so a busy leader writes larger entries instead of more. While it is distant, entries leave at an interval
-//! that follows the round trip, so a write does not wait for the previous entry's replies.
+//! An entry costs far more CPU time than a write. While the quorum is near, an entry joins those in flight only when it
+//! is large, so a busy leader writes larger entries instead of more. While it is distant, entries also leave at an
+//! interval that follows the round trip, so a write does not wait for the previous entry's replies.
 
 use super::Batchable;
 use super::linger::Linger;
@@ -11,6 +11,7 @@ use crate::format::level::FeatureLevel;
 use crate::machines::encode_commands;
 use crate::raft::error::{ProposeError, unavailable, unknown};
 use crate::raft::in_order::InOrder;
+use crate::raft::pacing::Pacer;
 use crate::raft::{Inner, Log};
 use crate::state::Outcome;
 use crate::util::lock;
@@ -23,9 +24,13 @@ use tokio::time::{Instant, sleep_until};
 
 /// The bytes of an entry that are kept for its version, time, tag and length.
 pub const ENTRY_OVERHEAD: usize = 64;
-/// A batch takes no further write beyond this size, because heartbeats wait behind an entry on a slow link. No further
-/// entry leaves while this much is in flight, or such a link would fall ever further behind.
+/// A batch takes no further write beyond this size, because heartbeats wait behind an entry on a slow link. It is
+/// also the smallest window.
 const BATCH_BYTES_MAX: usize = 256 << 10;
+/// An entry with so many writes does not wait for the previous one.
+const LARGE_BATCH_LEN: usize = 256;
+/// An entry that starts this soon after the previous one has ended will probably be followed as soon.
+const BUSY_WITHIN: Duration = Duration::from_millis(1);
 /// Entries of one kind in flight.
 const IN_FLIGHT_MAX: usize = 32;
 /// The shortest round trip to a quorum at which several entries are in flight.
@@ -44,6 +49,9 @@ type Written<W> = Result<Vec<<W as Batchable>::Response>, ProposeError>;
 struct Flight<R> {
     clients: Vec<Client<R>>,
     len: usize,
+    /// The same, with the entries that were in flight when it left.
+    window_len: usize,
+    started_at: Instant,
 }
 
 pub struct Batcher<W: Batchable> {
@@ -56,7 +64,9 @@ pub struct Batcher<W: Batchable> {
     /// Writes did not fit into the last entry.
     has_backlog: bool,
     linger: Linger,
-    lingers_until: Instant,
+    finished_at: Instant,
+    /// Sizes the window by the time that entries take to commit.
+    pacer: Pacer,
 }
 
 /// No client waits for a task that has ended.
@@ -76,7 +86,8 @@ impl<W: Batchable> Batcher<W> {
             started_at: Instant::now(),
             has_backlog: false,
             linger: Linger::default(),
-            lingers_until: Instant::now(),
+            finished_at: Instant::now(),
+            pacer: Pacer::default(),
         }
     }
 
@@ -106,8 +117,12 @@ impl<W: Batchable> Batcher<W> {
         let len_max = BATCH_BYTES_MAX.min(log.feature_level().entry_len_max() - ENTRY_OVERHEAD);
         loop {
             let now = Instant::now();
-            let (wanted, until) = self.wanted(&log.0, now);
+            let (wanted_bytes, (wanted, until)) = match self.has_room(&log.0, now) {
+                true => (len_max, self.wanted(&log.0, now)),
+                false => (usize::MAX, (usize::MAX, None)),
+            };
             let mut queue = lock(&self.queue);
+            queue.wanted_bytes = wanted_bytes;
             if queue.expiry().is_some_and(|expiry| expiry <= now) {
                 let in_flight = self.flights.labels_mut();
                 queue.expire(now, in_flight.flat_map(|flight| &mut flight.clients));
@@ -116,33 +131,62 @@ impl<W: Batchable> Batcher<W> {
                 return until.into_iter().chain(queue.expiry()).min();
             };
             (self.has_backlog, self.started_at) = (queue.len() > 0, now);
+            // A follower's client may be about to read its own write there.
+            let is_local = self.flights.is_empty() && !queue.has_forwarded;
+            queue.has_forwarded &= self.has_backlog;
             drop(queue);
+            self.pacer.set_latency(log.0.quorum_round_trip());
+            let delays_notice =
+                W::DELAYS_COMMIT_NOTICE || is_local && now - self.finished_at < BUSY_WITHIN;
+            log.0
+                .out
+                .delays_notice
+                .store(delays_notice, Ordering::Relaxed);
             let started = Arc::clone(&self.started);
             let number = started.fetch_add(1, Ordering::Relaxed) + 1;
             // A retry after a later entry has left would reorder the writes.
             let may_retry = move || started.load(Ordering::Relaxed) == number;
             let written = write_batch(log.clone(), self.wallet, batch.writes, may_retry);
             let (clients, len) = (batch.clients, batch.len);
-            (self.flights).push(Flight { clients, len }, Box::pin(written));
+            let flight = Flight {
+                clients,
+                len,
+                window_len: self.window_len() + len,
+                started_at: now,
+            };
+            self.flights.push(flight, Box::pin(written));
         }
+    }
+
+    fn window_len(&self) -> usize {
+        self.flights.labels().map(|flight| flight.len).sum()
+    }
+
+    /// Below level 2, an append waits for the previous one anyway.
+    fn has_room(&self, log: &Inner, now: Instant) -> bool {
+        self.flights.is_empty()
+            || self.flights.len() < IN_FLIGHT_MAX
+                && self.window_len() < self.pacer.window_len(now).max(BATCH_BYTES_MAX)
+                && log.out.level() >= FeatureLevel::V2
+                && log.holds_lease()
     }
 
     /// How many writes the next entry waits for, and until when.
     fn wanted(&self, log: &Inner, now: Instant) -> (usize, Option<Instant>) {
         if self.flights.is_empty() {
-            let awaited = self.linger.awaited();
-            let lingers = awaited > 1 && !self.has_backlog && now < self.lingers_until;
+            let (awaited, until) = (
+                self.linger.awaited(),
+                self.finished_at + self.linger.wait_max(),
+            );
+            let lingers = awaited > 1 && !self.has_backlog && now < until;
             return match lingers && interval(log).is_none() {
-                true => (awaited, Some(self.lingers_until)),
+                true => (awaited.min(LARGE_BATCH_LEN), Some(until)),
                 false => (1, None),
             };
         }
-        let len: usize = self.flights.labels().map(|flight| flight.len).sum();
-        let has_room = self.flights.len() < IN_FLIGHT_MAX && len < BATCH_BYTES_MAX;
-        match interval(log).filter(|_| has_room && log.holds_lease()) {
-            Some(interval) if self.started_at + interval <= now => (1, None),
-            Some(interval) => (usize::MAX, Some(self.started_at + interval)),
-            None => (usize::MAX, None),
+        match interval(log).map(|interval| self.started_at + interval) {
+            Some(due) if due <= now => (1, None),
+            due => (LARGE_BATCH_LEN, due),
         }
     }
 
@@ -157,7 +201,13 @@ impl<W: Batchable> Batcher<W> {
                 Err(why) => Err(why.clone()),
             });
         }
-        self.lingers_until = Instant::now() + self.linger.wait_max();
+        self.finished_at = Instant::now();
+        match responses {
+            Ok(_) => self
+                .pacer
+                .delivered(flight.window_len, flight.started_at, self.finished_at),
+            Err(_) => self.pacer.lost(),
+        }
     }
 }
 
@@ -178,7 +228,6 @@ async fn write_batch<W: Batchable>(
     log.accepts_client_writes()?;
     let body = encode_commands::<W::Machine>(&W::pack(wallet, batch));
     let body = body.map_err(|why| why.to_string());
-    (log.out.delays_notice).store(W::DELAYS_COMMIT_NOTICE, Ordering::Relaxed);
     let mut results = tokio::select! {
         biased;
         results = log.append(vec![body], ENTRY_WITHIN, &may_retry) => results,

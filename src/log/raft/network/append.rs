@@ -1,8 +1,7 @@
 //! Sends heartbeats and entries to one peer. From feature level 2 on, an append does not wait for the replies to
 //! earlier ones. Replies are reported to openraft in the order of their requests.
 //!
-//! The bytes in flight together stay within one of the pacer's chunks, so a heartbeat waits no longer than it would
-//! behind a single append.
+//! The bytes in flight together stay within the pacer's window, so a heartbeat waits only briefly behind them.
 
 #[cfg(test)]
 mod tests;
@@ -203,7 +202,7 @@ impl<'a> Pipeline<'a> {
         let (used, chunk_len) = (self.window_len(), self.pacer.chunk_len(Instant::now()));
         let (count, len) = prefix(&request.entries, chunk_len);
         let is_partial = count < request.entries.len();
-        if used > 0 && (is_partial || used + len > chunk_len) {
+        if used > 0 && (is_partial || used + len > self.pacer.window_len(Instant::now())) {
             self.blocked = Some(request);
             return Ok(());
         }

@@ -40,7 +40,20 @@ async fn a_forwarded_write_is_decoded_and_validated_before_it_is_queued() {
         is_traced,
         body,
     };
+    let batch = |count: &[u8], write: Rest| Rpc::Writes {
+        tag: Some(3),
+        body: Rest([count, &write.0].concat()),
+    };
     for (expected, rpc) in [
+        ("malformed", batch(&[0], Rest(Vec::new()))),
+        ("malformed", batch(&[2], up(&[1, 1]))),
+        ("malformed", batch(&[1], up(&[0]))),
+        (
+            "malformed",
+            batch(&[0x81, 8], Rest(up(&[1, 1]).0.repeat(1_025))),
+        ),
+        ("not_done", batch(&[1], up(&[1, 1]))),
+        ("unknown", Rpc::MoreResults(7)),
         ("malformed", write(4, false, up(&[1, 1]))),
         ("malformed", write(3, false, up(&[0]))),
         ("malformed", write(3, false, up(&[1, 1, 0]))),
