@@ -273,16 +273,9 @@ impl LogStore {
 
     /// As many of these entries as one append request should carry, and at least one.
     pub async fn first_entries(&self, indexes: Range<u64>) -> io::Result<Vec<LogEntry>> {
-        let mut bytes = 0;
         let end = indexes.end.min(indexes.start.saturating_add(TAIL_LEN));
-        let mut records = self.fetch(indexes.start, end, CHUNK_BYTES_MAX).await?;
-        let fits = records.iter().take_while(|r| {
-            bytes += r.bytes.len();
-            bytes <= CHUNK_BYTES_MAX
-        });
-        let keep = fits.count().max(1);
-        records.truncate(keep);
-        decode(records)
+        let records = self.fetch(indexes.start, end, CHUNK_BYTES_MAX).await?;
+        decode(fitting(records, CHUNK_BYTES_MAX))
     }
 
     /// The first of these entries, up to a bounded size. It blocks on the disk.
@@ -375,7 +368,9 @@ impl LogStore {
         }
         let end = indexes.end.min(indexes.start.saturating_add(PURGE_LEN_MAX));
         let records = self.fetch(indexes.start, end, PURGE_BYTES_MAX).await?;
-        Ok(records.last().map_or(end, |last| last.id.index + 1))
+        Ok(fitting(records, PURGE_BYTES_MAX)
+            .last()
+            .map_or(end, |last| last.id.index + 1))
     }
 
     pub async fn purge(&self, upto: LogId) -> io::Result<()> {
@@ -395,6 +390,17 @@ impl LogStore {
         };
         self.0.disk.write(WriteOp::Purge(upto, hash)).await
     }
+}
+
+/// The first records that fit into `bytes_max`, and at least one.
+fn fitting(mut records: Vec<Record>, bytes_max: usize) -> Vec<Record> {
+    let mut bytes = 0;
+    let fits = records.iter().take_while(|record| {
+        bytes += record.bytes.len();
+        bytes <= bytes_max
+    });
+    records.truncate(fits.count().max(1));
+    records
 }
 
 fn decode(records: Vec<Record>) -> io::Result<Vec<LogEntry>> {

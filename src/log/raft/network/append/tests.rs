@@ -45,8 +45,16 @@ async fn an_append_that_left_before_a_read_is_reported_only_with_a_later_reply()
     for reads in [false, true] {
         let commit = async move {
             if reads {
-                let read = tokio::task::unconstrained(leader.read_barrier(None, PATIENCE));
-                assert!(read.now_or_never().is_none());
+                let (before, began) = (out.reads_begun.load(Ordering::SeqCst), Instant::now());
+                let mut read = Box::pin(tokio::task::unconstrained(
+                    leader.read_barrier(None, PATIENCE),
+                ));
+                assert!((&mut read).now_or_never().is_none());
+                // Another task starts the confirmation. The pipeline must not run until then.
+                while out.reads_begun.load(Ordering::SeqCst) == before {
+                    assert!(began.elapsed() < PATIENCE);
+                    std::thread::yield_now();
+                }
             }
             request(out, out.store.last(), Vec::new())
         };
