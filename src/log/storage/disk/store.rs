@@ -26,6 +26,7 @@ pub struct Store {
     pub reader: Arc<Reader>,
 }
 
+#[expect(clippy::large_enum_variant, reason = "a node has only one")]
 enum Log {
     Table(TableLog, Migration),
     Segments(Box<SegmentLog>),
