@@ -2,7 +2,7 @@
 //! replaces its file by the manifest. A crash before that leaves only unlisted files, and the next start begins again.
 
 use super::WriteOp;
-use super::log_dir::LogDir;
+use super::log_dir::{self, LogDir};
 use super::segment::{HEADER_LEN, Segment, Stamp};
 use super::segment_log::SegmentLog;
 use super::segments::Segments;
@@ -17,6 +17,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const RETRY: Duration = Duration::from_secs(30);
+const HEADROOM_BYTES_MIN: u64 = 1 << 20;
+const HEADROOM_BYTES_MAX: u64 = 128 << 20;
 
 pub struct Migration {
     dir: Arc<LogDir>,
@@ -72,9 +74,12 @@ impl Migration {
 
     fn abandon(&mut self, why: &redb::Error) {
         tracing::warn!(%why, "cannot move the log into segments; writes are slower until a later attempt succeeds");
+        let files = self.files();
         (self.copied, self.failed_at) = (Segments::default(), Some(Instant::now()));
         // The next attempt or start removes what is left.
-        let _ = self.copied.remove_unlisted(&self.dir, 0);
+        if self.copied.remove_unlisted(&self.dir, 0).is_ok() {
+            log_dir::free(files);
+        }
         let _ = self.dir.remove_draft();
     }
 
@@ -94,11 +99,7 @@ impl Migration {
         }
         self.copied.purge(table.meta.first());
         self.copied.remove_unlisted(&self.dir, 0)?;
-        if self.copied.list.is_empty() {
-            let count = log_index(table.last).saturating_sub(table.meta.first());
-            self.dir
-                .check_space(table.bytes + count * HEADER_LEN as u64)?;
-        }
+        self.check_space(table)?;
         if !self.copy(table, bytes_max)? {
             return Ok(None);
         }
@@ -119,6 +120,15 @@ impl Migration {
             return Err(Corrupted("the copy ends with another entry".to_owned()));
         }
         Ok(Some(log))
+    }
+
+    /// The rest of the copy must leave room for new entries, for the rename, and for a start after a crash.
+    fn check_space(&self, table: &TableLog) -> io::Result<()> {
+        let count = log_index(table.last).saturating_sub(table.meta.first());
+        let copied = self.copied.list.iter().map(|it| it.bytes()).sum();
+        let rest = (table.bytes + count * HEADER_LEN as u64).saturating_sub(copied);
+        self.dir
+            .check_space(rest + table.bytes.clamp(HEADROOM_BYTES_MIN, HEADROOM_BYTES_MAX))
     }
 
     /// Returns whether the copy is complete.

@@ -15,6 +15,16 @@ pub struct Segments {
 }
 
 impl Segments {
+    /// The segments that a read of `indexes` needs. A segment that a reader holds cannot be freed gradually.
+    pub fn holding(&self, indexes: &Range<u64>) -> Self {
+        let overlaps = |held: Range<u64>| held.start < indexes.end && indexes.start < held.end;
+        let needed = self.list.iter().filter(|it| overlaps(it.indexes()));
+        Self {
+            list: needed.cloned().collect(),
+            first: self.first,
+        }
+    }
+
     /// Stops after more than `bytes_max`.
     pub fn read(&self, indexes: Range<u64>, bytes_max: usize) -> io::Result<Vec<Record>> {
         let (mut records, mut bytes) = (Vec::new(), 0);

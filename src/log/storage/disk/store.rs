@@ -46,7 +46,7 @@ impl Reader {
         if let Some(db) = &*read(&self.table) {
             return table::read(db, indexes, bytes_max).map_err(io::Error::other);
         }
-        let segments = self.segments.get().map(|it| lock(it).clone());
+        let segments = self.segments.get().map(|it| lock(it).holding(&indexes));
         let segments = segments.ok_or_else(|| io::Error::other("the log is closed"))?;
         segments.read(indexes, bytes_max)
     }
@@ -149,14 +149,15 @@ impl Store {
     }
 
     fn switch_to(&mut self, log: SegmentLog) -> io::Result<()> {
-        let old = self.dir.folder.open(FILE)?;
+        // Without this handle, the old file is freed all at once.
+        let old = self.dir.folder.open(FILE).ok();
         self.dir.publish_draft()?;
         self.reader
             .segments
             .get_or_init(|| Arc::clone(&log.published));
         write(&self.reader.table).take();
         self.log = Log::Segments(Box::new(log));
-        log_dir::free(vec![old.into()]);
+        log_dir::free(Vec::from_iter(old.map(Into::into)));
         Ok(())
     }
 }

@@ -115,7 +115,10 @@ impl Writer {
             lock(&self.timings).syncs.record(began.elapsed());
             (self.durable)(self.store.last());
         }
-        for (operation, done) in batch.iter().zip(waiting) {
+        // Durable appends do not wait for an erasure.
+        let mut completions = Vec::from_iter(batch.iter().zip(waiting));
+        completions.sort_by_key(|(operation, _)| matches!(operation, WriteOp::Rewrite));
+        for (operation, done) in completions {
             let result = match operation {
                 WriteOp::Rewrite => self.attempt(Store::erase),
                 _ => written.clone().map(|_| Ok(())),
