@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use synod_counter::{Add, Added, WriteKey, Written};
-use synod_log::{BATCH_LEN_MAX, ProposeError, WAITING_LEN_MAX};
+use synod_log::{ProposeError, WAITING_LEN_MAX};
 use synod_wire::TraceContext;
 
 fn keyed(count: u32, key: &str) -> Add {
@@ -122,22 +122,20 @@ fn a_full_queue_refuses_at_once_and_counts_nothing_that_it_refused() {
         let world = World::born_at(level).await;
         let engine = world.engine(1);
         world.links.cut.lock().unwrap().extend([2, 3]);
-        // an entry is on its way without a majority, and holds as many as fit
-        let wishes = WAITING_LEN_MAX + 4 * BATCH_LEN_MAX;
-        let asked =
-            join_all((0..wishes).map(|_| engine.increments().submit_as_leader(Add::ONE, PATIENCE)));
-        let healed = async {
-            let is_full = || engine.increments().waiting() == WAITING_LEN_MAX as u64;
-            eventually("the queue is full", is_full).await;
-            world.links.cut.lock().unwrap().clear();
+        // The batcher may still take writes from a full queue, so only a refusal shows that it was full.
+        let (increments, mut accepted) = (engine.increments(), Vec::new());
+        let refused = loop {
+            let mut write = Box::pin(increments.submit_as_leader(Add::ONE, PATIENCE));
+            match futures_util::FutureExt::now_or_never(&mut write) {
+                Some(result) => break result,
+                None => accepted.push(write),
+            }
+            assert!(increments.waiting() <= WAITING_LEN_MAX as u64);
         };
-        let (told, ()) = futures_util::join!(asked, healed);
-        let (counted, refused): (Vec<_>, Vec<_>) = told.into_iter().partition(Result::is_ok);
-        assert!(!refused.is_empty());
-        for why in refused {
-            let full = matches!(&why, Err(ProposeError::Unavailable { why }) if why.contains("queue is full"));
-            assert!(full, "{why:?}");
-        }
+        let is_full = matches!(&refused, Err(ProposeError::Unavailable { why }) if why.contains("queue is full"));
+        assert!(is_full, "{refused:?}");
+        world.links.cut.lock().unwrap().clear();
+        let counted = join_all(accepted).await;
         let values: BTreeSet<u64> = counted.into_iter().map(|a| now(a).new_value).collect();
         assert!(values.len() >= WAITING_LEN_MAX);
         assert_eq!(values, (1..=values.len() as u64).collect());

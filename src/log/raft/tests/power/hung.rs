@@ -45,7 +45,7 @@ async fn a_hung_disk_blocks_no_thread_and_no_status_call() {
 
     // Single entries, until the writer's queue is full. They cross the index at which Merkle leaves are stored.
     let (engine, started) = (world.engine(1), Instant::now());
-    while engine.entries_unsynced() <= 1_025 {
+    while engine.entries_unsynced() < 1_025 {
         assert!(started.elapsed() < 2 * PATIENCE, "{:?}", engine.status());
         engine.propose(up(1), Duration::from_millis(1)).await.ok();
     }
