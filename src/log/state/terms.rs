@@ -68,6 +68,27 @@ impl LogState {
         last.map_or(Term(0), |record| record.term)
     }
 
+    /// Whether this log has applied `size` entries, and is known to have had another recovery term at that size.
+    /// A checkpoint with this size and recovery term then belongs to a fork.
+    pub fn contradicts_recovery(&self, size: u64, recovery_term: Term) -> bool {
+        if self.applied_index < size {
+            return false;
+        }
+        let terms = self.term.iter().chain(self.terms.iter().rev());
+        let mut later = 0;
+        for record in terms.filter(|it| !it.recovered.is_empty()) {
+            if record.index <= size {
+                return record.term != recovery_term;
+            }
+            if record.term <= recovery_term {
+                return true;
+            }
+            later += 1;
+        }
+        // The oldest recoveries may have been trimmed.
+        later == self.recoveries && recovery_term != Term(0)
+    }
+
     /// Returns whether this is the first TermStart of its term.
     pub(super) fn start_term(&mut self, entry: &Entry) -> Result<bool, Violation> {
         let Some(Control::TermStart {
@@ -203,6 +224,21 @@ mod tests {
             let (state, _) = grown(MANY, |term| term <= last);
             assert_eq!(state.recovery_term(), Term(last));
         }
+    }
+
+    #[test]
+    fn a_recovery_term_is_compared_at_the_checkpoints_size() {
+        let possible = |state: &LogState, size| {
+            Vec::from_iter((0..10).filter(|it| !state.contradicts_recovery(size, Term(*it))))
+        };
+        let (state, _) = grown(9, |term| [5, 8].contains(&term));
+        for (size, term) in [(4, 0), (5, 5), (7, 5), (8, 8), (10, 8)] {
+            assert_eq!(possible(&state, size), [term], "{size}");
+        }
+        assert_eq!(possible(&state, 11).len(), 10, "not applied");
+        let (trimmed, _) = grown(MANY, |_| true);
+        assert!(!trimmed.contradicts_recovery(5, Term(5)));
+        assert!(trimmed.contradicts_recovery(5, Term(MANY)));
     }
 
     /// As written by a version that had no limit.

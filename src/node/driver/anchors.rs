@@ -145,13 +145,18 @@ impl Anchors {
     }
 
     fn question(&self, anchor: Anchored, cluster: &Cluster) -> Question {
+        let (recovery_term, lacks_recovery) = self.sender.log.with_state(|state| {
+            let differs = state
+                .log
+                .contradicts_recovery(anchor.size, anchor.recovery_term);
+            (state.log.recovery_term(), differs)
+        });
         Question {
             size: anchor.size,
             root: anchor.root,
             mined_in: anchor.term,
-            recovery_term: self.facts.applied.recovery_term,
-            lacks_recovery: self.facts.applied.size >= anchor.size
-                && self.facts.applied.recovery_term < anchor.recovery_term,
+            recovery_term,
+            lacks_recovery,
             may_replay: cluster.needs_anchor_check(),
         }
     }

@@ -21,7 +21,7 @@ pub(super) struct Question {
     pub mined_in: Term,
     /// The last recovery in this node's applied log.
     pub recovery_term: Term,
-    /// This node has applied the anchored size, but not the anchor's last recovery.
+    /// This node has applied the anchored size, and its last recovery at that size is not the anchor's.
     pub lacks_recovery: bool,
     /// Whether it is worth applying entries to a copy of the state.
     pub may_replay: bool,

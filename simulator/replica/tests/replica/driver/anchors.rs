@@ -29,7 +29,11 @@ impl Driver {
                 root: anchor.root,
                 mined_in: anchor.mined_in,
                 recovery_term,
-                lacks_recovery: applied >= anchor.size && recovery_term < anchor.recovery_term,
+                lacks_recovery: log.read_local(|state| {
+                    state
+                        .log
+                        .contradicts_recovery(anchor.size, anchor.recovery_term)
+                }),
                 may_replay: self.cluster.needs_anchor_check(),
             };
             self.verifier
