@@ -56,10 +56,12 @@ impl Backup {
         self.view.log.level
     }
 
-    /// Whether this node has all Merkle leaves that are not pruned. A log that is restored without them cannot be
-    /// compared with an anchor.
+    /// Whether this node has all Merkle leaves that are not pruned, and has pruned none after the anchor. A log that is
+    /// restored without them cannot be compared with an anchor.
     pub fn has_leaves(&self) -> bool {
-        *self.snapshots.leaves.missing().borrow() == 0
+        let leaves = &self.snapshots.leaves;
+        let is_complete = *leaves.missing().borrow() == 0;
+        is_complete && leaves.pruned() <= leaves.base_max()
     }
 
     /// Writes the content in plain text. It blocks this thread.

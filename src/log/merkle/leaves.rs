@@ -56,6 +56,8 @@ pub struct Leaves {
     subtrees: Mutex<Subtrees>,
     /// The size of the file's base when it was last read.
     pruned: AtomicU64,
+    /// The largest base that still gives the root at the anchor.
+    base_max: AtomicU64,
     /// Each view has a clone.
     readers: Arc<()>,
     /// Up to here some are missing; 0 = none.
@@ -73,6 +75,7 @@ impl Leaves {
             putting: Mutex::default(),
             subtrees: Mutex::default(),
             pruned: AtomicU64::new(0),
+            base_max: AtomicU64::new(u64::MAX),
             readers: Arc::default(),
             missing: watch::channel(u64::from(is_marked)).0,
         }
@@ -175,6 +178,14 @@ impl Leaves {
             0 => self.pruned.load(Ordering::Relaxed),
             _ => 0,
         }
+    }
+
+    pub fn base_max(&self) -> u64 {
+        self.base_max.load(Ordering::Relaxed)
+    }
+
+    pub fn set_base_max(&self, size: u64) {
+        self.base_max.store(size, Ordering::Relaxed);
     }
 
     /// Up to this entry some are missing, or wrong. Said on disk before a snapshot takes their place.

@@ -119,6 +119,7 @@ impl Inner {
         }
         // A node that lags behind a base has to catch up first.
         let limit = self.snapshot_index().saturating_sub(self.pruning.window());
+        let limit = limit.min(self.out.snapshots.leaves.base_max());
         bases.retain(|(_, base)| base.holds_together() && base.size() <= limit);
         // The median comes first, because a liar could offer too few leaves or too many.
         let mut sizes = Vec::from_iter(bases.iter().map(|(_, base)| base.size()));

@@ -50,6 +50,13 @@ impl Log {
         allowed.send_if_modified(|allowed| std::mem::replace(allowed, size) != size);
     }
 
+    /// Names the size at which the log must be compared with an anchor, if any. The log then fetches leaves only from
+    /// members that have not pruned beyond it, and a backup without them does not count as having its leaves.
+    pub fn require_root_at(&self, size: Option<u64>) {
+        let leaves = &self.0.out.snapshots.leaves;
+        leaves.set_base_max(size.unwrap_or(u64::MAX));
+    }
+
     #[cfg(any(test, feature = "simulation"))]
     #[doc(hidden)]
     pub fn set_leaf_window(&self, entries: u64) {

@@ -59,6 +59,38 @@ async fn pruning_begins_at_level_3_and_a_new_member_fetches_only_the_rest() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_base_beyond_the_anchor_suits_neither_a_new_member_nor_a_backup() {
+    let mut world = World::born_at(FeatureLevel::V3).await;
+    for token in [1, 3] {
+        world.engine(token).set_leaf_window(16);
+        world.engine(token).allow_pruning(400);
+    }
+    world.grow(600).await;
+    eventually("compaction", || world.engine(1).status().begins > 200).await;
+    grow_until_pruned(&world, &[1, 3], 10).await;
+    for (anchor, has_leaves) in [(Some(10), false), (Some(400), true), (None, true)] {
+        world.engine(1).require_root_at(anchor);
+        let backup = world.engine(1).backup().await.unwrap();
+        assert_eq!(backup.has_leaves(), has_leaves, "{anchor:?}");
+    }
+    // Only node 2 has the anchor's leaves, and its base is not the median.
+    world.join(4).await;
+    world.engine(4).set_leaf_window(16);
+    world.engine(4).require_root_at(Some(10));
+    world.adopt(&[1, 2, 3, 4]).await;
+    world.follow(MembersStep::Promoted(Token(4))).await;
+    let began = Instant::now();
+    while world.engine(4).prove(11).await.is_err() {
+        assert!(
+            began.elapsed() < PATIENCE,
+            "the anchor's leaves are missing"
+        );
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    world.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pruned_backup_is_restored_with_its_proofs_and_a_damaged_one_is_refused() {
     let world = World::born_at(FeatureLevel::V3).await;
     allow(&world, &[1]);

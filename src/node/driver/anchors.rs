@@ -70,6 +70,8 @@ impl Anchors {
             log.allow_pruning(u64::MAX);
         }
         let (options, contract) = options.zip(cx.polls.anchors.contract.clone())?;
+        // Until the anchor is read, it can have any size.
+        log.require_root_at(Some(0));
         let (log, wallet) = (log.clone(), Arc::clone(wallet));
         Some(Self {
             cx: Arc::clone(cx),
@@ -100,8 +102,10 @@ impl Anchors {
             return cluster.set_anchor_check(AnchorCheck::Unread);
         };
         self.observe(now, view, anchor, !cluster.mute().may_speak());
-        let check = anchor.map_or(AnchorCheck::Passed, |anchor| {
-            let asked = self.question(anchor, cluster);
+        let asked = anchor.map(|anchor| self.question(anchor, cluster));
+        let needed = asked.and_then(Question::needed_root);
+        self.sender.log.require_root_at(needed);
+        let check = asked.map_or(AnchorCheck::Passed, |asked| {
             self.verifier
                 .check(now, asked, raft, |size| self.sender.log.root_at(size))
         });

@@ -27,6 +27,18 @@ pub(super) struct Question {
     pub may_replay: bool,
 }
 
+impl Question {
+    /// A recovery from before the anchor was mined did not give it up, even if the anchor's log lacks that recovery.
+    fn is_given_up(self) -> bool {
+        self.recovery_term > self.mined_in
+    }
+
+    /// The size at which the answer needs the log's root, unless the recoveries decide it.
+    pub fn needed_root(self) -> Option<u64> {
+        (!self.is_given_up() && !self.lacks_recovery).then_some(self.size)
+    }
+}
+
 /// A result holds while these stay the same. A truncation changes `cut`, and an installed snapshot `begins`.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct Key {
@@ -57,8 +69,7 @@ impl Verifier {
         root_at: impl FnOnce(u64) -> Root,
     ) -> AnchorCheck {
         let Question { size, root, .. } = asked;
-        // A recovery from before the anchor was mined did not give it up, even if the anchor's log lacks that recovery.
-        if asked.recovery_term > asked.mined_in {
+        if asked.is_given_up() {
             return AnchorCheck::Passed;
         }
         if log.appended.max(log.position.index).max(log.applied) < size {
@@ -185,6 +196,7 @@ mod tests {
                 recovery_term: Term(term),
                 ..COLD
             };
+            assert_eq!(asked.needed_root(), (term <= 5).then_some(10));
             Verifier::default().check(0, asked, &log(9, 9, 0), unused)
         };
         assert_eq!(
@@ -199,6 +211,7 @@ mod tests {
             lacks_recovery: true,
             ..ASKED
         };
+        assert_eq!(asked.needed_root(), None);
         assert_eq!(
             Verifier::default().check(0, asked, &log(20, 20, 0), unused),
             Forked(10)

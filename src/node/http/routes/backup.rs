@@ -127,7 +127,7 @@ pub(in crate::http) async fn save(Node(node): Node) -> Result<Response, Problem>
     }
     // Without anchors, a backup that lacks the leaves is better than none: they may be lost on every node.
     if node.metrics.anchor().is_some() && !backup.has_leaves() {
-        let why = "this node is still fetching the log's Merkle leaves. Wait, or use another node";
+        let why = "this node lacks Merkle leaves that the anchor needs. Wait, or use another node";
         return Err(later(why.to_owned()));
     }
     let key = current_key(&node, backup.level()).await?;

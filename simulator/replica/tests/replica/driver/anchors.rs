@@ -36,6 +36,7 @@ impl Driver {
                 }),
                 may_replay: self.cluster.needs_anchor_check(),
             };
+            log.require_root_at(asked.needed_root());
             self.verifier
                 .check(now, asked, raft, |size| log.root_at(size))
         });
