@@ -73,6 +73,15 @@ async fn post(world: &World, id: u64, path: &str, body: Value) -> Result<(u16, V
     Ok((answer.status().as_u16(), answer.json().await?))
 }
 
+/// The log has space allocated in advance. One large write uses it up, where increments would need hundreds of entries.
+async fn fill(world: &World, volume: &Volume, leader: u64) -> Result<()> {
+    volume.fill()?;
+    let put = json!({ "key": "a2V5", "value": "AAAA".repeat(64 << 10) });
+    // It fails if the leader's own disk is the full one.
+    post(world, leader, "/v3/kv/put", put).await.ok();
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_a_full_disk_is_read_only_until_there_is_space() -> Result<()> {
     if !may_mount("disk") {
@@ -91,7 +100,7 @@ async fn a_node_with_a_full_disk_is_read_only_until_there_is_space() -> Result<(
         Ok(())
     })
     .await?;
-    volume(follower).fill()?;
+    fill(&world, volume(follower), leader).await?;
     is_read_only(&world, follower).await?;
     does_not_start(&mut world, follower).await?;
     volume(follower).make_room()?;
@@ -108,7 +117,7 @@ async fn a_node_with_a_full_disk_is_read_only_until_there_is_space() -> Result<(
         ensure!(code == 202, "{code} {offer}");
         offered.push(offer["trade"]["id"].as_str().context("an id")?.to_owned());
     }
-    volume(leader).fill()?;
+    fill(&world, volume(leader), leader).await?;
     eventually(SOON, "another one leads", async || {
         let view = world.chain.view().await?;
         let other = view.leader.is_some_and(|now| now.0 != leader);

@@ -5,8 +5,8 @@ use crate::world::*;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
-use synod_counter::{Add, Command};
-use synod_log::{BATCH_LEN_MAX, MembersStep, Mute, Proposal};
+use synod_counter::{Add, Command, WriteKey};
+use synod_log::{MembersStep, Mute, Proposal};
 use synod_wire::{Address, Token};
 
 /// Longer than the lease.
@@ -66,14 +66,19 @@ fn a_backlog_crosses_a_narrow_link_in_small_requests() {
         world.bear().await;
         let dir = world.stop(3).await;
         // 256 entries, which openraft offers at once, take several seconds on this link.
-        let (leader, adds) = (Address([1; 20]), vec![Add::ONE; BATCH_LEN_MAX]);
+        // Keys make them large, and cheap to apply: only the first entry counts.
+        let keyed = |byte| Add {
+            count: 1,
+            key: Some(WriteKey([byte; 16])),
+        };
+        let (leader, adds) = (Address([1; 20]), Vec::from_iter((0..112).map(keyed)));
         let bodies = vec![Proposal::Command(Command::Increment { leader, adds }); 256];
         for done in world.engine(1).propose_in_order(bodies, PATIENCE).await {
             done.unwrap();
         }
         world.links.narrow.lock().unwrap().insert(3, PER_BYTE);
         world.restart(3, dir).await;
-        world.agree(256 * BATCH_LEN_MAX as u64).await;
+        world.agree(112).await;
         world.end().await;
     });
 }
