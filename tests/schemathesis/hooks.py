@@ -12,8 +12,9 @@ BOOLEAN = r"true|false|yes|no|on|off|1|0"
 NUMBER = r"\+?(0x[0-9a-f_]+|[0-9_.]+)"
 # What synod_input accepts in each field and parameter, after it removes spaces, quotes and letter case.
 SPELLINGS = {
-    **dict.fromkeys(["wait", "refund", "forward", "verbose"], BOOLEAN),
+    **dict.fromkeys(["wait", "refund", "forward", "verbose", "admitted"], BOOLEAN),
     **dict.fromkeys(["with", "count", "amount", "amount_wh", "price", "from", "limit", "min_index"], NUMBER),
+    **dict.fromkeys(["number", "quota_bytes"], NUMBER),
     "type": r"sell|buy",
     "consistency": r"local|linearizable",
     "nonce": r"(0x)?[0-9a-f]{64}",
@@ -74,6 +75,10 @@ def filter_case(context, case):
         return False
     if not wrong and misuses_session(case):
         return False
+    # As in etcd, `verbose` needs no value, and the single probes do not read its value.
+    query, is_probe = case.query or {}, case.operation.path.startswith(("/livez", "/readyz/"))
+    if wrong and "verbose" in query and (is_probe or query["verbose"] == ""):
+        return False
     notes = [wish["note"] for wish in wishes(case.body) if isinstance(wish.get("note"), str)]
     # JSON Schema counts characters, and the node counts bytes.
     is_trade = case.operation.label == "POST /trades"
@@ -93,6 +98,9 @@ def map_case(context, case):
         for wish in wishes(case.body):
             if isinstance(wish.get("price"), float):
                 wish["price"] = round(wish["price"], 9)
+            # Mixed case is a checksum (EIP-55), which no pattern can express.
+            if isinstance(wish.get("app"), str):
+                wish["app"] = wish["app"].lower()
     return case
 
 
