@@ -379,10 +379,12 @@ def main() -> None:
     parser.add_argument("rows", nargs="*", metavar="ROW", help=f"any of {', '.join(ROWS)} (default: all)")
     parser.add_argument("--binary", default=clusters.synod_binary(), metavar="BINARY[=COMPOSE]")
     parser.add_argument("--jobs", type=int, default=3, help="rows that run side by side (default: 3)")
+    parser.add_argument("--scale", type=float, default=100, help="percent of the rows to run (default: 100)")
     args = parser.parse_args()
     if unknown := set(args.rows) - set(ROWS):
         parser.error(f"unknown row {', '.join(sorted(unknown))}; choose from {', '.join(ROWS)}")
     rows = [ROWS[name] for name in args.rows or ROWS]
+    rows = rows[: max(1, round(len(rows) * args.scale / 100))]
     build, anvil = providers.build_of(args.binary), providers.find_anvil()
     version = subprocess.check_output(["etcd", "--version"], text=True).splitlines()[0]
     clusters.say(
