@@ -190,7 +190,7 @@ pub(super) fn parameters() -> Value {
         (
             "query",
             "verbose",
-            "Return the result of every readiness check",
+            "At /readyz, return the result of every check. The other probes ignore it",
             json!({ "type": "boolean", "default": false }),
             json!(true),
         ),
