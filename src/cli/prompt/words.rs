@@ -121,7 +121,7 @@ pub(crate) enum Misunderstood {
     )]
     PriceInNote(String),
     #[error(
-        "Error: {0:?} looks like a price, but \"for\" starts a note. Write the price after \"at\" (sell 2 10 at 4.20), \
+        "Error: {0:?} looks like a price, but \"for\" starts a note. Write the total price after \"at\" (at 4.20), \
          or put the note in quotes."
     )]
     PriceAsNote(String),
@@ -241,6 +241,7 @@ fn trade(
 
 /// Reads `at 4.20` and `for January, roof`. Both are optional, and may come in either order.
 fn terms(usage: &'static str, line: &str, words: &[&str]) -> Result<Terms, Misunderstood> {
+    let price_leads = words.first().is_some_and(|word| is(word, "at"));
     let (price, words) = match words {
         [at, number, rest @ ..] if is(at, "at") => (Some(price(number)?), rest),
         [rest @ .., at, number] if is(at, "at") && resembles_price(number) => {
@@ -262,7 +263,12 @@ fn terms(usage: &'static str, line: &str, words: &[&str]) -> Result<Terms, Misun
             if let Some(number) = inside.filter(|_| price.is_none() && !quoted) {
                 return Err(Misunderstood::PriceInNote(shown(number)));
             }
-            if let Some(number) = money::find(note).filter(|_| price.is_none() && !quoted) {
+            let sum = match (&price, price_leads) {
+                (None, _) => money::sums(note).next(),
+                (Some(_), true) => None,
+                (Some(_), false) => money::before_price(note),
+            };
+            if let Some(number) = sum.filter(|_| !quoted) {
                 return Err(Misunderstood::PriceAsNote(shown(number)));
             }
             // Quotes keep the spaces between the words.
