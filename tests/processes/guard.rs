@@ -3,6 +3,7 @@
 mod authentication;
 pub mod client;
 mod rotation;
+mod terminal;
 mod tickets;
 
 use crate::support::up::Up;
@@ -438,6 +439,7 @@ async fn applications_run_only_on_their_latest_state() -> Result<()> {
         an_unclean_stop_needs_an_approval_that_works_once(&up),
         signals_are_forwarded_and_leftover_processes_are_awaited(&up),
         a_leftover_process_that_fails_makes_the_stop_unclean(&up),
+        terminal::each_interrupt_reaches_the_program_once(&up),
     )?;
     tokio::try_join!(
         client::namespaces_are_separate(&up),

@@ -7,6 +7,7 @@ mod added;
 mod approval;
 mod digest;
 mod failure;
+mod keyboard;
 mod note;
 mod options;
 mod program;
@@ -39,7 +40,7 @@ pub(crate) fn run(args: &ArgMatches) -> ExitCode {
         None if args.get_flag("replicate") => replicated::run(args),
         None => Options::read(args)
             .map_err(Failure::from)
-            .and_then(|options| crate::runtime::serve(guard(&options))?),
+            .and_then(|options| program::serve(guard(&options))?),
     };
     ExitCode::from(result.unwrap_or_else(|failure| {
         say(&failure.message);

@@ -4,6 +4,7 @@
 //! cannot belong to another process.
 
 use super::failure::say;
+use super::keyboard::{self, Keyboard, Sender};
 use rustix::io::Errno;
 use rustix::process::{self, Pid, Signal, WaitOptions, WaitStatus};
 use std::collections::BTreeSet;
@@ -18,7 +19,16 @@ const OTHERS: [Signal; 4] = [Signal::USR1, Signal::USR2, Signal::WINCH, Signal::
 /// How long leftover processes get to end by themselves, before they receive an earlier request to stop.
 const LEFTOVER_GRACE: Duration = Duration::from_secs(2);
 
-pub struct Signals(Vec<(Signal, unix::Signal)>);
+/// Runs `work`, which must begin with [`Signals::listen`].
+pub fn serve<F: Future>(work: F) -> io::Result<F::Output> {
+    keyboard::block();
+    crate::runtime::serve(work)
+}
+
+pub struct Signals {
+    streams: Vec<(Signal, unix::Signal)>,
+    keyboard: Keyboard,
+}
 
 impl Signals {
     pub fn listen() -> io::Result<Self> {
@@ -26,24 +36,31 @@ impl Signals {
         let listen =
             |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
         let streams = STOPPING.into_iter().chain(OTHERS).map(listen);
-        streams.collect::<io::Result<_>>().map(Self)
+        Ok(Self {
+            streams: streams.collect::<io::Result<_>>()?,
+            keyboard: Keyboard::listen()?,
+        })
     }
 
-    async fn next(&mut self) -> Signal {
-        std::future::poll_fn(|context| {
-            let mut streams = self.0.iter_mut();
+    async fn next(&mut self) -> (Signal, Sender) {
+        let handled = std::future::poll_fn(|context| {
+            let mut streams = self.streams.iter_mut();
             let ready = streams.find_map(|(signal, stream)| {
                 stream.poll_recv(context).is_ready().then_some(*signal)
             });
             ready.map_or(Poll::Pending, Poll::Ready)
-        })
-        .await
+        });
+        tokio::select! {
+            biased;
+            Some(received) = self.keyboard.next() => received,
+            signal = handled => (signal, Sender::Other),
+        }
     }
 
     /// Waits for a request to stop, and returns the exit code of a process that it ends.
     pub async fn stop(&mut self) -> u8 {
         loop {
-            let signal = self.next().await;
+            let (signal, _) = self.next().await;
             if STOPPING.contains(&signal) {
                 return killed_by(signal.as_raw());
             }
@@ -59,9 +76,8 @@ pub struct Ended {
 }
 
 pub fn spawn(words: &[OsString]) -> io::Result<Pid> {
-    let child = std::process::Command::new(&words[0])
-        .args(&words[1..])
-        .spawn()?;
+    let mut command = std::process::Command::new(&words[0]);
+    let child = keyboard::unblocked(|| command.args(&words[1..]).spawn())?;
     Ok(Pid::from_child(&child))
 }
 
@@ -73,8 +89,9 @@ pub async fn wait(program: Pid, signals: &mut Signals) -> io::Result<Ended> {
                 break 'running exit_code(status);
             }
         }
-        let signal = signals.next().await;
-        if signal != Signal::CHILD {
+        let (signal, sender) = signals.next().await;
+        let is_delivered = sender == Sender::Terminal && shares_group(program);
+        if signal != Signal::CHILD && !is_delivered {
             // It fails only if the program has changed its user.
             let _ = process::kill_process(program, signal);
         }
@@ -82,6 +99,12 @@ pub async fn wait(program: Pid, signals: &mut Signals) -> io::Result<Ended> {
     };
     let leftovers = wait_for_leftovers(stop, signals).await?;
     Ok(Ended { code, leftovers })
+}
+
+/// Uses nix because a group outside the pid namespace has the id 0, which rustix cannot represent.
+fn shares_group(program: Pid) -> bool {
+    let program = nix::unistd::Pid::from_raw(program.as_raw_nonzero().get());
+    nix::unistd::getpgid(Some(program)) == Ok(nix::unistd::getpgrp())
 }
 
 /// A process that outlives the program may still be writing, so the digest has to wait for it.
@@ -102,7 +125,7 @@ async fn wait_for_leftovers(
             Ok(None) => {}
         }
         let targets: Vec<Pid> = match tokio::time::timeout(LEFTOVER_GRACE, signals.next()).await {
-            Ok(signal) if STOPPING.contains(&signal) => {
+            Ok((signal, _)) if STOPPING.contains(&signal) => {
                 stop = Some(signal);
                 signalled.clear();
                 children()

@@ -43,7 +43,7 @@ pub fn run(args: &ArgMatches) -> Result<u8, Failure> {
     if import.as_ref() != Some(&options.dir) {
         require_empty(&options.dir)?;
     }
-    crate::runtime::serve(Box::pin(guard(&options, &replication)))?
+    program::serve(Box::pin(guard(&options, &replication)))?
 }
 
 fn require_empty(dir: &Path) -> Result<(), Failure> {
