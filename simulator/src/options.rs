@@ -60,7 +60,7 @@ pub struct Options {
     #[arg(long, help_heading = APP, value_name = "FILE", value_parser = path())]
     pub compose: Option<PathBuf>,
     /// App id, 20 bytes [default: the first 20 bytes of the compose hash]
-    #[arg(long, help_heading = APP, value_name = "HEX", value_parser = values::public_hex::<20>)]
+    #[arg(long, help_heading = APP, value_name = "HEX", value_parser = values::address)]
     pub app_id: Option<[u8; 20]>,
     /// Source of the app's keys [default: the one that the compose file names]
     #[arg(long, help_heading = APP, value_name = "kms|local|tpm|none", value_parser = values::key_provider)]

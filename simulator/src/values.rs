@@ -1,6 +1,7 @@
 //! Parses the value of a setting. The command line and the settings file share these parsers.
 
 use dstack_simulator::{EventLog, KeyProvider, MrConfigId};
+use std::io::Write;
 use std::{
     fmt::Display,
     net::{Ipv4Addr, SocketAddr},
@@ -30,6 +31,15 @@ pub fn secret_hex<const N: usize>(text: &str) -> Result<[u8; N], String> {
 /// A public id or hash of `N` bytes in hex.
 pub fn public_hex<const N: usize>(text: &str) -> Result<[u8; N], String> {
     secret_hex(&synod_input::word(text))
+}
+
+/// An Ethereum address. A wrong checksum only causes a warning, so that existing command lines keep working.
+pub(crate) fn address(text: &str) -> Result<[u8; 20], String> {
+    let address = public_hex(text)?;
+    if let Err(why) = synod_input::checksum(text) {
+        writeln!(std::io::stderr(), "warning: {why}").ok();
+    }
+    Ok(address)
 }
 
 /// An address to listen on. `localhost` means 127.0.0.1. No name is resolved, because it could lead anywhere.

@@ -95,7 +95,7 @@ fn parse(bytes: &[u8], base: &Path) -> anyhow::Result<Written> {
         seed: table.value("seed", values::secret_hex)?,
         instance_seeds: table.list("instance_seeds", values::secret_hex)?,
         compose: table.value("compose", path)?,
-        app_id: table.value("app_id", values::public_hex)?,
+        app_id: table.value("app_id", values::address)?,
         key_provider: table.value("key_provider", values::key_provider)?,
         os_image_hash: table.value("os_image_hash", values::public_hex)?,
         mr_config_id: table.value("mr_config_id", values::mr_config_id)?,

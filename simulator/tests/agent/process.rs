@@ -473,3 +473,16 @@ fn two_processes_with_one_seed_run_one_image_with_different_mrtds() {
     assert_eq!(single.0, two.0);
     assert_ne!(single.1, two.1);
 }
+
+#[test]
+fn a_wrong_checksum_in_the_app_id_is_reported() {
+    for (end, is_wrong) in [("aa3", false), ("aA3", true)] {
+        let id = format!("0x5FbDB2315678afecb367f032d93F642f64180{end}");
+        // The warning does not stop the simulator, but the missing --dir does.
+        let arguments = ["--app-id", &id, "--instances", "2"];
+        let output = Command::new(BINARY).args(arguments).output().unwrap();
+        let text = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(text.contains("EIP-55"), is_wrong, "{text}");
+        assert!(text.contains("--dir"), "{text}");
+    }
+}
