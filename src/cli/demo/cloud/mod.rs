@@ -146,7 +146,8 @@ pub(crate) async fn preview(dir: &Path, settings: &Settings) -> Result<World> {
 pub(crate) fn stop(dir: &Path) -> Result<()> {
     ensure!(
         dir.join(DIR).is_dir(),
-        "{} has no simulator. Stop real CVMs with their provider's tools",
+        "the directory {} holds no simulated deployment. Run this where you ran `synod deploy`. Stop real CVMs with \
+         their provider's tools",
         dir.display()
     );
     remove(&dir.join(WANTED))?;
