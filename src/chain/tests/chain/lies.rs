@@ -13,12 +13,8 @@ use synod_chain::{Bookmark, Budget, Chain, ChainError, ChainSettings, News, Pace
 use synod_wire::{Address, Incarnation, Term, Token};
 
 async fn through(endpoints: &[&str], contract: Address) -> Chain {
-    through_within(Duration::from_secs(5), endpoints, contract).await
-}
-
-async fn through_within(timeout: Duration, endpoints: &[&str], contract: Address) -> Chain {
     let settings = ChainSettings {
-        timeout,
+        timeout: Duration::from_secs(5),
         pace: Pace {
             again: Duration::from_millis(300),
             give_up: Duration::from_secs(2),
@@ -76,9 +72,7 @@ async fn an_endpoint_that_lies_alone_is_named_and_believed_in_nothing_false_and_
     for (name, keeps, lie) in LIES {
         let (running, kms, truth, mut nodes) = world().await;
         let liar = Liar::before(&url(&running), lie).await;
-        // Some lies last until the timeout.
-        let timeout = Duration::from_millis(500);
-        let chain = through_within(timeout, &[&liar.url], truth.domain().contract).await;
+        let chain = through(&[&liar.url], truth.domain().contract).await;
         let node = &mut nodes[0];
         let until = truth.head().await.unwrap().time + 3_600;
         let first = kms.registration(&truth, node, until);

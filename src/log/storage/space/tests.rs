@@ -26,6 +26,8 @@ struct Moods {
     no_inodes: AtomicBool,
     /// The disk is full while this file has more than so many bytes.
     hog: Mutex<Option<(std::path::PathBuf, u64)>>,
+    /// The disk reports no free space once this file exists. Writes still succeed.
+    last_file: Mutex<Option<std::path::PathBuf>>,
     /// Reads wait.
     slow: AtomicBool,
 }
@@ -47,6 +49,10 @@ impl Folder for Moody<Directory> {
 
     fn names(&self) -> io::Result<Vec<String>> {
         self.0.names()
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        lock(&self.1.last_file).as_ref()?.exists().then_some(0)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -295,4 +301,27 @@ async fn a_migration_that_fills_the_disk_gives_its_space_back() {
         let found = open_store(dir.path()).entries(0..99).await.unwrap();
         assert_eq!(found.len() as u64, count + 1);
     }
+}
+
+#[tokio::test]
+async fn a_migration_stops_if_its_headroom_disappears_after_the_first_step() {
+    let (dir, folder, moods) = moody();
+    let options = Options {
+        segment_bytes: 16,
+        ..Options::DEFAULT
+    };
+    let store = LogStore::with(|it| Disk::within(folder, dir.path(), &owner(ME), options, it));
+    let (store, copy) = (store.unwrap(), dir.path().join("segment.00000001"));
+    *lock(&moods.last_file) = Some(copy.clone());
+    let entries = (0..9).map(|index| normal(id(1, index), 0, up(1)));
+    append(&store, entries.collect()).await.unwrap();
+    store.record_level(FeatureLevel::V3).await.unwrap();
+    // A step follows each append, so these would complete the copy.
+    for index in 9..30 {
+        append_at(store.clone(), index).await.unwrap();
+    }
+    assert!(!copy.exists() && !store.0.disk.has_segments());
+    store.close().await;
+    let found = open_store(dir.path()).entries(0..99).await.unwrap();
+    assert_eq!(found.len(), 30);
 }
