@@ -26,7 +26,7 @@ struct Moods {
     no_inodes: AtomicBool,
     /// The disk is full while this file has more than so many bytes.
     hog: Mutex<Option<(std::path::PathBuf, u64)>>,
-    /// The disk reports no free space once this file exists. Writes still succeed.
+    /// The disk reports no free space, a single time, when this file exists. Writes still succeed.
     last_file: Mutex<Option<std::path::PathBuf>>,
     /// Reads wait.
     slow: AtomicBool,
@@ -52,7 +52,9 @@ impl Folder for Moody<Directory> {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        lock(&self.1.last_file).as_ref()?.exists().then_some(0)
+        lock(&self.1.last_file)
+            .take_if(|file| file.exists())
+            .map(|_| 0)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -320,6 +322,7 @@ async fn a_migration_stops_if_its_headroom_disappears_after_the_first_step() {
     for index in 9..30 {
         append_at(store.clone(), index).await.unwrap();
     }
+    assert!(lock(&moods.last_file).is_none());
     assert!(!copy.exists() && !store.0.disk.has_segments());
     store.close().await;
     let found = open_store(dir.path()).entries(0..99).await.unwrap();
