@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use std::io::{self, ErrorKind};
 use tokio::io::{Interest, unix::AsyncFd};
 
-#[derive(PartialEq)]
+#[derive(Clone, Copy, PartialEq)]
 pub enum Sender {
     Terminal,
     Other,

@@ -90,15 +90,26 @@ pub async fn wait(program: Pid, signals: &mut Signals) -> io::Result<Ended> {
             }
         }
         let (signal, sender) = signals.next().await;
-        let is_delivered = sender == Sender::Terminal && shares_group(program);
-        if signal != Signal::CHILD && !is_delivered {
+        if signal != Signal::CHILD {
             // It fails only if the program has changed its user.
-            let _ = process::kill_process(program, signal);
+            let _ = forward(program, signal, sender);
         }
-        stop = stop.or(Some(signal).filter(|it| [Signal::TERM, Signal::INT].contains(it)));
+        // Leftover processes get the first request to stop that the terminal has not already sent them.
+        if [Signal::TERM, Signal::INT].contains(&signal)
+            && !matches!(stop, Some((_, Sender::Other)))
+        {
+            stop = Some((signal, sender));
+        }
     };
     let leftovers = wait_for_leftovers(stop, signals).await?;
     Ok(Ended { code, leftovers })
+}
+
+fn forward(to: Pid, signal: Signal, sender: Sender) -> Result<(), Errno> {
+    if sender == Sender::Terminal && shares_group(to) {
+        return Ok(());
+    }
+    process::kill_process(to, signal)
 }
 
 /// Uses nix because a group outside the pid namespace has the id 0, which rustix cannot represent.
@@ -109,7 +120,7 @@ fn shares_group(program: Pid) -> bool {
 
 /// A process that outlives the program may still be writing, so the digest has to wait for it.
 async fn wait_for_leftovers(
-    mut stop: Option<Signal>,
+    mut stop: Option<(Signal, Sender)>,
     signals: &mut Signals,
 ) -> io::Result<BTreeSet<u8>> {
     let (mut signalled, mut codes, mut has_said) = (Vec::new(), BTreeSet::new(), false);
@@ -125,8 +136,8 @@ async fn wait_for_leftovers(
             Ok(None) => {}
         }
         let targets: Vec<Pid> = match tokio::time::timeout(LEFTOVER_GRACE, signals.next()).await {
-            Ok((signal, _)) if STOPPING.contains(&signal) => {
-                stop = Some(signal);
+            Ok((signal, sender)) if STOPPING.contains(&signal) => {
+                stop = Some((signal, sender));
                 signalled.clear();
                 children()
             }
@@ -141,8 +152,8 @@ async fn wait_for_leftovers(
                     .collect()
             }
         };
-        if let Some(signal) = stop {
-            let reached = |pid: &Pid| process::kill_process(*pid, signal).is_ok();
+        if let Some((signal, sender)) = stop {
+            let reached = |pid: &Pid| forward(*pid, signal, sender).is_ok();
             signalled.extend(targets.into_iter().filter(reached));
         }
     }

@@ -1,6 +1,6 @@
 //! Guard in the foreground of a terminal.
 
-use super::{Instance, WITHIN};
+use super::{Instance, WITHIN, ended};
 use crate::support::{pty::Pty, up::Up};
 use anyhow::{Context, Result};
 use rustix::process::{Pid, Signal, kill_process};
@@ -10,6 +10,9 @@ const SCRIPT: &str = "n=0; trap 'n=$((n+1)); echo interrupt $n' INT; trap 'echo 
 
 pub async fn each_interrupt_reaches_the_program_once(up: &Up) -> Result<()> {
     let app = Instance::new(up, 1, "terminal")?;
+    // A shell would clear an inherited signal mask, and so hide it.
+    let mut grep = app.command(&["grep", "-qE", r"^SigBlk:\s0+$", "/proc/self/status"]);
+    ended(grep.spawn()?).await?.with(0);
     tokio::task::spawn_blocking(move || {
         interrupt(&app, &["sh", "-c", SCRIPT], |terminal| {
             // Two pending signals merge, so guard waits until the program has handled the terminal's.
