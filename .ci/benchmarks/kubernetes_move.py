@@ -2,7 +2,7 @@
 """Moves unmodified kube-apiserver from etcd to Synod with `synod kv import`, while it creates objects.
 
 The import is killed once, etcd compacts, and Synod loses its leader. Every object must keep its content and its
-resource version. It needs kube-apiserver, etcd and openssl on the PATH. SYNOD_BINARY names the synod binary.
+resource version. It needs kube-apiserver, etcd, etcdctl and openssl on the PATH. SYNOD_BINARY names the synod binary.
 """
 
 import argparse
@@ -44,7 +44,8 @@ def create(api: ApiServer, names: list[str]) -> None:
 
 def compact(port: int) -> None:
     revision = clusters.request(port, "/v3/maintenance/status", {})["header"]["revision"]
-    clusters.request(port, "/v3/kv/compaction", {"revision": revision, "physical": True})
+    # `clusters.request` would present Synod's token, which etcd 3.4 refuses on a write.
+    subprocess.run(["etcdctl", f"--endpoints=127.0.0.1:{port}", "compact", "--physical", revision], check=True)
 
 
 def scenario(folder: Path, etcd: Cluster, synod: Cluster, count: int) -> None:
