@@ -265,7 +265,7 @@ fn terms(usage: &'static str, line: &str, words: &[&str]) -> Result<Terms, Misun
             }
             let sum = match (&price, price_leads) {
                 (None, _) => money::sums(note).next(),
-                (Some(_), true) => None,
+                (Some(_), true) => money::after_price(note),
                 (Some(_), false) => money::before_price(note),
             };
             if let Some(number) = sum.filter(|_| !quoted) {
@@ -486,7 +486,7 @@ mod tests {
         for (rest, price, note) in [
             ("for January at 4.20", "4.20", "January"),
             ("FOR \"tea at 5 pm\" AT 4,2", "4.20", "tea at 5 pm"),
-            ("at 0,0275 for 4.20", "0.0275", "4.20"),
+            ("at 0,0275 for '4.20'", "0.0275", "4.20"),
             ("at 1.3750", "1.375", ""),
             ("for '4.20'", "", "4.20"),
             ("for lunch at noon", "", "lunch at noon"),

@@ -19,6 +19,16 @@ pub(super) fn before_price<'a>(note: &[&'a str]) -> Option<&'a str> {
     sums(note).find(|word| resembles_price(word) || has_decimals(word))
 }
 
+/// A price that begins a note after `at`. In `at 14.30 for 4.20`, the first number may be the time of day.
+pub(super) fn after_price<'a>(note: &[&'a str]) -> Option<&'a str> {
+    let is_only_a_sum = note
+        .iter()
+        .all(|word| resembles_price(word) || names_money(&synod_input::word(word)));
+    sums(note)
+        .next()
+        .filter(|sum| is_only_a_sum || (note.first() == Some(sum) && has_decimals(sum)))
+}
+
 /// The words of a note that may be meant as the price: `4`, `May 4.20` or `May 4 EUR`, but not `May 2026`.
 /// No list has every currency, so a leading number and any fraction count unless they are known to be something else.
 pub(super) fn sums<'a>(note: &[&'a str]) -> impl Iterator<Item = &'a str> {
@@ -128,14 +138,16 @@ mod tests {
         use super::super::{Misunderstood, SELL, terms};
         let price =
             |line: &str| terms(SELL, line, &Vec::from_iter(line.split(' '))).map(|it| it.price);
-        let ambiguous = "for 4.20 at 14.30|for $4.20 at 5|for 4 at 5|for May at 4.20 at 14.30|for 4 EUR today at 5";
+        let ambiguous = "for 4.20 at 14.30|for $4.20 at 5|for 4 at 5|for May at 4.20 at 14.30|for 4 EUR today at 5|\
+            at 14.30 for 4.20|at 14 for 4|at 14 for 4 EUR|at 14 for € 4|at 14.30 for 4,20 in total";
         for line in ambiguous.split('|') {
             assert!(
                 matches!(price(line), Err(Misunderstood::PriceAsNote(_))),
                 "{line}"
             );
         }
-        let clear = "for '4.20' at 5|at 5 for '4.20'|for May 2026 at 5|for 10 kWh at 5|at 5 for delivery at 14.30";
+        let clear = "for '4.20' at 5|at 5 for '4.20'|for May 2026 at 5|for 10 kWh at 5|at 5 for delivery at 14.30|\
+            at 5 for 3 solar panels|at 5 for 1.5 hours|at 5 for 2026-05-01|at 5 for May 2026|at 5 for 12:30";
         for line in clear.split('|') {
             assert_eq!(price(line), Ok(price("at 5").unwrap()), "{line}");
         }
