@@ -41,7 +41,7 @@ pub(super) struct Facts {
     pub nodes: BTreeMap<u64, NodeFacts>,
     /// CVMs that the file no longer describes.
     pub retired: Vec<String>,
-    /// Applications that the owner has admitted or removed.
+    /// Applications that the owner has admitted or removed. It is empty while no leader answers.
     pub decided_apps: BTreeSet<Address>,
 }
 
@@ -272,7 +272,9 @@ impl Step {
             ),
             Self::Join(node) => format!("wait until node {node} has caught up"),
             Self::Publish => "verify the cluster, and write the clients' files".to_owned(),
-            Self::Admit(app) => format!("admit application {app}"),
+            Self::Admit(app) => {
+                format!("admit application {app}, unless it was admitted or removed before")
+            }
             Self::Delete(name) => format!("DELETE CVM {name} and its disk"),
             Self::Remove(entry) => format!("stop allowing {}", named(entry)),
             Self::SetDelay(delay_s) => format!("set the upgrade delay to {delay_s} s"),
