@@ -220,7 +220,46 @@ def writes_outlast_an_outage_and_a_recovery_needs_an_approval(cluster: Cluster, 
     machines.start("outage", ["cat", "file"], app=9).ends(0).says("kept")
 
 
-QUICK = [the_guide_runs_and_no_disk_or_backup_has_plain_text, unsupported_operations_and_wrong_directories_are_refused]
+COUNT_INTERRUPTS = """
+import pathlib, signal
+signal.pthread_sigmask(signal.SIG_BLOCK, awaited := {signal.SIGINT, signal.SIGUSR1, signal.SIGTERM})
+print("started", flush=True)
+count = 0
+while (received := signal.sigwait(awaited)) != signal.SIGTERM:
+    count += received == signal.SIGINT
+    print(received.name, flush=True)
+pathlib.Path("interrupts").write_text(str(count))
+"""
+
+
+def ctrl_c_reaches_the_program_once_and_keeps_the_mount(_: Cluster, machines: Machines) -> None:
+    keyboard, terminal = os.openpty()
+    folder = machines.empty("terminal")
+    # The first terminal that a session leader opens becomes its controlling terminal.
+    in_terminal = ["sh", "-c", 'exec env --default-signal "$@" <"$0"', os.ttyname(terminal)]
+    program = ["env", "--chdir", folder, sys.executable, "-I", "-c", COUNT_INTERRUPTS]
+    copy = machines.spawn([*in_terminal, *machines.command("terminal", folder), "--", *program], folder)
+    copy.says("started")
+    # Guard forwards this only once it has finished starting the program.
+    copy.process.send_signal(signal.SIGUSR1)
+    copy.says("SIGUSR1")
+    # Two pending signals merge, so guard is stopped until the program has handled the terminal's.
+    copy.process.send_signal(signal.SIGSTOP)
+    os.write(keyboard, b"\x03")
+    copy.says("SIGINT")
+    copy.process.send_signal(signal.SIGCONT)
+    copy.process.terminate()
+    copy.ends(0)
+    os.close(keyboard)
+    os.close(terminal)
+    assert (machines.export("terminal") / "interrupts").read_text() == "1"
+
+
+QUICK = [
+    the_guide_runs_and_no_disk_or_backup_has_plain_text,
+    unsupported_operations_and_wrong_directories_are_refused,
+    ctrl_c_reaches_the_program_once_and_keeps_the_mount,
+]
 # The last one leaves the cluster recovered.
 SLOW = [
     every_sqlite_mode_commits_before_it_returns,
