@@ -29,6 +29,14 @@ impl Wh {
     pub fn credits(self) -> f64 {
         self.0 as f64 / WH_PER_CREDIT as f64
     }
+
+    /// For messages: `1 credit` or `2.5 credits`.
+    pub fn with_unit(self) -> String {
+        match self.0 {
+            WH_PER_CREDIT => "1 credit".to_owned(),
+            _ => format!("{self} credits"),
+        }
+    }
 }
 
 /// Credits: `30`, `2.5`, `0.001`.

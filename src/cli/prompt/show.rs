@@ -122,7 +122,7 @@ pub(crate) fn status(block: &StatusBlock<'_>) -> String {
     };
     let unknown = |why: &str| format!("unknown ({why})");
     let balance = match block.balances {
-        Ok(balances) => format!("{} credits", Wh(balances.balance_wh)),
+        Ok(balances) => Wh(balances.balance_wh).with_unit(),
         Err(why) => unknown(why),
     };
     let (clock, buffered) = match block.clock {
@@ -173,7 +173,7 @@ fn active(members: &Members) -> Vec<u64> {
 
 /// The line of `balance`.
 pub(crate) fn balance(balances: &Balances) -> String {
-    format!("Balance: {} credits", Wh(balances.balance_wh))
+    format!("Balance: {}", Wh(balances.balance_wh).with_unit())
 }
 
 /// The list of `nodes`, as this node sees them; `killed` are those that this prompt's own hands have stopped.
@@ -237,8 +237,8 @@ impl History {
 pub(crate) fn history(balances: &Balances, history: &History) -> String {
     let (node, completed, pending) = (history.node, history.completed, history.pending);
     let mut text = format!("ENERGY LEDGER - Node {node}");
-    let balance = Wh(balances.balance_wh);
-    line(&mut text, &format!("  Energy Balance: {balance} credits"));
+    let balance = Wh(balances.balance_wh).with_unit();
+    line(&mut text, &format!("  Energy Balance: {balance}"));
     line(&mut text, &format!("  Completed Trades: {completed}"));
     line(&mut text, &format!("  Pending Trades: {pending}"));
     for trade in &history.newest {
@@ -251,7 +251,7 @@ pub(crate) fn history(balances: &Balances, history: &History) -> String {
 pub(crate) fn pending(balances: &Balances, open: &[Trade]) -> String {
     let node = balances.token_id;
     let ours = open.iter().filter(|t| t.payer == node || t.payee == node);
-    let mut text = format!("Reserved: {} credits", Wh(balances.reserved_wh));
+    let mut text = format!("Reserved: {}", Wh(balances.reserved_wh).with_unit());
     for trade in ours {
         let (id, what) = (&trade.id, deal(node, trade));
         let next = match (trade.asks_you, &trade.reason) {
@@ -272,7 +272,7 @@ pub(crate) fn pending(balances: &Balances, open: &[Trade]) -> String {
 
 /// Describes a trade from the side of `node`.
 fn deal(node: u64, trade: &Trade) -> String {
-    let amount = Wh(trade.amount_wh);
+    let amount = Wh(trade.amount_wh).with_unit();
     let price = trade.price.iter().map(|price| format!(" at {price}"));
     let note = trade
         .note
@@ -280,8 +280,8 @@ fn deal(node: u64, trade: &Trade) -> String {
         .map(|note| format!(", note {}", quoted(note)));
     let terms: String = price.chain(note).collect();
     match trade.payer == node {
-        true => format!("SELL {amount} credits to Node {}{terms}", trade.payee),
-        false => format!("BUY {amount} credits from Node {}{terms}", trade.payer),
+        true => format!("SELL {amount} to Node {}{terms}", trade.payee),
+        false => format!("BUY {amount} from Node {}{terms}", trade.payer),
     }
 }
 
@@ -485,6 +485,7 @@ Available Commands:
     #[test]
     fn balance_and_nodes_are_the_prototypes() {
         assert_eq!(balance(&balances(100_000)), "Balance: 100 credits");
+        assert_eq!(balance(&balances(1_000)), "Balance: 1 credit");
         assert_eq!(balance(&balances(1)), "Balance: 0.001 credits");
         let list = "\
 Known Nodes:

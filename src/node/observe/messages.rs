@@ -156,10 +156,10 @@ pub fn of_ledger(me: Token, news: &News) -> Option<(Severity, String)> {
     let debug = |text: String| (Severity::Debug, text);
     Some(match news {
         News::Offered { offer, .. } => debug(format!(
-            "TRADE_REQUEST {}: {} {} credits, node {}",
+            "TRADE_REQUEST {}: {} {}, node {}",
             offer.id,
             offer.side.name(),
-            offer.amount,
+            offer.amount.with_unit(),
             offer.with
         )),
         News::Declined { why, .. } => debug(format!("trade request declined: {why}")),
@@ -186,11 +186,11 @@ pub fn of_ledger(me: Token, news: &News) -> Option<(Severity, String)> {
             describe(me, offer)
         )),
         News::Outdone { offer, by } => warn(format!(
-            "trade {} refused: Node {} signed two offers with this id, and the other one ({} credits with Node \
+            "trade {} refused: Node {} signed two offers with this id, and the other one ({} with Node \
              {}) was committed",
             describe(me, offer),
             offer.id.proposer,
-            by.amount,
+            by.amount.with_unit(),
             by.with
         )),
         News::HeldBack { from, sequence } => info(format!(
@@ -202,17 +202,18 @@ pub fn of_ledger(me: Token, news: &News) -> Option<(Severity, String)> {
 
 fn decided(me: Token, record: &TradeRecord) -> (Severity, String) {
     let (offer, amount) = (&record.offer, record.offer.amount);
+    let credits = amount.with_unit();
     let failure = match record.decision {
         Decision::Settled if offer.payer() == me => {
             let (to, after) = (offer.payee(), record.payer_after);
             let before = Wh(after.0.saturating_add(amount.0));
-            let text = format!("SELL {amount} credits to Node {to} [{before} -> {after}]");
+            let text = format!("SELL {credits} to Node {to} [{before} -> {after}]");
             return (Severity::Info, text);
         }
         Decision::Settled => {
             let (from, after) = (offer.payer(), record.payee_after);
             let before = Wh(after.0.saturating_sub(amount.0));
-            let text = format!("BUY {amount} credits from Node {from} [{before} -> {after}]");
+            let text = format!("BUY {credits} from Node {from} [{before} -> {after}]");
             return (Severity::Info, text);
         }
         Decision::Refused(why) => format!("refused: {}", why.reason()),
@@ -268,10 +269,10 @@ fn terms(offer: &Offer) -> String {
 }
 
 fn asks(offer: &Offer) -> String {
-    let (id, amount, from) = (offer.id, offer.amount, offer.id.proposer);
+    let (id, amount, from) = (offer.id, offer.amount.with_unit(), offer.id.proposer);
     let what = match offer.side {
-        Side::Sell => format!("wants to sell you {amount} credits"),
-        Side::Buy => format!("wants to buy {amount} credits from you"),
+        Side::Sell => format!("wants to sell you {amount}"),
+        Side::Buy => format!("wants to buy {amount} from you"),
     };
     let terms = terms(offer);
     format!(

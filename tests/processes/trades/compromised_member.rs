@@ -252,7 +252,7 @@ async fn forged_trades_move_nothing_and_are_counted() -> Result<()> {
 /// Both nodes agreed; whoever of them does not lead reads why nothing came of it.
 async fn one_settles_and_the_other_is_refused(world: &World, id: TradeId) -> Result<()> {
     let refused = format!("trade {id} of Node 3 refused: Node 3 signed two offers");
-    let bought = "BUY 1 credits from Node 3 [100 -> 101]";
+    let bought = "BUY 1 credit from Node 3 [100 -> 101]";
     let ends = [
         [(true, false), (false, true)],
         [(false, true), (true, false)],

@@ -170,13 +170,8 @@ fn lines_of(trade: &Value) -> Result<[(u64, String); 2]> {
     }
     let (left, has) = (number("payer_balance_wh")?, number("payee_balance_wh")?);
     let (had, before) = (Wh(left + amount), Wh(has - amount));
-    let sold = format!(
-        "SELL {credits} credits to Node {payee} [{had} -> {}]",
-        Wh(left)
-    );
-    let bought = format!(
-        "BUY {credits} credits from Node {payer} [{before} -> {}]",
-        Wh(has)
-    );
+    let credits = credits.with_unit();
+    let sold = format!("SELL {credits} to Node {payee} [{had} -> {}]", Wh(left));
+    let bought = format!("BUY {credits} from Node {payer} [{before} -> {}]", Wh(has));
     Ok([(payer, sold), (payee, bought)])
 }

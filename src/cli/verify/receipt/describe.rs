@@ -92,10 +92,14 @@ pub(super) fn describe(operation: &Operation, kvs: &[ReadEntry]) -> Vec<String> 
 }
 
 fn describe_trade(trade: &TradeOperation, price: Option<String>) -> Vec<String> {
-    let (id, outcome, credits) = (trade.id(), name(trade.outcome), Wh(trade.amount_wh));
+    let (id, outcome, credits) = (
+        trade.id(),
+        name(trade.outcome),
+        Wh(trade.amount_wh).with_unit(),
+    );
     let (payer, payee, note) = (trade.payer, trade.payee, trade.note.as_bytes());
     let mut lines = vec![format!(
-        "trade {id}: {outcome}, {credits} credits from node {payer} to node {payee}"
+        "trade {id}: {outcome}, {credits} from node {payer} to node {payee}"
     )];
     lines.extend(price.map(|price| format!("price {price}")));
     lines.extend((!note.is_empty()).then(|| format!("note {}", quoted(note))));
