@@ -126,6 +126,11 @@ pub(crate) enum Misunderstood {
     )]
     PriceAsNote(String),
     #[error(
+        "Error: {0:?} in the note looks like a second price. Write only the total price after \"at\", and put the \
+         note in quotes."
+    )]
+    TwoPrices(String),
+    #[error(
         "Error: the point in {0} could mark decimals or thousands. Write {0}0 for decimals, or leave the point out."
     )]
     Point(String),
@@ -269,7 +274,10 @@ fn terms(usage: &'static str, line: &str, words: &[&str]) -> Result<Terms, Misun
                 (Some(_), false) => money::before_price(note),
             };
             if let Some(number) = sum.filter(|_| !quoted) {
-                return Err(Misunderstood::PriceAsNote(shown(number)));
+                return Err(match price {
+                    None => Misunderstood::PriceAsNote(shown(number)),
+                    Some(_) => Misunderstood::TwoPrices(shown(number)),
+                });
             }
             // Quotes keep the spaces between the words.
             let typed = span(line, note).filter(|_| quoted);

@@ -19,14 +19,15 @@ pub(super) fn before_price<'a>(note: &[&'a str]) -> Option<&'a str> {
     sums(note).find(|word| resembles_price(word) || has_decimals(word))
 }
 
-/// A price that begins a note after `at`. In `at 14.30 for 4.20`, the first number may be the time of day.
+/// A price in a note that follows `at`. In `at 14.30 for 4.20`, the first number may be the time of day.
 pub(super) fn after_price<'a>(note: &[&'a str]) -> Option<&'a str> {
-    let is_only_a_sum = note
-        .iter()
-        .all(|word| resembles_price(word) || names_money(&synod_input::word(word)));
+    let is_about_money = note.iter().all(|word| resembles_price(word))
+        || note
+            .iter()
+            .any(|word| mentions_money(&synod_input::word(word)));
     sums(note)
         .next()
-        .filter(|sum| is_only_a_sum || (note.first() == Some(sum) && has_decimals(sum)))
+        .filter(|sum| is_about_money || (note.first() == Some(sum) && has_decimals(sum)))
 }
 
 /// The words of a note that may be meant as the price: `4`, `May 4.20` or `May 4 EUR`, but not `May 2026`.
@@ -45,9 +46,8 @@ pub(super) fn sums<'a>(note: &[&'a str]) -> impl Iterator<Item = &'a str> {
             is_date_or_version(&this) || is_hour_or_day(&this) || UNITS.contains(&after.as_str());
         let leads = (*place == 0 || ["for", "at"].contains(&before.as_str()))
             && !this.starts_with(|c: char| c.is_alphabetic() || c == '#');
-        let has_currency = this.contains(SIGNS)
-            || this.split(|c: char| !c.is_alphabetic()).any(names_money)
-            || (is_currency(&before) && !is_date_or_version(&this));
+        let has_currency =
+            mentions_money(&this) || (is_currency(&before) && !is_date_or_version(&this));
         let may_be_price =
             leads || has_decimals(&this) || names_money(&before) || names_money(&after);
         this.contains(char::is_numeric) && (has_currency || (may_be_price && !is_other))
@@ -61,6 +61,11 @@ fn is_currency(word: &str) -> bool {
 
 fn names_money(word: &str) -> bool {
     is_currency(word) || PRICE_WORDS.contains(&word)
+}
+
+/// `EUR`, `$4`, `total,` or `11ct/kWh`.
+fn mentions_money(word: &str) -> bool {
+    word.contains(SIGNS) || word.split(|c: char| !c.is_alphabetic()).any(names_money)
 }
 
 /// `5pm`, `5:30pm`, `14h` or `3rd`.
@@ -139,10 +144,12 @@ mod tests {
         let price =
             |line: &str| terms(SELL, line, &Vec::from_iter(line.split(' '))).map(|it| it.price);
         let ambiguous = "for 4.20 at 14.30|for $4.20 at 5|for 4 at 5|for May at 4.20 at 14.30|for 4 EUR today at 5|\
-            at 14.30 for 4.20|at 14 for 4|at 14 for 4 EUR|at 14 for € 4|at 14.30 for 4,20 in total";
+            at 14.30 for 4.20|at 14 for 4|at 14 for 4 EUR|at 14 for € 4|at 14.30 for 4,20 in total|\
+            at 14 for 4 EUR today|at 14 for $4 today|at 14 for 4 in total|at 14 for 4 EUR.|at 14 for 11ct/kWh|\
+            at 14.30 for January 4.20 EUR";
         for line in ambiguous.split('|') {
             assert!(
-                matches!(price(line), Err(Misunderstood::PriceAsNote(_))),
+                matches!(price(line), Err(Misunderstood::TwoPrices(_))),
                 "{line}"
             );
         }
