@@ -4,6 +4,7 @@ POST adds the request's text. POST and GET answer with the newest entries.
 """
 
 import argparse
+import contextlib
 import json
 import sqlite3
 import threading
@@ -56,7 +57,8 @@ def main() -> None:
     Guestbook.db.execute("CREATE TABLE IF NOT EXISTS entries (id INTEGER PRIMARY KEY, text TEXT NOT NULL)")
     with ThreadingHTTPServer((arguments.host, arguments.port), Guestbook) as server:
         print(f"Listening on http://{arguments.host}:{arguments.port}", flush=True)
-        server.serve_forever()
+        with contextlib.suppress(KeyboardInterrupt):
+            server.serve_forever()
 
 
 if __name__ == "__main__":
