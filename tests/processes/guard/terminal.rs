@@ -15,7 +15,8 @@ const CTRL_BACKSLASH: &[u8] = b"\x1c";
 
 pub async fn each_interrupt_reaches_the_program_once(up: &Up) -> Result<()> {
     let app = Instance::new(up, 1, "terminal")?;
-    // SIGINT and SIGQUIT are the mask's values 2 and 4, and the test's caller may block others. A shell would clear them.
+    // A shell would clear an inherited signal mask, and so hide it. Only SIGINT (0x2) and SIGQUIT (0x4) must be
+    // unblocked, because the test's caller may block other signals.
     let mut grep = app.command(&["grep", "-qE", "^SigBlk:.*[0189]$", "/proc/self/status"]);
     ended(grep.spawn()?).await?.with(0);
     tokio::task::spawn_blocking(move || {
