@@ -158,8 +158,10 @@ impl From<TradeRefused> for Problem {
                 "Cannot sell {amount} energy credits - insufficient balance"
             ))
             .detail(format!(
-                "Cannot sell {amount} credits: at most {available} credits are available after reservations for \
-                 pending trades. See GET /balances."
+                "Cannot sell {}: this node has at most {} left after reservations for pending trades. See GET \
+                 /balances.",
+                amount.with_unit(),
+                available.with_unit()
             )),
             TradeRefused::Unavailable { why, retry_after_s } => not_now(why, retry_after_s),
             TradeRefused::Barred { why } => Self::of(&CANNOT_TRADE).detail(why),
