@@ -7,7 +7,7 @@
 services:
   synod:
     image: "REPLACE-WITH-THE-REGISTRY/synod@sha256:REPLACE-WITH-THE-DIGEST"
-    restart: on-failure
+    restart: unless-stopped
     stop_grace_period: 45s
     network_mode: host
     read_only: true
@@ -15,6 +15,8 @@ services:
     security_opt: ["no-new-privileges:true"]
     logging: { driver: json-file, options: { max-size: "16m", max-file: "4" } }
     environment:
+      # Docker also restarts a node that has left. This keeps it out until its owner adopts it again.
+      SYNOD_AUTO_RESTART: "true"
       SYNOD_TOKEN: "${SYNOD_TOKEN:?the token id of this node}"
       SYNOD_RPC: "${SYNOD_RPC:?https:// RPC endpoints of the chain, separated by commas}"
       SYNOD_GATEWAY: "${SYNOD_GATEWAY:?the domain of the dstack gateway in front of this node}"

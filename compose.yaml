@@ -5,7 +5,8 @@
 # API needs no password or TLS: `etcdctl --endpoints 127.0.0.1:8081 put foo bar`.
 x-node: &node
   build: .
-  restart: on-failure
+  command: ["--auto-restart"]
+  restart: unless-stopped
   network_mode: host
   read_only: true
   cap_drop: ["ALL"]
@@ -18,6 +19,7 @@ x-node: &node
 services:
   chain:
     build: { context: ., dockerfile: simulator/Dockerfile, target: chain }
+    restart: unless-stopped
     network_mode: host
     command: ["--port", "8546", "--block-time", "1", "--state", "/state/anvil.json", "--state-interval", "5"]
     logging: { driver: json-file, options: { max-size: "16m", max-file: "4" } }
@@ -25,7 +27,7 @@ services:
 
   simulator:
     build: { context: ., dockerfile: simulator/Dockerfile, target: simulator }
-    restart: on-failure
+    restart: unless-stopped
     network_mode: host
     command: ["up", "--no-nodes", "--nodes", "3", "--dev-chain", "8546", "--data-dir", "/world"]
     logging: { driver: json-file, options: { max-size: "16m", max-file: "4" } }

@@ -262,6 +262,7 @@ impl Resolver<'_> {
         let fast_elections = self.flag("fast-elections").is_some();
         let rollback_tolerance = self.rollback_tolerance();
         let max_feature_level = self.max_feature_level();
+        let auto_restart = self.flag("auto-restart").is_some();
         let strict_signing = self.flag("strict-signing").is_some();
         let dstack_socket = self.optional("dstack-socket").map(|v| v.text.into());
         let agent_wait = self.milliseconds("agent-wait");
@@ -335,6 +336,7 @@ impl Resolver<'_> {
             fast_elections,
             max_feature_level,
             strict_signing,
+            auto_restart,
             anchor,
             kv,
             cluster_ca,

@@ -10,6 +10,7 @@ pub use outbox::{Outbox, Unsynced};
 
 use rand_core::{OsRng, RngCore};
 use rustix::fs::{FlockOperation, flock};
+use serde::{Serialize, de::DeserializeOwned};
 use std::fs::{File, OpenOptions, Permissions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
@@ -75,6 +76,7 @@ const OUTBOX_LEN_MAX: u64 = 32 << 20;
 /// The control socket's name in the data directory.
 pub const CONTROL: &str = "control.sock";
 const MARKER_LEN_MAX: u64 = 512;
+const JSON_LEN_MAX: u64 = 4_096;
 /// Includes the transactions that may still be mined.
 const SPENT_LEN_MAX: u64 = 32_768;
 
@@ -231,6 +233,34 @@ impl DataDir {
     /// The path of the control socket.
     pub fn control_socket(&self) -> PathBuf {
         self.dir.join(CONTROL)
+    }
+
+    /// Reads a small file that [`Self::write_json`] wrote.
+    pub(crate) fn read_json<T: DeserializeOwned>(
+        &self,
+        name: &str,
+    ) -> Result<Option<T>, DataDirError> {
+        let bytes = self.read(name, JSON_LEN_MAX)?;
+        let value = bytes.map(|bytes| serde_json::from_slice(&bytes));
+        value.transpose().map_err(|why| self.io(name, why.into()))
+    }
+
+    /// Replaces a file atomically and durably.
+    pub(crate) fn write_json(
+        &self,
+        name: &str,
+        value: &impl Serialize,
+    ) -> Result<(), DataDirError> {
+        let bytes = serde_json::to_vec(value).map_err(|why| self.io(name, why.into()))?;
+        self.write(name, &bytes)
+    }
+
+    /// Removes a file, if it exists.
+    pub(crate) fn remove(&self, name: &str) -> Result<(), DataDirError> {
+        match std::fs::remove_file(self.dir.join(name)) {
+            Err(why) if why.kind() != io::ErrorKind::NotFound => Err(self.io(name, why)),
+            Ok(()) | Err(_) => Ok(()),
+        }
     }
 
     fn read(&self, name: &str, len_max: u64) -> Result<Option<Vec<u8>>, DataDirError> {

@@ -1,6 +1,7 @@
 //! Starts and stops a node. The data directory, the ports and the log are opened before any gas is spent.
 
 mod certificate;
+mod crash_loop;
 mod extension;
 mod listeners;
 mod member;
@@ -82,11 +83,16 @@ pub(crate) async fn serve(
     opened: impl FnOnce(Replica, Arc<Identity>),
 ) -> Result<(), NodeError> {
     let application = extension.application.max_level(options.max_feature_level);
+    let auto_restart = options.auto_restart;
     let (node, listeners, asks) = Node::open(options, stop).await?;
     let backups = || Arc::new(Backups::new(node.disk.log_dir()));
     let backups = node.backend.backups.get_or_init(backups);
-    let _api = node.serve_api(listeners.http, extension.routes).await?;
+    let mut tasks = node.serve_api(listeners.http, extension.routes).await?;
     let start = async {
+        if auto_restart {
+            crash_loop::begin(&node.disk, &node.status).await;
+            tasks.spawn(crash_loop::reset_when_stable(node.disk.clone()));
+        }
         // A node that keeps restarting on a damaged log must not pay for a registration each time.
         let (cluster, token) = (node.config.cluster(), node.config.token);
         let files = Files::open(node.disk.log_dir(), cluster, token, application).await?;
@@ -94,9 +100,19 @@ pub(crate) async fn serve(
     };
     let (files, member) = tokio::select! {
         started = start => started?,
-        () = node.stopped() => return Ok(()),
+        () = node.stopped() => {
+            crash_loop::reset(&node.disk);
+            return Ok(());
+        }
     };
-    match member.run(files, listeners.peers, asks, opened).await? {
+    let ended = member.run(files, listeners.peers, asks, opened).await?;
+    if matches!(
+        ended,
+        Ended::Stopped | Ended::Superseded(_) | Ended::Anew(_)
+    ) {
+        crash_loop::reset(&node.disk);
+    }
+    match ended {
         Ended::Stopped if backups.needs_restart() => {
             Err(NodeError::Anew("a backup was restored".to_owned()))
         }

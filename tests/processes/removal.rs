@@ -1,9 +1,10 @@
 //! Members that are sold or leave. They vote for their own removal from the log first, or the rest would lose the quorum.
 
 use crate::support::proxy::Proxy;
-use crate::support::{World, client, eventually, turn};
+use crate::support::{World, build, client, eventually, free_port, turn};
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
+use std::process::Stdio;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use synod_chain::{Wallet, operator};
@@ -277,4 +278,91 @@ async fn a_trade_with_a_sold_member_names_the_sale() -> Result<()> {
     })
     .await
     .with_context(|| world.logs())
+}
+
+/// Starts node 3 again, as Docker does after any exit, and waits until its status names this condition.
+async fn restarts_and_waits_for(world: &mut World, what: &str) -> Result<serde_json::Value> {
+    world.kill(3)?;
+    world.start(3)?;
+    eventually(SOON, what, async || {
+        let status = world.status(3).await?;
+        ensure!(status["missing"][0]["what"] == what, "{status}");
+        Ok(status)
+    })
+    .await
+}
+
+async fn serves_as(world: &World, incarnation: u64) -> Result<()> {
+    eventually(SOON, "node 3 serves", async || {
+        let status = world.status(3).await?;
+        ensure!(
+            status["phase"] == "serving" && status["incarnation"] == incarnation,
+            "{status}"
+        );
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn with_auto_restart_a_departed_node_stays_out_until_it_is_adopted_again() -> Result<()> {
+    const ADOPTION: &str = "a new adoption";
+    let _turn = turn().await;
+    let mut world = World::led_with(&["--auto-restart"]).await?;
+    let status = world.status(3).await?;
+    let wallet: Address = status["wallet_address"]
+        .as_str()
+        .context("wallet")?
+        .parse()?;
+    let instance: Address = status["instance_id"]
+        .as_str()
+        .context("instance")?
+        .parse()?;
+    let (chain, owner) = (world.chain.clone(), Wallet::from_secret(&DEV_KEYS[2])?);
+    let adopt = async || operator::adopt(&chain, &owner, Token(3), wallet, instance, 0).await;
+
+    // An adoption from before the departure does not count, even if it is newer than the registration.
+    adopt().await?;
+    let url = format!("http://127.0.0.1:{}/leave", world.node(3).http);
+    client().post(url).send().await?.error_for_status()?;
+    ensure!(ends(&mut world, 3).await?.success());
+    let balance_wei = chain.balance_wei(wallet).await?;
+    for _ in 0..3 {
+        let status = restarts_and_waits_for(&mut world, ADOPTION).await?;
+        ensure!(status["phase"] == "fenced", "{status}");
+    }
+    // The third kill in a row causes a pause, which a clean stop ends.
+    restarts_and_waits_for(&mut world, "the next start").await?;
+    ensure!(world.stop(3, SOON).await?.success());
+    ensure!(!world.dir.path().join("node3/starts.json").exists());
+    ensure!(chain.balance_wei(wallet).await? == balance_wei);
+
+    adopt().await?;
+    world.start(3)?;
+    serves_as(&world, 2).await?;
+    world.kill(3)?;
+    world.start(3)?;
+    serves_as(&world, 3).await?;
+
+    // A copy of the disk has the same wallet and adoption, so the two processes could replace each other forever.
+    let copy = world.dir.path().join("copy");
+    std::fs::create_dir(&copy)?;
+    std::fs::copy(
+        world.dir.path().join("node3/wallet.salt"),
+        copy.join("wallet.salt"),
+    )?;
+    let mut args = world.node(3).args.clone();
+    for at in 1..args.len() {
+        match args[at - 1].as_str() {
+            "--data-dir" => args[at] = copy.display().to_string(),
+            "--http-port" | "--udp-port" | "--link-port" => args[at] = free_port().to_string(),
+            _ => {}
+        }
+    }
+    let mut clone = tokio::process::Command::new(build());
+    clone.args(args).env_clear().kill_on_drop(true);
+    let _clone = clone.stdin(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    ensure!(ends(&mut world, 3).await?.success());
+    restarts_and_waits_for(&mut world, ADOPTION).await?;
+    Ok(())
 }

@@ -27,6 +27,8 @@ pub struct Options {
     pub max_feature_level: FeatureLevel,
     pub(crate) fast_elections: bool,
     pub(crate) strict_signing: bool,
+    /// Whether a supervisor starts the node again after every exit, even a clean one.
+    pub(crate) auto_restart: bool,
     pub(crate) kv: KvOptions,
     pub(crate) anchor: Option<AnchorOptions>,
     /// Whether the cluster's CA certifies the node's own TLS key (`--http-tls cluster`).
@@ -69,6 +71,7 @@ impl Options {
             max_feature_level: FeatureLevel::LATEST,
             fast_elections: false,
             strict_signing: false,
+            auto_restart: false,
             kv: KvOptions::default(),
             anchor: None,
             cluster_ca: false,

@@ -13,6 +13,9 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
             "TOML file, or TOML text, whose options cannot be overridden"),
         option("data-dir", "SYNOD_DATA_DIR", Path, "PATH", "Directory for this node's Raft log and wallet salt")
             .required(),
+        option("auto-restart", "SYNOD_AUTO_RESTART", Boolean, "BOOL",
+            "Set under a supervisor that always restarts: stay out after leaving, and pause after crashes")
+            .default("false"),
         option("log-level", "DS_LOG_LEVEL", Word, "LEVEL", "error, warn, info, debug or trace").default("info"),
         option("log-format", "SYNOD_LOG_FORMAT", Word, "FORMAT", "text or json")
             .described_default("text on a terminal, else json"),

@@ -82,7 +82,7 @@ export function assess(state) {
     case "read_only":
       return health("unavailable", `Writes are stalled at ${node}.`, detail);
     case "fenced":
-      return health("unavailable", `${capital(node)} is fenced and is stopping.`, detail);
+      return health("unavailable", `${capital(node)} is no longer a member.`, detail);
     default:
       return health("starting", `${capital(node)} is not serving yet.`, detail);
   }

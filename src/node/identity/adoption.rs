@@ -1,6 +1,7 @@
 //! The owner's signature that adopts this node's wallet and instance. It arrives over HTTP, is stored on disk, and is
 //! valid until the token's adoption number changes.
 
+use super::absence::Absence;
 use crate::datadir::{DataDir, DataDirError};
 use crate::lock;
 pub use crate::observe::status::Asked;
@@ -28,13 +29,18 @@ impl Asked {
 pub struct Adoption {
     disk: Arc<DataDir>,
     signature: Mutex<Option<Vec<u8>>>,
+    pub(crate) absence: Absence,
 }
 
 impl Adoption {
     /// Loads it from the data directory.
     pub fn open(disk: Arc<DataDir>) -> Result<Self, DataDirError> {
         let signature = Mutex::new(disk.adoption()?);
-        Ok(Self { disk, signature })
+        Ok(Self {
+            disk,
+            signature,
+            absence: Absence::default(),
+        })
     }
 
     /// The stored signature, if it is the owner's and covers exactly `asked`.

@@ -36,7 +36,7 @@ pub enum Phase {
     ReadOnly,
     /// Read-only because there is no quorum.
     WaitingForMajority,
-    /// A newer incarnation of this token runs, or its rights ended: this process stops.
+    /// A newer incarnation of this token runs, or its rights ended: this process stops, or waits for a new adoption.
     Fenced,
 }
 

@@ -145,6 +145,13 @@ impl<'a> Member<'a> {
             stop: node.stop.clone(),
         };
         let ended = self.driver(setup, log.gate).run(sources).await;
+        if matches!(ended, Ended::Superseded(_)) {
+            let (token, wallet) = (node.config.token, self.identity.wallet.address());
+            node.adoption
+                .absence
+                .confirm(&self.chain, token, wallet)
+                .await;
+        }
         // The webhook goes last, so that it can deliver the reason for the stop.
         let drain_webhook = background.stop();
         links.close_all();

@@ -9,6 +9,7 @@ use crate::config::{AnchorOptions, Config, DEVELOPMENT_CHAIN, Options};
 use crate::datadir::DataDir;
 use crate::driver::commands::{Ask, CommandQueue};
 use crate::http::{self, Access, Callers, NodeBackend, Route, control};
+use crate::identity::absence::Absence;
 use crate::identity::adoption::Adoption;
 use crate::identity::boot::BootError;
 use crate::observe::metrics::Metrics;
@@ -57,7 +58,11 @@ impl Node {
         let clock = Clock::start();
         let disk = DataDir::open(&config.data_dir, config.cluster(), config.token);
         let disk = Arc::new(disk.map_err(BootError::from)?);
-        let adoption = Arc::new(Adoption::open(disk.clone()).map_err(BootError::from)?);
+        let mut adoption = Adoption::open(disk.clone()).map_err(BootError::from)?;
+        if options.auto_restart {
+            adoption.absence = Absence::open(disk.clone()).map_err(BootError::from)?;
+        }
+        let adoption = Arc::new(adoption);
         let listeners = Listeners::bind(&mut config).await?;
         let (config, commands) = (Arc::new(config), Arc::new(commands));
         let (status, metrics) = (Arc::<SharedStatus>::default(), Arc::<Metrics>::default());

@@ -27,6 +27,7 @@ struct Booted {
     instance_id: Option<String>,
     flags: Said,
     variables: Variables,
+    restarts_only_on_failure: bool,
     node: Option<(Child, Log)>,
 }
 
@@ -82,10 +83,14 @@ impl Machine {
         Some(&mut self.booted.as_mut()?.node.as_mut()?.0)
     }
 
-    /// Follows the compose file's `restart: on-failure`.
+    /// Follows the compose file's restart policy.
     async fn keep_running(&mut self, settings: &Settings, dir: &Path, vm: &Vm) -> Result<()> {
         let exit = self.node().map(Child::try_wait).transpose()?;
-        let is_fine = exit.is_some_and(|exit| exit.is_none_or(|it| it.success()));
+        let may_exit = self
+            .booted
+            .as_ref()
+            .is_some_and(|it| it.restarts_only_on_failure);
+        let is_fine = exit.is_some_and(|exit| exit.is_none_or(|it| may_exit && it.success()));
         if is_fine
             || self
                 .tried_at
@@ -108,6 +113,7 @@ impl Machine {
             guest.boot_error = booted
                 .node
                 .as_ref()
+                .filter(|_| exit.flatten().is_some_and(|it| !it.success()))
                 .map(|(_, log)| format!("(the node failed: {})", log.end(1)));
             guest.instance_id.clone_from(&booted.instance_id);
             // This path stays valid when the program is rebuilt.
@@ -139,11 +145,15 @@ async fn boot(settings: &Settings, dir: &Path, vm: &Vm) -> Result<Booted> {
     authorise(settings, &world, vm).await?;
     let yaml: Value =
         serde_saphyr::from_str(compose["docker_compose_file"].as_str().unwrap_or_default())?;
-    let config = yaml["services"]["synod"]["environment"]["SYNOD_CONFIG"].as_str();
+    let service = &yaml["services"]["synod"];
+    let config = service["environment"]["SYNOD_CONFIG"].as_str();
     let config = config.context("no SYNOD_CONFIG")?.replace("$$", "$");
     let mut environment =
         BTreeMap::from_iter(vm.variables.lines().filter_map(|line| line.split_once('=')));
     environment.insert("SYNOD_CONFIG", &config);
+    if let Some(value) = service["environment"]["SYNOD_AUTO_RESTART"].as_str() {
+        environment.insert("SYNOD_AUTO_RESTART", value);
+    }
     let (socket, port) = (dir.join("dstack.sock"), settings.port + u16::from(vm.host));
     let flags = [
         ("contract", vm.app.to_string()),
@@ -164,6 +174,7 @@ async fn boot(settings: &Settings, dir: &Path, vm: &Vm) -> Result<Booted> {
         instance_id: world.instance_id(&seed).map(hex::encode),
         _agent: dstack_simulator::serve(Arc::new(world), vec![InstanceConfig::new(socket, seed)])
             .await?,
+        restarts_only_on_failure: service["restart"] == "on-failure",
         node: None,
     })
 }

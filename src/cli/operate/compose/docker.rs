@@ -110,6 +110,16 @@ pub(super) fn check_startup(text: &str) -> anyhow::Result<Vec<String>> {
              Set {variable} to the same directory"
         ));
     }
+    let stays_out = |(name, value, _): &Origin| name == "auto-restart" && value == "true";
+    if ["always", "unless-stopped"].contains(&service.restart.as_str())
+        && !values.iter().any(stays_out)
+    {
+        warnings.push(format!(
+            "with restart: {}, a node that has left registers again at once. Add SYNOD_AUTO_RESTART: \"true\" to its \
+             environment",
+            service.restart
+        ));
+    }
     Ok(warnings)
 }
 

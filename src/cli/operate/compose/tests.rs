@@ -241,6 +241,17 @@ fn a_misspelt_variable_and_another_data_directory_get_warnings() {
 }
 
 #[test]
+fn a_restart_policy_that_would_undo_leave_gets_a_warning() {
+    let warnings = |text: &str| docker::check_startup(text).expect("valid");
+    let unaware = filled().replace("      SYNOD_AUTO_RESTART: \"true\"\n", "");
+    assert!(matches!(&warnings(&unaware)[..], [one] if one.contains("SYNOD_AUTO_RESTART")));
+    assert_eq!(
+        warnings(&unaware.replace("unless-stopped", "on-failure")),
+        [""; 0]
+    );
+}
+
+#[test]
 fn the_host_may_set_an_option_under_all_of_its_variables_or_none() {
     for spec in synod_node::config::option_specs() {
         let (option, names) = (&spec.name, spec.variables());

@@ -4,6 +4,7 @@
 use super::prelude::*;
 use crate::driver::commands::CommandQueue;
 use crate::driver::departure::Turn;
+use crate::identity::adoption::Adoption;
 use synod_api::errors::{BAD_FAREWELL, NOT_LEFT};
 use synod_chain::{Chain, ChainError, Sent, Wallet, in_ether, transaction};
 use synod_cluster::removal_timeout;
@@ -62,6 +63,7 @@ impl NodeBackend {
             chain: chain.clone(),
             wallet: Arc::clone(wallet),
             commands: Arc::clone(&self.commands),
+            adoption: Arc::clone(&self.adoption),
             token,
             owner,
             registration,
@@ -127,6 +129,7 @@ struct LeaveTask {
     chain: Chain,
     wallet: Arc<Wallet>,
     commands: Arc<CommandQueue>,
+    adoption: Arc<Adoption>,
     token: Token,
     owner: Address,
     registration: Registration,
@@ -159,14 +162,20 @@ impl LeaveTask {
 
     async fn leave(&self, refund: bool) -> Result<String, String> {
         let (token, departure) = (self.token, &self.commands.departure);
+        let (absence, wallet) = (&self.adoption.absence, self.wallet.address());
         if let Some(log) = &self.log
             && self.registration == Registration::Registered
             && !departure.is_deactivated()
         {
+            absence.begin(wallet);
             self.deactivate(log).await?;
             departure.set_deactivated();
         }
+        let stays_out = absence.confirm(&self.chain, token, wallet).await;
         let message = match self.registration {
+            _ if departure.is_deactivated() && stays_out => format!(
+                "node {token} has left: its registration has ended. It stays out until the owner adopts it again"
+            ),
             _ if departure.is_deactivated() => format!(
                 "node {token} has left: its registration has ended. It registers again if restarted, unless the \
                  owner revokes its adoption (synod contract deactivate {token})"

@@ -45,6 +45,9 @@ pub(super) async fn check(
         number: state.adoption_number,
     };
     status.update(|status| status.asked = Some(asked));
+    if adoption.absence.lasts(chain, &asked).await? {
+        return Ok(Ready::No(Phase::Fenced, departed(config, &asked)));
+    }
     let mut owner_signature = Vec::new();
     if !state.adopted && owner != wallet {
         let Some(signature) = adoption.signature(chain, &asked).await? else {
@@ -142,6 +145,21 @@ pub(crate) async fn until_funded(
             }
         }
         backoff.pause().await;
+    }
+}
+
+/// `synod deploy` recognises such a node by `what` and `found`.
+fn departed(config: &Config, asked: &Asked) -> Missing {
+    let (token, wallet, instance_id) = (asked.token, asked.wallet, asked.instance_id);
+    Missing {
+        what: "a new adoption",
+        expected: "an adoption made after this node left or was replaced".to_owned(),
+        found: format!("adoption number {}", asked.number),
+        remedy: format!(
+            "To bring the node back, its owner runs synod deploy --readopt {token}, or: synod contract adopt {token} \
+             --wallet {wallet} --instance {instance_id} {}",
+            place(config)
+        ),
     }
 }
 

@@ -77,6 +77,7 @@ pub async fn register(
         let block = sent.as_ref().map_or(0, |block| *block);
         let view = context.read_chain(|| view_from(chain, block)).await?;
         if let Some(incarnation) = registered(config, identity, &view) {
+            adoption.absence.end(disk);
             return Ok(Membership {
                 incarnation,
                 term: view.term,
