@@ -1,6 +1,7 @@
 //! A data directory that a release wrote opens whole and accepts new writes.
 
 mod level2;
+mod level3;
 mod migration;
 
 use crate::support::up::Up;
@@ -8,7 +9,6 @@ use crate::support::{eventually, turn};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -30,21 +30,20 @@ async fn released_data_opens_whole_and_accepts_writes() -> Result<()> {
 /// Starts a cluster on the released directory, and returns it with the contents of expected.json.
 async fn open(archive: &Path) -> Result<(Up, Value)> {
     let (dir, expected) = unpack(archive)?;
-    let mut up = start(dir)?;
+    let mut up = start(dir, &expected)?;
     up.ready().await?;
     Ok((up, expected))
 }
 
 /// The default retention would compact the released history of the keys.
-fn start(dir: TempDir) -> Result<Up> {
-    Up::on(NODES, dir, &[("SYNOD_KV_RETENTION", "off")])
+fn start(dir: TempDir, expected: &Value) -> Result<Up> {
+    let app = expected["replicated_directory"]["app"].as_u64();
+    let flags = Vec::from_iter(app.map(|app| format!("--apps={app}")));
+    Up::on(NODES, dir, &[("SYNOD_KV_RETENTION", "off")], flags)
 }
 
 fn unpack(archive: &Path) -> Result<(TempDir, Value)> {
-    let dir = tempfile::tempdir()?;
-    let mut tar = Command::new("tar");
-    tar.args(["--strip-components=1", "-xzf"]).arg(archive);
-    ensure!(tar.current_dir(&dir).status()?.success(), "tar failed");
+    let dir = crate::extract(archive)?;
     let expected = std::fs::read(dir.path().join("expected.json"))?;
     Ok((dir, serde_json::from_slice(&expected)?))
 }
@@ -84,7 +83,9 @@ async fn holds_and_accepts_writes(up: &Up, mut expected: Value) -> Result<()> {
 
 async fn all_show(up: &Up, expected: &Value) -> Result<()> {
     let mut expected = expected.as_object().context("expected.json")?.clone();
-    expected.remove("trade_replays");
+    for checked_elsewhere in ["trade_replays", "user", "replicated_directory"] {
+        expected.remove(checked_elsewhere);
+    }
     let expected = Value::Object(expected);
     for node in 1..=NODES {
         let shows = async || {

@@ -3,6 +3,7 @@
 
 mod api;
 mod data;
+mod deploy;
 #[path = "../processes/support/mod.rs"]
 #[allow(unused_imports)] // this binary uses a part of it
 mod support;
@@ -10,7 +11,25 @@ mod surface;
 #[path = "../vectors/mod.rs"]
 mod vectors;
 
+use std::path::{Path, PathBuf};
+
 /// A file that describes a release, or `None` after saying that `test` is skipped.
-fn released(test: &str, file: &str) -> Option<std::path::PathBuf> {
+fn released(test: &str, file: &str) -> Option<PathBuf> {
     vectors::shared("compat", "SYNOD_COMPAT", test, file)
+}
+
+/// A recording that is small enough to be committed.
+fn recorded(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/compat")
+        .join(name)
+}
+
+/// The contents of the archive's top directory.
+fn extract(archive: &Path) -> anyhow::Result<tempfile::TempDir> {
+    let dir = tempfile::tempdir()?;
+    let mut tar = std::process::Command::new("tar");
+    tar.args(["--strip-components=1", "-xzf"]).arg(archive);
+    anyhow::ensure!(tar.current_dir(&dir).status()?.success(), "tar failed");
+    Ok(dir)
 }

@@ -9,7 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 use std::time::Duration;
 
-const FILES: [&str; 2] = ["surface-9bb57b5.txt", "surface-47a92c3.txt"];
+const FILES: [&str; 3] = [
+    "surface-9bb57b5.txt",
+    "surface-47a92c3.txt",
+    "surface-7a6c3ce.txt",
+];
 const COMMAND_LINE_KINDS: [&str; 3] = ["command", "flag", "variable"];
 
 /// The distinct lines of the surface files, each split into its kind and the rest.

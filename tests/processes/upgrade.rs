@@ -234,7 +234,9 @@ async fn roll_from_release(released: String) -> Result<()> {
     let load = Load::start(&world);
     let first = trade(&world, 1, "first").await?;
     // Release 0.1.0 has neither feature levels nor keys.
-    let has_keys = world.status(1).await?["feature_level"].as_u64() >= Some(2);
+    let level = world.status(1).await?["feature_level"].as_u64();
+    let has_keys = level >= Some(2);
+    let migrates = level < Some(FeatureLevel::LATEST.get().into());
 
     // Node 3 leads whenever it runs. It goes forward and back, and snapshots cross the releases in both directions.
     let rolls = [
@@ -256,16 +258,20 @@ async fn roll_from_release(released: String) -> Result<()> {
         if has_keys {
             add_key(&world, id, step).await?;
         }
-        if id == 2 {
+        if id == 2 && migrates {
             ensure!(next(&world, 2, &["restart"]).await?["node"] == 3);
         }
     }
-    raise(&world, 1).await?;
+    if migrates {
+        raise(&world, 1).await?;
+    }
     ensure!(trade(&world, 1, "first").await? == first);
     ensure!(world.get(1, "/trades").await?["total_trades"] == rolls.len() + 1);
     add_key(&world, 1, if has_keys { rolls.len() } else { 0 }).await?;
-    take_down(&mut world, &load, 2).await?;
-    refuses_the_migrated_directory(&mut world, &released).await?;
+    if migrates {
+        take_down(&mut world, &load, 2).await?;
+        refuses_the_migrated_directory(&mut world, &released).await?;
+    }
     load.finish(&world).await
 }
 

@@ -16,17 +16,20 @@ use synod_log::FeatureLevel;
 
 const ARCHIVE: &str = "data-47a92c3.tar.gz";
 /// The exit code of `synod verify` for valid evidence from a simulator.
-const SIMULATED: i32 = 3;
-const REJECTED: i32 = 4;
+pub const SIMULATED: i32 = 3;
+pub const REJECTED: i32 = 4;
 
 async fn synod(dir: &Path, words: &str) -> Result<Output> {
     let mut command = tokio::process::Command::new(SYNOD);
-    command.env_clear().current_dir(dir).args(words.split(' '));
+    command
+        .env_clear()
+        .current_dir(dir)
+        .args(words.split_whitespace());
     Ok(command.output().await?)
 }
 
 /// Repeats a command until the cluster is ready for it.
-async fn succeeds(up: &Up, words: &str) -> Result<()> {
+pub async fn succeeds(up: &Up, words: &str) -> Result<()> {
     let done = eventually(SOON, words, async || {
         let output = synod(up.dir.path(), words).await?;
         ensure!(output.status.success(), "{output:?}");
@@ -44,7 +47,7 @@ async fn status_shows(up: &Up, node: u16, holds: impl Fn(&Value) -> bool) -> Res
     shown.await.with_context(|| up.out())
 }
 
-async fn etcd(up: &Up, node: u16, method: &str, body: Value) -> Result<Value> {
+pub async fn etcd(up: &Up, node: u16, method: &str, body: Value) -> Result<Value> {
     let request = client().post(up.url(node, &format!("v3/{method}")));
     Ok(request
         .json(&body)
@@ -61,10 +64,12 @@ pub async fn kv(up: &Up, node: u16) -> Result<Value> {
     let newest = etcd(up, node, "kv/range", all(0)).await?;
     let leases = etcd(up, node, "lease/leases", json!({})).await?;
     let lease = leases["leases"][0]["ID"].as_str().context("no lease")?;
+    // At level 3, a restore compacts the history.
+    let older = etcd(up, node, "kv/range", all(400)).await;
     Ok(json!({
         "revision": newest["header"]["revision"],
         "kvs": newest["kvs"],
-        "kvs_at_400": etcd(up, node, "kv/range", all(400)).await?["kvs"],
+        "kvs_at_400": older.unwrap_or_default()["kvs"],
         "lease": lease.parse::<i64>()?,
     }))
 }
@@ -81,10 +86,17 @@ pub async fn named_counter(up: &Up, node: u16) -> Result<Value> {
     }))
 }
 
+/// At level 3, a recovery moves the store to revision `term << 40`. Without one, the result is 0.
+pub fn recovery_term(expected: &Value) -> Result<u64> {
+    let revision = expected["kv"]["revision"].as_str().context("revision")?;
+    Ok(revision.parse::<u64>()? >> 40)
+}
+
 /// The named counter advances, and revoking the lease deletes exactly its keys.
-async fn counter_and_lease_still_work(up: &Up, expected: &Value) -> Result<()> {
+pub async fn counter_and_lease_still_work(up: &Up, expected: &Value) -> Result<()> {
     let value = number(&expected["named_counter"]["value"])?;
-    let advance = json!({ "expected": value, "nonce": "01".repeat(32) });
+    let mut advance = json!({ "expected": value, "nonce": "01".repeat(32) });
+    advance["accept_recovery"] = recovery_term(expected)?.into();
     up.post(1, "counters/disk", "advance", &advance).await?;
     ensure!(named_counter(up, 2).await?["value"] == value + 1);
 
@@ -97,11 +109,14 @@ async fn counter_and_lease_still_work(up: &Up, expected: &Value) -> Result<()> {
     contains(&etcd(up, 2, "kv/range", all).await?["kvs"], &json!(kept))
 }
 
-async fn restart(mut up: Up) -> Result<Up> {
+async fn restart(mut up: Up, expected: &Value) -> Result<Up> {
     kill_process(Pid::from_child(&up.child), Signal::TERM)?;
     let exited = async || up.child.try_wait()?.context("it still runs");
     eventually(SOON, "the cluster stops", exited).await?;
-    let mut up = start(std::mem::replace(&mut up.dir, tempfile::tempdir()?))?;
+    let mut up = start(
+        std::mem::replace(&mut up.dir, tempfile::tempdir()?),
+        expected,
+    )?;
     up.ready().await?;
     Ok(up)
 }
@@ -125,7 +140,7 @@ async fn released_data_opens_and_upgrades_to_the_latest_level() -> Result<()> {
         &format!("upgrade --raise {latest} --yes --data-dir node1"),
     )
     .await?;
-    let up = restart(up).await?;
+    let up = restart(up, &expected).await?;
     for node in 1..=NODES {
         status_shows(&up, node, |status| status["feature_level"] == latest).await?;
     }
@@ -139,11 +154,17 @@ async fn released_backup_restores() -> Result<()> {
         return Ok(());
     };
     let _turn = turn().await;
-    let (dir, expected) = unpack(&archive)?;
+    let (up, expected) = restore(&archive).await?;
+    holds_and_accepts_writes(&up, expected).await
+}
+
+/// Like `open`, but the nodes have lost their logs and recover from the backup.
+pub async fn restore(archive: &Path) -> Result<(Up, Value)> {
+    let (dir, expected) = unpack(archive)?;
     for node in 1..=NODES {
         std::fs::remove_dir_all(dir.path().join(format!("node{node}/log")))?;
     }
-    let up = start(dir)?;
+    let up = start(dir, &expected)?;
     succeeds(&up, "snapshot restore synod.backup --yes --data-dir node1").await?;
     status_shows(&up, 1, |status| status["log"]["begins"].as_u64() > Some(1)).await?;
     let recovered = eventually(SOON, "the owners recover the cluster", async || {
@@ -157,7 +178,7 @@ async fn released_backup_restores() -> Result<()> {
         Ok(())
     });
     recovered.await.with_context(|| up.out())?;
-    holds_and_accepts_writes(&up, expected).await
+    Ok((up, expected))
 }
 
 #[tokio::test]
@@ -166,6 +187,20 @@ async fn released_receipt_verifies_only_with_its_value() -> Result<()> {
         return Ok(());
     };
     let (dir, expected) = unpack(&archive)?;
+    receipt_verifies_only_with_its_value(dir.path(), "receipt.json", &expected).await
+}
+
+pub async fn verify(dir: &Path, words: &str, code: i32) -> Result<()> {
+    let output = synod(dir, &format!("verify {words} --policy policy.toml")).await?;
+    ensure!(output.status.code() == Some(code), "{words}: {output:?}");
+    Ok(())
+}
+
+pub async fn receipt_verifies_only_with_its_value(
+    dir: &Path,
+    file: &str,
+    expected: &Value,
+) -> Result<()> {
     // The receipt is for the last write.
     let mut kvs = list(&expected["kv"], "kvs")?.iter();
     let last = kvs.find(|kv| kv["mod_revision"] == expected["kv"]["revision"]);
@@ -174,10 +209,8 @@ async fn released_receipt_verifies_only_with_its_value() -> Result<()> {
         (BASE64_STANDARD.decode(value)?, SIMULATED),
         (b"other".to_vec(), REJECTED),
     ] {
-        std::fs::write(dir.path().join("value"), value)?;
-        let words = "verify receipt.json --policy policy.toml --value value";
-        let output = synod(dir.path(), words).await?;
-        ensure!(output.status.code() == Some(code), "{output:?}");
+        std::fs::write(dir.join("value"), value)?;
+        verify(dir, &format!("{file} --value value"), code).await?;
     }
     Ok(())
 }

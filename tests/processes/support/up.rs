@@ -69,14 +69,19 @@ impl Up {
     }
 
     /// On an existing data directory, with the chain that is kept there.
-    pub fn on(nodes: u16, dir: tempfile::TempDir, env: &[(&str, &str)]) -> Result<Self> {
+    pub fn on(
+        nodes: u16,
+        dir: tempfile::TempDir,
+        env: &[(&str, &str)],
+        flags: Vec<String>,
+    ) -> Result<Self> {
         let http = api_ports(nodes);
         Ok(Self {
             program: SYNOD.into(),
-            child: Self::spawn(Path::new(SYNOD), nodes, http, dir.path(), &[], env)?,
+            child: Self::spawn(Path::new(SYNOD), nodes, http, dir.path(), &flags, env)?,
             http,
             dir,
-            chain: (Vec::new(), None),
+            chain: (flags, None),
         })
     }
 
