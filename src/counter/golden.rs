@@ -1,6 +1,7 @@
 //! The bytes of log records, snapshots and Raft RPCs, compared with those that release 0.1.0 produced.
 
 mod level2;
+mod level3;
 mod samples;
 
 use crate::state::Command;
@@ -21,7 +22,8 @@ use tempfile::TempDir;
 
 const GOLDEN: &str = concat!(
     include_str!("../../tests/compat/bytes-0.1.0.txt"),
-    include_str!("../../tests/compat/bytes-0.2.0.txt")
+    include_str!("../../tests/compat/bytes-0.2.0.txt"),
+    include_str!("../../tests/compat/bytes-0.3.0.txt")
 );
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");

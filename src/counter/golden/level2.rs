@@ -1,7 +1,7 @@
 //! The formats and results of feature level 2, compared with those of release 0.2.0. Nodes compare their Merkle roots
 //! and the hashes of their snapshots, so a different result needs a new level, just as a different encoding does.
 
-mod commands;
+pub mod commands;
 mod messages;
 
 use super::{Samples, assert_golden, assert_messages, golden, samples};
@@ -9,20 +9,22 @@ use crate::Counter;
 use sha2::{Digest as _, Sha256};
 use synod_kv::{Command, Kv, Namespaces};
 use synod_log::format::snapshot::SnapshotHeader;
-use synod_log::{Control, Entry, Outcome, Payload, Proposal, Responses, State, StateMachine};
+use synod_log::{
+    Control, Entry, Outcome, Payload, Proposal, Recovery, Responses, State, StateMachine,
+};
 use synod_monotonic::NamedCounters;
 use synod_wire::{Hash, Term, Token};
 
-/// A replica at level 2 that records its entries and their results.
-struct Replica {
-    state: State,
-    entries: Samples,
-    results: Samples,
+/// A replica that records its entries and their results.
+pub struct Replica {
+    pub state: State,
+    pub entries: Samples,
+    pub results: Samples,
 }
 
 impl Replica {
-    /// Applies the samples of level 1, then raises the level.
-    fn new() -> Self {
+    /// Applies the samples of level 1, then raises the level to 2.
+    pub fn new() -> Self {
         let state = super::state().with::<Kv>().with::<NamedCounters>();
         let mut replica = Self {
             state: state.with::<Namespaces>(),
@@ -32,19 +34,23 @@ impl Replica {
         for entry in samples::entries() {
             replica.apply(&entry.payload);
         }
-        // The log's tag, "raise", level 2, confirmed by node 3, and the salt secret, which is otherwise random.
-        let raise = [&[7, 0, 2, 1, 3][..], &[0x5a; 32]].concat();
-        let raised = replica.apply(&Payload::Normal(Entry::new(samples::TIME_MS, &raise)));
-        assert!(matches!(raised, Outcome::LevelRaised(true)));
+        replica.raise(2);
         replica
     }
 
-    fn apply(&mut self, payload: &Payload) -> Outcome<Responses> {
+    pub fn raise(&mut self, level: u8) {
+        // The log's tag, "raise", the level, confirmed by node 3, and the salt secret, which is otherwise random.
+        let raise = [&[7, 0, level, 1, 3][..], &[0x5a; 32]].concat();
+        let raised = self.apply(&Payload::Normal(Entry::new(samples::TIME_MS, &raise)));
+        assert!(matches!(raised, Outcome::LevelRaised(true)));
+    }
+
+    pub fn apply(&mut self, payload: &Payload) -> Outcome<Responses> {
         let index = self.state.log.applied_index + 1;
         self.state.apply(index, payload).unwrap().0
     }
 
-    fn submit<M: StateMachine>(&mut self, name: &str, after_ms: u64, command: M::Command) {
+    pub fn submit<M: StateMachine>(&mut self, name: &str, after_ms: u64, command: M::Command) {
         let time_ms = self.state.log.log_time_ms + after_ms;
         let payload = Proposal::Command(command).stamp::<M>(time_ms).unwrap();
         let (Payload::Normal(entry), Outcome::Applied(results)) = (&payload, self.apply(&payload))
@@ -56,22 +62,22 @@ impl Replica {
         self.results.insert(name.into(), results);
     }
 
-    fn submit_all<M: StateMachine>(&mut self, commands: Vec<(&str, M::Command)>) {
+    pub fn submit_all<M: StateMachine>(&mut self, commands: Vec<(&str, M::Command)>) {
         for (name, command) in commands {
             self.submit::<M>(name, 1_000, command);
         }
     }
 
     /// A new term renews all leases.
-    fn start_term(&mut self) {
+    pub fn start_term(&mut self, term: Term, recovery: Option<Recovery>) {
         let start = Proposal::Control(Control::TermStart {
-            term: Term(8),
+            term,
             leader: Token(1),
             incarnation: samples::INCARNATION,
             tx: Hash([0x7b; 32]),
             block: 510,
             voted_muted: Vec::new(),
-            recovery: None,
+            recovery,
         });
         let entry = samples::entry(self.state.log.log_time_ms + 1_000, &start);
         let started = self.apply(&Payload::Normal(entry));
@@ -80,7 +86,7 @@ impl Replica {
 }
 
 /// The snapshot includes the Merkle tree, and with it the hash of every operation.
-fn snapshot(state: &State) -> Vec<u8> {
+pub fn snapshot(state: &State) -> Vec<u8> {
     let header = SnapshotHeader {
         last: Some(samples::id(state.log.applied_index - 1)),
         chain: Hash([8; 32]),
@@ -92,13 +98,13 @@ fn snapshot(state: &State) -> Vec<u8> {
     bytes
 }
 
-fn after_every_command() -> Replica {
+pub fn after_every_command() -> Replica {
     let mut replica = Replica::new();
     replica.submit_all::<Counter>(commands::counter());
     assert_eq!(replica.state.get::<Counter>().alarms, []);
     replica.submit_all::<NamedCounters>(commands::named_counters());
     replica.submit_all::<Namespaces>(commands::namespaces());
-    replica.start_term();
+    replica.start_term(Term(8), None);
     replica.submit_all::<Kv>(commands::kv());
     replica
 }
@@ -120,9 +126,13 @@ fn commands_give_the_released_snapshot() {
         "level2-snapshot",
         &[("all".into(), snapshot(&state))].into(),
     );
-    let released = &golden("level2-snapshot")["all"];
+    assert_snapshot(&state, &golden("level2-snapshot")["all"]);
+}
+
+/// Loading a released snapshot loses nothing.
+pub fn assert_snapshot(state: &State, released: &[u8]) {
     let loaded = state.decode(&mut &released[..], Hash(Sha256::digest(released).into()));
-    assert!(snapshot(&loaded.unwrap().state) == *released);
+    assert!(snapshot(&loaded.unwrap().state) == released);
 }
 
 /// The store thins its samples of the revision, and bounds the work of one compaction or expiry.

@@ -11,11 +11,11 @@ use synod_wire::clock::Tick;
 use synod_wire::seal::Sealer;
 use synod_wire::terms::Note;
 use synod_wire::trade::{Reply, TradeRefusal};
-use synod_wire::{Address, Clock, Hash, Term, Token};
+use synod_wire::{Address, Clock, Hash, Offer, Term, Token};
 
-const APP: Address = Address([0xa9; 20]);
+pub const APP: Address = Address([0xa9; 20]);
 
-type Named<C> = Vec<(&'static str, C)>;
+pub type Named<C> = Vec<(&'static str, C)>;
 
 pub fn counter() -> Named<crate::Command> {
     let client = ClientId::of("a client");
@@ -56,6 +56,11 @@ pub fn counter() -> Named<crate::Command> {
 fn trades() -> crate::Command {
     let mut offers = [10, 11, 12].map(offer);
     offers[0].terms.note = Note::from_line("=\"a note of level 2\"").unwrap();
+    settle(offers)
+}
+
+/// The buyer accepts the first offer, declines the second and ignores the third.
+pub fn settle(offers: [Offer; 3]) -> crate::Command {
     let replies = vec![
         Some(Reply::Accepted),
         Some(Reply::Refused(TradeRefusal::Declined)),
@@ -111,7 +116,7 @@ pub fn namespaces() -> Named<NamespaceCommand> {
     ]
 }
 
-fn put(key: &str, lease: i64) -> PutRequest {
+pub fn put(key: &str, lease: i64) -> PutRequest {
     let mut put = PutRequest::new(key.to_owned(), "value");
     (put.lease, put.prev_kv) = (lease, true);
     put
