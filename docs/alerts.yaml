@@ -164,6 +164,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the key-value store has raised NOSPACE and refuses puts"
           description: "Delete keys and compact, or raise --kv-quota. Then run etcdctl alarm disarm."
+      - alert: SynodMemoryFull
+        expr: max by (job) (synod_memory_full) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }}: the store fills a member's memory and refuses puts"
+          description: "Delete keys, or give more memory to the node that synod status names."
       - alert: SynodNamespaceFull
         expr: max by (job) (synod_kv_namespaces_no_space) > 0
         for: 1m

@@ -34,7 +34,7 @@ def check_memory(cluster: Cluster, step: str) -> None:
 
 
 def fill(port: int, writer: int) -> None:
-    """Writes new keys until the quota is reached."""
+    """Writes new keys until the store is as large as the nodes' memory allows, which is less than the quota."""
     for batch in range(MEMORY_BYTES // VALUE_BYTES // TXN_OPS):
         keys = (f"data/{writer}/{batch}/{at}" for at in range(TXN_OPS))
         answer = json.load(send(port, "kv/txn", puts(keys, "v" * VALUE_BYTES)).getresponse())

@@ -37,7 +37,7 @@ const ADVICE: [(&str, &str); 9] = [
     ),
     (
         "database space exceeded",
-        "Delete keys, then run `etcdctl compact REVISION` and `etcdctl alarm disarm`",
+        "Delete keys, then run `etcdctl compact REVISION` and `etcdctl alarm disarm`. `synod status` shows what is full",
     ),
     (
         "request is too large",

@@ -20,7 +20,7 @@ pub async fn run(shared: &Shared, log: &Handle<Kv>) {
     loop {
         let has_more = is_leading(shared, log) && step(shared, log, &mut compacted).await;
         if !has_more {
-            tokio::time::sleep(TICK).await;
+            shared.capacity.sleep_until_wanted(TICK).await;
         }
     }
 }
@@ -35,7 +35,10 @@ fn is_older(at: Option<Instant>, age: Duration) -> bool {
 
 /// Writes at most one command, and returns whether the next may follow at once.
 async fn step(shared: &Shared, log: &Handle<Kv>, compacted: &mut Option<Instant>) -> bool {
-    let Some(command) = log.read_local(|kv| next_command(kv, &shared.settings, *compacted)) else {
+    let history_bytes_max = shared.capacity.history_bytes_max(log);
+    let Some(command) =
+        log.read_local(|kv| next_command(kv, &shared.settings, *compacted, history_bytes_max))
+    else {
         return false;
     };
     let response = log.submit_as_leader(command.clone()).await;
@@ -61,6 +64,7 @@ fn next_command(
     kv: &StateRef<Kv>,
     settings: &Settings,
     compacted: Option<Instant>,
+    history_bytes_max: u64,
 ) -> Option<Command> {
     if kv.keeps_history() != keeps_history(kv.log, settings) {
         return Some(Command::KeepHistory(!kv.keeps_history()));
@@ -70,7 +74,7 @@ fn next_command(
         return Some(Command::SetQuota { bytes });
     }
     let turn_ms = is_older(compacted, COMPACTION_INTERVAL).then(|| now_ms(kv.log));
-    compaction(kv, settings.retention, turn_ms, u64::MAX)
+    compaction(kv, settings.retention, turn_ms, history_bytes_max)
 }
 
 /// The next step in compacting a store. Retention applies only if there is a `turn_ms`, which is the current time.

@@ -11,6 +11,7 @@ mod table;
 
 pub use messages::{Query, Status};
 
+use crate::capacity::Capacity;
 use crate::node::Node;
 use crate::store::Stores;
 use messages::Request;
@@ -35,6 +36,8 @@ pub struct Lessor {
     token: Token,
     node: Arc<dyn Node>,
     stores: Stores,
+    /// The log has one handler for messages, so the lessor also carries those about memory.
+    capacity: Arc<Capacity>,
     table: Mutex<Table>,
     queue: mpsc::Sender<renewal::Waiting>,
     /// A client waits for this leader to collect the deadlines.
@@ -54,6 +57,7 @@ impl Lessor {
         token: Token,
         node: Arc<dyn Node>,
         stores: Stores,
+        capacity: Arc<Capacity>,
     ) -> (Arc<Self>, impl Future<Output = ()>) {
         let (queue, waiting) = mpsc::channel(renewal::BATCH_LEN_MAX);
         let table = Mutex::new(Table::new(Instant::now()));
@@ -61,14 +65,15 @@ impl Lessor {
             token,
             node,
             stores,
+            capacity,
             table,
             queue,
             wanted: Notify::new(),
         });
         let weak = Arc::downgrade(&lessor);
-        lessor.log().on_message(Box::new(move |request| {
+        lessor.log().on_message(Box::new(move |from, request| {
             let lessor = weak.upgrade();
-            Box::pin(async move { lessor?.serve(decode_exact(&request).ok()?).await })
+            Box::pin(async move { lessor?.serve(from, decode_exact(&request).ok()?).await })
         }));
         (Arc::clone(&lessor), async move {
             let keep_time = async {
@@ -170,9 +175,13 @@ impl Lessor {
         })
     }
 
+    pub async fn announce_capacity(&self, to: Token, bytes: u64) -> Option<()> {
+        self.send(to, Request::Capacity(bytes)).await
+    }
+
     async fn send<R: DeserializeOwned>(&self, to: Token, request: Request) -> Option<R> {
         let response = match to == self.token {
-            true => self.serve(request).await?,
+            true => self.serve(to, request).await?,
             false => {
                 self.log()
                     .send_message(to, postcard::to_stdvec(&request).ok()?, TIMEOUT)
@@ -182,12 +191,20 @@ impl Lessor {
         decode_exact(&response).ok()
     }
 
-    fn serve(&self, request: Request) -> futures_util::future::BoxFuture<'_, Option<Vec<u8>>> {
+    fn serve(
+        &self,
+        from: Token,
+        request: Request,
+    ) -> futures_util::future::BoxFuture<'_, Option<Vec<u8>>> {
         Box::pin(async move {
             match request {
                 Request::Queries(queries) => postcard::to_stdvec(&self.answer(&queries).await?),
                 Request::Renewed(keys) => {
                     self.table().renew(&keys);
+                    Ok(Vec::new())
+                }
+                Request::Capacity(bytes) => {
+                    self.capacity.record(from, bytes);
                     Ok(Vec::new())
                 }
                 Request::Deadlines {

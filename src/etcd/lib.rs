@@ -5,6 +5,7 @@
 
 mod admission;
 mod call;
+mod capacity;
 mod duties;
 mod error;
 #[cfg(fuzzing)]

@@ -53,10 +53,12 @@ impl Etcd {
             namespaces: log.handle(),
             shared: log,
         };
+        shared.capacity.attach(&stores);
         let (lessor, serving) = Lessor::start(
             shared.settings.token,
             Arc::clone(&shared.node),
             stores.clone(),
+            Arc::clone(&shared.capacity),
         );
         let lessor = shared.lessor.get_or_init(|| lessor);
         let stores = shared.log.get_or_init(|| stores);
@@ -66,6 +68,7 @@ impl Etcd {
             _ = health.wait_for(|health| health.is_stopping) => {}
             () = shared.monitor() => {}
             () = serving => {}
+            () = shared.capacity.run(&stores.shared, |to, bytes| lessor.announce_capacity(to, bytes)) => {}
             () = duties::expiry::run(shared, stores, lessor) => {}
             () = duties::run(shared, &stores.shared) => {}
             () = duties::namespaces::run(shared, &stores.namespaces) => {}
@@ -140,9 +143,12 @@ impl Etcd {
             has_leader: shared.working_leader().is_some(),
             leader_changes: shared.leader_changes.get(),
             proposals_failed: shared.proposals_failed.get(),
+            capacity_bytes: shared.capacity.limit().bytes,
             ..Metrics::default()
         };
         if let Some(stores) = shared.log.get() {
+            metrics.state_bytes = stores.shared.with_state(synod_log::State::size_bytes);
+            metrics.full_member = shared.capacity.full_member(&stores.shared);
             stores.namespaces.read_local(|all| {
                 metrics.namespaces = all.count();
                 let are_all_full = all.used_bytes() >= all.quota_bytes();

@@ -40,6 +40,9 @@ pub struct Settings {
     pub app_quota_bytes: u64,
     /// The size of all namespaces together at which they refuse puts and grants.
     pub all_apps_quota_bytes: u64,
+    /// The largest replicated state that fits in this node's memory.
+    #[doc(hidden)]
+    pub capacity_bytes: u64,
     /// The history to keep.
     pub retention: Retention,
     /// The memory for calls, streams and responses, which all callers share.
@@ -75,6 +78,7 @@ impl Settings {
             quota_bytes: QUOTA_BYTES_DEFAULT,
             app_quota_bytes: APP_QUOTA_BYTES_DEFAULT,
             all_apps_quota_bytes: ALL_APPS_QUOTA_BYTES_DEFAULT,
+            capacity_bytes: u64::MAX,
             retention: Retention::Space,
             memory_bytes: 1 << 30,
             streams_max: u32::MAX,

@@ -1,6 +1,7 @@
 //! The state that all calls and background tasks of a node share.
 
 use crate::admission::Admission;
+use crate::capacity::Capacity;
 use crate::leases::Lessor;
 use crate::metrics::Counter;
 use crate::node::Node;
@@ -36,6 +37,7 @@ pub struct Shared {
     pub watchers: Arc<AtomicU64>,
     pub events_sent: Counter,
     pub admission: Arc<Admission>,
+    pub capacity: Arc<Capacity>,
     pub leases_expired: Counter,
     pub compactions: Counter,
     pub leader_changes: Counter,
@@ -67,6 +69,7 @@ impl Shared {
             watchers,
             events_sent: Counter::default(),
             admission: Arc::new(Admission::new(&settings)),
+            capacity: Arc::new(Capacity::new(&settings)),
             leases_expired: Counter::default(),
             compactions: Counter::default(),
             leader_changes: Counter::default(),

@@ -8,6 +8,7 @@ mod auth;
 mod budget;
 mod check;
 mod error;
+mod growth;
 mod import;
 mod index;
 mod keyspace;

@@ -5,7 +5,9 @@ use crate::format::extend;
 use crate::format::level::{FeatureLevel, RaiseLevel};
 use crate::format::types::Payload;
 use crate::machines::{State, StateRef, encode_commands};
-use crate::raft::{Batchable, Committed, Log, ProposeError, StartBatcher, Writer, start_batcher};
+use crate::raft::{
+    Batchable, Committed, Log, ProposeError, Screened, StartBatcher, Writer, start_batcher,
+};
 use crate::state_machine::StateMachine;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -140,6 +142,19 @@ impl<M: StateMachine> Handle<M> {
     /// As [`Self::submit`], but fails on a follower. A leader's own decisions must not reach its successor.
     pub async fn submit_as_leader(&self, command: M::Command) -> Result<M::Response, ProposeError> {
         self.0.submit_as_leader(Plain(command), DEADLINE).await
+    }
+
+    /// Sets the one check that this node, as the leader, runs on each submitted or forwarded command. The check must
+    /// not own the log, or that is never dropped.
+    #[doc(hidden)]
+    pub fn screen_with(
+        &self,
+        screen: impl Fn(&Log, &M::Command) -> Screened<M::Response> + Send + Sync + 'static,
+    ) {
+        self.0
+            .set_screen(Box::new(move |log: &Log, write: &Plain<M>| {
+                screen(log, &write.0)
+            }));
     }
 
     /// A linearizable read on any node: it sees every write that was acknowledged before the call.

@@ -76,6 +76,8 @@ pub use raft::{
     WAITING_LEN_MAX, Writer,
 };
 pub use raft::{CheckpointError, CheckpointStats};
+#[doc(hidden)]
+pub use raft::{Reservation, Screened};
 #[doc(inline)]
 pub use runtime::wall_ms;
 pub use snapshot::schedule::Schedule;

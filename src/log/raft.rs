@@ -53,7 +53,7 @@ mod upgrade;
 
 #[cfg(test)]
 pub(crate) use batcher::WAITING_BYTES_MAX;
-pub use batcher::{Batchable, Recalled, WAITING_LEN_MAX, Writer};
+pub use batcher::{Batchable, Recalled, Reservation, Screened, WAITING_LEN_MAX, Writer};
 pub(crate) use batcher::{StartBatcher, start_batcher};
 pub use changes::Changes;
 pub use cosign::{CheckpointError, CheckpointStats};

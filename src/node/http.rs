@@ -14,7 +14,6 @@
 mod backend;
 mod etcd_backup;
 mod etcd_node;
-mod memory;
 mod node;
 mod replicated;
 mod request;

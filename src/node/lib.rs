@@ -1,8 +1,8 @@
 //! A Synod node. It connects the pure protocol cores (`synod-cluster`, `synod-ledger`) and the replicated log to
 //! sockets, files, the guest agent and the membership contract. [`run()`] starts one.
 //!
-//! Each module depends only on those that come before it: `backup`, `clock`, `config`, `console`, `datadir`, `observe`, `contract`,
-//! `identity`, `peers`, `driver`, `http`, `run`.
+//! Each module depends only on those that come before it: `backup`, `clock`, `config`, `sizing`, `console`, `datadir`,
+//! `observe`, `contract`, `identity`, `peers`, `driver`, `http`, `run`.
 
 pub mod backup;
 pub mod clock;
@@ -19,6 +19,8 @@ pub mod peers;
 pub mod run;
 #[cfg(test)]
 mod sample;
+#[doc(hidden)]
+pub mod sizing;
 
 #[doc(hidden)]
 pub use compat::*;

@@ -16,7 +16,7 @@ use tokio::process::Command;
 
 const SOON: Duration = Duration::from_secs(20);
 /// In the order of a start.
-const LOOKED_AT: [&str; 16] = [
+const LOOKED_AT: [&str; 17] = [
     "configuration",
     "node",
     "agent socket",
@@ -32,6 +32,7 @@ const LOOKED_AT: [&str; 16] = [
     "multicast",
     "peers",
     "disk",
+    "memory",
     "TCB level",
 ];
 

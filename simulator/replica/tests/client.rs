@@ -132,7 +132,8 @@ impl Client {
         request: impl Message,
     ) -> Result<T> {
         self.open(method, &request).next().await.inspect_err(|why| {
-            let is_full = why.message() == Error::NoSpace.message();
+            let is_full = why.message() == Error::NoSpace.message()
+                && self.world.config.capacity_bytes.borrow().is_empty();
             self.world
                 .history
                 .require(!is_full, Property::BoundedHistory, || {

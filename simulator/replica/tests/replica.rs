@@ -106,6 +106,9 @@ fn etcd_settings(token: Token) -> synod_etcd::Settings {
     let mut settings = synod_etcd::Settings::new(cluster_id(), token);
     (settings.quota_bytes, settings.app_quota_bytes) =
         (world.config.quota_bytes, world.config.quota_bytes);
+    if let Some(bytes) = world.config.capacity_bytes.borrow().get(&token) {
+        settings.capacity_bytes = *bytes;
+    }
     settings.retention = world.config.retention.unwrap_or(settings.retention);
     let election = Duration::from_millis(2 * world.config.timing.fail_ms);
     settings.leader_timeout = settings.leader_timeout.max(election);

@@ -6,6 +6,7 @@ mod hand_over;
 mod history;
 mod leases;
 mod limits;
+mod memory;
 mod pruning;
 mod replication;
 mod require_leader;

@@ -40,6 +40,8 @@ pub struct Config {
     /// The entries whose Merkle leaves are always kept, or `None` for the default.
     pub leaf_window: Option<u64>,
     pub quota_bytes: u64,
+    /// The capacity of the nodes that have little memory, from their next start on.
+    pub capacity_bytes: RefCell<BTreeMap<Token, u64>>,
     /// `None` for the default.
     pub retention: Option<Retention>,
     /// The clients' namespace, or `None` for the shared keyspace.
@@ -67,6 +69,7 @@ impl Config {
             snapshot_after_bytes: 8 << 20,
             leaf_window: None,
             quota_bytes: 256 << 10,
+            capacity_bytes: RefCell::default(),
             retention: None,
             app: None,
             strict_signing: false,

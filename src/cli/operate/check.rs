@@ -21,6 +21,7 @@ const NODES_MAX: usize = 100;
 const NODES: &str = "nodes";
 const LEADER: &str = "leader";
 const QUOTA: &str = "quota";
+const MEMORY: &str = "memory";
 const FOLLOWERS: &str = "followers";
 const INCREMENT: &str = "increment";
 const EVERYWHERE: &str = "everywhere";
@@ -116,6 +117,7 @@ async fn look(nodes: &[Client], writes: bool, progress: Progress) -> Vec<Finding
     let (leader, led) = one_leader(&seen);
     let mut found = vec![all_answer(&seen, &silent), led];
     found.extend(no_space(&seen));
+    found.extend(memory_full(&seen));
     let answering = seen.iter().map(|node| node.api);
     found.extend(super::admission::look(answering).await);
     found.extend(super::anchor::look(&statuses));
@@ -172,6 +174,15 @@ fn all_answer(seen: &[Seen<'_>], silent: &[String]) -> Finding {
     }
     let all: Vec<&Seen<'_>> = seen.iter().collect();
     Finding::good(NODES, format!("{} reachable: {}", all.len(), tokens(&all)))
+}
+
+/// A failure while the store fills a member's memory, and otherwise nothing.
+fn memory_full(seen: &[Seen<'_>]) -> Option<Finding> {
+    let mut alarms = seen.iter().flat_map(|node| &node.status.alarms);
+    let (detail, remedy) = alarms
+        .find(|it| it.contains("memory_full"))?
+        .split_once(". ")?;
+    Some(Finding::bad(MEMORY, detail, format!("{remedy}.")))
 }
 
 /// A failure while a node reports the key-value store's NOSPACE alarm, and otherwise nothing.

@@ -33,7 +33,7 @@ pub async fn run(shared: &Shared, log: &Handle<Namespaces>) {
     loop {
         let has_more = is_leading(shared, log) && duties.step(shared, log).await;
         if !has_more {
-            tokio::time::sleep(TICK).await;
+            shared.capacity.sleep_until_wanted(TICK).await;
         }
     }
 }
@@ -41,7 +41,8 @@ pub async fn run(shared: &Shared, log: &Handle<Namespaces>) {
 impl Duties {
     /// Returns whether the next step may follow at once.
     async fn step(&mut self, shared: &Shared, log: &Handle<Namespaces>) -> bool {
-        let commands = log.read_local(|all| self.commands(all, &shared.settings));
+        let memory_bytes = shared.capacity.history_bytes_max(log);
+        let commands = log.read_local(|all| self.commands(all, &shared.settings, memory_bytes));
         let responses = join_all(commands.iter().map(|it| log.submit_as_leader(it.clone()))).await;
         if let Some(why) = responses.iter().find_map(|it| it.as_ref().err()) {
             tracing::debug!(%why, "the leader could not maintain the namespaces");
@@ -64,6 +65,7 @@ impl Duties {
         &mut self,
         all: &StateRef<Namespaces>,
         settings: &Settings,
+        memory_bytes: u64,
     ) -> Vec<NamespaceCommand> {
         let (app_bytes, all_apps_bytes) = (settings.app_quota_bytes, settings.all_apps_quota_bytes);
         if all.keeps_history() != keeps_history(all.log, settings) {
@@ -74,17 +76,22 @@ impl Duties {
                 all_apps_bytes,
             }]
         } else {
-            self.compactions(all, now_ms(all.log), settings)
+            self.compactions(all, now_ms(all.log), settings, memory_bytes)
         }
     }
 
+    /// `memory_bytes` is the history for which the smallest member has memory.
     fn compactions(
         &mut self,
         all: &Namespaces,
         now_ms: u64,
         settings: &Settings,
+        memory_bytes: u64,
     ) -> Vec<NamespaceCommand> {
-        let free_bytes = all.quota_bytes().saturating_sub(all.used_bytes());
+        let free_bytes = all
+            .quota_bytes()
+            .saturating_sub(all.used_bytes())
+            .min(memory_bytes);
         let mut history_bytes_max = u64::MAX;
         if all.history_bytes() > free_bytes {
             // Idle namespaces have to make room too. At least one has more history than its part of the free space.

@@ -1,4 +1,4 @@
-//! What nodes send each other about leases, in postcard. New variants go at the end.
+//! What nodes send each other about leases and memory, in postcard. New variants go at the end.
 
 use serde::{Deserialize, Serialize};
 use synod_wire::Address;
@@ -18,6 +18,8 @@ pub enum Request {
         applied: u64,
         after: Option<Key>,
     },
+    /// The largest state that the sender can hold, in bytes. A node that does not know this variant refuses it.
+    Capacity(u64),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,12 +4,14 @@ mod forward;
 mod linger;
 mod queue;
 mod results;
+mod screen;
 mod serve;
 mod task;
 
 pub(crate) use queue::WAITING_BYTES_MAX;
 pub use queue::WAITING_LEN_MAX;
 pub use results::UnsentResults;
+pub use screen::{Reservation, Screened};
 pub use serve::Queue;
 
 use super::error::{ProposeError, unavailable, unknown};
@@ -22,10 +24,11 @@ use crate::util::lock;
 use forward::Forwarder;
 use futures_util::future::{BoxFuture, FutureExt as _};
 use queue::{Client, Priority, WriteQueue};
+use screen::Screen;
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use synod_wire::{Address, Token, TraceContext};
@@ -123,6 +126,7 @@ struct Inlet<W: Batchable> {
     forwarder: Forwarder<W>,
     /// The followers whose last write failed. Their next one goes first, so that overload does not starve them.
     unserved: Arc<Mutex<BTreeSet<Token>>>,
+    screen: Arc<OnceLock<Screen<W, W::Response>>>,
 }
 
 impl<W: Batchable> Clone for Inlet<W> {
@@ -132,6 +136,7 @@ impl<W: Batchable> Clone for Inlet<W> {
             wake: self.wake.clone(),
             forwarder: self.forwarder.clone(),
             unserved: Arc::clone(&self.unserved),
+            screen: Arc::clone(&self.screen),
         }
     }
 }
@@ -170,6 +175,10 @@ impl Log {
 impl<W: Batchable> Writer<W> {
     pub(crate) fn log(&self) -> &Log {
         &self.log
+    }
+
+    pub(crate) fn set_screen(&self, screen: Screen<W, W::Response>) {
+        self.queue.screen.get_or_init(|| screen);
     }
 
     /// The number of queued writes. From [`WAITING_LEN_MAX`] on, new ones are refused.
@@ -216,7 +225,13 @@ impl<W: Batchable> Writer<W> {
         self.log.ensure_level(write.level()).map_err(unavailable)?;
         write.validate().map_err(unavailable)?;
         let len = checked_len(&write, self.log.feature_level())?;
-        if let Some(recalled) = write.recall(&self.log) {
+        let screened = self.queue.screen.get().map(|it| it(&self.log, &write));
+        let (recalled, reservation) = match screened.unwrap_or(Screened::Admitted(None)) {
+            Screened::Admitted(reservation) => (write.recall(&self.log), reservation),
+            Screened::Deferred(why) => return Err(unavailable(why)),
+            Screened::Refused(response) => (Some(Recalled::Refused(response)), None),
+        };
+        if let Some(recalled) = recalled {
             // A new leader may have replaced this one, so the state counts only after a quorum's confirmation.
             let log = self.log.clone();
             return Ok(Pending::Running(Box::pin(async move {
@@ -230,7 +245,8 @@ impl<W: Batchable> Writer<W> {
                 }
             })));
         }
-        let (client, response) = Client::new(Instant::now() + deadline.min(DEADLINE_MAX));
+        let (mut client, response) = Client::new(Instant::now() + deadline.min(DEADLINE_MAX));
+        client.hold(reservation);
         let wakes = lock(&self.queue.writes).push(priority, write, len as usize, client)?;
         if wakes {
             // If the channel is full, the batcher is about to wake.
@@ -267,6 +283,7 @@ pub(crate) fn start_batcher<W: Batchable>(log: Weak<Inner>, wallet: Address) -> 
         wake,
         forwarder: Forwarder::start(log),
         unserved: Arc::default(),
+        screen: Arc::default(),
     })
 }
 

@@ -205,7 +205,7 @@ async fn dispatch(
         Rpc::SnapshotAt(index) => Ok(Response::SnapshotAt(log.out.snapshots.known_at(index))),
         Rpc::Leaves(first) => log.give_leaves(first, u64::MAX).await,
         Rpc::LeavesUpTo { first, count } => log.give_leaves(first, count).await,
-        Rpc::Message(message) => log.serve_message(message).await,
+        Rpc::Message(message) => log.serve_message(from.token, message).await,
         Rpc::Features => Ok(Response::Features(log.features())),
         Rpc::RaiseLevel(level) => handle.serve_raise(from.token, level).await,
         Rpc::Block {

@@ -7,8 +7,8 @@ use futures_util::future::BoxFuture;
 use std::time::Duration;
 use synod_wire::Token;
 
-/// Returns the response, or `None` to refuse the request.
-pub type Handler = Box<dyn Fn(Vec<u8>) -> BoxFuture<'static, Option<Vec<u8>>> + Send + Sync>;
+/// Gets the authenticated sender and its request. Returns the response, or `None` to refuse the request.
+pub type Handler = Box<dyn Fn(Token, Vec<u8>) -> BoxFuture<'static, Option<Vec<u8>>> + Send + Sync>;
 
 #[doc(hidden)]
 impl Log {
@@ -39,9 +39,13 @@ impl Log {
 }
 
 impl Inner {
-    pub(super) async fn serve_message(&self, message: Rest) -> Result<Response, Refusal> {
+    pub(super) async fn serve_message(
+        &self,
+        from: Token,
+        message: Rest,
+    ) -> Result<Response, Refusal> {
         let refused = || Refusal::NotDone("the application did not handle the message".to_owned());
-        let response = self.on_message.get().ok_or_else(refused)?(message.0).await;
+        let response = self.on_message.get().ok_or_else(refused)?(from, message.0).await;
         Ok(Response::Written(Rest(response.ok_or_else(refused)?)))
     }
 }

@@ -1,5 +1,7 @@
 //! Reads the options of the key-value store.
 
+use super::Said;
+use super::measured::Measured;
 use super::resolver::Resolver;
 use std::time::Duration;
 use synod_etcd::{
@@ -28,6 +30,18 @@ impl Default for KvOptions {
             all_apps_quota_bytes: ALL_APPS_QUOTA_BYTES_DEFAULT,
             retention: RETENTION_DEFAULT,
         }
+    }
+}
+
+impl KvOptions {
+    /// The options in this `--config` text, and whether it provides for applications. Invalid values are ignored.
+    pub(crate) fn measured(text: &str) -> (Self, bool) {
+        let (args, env) = (Said::default(), |_: &str| None::<String>);
+        let mut resolver = Resolver::new(&args, &env);
+        resolver.measured = Measured::read(&format!("{text}\n")).0;
+        let serves_apps = resolver.optional("app-kms-roots").is_some()
+            || resolver.measured.values.contains_key("kv-all-apps-quota");
+        (resolver.kv(), serves_apps)
     }
 }
 

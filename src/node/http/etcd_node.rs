@@ -2,9 +2,9 @@
 
 use crate::config::{Config, KvOptions, advertised};
 use crate::http::backend::Backend;
-use crate::http::memory;
 use crate::http::node::{NodeBackend, leader};
 use crate::observe::status::{SharedStatus, StatusSnapshot};
+use crate::sizing;
 use axum::body::Bytes;
 use futures_util::stream::BoxStream;
 use reqwest::Url;
@@ -29,7 +29,9 @@ impl NodeBackend {
         let election = Duration::from_millis(2 * self.config.timing.fail_ms);
         settings.leader_timeout = settings.leader_timeout.max(election);
         let quota_bytes = options.quota_bytes + options.all_apps_quota_bytes;
-        settings.memory_bytes = memory::client_bytes(memory::total_bytes(), quota_bytes);
+        let memory_bytes = sizing::memory_bytes();
+        settings.memory_bytes = sizing::client_bytes(memory_bytes, quota_bytes);
+        settings.capacity_bytes = sizing::capacity_bytes(memory_bytes);
         let node = Arc::new(EtcdNode(Arc::downgrade(self)));
         self.etcd.get_or_init(|| Etcd::new(settings, node)).clone()
     }

@@ -80,6 +80,8 @@ pub(crate) enum Topic {
     KvNoSpace,
     /// One more namespace is full.
     NamespaceNoSpace,
+    /// The replicated state fills a member's memory.
+    MemoryFull(Token),
     /// Part of the trade history on this node's disk is damaged or missing.
     HistoryDamaged,
     /// Entries have been unanchored for too long.
@@ -112,6 +114,7 @@ impl Topic {
             Self::NoConfidence(_) => "no_confidence",
             Self::KvNoSpace => "kv_no_space",
             Self::NamespaceNoSpace => "kv_namespace_no_space",
+            Self::MemoryFull(_) => "memory_full",
             Self::HistoryDamaged => "history_damaged",
             Self::AnchorOverdue => "anchor_overdue",
             Self::AnchorConflict => "anchor_conflict",
@@ -122,9 +125,10 @@ impl Topic {
     pub(crate) fn about(self) -> Option<Token> {
         match self {
             Self::Alert(alert) => alert.about(),
-            Self::Incompatible(token) | Self::Contradiction(token) | Self::NoConfidence(token) => {
-                Some(token)
-            }
+            Self::Incompatible(token)
+            | Self::Contradiction(token)
+            | Self::NoConfidence(token)
+            | Self::MemoryFull(token) => Some(token),
             Self::TcbUpdate
             | Self::WritesStalled
             | Self::WritesResumed

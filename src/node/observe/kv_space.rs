@@ -1,4 +1,4 @@
-//! Reports the key-value store's NOSPACE alarm, and full namespaces, to the log and the webhook.
+//! Reports the key-value store's NOSPACE alarm, full namespaces and full memory to the log and the webhook.
 
 use crate::observe::alerts::{Notifier, Topic};
 use crate::observe::messages::Severity;
@@ -14,15 +14,34 @@ pub(crate) const FULL: &str = "the key-value store has reached its quota (NOSPAC
 const NAMESPACE_FULL: &str = "an application's namespace is full and refuses puts. The application must delete keys and \
     disarm its alarm, or the cluster needs a higher --kv-app-quota or --kv-all-apps-quota";
 
+/// `/status` lists it among its alarms, and `synod check` recognises it by the word `memory_full`.
+pub(crate) fn memory_full(member: Token) -> String {
+    format!(
+        "the store fills the memory of node {member} (memory_full), so puts that do not fit are refused. Delete keys, \
+         or restart that node with more memory"
+    )
+}
+
 /// Runs until it is aborted.
 pub(crate) async fn run(me: Token, metrics: impl Fn() -> Metrics, notifier: Arc<Notifier>) {
     let (mut full, mut full_namespaces) = (false, 0);
+    let mut full_member = None;
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
         let now = metrics();
         if std::mem::replace(&mut full_namespaces, now.namespaces_no_space) < full_namespaces {
             notifier.report(me, Severity::Warn, NAMESPACE_FULL);
             notifier.raise(Topic::NamespaceNoSpace, NAMESPACE_FULL);
+        }
+        if std::mem::replace(&mut full_member, now.full_member) != full_member {
+            match full_member {
+                Some(member) => {
+                    let text = memory_full(member);
+                    notifier.report(me, Severity::Warn, &text);
+                    notifier.raise(Topic::MemoryFull(member), &text);
+                }
+                None => notifier.report(me, Severity::Info, "there is memory for puts again"),
+            }
         }
         let was_full = std::mem::replace(&mut full, now.no_space);
         if full && !was_full {
@@ -60,5 +79,9 @@ mod tests {
             assert_eq!(topics.try_recv().ok().map(|it| it.0.name()), alert);
             assert!(topics.is_empty());
         }
+        metrics.send_modify(|it| it.full_member = Some(Token(2)));
+        tokio::time::sleep(CHECK_EVERY * 5).await;
+        assert_eq!(topics.try_recv().unwrap().0.name(), "memory_full");
+        assert!(topics.is_empty());
     }
 }

@@ -6,6 +6,7 @@ mod etcdctl;
 mod hand_over;
 mod history;
 mod linearizability;
+mod memory;
 mod moving;
 pub mod namespaces;
 mod requests;

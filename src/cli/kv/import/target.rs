@@ -50,6 +50,10 @@ impl Target {
         );
         loop {
             match self.gateway.write(PATH, &request).await {
+                Err(why) if why.to_string().contains("database space exceeded") => bail!(
+                    "the copy does not fit in a node's memory. Give more to the node that `synod status` names, and \
+                     run the import again"
+                ),
                 // The store's limit on leases has the same code as a busy node.
                 Err(why)
                     if why.is_transient() && !why.to_string().starts_with("too many leases") =>

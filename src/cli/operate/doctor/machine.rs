@@ -1,4 +1,4 @@
-//! Checks this machine's ports, multicast and disk.
+//! Checks this machine's ports, multicast, disk and memory.
 
 use crate::operate::findings::Finding;
 use std::net::{SocketAddr, SocketAddrV4, TcpListener, UdpSocket};
@@ -6,11 +6,13 @@ use std::time::Duration;
 use synod_net::paths::Transport;
 use synod_net::udp::{Udp, UdpSettings};
 use synod_node::clock::wall_seconds;
+use synod_node::sizing::{self, Quotas};
 use synod_node::{Config, datadir};
 
 const PORTS: &str = "ports";
 const MULTICAST: &str = "multicast";
 const DISK: &str = "disk";
+const MEMORY: &str = "memory";
 /// A datagram to oneself takes microseconds.
 const ECHO_MAX: Duration = Duration::from_secs(1);
 
@@ -85,9 +87,37 @@ pub(super) async fn multicast(config: &Config) -> Finding {
     Finding::bad(MULTICAST, detail, remedy)
 }
 
-pub(super) fn disk(config: &Config) -> Finding {
+/// Too little memory is a warning, because the node starts and refuses puts in time.
+pub(super) fn memory(quotas: Quotas) -> Finding {
+    let bytes = sizing::memory_bytes();
+    match quotas.check_memory(bytes) {
+        Ok(()) => Finding::good(
+            MEMORY,
+            format!("{} MiB is enough for {quotas}", bytes >> 20),
+        ),
+        Err(why) => {
+            let (remedy, mib) = (why.remedy(), sizing::capacity_bytes(bytes) >> 20);
+            let remedy = format!("{remedy}. Until then, the cluster stores at most {mib} MiB.");
+            Finding::warning(MEMORY, why.problem(), &remedy)
+        }
+    }
+}
+
+/// The size of the file system that holds the data directory, or will hold it.
+fn disk_bytes(config: &Config) -> Option<u64> {
+    let dir = std::path::absolute(&config.data_dir).ok()?;
+    let disk = dir
+        .ancestors()
+        .find_map(|it| rustix::fs::statvfs(it).ok())?;
+    Some(disk.f_blocks.saturating_mul(disk.f_frsize)).filter(|bytes| *bytes > 0)
+}
+
+pub(super) fn disk(config: &Config, quotas: Quotas) -> Finding {
     match datadir::examine(&config.data_dir, config.cluster(), config.token) {
         Ok(()) => {
+            if let Some(Err(why)) = disk_bytes(config).map(|bytes| quotas.check_disk(bytes)) {
+                return Finding::warning(DISK, why.problem(), &format!("{}.", why.remedy()));
+            }
             let dir = config.data_dir.display();
             Finding::good(DISK, format!("{dir} is writable"))
         }

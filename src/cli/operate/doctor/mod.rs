@@ -19,6 +19,7 @@ use clap::{ArgMatches, Command};
 use synod_api::Client;
 use synod_api::types::{Members, Status};
 use synod_node::datadir::CONTROL;
+use synod_node::sizing::Quotas;
 use synod_node::{Config, Fault, Faults};
 use synod_wire::Address;
 
@@ -29,7 +30,7 @@ const PLACES: u64 = 7;
 
 const HELP: &str = "\
 Checks the configuration, guest agent, RPC limits, clock, contract, gas, ports, multicast, peers, disk and TCB level.
-It warns if voters share a processor.
+It warns if voters share a processor, or if the memory or the disk is too small for the quotas.
 Give it the options and variables of `synod node`. It changes nothing and can run beside the node.
 Exits with code 1 if a check fails; a warning does not change the exit code.
 
@@ -50,9 +51,11 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
         .inspect(options::warn)
     {
         Err(Faults(faults)) => faults.iter().map(misconfigured).collect(),
-        Ok(synod_node::Options { config, .. }) => {
-            crate::runtime::block_on(examine(&config, Progress::start(args)))?
-        }
+        Ok(options) => crate::runtime::block_on(examine(
+            &options.config,
+            Quotas::of(&options),
+            Progress::start(args),
+        ))?,
     };
     findings::tell(&found, args.get_flag("json"))
 }
@@ -61,7 +64,7 @@ fn misconfigured(fault: &Fault) -> Finding {
     Finding::bad(CONFIGURATION, fault.problem(), &fault.remedy)
 }
 
-async fn examine(config: &Config, progress: Progress) -> Vec<Finding> {
+async fn examine(config: &Config, quotas: Quotas, progress: Progress) -> Vec<Finding> {
     let look = |done, what: &str| progress.step(done, PLACES, &format!("checking {what}"));
     look(0, "the node");
     let running = Running::find(config).await;
@@ -88,7 +91,8 @@ async fn examine(config: &Config, progress: Progress) -> Vec<Finding> {
         found.extend(processors::look(node, &running.members).await);
     }
     look(5, "the disk");
-    found.push(machine::disk(config));
+    found.push(machine::disk(config, quotas));
+    found.push(machine::memory(quotas));
     look(6, "Intel's TCB levels");
     found.push(tcb::look(config, agent.as_ref()).await);
     found

@@ -1,6 +1,7 @@
 //! The writes of one kind that wait for an entry. A write costs one lock here. It has no timer of its own, and wakes
 //! the batcher only if that has something to do.
 
+use super::screen::Reservation;
 use crate::format::entry::BATCH_LEN_MAX;
 use crate::raft::error::{ProposeError, unavailable, unknown};
 use std::collections::VecDeque;
@@ -17,13 +18,26 @@ pub struct Client<R> {
     deadline: Instant,
     /// `None` once it has been answered.
     reply: Option<oneshot::Sender<Result<R, ProposeError>>>,
+    reservation: Option<Reservation>,
 }
 
 impl<R> Client<R> {
     pub fn new(deadline: Instant) -> (Self, oneshot::Receiver<Result<R, ProposeError>>) {
         let (reply, response) = oneshot::channel();
         let reply = Some(reply);
-        (Self { deadline, reply }, response)
+        (
+            Self {
+                deadline,
+                reply,
+                reservation: None,
+            },
+            response,
+        )
+    }
+
+    /// Keeps the reservation while the write is queued or in flight, even if the client leaves.
+    pub fn hold(&mut self, reservation: Option<Reservation>) {
+        self.reservation = reservation;
     }
 
     /// Only the first answer is sent.

@@ -140,7 +140,15 @@ impl NodeBackend {
         if let Some(registered) = self.registered.get() {
             registered.describe(&mut status);
         }
-        if self.etcd.get().is_some_and(|etcd| etcd.metrics().no_space) {
+        let kv = self
+            .etcd
+            .get()
+            .map(synod_etcd::Etcd::metrics)
+            .unwrap_or_default();
+        status
+            .alarms
+            .extend(kv.full_member.map(crate::observe::kv_space::memory_full));
+        if kv.no_space {
             status
                 .alarms
                 .push(crate::observe::kv_space::FULL.to_owned());

@@ -4,9 +4,9 @@
 //! address. While there are too many anonymous connections, new ones wait in the kernel, and old ones are closed.
 
 use super::rate_limit::Subject;
-use crate::http::memory;
 use crate::lock;
 use crate::observe::refusals::Refusal;
+use crate::sizing;
 use axum::body::{Body, Bytes, HttpBody as _};
 use axum::http::header::CONTENT_LENGTH;
 use axum::response::Response;
@@ -77,7 +77,7 @@ fn sizes(memory_bytes: u64, files_max: u64) -> [usize; 2] {
 
 fn machine_sizes() -> [usize; 2] {
     sizes(
-        memory::total_bytes(),
+        sizing::memory_bytes(),
         getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
     )
 }
@@ -106,7 +106,7 @@ impl Slots {
                 .ok()
                 .map(|places| places * GRACE_PER_PLACE),
             next_number: AtomicU64::new(0),
-            streams_max: u32::try_from(memory::total_bytes() / BYTES_PER_STREAM)
+            streams_max: u32::try_from(sizing::memory_bytes() / BYTES_PER_STREAM)
                 .unwrap_or(u32::MAX),
         }
     }

@@ -126,6 +126,12 @@ impl Values {
             "Size of the store with its history, as counted against the quota")?;
         put("kv_quota_bytes", &gauge(kv.quota_bytes), "Storage quota of the cluster")?;
         put("kv_no_space", &gauge(kv.no_space), "1 while the NOSPACE alarm is raised")?;
+        put("state_size_bytes", &gauge(kv.state_bytes),
+            "Size of all stores and counters, as counted against the capacity")?;
+        put("state_capacity_bytes", &gauge(kv.capacity_bytes),
+            "Size of the state that fits in the memory of the smallest member")?;
+        put("memory_full", &gauge(kv.full_member.is_some()),
+            "1 while a member's memory has no room for a large put")?;
         put("kv_namespaces", &gauge(kv.namespaces), "Applications that have a namespace of keys")?;
         put("kv_namespaces_no_space", &gauge(kv.namespaces_no_space), "Namespaces that are full and refuse puts")?;
         put("kv_namespaces_size_bytes", &gauge(kv.namespaces_size_bytes), "Size of all applications' namespaces together")?;

@@ -1,22 +1,13 @@
-//! The memory that this process may use, and the part of it that clients get.
+//! The memory that this process may use.
 
 use std::path::Path;
 
 /// Assumed where the system does not tell.
 const FALLBACK_BYTES: u64 = 2 << 30;
-/// A large machine usually runs other programs too.
-const CLIENT_BYTES_MAX: u64 = 4 << 30;
 
 /// The machine's memory, or the lowest limit of this process's control groups.
-pub(super) fn total_bytes() -> u64 {
+pub fn memory_bytes() -> u64 {
     lowest_limit(|path| std::fs::read_to_string(path).ok()).unwrap_or(FALLBACK_BYTES)
-}
-
-/// The etcd API's clients get half of what full stores leave.
-pub(super) fn client_bytes(total_bytes: u64, quota_bytes: u64) -> u64 {
-    (total_bytes.saturating_sub(quota_bytes) / 2)
-        .max(total_bytes / 8)
-        .min(CLIENT_BYTES_MAX)
 }
 
 fn lowest_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
@@ -31,7 +22,9 @@ fn lowest_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     {
         let (root, file, group) = match Vec::from_iter(line.splitn(3, ':'))[..] {
             [_, "", group] => ("/sys/fs/cgroup", "memory.max", group),
-            [_, "memory", group] => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes", group),
+            [_, controllers, group] if controllers.split(',').any(|it| it == "memory") => {
+                ("/sys/fs/cgroup/memory", "memory.limit_in_bytes", group)
+            }
             _ => continue,
         };
         // A parent's limit applies too, and a container may see its own group as the root.
@@ -53,6 +46,7 @@ mod tests {
             ("0::/free", 8_192),
             ("0::/pod/node", 2_000),
             ("3:cpu:/\n4:memory:/docker/1", 3_000),
+            ("4:cpu,memory:/", 3_000),
         ] {
             let read = |path: &Path| {
                 Some(String::from(match path.to_str()? {

@@ -1,0 +1,229 @@
+//! Keeps the replicated state within the memory of the smallest member.
+//!
+//! Memory differs between nodes, so it must not affect apply. The leader refuses a write before it enters the log.
+//! All sizes are those of [`State::size_bytes`], because a process's resident size does not fall after a delete.
+
+use crate::settings::{Retention, Settings};
+use crate::store::Stores;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use synod_kv::{Command, Error, Kv, NamespaceCommand, Namespaces, REQUEST_BYTES_MAX, Response};
+use synod_log::{Log, Reservation, Screened, State};
+use synod_wire::{Address, Token};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
+/// A member's capacity outlasts a restart of its process, but a dead member does not limit the others for long.
+const ANNOUNCEMENT_LIFETIME: Duration = Duration::from_secs(30);
+/// The leader admits up to this much before it reads the state again, so most writes avoid the lock that apply holds.
+const CREDIT_BYTES_MAX: u64 = 1 << 20;
+
+pub struct Capacity {
+    own: Limit,
+    retention: Retention,
+    /// The growth of the admitted writes that are not applied yet.
+    reserved_bytes: Arc<AtomicU64>,
+    /// The largest write that has recently waited for compaction.
+    wanted_bytes: AtomicU64,
+    wanted: Notify,
+    /// Free space that is known without the state. Lock it before the state.
+    credit_bytes: Mutex<u64>,
+    /// The capacity of each peer, and when it arrived. Lock it after the state.
+    announced: Mutex<BTreeMap<Token, (u64, Instant)>>,
+}
+
+/// The largest state that a member can hold.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Limit {
+    pub bytes: u64,
+    pub member: Token,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Capacity {
+    pub fn new(settings: &Settings) -> Self {
+        Self {
+            own: Limit {
+                bytes: settings.capacity_bytes,
+                member: settings.token,
+            },
+            retention: settings.retention,
+            reserved_bytes: Arc::default(),
+            wanted_bytes: AtomicU64::new(0),
+            wanted: Notify::new(),
+            credit_bytes: Mutex::default(),
+            announced: Mutex::default(),
+        }
+    }
+
+    /// Checks every write to the stores while this node leads.
+    pub fn attach(self: &Arc<Self>, stores: &Stores) {
+        let capacity = Arc::clone(self);
+        stores
+            .shared
+            .screen_with(move |log, command| capacity.screen(log, None, command));
+        let capacity = Arc::clone(self);
+        stores
+            .namespaces
+            .screen_with(move |log, command| match command {
+                NamespaceCommand::App(app, command) => capacity.screen(log, Some(*app), command),
+                _ => Screened::Admitted(None),
+            });
+    }
+
+    /// Announces this node's capacity while the quotas exceed it, for ever. Every member gets it, so that a new leader
+    /// knows it already.
+    pub async fn run<F: Future>(&self, log: &Log, announce: impl Fn(Token, u64) -> F) {
+        loop {
+            lock(&self.announced).retain(|_, (_, at)| at.elapsed() < ANNOUNCEMENT_LIFETIME);
+            *lock(&self.credit_bytes) = 0;
+            self.wanted_bytes.store(0, Ordering::Relaxed);
+            if log.with_state(size_at_quotas) > self.own.bytes {
+                let peers = log
+                    .status()
+                    .replicas()
+                    .into_iter()
+                    .filter(|it| *it != self.own.member);
+                futures_util::future::join_all(peers.map(|to| announce(to, self.own.bytes))).await;
+            }
+            sleep(ANNOUNCE_INTERVAL).await;
+        }
+    }
+
+    pub fn record(&self, member: Token, bytes: u64) {
+        lock(&self.announced).insert(member, (bytes, Instant::now()));
+        *lock(&self.credit_bytes) = 0;
+    }
+
+    /// The smallest capacity that this node knows of.
+    pub fn limit(&self) -> Limit {
+        let announced = lock(&self.announced);
+        let limits = announced
+            .iter()
+            .map(|(&member, &(bytes, _))| Limit { bytes, member });
+        limits.fold(self.own, Limit::min)
+    }
+
+    /// The member that has no room for a large put, even after automatic compaction.
+    pub fn full_member(&self, log: &Log) -> Option<Token> {
+        let Limit { bytes, member } = self.limit();
+        let threshold = bytes - (REQUEST_BYTES_MAX as u64).min(bytes / 2);
+        let is_full = log.with_state(|state| {
+            let size = state.size_bytes();
+            size > threshold
+                && size - self.compactable_bytes(state) - tombstone_bytes(state, None) > threshold
+        });
+        is_full.then_some(member)
+    }
+
+    /// The history that the shared keyspace may keep, and likewise all namespaces together.
+    pub fn history_bytes_max(&self, log: &Log) -> u64 {
+        let free_bytes = self
+            .limit()
+            .bytes
+            .saturating_sub(log.with_state(State::size_bytes));
+        match self.wanted_bytes.load(Ordering::Relaxed) > free_bytes {
+            true => 0,
+            false => free_bytes,
+        }
+    }
+
+    /// Sleeps, but only until a write needs compaction.
+    pub async fn sleep_until_wanted(&self, duration: Duration) {
+        timeout(duration, self.wanted.notified()).await.ok();
+    }
+
+    fn screen(
+        &self,
+        log: &Log,
+        app: Option<Address>,
+        command: &Command,
+    ) -> Screened<Result<Response, Error>> {
+        let value_len =
+            |key: &[u8]| log.with_state(|state| with_store(state, app, |kv| kv.value_len(key)));
+        let bytes = command.growth_bytes(&value_len);
+        if bytes == 0 {
+            return Screened::Admitted(None);
+        }
+        let admit = || {
+            Screened::Admitted(Some(Reservation::new(
+                Arc::clone(&self.reserved_bytes),
+                bytes,
+            )))
+        };
+        let mut credit = lock(&self.credit_bytes);
+        if let Some(left) = credit.checked_sub(bytes) {
+            *credit = left;
+            return admit();
+        }
+        *credit = 0;
+        // This precedes the state, so a write that is applied in between counts twice and is never missed.
+        let reserved = self.reserved_bytes.load(Ordering::Acquire);
+        let limit = self.limit().bytes;
+        log.with_state(|state| {
+            let needed = state.size_bytes().saturating_add(bytes);
+            if let Some(left) = limit.checked_sub(needed.saturating_add(reserved)) {
+                *credit = left.min(CREDIT_BYTES_MAX);
+                return admit();
+            }
+            // Compaction frees tombstones only after a later write, so they must not prevent that write.
+            let needed = needed - tombstone_bytes(state, app);
+            if needed <= limit && reserved == 0 {
+                return admit();
+            }
+            if needed - self.compactable_bytes(state) > limit {
+                return Screened::Refused(Err(Error::NoSpace));
+            }
+            self.wanted_bytes.fetch_max(bytes, Ordering::Relaxed);
+            self.wanted.notify_waiters();
+            Screened::Deferred("the write waits for memory that history or other writes hold")
+        })
+    }
+
+    /// The history that the leader can free without a client's help.
+    fn compactable_bytes(&self, state: &State) -> u64 {
+        let bytes = |kv: &Kv| match kv.is_sweeping()
+            || self.retention != Retention::Off && !is_compacted(kv)
+        {
+            true => kv.history_bytes(),
+            false => 0,
+        };
+        let all = state.get::<Namespaces>();
+        let of_apps: u64 = all.changed_after(0).map(|app| bytes(all.get(app))).sum();
+        of_apps + with_store(state, None, bytes)
+    }
+}
+
+fn with_store<R>(state: &State, app: Option<Address>, look: impl FnOnce(&Kv) -> R) -> R {
+    match app {
+        None => look(&state.get::<Kv>()),
+        Some(app) => look(state.get::<Namespaces>().get(app)),
+    }
+}
+
+fn is_compacted(kv: &Kv) -> bool {
+    kv.compacted_revision() >= kv.revision() && !kv.is_sweeping()
+}
+
+/// What a fully compacted store keeps of the keys that its newest revision deleted.
+fn tombstone_bytes(state: &State, app: Option<Address>) -> u64 {
+    with_store(state, app, |kv| match is_compacted(kv) {
+        true => kv.history_bytes(),
+        false => 0,
+    })
+}
+
+/// The size of the state once clients have filled the replicated quotas.
+fn size_at_quotas(state: &State) -> u64 {
+    let (kv, all) = (state.get::<Kv>(), state.get::<Namespaces>());
+    state
+        .size_bytes()
+        .saturating_add(kv.quota_bytes().saturating_sub(kv.used_bytes()))
+        .saturating_add(all.quota_bytes().saturating_sub(all.used_bytes()))
+}
