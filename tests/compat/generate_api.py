@@ -27,16 +27,22 @@ RENAMED = {
     r"^futures_core::": "futures_util::",
     r"^axum_core::response::\w+::": "axum::response::",
     r"^axum_core::(error::)?": "axum::",
+    r"^http::header::map::": "http::header::",
     r"^http::": "axum::http::",
     r"^http_body::": "hyper::body::",
+    r"^hyper::body::incoming::": "hyper::body::",
+    r"^std::sync::poison::mutex::": "std::sync::",
     r"^bytes::bytes::": "axum::body::",
     r"^url::": "reqwest::",
     r"^(postcard|prost|rcgen|reqwest|rustls|toml)::(\w+::)+": r"\1::",
+    r"^rustls::(ClientCertVerifier)": r"rustls::server::danger::\1",
+    r"^rustls::(ServerCertVerifier)": r"rustls::client::danger::\1",
     r"^rustls_pki_types::": "rustls::pki_types::",
     r"^std::(collections|future|io|iter|net|num|ops|panic|str)::(\w+::)+": r"std::\1::",
     r"^tokio::(runtime::)?(io|net|task|time)::(\w+::)+": r"tokio::\2::",
     r"^tokio::sync::(mpsc::)?(bounded|notify)::": r"tokio::sync::\1",
 }
+HIDDEN = {"other": "#[doc(hidden)]"}
 # Unstable, or not usable as a bound.
 SKIPPED_TRAITS = {"Drop", "Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"}
 # The JSON does not say whether a future is Send. Those of all other `async fn` without type parameters are.
@@ -89,7 +95,7 @@ def exports(crate: Json, module: int, prefix: str) -> Iterator[tuple[str, int]]:
     for item in (crate["index"][str(child)] for child in crate["index"][str(module)]["inner"]["module"]["items"]):
         kind, inner = variant(item["inner"])
         name, target = (inner["name"], inner["id"]) if kind == "use" else (item["name"], item["id"])
-        if {"other": "#[doc(hidden)]"} in item["attrs"]:
+        if HIDDEN in item["attrs"]:
             continue
         if kind == "use" and inner["is_glob"]:
             yield from exports(crate, target, prefix)
@@ -158,7 +164,7 @@ class Writer:
                 return f"&{f'{lifetime} ' if lifetime else ''}{'mut ' * ref['is_mutable']}{target}"
             case "dyn_trait", dyn:
                 traits = [self.path(t["trait"]) for t in dyn["traits"]]
-                return "dyn " + " + ".join(filter(None, [*traits, dyn["lifetime"]]))
+                return "_" if "_" in traits else "dyn " + " + ".join(filter(None, [*traits, dyn["lifetime"]]))
             case "impl_trait", bounds:
                 return f"impl {self.bounds(bounds)}"
             case "trait_bound", bound:
@@ -264,7 +270,7 @@ class Writer:
     def impls(self, name: str, ids: list[int], where: str = "") -> None:
         """`where` has the bounds of the type itself, which rustdoc leaves out for auto traits."""
         traits: dict[tuple[str, tuple[str, str]], list[str]] = defaultdict(list)
-        for impl in (self.item(i)["inner"]["impl"] for i in ids):
+        for impl in (self.item(i)["inner"]["impl"] for i in ids if HIDDEN not in self.item(i)["attrs"]):
             if impl["blanket_impl"] or impl["is_negative"]:
                 continue
             own = self.self_type = self.type(impl["for"])
