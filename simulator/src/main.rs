@@ -28,7 +28,13 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let plan = Plan::new(Options::parse())?;
-    let world = Arc::new(World::build_on(plan.host, plan.spec)?);
+    let mut world = World::build_on(plan.host, plan.spec)?;
+    let mut processors = Vec::new();
+    if plan.separate_processors {
+        world = world.with_separate_processors();
+        processors.extend(plan.instances.iter().map(|it| world.ppid_hash(&it.seed)));
+    }
+    let world = Arc::new(world);
     if let Some(date) = plan.tcb_update_date {
         world.announce_tcb_update(date);
     }
@@ -50,7 +56,7 @@ async fn main() -> anyhow::Result<()> {
     if let Some(warning) = plan.warning {
         let _ = writeln!(std::io::stderr(), "{warning}");
     }
-    let told = told(&world, &traits.unwrap_or_default(), &running);
+    let told = told(&world, &traits.unwrap_or_default(), &running, &processors);
     let mut stdout = std::io::stdout();
     let _ = stdout // whoever does not read it can still use the sockets
         .write_all(told.as_bytes())
@@ -152,7 +158,7 @@ fn write_collateral(world: &World, dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Everything that is printed.
-fn told(world: &World, traits: &Traits, running: &Running) -> String {
+fn told(world: &World, traits: &Traits, running: &Running, processors: &[[u8; 32]]) -> String {
     let mut lines = vec![
         "SIMULATED guest agent: its root certificate is not Intel's, so a verifier must be given the quote root hash"
             .to_owned(),
@@ -170,6 +176,9 @@ fn told(world: &World, traits: &Traits, running: &Running) -> String {
     );
     lines.extend(of_traits(traits));
     lines.extend(running.served().flat_map(|served| of_instance(&served)));
+    for hash in processors {
+        lines.push(format!("processor         {}", hex::encode(hash)));
+    }
     lines.push("ready\n".to_owned());
     lines.join("\n")
 }

@@ -79,6 +79,9 @@ pub struct Options {
     #[arg(long, help_heading = HOST, value_name = "NAME,...", value_delimiter = ',')]
     #[arg(value_parser = values::named::<Mrtd>)]
     pub mrtd: Vec<Mrtd>,
+    /// Give each instance its own processor, derived from its instance seed, and print its PPID hash
+    #[arg(long, help_heading = HOST)]
+    pub separate_processors: bool,
     /// Add a newer TCB level with this tcbDate to early collateral, where the platform becomes OutOfDate
     #[arg(long, help_heading = HOST, value_name = "UNIX_SECONDS", value_parser = values::integer::<u64>)]
     pub tcb_update_date: Option<u64>,

@@ -25,6 +25,8 @@ pub struct Plan {
     pub host: HostVersion,
     /// The MRTDs that the guests cycle through; never empty.
     pub mrtds: Vec<Mrtd>,
+    /// Whether each guest has its own processor.
+    pub separate_processors: bool,
     /// `tcbDate` of the level that early collateral announces.
     pub tcb_update_date: Option<u64>,
     /// When that level becomes standard.
@@ -76,6 +78,7 @@ impl Plan {
             "--tcb-rollout-at (tcb_rollout_at in the file) has no update to roll out; add --tcb-update-date"
         );
         Ok(Self {
+            separate_processors: options.separate_processors || file.separate_processors,
             spec: spec(options, file, seed)?,
             host,
             mrtds,

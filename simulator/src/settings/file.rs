@@ -34,6 +34,7 @@ pub(super) struct Written {
     pub(super) mr_config_id: Option<MrConfigId>,
     pub(super) dstack_version: Option<HostVersion>,
     pub(super) mrtd: Vec<Mrtd>,
+    pub(super) separate_processors: bool,
     pub(super) tcb_update_date: Option<u64>,
     pub(super) tcb_rollout_at: Option<u64>,
     pub(super) fault: Option<Fault>,
@@ -101,6 +102,9 @@ fn parse(bytes: &[u8], base: &Path) -> anyhow::Result<Written> {
         mr_config_id: table.value("mr_config_id", values::mr_config_id)?,
         dstack_version: table.value("dstack_version", values::named)?,
         mrtd: table.list("mrtd", values::named)?,
+        separate_processors: table
+            .value("separate_processors", values::boolean)?
+            .unwrap_or(false),
         tcb_update_date: table.value("tcb_update_date", values::integer)?,
         tcb_rollout_at: table.value("tcb_rollout_at", values::integer)?,
         fault: table.value("fault", values::named)?,

@@ -475,6 +475,17 @@ fn two_processes_with_one_seed_run_one_image_with_different_mrtds() {
 }
 
 #[test]
+fn separate_processors_are_printed_and_differ() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path().to_str().unwrap();
+    let mut process = Process::start(&["--dir", dir, "--instances", "2", "--separate-processors"]);
+    let lines = process.until_ready();
+    let processors = Vec::from_iter(lines.iter().filter(|it| it.starts_with("processor ")));
+    assert_eq!(processors.len(), 2);
+    assert_ne!(processors[0], processors[1]);
+}
+
+#[test]
 fn a_wrong_checksum_in_the_app_id_is_reported() {
     for (end, is_wrong) in [("aa3", false), ("aA3", true)] {
         let id = format!("0x5FbDB2315678afecb367f032d93F642f64180{end}");
