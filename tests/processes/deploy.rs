@@ -1,6 +1,5 @@
 //! `synod deploy` on the simulator, including the commands of docs/deploy.md.
 
-mod providers;
 mod wallet;
 
 use crate::support::{SYNOD, ports, turn};
@@ -55,7 +54,7 @@ impl Project {
 
     fn command(&self, line: &str) -> Command {
         let (dir, programs) = (self.dir.path(), Path::new(SYNOD).parent().unwrap());
-        let path = format!("{}:{}:/usr/bin:/bin", dir.display(), programs.display());
+        let path = format!("{}:/usr/bin:/bin", programs.display());
         let mut command = Command::new("sh");
         command
             .args(["-c", &format!("exec {line} 2>&1")])

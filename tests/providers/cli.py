@@ -1,0 +1,132 @@
+"""What both stand-in CLIs share: a call, its arguments, and the server behind shim.py."""
+
+import argparse
+import json
+import marshal
+import shlex
+import socket
+import sys
+import threading
+import traceback
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from enum import Enum
+from pathlib import Path
+from typing import ClassVar, NoReturn
+
+from guest import Fleet, Host
+from tools import HERE, Json
+
+
+class Exit(Exception):
+    """Ends the call, with this text on standard error."""
+
+    def __init__(self, text: str, code: int = 1) -> None:
+        self.text, self.code = text, code
+
+
+class Fault(Enum):
+    REQUEST_LOST = "before"
+    ANSWER_LOST = "after"
+
+
+@dataclass
+class Call:
+    words: list[str]
+    folder: Path
+    environment: dict[str, str]
+    stdout: str = ""
+
+    def print(self, value: object) -> None:
+        self.stdout += (value if isinstance(value, str) else json.dumps(value, indent=2)) + "\n"
+
+    def read(self, name: str) -> str:
+        try:
+            return (self.folder / name).read_bytes().decode()
+        except OSError as why:
+            raise Exit(str(why)) from why
+
+    def variables(self, name: str | None) -> dict[str, str]:
+        lines = [line.strip() for line in self.read(name).splitlines()] if name else []
+        pairs = (line.split("=", 1) for line in lines if "=" in line and not line.startswith("#"))
+        return {key.strip(): value.strip() for key, value in pairs}
+
+
+class _Parser(argparse.ArgumentParser):
+    def error(self, message: str) -> NoReturn:
+        raise Exit(f"error: {message}", 2)
+
+
+def parse(usage: str, words: list[str]) -> argparse.Namespace:
+    """`usage` lists `positional`, `rest...`, `--switch`, `--option=`, `--required!` and `-r|--repeated+`."""
+    kinds: dict[str, Json] = {"=": {}, "!": {"required": True}, "+": {"action": "append"}, ".": {"nargs": "..."}}
+    parser = _Parser(add_help=False, allow_abbrev=False)
+    for item in usage.split():
+        plain: Json = {"action": "store_true"} if item.startswith("-") else {}
+        parser.add_argument(*item.rstrip("=!+.").split("|"), **kinds.get(item[-1], plain))
+    return parser.parse_args(words)
+
+
+class Cli(ABC):
+    program: str
+    connection_errors: ClassVar[dict[Fault, str]]
+
+    def __init__(self, fleet: Fleet) -> None:
+        self.fleet = fleet
+        self.is_outdated = False
+        # Tests replace this. It gets the name of each request that the CLI sends.
+        self.fault: Callable[[str], Fault | None] = lambda request: None
+        # Anything here fails the test: a leaked secret, or a crash of the stand-in.
+        self.violations: list[str] = []
+
+    @abstractmethod
+    def handle(self, call: Call) -> None: ...
+
+    @abstractmethod
+    def node_table(self, host: Host) -> Json:
+        """The keys of `[node.N]` that depend on the provider."""
+
+    @contextmanager
+    def request(self, name: str) -> Iterator[None]:
+        """Surrounds the effect of one request to a server."""
+        fault = self.fault(name)
+        if fault is Fault.REQUEST_LOST:
+            raise Exit(self.connection_errors[fault])
+        yield
+        if fault is Fault.ANSWER_LOST:
+            raise Exit(self.connection_errors[fault])
+
+    def source(self) -> str:
+        """The program on the PATH."""
+        shim = shlex.join([sys.executable, "-IS", str(HERE / "shim.py")])
+        return f'#!/bin/sh\nexec {shim} "$@"\n'
+
+    def install(self, programs: Path) -> None:
+        (programs / self.program).write_text(self.source())
+        (programs / self.program).chmod(0o755)
+
+    def listen(self, log: Path) -> None:
+        server = socket.create_server("/run/cli.sock", family=socket.AF_UNIX)
+        threading.Thread(target=self._serve, args=[server, log], daemon=True).start()
+
+    def _serve(self, server: socket.socket, log: Path) -> None:
+        while True:
+            with server.accept()[0] as client, client.makefile("rb") as stream, suppress(ConnectionError, EOFError):
+                words, folder, environment = marshal.loads(stream.read())
+                call = Call(words, Path(folder), environment)
+                end = self._answer(call)
+                with log.open("a") as file:
+                    print(shlex.join(words), "->", end.code, *end.text.splitlines()[-1:], file=file)
+                client.sendall(marshal.dumps((end.code, call.stdout, end.text and end.text + "\n")))
+
+    def _answer(self, call: Call) -> Exit:
+        try:
+            self.handle(call)
+        except Exit as end:
+            return end
+        except Exception:  # noqa: BLE001 (the test reports it)
+            self.violations.append(traceback.format_exc())
+            return Exit(self.violations[-1])
+        return Exit("", 0)

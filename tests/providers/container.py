@@ -1,0 +1,85 @@
+"""Runs the one service of a Docker Compose file, with the local binary in place of the image."""
+
+import os
+import re
+import shlex
+import subprocess
+import threading
+from pathlib import Path
+
+import yaml  # type: ignore[import-untyped]
+from tools import SYNOD
+
+# The binary is linked dynamically, so it needs more than the image holds.
+ROOT_FILE_SYSTEM = """
+mkdir -p /run/container && mount -t tmpfs container /run/container && cd /run/container
+share() {
+  if [ -d "$1" ]; then mkdir -p ".$2"; else mkdir -p ".${2%/*}" && : > ".$2"; fi
+  mount --rbind "$1" ".$2"
+}
+for path in /lib /lib64 /usr /dev /proc /sys /etc/hosts; do [ ! -e $path ] || share $path $path; done
+"""
+
+
+def interpolate(text: str, variables: dict[str, str]) -> str:
+    def expand(match: re.Match[str]) -> str:
+        name, rule, fallback = match.groups()
+        if name is None:
+            return "$"
+        if rule == "?" and not variables.get(name):
+            raise ValueError(f"required variable {name} is missing a value")
+        return variables.get(name) or fallback or ""
+
+    return re.sub(r"\$\$|\$\{(\w+)(?::([-?])([^}]*))?\}", expand, text)
+
+
+class Container:
+    def __init__(self, compose: str, variables: dict[str, str], namespace: str, disk: Path, socket: Path) -> None:
+        (service,) = yaml.safe_load(compose)["services"].values()
+        if service.get("network_mode") != "host":
+            raise ValueError("the stand-in has only host networking")
+        self._restart = service.get("restart", "no")
+        self._log = disk / "node.log"
+        # SYNOD_DATA_DIR and the entry point are those of the Dockerfile.
+        self._environment = {"PATH": os.environ["PATH"], "SYNOD_DATA_DIR": "/data"} | {
+            name: interpolate(str(value), variables) for name, value in service["environment"].items()
+        }
+        lines = [["share", str(SYNOD), "/synod"]]
+        for volume in service["volumes"]:
+            source, target = volume.split(":")
+            if source == "/var/run/dstack.sock":
+                lines.append(["share", str(socket), target])
+            elif "/" not in source or source.startswith("/dstack/persistent/"):
+                folder = disk / (source[1:] if "/" in source else f"volumes/{source}")
+                # Docker creates a missing bind mount with mode 0755. A volume takes its mode from the image.
+                folder.mkdir(mode=0o755 if "/" in source else 0o700, parents=True, exist_ok=True)
+                lines.append(["share", str(folder), target])
+            else:
+                raise ValueError(f"the stand-in guest has no {source}")
+        lines.append(["exec", "chroot", ".", "/synod", "node", *service.get("command", [])])
+        script = ROOT_FILE_SYSTEM + "\n".join(map(shlex.join, lines))
+        self._command = ["nsenter", f"--net=/run/netns/{namespace}", "unshare", "--mount", "sh", "-euc", script]
+
+    def run(self, shutdown: threading.Event, power_cut: threading.Event) -> None:
+        """Follows the restart policy until the guest shuts down."""
+        while True:
+            with self._log.open("a") as log:
+                node = subprocess.Popen(
+                    self._command,
+                    env=self._environment,
+                    stdin=subprocess.DEVNULL,
+                    stdout=log,
+                    stderr=log,
+                    start_new_session=True,
+                )
+            while node.poll() is None and not shutdown.wait(0.2):
+                pass
+            if not power_cut.is_set():
+                node.terminate()
+            while node.poll() is None and not power_cut.wait(0.05):
+                pass
+            node.kill()
+            has_failed = node.wait() != 0
+            stays_down = self._restart == "no" or (self._restart == "on-failure" and not has_failed)
+            if shutdown.wait(None if stays_down else 2):
+                return

@@ -1,0 +1,80 @@
+"""A dstack gateway that passes TLS through by SNI, and the TLS endpoints of the chain."""
+
+import asyncio
+import contextlib
+import io
+import re
+import ssl
+import threading
+from asyncio import StreamReader, StreamWriter
+
+import network
+
+import chain
+
+RPC_HOSTS = ["rpc1.test", "rpc2.test", "rpc3.test"]
+RPC_PORT = 8546
+RPC_URLS = [f"https://{host}:{RPC_PORT}" for host in RPC_HOSTS]
+
+
+class Gateway:
+    def __init__(self, rpc_tls: ssl.SSLContext) -> None:
+        self._guests: dict[tuple[str, str], str] = {}
+        network.publish(*RPC_HOSTS)
+        loop = asyncio.new_event_loop()
+        loop.run_until_complete(asyncio.start_server(self._route, network.ADDRESS, 443))
+        loop.run_until_complete(asyncio.start_server(_to_chain, network.ADDRESS, RPC_PORT, ssl=rpc_tls))
+        threading.Thread(target=loop.run_forever, daemon=True).start()
+
+    def register(self, instance: str, domain: str, address: str) -> None:
+        self._guests[instance, domain] = address
+        network.publish(*(f"{instance}-{port}s.{domain}" for port in (8081, 6001)))
+
+    async def _route(self, reader: StreamReader, writer: StreamWriter) -> None:
+        with contextlib.closing(writer), contextlib.suppress(OSError, EOFError):
+            header = await reader.readexactly(5)
+            hello = await reader.readexactly(int.from_bytes(header[3:]))
+            name = re.fullmatch(r"([0-9a-f]{40})-(\d+)s\.(.+)", _server_name(hello))
+            if name and (address := self._guests.get((name[1], name[3]))):
+                await _relay(reader, writer, (address, int(name[2])), header + hello)
+
+
+def _server_name(client_hello: bytes) -> str:
+    """RFC 8446, section 4.1.2, and RFC 6066, section 3."""
+    rest = io.BytesIO(client_hello[38:])
+
+    def vector(length_bytes: int) -> bytes:
+        return rest.read(int.from_bytes(rest.read(length_bytes)))
+
+    for length_bytes in (1, 2, 1):  # session id, cipher suites, compression methods
+        vector(length_bytes)
+    rest.read(2)
+    while extension := rest.read(2):
+        body = vector(2)
+        if extension == b"\0\0":
+            return body[5:].decode(errors="replace")
+    return ""
+
+
+async def _to_chain(reader: StreamReader, writer: StreamWriter) -> None:
+    await _relay(reader, writer, ("127.0.0.1", chain.PORT), b"")
+
+
+async def _relay(reader: StreamReader, writer: StreamWriter, target: tuple[str, int], first: bytes) -> None:
+    far_reader, far_writer = await asyncio.open_connection(*target)
+    far_writer.write(first)
+    both = asyncio.gather(_copy(reader, far_writer), _copy(far_reader, writer))
+    _RELAYS.add(both)
+    await both
+    _RELAYS.remove(both)
+
+
+# The event loop keeps only weak references to tasks.
+_RELAYS: set[object] = set()
+
+
+async def _copy(reader: StreamReader, writer: StreamWriter) -> None:
+    with contextlib.closing(writer), contextlib.suppress(OSError):
+        while data := await reader.read(1 << 16):
+            writer.write(data)
+            await writer.drain()

@@ -1,0 +1,166 @@
+"""Creation, an upgrade and a replacement, under each kind of trouble."""
+
+import json
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+
+from rehearsal import Site
+from tools import Json
+
+from chain import OWNER
+from cli import Fault
+
+NEW_IMAGE = f"registry.test/synod@sha256:{'b' * 64}"
+RUNS_MAX = 40
+WRITES = {
+    "dstack": {"CreateVm", "UpgradeApp", "ShutdownVm", "ResizeVm", "StartVm", "RemoveVm"},
+    "phala": {
+        "POST /cvms",
+        "POST /apps/ID/instances",
+        "PATCH /cvms/ID",
+        "POST /cvms/ID/commit-update",
+        "DELETE /cvms/ID",
+    },
+}
+
+
+def changes(site: Site, paid: Callable[[], int] | None = None) -> Iterator[str]:
+    """Edits the file three times. The caller deploys each edit, and this checks the result."""
+
+    def check(transactions: int, orders: int) -> None:
+        found = (paid or site.paid)(), len(site.fleet.orders)
+        assert found == (transactions, orders), f"expected {transactions} payments and {orders} orders, found {found}"
+        site.check_cluster()
+
+    yield "creation"
+    # Two contracts, the registration, two hashes and the delay; and a token, a device and an adoption for each node.
+    check(15, 3)
+    site.keys |= {"image": NEW_IMAGE, "disk": "30GB"}
+    yield "upgrade"
+    # One hash is allowed, and one removed.
+    check(17, 3)
+    site.nodes[3] = site.node_on(4)
+    yield "replacement"
+    # The same for a device, and an adoption.
+    check(20, 4)
+    assert [it.config.disk_gb for it in site.fleet.cvms] == [30] * 3
+
+
+def journey(site: Site) -> None:
+    for _ in changes(site):
+        site.deploy()
+    assert [it.boots for it in site.fleet.cvms] == [2, 2, 1]
+
+
+def lagging_finality(site: Site) -> None:
+    """Finality stands still until the command says that it waits, so a boot before that is always refused."""
+    stall = ExitStack()
+
+    def resume_once_it_waits() -> bool:
+        if "waiting" in site.output():
+            stall.close()
+        return False
+
+    for _ in changes(site):
+        with stall:
+            stall.enter_context(site.chain.without_empty_blocks())
+            assert site.run("--yes", kill_if=resume_once_it_waits) == 0
+        assert "finalized" in site.output()
+
+
+class FailEachOnce:
+    """Fails each kind of request at its first use. Outside a repair, it also fails once after each other kind."""
+
+    def __init__(self, site: Site, fault: Fault) -> None:
+        self._site, self._fault = site, fault
+        self.failed: set[tuple[str, str]] = set()
+        self.begin_run()
+
+    def begin_run(self) -> None:
+        self._previous, self._is_repairing = "", False
+
+    def __call__(self, request: str) -> Fault | None:
+        place, self._previous = (self._previous, request), request
+        if self._is_repairing and any(it == request for _, it in self.failed):
+            self._is_repairing = any(it.status != "running" for it in self._site.fleet.cvms)
+            return None
+        if place in self.failed:
+            return None
+        self.failed.add(place)
+        self._is_repairing = True
+        return self._fault
+
+
+def _with_faults(site: Site, fault: Fault) -> None:
+    failed = set()
+    for _ in changes(site):
+        site.cli.fault = faults = FailEachOnce(site, fault)
+        injected = 0
+        while site.run("--yes") != 0:
+            assert len(faults.failed) > injected, "a repeat failed without a new fault"
+            injected = len(faults.failed)
+            faults.begin_run()
+        failed |= {request for _, request in faults.failed}
+    assert failed > WRITES[site.provider], f"only these requests failed: {failed}"
+
+
+def lost_requests(site: Site) -> None:
+    _with_faults(site, Fault.REQUEST_LOST)
+
+
+def lost_answers(site: Site) -> None:
+    _with_faults(site, Fault.ANSWER_LOST)
+
+
+class Miner:
+    """Mines in the chain's place, and asks for a kill at each new transaction of the owner."""
+
+    def __init__(self, site: Site) -> None:
+        self._site, self._mined_at = site, 0.0
+        self.killed_at: set[int] = set()
+
+    def __call__(self) -> bool:
+        chain, output = self._site.chain, self._site.output()
+        nonce = next((int(it["nonce"], 16) for it in chain.pending() if it["from"] == OWNER), None)
+        if nonce is not None and nonce not in self.killed_at:
+            self.killed_at.add(nonce)
+            # Every other transaction stays pending until the next run has met it.
+            if nonce % 2:
+                chain.rpc("evm_mine")
+            return True
+        is_held = nonce is not None and "transaction 0x" not in output and "waiting" not in output
+        if not is_held and time.monotonic() > self._mined_at + 1:
+            self._mined_at = time.monotonic()
+            chain.rpc("evm_mine")
+        return False
+
+
+def kills(site: Site) -> None:
+    for _ in changes(site):
+        miner = Miner(site)
+        with site.chain.without_mining():
+            assert any(site.run("--yes", kill_if=miner) == 0 for _ in range(RUNS_MAX))
+        assert miner.killed_at
+
+
+def safe_as_owner(site: Site) -> None:
+    site.keys["owner"] = safe = site.chain.deploy("Safe")
+    site.chain.transact({"to": safe, "value": hex(10**18)})
+    executed: list[Json] = []
+
+    def batch() -> list[Json]:
+        return list(json.loads((site.folder / "deploy/safe-batch.json").read_text())["transactions"])
+
+    for _ in changes(site, paid=lambda: site.paid() + len(executed)):
+        while code := site.run("--yes"):
+            assert code == 3, f"exit code {code}"
+            calls = batch()
+            assert calls and not any(it in executed for it in calls), calls
+            site.deploy(code=3)
+            assert batch() == calls, "a repeat before the signatures changed the batch"
+            tuples = ",".join(f"({it['to']},{it['value']},{it['data']})" for it in calls)
+            site.chain.send(safe, "execute((address,uint256,bytes)[])", f"[{tuples}]")
+            executed.extend(calls)
+    (owner,) = site.chain.call("latest", f"0x{site.fleet.cvms[0].config.app}", "owner()(address)")
+    assert (owner.lower(), site.paid()) == (safe, 2)

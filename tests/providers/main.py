@@ -1,0 +1,108 @@
+#!/usr/bin/env -S python3 -B
+"""Rehearses `synod deploy` against stand-ins for dstack and Phala Cloud.
+
+usage: main.py                               one journey for each provider
+       main.py all | NAME...                 all tests, or those of a name or a provider, or one such as kills:phala
+       main.py shell PROVIDER [COMMAND...]   a shell, or a command, in a new site
+"""
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import boots
+import journeys
+import phala_quirks
+import refusals
+import tools
+from rehearsal import Site, toml
+
+BOTH = ["dstack", "phala"]
+# Each test with its providers, and with the settings of its site.
+TABLE: list[tuple[Callable[[Site], None], list[str], dict[str, int]]] = [
+    (refusals.early_faults, BOTH, {"chain_id": 8453}),
+    (boots.guest_rules, ["dstack"], {}),
+    (journeys.journey, BOTH, {}),
+    (journeys.lost_requests, BOTH, {}),
+    (journeys.lost_answers, BOTH, {}),
+    (journeys.kills, BOTH, {}),
+    (journeys.lagging_finality, BOTH, {"lag_blocks": 16}),
+    (journeys.safe_as_owner, BOTH, {}),
+    (refusals.refused_changes, BOTH, {}),
+    (refusals.uncertain_orders, ["dstack"], {}),
+    (boots.tcb_grace, ["dstack"], {}),
+    (phala_quirks.harmless_rewrite, ["phala"], {}),
+    (phala_quirks.harmful_rewrite, ["phala"], {}),
+    (phala_quirks.platform_scripts_only, ["phala"], {}),
+    (phala_quirks.error_state, ["phala"], {}),
+]
+TESTS = {f"{test.__name__}:{it}": (test, it, settings) for test, providers, settings in TABLE for it in providers}
+
+
+def isolated(folder: Path, *words: str) -> int:
+    """Runs this program in new namespaces, without the caller's credentials. Its end kills all that it started."""
+    user = [] if os.geteuid() == 0 else ["--map-root-user"]
+    unshare = ["unshare", *user, "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
+    environment = {
+        "HOME": str(folder),
+        "PATH": f"{os.environ['PATH']}:/usr/sbin",
+        "PYTHONPATH": os.pathsep.join(sys.path),
+        "TERM": os.environ.get("TERM", "dumb"),
+        "SYNOD_BINARY": str(tools.SYNOD),
+        "SIMULATOR_BINARY": str(tools.SIMULATOR),
+    }
+    return subprocess.call([*unshare, sys.executable, "-B", __file__, "inside", *words], cwd=folder, env=environment)
+
+
+def passes(name: str) -> bool:
+    folder, began = Path(tempfile.mkdtemp(prefix="synod-site-")), time.monotonic()
+    if isolated(folder, name) == 0:
+        shutil.rmtree(folder)
+        print(f"ok      {name} ({time.monotonic() - began:.0f} s)", flush=True)
+        return True
+    for log in [*folder.glob("guests/*/node.log"), *folder.glob("calls.log"), *folder.glob("deploy.log")]:
+        print(f"--- {log.relative_to(folder)}", *log.read_text().splitlines()[-8:], sep="\n")
+    print(f"FAILED  {name}. Its files are in {folder}", flush=True)
+    return False
+
+
+def shell(provider: str, command: list[str]) -> int:
+    site = Site(provider, Path.cwd())
+    site.environment.pop("PRIVATE_KEY", None)
+    site.write_file()
+    Path("spare-host.toml").write_text(toml(site.node_on(4)))
+    if not command:
+        print("deploy.toml is filled in. Run: synod deploy --rpc-ca rpc-ca.pem\n`exit` deletes the site.", flush=True)
+    signal.signal(signal.SIGINT, lambda *_: None)
+    return subprocess.call(command or ["bash", "--norc"], env=site.environment | {"PS1": f"{provider} site$ "})
+
+
+def main(words: list[str]) -> int:
+    match words:
+        case ["inside", "shell", provider, *command]:
+            return shell(provider, command)
+        case ["inside", name]:
+            test, provider, settings = TESTS[name]
+            test(Site(provider, Path.cwd(), **settings))
+            return 0
+        case ["shell", "dstack" | "phala", *_]:
+            tools.install()
+            with tempfile.TemporaryDirectory(prefix="synod-site-") as folder:
+                return isolated(Path(folder), *words)
+    chosen = [[it for it in TESTS if word in ("all", it, *it.split(":"))] for word in words or ["journey"]]
+    if not all(chosen):
+        print(__doc__, "The tests are:", *TESTS, sep="\n", file=sys.stderr)
+        return 2
+    tools.install()
+    results = [passes(name) for names in chosen for name in names]
+    return 0 if all(results) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

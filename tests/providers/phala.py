@@ -1,0 +1,154 @@
+"""Stands in for Phala Cloud's CLI 1.2, after cli/src/commands/ of Phala-Network/phala-cloud."""
+
+import json
+import re
+from argparse import Namespace
+from urllib.parse import parse_qsl
+
+from guest import Fleet, Host
+from phala_cloud import Cloud, Refusal, node_name
+from tools import Json
+
+from cli import Call, Cli, Exit, Fault, parse
+
+API_KEY = "phak_rehearsal"
+DEPLOY = (
+    "--cvm-id= -n|--name= -c|--compose= -t|--instance-type= --disk-size= --image= -e|--env= --kms= --kms-contract= "
+    "--custom-app-id= --no-dev-os --prepare-only --commit --token= --compose-hash= --transaction-hash= --json"
+)
+DEPLOY_SINCE_1_2 = "--app-compose= --node= --init-script+ --no-pre-launch-script"
+CREATE_ONLY = "name node custom_app_id no_dev_os kms kms_contract app_compose"
+
+
+def _forbid(args: Namespace, names: str, reason: str) -> None:
+    if flags := ["--" + it.replace("_", "-") for it in names.split() if getattr(args, it)]:
+        raise Exit(f"{', '.join(flags)} {reason}")
+
+
+def _machine(args: Namespace) -> Json:
+    disk = re.fullmatch(r"(\d+)(GB?)?", args.disk_size or "0")
+    if not disk:
+        raise Exit(f"Invalid disk size format '{args.disk_size}'")
+    sizes = {"instance_type": args.instance_type, "disk_size": int(disk[1])}
+    return sizes | {"image": args.image, "init_scripts": args.init_script}
+
+
+class Phala(Cli):
+    """With `is_outdated`, it has the options of version 1.1.18."""
+
+    program = "phala"
+    # The message does not tell whether the service got the request.
+    connection_errors = dict.fromkeys(Fault, "Error: <no response> fetch failed")
+
+    def __init__(self, fleet: Fleet) -> None:
+        super().__init__(fleet)
+        self.cloud = Cloud(fleet)
+
+    def node_table(self, host: Host) -> Json:
+        return {"host": node_name(host)}
+
+    def handle(self, call: Call) -> None:
+        usage = DEPLOY if self.is_outdated else f"{DEPLOY} {DEPLOY_SINCE_1_2}"
+        if "--help" in call.words:
+            return call.print("\n  ".join(["Usage: phala deploy [options]", *re.findall(r"--[a-z-]+", usage)]))
+        if "PRIVATE_KEY" in call.environment:
+            self.violations.append("phala got a key, with which it sends transactions of its own")
+        if call.environment.get("PHALA_CLOUD_API_KEY") != API_KEY:
+            raise Exit('Error: Not authenticated. Run "phala login" first.')
+        try:
+            self._dispatch(call, usage)
+        except Refusal as why:
+            raise Exit(f"Error (HTTP {why.status}): {why.detail}") from why
+
+    def _dispatch(self, call: Call, deploy_usage: str) -> None:
+        match call.words:
+            case ["api", *rest]:
+                return self._api(call, parse("endpoint -X|--method= -H|--header+ -d|--data= --input=", rest))
+            case ["deploy", *rest]:
+                args = parse(deploy_usage, rest)
+                result = self._update(call, args) if args.cvm_id else self._create(call, args)
+            case ["instances", "add", *rest]:
+                args = parse("--app-id! --name! --node! --compose-hash= -e|--env-file= --json", rest)
+                result = self._add_instance(call, args)
+            case ["cvms", "start" | "stop" | "delete" as verb, *rest]:
+                args = parse("cvm_id --json" + " -f|--force" * (verb == "delete"), rest)
+                result = self._manage(verb, args)
+            case _:
+                raise Exit(f"Unknown command: {' '.join(call.words[:2])}")
+        call.print({"success": True} | result if args.json else "Done.")
+
+    def _api(self, call: Call, args: Namespace) -> None:
+        method, (path, _, query) = args.method or "GET", args.endpoint.strip("/").partition("?")
+        body = call.read(args.input) if args.input else args.data
+        if body and method == "GET":
+            raise Exit("Error: GET does not support a request body.")
+        try:
+            with self.request(f"{method} /" + re.sub(r"^cvms/[^/]+/", "cvms/ID/", path)):
+                answer = self.cloud.api(method, path.split("/"), dict(parse_qsl(query)), json.loads(body or "{}"))
+        except Refusal as why:
+            call.print({"detail": why.detail})
+            raise Exit("") from why
+        call.print(answer)
+
+    def _create(self, call: Call, args: Namespace) -> Json:
+        if not getattr(args, "app_compose", None):
+            raise Exit("The stand-in creates a CVM only with --app-compose.")
+        _forbid(args, "compose no_pre_launch_script", "cannot be used with --app-compose")
+        body = _machine(args) | {
+            "name": args.name,
+            "node": args.node,
+            "compose_file_raw": call.read(args.app_compose),
+            "kms": (args.kms or "phala").upper(),
+            "kms_contract": args.kms_contract,
+            "app_id": args.custom_app_id,
+        }
+        variables = call.variables(args.env)
+        call.print(f"Provisioning CVM {args.name}...")
+        with self.request("POST /cvms/provision"):
+            provision = self.cloud.provision(body)
+        if not provision["app_id"]:
+            raise Exit("When using on-chain KMS, --private-key must be provided")
+        with self.request("POST /cvms"):
+            cvm = self.cloud.create(provision["token"], variables)
+        return {"vm_uuid": cvm.id, "name": cvm.name, "app_id": cvm.config.app}
+
+    def _update(self, call: Call, args: Namespace) -> Json:
+        _forbid(args, CREATE_ONLY, "cannot be changed on an existing CVM")
+        cvm = self.cloud.find(args.cvm_id)
+        if args.commit:
+            with self.request("POST /cvms/ID/commit-update"):
+                self.cloud.commit(cvm, args.token, args.compose_hash)
+            return {"vm_uuid": cvm.id, "status": "in_progress"}
+        if not args.compose:
+            raise Exit("Docker Compose file is required.")
+        keys: Json = {"docker_compose_file": call.read(args.compose)}
+        if args.no_pre_launch_script:
+            keys["pre_launch_script"] = ""
+        if variables := call.variables(args.env):
+            self.cloud.encryption_key(cvm.config.app)
+            keys["allowed_envs"] = list(variables)
+        with self.request("PATCH /cvms/ID"):
+            result = self.cloud.patch(cvm, keys, _machine(args), variables)
+        if result["prepare_only"] and not args.prepare_only:
+            raise Exit("Private key is required for contract DstackApp")
+        return result
+
+    def _add_instance(self, call: Call, args: Namespace) -> Json:
+        app = args.app_id.lower().removeprefix("app_").removeprefix("0x")
+        if variables := call.variables(args.env_file):
+            self.cloud.encryption_key(app)
+        with self.request("POST /apps/ID/instances"):
+            return self.cloud.add_instance(app, args.compose_hash, args.name, args.node, variables)
+
+    def _manage(self, verb: str, args: Namespace) -> Json:
+        cvm = self.cloud.find(args.cvm_id)
+        if verb == "delete" and not args.force:
+            raise Exit("The deletion was not confirmed.")
+        with self.request("DELETE /cvms/ID" if verb == "delete" else f"POST /cvms/ID/{verb}"):
+            if verb == "start":
+                self.cloud.start(cvm)
+            elif verb == "stop":
+                cvm.shut_down()
+            else:
+                self.cloud.delete(cvm)
+        return self.cloud.describe(cvm)

@@ -1,0 +1,116 @@
+"""Faults that `synod deploy` must report before it pays, orders or stops anything."""
+
+import json
+import shutil
+import threading
+from unittest.mock import patch
+
+from journeys import NEW_IMAGE
+from rehearsal import Site
+
+from cli import Exit
+
+# The generator of secp256k1, as the key of another KMS.
+OTHER_KEY = "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798"
+
+
+def early_faults(site: Site) -> None:
+    """Runs with Base's chain id, where no check is relaxed."""
+    cli, host, world = site.cli, site.fleet.hosts[3], site.kms.world
+    with patch.dict(site.options, {"insecure-simulator-root": world.quote_root}):
+        site.refuses("insecure-simulator-root")
+    with patch.dict(site.environment, PATH="/nonexistent"):
+        site.refuses(cli.program)
+    with patch.object(cli, "is_outdated", True):
+        cli.install(site.programs)
+        site.refuses(cli.program)
+    cli.install(site.programs)
+    with patch.object(host, "is_down", True):
+        site.refuses(site.nodes[3]["host"])
+    with patch.object(host, "images", ["dstack-0.6.5"]):
+        site.refuses(site.keys["os-image"])
+    for key, value in [
+        ("os-image-hash", "5" * 64),
+        ("kms-contract", site.kms.deploy_contract("", "")),
+        ("disk", "1GB"),
+    ]:
+        with patch.dict(site.keys, {key: value}):
+            site.refuses(key)
+    with patch.dict(site.keys, {"kms-contract": site.kms.deploy_contract(OTHER_KEY, world.kms_id)}):
+        site.refuses("KMS")
+    for key in ("requirements", "init_script"):
+        with patch.dict(site.keys, {"compose-keys": json.dumps({key: None})}):
+            site.refuses(key)
+    (_phala_faults if site.provider == "phala" else _dstack_faults)(site)
+    site.deploy("--plan")
+    assert (site.paid(), site.fleet.orders) == (0, [])
+
+
+def _dstack_faults(site: Site) -> None:
+    with patch.object(site.kms, "is_down", True):
+        site.refuses("KMS")
+    with patch.dict(site.nodes[3], credential="expired"):
+        site.refuses(site.nodes[3]["host"])
+    # Host 1's token is in the environment, and must not fill the gap.
+    with patch.dict(site.nodes[3]):
+        del site.nodes[3]["credential"]
+        site.refuses("credential")
+    with patch.dict(site.keys, memory="1GB"), patch.dict(site.options, {"kv-quota": "2GiB"}):
+        site.refuses("memory")
+
+
+def _phala_faults(site: Site) -> None:
+    with patch.dict(site.environment, PHALA_CLOUD_API_KEY=""):
+        site.refuses("phala login")
+    with patch.dict(site.nodes[3], device="5" * 64):
+        site.refuses("device")
+    with patch.dict(site.keys, {"instance-type": "tdx.huge"}):
+        site.refuses("tdx.huge")
+    with patch.dict(site.keys, disk="1000GB"):
+        site.refuses("disk")
+    with patch.dict(site.keys, {"instance-type": "tdx.small"}), patch.dict(site.options, {"kv-quota": "2GiB"}):
+        site.refuses("memory")
+
+
+def refused_changes(site: Site) -> None:
+    site.deploy()
+    world, last = site.kms.world, site.fleet.hosts[3]
+    with patch.dict(site.keys, image=NEW_IMAGE, disk="19GB"):
+        site.refuses("disk")
+    with patch.dict(site.keys, image=NEW_IMAGE), patch.object(last, "images", ["dstack-0.6.5"]):
+        site.refuses(site.keys["os-image"])
+    with patch.dict(site.nodes, {3: site.node_on(4)}), patch.object(site.fleet.hosts[4], "is_down", True):
+        site.refuses(site.nodes[3]["host"])
+    with patch.dict(site.keys, {"kms-contract": site.kms.deploy_contract(world.kms_key, world.kms_id)}):
+        site.refuses("kms-contract")
+    site.refuses("--absent", "--absent=synod-2")
+    site.check_cluster()
+    shutil.rmtree(site.folder / "deploy")
+    site.refuses("synod-1")
+
+
+def uncertain_orders(site: Site) -> None:
+    """One order times out and never arrives. The next one arrives after the command was killed."""
+    order_sent, repeat_began = threading.Event(), threading.Event()
+
+    def time_out(request: str) -> None:
+        if request == "CreateVm":
+            raise Exit("TimeoutError: [Errno 110] Connection timed out")
+
+    def arrive_late(request: str) -> None:
+        if request == "CreateVm":
+            order_sent.set()
+            repeat_began.wait()
+
+    def release_order() -> bool:
+        repeat_began.set()
+        return False
+
+    site.cli.fault = time_out
+    site.deploy(code=1)
+    site.cli.fault = arrive_late
+    site.refuses("--absent synod-1")
+    assert site.run("--yes", "--absent=synod-1", kill_if=order_sent.is_set) < 0
+    assert site.run("--yes", "--absent=synod-1", kill_if=release_order) == 0
+    assert [it.name for it in site.fleet.cvms] == ["synod-1-r1", "synod-2", "synod-3"]
+    site.check_cluster()
