@@ -7,6 +7,7 @@ x-node: &node
   build: .
   command: ["--auto-restart"]
   restart: unless-stopped
+  stop_grace_period: 45s
   network_mode: host
   read_only: true
   cap_drop: ["ALL"]
