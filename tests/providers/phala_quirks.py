@@ -35,7 +35,7 @@ def _file(site: Site) -> str:
 def harmless_rewrite(site: Site) -> None:
     site.cloud.rewrite = {"default_gateway_domain": "gateway1.test"}
     # Provisioning returns only a hash, so the file cannot be audited yet.
-    site.refuses("compose-keys")
+    site.refuses("audit")
     with patch.dict(site.keys, {"compose-keys": json.dumps(site.cloud.rewrite)}):
         site.deploy("--plan")
     other = _other_app(site)
@@ -55,7 +55,7 @@ def harmful_rewrite(site: Site) -> None:
             site.refuses("Phala")
             # Nor can the owner accept it.
             with patch.dict(site.keys, {"compose-keys": json.dumps(keys)}):
-                site.refuses(next(iter(keys)))
+                site.refuses("compose-keys")
     site.cloud.delete(other)
     site.deploy()
     for keys in HARMFUL:
