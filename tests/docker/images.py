@@ -1,0 +1,101 @@
+"""Builds the shipped Dockerfiles outside the guest, where that is fast, and serves the images to its engine."""
+
+import hashlib
+import json
+import re
+import shutil
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+from tools import FOUNDRY, ROOT, SYNOD, run
+
+# QEMU maps this address to our loopback.
+REGISTRY = "10.0.2.2:5000"
+# Takes the place of a second optimised build. The program is linked dynamically, so its libraries come along.
+CARGO = """#!/bin/sh -e
+install -D synod target/x86_64-unknown-linux-gnu/release/synod
+cp -r libraries /image
+"""
+
+
+class Images:
+    """Each method returns a reference with a digest. Only the base images are stand-ins."""
+
+    def __init__(self, prepared: Path, node_image: Path, work: Path) -> None:
+        self._work = work
+        shutil.copytree(node_image, work / "registry/synod")
+        self._buildah("tag", self._buildah("pull", "--quiet", f"dir:{node_image}"), "synod")
+        self._extend("scratch", prepared / "python", "/", "python:3.13-slim")
+        self._extend("python:3.13-slim", prepared / "nodejs", "/usr/local", "node:24-alpine")
+        _serve(work / "registry")
+
+    def node(self) -> str:
+        return self._reference("synod")
+
+    def example(self, name: str, policy: str) -> str:
+        context = shutil.copytree(ROOT / "examples" / name, self._work / name)
+        (context / "policy.toml").write_text(policy)
+        return self._build(name, context)
+
+    def chain(self) -> str:
+        anvil = (FOUNDRY / "anvil").resolve()
+        self._extend("node:24-alpine", anvil, "/anvil/contracts/node_modules/.bin/anvil", "with-anvil")
+        flags = ["--target=chain", "--build-arg=NODE_IMAGE=with-anvil", f"--file={ROOT}/simulator/Dockerfile"]
+        return self._build("chain", ROOT, *flags)
+
+    def simulator(self) -> str:
+        context = self._work / "simulator"
+        (context / "libraries").mkdir(parents=True)
+        run("strip", SYNOD, "-o", context / "synod")
+        run("cp", "--parents", *re.findall(r"/\S+", run("ldd", SYNOD)), context / "libraries")
+        run("install", "/dev/stdin", context / "cargo", stdin=CARGO)
+        self._extend("python:3.13-slim", context / "cargo", "/usr/bin/cargo", "with-cargo")
+        flags = ["--target=simulator", "--build-arg=RUST_IMAGE=with-cargo", f"--file={ROOT}/simulator/Dockerfile"]
+        return self._build("simulator", context, *flags)
+
+    def _buildah(self, *arguments: str | Path) -> str:
+        storage = [f"--root={self._work}/store", "--runroot=/run/buildah", "--storage-driver=vfs"]
+        return run("env", "BUILDAH_ISOLATION=chroot", "BUILDAH_FORMAT=docker", "buildah", *storage, *arguments)
+
+    def _extend(self, base: str, source: Path, target: str, name: str) -> None:
+        container = self._buildah("from", "--pull-never", base)
+        self._buildah("copy", container, source, target)
+        self._buildah("config", "--env=PATH=/usr/local/bin:/usr/bin", container)
+        self._buildah("commit", "--rm", container, name)
+
+    def _build(self, name: str, context: Path, *flags: str) -> str:
+        self._buildah("bud", "--pull-never", f"--tag={name}", *flags, context)
+        self._buildah("push", "--disable-compression", name, f"dir:{self._work}/registry/{name}")
+        return self._reference(name)
+
+    def _reference(self, name: str) -> str:
+        manifest = (self._work / "registry" / name / "manifest.json").read_bytes()
+        return f"{REGISTRY}/{name}@sha256:{hashlib.sha256(manifest).hexdigest()}"
+
+
+def _serve(folder: Path) -> None:
+    """The part of the OCI distribution API that a pull by digest needs."""
+
+    class Registry(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            match re.split("[/:]", self.path.strip("/")):
+                case ["v2"]:
+                    body, kind = b"{}", "application/json"
+                case ["v2", name, "manifests", "sha256", _]:
+                    body = (folder / name / "manifest.json").read_bytes()
+                    kind = json.loads(body)["mediaType"]
+                case ["v2", name, "blobs", "sha256", digest]:
+                    body, kind = (folder / name / digest).read_bytes(), "application/octet-stream"
+                case _:
+                    return self.send_error(404)
+            self.send_response(200)
+            self.send_header("Content-Type", kind)
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body)
+
+        def log_message(self, format: str, *args: object) -> None:
+            pass
+
+    threading.Thread(target=ThreadingHTTPServer(("127.0.0.1", 5000), Registry).serve_forever, daemon=True).start()

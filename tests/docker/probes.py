@@ -1,0 +1,41 @@
+"""Requests to the containers, through the ports that the machine forwards."""
+
+import base64
+import json
+from http.client import HTTPConnection, HTTPException
+from typing import Any
+
+from tools import Json
+
+
+def request(port: int, path: str, body: object = None) -> tuple[int, Any]:
+    """Returns the status and the JSON body. The status is 0 if nothing answered with JSON."""
+    connection = HTTPConnection("127.0.0.1", port, timeout=60)
+    try:
+        method, text = ("GET", None) if body is None else ("POST", json.dumps(body))
+        connection.request(method, path, text, {"Content-Type": "application/json"})
+        response = connection.getresponse()
+        return response.status, json.load(response)
+    except (OSError, HTTPException, ValueError):
+        return 0, {}
+    finally:
+        connection.close()
+
+
+def status(port: int) -> Json:
+    return dict(request(port, "/status")[1])
+
+
+def serves(port: int, after_incarnation: int = 0) -> int | None:
+    """The node's incarnation, once it serves as a newer one."""
+    it = status(port)
+    is_ready = it.get("phase") == "serving" and it["leader_token"] and not it["muted"]
+    return it["incarnation"] if is_ready and it["incarnation"] > after_incarnation else None
+
+
+def stays_out(port: int) -> bool:
+    return any(it["what"] == "a new adoption" for it in status(port).get("missing", []))
+
+
+def kv(port: int, method: str, **fields: bytes) -> tuple[int, Any]:
+    return request(port, f"/v3/kv/{method}", {name: base64.b64encode(it).decode() for name, it in fields.items()})
