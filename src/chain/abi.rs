@@ -39,3 +39,11 @@ pub mod kms {
         function allowedOsImagesAtEpoch(uint256 epoch, bytes32 image) external view returns (bool);
     }
 }
+
+/// The one function of a Safe that a deployment uses.
+#[cfg(feature = "operator")]
+pub mod safe {
+    alloy::sol! {
+        function nonce() external view returns (uint256);
+    }
+}

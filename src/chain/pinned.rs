@@ -4,9 +4,10 @@
 //! payment that is decided from these reads cannot repeat an earlier one, however far the endpoints lag.
 
 use crate::operator::Ground;
-use crate::read::block::{BLOCK, Head, block_on, head};
+use crate::read::allow_list::AppQuery;
+use crate::read::block::{BLOCK, Head, block_on};
 use crate::read::client::{call_on, call_params, decoded};
-use crate::rpc::Network;
+use crate::rpc::{Network, Rpc};
 use crate::write::price::market;
 use crate::{ChainError, abi, convert};
 use alloy::primitives::{Bytes, U64, U256};
@@ -43,8 +44,18 @@ pub fn created_address(account: Address, nonce: u64) -> Address {
 impl<'a> Pinned<'a> {
     /// Pins the newest block that a quorum of endpoints has.
     pub async fn newest(ground: &'a Ground) -> Result<Self, ChainError> {
+        Self::tagged(ground, "latest").await
+    }
+
+    /// Pins the newest block that a quorum of endpoints reports as finalized.
+    pub async fn finalized(ground: &'a Ground) -> Result<Self, ChainError> {
+        Self::tagged(ground, "finalized").await
+    }
+
+    async fn tagged(ground: &'a Ground, tag: &str) -> Result<Self, ChainError> {
         let network = ground.network();
         let endpoints = network.endpoints;
+        let head = |rpc: &'a Rpc| rpc.ask::<Head>(BLOCK, json!([tag, false]));
         let reached = endpoints.reached(BLOCK, head, |it: &Head| it.block().number);
         let (number, mut found) = reached.await?;
         if found.is_none() {
@@ -115,6 +126,38 @@ impl<'a> Pinned<'a> {
             }
         };
         Ok((!from.is_zero()).then(|| from.saturating_to()))
+    }
+
+    /// Calls the app contract's `isAppAllowed`. The inner error is its reason for a refusal.
+    pub async fn is_app_allowed(&self, query: &AppQuery) -> Result<Result<(), String>, ChainError> {
+        let answer = self.call(query.app_id, query.call()).await?;
+        Ok(answer.isAllowed.then_some(()).ok_or(answer.reason))
+    }
+
+    /// Whether `isAppAllowed` skips the list of processors.
+    pub async fn allows_any_device(&self, contract: Address) -> Result<bool, ChainError> {
+        self.call(contract, abi::allowAnyDeviceCall {}).await
+    }
+
+    /// The nonce of a Safe's next transaction, or `None` if the account is no Safe.
+    pub async fn safe_nonce(&self, account: Address) -> Result<Option<u64>, ChainError> {
+        if !self.is_contract(account).await? {
+            return Ok(None);
+        }
+        let nonce = unless_reverted(self.call(account, abi::safe::nonceCall {}).await)?;
+        Ok(nonce.map(|it| it.saturating_to()))
+    }
+
+    /// A number that rises with each adoption and deactivation of the token.
+    pub async fn adoption_number(
+        &self,
+        contract: Address,
+        token: Token,
+    ) -> Result<u64, ChainError> {
+        let call = abi::memberOfCall {
+            tokenId: convert::to_id(token),
+        };
+        Ok(self.call(contract, call).await?.adoptionNumber)
     }
 
     /// The highest token id so far, including revoked tokens.

@@ -130,6 +130,24 @@ pub struct AppQuery {
     pub advisories: Vec<String>,
 }
 
+impl AppQuery {
+    pub(crate) fn call(&self) -> abi::isAppAllowedCall {
+        abi::isAppAllowedCall {
+            bootInfo: abi::IAppAuth::AppBootInfo {
+                appId: convert::to_address(self.app_id),
+                composeHash: self.compose_hash.0.into(),
+                instanceId: convert::to_address(self.instance_id),
+                deviceId: self.device_id.0.into(),
+                mrAggregated: B256::ZERO,
+                mrSystem: B256::ZERO,
+                osImageHash: self.image_hash.0.into(),
+                tcbStatus: self.tcb_status.clone(),
+                advisoryIds: self.advisories.clone(),
+            },
+        }
+    }
+}
+
 impl From<&BootInfo> for AppQuery {
     fn from(boot: &BootInfo) -> Self {
         Self {
@@ -292,20 +310,7 @@ impl Chain {
         query: &AppQuery,
         at: BlockRef,
     ) -> Result<Result<(), String>, ChainError> {
-        let call = abi::isAppAllowedCall {
-            bootInfo: abi::IAppAuth::AppBootInfo {
-                appId: convert::to_address(query.app_id),
-                composeHash: query.compose_hash.0.into(),
-                instanceId: convert::to_address(query.instance_id),
-                deviceId: query.device_id.0.into(),
-                mrAggregated: B256::ZERO,
-                mrSystem: B256::ZERO,
-                osImageHash: query.image_hash.0.into(),
-                tcbStatus: query.tcb_status.clone(),
-                advisoryIds: query.advisories.clone(),
-            },
-        };
-        let answer = self.call("isAppAllowed", &call, at.hash).await?;
+        let answer = self.call("isAppAllowed", &query.call(), at.hash).await?;
         Ok(answer.isAllowed.then_some(()).ok_or(answer.reason))
     }
 
