@@ -10,6 +10,9 @@ mod guarantees;
 mod tests;
 mod unique;
 
+#[cfg(feature = "operator")]
+pub(crate) use docker::PERSISTENT_DATA;
+
 use crate::args::{flag, read_file};
 use anyhow::{Context, bail, ensure};
 use clap::parser::ValueSource;
@@ -22,7 +25,7 @@ use std::path::{Path, PathBuf};
 const NAME: &str = "synod";
 /// Docker keeps containers on the data disk and restarts them before dstack applies the compose file. A container of an earlier
 /// compose file could then run under this file's hash. dstack runs this script before Docker starts. Named volumes are kept.
-const INIT: &str = "rm -rf /var/lib/docker/containers";
+pub(crate) const INIT: &str = "rm -rf /var/lib/docker/containers";
 /// dstack's own limit is larger.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -126,15 +129,6 @@ fn check_json(text: &str, kms_id: Option<&str>) -> anyhow::Result<()> {
     let report = audit::audit(text, kms_id)?;
     writeln!(std::io::stdout(), "{}", hash(text))?;
     warn_of_weaknesses(text)?;
-    if audit::parse(text)?
-        .get("requirements")
-        .is_none_or(serde_json::Value::is_null)
-    {
-        crate::output::warn(
-            "warning: requirements: without this key, a guest on any platform that the KMS admits can get the keys. \
-             `synod deploy` writes it",
-        );
-    }
     for (level, findings) in [("warning", &report.warnings), ("error", &report.errors)] {
         for finding in findings {
             writeln!(std::io::stderr(), "{level}: {finding}")?;
@@ -248,7 +242,7 @@ fn kms_id(typed: &str) -> anyhow::Result<String> {
     }
 }
 
-/// The exact bytes. `serde_json` sorts the keys of a map.
+/// The exact bytes.
 pub(crate) fn app_compose(name: &str, kms: Option<&str>, text: &str) -> anyhow::Result<String> {
     let mut measured = json!({
         "allowed_envs": docker::check(text)?,

@@ -11,8 +11,10 @@ use synod_node::Origin;
 
 /// The Dockerfile sets this variable, unless the compose file does.
 const IMAGE_DATA_DIR: (&str, &str) = ("SYNOD_DATA_DIR", "/data");
-/// The only path of the guest that the container may mount.
+/// The container may mount only this path of the guest, and [`PERSISTENT_DATA`].
 const SOCKET: &str = "/var/run/dstack.sock:/var/run/dstack.sock";
+/// A folder on the same encrypted disk as Docker's volumes, for a platform whose init script erases those.
+pub(crate) const PERSISTENT_DATA: &str = "/dstack/persistent/synod:/data";
 
 type Volumes = BTreeMap<String, Option<BTreeMap<String, String>>>;
 
@@ -35,6 +37,8 @@ struct Service {
     // these affect how the container runs, not which code runs
     #[serde(default)]
     restart: String,
+    #[serde(default)]
+    user: String,
     #[serde(default)]
     network_mode: String,
     #[serde(default)]
@@ -242,6 +246,7 @@ impl Service {
         let fixed = [
             &self.image,
             &self.restart,
+            &self.user,
             &self.network_mode,
             &self.stop_grace_period,
         ];
@@ -270,8 +275,8 @@ impl Service {
                 .split_once(':')
                 .is_some_and(|(name, _)| is_volume_name(name) && volumes.contains_key(name));
             ensure!(
-                named || mount == SOCKET,
-                "the content of mount {mount} is not measured. Mount only {SOCKET} and named volumes of this file"
+                named || mount == SOCKET || mount == PERSISTENT_DATA,
+                "the content of mount {mount} is not measured. Mount only {SOCKET}, {PERSISTENT_DATA} and named volumes of this file"
             );
         }
         let mut open = BTreeSet::new();

@@ -420,15 +420,14 @@ fn counted(mut changes: Value) -> (usize, usize) {
 }
 
 #[test]
-fn requirements_must_select_tdx_and_a_safe_image() {
+fn requirements_must_select_tdx_with_keys_that_the_guest_knows() {
     for (key, value, expected) in [
         ("health_check", json!(true), (0, 0)),
         ("ephemeral_data_disk", json!(false), (0, 0)),
         ("ephemeral_data_disk", json!(true), (1, 0)),
         ("debug", json!(true), (1, 0)),
-        ("os_version", json!("<0.8, >= 0.6.10"), (0, 0)),
-        ("os_version", json!(">=0.6"), (0, 1)),
-        ("os_version", json!("<=0.7.0"), (0, 1)),
+        ("os_version", json!(">=0.6.5"), (0, 1)),
+        ("os_version", json!(6), (1, 0)),
         (
             "platforms",
             json!(["dstack-tdx", "dstack-amd-sev-snp"]),
@@ -437,7 +436,7 @@ fn requirements_must_select_tdx_and_a_safe_image() {
         ("platforms", json!(["tdx"]), (1, 0)),
         ("platforms", Value::Null, (0, 1)),
     ] {
-        let mut all = json!({ "platforms": ["dstack-tdx"], "os_version": ">=0.6.5" });
+        let mut all = json!({ "platforms": ["dstack-tdx"] });
         all[key] = value;
         assert_eq!(
             counted(json!({ "manifest_version": "3", "requirements": all })),

@@ -5,7 +5,6 @@ use serde_json::Value;
 
 const KEY: &str = "requirements";
 const TDX: [&str; 2] = ["dstack-tdx", "dstack-gcp-tdx"];
-const OS_VERSION_MIN: [u32; 3] = [0, 6, 5];
 
 impl Audit {
     pub(super) fn requirements(&mut self) {
@@ -24,7 +23,6 @@ impl Audit {
                 ("ephemeral_data_disk", Value::Bool(false))
                 | ("health_check", Value::Bool(_))
                 | ("platforms", Value::Array(_) | Value::Null)
-                | ("os_version", Value::String(_) | Value::Null)
                 | ("gpu_policy" | "launch_token_hash" | "tdx_measure_acpi_tables", _) => {}
                 ("ephemeral_data_disk", _) => self.error(
                     KEY,
@@ -32,18 +30,16 @@ impl Audit {
                 ),
                 ("health_check", _) => self.error(KEY, "health_check must be true or false"),
                 ("platforms", _) => self.error(KEY, "platforms must be a list, such as [\"dstack-tdx\"]"),
-                ("os_version", _) => self.error(KEY, "os_version must be a string, such as \">=0.6.5\""),
+                ("os_version", Value::String(_) | Value::Null) => self.warn(
+                    KEY,
+                    "dstack has removed os_version, and a guest that does not know the key does not boot. Remove it. \
+                     The allowed image hash fixes the version",
+                ),
+                ("os_version", _) => self.error(KEY, "dstack has removed os_version. Remove it"),
                 _ => self.error(KEY, format!("unknown key {name:?}, so its effect cannot be audited. Remove it")),
             }
         }
         self.platforms(requirements.get("platforms").and_then(Value::as_array));
-        let versions = requirements.get("os_version").and_then(Value::as_str);
-        if !versions.is_some_and(excludes_old_images) {
-            self.warn(
-                KEY,
-                "os_version allows images that have known flaws or lose their keys in a rotation. Write \">=0.6.5\"",
-            );
-        }
     }
 
     fn platforms(&mut self, listed: Option<&Vec<Value>>) {
@@ -60,15 +56,4 @@ impl Audit {
             ),
         }
     }
-}
-
-/// All comparators of a semantic version requirement must hold, so one lower bound is enough.
-fn excludes_old_images(requirement: &str) -> bool {
-    requirement.split(',').any(|comparator| {
-        let version = comparator
-            .trim_start_matches([' ', '>', '=', '^', '~'])
-            .trim_end();
-        let numbers: Vec<u32> = version.split('.').map_while(|it| it.parse().ok()).collect();
-        numbers[..] >= OS_VERSION_MIN[..]
-    })
 }
