@@ -4,6 +4,9 @@ import json
 from dataclasses import replace
 
 from rehearsal import Site
+from tools import SYNOD, run, until
+
+from chain import OWNER_KEY
 
 
 def guest_rules(site: Site) -> None:
@@ -42,4 +45,22 @@ def tcb_grace(site: Site) -> None:
     site.keys["tcb-grace"] = "none"
     site.deploy()
     assert not demoted_host_gets_keys()
+    site.check_cluster()
+
+
+def departed_node(site: Site) -> None:
+    """Docker restarts a node that has left. Only its owner brings it back, with one transaction."""
+    site.deploy()
+    url = (site.folder / "deploy/endpoints").read_text().strip().split(",")[2]
+    flags = [f"--node={url}", "--tls-ca=deploy/ca.pem", "--token=3", f"--contract=0x{site.fleet.cvms[0].config.app}"]
+    run("env", f"SYNOD_KEY={OWNER_KEY}", SYNOD, "leave", "--yes", *flags)
+    until("the node to stay out", lambda: site.run("--plan") == 1 and "--readopt 3" in site.output())
+    paid = len(site.chain.payments())
+    # The plan cannot ask a stopped node whether it has left.
+    site.fleet.cvms[2].stop()
+    assert "--readopt 3" in site.deploy(code=1)
+    assert len(site.chain.payments()) == paid
+    for _ in range(2):
+        site.deploy("--readopt=3")
+        assert len(site.chain.payments()) == paid + 1
     site.check_cluster()

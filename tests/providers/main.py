@@ -37,6 +37,7 @@ TABLE: list[tuple[Callable[[Site], None], list[str], dict[str, int]]] = [
     (refusals.refused_changes, BOTH, {}),
     (refusals.uncertain_orders, ["dstack"], {}),
     (boots.tcb_grace, ["dstack"], {}),
+    (boots.departed_node, ["dstack"], {}),
     (phala_quirks.harmless_rewrite, ["phala"], {}),
     (phala_quirks.harmful_rewrite, ["phala"], {}),
     (phala_quirks.platform_scripts_only, ["phala"], {}),

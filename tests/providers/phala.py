@@ -58,7 +58,7 @@ class Phala(Cli):
         try:
             self._dispatch(call, usage)
         except Refusal as why:
-            raise Exit(f"Error (HTTP {why.status}): {why.detail}") from why
+            raise Exit(f"Message: {why.detail}\nHTTP: {why.status}") from why
 
     def _dispatch(self, call: Call, deploy_usage: str) -> None:
         match call.words:

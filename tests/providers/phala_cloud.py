@@ -16,8 +16,9 @@ CAPACITY = {"max_instances": 8, "max_vcpu": 16, "max_memory": 32768, "max_disk":
 INIT_SCRIPTS = {
     "docker_cleanup": "#!/bin/bash\nrm -rf /var/lib/docker/containers /var/lib/docker/volumes\n",
     "env_merge": "#!/bin/bash\n# Merges the platform's variables.\n",
-    "runtime_tmpfs": "#!/bin/bash\n# Mounts a tmpfs.\n",
 }
+# The API returns these for keys that are not set. They are not part of the hash.
+UNSET: Json = {"default_gateway_domain": "", "key_provider_id": "", "pre_launch_script": "", "salt": None}
 NO_SCRIPT = {"pre_launch_script": ""}
 DEFAULTS: Json = {
     "features": ["kms", "tproxy-net"],
@@ -25,7 +26,7 @@ DEFAULTS: Json = {
     "key_provider": "kms",
     "kms_enabled": True,
     "local_key_provider_enabled": False,
-    "manifest_version": 2,
+    "manifest_version": "3",
     "no_instance_id": False,
     "pre_launch_script": "#!/bin/bash\njq -r '.ssh_authorized_keys[]' user_config >> ~/.ssh/authorized_keys\n",
     "public_logs": True,
@@ -54,7 +55,8 @@ class Cloud:
         self._fleet = fleet
         # Keys that the service sets in every file, beyond its known rewrite.
         self.rewrite: Json = {}
-        self.allows_own_init_scripts = True
+        # Phala's sources disagree on what happens to a script that is not its own: "keep", "drop" or "refuse".
+        self.own_init_scripts = "keep"
         self._unlisted_instances: set[Cvm] = set()
         # The states that only the service knows: `updating` and `error`.
         self._states: dict[Cvm, str] = {}
@@ -83,7 +85,7 @@ class Cloud:
             case "GET", ["cvms", cvm_id]:
                 return self.describe(self.find(cvm_id))
             case "GET", ["cvms", cvm_id, "compose_file"]:
-                return json.loads(self.find(cvm_id).config.compose)
+                return UNSET | json.loads(self.find(cvm_id).config.compose)
             case "POST", ["cvms", cvm_id, "compose_file", "provision"]:
                 cvm = self.find(cvm_id)
                 return self._approval(cvm.host, replace(cvm.config, compose=self.rewritten(body)))
@@ -213,15 +215,15 @@ class Cloud:
         keys = DEFAULTS | {"key_provider_id": self._fleet.kms.world.kms_id} | compose | {"name": ""}
         own = keys.get("init_script") or []
         own = [own] if isinstance(own, str) else own
-        if not self.allows_own_init_scripts and set(own) - set(INIT_SCRIPTS.values()):
+        if self.own_init_scripts == "drop":
+            own = [it for it in own if it in INIT_SCRIPTS.values()]
+        if self.own_init_scripts == "refuse" and set(own) - set(INIT_SCRIPTS.values()):
             raise Refusal(422, f"init_script must be provided by Phala Cloud: {', '.join(INIT_SCRIPTS)}")
         if set(script_names or []) - INIT_SCRIPTS.keys():
             raise Refusal(422, "Unknown init script")
         keys["init_script"] = list(dict.fromkeys([*(INIT_SCRIPTS[it] for it in script_names or []), *own]))
         keys |= self.rewrite
-        for name in ("init_script", "pre_launch_script"):
-            keys[name] = keys[name] or None
-        kept = {name: value for name, value in keys.items() if value is not None}
+        kept = {name: it for name, it in keys.items() if it is not None and (it or name not in UNSET)}
         return json.dumps(kept, sort_keys=True, separators=(",", ":"), ensure_ascii=False)
 
     def _is_listed(self, host: Host, config: Config) -> bool:

@@ -66,14 +66,18 @@ def harmful_rewrite(site: Site) -> None:
 
 def platform_scripts_only(site: Site) -> None:
     """Phala's clean-up erases Docker's volumes, and the data must survive the upgrade's reboots."""
-    site.cloud.allows_own_init_scripts = False
     script = INIT_SCRIPTS["docker_cleanup"]
-    site.refuses(sha256(script))
+    for habit in ("refuse", "drop"):
+        site.cloud.own_init_scripts = habit
+        site.refuses(sha256(script))
     assert (site.folder / "deploy/docker_cleanup.sh").read_text() == script
     site.keys["cleanup-script"] = sha256("another script")
     site.refuses("cleanup-script")
     site.keys["cleanup-script"] = sha256(script)
     journey(site)
+    # Without the key, the nodes would look for their data in an empty volume.
+    del site.keys["cleanup-script"]
+    site.refuses("cleanup-script")
 
 
 def error_state(site: Site) -> None:

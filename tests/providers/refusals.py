@@ -55,6 +55,10 @@ def _dstack_faults(site: Site) -> None:
     with patch.dict(site.nodes[3]):
         del site.nodes[3]["credential"]
         site.refuses("credential")
+    with patch.dict(site.nodes[3], credential=site.nodes[1]["credential"]):
+        site.refuses("credential")
+    with patch.dict(site.nodes[3], user="owner"):
+        site.deploy("--plan")
     with patch.dict(site.keys, memory="1GB"), patch.dict(site.options, {"kv-quota": "2GiB"}):
         site.refuses("memory")
 
@@ -83,6 +87,17 @@ def refused_changes(site: Site) -> None:
         site.refuses(site.nodes[3]["host"])
     with patch.dict(site.keys, {"kms-contract": site.kms.deploy_contract(world.kms_key, world.kms_id)}):
         site.refuses("kms-contract")
+    if site.provider == "phala":
+        with patch.dict(site.nodes, {3: site.node_on(4)}), patch.dict(site.keys, image=NEW_IMAGE):
+            site.refuses("separate runs")
+        with patch.dict(site.keys, {"compose-keys": '{"public_logs": false}'}):
+            site.refuses("compose-keys")
+    else:
+        # The old host's credential must not reach the new one.
+        with patch.dict(site.nodes, {3: site.node_on(4) | {"credential": "file:host3.token"}}):
+            site.refuses("credential")
+    with patch.dict(site.options, {"kv-quota": "4GiB"}):
+        site.refuses("memory")
     site.refuses("--absent", "--absent=synod-2")
     site.check_cluster()
     shutil.rmtree(site.folder / "deploy")

@@ -108,6 +108,8 @@ class Command:
             call.environment.get(f"DSTACK_VMM_{name.upper()}", config.get(f"auth_{name.removeprefix('auth_')}"))
             for name in ("token", "auth_user", "auth_password")
         )
+        if not (common.token or bearer) and bool(user) != bool(password):
+            raise Exit("Error: incomplete VMM Basic auth credentials")
         # A host here takes its secret as a bearer token, or as any user's password.
         self._token = common.token or bearer or (user and password)
         self._whitelist = file.with_name("kms-whitelist.json")
@@ -157,8 +159,7 @@ class Command:
         app = args.app_id or sha256(compose)[:40]
         self._call.print(f"App ID: {app}")
         if variables:
-            key = self._encryption_key(app, args.kms_encrypt_url or args.kms_url[0])
-            self._call.print(f"Encrypting environment variables with key: {key}")
+            self._encryption_key(app, args.kms_encrypt_url or args.kms_url[0])
         with self._rpc("CreateVm") as host:
             if not re.fullmatch(r"[\w-]+", args.name):
                 raise _refused(f"Invalid name: {args.name}")
@@ -178,10 +179,10 @@ class Command:
             cvm.config = config
 
     def update(self, args: Namespace) -> None:
-        if args.vcpu or args.memory or args.disk or args.image:
-            self.resize(args)
         if args.env_file:
             self.update_env(args)
+        if args.vcpu or args.memory or args.disk or args.image:
+            self.resize(args)
         self._call.print(f"Updated VM {args.vm_id}")
 
     def update_env(self, args: Namespace) -> None:
@@ -210,7 +211,6 @@ class Command:
         key = "".join(args.pubkey).lower().removeprefix("0x")
         if args.action not in ("add", "remove") or not re.fullmatch("[0-9a-f]{66}", key):
             raise Exit(f"{TRACEBACK}Exception: Invalid public key format: {key}")
-        key = key if self._cli.is_outdated else f"0x{key}"
         others = [it for it in signers if it != key]
         self._whitelist.parent.mkdir(parents=True, exist_ok=True)
         self._whitelist.write_text(json.dumps({"trusted_signers": [*others, key] if args.action == "add" else others}))
@@ -223,14 +223,13 @@ class Command:
         self._call.print(f"{outcomes[args.action, key in signers]} the whitelist")
 
     def _signers(self) -> list[str]:
-        stored = json.loads(self._whitelist.read_text())["trusted_signers"] if self._whitelist.exists() else []
-        return [it if self._cli.is_outdated else "0x" + it.removeprefix("0x") for it in stored]
+        return list(json.loads(self._whitelist.read_text())["trusted_signers"]) if self._whitelist.exists() else []
 
     def _encryption_key(self, app: str, kms_url: str) -> str:
         try:
             return self._ask_kms(app, kms_url)
         except Exit as end:
-            raise Exit(end.text.replace("...", 'File "vmm-cli.py", in get_app_env_encrypt_pub_key')) from end
+            raise Exit(end.text.replace("...", 'File "vmm-cli.py", in encrypt_env_payload')) from end
 
     def _ask_kms(self, app: str, kms_url: str) -> str:
         service = self._fleet.kms
@@ -243,7 +242,7 @@ class Command:
             self._call.print(f"Verified signature_v1 (with timestamp) from: {signer}")
             if not self._signers():
                 self._cli.violations.append("secrets were encrypted with an empty whitelist, which trusts any KMS")
-            if signer in (self._signers() or [signer]):
+            if not self._signers() or (signer if self._cli.is_outdated else signer[2:]) in self._signers():
                 return sha256(app)
             self._call.print(f"WARNING: Signer {signer} is not in the trusted whitelist!")
         self._call.print(f"Continue with untrusted signer {signer}? (y/N): ")

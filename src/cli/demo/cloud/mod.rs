@@ -71,7 +71,9 @@ pub(crate) async fn run(args: &ArgMatches) -> Result<()> {
     match verb {
         "start" | "stop" => vm.is_started = verb == "start",
         "update-app-compose" => vm.compose = file("file")?,
-        "update" if !vm.is_started => vm.variables = file("env-file")?,
+        "update" if args.contains_id("env-file") => vm.variables = file("env-file")?,
+        // There is only one image.
+        "update" if !vm.is_started => {}
         "remove" if !vm.is_started => return Ok(fs::remove_dir_all(dir)?),
         _ => bail!("cannot {verb} this VM"),
     }

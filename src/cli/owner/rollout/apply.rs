@@ -1,12 +1,13 @@
 //! Carries out the steps of a plan.
 
+mod adoption;
 mod before_restart;
 
 use super::cluster::Cluster;
 use super::file::NODES_MAX;
 use super::journal::Served;
 use super::payer::{Payer, Transaction};
-use super::plan::Step;
+use super::plan::{Step, Tcb};
 use super::provider::VARIABLES;
 use super::wait::{Paused, until};
 use super::{clients, nodes, release};
@@ -19,8 +20,8 @@ use synod_api::types::{AppDecision, Apps};
 use synod_chain::governance::{Action, Decision};
 use synod_chain::operator::{self, Access, DeployParams};
 use synod_chain::pinned::Entry;
+use synod_wire::Address;
 use synod_wire::key::message_digest;
-use synod_wire::{Address, Token};
 
 pub(super) struct Run<'a> {
     pub cluster: Cluster<'a>,
@@ -28,6 +29,10 @@ pub(super) struct Run<'a> {
     pub outdated: BTreeSet<Entry>,
     /// See `plan::raised_delay_s`.
     pub raised_delay_s: Option<u32>,
+    /// The contract's rule once the plan's transactions are mined.
+    pub tcb: Tcb,
+    /// The nodes of `--readopt`.
+    pub readopted: BTreeSet<u64>,
     /// The commands that admit applications with a cold wallet.
     pub admissions: Vec<String>,
     /// For each wait.
@@ -45,7 +50,7 @@ impl Run<'_> {
                 _ => step.gas() > 0,
             };
             if !is_batched {
-                self.payer.pause_for_signatures()?;
+                self.payer.unsigned.pause_for_signatures()?;
             }
             report(&format!(
                 "{:<8}{}",
@@ -62,7 +67,7 @@ impl Run<'_> {
                 })?;
             self.cluster.save()?;
         }
-        self.payer.pause_for_signatures()?;
+        self.payer.unsigned.pause_for_signatures()?;
         ensure!(
             self.admissions.is_empty(),
             Paused(format!(
@@ -79,6 +84,7 @@ impl Run<'_> {
             Step::DeployContract => return self.deploy_contract().await,
             Step::DeployAnchor => return self.deploy_anchor().await,
             Step::AwaitDelay => return self.await_delay().await,
+            Step::AwaitKms => return self.await_kms_for_all().await,
             Step::AwaitRefunds => return self.await_refunds().await,
             Step::Create(node) => return self.create(node).await,
             Step::Start(node) => return self.start(node).await,
@@ -99,6 +105,13 @@ impl Run<'_> {
             }),
             Step::AllowCompose => self.allow(Entry::Compose(self.cluster.release()?.hash)),
             Step::Allow(entry) => self.allow(entry),
+            Step::SetTcbRule(tcb) => {
+                let (at, contract) = (self.payer.pinned().await?, self.cluster.release()?.contract);
+                Action::Decision(Decision::Platform {
+                    any_device: at.allows_any_device(contract).await?,
+                    tcb_up_to_date: tcb == Tcb::UpToDate,
+                })
+            }
             Step::ProposeRoot => Action::Decision(Decision::ProposeRoot(root)),
             Step::AcceptRoot => Action::Decision(Decision::AcceptRoot(root)),
             Step::Remove(Entry::Compose(hash)) => Action::RemoveCompose(hash),
@@ -112,7 +125,9 @@ impl Run<'_> {
     }
 
     async fn pay(&mut self, transaction: Transaction<'_>) -> Result<Address> {
-        self.payer.pay(&mut self.cluster.journal, transaction).await
+        self.payer
+            .pay(self.cluster.folder, &mut self.cluster.journal, transaction)
+            .await
     }
 
     fn allow(&mut self, entry: Entry) -> Action {
@@ -134,7 +149,7 @@ impl Run<'_> {
             max_lifetime_s: 86_400,
         };
         let address = self.pay(Transaction::Contract(&params)).await?;
-        if self.payer.wallet.is_some() {
+        if self.payer.signer.is_some() {
             self.cluster.chain = Some(self.cluster.connect(address).await?);
             self.cluster.journal.contract = Some(address.to_string());
         }
@@ -145,10 +160,12 @@ impl Run<'_> {
         let address = self
             .pay(Transaction::Anchor(&self.cluster.chain()?))
             .await?;
-        if self.payer.wallet.is_some() {
+        if self.payer.signer.is_some() {
             self.cluster.journal.anchor = Some(address.to_string());
         }
-        self.cluster.set_release(address)?;
+        self.cluster.save()?;
+        let at = self.payer.pinned().await?;
+        self.cluster.set_release(&at, address).await?;
         self.cluster.write_compose()
     }
 
@@ -162,6 +179,7 @@ impl Run<'_> {
 
     /// Writes the node's variables, and returns the fingerprint of what it will run.
     async fn before_boot(&mut self, node: u64) -> Result<String> {
+        self.await_kms(node).await?;
         let incarnation = self.token(node).await?.incarnation.0;
         let cluster = &mut self.cluster;
         cluster.journal.mark_used(&cluster.entries());
@@ -284,73 +302,6 @@ impl Run<'_> {
         Ok(url)
     }
 
-    async fn adopt(&mut self, node: u64) -> Result<()> {
-        let (wallet, instance_id) = until(self.timeout, async || {
-            let url = self.verify(node, &[]).await?;
-            let status = nodes::status(self.cluster.folder, Some(&url)).await?;
-            let (wallet, instance): (Address, Address) =
-                (status.wallet_address.parse()?, status.instance_id.parse()?);
-            // Ether goes only to a wallet that a quote names.
-            self.verify(
-                node,
-                &[
-                    format!("--wallet={wallet}"),
-                    format!("--instance={instance}"),
-                ],
-            )
-            .await?;
-            Ok((wallet, instance))
-        })
-        .await?;
-        let (chain, at, token) = (
-            self.cluster.chain()?,
-            self.payer.pinned().await?,
-            Token(node),
-        );
-        let identity = (wallet.to_string(), instance_id.to_string());
-        self.cluster.cvm(node).identities.insert(identity);
-        let member = self.token(node).await?;
-        let is_registered = member.active && member.wallet == wallet;
-        if !is_registered
-            && !at
-                .is_adopted(chain.domain().contract, token, wallet, instance_id)
-                .await?
-        {
-            let gas_wei = self
-                .cluster
-                .spec
-                .fund_wei
-                .saturating_sub(at.balance_wei(wallet).await?);
-            let adopt = Action::Decision(Decision::Adopt {
-                token,
-                wallet,
-                instance_id,
-                gas_wei,
-            });
-            let adopt = Transaction::Call(&chain, adopt);
-            if member.owner != self.cluster.owner || self.payer.wallet.is_none() {
-                return self
-                    .payer
-                    .write_out(member.owner, at.nonce(member.owner).await?, &adopt)
-                    .map(drop);
-            }
-            self.pay(adopt).await?;
-        }
-        let name = self.cluster.cvm(node).name.clone();
-        for cvm in self
-            .cluster
-            .journal
-            .cvms
-            .iter_mut()
-            .filter(|it| it.node == node)
-        {
-            cvm.is_adopted = cvm.name == name;
-            // A node that has lost its token exits, so it would need a restart.
-            cvm.runs.take_if(|_| !cvm.is_adopted);
-        }
-        Ok(())
-    }
-
     async fn join(&mut self, node: u64) -> Result<()> {
         let url = until(self.timeout, async || self.verify(node, &[]).await).await?;
         self.await_serving(node, &url).await
@@ -415,7 +366,7 @@ impl Run<'_> {
         {
             return Ok(());
         }
-        let Some(wallet) = &self.payer.wallet else {
+        let Some(wallet) = self.payer.owner_wallet() else {
             self.admissions.push(format!(
                 "synod app admit {app} --print --node {} --tls-ca {} --contract {} --chain-id {}",
                 leader.url(),

@@ -2,14 +2,15 @@
 
 use super::file::Spec;
 use super::journal::{Cvm, Folder, Journal};
-use super::nodes;
+use super::manifest::{self, Format};
 use super::plan::{Facts, NodeFacts, Root, hardware};
 use super::provider::{COMPOSE_JSON, COMPOSE_YAML, Provider};
 use super::release::{self, Kms, Release};
+use super::{kms, nodes};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeSet;
 use std::time::Duration;
-use synod_api::types::Apps;
+use synod_api::types::{Apps, Status};
 use synod_chain::anchor::{AnchorContract, AnchorError};
 use synod_chain::operator::{self, Access};
 use synod_chain::pinned::{Entry, Pinned, created_address};
@@ -83,13 +84,39 @@ impl Cluster<'_> {
         .await
     }
 
-    pub(super) fn set_release(&mut self, anchor: Address) -> Result<()> {
-        let release = Release::new(
-            self.spec,
-            &self.kms,
-            self.chain()?.domain().contract,
-            anchor,
-        )?;
+    pub(super) async fn set_release(&mut self, at: &Pinned<'_>, anchor: Address) -> Result<()> {
+        let (spec, contract) = (self.spec, self.chain()?.domain().contract);
+        let build = |format| Release::new(spec, format, &self.kms, contract, anchor);
+        let (released, draft) = (build(Format::Release030)?, build(Format::Current)?);
+        let has_booted = self.journal.cvms.iter().any(|it| it.url.is_some());
+        let guest_knows_os_version =
+            has_booted && self.journal.has_used(Entry::Image(spec.os_image_hash));
+        // A new version of this command restarts no node by itself.
+        if guest_knows_os_version
+            && !self.journal.has_used(Entry::Compose(draft.hash))
+            && at
+                .allowed_from(contract, Entry::Compose(released.hash))
+                .await?
+                .is_some()
+        {
+            self.release = Some(released);
+            return Ok(());
+        }
+        let known_warnings = draft.warnings.clone();
+        let release = self.provider.rewritten(draft)?;
+        ensure!(
+            guest_knows_os_version
+                || !manifest::has_os_version(&serde_json::from_str(&release.json)?),
+            "the CVMs' compose file has requirements.os_version, with which a newer guest does not boot, and Phala's \
+             CLI cannot remove it. Delete CVMs that have never run a node, or keep the `os-image` that they run"
+        );
+        for warning in release
+            .warnings
+            .iter()
+            .filter(|it| !known_warnings.contains(it))
+        {
+            crate::output::warn(&format!("warning: in Phala's compose file: {warning}"));
+        }
         self.release = Some(release);
         Ok(())
     }
@@ -172,16 +199,21 @@ impl Cluster<'_> {
         if let Some(contract) = &self.journal.contract {
             self.chain = Some(self.connect(contract.parse()?).await?);
         }
-        let next = at.nonce(self.owner).await?;
+        let deployer = self
+            .journal
+            .deployer
+            .as_deref()
+            .map_or(Ok(self.owner), str::parse)?;
+        let next = at.nonce(deployer).await?;
         for nonce in self.journal.first_nonce.unwrap_or(next)..next {
-            let address = created_address(self.owner, nonce);
+            let address = created_address(deployer, nonce);
             if self.journal.anchor.is_none() && at.is_contract(address).await? {
                 self.recognise(address).await?;
             }
         }
         if let Some(anchor) = &self.journal.anchor {
             let anchor = AnchorContract::connect(&self.chain()?, anchor.parse()?).await?;
-            self.set_release(anchor.address())?;
+            self.set_release(at, anchor.address()).await?;
         }
         Ok(())
     }
@@ -241,7 +273,11 @@ impl Cluster<'_> {
             };
         }
         let needed = self.entries();
-        for &entry in needed.union(&self.journal.entries()?) {
+        let known = &needed | &self.journal.entries()?;
+        if self.spec.kms_contract.is_some() {
+            facts.tcb = kms::tcb_rule(at, contract, &known).await?;
+        }
+        for entry in known {
             if at.allowed_from(contract, entry).await?.is_some() {
                 let list = if needed.contains(&entry) {
                     &mut facts.allowed
@@ -269,7 +305,7 @@ impl Cluster<'_> {
         let cvm = self.cvm(node).clone();
         let (vm, name) = (self.provider.find(&cvm, self.app())?, &cvm.name);
         ensure!(
-            vm.is_some() || !self.provider.was_ordered(&cvm)?,
+            vm.is_some() || self.provider.may_order(&cvm)?,
             "CVM {name} was ordered, but the provider does not list it. Check your account. If it does not exist and \
              is not being created, pass --absent {name} to order another"
         );
@@ -290,18 +326,41 @@ impl Cluster<'_> {
             .release
             .as_ref()
             .map(|it| it.fingerprint(self.spec, node, &self.api_token));
-        let is_member = token.is_some_and(|it| it.active) && !is_in("waiting_for_adoption");
+        let has_left = match &status {
+            Some(status) => self.has_left(at, node, status).await?,
+            None => false,
+        };
+        let is_member =
+            token.is_some_and(|it| it.active) && !is_in("waiting_for_adoption") && !has_left;
         Ok(NodeFacts {
             exists: vm.is_some(),
             is_stopped: vm.as_ref().is_some_and(|it| it.is_stopped()),
             is_current: vm.is_some() && cvm.runs == wanted,
             is_adopted: cvm.is_adopted && is_member,
-            is_deactivated: cvm.is_adopted && !is_member && !self.has_adoption(at, &cvm).await?,
+            is_deactivated: has_left
+                || cvm.is_adopted && !is_member && !self.has_adoption(at, &cvm).await?,
+            is_demoted: is_in("serving") && nodes::is_demoted(self.folder, url.as_deref()).await?,
             is_booting: cvm.booted_after.is_some(),
             is_replacement: has_run && has_sibling && !cvm.is_adopted,
             serves: is_in("serving"),
             leads: status.as_ref().is_some_and(|it| it.is_leader),
         })
+    }
+
+    /// Whether the node has left, and has not been adopted again. The contract still shows its earlier adoption.
+    pub(super) async fn has_left(
+        &self,
+        at: &Pinned<'_>,
+        node: u64,
+        status: &Status,
+    ) -> Result<bool> {
+        let Some(seen) = nodes::left_at_adoption(status) else {
+            return Ok(false);
+        };
+        Ok(at
+            .adoption_number(self.release()?.contract, Token(node))
+            .await?
+            <= seen)
     }
 
     /// An adoption outlasts an expiry and a rotation. Only an owner ends it.

@@ -8,17 +8,20 @@ use crate::api::hash;
 use crate::owner::options::{address, positive, seconds, wei};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use section::{Section, Source};
-use serde_json::{Map, Value};
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use synod_api::client::Url;
 use synod_wire::{Address, Hash};
 
 pub(super) const DEVELOPMENT_CHAIN: u64 = 31_337;
 /// Earlier images have known holes, and lose their disk when the KMS rotates its keys.
-pub(super) const OS_VERSION_MIN: [u64; 3] = [0, 6, 5];
+const OS_VERSION_MIN: [u64; 3] = [0, 6, 5];
 /// The contract's limit on tokens.
 pub(super) const NODES_MAX: u64 = 100;
+pub(super) const SIMULATOR_ROOT: &str = "insecure-simulator-root";
 const DAY_S: u32 = 86_400;
+const TCB_STATUSES: &str = "tcb-statuses";
+const GRACE_PERIOD: &str = "out-of-date-grace-s";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -40,17 +43,27 @@ pub(super) struct Spec {
     pub rpc: Vec<Url>,
     /// `None` on the simulator.
     pub kms_contract: Option<Address>,
-    pub kms_url: String,
+    pub kms_urls: Vec<String>,
+    /// Zero for "none". `None` leaves the contract's TCB rule as it is.
+    pub tcb_grace_s: Option<u64>,
+    /// The hash of Phala's init script, which the owner has accepted in place of Synod's.
+    pub cleanup_script: Option<Hash>,
     pub webhook: String,
     pub delay_s: u32,
     pub fund_wei: u128,
     pub apps: Vec<Address>,
     /// The provider's options for a CVM's size.
     pub size: Vec<String>,
+    /// Zero on the simulator.
+    pub disk_gb: u64,
+    /// Only for dstack.
+    pub memory_gb: Option<u64>,
+    /// Only for Phala.
+    pub instance_type: String,
     pub nodes: BTreeMap<u64, Node>,
     pub settings: Vec<Setting>,
     /// Keys that replace those of `app-compose.json`. Null removes one.
-    pub compose_keys: Map<String, Value>,
+    pub compose_keys: BTreeMap<String, Value>,
     pub simulator: Simulator,
 }
 
@@ -59,7 +72,7 @@ pub(super) struct Simulator {
     pub port: u64,
     #[cfg_attr(not(feature = "demo"), allow(dead_code))]
     pub kms_epoch: u64,
-    /// The root of its quotes, once it runs.
+    /// The root of its quotes, once it runs. A rehearsal of another provider names it in `[options]`.
     pub root: Option<String>,
 }
 
@@ -69,6 +82,27 @@ pub(super) struct Node {
     pub device: Hash,
     pub gateway: String,
     pub owner: Option<Address>,
+    /// These three are only for dstack. The credential is `file:PATH`, `env:NAME` or the secret.
+    pub credential: Option<String>,
+    pub user: Option<String>,
+    pub gateway_urls: Vec<String>,
+}
+
+impl Spec {
+    /// Whether the nodes' policy admits any TCB status that the contract refuses by default.
+    pub(super) fn admits_outdated_hosts(&self) -> bool {
+        let mut statuses = self
+            .settings
+            .iter()
+            .filter(|it| it.is_policy && it.name == TCB_STATUSES);
+        statuses.any(|it| {
+            let letters = it
+                .value
+                .to_string()
+                .replace(|c: char| !c.is_alphabetic(), "");
+            !letters.to_lowercase().replace("uptodate", "").is_empty()
+        })
+    }
 }
 
 pub(super) fn kind(text: &str) -> Result<Kind> {
@@ -153,7 +187,7 @@ fn read_simulator(top: &mut Section<'_>, spec: &mut Spec) {
     spec.image = top
         .optional("image", image)
         .unwrap_or_else(|| format!("synod@sha256:{:064}", 0));
-    (spec.os_image, spec.kms_url) = ("simulated".to_owned(), "simulated".to_owned());
+    (spec.os_image, spec.kms_urls) = ("simulated".to_owned(), vec!["simulated".to_owned()]);
     spec.chain_id = DEVELOPMENT_CHAIN;
     spec.simulator.port = top
         .optional("port", |it| within(it, 1_024, 65_500))
@@ -170,6 +204,15 @@ fn read_hardware(top: &mut Section<'_>, spec: &mut Spec) {
     spec.chain_id = top.required("chain-id", positive);
     spec.rpc = top.required("rpc", |it| endpoints(it, spec.chain_id));
     spec.kms_contract = Some(top.required("kms-contract", address));
+    spec.compose_keys = top
+        .optional("compose-keys", |it| serde_json::from_str(it))
+        .unwrap_or_default();
+    read_tcb_grace(top, spec);
+    let root = spec
+        .settings
+        .iter()
+        .find(|it| !it.is_policy && it.name == SIMULATOR_ROOT);
+    spec.simulator.root = root.and_then(|it| it.value.as_str()).map(str::to_owned);
     let disk = top.optional("disk", gigabytes).unwrap_or(20);
     let size = if spec.provider == Kind::Phala {
         if ![0, 1, 8_453, DEVELOPMENT_CHAIN].contains(&spec.chain_id) {
@@ -178,21 +221,61 @@ fn read_hardware(top: &mut Section<'_>, spec: &mut Spec) {
                 "Phala has a KMS only on Ethereum (1) and Base (8453)",
             );
         }
-        spec.compose_keys = top
-            .optional("compose-keys", |it| serde_json::from_str(it))
-            .unwrap_or_default();
-        let instance = top.optional("instance-type", word);
-        format!(
-            "--instance-type {} --disk-size {disk}G",
-            instance.as_deref().unwrap_or("tdx.medium")
-        )
+        spec.cleanup_script = top.optional("cleanup-script", hash);
+        spec.instance_type = top
+            .optional("instance-type", word)
+            .unwrap_or("tdx.medium".to_owned());
+        format!("--instance-type {} --disk-size {disk}G", spec.instance_type)
     } else {
-        spec.kms_url = top.required("kms-url", |it| https(it).and(word(it)));
+        spec.kms_urls = top.required("kms-url", https_list);
         let vcpus = top.optional("vcpus", positive).unwrap_or(2);
-        let memory = top.optional("memory", gigabytes).unwrap_or(4);
+        let memory = *spec
+            .memory_gb
+            .insert(top.optional("memory", gigabytes).unwrap_or(4));
         format!("--vcpu {vcpus} --memory {memory}G --disk {disk}G")
     };
-    spec.size = size.split(' ').map(str::to_owned).collect();
+    (spec.disk_gb, spec.size) = (disk, size.split(' ').map(str::to_owned).collect());
+}
+
+/// A period becomes two keys of the nodes' policy.
+fn read_tcb_grace(top: &mut Section<'_>, spec: &mut Spec) {
+    const KEY: &str = "tcb-grace";
+    let period = |text: &str| match synod_input::word(text).as_str() {
+        "none" => Ok(0),
+        // A bare number would count as seconds.
+        _ => seconds(text)
+            .ok()
+            .filter(|it| *it == 0 || synod_input::integer(text).is_err())
+            .context("write \"none\", or a period such as \"30d\" (docs/tcb-updates.md)"),
+    };
+    spec.tcb_grace_s = top.optional(KEY, period);
+    let Some(grace_s) = spec.tcb_grace_s else {
+        return;
+    };
+    let policy = [
+        (TCB_STATUSES, json!(["UpToDate", "OutOfDate"])),
+        (GRACE_PERIOD, json!(grace_s)),
+    ];
+    for (name, value) in policy {
+        if spec
+            .settings
+            .iter()
+            .any(|it| it.is_policy && it.name == name)
+        {
+            top.report(
+                KEY,
+                format!("it also sets {name} of [policy]. Remove one of the two"),
+            );
+        } else if grace_s > 0 {
+            let (line, name) = (top.line_of(KEY), name.to_owned());
+            spec.settings.push(Setting {
+                line,
+                is_policy: true,
+                name,
+                value,
+            });
+        }
+    }
 }
 
 fn read_nodes(mut tables: Section<'_>, provider: Kind) -> BTreeMap<u64, Node> {
@@ -216,6 +299,17 @@ fn read_nodes(mut tables: Section<'_>, provider: Kind) -> BTreeMap<u64, Node> {
         if provider != Kind::Simulator {
             node.device = table.required("device", hash);
             node.gateway = table.required("gateway", gateway);
+        }
+        if provider == Kind::Dstack {
+            let text = |it: &str| (!it.is_empty()).then(|| it.to_owned()).context("empty");
+            node.credential = table.optional("credential", text);
+            node.user = table.optional("user", text);
+            node.gateway_urls = table
+                .optional("gateway-url", https_list)
+                .unwrap_or_default();
+            if node.user.is_some() && node.credential.is_none() {
+                table.report("user", "it needs a password. Add `credential`");
+            }
         }
         if !node.host.is_empty() && nodes.values().any(|it| it.host == node.host) {
             table.report("host", SHARED);
@@ -319,6 +413,12 @@ fn https(text: &str) -> Result<Url> {
         .context("write an https:// URL")
 }
 
+fn https_list(text: &str) -> Result<Vec<String>> {
+    let urls = synod_input::list(text);
+    ensure!(!urls.is_empty(), "write an https:// URL, or a list of them");
+    urls.into_iter().map(|it| https(it).and(word(it))).collect()
+}
+
 fn endpoints(text: &str, chain_id: u64) -> Result<Vec<Url>> {
     let urls = synod_input::list(text);
     if let (DEVELOPMENT_CHAIN, [only]) = (chain_id, &urls[..]) {
@@ -343,6 +443,6 @@ fn delay(text: &str) -> Result<u32> {
 /// A bare number is refused, because providers count memory in different units.
 fn gigabytes(text: &str) -> Result<u64> {
     let size = synod_input::size(text, synod_input::SizeUnit::GiB).ok();
-    size.filter(|it| *it > 0 && synod_input::integer(text).is_err())
+    size.filter(|it| (1..1 << 20).contains(it) && synod_input::integer(text).is_err())
         .context("write whole gigabytes with their unit, such as \"20GB\"")
 }

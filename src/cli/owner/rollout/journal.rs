@@ -73,7 +73,10 @@ impl Folder {
 pub(super) struct Journal {
     /// The name, chain and owner, which never change.
     pub identity: String,
-    /// The owner's lowest nonce that may have deployed one of the contracts.
+    /// The account that deploys the contracts in place of a Safe.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deployer: Option<String>,
+    /// The lowest nonce of the owner, or of `deployer`, that may have deployed one of the contracts.
     pub first_nonce: Option<u64>,
     /// The nonce of the last transaction that may have been signed.
     pub signed_nonce: Option<u64>,
@@ -91,6 +94,9 @@ pub(super) struct Journal {
     pub cvms: Vec<Cvm>,
     /// What the nodes ran when all of them last served.
     pub served: Option<Served>,
+    /// The quotas have passed the sizing rule once, so they must pass it from now on.
+    #[serde(default)]
+    pub fits_its_cvms: bool,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -169,6 +175,16 @@ impl Journal {
 
     pub(super) fn is_unused(&self, entry: Entry) -> bool {
         self.unused.contains(&hash_of(entry))
+    }
+
+    /// Whether a CVM was ever given this entry.
+    pub(super) fn has_used(&self, entry: Entry) -> bool {
+        let list = match entry {
+            Entry::Compose(_) => &self.composes,
+            Entry::Image(_) => &self.images,
+            Entry::Device(_) => &self.devices,
+        };
+        list.contains(&hash_of(entry)) && !self.is_unused(entry)
     }
 
     pub(super) fn remember(&mut self, entry: Entry) {

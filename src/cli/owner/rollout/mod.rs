@@ -1,18 +1,24 @@
 //! `synod deploy`: creates or changes a whole cluster from one file.
 //!
-//! Each run reads what exists (`cluster`), works out the missing steps (`plan`), shows their cost and takes them
-//! (`apply`). `payer` keeps a transaction from being paid twice, and `provider` a CVM from being ordered twice.
+//! Each run reads what exists (`cluster`), works out the missing steps (`plan`), checks that they can work
+//! (`preflight`), shows their cost (`summary`) and takes them (`apply`). `payer` keeps a transaction from being paid twice, and
+//! `provider` a CVM from being ordered twice.
 
 mod apply;
 mod clients;
 mod cluster;
 mod file;
 mod journal;
+mod keys;
+mod kms;
+mod manifest;
 mod nodes;
 mod payer;
 mod plan;
+mod preflight;
 mod provider;
 mod release;
+mod summary;
 #[cfg(test)]
 mod tests;
 mod wait;
@@ -23,20 +29,23 @@ use super::{options, rotate, send, signer};
 use crate::args::{flag, switch};
 #[cfg(feature = "demo")]
 use crate::demo::cloud;
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use cluster::Cluster;
 use file::{Kind, Spec};
 use journal::{Folder, Journal};
+use keys::{open_deployer, open_owner, open_wallet};
+use payer::Account;
 use plan::{Facts, Restarts, Root, Step};
 use rand_core::{OsRng, RngCore};
 use release::Kms;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use summary::Cost;
+use synod_chain::Wallet;
 use synod_chain::operator::Ground;
 use synod_chain::pinned::Pinned;
-use synod_chain::{Wallet, in_ether};
 use synod_wire::Address;
 
 pub(crate) const EXIT_PAUSED: u8 = 3;
@@ -56,7 +65,7 @@ pub(super) fn command() -> Command {
             switch("unsigned", "Write the transactions to a file for a cold wallet").conflicts_with("keystore"),
             switch("restart-all", "Update all nodes at once, after a key rotation or without a quorum"),
             flag("absent", "CVM", "Confirm that this CVM does not exist").action(ArgAction::Append),
-            flag("readopt", "NODE", "Adopt this deactivated node's CVM again").action(ArgAction::Append).value_parser(synod_input::integer),
+            flag("readopt", "NODE", "Adopt this node's CVM again after it left or was deactivated").action(ArgAction::Append).value_parser(synod_input::integer),
             rotate::earlier_root_flag(),
             flag("timeout", "DURATION", "How long each step may wait").default_value("45m").value_parser(synod_input::duration),
             flag("rpc-ca", "FILE", "Root certificates (PEM) for this command's RPC requests"),
@@ -109,8 +118,15 @@ pub(super) async fn run(args: &ArgMatches) -> Result<()> {
     );
     let mut spec = read(&path).with_context(|| shown.to_string())?;
     let folder = Folder::open(dir)?;
-    let (owner, wallet) = open_wallet(args, &spec)?;
-    let journal = open_journal(&folder, &spec, owner)?;
+    // Which key a named owner needs shows only on the chain, because it may be a Safe.
+    let (owner, wallet) = match spec.owner {
+        Some(owner) => (owner, None),
+        None => open_wallet(args, &spec).map(|it| (it.address(), Some(it)))?,
+    };
+    let mut journal = open_journal(&folder, &spec, owner)?;
+    if let Some(memory_gb) = spec.memory_gb {
+        preflight::check_sizes(&spec, &mut journal, Some(memory_gb << 30))?;
+    }
     let simulated = match spec.provider {
         Kind::Simulator => Some(start_simulator(args, &mut spec, &folder).await?),
         Kind::Dstack | Kind::Phala => None,
@@ -126,9 +142,9 @@ pub(super) async fn run(args: &ArgMatches) -> Result<()> {
     let cluster = Cluster {
         kms: match simulated {
             Some(kms) => kms,
-            None => read_kms(&spec, &Pinned::newest(&ground).await?).await?,
+            None => kms::read(&spec, &Pinned::newest(&ground).await?).await?,
         },
-        provider: provider::Provider::open(&spec, &folder)?,
+        provider: provider::Provider::open(&spec, &folder, &journal)?,
         api_token: api_token(&folder)?,
         spec: &spec,
         folder: &folder,
@@ -149,11 +165,12 @@ async fn converge<'a>(
 ) -> Result<()> {
     let (spec, folder, owner) = (cluster.spec, cluster.folder, cluster.owner);
     let at = Pinned::newest(ground).await?;
+    let account = Account::read(&at, owner).await?;
     ensure!(
-        !at.is_contract(owner).await?,
-        "the owner {owner} is a contract, which sends no transactions of its own. Use an account with a key"
+        account.is_safe || !at.is_contract(owner).await?,
+        "the owner {owner} is a contract, but no Safe. Use a Safe, or an account with a key"
     );
-    let (nonce, balance_wei) = (at.nonce(owner).await?, at.balance_wei(owner).await?);
+    let balance_wei = at.balance_wei(owner).await?;
     let facts = observe(args, &mut cluster, &at).await?;
     let restarts = if args.get_flag("restart-all") {
         Restarts::AllAtOnce
@@ -161,34 +178,47 @@ async fn converge<'a>(
         Restarts::OneAtATime
     };
     let steps = plan::plan(spec, &facts, restarts)?;
-    let budget_wei = show(&cluster, &steps, at.fee_wei().await?, balance_wei)?;
+    preflight::check(&mut cluster, &steps, ground).await?;
+    let cost = Cost::of(&cluster, &steps, at.fee_wei().await?);
+    summary::show(&cluster, &facts, &steps, &cost, balance_wei)?;
     if args.get_flag("plan") {
         return Ok(());
     }
+    // Whoever executes a Safe's transaction pays for its gas.
+    let (signer, owed_wei) = match account.is_safe {
+        true => (
+            open_deployer(args, &cluster, &at, &cost).await?,
+            cost.funds_wei,
+        ),
+        false => (open_owner(args, spec, account, wallet)?, cost.total_wei()),
+    };
     ensure!(
-        balance_wei >= budget_wei,
+        balance_wei >= owed_wei,
         "the owner's balance does not cover the plan. Fund {owner} first"
     );
     let never_asks = args.get_flag("yes");
     send::confirmed("Continue?", never_asks || steps == [Step::Publish])?;
+    cluster.provider.save_credentials()?;
     cluster.pin_kms()?;
     cluster.write_compose()?;
-    if folder.read(payer::UNSIGNED)?.is_some() {
-        folder.write(payer::UNSIGNED, "")?;
-    }
     let mut run = apply::Run {
         cluster,
         payer: payer::Payer {
             ground,
-            folder,
-            owner,
-            wallet,
-            nonce,
-            budget_wei,
+            owner: account,
+            signer,
+            budget_wei: cost.total_wei(),
             never_asks,
-            unsigned: Vec::new(),
+            unsigned: payer::Unsigned::open(folder, spec.chain_id, owner)?,
         },
         raised_delay_s: plan::raised_delay_s(spec, &facts, restarts),
+        tcb: plan::tcb_rule(spec, &facts),
+        readopted: args
+            .get_many("readopt")
+            .into_iter()
+            .flatten()
+            .copied()
+            .collect(),
         admissions: Vec::new(),
         outdated: facts.outdated,
         timeout: *args.get_one("timeout").context("--timeout")?,
@@ -196,6 +226,7 @@ async fn converge<'a>(
     run.apply(&steps).await?;
     let verdict = match spec.provider {
         Kind::Simulator => "SIMULATED, and runs until `synod deploy --stop`",
+        Kind::Dstack | Kind::Phala if spec.simulator.root.is_some() => "SIMULATED",
         Kind::Dstack | Kind::Phala => "VERIFIED",
     };
     send::report(&format!(
@@ -260,82 +291,6 @@ fn read(path: &Path) -> Result<Spec> {
     Ok(spec)
 }
 
-/// Prints the plan, and returns its cost.
-fn show(cluster: &Cluster<'_>, steps: &[Step], fee_wei: u128, balance_wei: u128) -> Result<u128> {
-    let spec = cluster.spec;
-    say!("cluster    {} on chain id {}", spec.name, spec.chain_id);
-    say!(
-        "owner      {} (balance {} ether)",
-        cluster.owner,
-        in_ether(balance_wei)
-    );
-    say!("KMS root   {}", cluster.kms.root);
-    if let Some(release) = &cluster.release {
-        say!(
-            "contract   {}\ncompose    {}",
-            release.contract,
-            release.hash
-        );
-    }
-    for (number, step) in (1..).zip(steps) {
-        say!("{number:>4}. {}", step.describe(spec));
-    }
-    let is_ours = |node| spec.nodes[node].owner.is_none_or(|it| it == cluster.owner);
-    let funded = steps
-        .iter()
-        .filter(|it| matches!(it, Step::Adopt(node) if is_ours(node)))
-        .count();
-    let funds_wei = spec.fund_wei.saturating_mul(funded as u128);
-    let gas_wei = fee_wei.saturating_mul(steps.iter().map(Step::gas).sum());
-    say!(
-        "cost       up to {} ether for gas at the current fee, and {} ether for the nodes",
-        in_ether(gas_wei),
-        in_ether(funds_wei)
-    );
-    let created = steps
-        .iter()
-        .filter(|it| matches!(it, Step::Create(_)))
-        .count();
-    if spec.provider != Kind::Simulator {
-        say!(
-            "CVMs       {created} new, {} in all ({}), billed by the provider",
-            spec.nodes.len(),
-            spec.size.join(" ")
-        );
-    }
-    if spec.provider == Kind::Phala && created > 0 {
-        say!(
-            "warning    If Phala rotates its KMS's keys, these CVMs cannot boot again (docs/deploy.md)."
-        );
-    }
-    Ok(gas_wei.saturating_add(funds_wei))
-}
-
-fn open_wallet(args: &ArgMatches, spec: &Spec) -> Result<(Address, Option<Wallet>)> {
-    if args.get_flag("unsigned") || args.get_flag("plan") && spec.owner.is_some() {
-        return Ok((
-            spec.owner.context(
-                "--unsigned needs the address of the cold wallet. Set `owner` in the file",
-            )?,
-            None,
-        ));
-    }
-    let wallet = match spec.provider {
-        #[cfg(feature = "demo")]
-        Kind::Simulator if !args.contains_id("keystore") => {
-            Wallet::from_secret(&synod_devchain::DEV_KEYS[0])?
-        }
-        _ => signer::open(args, spec.chain_id)?,
-    };
-    let found = wallet.address();
-    if let Some(owner) = spec.owner.filter(|owner| *owner != found) {
-        bail!(
-            "this is not the key of `owner`: expected {owner}, found {found}. Pass its --keystore, or --unsigned"
-        );
-    }
-    Ok((found, Some(wallet)))
-}
-
 fn api_token(folder: &Folder) -> Result<String> {
     const NAME: &str = "api-token";
     let Some(text) = folder.read(NAME)? else {
@@ -354,25 +309,6 @@ fn api_token(folder: &Folder) -> Result<String> {
         folder.path.join(NAME).display()
     );
     Ok(token.to_owned())
-}
-
-async fn read_kms(spec: &Spec, at: &Pinned<'_>) -> Result<Kms> {
-    let contract = spec.kms_contract.context("no KMS contract")?;
-    let (key, id) = at
-        .kms_keys(contract)
-        .await
-        .context("cannot read `kms-contract`")?;
-    let root = crate::kms::root_address(&hex::encode(&key))
-        .ok()
-        .filter(|_| !id.is_empty());
-    let root =
-        root.context("`kms-contract` has no keys. Ask the KMS's operator to publish them")?;
-    ensure!(
-        at.kms_allows_image(contract, spec.os_image_hash).await?,
-        "the KMS does not allow `os-image-hash`. Check the hash, or ask the KMS's operator to allow it"
-    );
-    let key = Some(crate::kms::compressed(&key).map_err(anyhow::Error::msg)?);
-    Ok(Kms { root, key, id })
 }
 
 /// Starts the simulator unless it runs, and fills in what a real deployment has in its file.
@@ -410,10 +346,10 @@ use cloud::stop as stop_simulator;
 
 #[cfg(not(feature = "demo"))]
 async fn start_simulator(_: &ArgMatches, _: &mut Spec, _: &Folder) -> Result<Kms> {
-    bail!(crate::NO_DEMO)
+    anyhow::bail!(crate::NO_DEMO)
 }
 
 #[cfg(not(feature = "demo"))]
 fn stop_simulator(_: &Path) -> Result<()> {
-    bail!(crate::NO_DEMO)
+    anyhow::bail!(crate::NO_DEMO)
 }

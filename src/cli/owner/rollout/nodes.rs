@@ -5,7 +5,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde_json::Value;
 use std::time::Duration;
 use synod_api::client::{Client, Url};
-use synod_api::types::{MemberVersion, Status};
+use synod_api::types::{FullStatus, MemberVersion, Status, TcbState};
 use synod_chain::Roots;
 
 /// The CA of the node that was verified last. Clients get it once the whole cluster has passed.
@@ -23,6 +23,23 @@ pub(super) fn client(folder: &Folder, url: Option<&str>) -> Result<Client> {
 
 pub(super) async fn status(folder: &Folder, url: Option<&str>) -> Result<Status> {
     Ok(client(folder, url)?.status().await?)
+}
+
+pub(super) async fn is_demoted(folder: &Folder, url: Option<&str>) -> Result<bool> {
+    let status: FullStatus = client(folder, url)?.get("/status").await?;
+    Ok(status
+        .admission
+        .tcb
+        .is_some_and(|it| it.state == TcbState::GracePeriod))
+}
+
+/// For a node that has left, the token's adoption number that it has last seen. It waits for a higher one.
+pub(super) fn left_at_adoption(status: &Status) -> Option<u64> {
+    let missing = status
+        .missing
+        .iter()
+        .find(|it| it.what == "a new adoption")?;
+    missing.found.strip_prefix("adoption number ")?.parse().ok()
 }
 
 pub(super) async fn leader(folder: &Folder, journal: &Journal) -> Result<Client> {

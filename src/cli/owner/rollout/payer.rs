@@ -1,13 +1,17 @@
-//! Sends the plan's transactions, or writes them out for a cold wallet.
+//! Sends the plan's transactions, or writes them out for a cold wallet or a Safe.
 //!
 //! The plan comes from one block, and its transactions take consecutive nonces from the owner's nonce at that block. If
 //! any other transaction of the owner is mined meanwhile, such as one of an interrupted run, the rest of the plan is void.
 
+mod unsigned;
+
+pub(super) use unsigned::{Account, Unsigned};
+
 use super::journal::{Folder, Journal};
-use super::wait::{Paused, until};
+use super::wait::until;
 use crate::owner::send::{confirmed, report};
 use anyhow::{Result, anyhow, ensure};
-use serde_json::json;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use synod_chain::governance::Action;
 use synod_chain::operator::{DeployParams, Ground};
@@ -15,8 +19,8 @@ use synod_chain::pinned::{Pinned, created_address};
 use synod_chain::transaction::{Prepared, SendError};
 use synod_chain::{Chain, Wallet, in_ether};
 use synod_wire::Address;
+use unsigned::Call;
 
-pub(super) const UNSIGNED: &str = "transactions.jsonl";
 /// How long the endpoints may take to show a mined transaction.
 const LAG_MAX: Duration = Duration::from_secs(60);
 const VOID: &str = "another transaction of the owner was mined after the plan was made";
@@ -27,59 +31,88 @@ pub(super) enum Transaction<'a> {
     Call(&'a Chain, Action),
 }
 
+/// The key that this run signs with. It is the owner's, unless it deploys the contracts for a Safe.
+pub(super) struct Signer {
+    pub wallet: Wallet,
+    /// After the transactions that this run has sent.
+    pub nonce: u64,
+}
+
 pub(super) struct Payer<'a> {
     pub ground: &'a Ground,
-    pub folder: &'a Folder,
-    pub owner: Address,
-    /// `None` for a cold wallet.
-    pub wallet: Option<Wallet>,
-    /// The owner's nonce after the transactions that this run has sent.
-    pub nonce: u64,
+    /// As of the plan's block.
+    pub owner: Account,
+    pub signer: Option<Signer>,
     /// What is left of the cost that the owner approved.
     pub budget_wei: u128,
     pub never_asks: bool,
-    /// The sender and the JSON of each transaction that was written out.
-    pub unsigned: Vec<(Address, String)>,
+    pub unsigned: Unsigned<'a>,
 }
 
 impl<'a> Payer<'a> {
+    /// `None` for a cold wallet or a Safe.
+    pub(super) fn owner_wallet(&self) -> Option<&Wallet> {
+        self.signer
+            .as_ref()
+            .filter(|_| !self.owner.is_safe)
+            .map(|it| &it.wallet)
+    }
+
     /// A block that has every transaction of this run, and no later one of the owner.
     pub(super) async fn pinned(&self) -> Result<Pinned<'a>> {
-        let (at, nonce) = until(LAG_MAX, async || {
-            let at = Pinned::newest(self.ground).await?;
-            let nonce = at.nonce(self.owner).await?;
-            ensure!(
-                nonce >= self.nonce,
-                "the endpoints do not show the last transaction"
-            );
-            Ok((at, nonce))
+        let mut nonces = BTreeMap::from([(self.owner.address, self.owner.nonce)]);
+        nonces.extend(self.signer.iter().map(|it| (it.wallet.address(), it.nonce)));
+        let (at, is_void) = until(LAG_MAX, async || {
+            let (at, mut is_void) = (Pinned::newest(self.ground).await?, false);
+            for (&address, &expected) in &nonces {
+                let found = Account::read(&at, address).await?.nonce;
+                ensure!(
+                    found >= expected,
+                    "the endpoints do not show the last transaction"
+                );
+                is_void |= found > expected;
+            }
+            Ok((at, is_void))
         })
         .await?;
-        ensure!(nonce == self.nonce, VOID);
+        ensure!(!is_void, VOID);
         Ok(at)
     }
 
     /// Returns the address that a deployment gets.
     pub(super) async fn pay(
         &mut self,
+        folder: &Folder,
         journal: &mut Journal,
         transaction: Transaction<'_>,
     ) -> Result<Address> {
-        let (owner, nonce) = (self.owner, self.nonce);
+        if self.owner.is_safe && matches!(transaction, Transaction::Call(..)) {
+            journal.save(folder)?;
+            return self.write_out(self.owner, &transaction);
+        }
+        let nonce = self.signer.as_ref().map_or(self.owner.nonce, |it| it.nonce);
         journal.first_nonce = Some(journal.first_nonce.map_or(nonce, |first| first.min(nonce)));
-        let Some(wallet) = &self.wallet else {
-            journal.save(self.folder)?;
-            return self.write_out(owner, nonce, &transaction);
+        let Some(Signer {
+            wallet,
+            nonce: next,
+        }) = &mut self.signer
+        else {
+            journal.save(folder)?;
+            return self.write_out(self.owner, &transaction);
         };
+        let from = wallet.address();
+        if self.owner.is_safe {
+            journal.deployer = Some(from.to_string());
+        }
         // Only a pending transaction of this command may be replaced.
         let replace = journal.signed_nonce.filter(|signed| *signed == nonce);
         let prepared = match transaction {
             Transaction::Contract(params) => {
-                Prepared::deployment(self.ground, owner, params, replace).await
+                Prepared::deployment(self.ground, from, params, replace).await
             }
-            Transaction::Anchor(chain) => Prepared::anchor_deployment(chain, owner, replace).await,
+            Transaction::Anchor(chain) => Prepared::anchor_deployment(chain, from, replace).await,
             Transaction::Call(chain, action) => {
-                Prepared::decision(chain, owner, action, replace).await
+                Prepared::decision(chain, from, action, replace).await
             }
         };
         let prepared = prepared.map_err(explain)?;
@@ -98,27 +131,20 @@ impl<'a> Payer<'a> {
         }
         self.budget_wei = self.budget_wei.saturating_sub(cost_wei);
         journal.signed_nonce = Some(nonce);
-        journal.save(self.folder)?;
+        journal.save(folder)?;
         let on_signed = |tx| report(&format!("        transaction {tx}"));
         prepared.send(wallet, &on_signed).await.map_err(explain)?;
-        self.nonce += 1;
+        *next += 1;
         self.pinned().await?;
-        Ok(created_address(owner, nonce))
+        Ok(created_address(from, nonce))
     }
 
-    /// `mined` is the sender's nonce at the block that showed the need for the transaction.
+    /// `from` must be read at the block that showed the need for the transaction.
     pub(super) fn write_out(
         &mut self,
-        from: Address,
-        mined: u64,
+        from: Account,
         transaction: &Transaction<'_>,
     ) -> Result<Address> {
-        let nonce = mined
-            + self
-                .unsigned
-                .iter()
-                .filter(|(sender, _)| *sender == from)
-                .count() as u64;
         let (to, value_wei, data) = match transaction {
             Transaction::Contract(params) => (None, 0, params.unsigned()),
             Transaction::Anchor(chain) => {
@@ -126,30 +152,22 @@ impl<'a> Payer<'a> {
             }
             Transaction::Call(chain, action) => {
                 let (to, data) = action.unsigned(chain);
-                (Some(to.to_string()), action.value_wei(), data)
+                (Some(to), action.value_wei(), data)
             }
         };
-        let line = json!({
-            "chainId": self.ground.chain_id, "from": from.to_string(), "nonce": nonce,
-            "to": to, "value": value_wei.to_string(), "data": data,
-        });
-        self.unsigned.push((from, format!("{line}\n")));
-        self.folder.write(
-            UNSIGNED,
-            &String::from_iter(self.unsigned.iter().map(|(_, line)| line.as_str())),
+        let nonce = self.unsigned.add(
+            from,
+            Call {
+                to,
+                value_wei,
+                data,
+            },
         )?;
-        report(&format!("        for {from} to sign, with nonce {nonce}"));
-        Ok(created_address(from, nonce))
-    }
-
-    pub(super) fn pause_for_signatures(&self) -> Result<(), Paused> {
-        match self.unsigned.is_empty() {
-            true => Ok(()),
-            false => Err(Paused(format!(
-                "Send the transactions in {} in order, each with its nonce. Then repeat this command.",
-                self.folder.path.join(UNSIGNED).display()
-            ))),
-        }
+        report(&format!(
+            "        for {} to sign, with nonce {nonce}",
+            from.address
+        ));
+        Ok(created_address(from.address, nonce))
     }
 }
 

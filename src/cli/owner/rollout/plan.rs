@@ -4,6 +4,8 @@ mod refusals;
 #[cfg(test)]
 mod tests;
 
+pub(super) use refusals::PHALA_CANNOT_ROTATE;
+
 use super::file::Spec;
 use anyhow::{Result, ensure};
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,6 +38,7 @@ pub(super) struct Facts {
     /// The file names another KMS contract than at the last run.
     pub has_other_kms: bool,
     pub root: Root,
+    pub tcb: Tcb,
     /// The nodes last served under other keys of the KMS.
     pub kms_changed: bool,
     pub nodes: BTreeMap<u64, NodeFacts>,
@@ -54,14 +57,24 @@ pub(super) enum Root {
     Unknown,
 }
 
+/// The TCB statuses at which the contract lets the KMS release keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Tcb {
+    #[default]
+    UpToDate,
+    Any,
+}
+
 #[derive(Clone, Copy, Default)]
 pub(super) struct NodeFacts {
     pub exists: bool,
     pub is_stopped: bool,
     pub is_current: bool,
     pub is_adopted: bool,
-    /// An owner has ended its adoption.
+    /// It has left, or an owner has ended its adoption.
     pub is_deactivated: bool,
+    /// Its host lacks Intel's updates, and the node runs only thanks to a grace period.
+    pub is_demoted: bool,
     /// It has not caught up since this command booted it.
     pub is_booting: bool,
     /// It takes over the token from another CVM, with an empty disk.
@@ -78,7 +91,9 @@ pub(super) enum Step {
     Mint(u64),
     AllowCompose,
     Allow(Entry),
+    SetTcbRule(Tcb),
     AwaitDelay,
+    AwaitKms,
     ProposeRoot,
     AcceptRoot,
     AwaitRefunds,
@@ -111,6 +126,12 @@ pub(super) fn plan(spec: &Spec, facts: &Facts, restarts: Restarts) -> Result<Vec
     if facts.nodes.values().any(|it| !it.is_current) {
         steps.push(Step::AwaitDelay);
     }
+    // This wait is long, so it comes before a rotation stops the nodes.
+    let boots = facts
+        .nodes
+        .values()
+        .any(|it| !it.is_current || it.is_stopped);
+    steps.extend((boots && spec.kms_contract.is_some()).then_some(Step::AwaitKms));
     steps.extend((facts.root == Root::Unknown).then_some(Step::ProposeRoot));
     steps.extend((facts.root != Root::Accepted).then_some(Step::AcceptRoot));
     steps.extend(rotates.then_some(Step::AwaitRefunds));
@@ -169,7 +190,22 @@ fn on_chain(spec: &Spec, facts: &Facts) -> Result<Vec<Step>> {
             .copied()
             .map(Step::Allow),
     );
+    // The rule can be read only once the lists have entries, so a repeat would not notice an earlier step.
+    let tcb = tcb_rule(spec, facts);
+    steps.extend((tcb != facts.tcb).then_some(Step::SetTcbRule(tcb)));
     Ok(steps)
+}
+
+/// The contract's rule after the plan. Only `tcb-grace` changes that of an existing cluster.
+pub(super) fn tcb_rule(spec: &Spec, facts: &Facts) -> Tcb {
+    match spec.tcb_grace_s {
+        Some(0) => Tcb::UpToDate,
+        Some(_) => Tcb::Any,
+        None if !facts.has_data && spec.kms_contract.is_some() && spec.admits_outdated_hosts() => {
+            Tcb::Any
+        }
+        None => facts.tcb,
+    }
 }
 
 /// The OS image and the processors that the file names.
@@ -218,6 +254,10 @@ fn on_nodes(facts: &Facts, rotates: bool, is_rolling: bool) -> Vec<Step> {
 }
 
 impl Step {
+    pub(super) fn is_deployment(&self) -> bool {
+        matches!(self, Self::DeployContract | Self::DeployAnchor)
+    }
+
     /// An upper estimate. It is zero for a step that sends no transaction.
     pub(super) fn gas(&self) -> u128 {
         match self {
@@ -225,13 +265,16 @@ impl Step {
             Self::DeployAnchor => 2_500_000,
             Self::Mint(_) | Self::Adopt(_) => 250_000,
             Self::Register | Self::AllowCompose | Self::Allow(_) | Self::Remove(_) => 100_000,
-            Self::ProposeRoot | Self::AcceptRoot | Self::SetDelay(_) => 100_000,
+            Self::ProposeRoot | Self::AcceptRoot | Self::SetDelay(_) | Self::SetTcbRule(_) => {
+                100_000
+            }
             Self::Create(_)
             | Self::Start(_)
             | Self::Update(_)
             | Self::Delete(_)
             | Self::Admit(_) => 0,
             Self::AwaitDelay
+            | Self::AwaitKms
             | Self::AwaitRefunds
             | Self::AwaitQuorum(_)
             | Self::Join(_)
@@ -256,6 +299,14 @@ impl Step {
             Self::AllowCompose => "allow the compose file".to_owned(),
             Self::Allow(entry) => format!("allow {}", named(entry)),
             Self::AwaitDelay => "wait for the upgrade delay, if one applies".to_owned(),
+            Self::SetTcbRule(Tcb::Any) => "let the KMS release keys at ANY TCB status".to_owned(),
+            Self::SetTcbRule(Tcb::UpToDate) => {
+                "let the KMS release keys only to hosts with an up-to-date TCB".to_owned()
+            }
+            Self::AwaitKms => {
+                "wait until the KMS, which reads the finalized block, would admit the CVMs"
+                    .to_owned()
+            }
             Self::ProposeRoot => "propose the KMS's new root".to_owned(),
             Self::AcceptRoot => "accept that root: ALL NODES STOP".to_owned(),
             Self::Create(node) => format!(

@@ -1,8 +1,9 @@
 //! What the nodes run: the compose file and the variables, and the policy that verifies them.
 
-use super::file::{Kind, OS_VERSION_MIN, Spec};
+use super::file::{DEVELOPMENT_CHAIN, Kind, SIMULATOR_ROOT, Spec};
+use super::manifest::{self, Format};
 use crate::operate::compose;
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +12,7 @@ use synod_wire::{Address, Hash};
 
 /// The options that the deployment depends on, besides those that the host may set.
 const RESERVED: &str = "chain-id contract anchor-contract rpc-hosts data-dir dstack-socket http-host http-port \
-    http-tls link-port transport insecure-simulator-root same-as-own contract-delay-s";
+    auto-restart http-tls link-port transport insecure-simulator-root same-as-own contract-delay-s";
 
 /// In the order of `allowed_envs`. With another order, the providers' CLIs rewrite the compose file.
 const VARIABLES: [&str; 5] = [
@@ -22,8 +23,7 @@ const VARIABLES: [&str; 5] = [
     "SYNOD_WEBHOOK",
 ];
 
-const SERVICE: &str = r#"    restart: on-failure
-    stop_grace_period: 45s
+const SERVICE: &str = r#"    stop_grace_period: 45s
     network_mode: host
     read_only: true
     cap_drop: ["ALL"]
@@ -31,8 +31,6 @@ const SERVICE: &str = r#"    restart: on-failure
     logging: { driver: json-file, options: { max-size: "16m", max-file: "4" } }
     volumes:
       - /var/run/dstack.sock:/var/run/dstack.sock
-      - data:/data
-    environment:
 "#;
 
 #[derive(Clone)]
@@ -44,8 +42,11 @@ pub(super) struct Kms {
     pub id: Vec<u8>,
 }
 
+#[derive(Clone)]
 pub(super) struct Release {
     pub contract: Address,
+    /// In hex.
+    pub kms_id: String,
     pub yaml: String,
     pub json: String,
     pub hash: Hash,
@@ -53,49 +54,93 @@ pub(super) struct Release {
 }
 
 impl Release {
-    pub(super) fn new(spec: &Spec, kms: &Kms, contract: Address, anchor: Address) -> Result<Self> {
-        let mut yaml = format!(
-            "services:\n  synod:\n    image: \"{}\"\n{SERVICE}",
-            spec.image
-        );
-        for name in VARIABLES {
-            // The audit insists on a working gateway only if the variable is required.
-            let is_required = name == "SYNOD_GATEWAY" && spec.provider != Kind::Simulator;
-            let rule = if is_required { "?required" } else { "-" };
-            yaml += &format!("      {name}: \"${{{name}:{rule}}}\"\n");
-        }
-        yaml += "      SYNOD_CONFIG: |\n";
-        for line in config(spec, kms, contract, anchor) {
-            synod_input::checksum(&line)?;
-            yaml += &format!("        {}\n", line.replace('$', "$$"));
-        }
-        yaml += "volumes:\n  data:\n";
+    pub(super) fn new(
+        spec: &Spec,
+        format: Format,
+        kms: &Kms,
+        contract: Address,
+        anchor: Address,
+    ) -> Result<Self> {
+        let yaml = docker_file(spec, format, &config(spec, kms, contract, anchor))?;
         let kms_id = hex::encode(&kms.id);
-        let json = manifest(spec, &kms_id, &yaml)?;
-        let warnings = compose::audited(&json, &kms_id)?;
-        let hash = Hash(Sha256::digest(&json).into());
+        let json = manifest::write(spec, format, &kms_id, &yaml)?;
         Ok(Self {
+            warnings: manifest::audit(&json, &kms_id, &yaml, &VARIABLES, None)?,
+            hash: manifest::hash(&json),
             contract,
+            kms_id,
             yaml,
             json,
-            hash,
-            warnings,
+        })
+    }
+
+    /// The same release with a provider's version of `app-compose.json`, which must pass the same audit.
+    pub(super) fn with_json(&self, spec: &Spec, json: String) -> Result<Self> {
+        Ok(Self {
+            warnings: manifest::audit(
+                &json,
+                &self.kms_id,
+                &self.yaml,
+                &VARIABLES,
+                spec.cleanup_script,
+            )?,
+            hash: manifest::hash(&json),
+            json,
+            ..self.clone()
         })
     }
 
     /// Changes whenever the node needs a restart.
     pub(super) fn fingerprint(&self, spec: &Spec, node: u64, api_token: &str) -> String {
         let variables = variables(spec, node, api_token);
+        // Moving a KMS that answers to the front restarts no node.
+        let kms_urls = Vec::from_iter(BTreeSet::from_iter(
+            spec.kms_urls.iter().map(String::as_str),
+        ));
         let all = json!([
             self.json,
             variables,
             spec.os_image,
             spec.os_image_hash.to_string(),
-            spec.kms_url,
+            kms_urls.join(","),
             spec.size
         ]);
         hex::encode(Sha256::digest(all.to_string()))
     }
+}
+
+fn docker_file(spec: &Spec, format: Format, config: &[String]) -> Result<String> {
+    let mut yaml = format!("services:\n  synod:\n    image: \"{}\"\n", spec.image);
+    yaml += match format {
+        Format::Release030 => "    restart: on-failure\n",
+        Format::Current => "    restart: unless-stopped\n",
+    };
+    yaml += SERVICE;
+    // Phala's script erases Docker's volumes. Docker creates the folder in their place for root only.
+    let has_volume = spec.cleanup_script.is_none();
+    yaml += &match has_volume {
+        true => "      - data:/data\n".to_owned(),
+        false => format!("      - {}\n    user: \"0:0\"\n", compose::PERSISTENT_DATA),
+    };
+    yaml += "    environment:\n";
+    if format == Format::Current {
+        yaml += "      SYNOD_AUTO_RESTART: \"true\"\n";
+    }
+    for name in VARIABLES {
+        // The audit insists on a working gateway only if the variable is required.
+        let is_required = name == "SYNOD_GATEWAY" && spec.provider != Kind::Simulator;
+        let rule = if is_required { "?required" } else { "-" };
+        yaml += &format!("      {name}: \"${{{name}:{rule}}}\"\n");
+    }
+    yaml += "      SYNOD_CONFIG: |\n";
+    for line in config {
+        synod_input::checksum(line)?;
+        yaml += &format!("        {}\n", line.replace('$', "$$"));
+    }
+    if has_volume {
+        yaml += "volumes:\n  data:\n";
+    }
+    Ok(yaml)
 }
 
 fn config(spec: &Spec, kms: &Kms, contract: Address, anchor: Address) -> Vec<String> {
@@ -155,42 +200,42 @@ fn config(spec: &Spec, kms: &Kms, contract: Address, anchor: Address) -> Vec<Str
     [lines(options), vec!["[policy]".to_owned()], lines(policy)].concat()
 }
 
-fn manifest(spec: &Spec, kms_id: &str, yaml: &str) -> Result<String> {
-    let mut keys: BTreeMap<String, Value> =
-        serde_json::from_str(&compose::app_compose(&spec.name, Some(kms_id), yaml)?)?;
-    let version = OS_VERSION_MIN.map(|it| it.to_string()).join(".");
-    let mut added = vec![
-        ("manifest_version", json!("3")),
-        (
-            "requirements",
-            json!({ "os_version": format!(">={version}"), "platforms": ["dstack-tdx"] }),
-        ),
-    ];
-    if spec.provider == Kind::Phala {
-        // The service fills in these keys before it takes the hash.
-        added.extend([
-            ("features", json!(["kms", "tproxy-net"])),
-            ("init_script", json!([keys["init_script"]])),
-            ("key_provider", json!("kms")),
-            ("local_key_provider_enabled", json!(false)),
-            ("no_instance_id", json!(false)),
-            ("storage_fs", json!("zfs")),
-            ("tproxy_enabled", json!(true)),
-        ]);
+/// The release with placeholders for the contracts, which may not exist yet.
+pub(super) fn example(spec: &Spec, kms: &Kms) -> Result<Release> {
+    Release::new(
+        spec,
+        Format::Current,
+        kms,
+        Address([2; 20]),
+        Address([3; 20]),
+    )
+}
+
+/// `SYNOD_CONFIG` with placeholders for the contracts and the KMS.
+pub(super) fn example_config(spec: &Spec) -> String {
+    config(spec, &example_kms(), Address([2; 20]), Address([3; 20])).join("\n")
+}
+
+fn example_kms() -> Kms {
+    Kms {
+        root: Address([1; 20]),
+        key: None,
+        id: vec![1],
     }
-    keys.extend(
-        added
-            .into_iter()
-            .map(|(name, value)| (name.to_owned(), value)),
-    );
-    keys.extend(spec.compose_keys.clone());
-    keys.retain(|_, value| !value.is_null());
-    Ok(serde_json::to_string(&keys)?)
 }
 
 /// Audits the compose file before the contracts exist, and returns its warnings.
 pub(super) fn validate(spec: &Spec) -> Result<Vec<String>> {
     for it in &spec.settings {
+        if it.name == SIMULATOR_ROOT && !it.is_policy && spec.provider != Kind::Simulator {
+            ensure!(
+                spec.chain_id == DEVELOPMENT_CHAIN,
+                "line {}: {SIMULATOR_ROOT}: anybody can forge a simulator's quotes, so this works only on the \
+                 development chain (id {DEVELOPMENT_CHAIN}). Remove the line",
+                it.line
+            );
+            continue;
+        }
         let is_variable = VARIABLES
             .contains(&format!("SYNOD_{}", it.name.to_uppercase().replace('-', "_")).as_str());
         ensure!(
@@ -200,15 +245,31 @@ pub(super) fn validate(spec: &Spec) -> Result<Vec<String>> {
             it.name
         );
     }
-    let kms = Kms {
-        root: Address([1; 20]),
-        key: None,
-        id: vec![1],
-    };
-    let build = |spec: &Spec| {
-        Release::new(spec, &kms, Address([2; 20]), Address([3; 20]))
-            .map_err(|why| format!("{why:#}"))
-    };
+    if spec.compose_keys.is_empty() {
+        return validate_settings(spec);
+    }
+    let mut plain = spec.clone();
+    plain.compose_keys.clear();
+    validate_settings(&plain)?;
+    ensure!(
+        !manifest::has_os_version(&spec.compose_keys),
+        "compose-keys: newer guests do not boot with requirements.os_version. Remove it"
+    );
+    // Whether a pinned KMS is the right one shows only once its contract has been read.
+    let pin = spec
+        .compose_keys
+        .get("key_provider_id")
+        .and_then(Value::as_str);
+    let pin = pin
+        .and_then(|it| crate::args::typed_hex(it).ok())
+        .filter(|it| !it.is_empty());
+    let mut kms = example_kms();
+    kms.id = pin.unwrap_or(kms.id);
+    Ok(example(spec, &kms).context("compose-keys")?.warnings)
+}
+
+fn validate_settings(spec: &Spec) -> Result<Vec<String>> {
+    let build = |spec: &Spec| example(spec, &example_kms()).map_err(|why| format!("{why:#}"));
     let why = match build(spec) {
         Ok(release) => return Ok(release.warnings),
         Err(why) => why,

@@ -1,5 +1,6 @@
 //! Deployment files, and the compose files that they give.
 
+use super::manifest::Format;
 use super::release::Release;
 use super::*;
 
@@ -19,6 +20,7 @@ fn filled(kind: Kind) -> String {
     fill("os-image-hash", format!("{:064}", 8));
     fill("kms-contract", format!("0x{:040}", 9));
     fill("kms-url", "https://kms.example".to_owned());
+    fill("tcb-grace", "none".to_owned());
     for node in 1..=3 {
         fill("host", format!("https://host{node}.example"));
         fill("device", format!("{node:064}"));
@@ -35,7 +37,13 @@ fn load(bytes: &[u8]) -> Result<(Spec, Release)> {
         key: None,
         id: vec![2; 91],
     };
-    let release = Release::new(&spec, &kms, Address([3; 20]), Address([4; 20]))?;
+    let release = Release::new(
+        &spec,
+        Format::Current,
+        &kms,
+        Address([3; 20]),
+        Address([4; 20]),
+    )?;
     Ok((spec, release))
 }
 
@@ -125,6 +133,10 @@ fn a_mistake_is_reported_with_its_line() {
         ("kv-quota = 64", "kv-qouta = 64"),
         ("kv-quota = 64", "http-port = 1"),
         ("'12h'", "'soon'"),
+        ("tcb-grace = \"none\"", "tcb-grace = 30"),
+        ("apps = []", "compose-keys = '[]'"),
+        ("kms.example", "kms.example, kms2.example"),
+        ("kv-quota = 64", "insecure-simulator-root = '07'"),
     ] {
         let line = 1 + text.lines().position(|it| it.contains(right)).unwrap();
         let why = load(text.replace(right, wrong).as_bytes())
@@ -148,4 +160,95 @@ fn a_mistyped_address_in_an_option_or_the_policy_is_refused() {
         let why = load(text.as_bytes()).map(drop).unwrap_err().to_string();
         assert!(why.contains("line ") && why.contains("EIP-55"), "{why}");
     }
+}
+
+#[test]
+fn a_new_file_asks_for_a_grace_period() {
+    for kind in [Kind::Dstack, Kind::Phala] {
+        let with = |choice: &str| {
+            let text =
+                filled(kind).replace("tcb-grace = \"none\"", &format!("tcb-grace = {choice}"));
+            load(text.as_bytes()).map_err(|why| why.to_string())
+        };
+        assert!(with("''").is_err_and(|why| why.contains("tcb-grace")));
+        assert!(!with("'None'").unwrap().0.admits_outdated_hosts());
+        let (spec, release) = with("'30d'").unwrap();
+        assert!(spec.admits_outdated_hosts());
+        assert!(release.yaml.contains("out-of-date-grace-s = 2592000"));
+        let policy = release::policy(
+            &spec,
+            release.contract,
+            &Default::default(),
+            &Default::default(),
+        );
+        assert!(policy.contains("out_of_date_grace_s = 2592000"));
+    }
+}
+
+#[test]
+fn compose_keys_cannot_remove_a_protection() {
+    let with =
+        |keys: &str| load(format!("compose-keys = '{keys}'\n{}", filled(Kind::Dstack)).as_bytes());
+    for keys in [
+        r#"{"requirements": null}"#,
+        r#"{"requirements": {"platforms": ["dstack-tdx", "dstack-amd-sev-snp"]}}"#,
+        r#"{"requirements": {"platforms": ["dstack-tdx"], "os_version": ">=0.6.5"}}"#,
+        r#"{"manifest_version": 2}"#,
+        r#"{"init_script": []}"#,
+        r#"{"init_script": ["rm -rf /var/lib/docker/containers", "sh"]}"#,
+        r#"{"pre_launch_script": "sh"}"#,
+        r#"{"key_provider_id": null}"#,
+        r#"{"allowed_envs": []}"#,
+        r#"{"docker_compose_file": ""}"#,
+    ] {
+        let why = with(keys).map(drop).unwrap_err().to_string();
+        assert!(why.starts_with("compose-keys"), "{keys}: {why}");
+    }
+    assert!(with(r#"{"key_provider_id": "3059"}"#).is_err());
+    let (_, release) = with(r#"{"public_logs": false}"#).unwrap();
+    assert!(release.json.contains(r#""public_logs":false"#));
+}
+
+#[test]
+fn files_and_fingerprints_of_release_030_are_reproduced() {
+    let recorded = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat/deploy-0.3.0");
+    for provider in ["dstack", "phala"] {
+        let [file, compose, state, api_token] =
+            ["deploy.toml", "app-compose.json", "state.json", "api-token"]
+                .map(|name| std::fs::read_to_string(recorded.join(provider).join(name)).unwrap());
+        let (spec, current) = load(file.as_bytes()).unwrap();
+        assert!(!current.json.contains("os_version") && current.yaml.contains("unless-stopped"));
+        let journal: Journal = serde_json::from_str(&state).unwrap();
+        let keys: serde_json::Value = serde_json::from_str(&compose).unwrap();
+        let kms = Kms {
+            root: Address([1; 20]),
+            key: None,
+            id: hex::decode(keys["key_provider_id"].as_str().unwrap()).unwrap(),
+        };
+        let [contract, anchor] =
+            [journal.contract, journal.anchor].map(|it| it.unwrap().parse().unwrap());
+        let release = Release::new(&spec, Format::Release030, &kms, contract, anchor).unwrap();
+        assert_eq!(release.json, compose);
+        for cvm in journal.cvms {
+            assert_eq!(
+                cvm.runs,
+                Some(release.fingerprint(&spec, cvm.node, api_token.trim()))
+            );
+        }
+    }
+}
+
+#[test]
+fn a_cluster_that_never_fitted_its_cvms_can_still_be_changed() {
+    let (spec, _) = load(filled(Kind::Dstack).as_bytes()).unwrap();
+    let (small, large, mut journal) = (Some(1 << 30), Some(4 << 30), Journal::default());
+    assert!(preflight::check_sizes(&spec, &mut journal, small).is_err());
+    journal.served = Some(journal::Served {
+        kms_id: String::new(),
+        delay_s: 1,
+        gateways: Default::default(),
+    });
+    preflight::check_sizes(&spec, &mut journal, small).unwrap();
+    preflight::check_sizes(&spec, &mut journal, large).unwrap();
+    assert!(preflight::check_sizes(&spec, &mut journal, small).is_err());
 }

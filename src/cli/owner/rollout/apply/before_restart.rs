@@ -1,8 +1,8 @@
 //! What the chain must show before a node restarts.
 
 use super::Run;
-use crate::owner::rollout::clients;
 use crate::owner::rollout::wait::{Paused, until};
+use crate::owner::rollout::{clients, kms};
 use crate::owner::send::confirmed;
 use anyhow::{Context, Result, ensure};
 use std::time::Duration;
@@ -50,6 +50,56 @@ impl Run<'_> {
             Ok(())
         })
         .await
+    }
+
+    pub(super) async fn await_kms_for_all(&self) -> Result<()> {
+        for &node in self.cluster.spec.nodes.keys() {
+            self.await_kms(node).await?;
+        }
+        Ok(())
+    }
+
+    /// A KMS reads the finalized block, or with a light client the newest one.
+    pub(super) async fn await_kms(&self, node: u64) -> Result<()> {
+        let (spec, release, ground) = (
+            self.cluster.spec,
+            self.cluster.release()?,
+            self.payer.ground,
+        );
+        if spec.kms_contract.is_none() {
+            return Ok(());
+        }
+        let device = spec.nodes[&node].device;
+        let boot = kms::boot(
+            release.contract,
+            release.hash,
+            spec.os_image_hash,
+            device,
+            self.tcb,
+        );
+        let admits = async || {
+            let (newest, finalized) = (
+                Pinned::newest(ground).await?,
+                Pinned::finalized(ground).await?,
+            );
+            let refusal = format!("the KMS would refuse node {node}");
+            kms::admits(spec, &self.cluster.kms, &newest, &boot)
+                .await
+                .context(refusal.clone())?;
+            let lag_s = newest.block().time.saturating_sub(finalized.block().time);
+            kms::admits(spec, &self.cluster.kms, &finalized, &boot)
+                .await
+                .with_context(|| {
+                    format!(
+                        "{refusal} at the finalized block, which is {lag_s} s behind the newest"
+                    )
+                })
+        };
+        if let Err(why) = admits().await {
+            crate::output::warn(&format!("waiting: {why:#}"));
+            until(self.timeout, admits).await?;
+        }
+        Ok(())
     }
 
     /// A reboot destroys the old wallet's key. Only its balance proves a refund.

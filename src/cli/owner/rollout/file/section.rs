@@ -88,9 +88,13 @@ impl<'a> Section<'a> {
         self.entries.keys().cloned().collect()
     }
 
+    pub(super) fn line_of(&self, key: &str) -> usize {
+        self.entries.get(key).map_or(self.line, |(line, _)| *line)
+    }
+
     pub(super) fn report(&self, key: &str, mistake: impl Display) {
-        let line = self.entries.get(key).map_or(self.line, |(line, _)| *line);
-        self.source.report(line, format!("{key}: {mistake}"));
+        self.source
+            .report(self.line_of(key), format!("{key}: {mistake}"));
     }
 
     fn value(&mut self, key: &str) -> Option<Value> {

@@ -1,9 +1,11 @@
 //! Changes that cannot work, or that need the owner's consent. They are refused before the first step.
 
-use super::{Facts, NodeFacts};
+use super::{Facts, NodeFacts, Tcb, tcb_rule};
 use crate::owner::rollout::file::{Kind, Spec};
 use anyhow::{Result, ensure};
 
+pub const PHALA_CANNOT_ROTATE: &str = "the KMS has new keys, and Phala's CLI cannot move a CVM to them. Restart no \
+    node: it would not boot. Copy the data to a new cluster (\"Phala Cloud\" in docs/deploy.md)";
 const RENUMBER: &str =
     "give the new host a new node number instead (\"Replace a host\" in docs/deploy.md)";
 
@@ -16,8 +18,7 @@ pub(super) fn check(spec: &Spec, facts: &Facts, rotates: bool, is_rolling: bool)
     );
     ensure!(
         !(rotates && spec.provider == Kind::Phala && has_cvms),
-        "the KMS has new keys, and Phala's CLI cannot move a CVM to them. Restart no node: it would not boot. Copy the \
-         data to a new cluster (\"Phala Cloud\" in docs/deploy.md)"
+        PHALA_CANNOT_ROTATE
     );
     ensure!(
         !(rotates && is_rolling),
@@ -32,8 +33,14 @@ pub(super) fn check(spec: &Spec, facts: &Facts, rotates: bool, is_rolling: bool)
     for (node, it) in &facts.nodes {
         ensure!(
             !it.is_deactivated,
-            "an owner has ended the adoption of node {node}. Change its `host`, or remove [node.{node}]. If you still \
-             trust its CVM, pass --readopt {node}"
+            "node {node} has left, or an owner has ended its adoption. Change its `host`, or remove [node.{node}]. If \
+             you still trust its CVM, pass --readopt {node}"
+        );
+        let may_reboot = tcb_rule(spec, facts) == Tcb::Any && spec.admits_outdated_hosts();
+        ensure!(
+            it.is_current || !it.is_demoted || may_reboot,
+            "the host of node {node} lacks Intel's updates, so the node would not return from its restart. Have the host \
+             updated and restart the CVM first, or set a period in `tcb-grace` (docs/tcb-updates.md)"
         );
     }
     if facts.has_data {

@@ -199,3 +199,50 @@ fn a_withdrawn_hash_goes_first_and_a_deletion_last() {
     assert_eq!(steps[0], Remove(withdrawn));
     assert!(steps.ends_with(&[Remove(OLD), Delete("old".to_owned())]));
 }
+
+#[test]
+fn the_kms_is_awaited_before_any_boot_and_before_a_rotation_stops_the_nodes() {
+    let (mut spec, mut facts) = deployed();
+    (spec.kms_contract, facts.is_registered) = (Some(Address([9; 20])), true);
+    assert_eq!(rolling(&spec, &facts), [Publish]);
+    facts.nodes.entry(2).and_modify(|it| it.is_stopped = true);
+    assert_eq!(rolling(&spec, &facts)[..2], [AwaitKms, Start(2)]);
+    facts
+        .nodes
+        .values_mut()
+        .for_each(|it| it.is_current = false);
+    facts.root = Root::Unknown;
+    let steps = plan(&spec, &facts, Restarts::AllAtOnce).unwrap();
+    assert_eq!(steps[..3], [AwaitDelay, AwaitKms, ProposeRoot]);
+}
+
+#[test]
+fn only_tcb_grace_changes_the_rule_of_an_existing_cluster() {
+    let (mut spec, mut facts) = deployed();
+    (spec.kms_contract, facts.is_registered) = (Some(Address([9; 20])), true);
+    spec.settings.push(file::Setting {
+        line: 1,
+        is_policy: true,
+        name: "tcb-statuses".to_owned(),
+        value: "up_to_date, OutOfDate".into(),
+    });
+    for (grace_s, has_data, before, step) in [
+        (None, true, Tcb::UpToDate, Publish),
+        (None, true, Tcb::Any, Publish),
+        (None, false, Tcb::UpToDate, SetTcbRule(Tcb::Any)),
+        (Some(9), true, Tcb::UpToDate, SetTcbRule(Tcb::Any)),
+        (Some(9), true, Tcb::Any, Publish),
+        (Some(0), true, Tcb::Any, SetTcbRule(Tcb::UpToDate)),
+    ] {
+        (spec.tcb_grace_s, facts.has_data, facts.tcb) = (grace_s, has_data, before);
+        assert_eq!(rolling(&spec, &facts)[0], step, "{grace_s:?} {before:?}");
+    }
+
+    facts
+        .nodes
+        .entry(2)
+        .and_modify(|it| (it.is_demoted, it.is_current) = (true, false));
+    assert!(refusal(&spec, &facts, Restarts::OneAtATime).contains("`tcb-grace`"));
+    spec.tcb_grace_s = Some(9);
+    assert!(rolling(&spec, &facts).contains(&Update(2)));
+}

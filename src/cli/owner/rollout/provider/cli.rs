@@ -2,11 +2,14 @@
 
 use crate::owner::rollout::journal::Folder;
 use anyhow::{Context, Result, ensure};
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::ffi::OsString;
 use std::fs::File;
+use std::io::ErrorKind;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use std::time::Duration;
 
 /// The tool runs in the deployment's directory, where these files are.
 pub const COMPOSE_JSON: &str = "app-compose.json";
@@ -14,9 +17,12 @@ pub const COMPOSE_YAML: &str = "app-compose.yaml";
 pub const VARIABLES: &str = "work/node.env";
 const STDOUT: &str = "work/stdout";
 const STDERR: &str = "work/stderr";
+/// How often a call may fail while a CVM is down, before the command gives up.
+pub const ATTEMPTS: u32 = 6;
+pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A CVM as its provider lists it.
-#[derive(Clone, Default, serde::Deserialize)]
+#[derive(Clone, Default, Deserialize)]
 pub struct Vm {
     pub id: String,
     pub name: String,
@@ -24,14 +30,36 @@ pub struct Vm {
     pub app_id: Option<String>,
     pub instance_id: Option<String>,
     pub boot_error: Option<String>,
-    /// Only Phala reports these two.
+    #[serde(alias = "resource")]
+    pub configuration: Option<Sizes>,
+    /// Only Phala reports these three.
     pub vm_uuid: Option<String>,
     pub compose_hash: Option<String>,
+    pub os: Option<Image>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+pub struct Sizes {
+    #[serde(rename = "disk_size", alias = "disk_in_gb")]
+    pub disk_gb: Option<f64>,
+    pub instance_type: Option<String>,
+}
+
+/// A guest image as its provider lists it.
+#[derive(Clone, Default, Deserialize)]
+pub struct Image {
+    pub name: Option<String>,
+    pub is_dev: Option<bool>,
+    pub os_image_hash: Option<String>,
 }
 
 impl Vm {
     pub fn is_stopped(&self) -> bool {
-        ["stopped", "exited"].contains(&self.status.as_str())
+        ["stopped", "exited", "error"].contains(&self.status.as_str())
+    }
+
+    pub fn disk_gb(&self) -> Option<f64> {
+        self.configuration.as_ref()?.disk_gb
     }
 
     pub fn belongs_to(&self, app: synod_wire::Address) -> bool {
@@ -42,15 +70,17 @@ impl Vm {
     }
 }
 
+#[derive(Clone)]
 pub struct Cli<'a> {
     pub folder: &'a Folder,
     /// The program and its first arguments.
     pub program: Vec<OsString>,
+    pub variables: Vec<(&'static str, &'a str)>,
 }
 
 impl Cli<'_> {
     pub fn run(&self, args: &[&str]) -> Result<String> {
-        self.run_marked("/dev/null", args)
+        self.run_with_stderr(STDERR, args)
     }
 
     /// Progress lines may come before the JSON, and notices after it.
@@ -66,34 +96,35 @@ impl Cli<'_> {
 
     /// Runs a call that may create the CVM of this name.
     pub fn order(&self, name: &str, args: &[&str]) -> Result<String> {
-        self.run_marked(&marker(name), args)
+        self.run_with_stderr(&order_file(name), args)
     }
 
-    pub fn was_ordered(&self, name: &str) -> Result<bool> {
-        Ok(self.folder.path.join(marker(name)).try_exists()?)
+    /// The standard error of the last order of this CVM, or `None` if there was no order.
+    pub fn last_order(&self, name: &str) -> Result<Option<String>> {
+        match self.read(&order_file(name)) {
+            Err(why) if why.kind() == ErrorKind::NotFound => Ok(None),
+            text => Ok(Some(text?)),
+        }
     }
 
-    /// The child creates the marker itself, so the marker exists exactly if the call was made. The child has its own
-    /// process group and writes to files, so it finishes even if this process is killed.
-    fn run_marked(&self, marker: &str, args: &[&str]) -> Result<String> {
+    /// The child creates the file `stderr` itself, so that file exists exactly if the call was made. The child has its
+    /// own process group and writes to files, so it finishes even if this process is killed.
+    fn run_with_stderr(&self, stderr: &str, args: &[&str]) -> Result<String> {
         let dir = &self.folder.path;
         let status = Command::new("/bin/sh")
-            .args(["-c", r#": > "$1" && shift && exec "$@""#, "sh", marker])
+            .args(["-c", r#"exec 2> "$1" && shift && exec "$@""#, "sh", stderr])
             .args(&self.program)
             .args(args)
             .current_dir(dir)
             // With a key, Phala's CLI would send transactions that are in no plan.
             .env_remove("PRIVATE_KEY")
             .env_remove("SYNOD_KEY")
+            .envs(self.variables.iter().copied())
             .stdin(self.folder.lock.try_clone()?)
             .stdout(File::create(dir.join(STDOUT))?)
-            .stderr(File::create(dir.join(STDERR))?)
             .process_group(0)
             .status()?;
-        let read = |name| {
-            std::fs::read(dir.join(name)).map(|it| String::from_utf8_lossy(&it).into_owned())
-        };
-        let (out, err) = (read(STDOUT)?, read(STDERR)?);
+        let (out, err) = (self.read(STDOUT)?, self.read(stderr)?);
         ensure!(
             status.success(),
             "{} failed ({status}):\n{}",
@@ -103,15 +134,29 @@ impl Cli<'_> {
         Ok(out)
     }
 
+    fn read(&self, name: &str) -> std::io::Result<String> {
+        std::fs::read(self.folder.path.join(name))
+            .map(|it| String::from_utf8_lossy(&it).into_owned())
+    }
+
     fn shown(&self, args: &[&str]) -> String {
-        format!(
-            "`{} {}`",
-            self.program[0].display(),
-            args[..args.len().min(3)].join(" ")
-        )
+        let words = self.program.iter().map(|it| it.to_string_lossy());
+        let words = words.chain(args.iter().take(2).map(|it| (*it).into()));
+        format!("`{}`", Vec::from_iter(words).join(" "))
     }
 }
 
-fn marker(name: &str) -> String {
+fn order_file(name: &str) -> String {
     format!("work/{name}.ordered")
+}
+
+/// For a call that is safe to repeat, and whose failure would leave a node down.
+pub fn retry<T>(mut call: impl FnMut() -> Result<T>) -> Result<T> {
+    for attempt in 0..ATTEMPTS - 1 {
+        if let Ok(value) = call() {
+            return Ok(value);
+        }
+        std::thread::sleep(POLL_INTERVAL * (1 << attempt));
+    }
+    call()
 }

@@ -1,36 +1,65 @@
-//! The calls to dstack's `vmm-cli.py`. The simulated hosts take the same ones.
+//! The calls to dstack's `vmm-cli.py`. The simulated hosts take the same ones. Each `Cli` here is bound to one host.
 
-use super::cli::{COMPOSE_JSON, Cli, VARIABLES, Vm};
+use super::cli::{COMPOSE_JSON, Cli, Image, POLL_INTERVAL, VARIABLES, Vm, retry};
 use crate::owner::rollout::{file::Spec, journal::Cvm};
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
+use std::path::Path;
 use std::time::{Duration, Instant};
 use synod_wire::Address;
 
 /// A node may take 45 s to stop, and the guest shuts down after it.
 const STOP_TIMEOUT: Duration = Duration::from_secs(180);
+/// The CLI has no version number. Only versions with this comparison reject every KMS that `kms add` has pinned.
+const FAULTY_SOURCE: &str = "signer_pubkey not in whitelist";
+/// Errors after which no order is under way. The last one is the host's own answer, unlike a proxy's error page.
+const FINAL_ERRORS: [&str; 7] = [
+    "encrypt_env_payload",
+    "get_app_env_encrypt_pub_key",
+    "ConnectionRefusedError",
+    "socket.gaierror",
+    "SSLCertVerificationError",
+    "ModuleNotFoundError",
+    "API call failed: {",
+];
 
-pub(super) fn list(cli: &Cli<'_>, host: &str) -> Result<Vec<Vm>> {
-    cli.json(&["--url", host, "lsvm", "--json"])
+pub(super) fn check_version(program: &Path) -> Result<()> {
+    let source =
+        std::fs::read(program).with_context(|| format!("cannot read {}", program.display()))?;
+    ensure!(
+        !String::from_utf8_lossy(&source).contains(FAULTY_SOURCE),
+        "this vmm-cli.py rejects the KMS's key at every order. Install the one of dstack's commit 05cd1196 or later"
+    );
+    Ok(())
+}
+
+/// Whether an order that printed this can no longer create a CVM.
+pub(super) fn has_failed(stderr: &str) -> bool {
+    FINAL_ERRORS.iter().any(|it| stderr.contains(it))
+}
+
+pub(super) fn list(cli: &Cli<'_>) -> Result<Vec<Vm>> {
+    cli.json(&["lsvm", "--json"])
+}
+
+pub(super) fn images(cli: &Cli<'_>) -> Result<Vec<Image>> {
+    cli.json(&["lsimage", "--json"])
 }
 
 fn machine(spec: &Spec) -> Vec<&str> {
-    let mut args = vec![
-        "--image",
-        &spec.os_image,
-        "--env-file",
-        VARIABLES,
-        "--kms-url",
-        &spec.kms_url,
-    ];
+    let mut args = vec!["--image", &spec.os_image];
     args.extend(spec.size.iter().map(String::as_str));
     args
 }
 
+/// The CLI encrypts them for a key that it fetches from the first KMS.
+fn variables(spec: &Spec) -> Vec<&str> {
+    let urls = spec.kms_urls.iter().flat_map(|url| ["--kms-url", url]);
+    ["--env-file", VARIABLES].into_iter().chain(urls).collect()
+}
+
 pub(super) fn create(cli: &Cli<'_>, spec: &Spec, cvm: &Cvm, app: Address) -> Result<()> {
     let app = hex::encode(app.0);
-    let args = vec![
-        "--url",
-        &cvm.host,
+    let mut args = vec![
         "deploy",
         "--name",
         &cvm.name,
@@ -39,46 +68,58 @@ pub(super) fn create(cli: &Cli<'_>, spec: &Spec, cvm: &Cvm, app: Address) -> Res
         "--app-id",
         &app,
     ];
-    cli.order(&cvm.name, &[args, machine(spec)].concat())
+    let gateways = &spec.nodes[&cvm.node].gateway_urls;
+    args.extend(gateways.iter().flat_map(|url| ["--gateway-url", url]));
+    cli.order(&cvm.name, &[args, variables(spec), machine(spec)].concat())
         .map(drop)
 }
 
-pub(super) fn update(cli: &Cli<'_>, spec: &Spec, host: &str, vm: &Vm) -> Result<()> {
-    // `update --compose` would reformat the file, and so change its hash.
-    cli.run(&["--url", host, "update-app-compose", &vm.id, COMPOSE_JSON])?;
-    stop(cli, host, vm)?;
-    cli.run(&[vec!["--url", host, "update", &vm.id], machine(spec)].concat())?;
-    start(cli, host, vm)
+pub(super) fn update(cli: &Cli<'_>, spec: &Spec, vm: &Vm) -> Result<()> {
+    // These two work on a running CVM. `update --compose` would reformat the file, and so change its hash.
+    cli.run(&["update-app-compose", &vm.id, COMPOSE_JSON])?;
+    cli.run(&[vec!["update", &vm.id], variables(spec)].concat())?;
+    let resized =
+        stop(cli, vm).and_then(|()| cli.run(&[vec!["update", &vm.id], machine(spec)].concat()));
+    start(cli, vm)?;
+    resized.map(drop)
 }
 
-pub(super) fn start(cli: &Cli<'_>, host: &str, vm: &Vm) -> Result<()> {
-    cli.run(&["--url", host, "start", &vm.id]).map(drop)
+pub(super) fn start(cli: &Cli<'_>, vm: &Vm) -> Result<()> {
+    retry(|| cli.run(&["start", &vm.id]))
+        .with_context(|| format!("{} may be STOPPED", vm.name))
+        .map(drop)
 }
 
-pub(super) fn delete(cli: &Cli<'_>, host: &str, vm: &Vm) -> Result<()> {
-    stop(cli, host, vm)?;
-    cli.run(&["--url", host, "remove", &vm.id]).map(drop)
+pub(super) fn delete(cli: &Cli<'_>, vm: &Vm) -> Result<()> {
+    stop(cli, vm)?;
+    cli.run(&["remove", &vm.id]).map(drop)
 }
 
-fn stop(cli: &Cli<'_>, host: &str, vm: &Vm) -> Result<()> {
+fn stop(cli: &Cli<'_>, vm: &Vm) -> Result<()> {
     if vm.status == "stopped" {
         return Ok(());
     }
+    let now = || {
+        let found = list(cli)?.into_iter().find(|it| it.id == vm.id);
+        found.with_context(|| format!("the host no longer lists {}", vm.name))
+    };
+    // A request whose answer was lost may have worked.
+    let shut_down = || match cli.run(&["stop", &vm.id]) {
+        Err(why) if now()?.status == "running" => Err(why),
+        _ => Ok(()),
+    };
     // A guest that has not booted cannot be asked to shut down, and the host would restart one that has exited.
-    if vm.is_stopped() || cli.run(&["--url", host, "stop", &vm.id]).is_err() {
-        cli.run(&["--url", host, "stop", "--force", &vm.id])?;
+    if vm.is_stopped() || retry(shut_down).is_err() {
+        cli.run(&["stop", "--force", &vm.id])?;
     }
     let began = Instant::now();
-    while list(cli, host)?
-        .iter()
-        .any(|it| it.id == vm.id && !it.is_stopped())
-    {
+    while !retry(now)?.is_stopped() {
         ensure!(
             began.elapsed() < STOP_TIMEOUT,
             "{} does not stop. Stop it by force, and repeat this command",
             vm.name
         );
-        std::thread::sleep(Duration::from_millis(500));
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }

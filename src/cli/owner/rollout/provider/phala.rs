@@ -1,18 +1,21 @@
 //! The calls to Phala Cloud's CLI. The membership contract is the app contract, so the CLI needs no key, and a
 //! compose file that the service has changed gets no keys from the KMS.
 
-use super::cli::{COMPOSE_YAML, Cli, VARIABLES, Vm};
+pub(super) mod api;
+pub(super) mod rewrite;
+
+use super::cli::{COMPOSE_YAML, Cli, POLL_INTERVAL, VARIABLES, Vm, retry};
 use crate::owner::rollout::{file::Spec, journal::Cvm, release::Release};
 use anyhow::{Context, Result, ensure};
+use api::id;
+use rewrite::CLEANUP;
 use serde::Deserialize;
+use std::time::{Duration, Instant};
+use synod_wire::Hash;
 
 const REQUEST: &str = "work/phala-compose.json";
-
-#[derive(Deserialize)]
-struct Page {
-    items: Vec<Vm>,
-    pages: u64,
-}
+/// The service restarts a CVM after it has answered the request for an update.
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(900);
 
 #[derive(Deserialize)]
 struct PreparedUpdate {
@@ -26,32 +29,80 @@ struct PreparedUpdate {
 pub(super) fn check_version(cli: &Cli<'_>) -> Result<()> {
     ensure!(
         cli.run(&["deploy", "--help"])?.contains("--app-compose"),
-        "this version of `phala` has no `deploy --app-compose`. Install a newer one"
+        "this version of `phala` has no `deploy --app-compose`. Install a newer one, such as 1.2.8"
     );
     Ok(())
 }
 
-/// `phala cvms list` shows only one CVM of each app.
-pub(super) fn list(cli: &Cli<'_>) -> Result<Vec<Vm>> {
-    let mut all = Vec::new();
-    for number in 1.. {
-        let path = format!("/cvms/paginated?page={number}&page_size=100");
-        let page: Page = cli.json(&["api", &path, "-H", "X-Phala-Version:2026-01-21"])?;
-        all.extend(page.items);
-        if number >= page.pages {
-            break;
-        }
+/// Checks what Phala's list of hosts shows for a CVM that is yet to be created.
+pub(super) fn check_host(
+    spec: &Spec,
+    node: u64,
+    host: &api::Host,
+    size: &api::InstanceType,
+) -> Result<()> {
+    let (name, device) = (&host.name, spec.nodes[&node].device);
+    let listed = host
+        .device_ids
+        .as_ref()
+        .map(ToString::to_string)
+        .unwrap_or_default();
+    if let Some(found) = host
+        .device_id
+        .as_ref()
+        .and_then(|it| it.parse::<Hash>().ok())
+    {
+        ensure!(
+            found == device || listed.contains(&hex::encode(device.0)),
+            "`device` of [node.{node}] is not the processor of {name}: expected {found}, found {device}"
+        );
     }
+    ensure!(
+        host.remaining_vcpu.is_none_or(|it| it >= size.vcpu as f64)
+            && host
+                .remaining_memory
+                .is_none_or(|it| it >= size.memory_mb as f64),
+        "{name} has no room for a {}. Choose another `host` for [node.{node}]",
+        size.id
+    );
+    Ok(())
+}
+
+fn siblings(cli: &Cli<'_>, release: &Release) -> Result<Vec<Vm>> {
+    let mut all = api::list(cli)?;
+    all.retain(|it| it.belongs_to(release.contract));
     Ok(all)
 }
 
-pub(super) fn check_hash(found: Option<&str>, release: &Release) -> Result<()> {
+/// Each further CVM is a copy of an existing one.
+pub(super) fn check_copy(cli: &Cli<'_>, spec: &Spec, release: &Release) -> Result<()> {
+    let is_as_wanted = |vm: &Vm| {
+        let instance_type = vm
+            .configuration
+            .as_ref()
+            .and_then(|it| it.instance_type.as_ref());
+        let image = vm.os.as_ref().and_then(|it| it.name.as_ref());
+        vm.compose_hash
+            .as_ref()
+            .is_none_or(|it| it.parse().ok() == Some(release.hash))
+            && vm.disk_gb().is_none_or(|it| it >= spec.disk_gb as f64)
+            && instance_type.is_none_or(|it| *it == spec.instance_type)
+            && image.is_none_or(|it| *it == spec.os_image)
+    };
+    let siblings = siblings(cli, release)?;
     ensure!(
-        found.is_none_or(|found| found.parse().ok() == Some(release.hash)),
-        "Phala changed the compose file, so the KMS gives it no keys: expected hash {}, found {}. See \"Phala Cloud\" \
-         in docs/deploy.md",
-        release.hash,
-        crate::output::plain(found.unwrap_or_default())
+        siblings.is_empty() || siblings.iter().any(is_as_wanted),
+        "Phala makes a new CVM as a copy, and no CVM has the file's settings yet. Change a `host` and the other \
+         settings in separate runs"
+    );
+    Ok(())
+}
+
+fn check_hash(found: Hash, release: &Release) -> Result<()> {
+    ensure!(
+        found == release.hash,
+        "Phala has changed the compose file since the plan was made: expected hash {}, found {found}",
+        release.hash
     );
     Ok(())
 }
@@ -65,19 +116,12 @@ fn machine(spec: &Spec) -> Vec<&str> {
 pub(super) fn create(cli: &Cli<'_>, spec: &Spec, cvm: &Cvm, release: &Release) -> Result<()> {
     let (app, hash) = (hex::encode(release.contract.0), hex::encode(release.hash.0));
     let kms_contract = spec.kms_contract.context("no KMS contract")?.to_string();
-    let mut siblings = list(cli)?;
-    siblings.retain(|it| it.belongs_to(release.contract));
-    let mut args = if siblings.is_empty() {
-        // An empty script turns off the service's own, and is left out of the hash.
-        let mut request: serde_json::Value = serde_json::from_str(&release.json)?;
-        request["pre_launch_script"] = "".into();
-        cli.folder.write(REQUEST, &request.to_string())?;
-        let kms = if spec.chain_id == 1 {
-            "ethereum"
-        } else {
-            "base"
-        };
-        let app = vec![
+    let mut args = if siblings(cli, release)?.is_empty() {
+        let keys = serde_json::from_str(&release.json)?;
+        check_hash(rewrite::hash_of_order(cli, spec, &keys)?, release)?;
+        cli.folder
+            .write(REQUEST, &rewrite::ordered_file(spec, &keys).to_string())?;
+        let mut args = vec![
             "deploy",
             "--app-compose",
             REQUEST,
@@ -85,18 +129,20 @@ pub(super) fn create(cli: &Cli<'_>, spec: &Spec, cvm: &Cvm, release: &Release) -
             &app,
             "--no-dev-os",
         ];
-        [
-            app,
-            vec!["--kms", kms, "--kms-contract", &kms_contract],
-            machine(spec),
-        ]
-        .concat()
+        args.extend([
+            "--kms",
+            rewrite::kms_name(spec),
+            "--kms-contract",
+            &kms_contract,
+        ]);
+        args.extend(
+            spec.cleanup_script
+                .iter()
+                .flat_map(|_| ["--init-script", CLEANUP]),
+        );
+        [args, machine(spec)].concat()
     } else {
-        // Order no further CVM unless one has the right file.
-        let checks = siblings
-            .iter()
-            .map(|it| check_hash(it.compose_hash.as_deref(), release));
-        checks.reduce(Result::or).transpose().context("a new CVM needs one that runs its compose file already. Change a host and the options in separate runs")?;
+        check_copy(cli, spec, release)?;
         vec![
             "instances",
             "add",
@@ -120,11 +166,14 @@ pub(super) fn create(cli: &Cli<'_>, spec: &Spec, cvm: &Cvm, release: &Release) -
     Ok(())
 }
 
-fn id(vm: &Vm) -> &str {
-    vm.vm_uuid.as_deref().unwrap_or(&vm.id)
+pub(super) fn update(cli: &Cli<'_>, spec: &Spec, vm: &Vm, release: &Release) -> Result<()> {
+    // A call that failed may still have reached the service.
+    let updated = request_update(cli, spec, vm, release);
+    start(cli, vm)?;
+    updated
 }
 
-pub(super) fn update(cli: &Cli<'_>, spec: &Spec, vm: &Vm, release: &Release) -> Result<()> {
+fn request_update(cli: &Cli<'_>, spec: &Spec, vm: &Vm, release: &Release) -> Result<()> {
     let deploy = ["deploy", "--cvm-id", id(vm)];
     let prepare = [
         "--compose",
@@ -136,7 +185,7 @@ pub(super) fn update(cli: &Cli<'_>, spec: &Spec, vm: &Vm, release: &Release) -> 
     if prepared.prepare_only {
         let both = prepared.compose_hash.zip(prepared.commit_token);
         let (hash, token) = both.context("Phala prepared the update without a hash or a token")?;
-        check_hash(Some(&hash), release)?;
+        check_hash(hash.parse()?, release)?;
         let token = format!("--token={token}");
         let commit = [
             "--commit",
@@ -148,14 +197,29 @@ pub(super) fn update(cli: &Cli<'_>, spec: &Spec, vm: &Vm, release: &Release) -> 
         ];
         cli.run(&[&deploy[..], &commit].concat())?;
     }
-    if vm.is_stopped() {
-        start(cli, vm)?;
-    }
     Ok(())
 }
 
+/// Waits until the service has finished with the CVM, and starts it unless it runs.
 pub(super) fn start(cli: &Cli<'_>, vm: &Vm) -> Result<()> {
-    cli.run(&["cvms", "start", id(vm)]).map(drop)
+    let began = Instant::now();
+    let attempt = || loop {
+        let now = api::list(cli)?.into_iter().find(|it| it.id == vm.id);
+        let now = now.context("Phala no longer lists it")?;
+        if now.is_stopped() {
+            return cli.run(&["cvms", "start", id(vm)]).map(drop);
+        }
+        if ["running", "starting"].contains(&now.status.as_str()) {
+            return Ok(());
+        }
+        let status = crate::output::plain(&now.status);
+        ensure!(
+            began.elapsed() < UPDATE_TIMEOUT,
+            "it stays in the state {status}"
+        );
+        std::thread::sleep((began.elapsed() / 4).clamp(POLL_INTERVAL, 20 * POLL_INTERVAL));
+    };
+    retry(attempt).with_context(|| format!("{} may be STOPPED", vm.name))
 }
 
 pub(super) fn delete(cli: &Cli<'_>, vm: &Vm) -> Result<()> {

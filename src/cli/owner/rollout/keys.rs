@@ -1,0 +1,74 @@
+//! Opens the key that a run signs with.
+
+use super::cluster::Cluster;
+use super::file::Spec;
+use super::payer::{Account, Signer};
+use super::summary::Cost;
+use crate::owner::signer;
+use anyhow::{Context, Result, ensure};
+use clap::ArgMatches;
+use synod_chain::pinned::Pinned;
+use synod_chain::{Wallet, in_ether};
+
+pub(super) fn open_wallet(args: &ArgMatches, spec: &Spec) -> Result<Wallet> {
+    ensure!(
+        !args.get_flag("unsigned"),
+        "--unsigned needs the address of the cold wallet. Set `owner` in the file"
+    );
+    #[cfg(feature = "demo")]
+    if spec.provider == super::file::Kind::Simulator && !args.contains_id("keystore") {
+        return Ok(Wallet::from_secret(&synod_devchain::DEV_KEYS[0])?);
+    }
+    signer::open(args, spec.chain_id)
+}
+
+/// `None` for a cold wallet. `opened` is the wallet if the file names no owner.
+pub(super) fn open_owner(
+    args: &ArgMatches,
+    spec: &Spec,
+    owner: Account,
+    opened: Option<Wallet>,
+) -> Result<Option<Signer>> {
+    if args.get_flag("unsigned") {
+        return Ok(None);
+    }
+    let wallet = opened.map_or_else(|| open_wallet(args, spec), Ok)?;
+    ensure!(
+        wallet.address() == owner.address,
+        "this is not the key of `owner`: expected {}, found {}. Pass its --keystore, or --unsigned",
+        owner.address,
+        wallet.address()
+    );
+    let nonce = owner.nonce;
+    Ok(Some(Signer { wallet, nonce }))
+}
+
+/// The account that deploys the contracts for a Safe, or `None` once they exist. It gets no rights in them.
+pub(super) async fn open_deployer(
+    args: &ArgMatches,
+    cluster: &Cluster<'_>,
+    at: &Pinned<'_>,
+    cost: &Cost,
+) -> Result<Option<Signer>> {
+    const NEEDED: &str =
+        "a Safe cannot deploy contracts. Pass the --keystore of any account with gas";
+    if cluster.release.is_some() {
+        return Ok(None);
+    }
+    ensure!(!args.get_flag("unsigned"), NEEDED);
+    let wallet = open_wallet(args, cluster.spec).context(NEEDED)?;
+    let address = wallet.address();
+    if let Some(first) = &cluster.journal.deployer {
+        ensure!(
+            *first == address.to_string(),
+            "{first} has begun to deploy the contracts, and a transaction of it may be pending. Pass its --keystore"
+        );
+    }
+    ensure!(
+        at.balance_wei(address).await? >= cost.deployments_wei,
+        "deploying the contracts costs up to {} ether. Fund {address} first",
+        in_ether(cost.deployments_wei)
+    );
+    let nonce = at.nonce(address).await?;
+    Ok(Some(Signer { wallet, nonce }))
+}

@@ -1,0 +1,142 @@
+//! Asks dstack's key management service (KMS), and its contract, what they would do for the cluster's CVMs.
+
+use super::file::{DEVELOPMENT_CHAIN, Spec};
+use super::plan::Tcb;
+use super::release::Kms;
+use anyhow::{Context, Result, anyhow, ensure};
+use std::collections::BTreeSet;
+use synod_chain::allow_list::AppQuery;
+use synod_chain::operator::Ground;
+use synod_chain::pinned::{Entry, Pinned};
+use synod_wire::{Address, Hash};
+
+/// The KMS's current keys. Fails unless it allows the file's OS image.
+pub(super) async fn read(spec: &Spec, at: &Pinned<'_>) -> Result<Kms> {
+    let contract = spec.kms_contract.context("no KMS contract")?;
+    let (key, id) = at
+        .kms_keys(contract)
+        .await
+        .context("cannot read `kms-contract`")?;
+    let root = crate::kms::root_address(&hex::encode(&key))
+        .ok()
+        .filter(|_| !id.is_empty());
+    let root = root.context(
+        "`kms-contract` has no keys. Ask the KMS's operator to publish them with setKmsInfo or registerRootEpoch",
+    )?;
+    ensure!(
+        at.kms_allows_image(contract, spec.os_image_hash).await?,
+        "the KMS does not allow `os-image-hash`. Check the hash, or ask the KMS's operator to allow it"
+    );
+    let key = Some(crate::kms::compressed(&key).map_err(anyhow::Error::msg)?);
+    Ok(Kms { root, key, id })
+}
+
+/// Checks that the service runs with its contract's key, and that its decisions can be predicted.
+pub(super) async fn check(spec: &Spec, kms: &Kms, ground: &Ground) -> Result<()> {
+    let Some(contract) = spec.kms_contract else {
+        return Ok(());
+    };
+    let finalized = async { Pinned::finalized(ground).await?.is_contract(contract).await };
+    finalized.await.context(
+        "cannot read the state of the finalized block, on which the KMS decides. List other endpoints in `rpc`",
+    )?;
+    for (place, url) in spec.kms_urls.iter().enumerate() {
+        let why = match public_key(url).await {
+            Ok(key) => {
+                ensure!(
+                    Some(key) == kms.key,
+                    "the KMS at {url} has another key than `kms-contract` publishes. Correct `kms-url` or `kms-contract`"
+                );
+                continue;
+            }
+            Err(why) => why.context(format!("the KMS at {url} does not answer")),
+        };
+        // `vmm-cli.py` asks only the first. On the development chain, a failed order costs nothing.
+        if place == 0 && spec.chain_id != DEVELOPMENT_CHAIN {
+            return Err(anyhow!("{why:#}. Put one that does first in `kms-url`"));
+        }
+        crate::output::warn(&format!("warning: {why:#}"));
+    }
+    Ok(())
+}
+
+/// A KMS has a private CA, so its certificate is not checked. The answer only finds mistakes early: `vmm-cli.py`
+/// encrypts secrets for the contract's key, whatever this returns.
+#[cfg(feature = "tls")]
+async fn public_key(url: &str) -> Result<[u8; 33]> {
+    #[derive(serde::Deserialize)]
+    struct Meta {
+        k256_pubkey: String,
+    }
+    // This fails only if a provider is installed already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let client = reqwest::Client::builder()
+        .no_proxy()
+        .tls_danger_accept_invalid_certs(true)
+        .timeout(std::time::Duration::from_secs(20))
+        .build()?;
+    let request = client.post(format!(
+        "{}/prpc/KMS.GetMeta?json",
+        url.trim_end_matches('/')
+    ));
+    let response = request.json(&serde_json::json!({})).send().await?;
+    let meta: Meta = response.error_for_status()?.json().await?;
+    let key = crate::args::typed_hex(&meta.k256_pubkey).and_then(|it| crate::kms::compressed(&it));
+    key.map_err(anyhow::Error::msg)
+}
+
+#[cfg(not(feature = "tls"))]
+async fn public_key(_: &str) -> Result<[u8; 33]> {
+    anyhow::bail!("this build has no TLS")
+}
+
+/// What a CVM shows to the KMS when it boots.
+pub(super) fn boot(app: Address, compose: Hash, image: Hash, device: Hash, tcb: Tcb) -> AppQuery {
+    let mut boot = AppQuery::default();
+    (boot.app_id, boot.compose_hash) = (app, compose);
+    (boot.image_hash, boot.device_id) = (image, device);
+    boot.tcb_status = match tcb {
+        Tcb::UpToDate => "UpToDate".to_owned(),
+        Tcb::Any => "OutOfDate".to_owned(),
+    };
+    boot
+}
+
+/// Fails unless a KMS that reads this block gives the CVM its keys. It makes the KMS contract's checks one by one,
+/// because no single function does that in all versions of the contract.
+pub(super) async fn admits(spec: &Spec, kms: &Kms, at: &Pinned<'_>, boot: &AppQuery) -> Result<()> {
+    let contract = spec.kms_contract.context("no KMS contract")?;
+    ensure!(
+        at.is_contract(contract).await? && at.kms_has_app(contract, boot.app_id).await?,
+        "the app is not registered"
+    );
+    ensure!(read(spec, at).await?.id == kms.id, "the KMS has other keys");
+    at.is_app_allowed(boot)
+        .await?
+        .map_err(|reason| anyhow!("{}", crate::output::plain(&reason)))
+}
+
+/// The contract has no getter for its TCB rule, so this asks about a demoted CVM that it otherwise allows. Without
+/// such a CVM it returns the rule of a new contract.
+pub(super) async fn tcb_rule(
+    at: &Pinned<'_>,
+    app: Address,
+    known: &BTreeSet<Entry>,
+) -> Result<Tcb> {
+    let [mut compose, mut image, mut device] = [Hash::default(); 3];
+    for &entry in known {
+        let from = at.allowed_from(app, entry).await?;
+        if from.is_some_and(|from| from <= at.block().time) {
+            match entry {
+                Entry::Compose(hash) => compose = hash,
+                Entry::Image(hash) => image = hash,
+                Entry::Device(hash) => device = hash,
+            }
+        }
+    }
+    let demoted = boot(app, compose, image, device, Tcb::Any);
+    Ok(match at.is_app_allowed(&demoted).await? {
+        Ok(()) => Tcb::Any,
+        Err(_) => Tcb::UpToDate,
+    })
+}

@@ -1,0 +1,60 @@
+//! Checks the hosts, the KMS and the sizes before a plan pays for or stops anything.
+
+use super::cluster::Cluster;
+use super::file::Spec;
+use super::journal::Journal;
+use super::plan::Step;
+use super::{kms, release};
+use anyhow::Result;
+use synod_chain::operator::Ground;
+
+/// Applies the nodes' own sizing rule. The CVM's memory is `None` while it is unknown.
+pub(super) fn check_sizes(
+    spec: &Spec,
+    journal: &mut Journal,
+    memory_bytes: Option<u64>,
+) -> Result<()> {
+    let disk_bytes = Some(spec.disk_gb << 30).filter(|bytes| *bytes > 0);
+    match synod_node::sizing::check_cvm(&release::example_config(spec), memory_bytes, disk_bytes) {
+        Ok(()) => journal.fits_its_cvms |= memory_bytes.is_some(),
+        // A cluster of release 0.3.0 may never have met the rule. Its owner must still be able to upgrade and repair it.
+        Err(why) if journal.served.is_some() && !journal.fits_its_cvms => {
+            crate::output::warn(&format!("warning: {why}"));
+        }
+        Err(why) => return Err(why.into()),
+    }
+    Ok(())
+}
+
+pub(super) async fn check(
+    cluster: &mut Cluster<'_>,
+    steps: &[Step],
+    ground: &Ground,
+) -> Result<()> {
+    let spec = cluster.spec;
+    let mut changed = Vec::new();
+    for step in steps {
+        if let Step::Create(node) | Step::Update(node) = *step {
+            let cvm = cluster.cvm(node).clone();
+            changed.push((node, cluster.provider.find(&cvm, cluster.app())?));
+        }
+    }
+    if steps.contains(&Step::AwaitKms) {
+        kms::check(spec, &cluster.kms, ground).await?;
+    }
+    let Some((_, first)) = changed.first() else {
+        return Ok(());
+    };
+    if let Some(memory_bytes) = cluster.provider.check_hosts(&changed)? {
+        check_sizes(spec, &mut cluster.journal, Some(memory_bytes))?;
+    }
+    match &cluster.release {
+        // The contracts' addresses do not affect what the provider does to the file.
+        None => cluster
+            .provider
+            .rewritten(release::example(spec, &cluster.kms)?)
+            .map(drop),
+        Some(release) if first.is_none() => cluster.provider.check_order(release),
+        Some(_) => Ok(()),
+    }
+}
